@@ -9,6 +9,8 @@ mod endpoint;
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 pub use busy_poll::BusyPoll;
 pub use endpoint::EndpointConfig;
 
@@ -58,7 +60,7 @@ const BUFFER_MIN: usize = 2 * DATAGRAM_MIN;
 const BUFFER_MAX: usize = 1 << 30;
 
 /// Keep-alive as `TCP_KEEPIDLE`, `TCP_KEEPINTVL` and `TCP_KEEPCNT` (RFC 1122 s4.2.3.6).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Keepalive {
     /// Silence after which the first probe is sent.
     pub idle: Duration,

@@ -33,6 +33,7 @@ mod limits;
 mod mtu;
 mod opening;
 mod outbound;
+mod packed;
 mod path;
 mod questions;
 mod random;
@@ -44,6 +45,8 @@ mod trace;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
 use crate::congestion::Setup;
@@ -81,6 +84,7 @@ pub use event::{Event, Farewell, LastAck};
 #[cfg(feature = "sim")]
 pub(crate) use info::Load;
 pub use info::{Info, TcpState};
+pub use packed::Packed;
 
 /// Bytes of the base header: a packet's size without its payload, ACK block and options.
 const HEADER_BYTES: usize = 32;
@@ -147,7 +151,7 @@ pub enum IcmpError {
 }
 
 /// How far the connection is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Phase {
     /// The peer's id is not known yet.
     Opening,
@@ -158,19 +162,25 @@ enum Phase {
 }
 
 /// One connection. Its driver feeds it packets and time, and drains what it wants to send and to say.
-#[derive(Debug)]
+///
+/// It and its parts implement serde's traits for [`Connection::pack`] alone: that form leaves buffers out, and is not stable.
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Connection {
+    #[serde(skip)]
     config: Arc<Config>,
     random: Random,
     /// The latest `now`, for C2.
     latest: Time,
     phase: Phase,
+    #[serde(skip)]
     handshake: Handshake,
+    #[serde(skip)]
     rendezvous: Option<Box<Rendezvous>>,
     local_cid: ConnectionId,
     local_first: PacketNumber,
     peer: Option<Peer>,
     /// As `connect` or `accept` knew it.
+    #[serde(with = "packed::address")]
     remote: SocketAddr,
     path: Path,
     mtu: Mtu,
@@ -185,6 +195,7 @@ pub struct Connection {
     recv_credit: RecvCredit,
     datagrams: Datagrams,
     tuner: WindowTuner,
+    #[serde(skip)]
     account: Account,
     /// How far both directions had come when the connection was last found to hold memory.
     standing: Standing,
@@ -197,6 +208,7 @@ pub struct Connection {
 
     recovery: Recovery,
     /// Scratch for what recovery says; empty between calls.
+    #[serde(skip)]
     outcome: Outcome,
     acks: Acks,
     idle: Idle,
@@ -223,6 +235,7 @@ pub struct Connection {
     mark: Option<Ecn>,
 
     /// Why the connection failed, until somebody was told.
+    #[serde(skip)]
     failure: Option<CloseReason>,
     failed: bool,
     reset_code: Option<ResetCode>,
@@ -236,12 +249,13 @@ pub struct Connection {
     write_is_cut: bool,
     /// Whether other connections leave room for what this one sends.
     crowd: Crowd,
+    #[serde(skip)]
     pending: Pending,
     counters: Counters,
 }
 
 /// What other connections to the same peer mean for the new data of this one: its driver knows them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Crowd {
     /// There is room for all.
     None,
@@ -252,14 +266,14 @@ pub enum Crowd {
 }
 
 /// What is known of the peer once the handshake is done.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Peer {
     cid: ConnectionId,
     incarnation: Option<u64>,
 }
 
 /// Packets that want to leave, apart from data and acknowledgements.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Wants {
     /// Ack-eliciting packets of an expired probe timeout.
     probes: u8,

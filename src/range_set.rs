@@ -9,6 +9,8 @@ use std::collections::VecDeque;
 use std::iter::once;
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
+
 /// A sorted set of numbers held as disjoint ranges.
 ///
 /// ```
@@ -21,7 +23,7 @@ use std::ops::Range;
 /// assert!(set.insert(10..20), "closes the gap");
 /// assert_eq!(set.iter().collect::<Vec<_>>(), [0..30]);
 /// ```
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeSet {
     ranges: VecDeque<Range<u64>>,
 }

@@ -14,6 +14,7 @@ mod prr;
 mod pto;
 mod reorder;
 mod report;
+mod rest;
 mod rtt;
 mod sent_packets;
 mod skip;
@@ -22,6 +23,8 @@ mod unsend;
 mod usage;
 
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use crate::congestion::{Algorithm, Congestion, Controller, Sent, Setup};
 use crate::limits::BURST_SEGMENTS;
@@ -85,12 +88,13 @@ const IDLE_MIN: Duration = Duration::from_secs(1);
 /// assert_eq!(recovery.deadline(), None);
 /// # Ok::<(), aqueduct::recovery::AckOfUnsent>(())
 /// ```
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Recovery {
     sent: SentPackets,
     rtt: RttEstimator,
     probe_timer: ProbeTimer,
     controller: Algorithm,
+    #[serde(skip)]
     choice: Congestion,
     setup: Setup,
     pacer: Pacer,
@@ -118,13 +122,15 @@ pub struct Recovery {
     sampled_from: Option<PacketNumber>,
     /// Since when nothing is in flight, if something was.
     idle_since: Option<Time>,
+    #[serde(skip)]
     untold: Option<Box<Untold>>,
     counts: Counts,
     /// For the connection's trace, whose other events are noted here too, in order.
+    #[serde(skip)]
     log: Log,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Counts {
     sent: u64,
     acked: u64,

@@ -1,4 +1,4 @@
-//! What twenty thousand connections cost that have nothing to say, all on one socket of each side.
+//! What a hundred thousand connections cost that have nothing to say, all on one socket of each side.
 //!
 //! All memory of the process is counted, whichever thread holds it; so this file has one test.
 
@@ -19,9 +19,9 @@ mod wait;
 #[global_allocator]
 static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-const CONNECTIONS: usize = 20_000;
-/// Bytes of one side of an idle connection, with its share of all tables, traces compiled in; more than 3,400 are needed.
-const BYTES_MAX: usize = 3_584;
+const CONNECTIONS: usize = 100_000;
+/// Bytes of one side of an idle connection, with its share of all tables, traces compiled in.
+const BYTES_MAX: usize = 1_536;
 
 /// Bytes that are allocated now, beyond those when the region began.
 fn live(region: &Region<'_, System>) -> usize {
@@ -44,7 +44,7 @@ fn greet(client: &mut Stream, server: &mut Stream, number: usize) {
 }
 
 #[test]
-fn twenty_thousand_idle_connections_cost_little() {
+fn a_hundred_thousand_idle_connections_cost_little() {
     let server = Endpoint::builder()
         .endpoint_config(EndpointConfig::default())
         .bind((Ipv4Addr::LOCALHOST, 0))

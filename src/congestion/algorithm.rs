@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     AckSample, Auto, Bbr, Congested, Congestion, Controller, Cubic, LostPacket, NewReno, Sent,
     Setup,
@@ -9,7 +11,7 @@ use super::{
 use crate::time::Time;
 
 /// The algorithm of a connection.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub enum Algorithm {
     /// RFC 5681, RFC 6582.
     NewReno(Box<NewReno>),
@@ -20,6 +22,7 @@ pub enum Algorithm {
     /// CUBIC or BBR: not decided yet.
     Auto(Auto),
     /// The user's own.
+    #[serde(skip)]
     Custom(Box<dyn Controller>),
 }
 

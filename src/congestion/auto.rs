@@ -5,13 +5,15 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::{AckSample, Algorithm, Bbr, Cubic, Setup};
 
 /// The round trip from which on BBR is chosen.
 const BBR_RTT_MIN: Duration = Duration::from_millis(2);
 
 /// Not decided yet: CUBIC until then. Both begin with the same window, which so carries over.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Auto {
     pub(super) setup: Setup,
     pub(super) cubic: Box<Cubic>,

@@ -53,6 +53,8 @@ mod undo;
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     AckSample, Cause, Congested, Controller, LostPacket, RateSample, Sent, Setup, initial_window,
     minimum_window,
@@ -90,7 +92,7 @@ const NOISE_MAX: u64 = 100;
 /// // The initial window in a round trip, 2.77 times as fast.
 /// assert_eq!(bbr.pacing_rate(Duration::from_millis(40)), 1_108_000);
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Bbr {
     mtu: u64,
     initial_cwnd: u64,
@@ -134,7 +136,7 @@ pub struct Bbr {
 }
 
 /// The state of the machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum State {
     Startup,
     Drain,

@@ -4,6 +4,8 @@ use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::Controller;
 use crate::limits::BURST_SEGMENTS;
 
@@ -63,7 +65,7 @@ impl fmt::Debug for Custom {
 }
 
 /// What a controller begins with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setup {
     /// Bytes of the largest datagram.
     pub mtu: u16,

@@ -22,6 +22,8 @@ mod fine;
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::hystart::{Advice, HyStart};
 use super::window::{self, Flight, Rounds};
 use super::{AckSample, Cause, Congested, Controller, Sent, Setup, initial_window, minimum_window};
@@ -57,7 +59,7 @@ const ALPHA_LATER: Share = (1, 1);
 /// cubic.on_congestion(&Congested { now: Time::ZERO, cause: Cause::Loss, inflight: 28_000 });
 /// assert_eq!((cubic.cwnd(), cubic.state()), (19_600, "congestion avoidance"));
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Cubic {
     mtu: u16,
     target: Target,
@@ -70,7 +72,7 @@ pub struct Cubic {
 }
 
 /// What reductions change, and what is restored if they were wrong (RFC 9438 s4.9).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Target {
     cwnd: Fine,
     ssthresh: u64,
@@ -83,7 +85,7 @@ struct Target {
 }
 
 /// A stage of congestion avoidance: from one reduction to the next.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Stage {
     curve: Curve,
     /// Its beginning, moved on by the time that does not count.

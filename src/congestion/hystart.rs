@@ -15,6 +15,8 @@ mod run;
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::AckSample;
 use run::Run;
 
@@ -37,7 +39,7 @@ const CONSERVATIVE_ROUNDS: u32 = 5;
 const SRTT_MIN: Duration = Duration::from_millis(1);
 
 /// Watches the round trips of the first slow start.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct HyStart {
     /// The shortest round trip of the round before.
     last_round: Option<Duration>,
@@ -51,7 +53,7 @@ pub(super) struct HyStart {
 }
 
 /// The round trip has grown.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Conservative {
     /// The shortest of the round trips that were too long.
     baseline: Duration,

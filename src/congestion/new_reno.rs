@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::window::{self, Flight, Rounds};
 use super::{AckSample, Cause, Congested, Controller, Sent, initial_window, minimum_window};
 use crate::time::Time;
@@ -25,7 +27,7 @@ const AFTER_MARK: u64 = 8;
 /// reno.on_congestion(&Congested { now: Time::ZERO, cause: Cause::Loss, inflight: 28_000 });
 /// assert_eq!(reno.cwnd(), 14_000);
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NewReno {
     mtu: u16,
     target: Target,
@@ -36,7 +38,7 @@ pub struct NewReno {
 }
 
 /// What reductions change, and what is restored if they were wrong (RFC 4015).
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Target {
     cwnd: u64,
     ssthresh: u64,

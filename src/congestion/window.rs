@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::{AckSample, Congested, Sent, initial_window};
 
 /// Counts round trips: one has passed when a packet is acknowledged that was sent after it began.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Rounds {
     /// Bytes delivered when the present one began.
     begun_at: u64,
@@ -28,7 +30,7 @@ impl Rounds {
 
 /// The most that was in flight in this round trip and in the one before, bytes; all there are while the
 /// window was full.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Flight {
     present: u64,
     before: u64,

@@ -7,6 +7,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::limits::RECEIVED_RANGES_MAX;
 use crate::range_set::RangeSet;
 use crate::time::Time;
@@ -53,7 +55,7 @@ pub(super) struct Arrived {
 }
 
 /// The received packet numbers and the acknowledgement that is owed for them.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Acks {
     received: RangeSet,
     floor: PacketNumber,
@@ -73,7 +75,7 @@ pub(super) struct Acks {
 }
 
 /// How urgently an acknowledgement is owed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Owed {
     Nothing,
     By(Time),

@@ -150,15 +150,20 @@ impl Connection {
             self.timers.set(Timer::Rest, due);
             return;
         }
+        self.shrink();
+        self.rest_windows();
+        if self.standing.is_watched() {
+            self.timers.set(Timer::Rest, now + REST);
+        }
+    }
+
+    /// Gives back the memory that holds nothing.
+    pub(super) fn shrink(&mut self) {
         self.send.shrink();
         self.assembler.shrink();
         self.recovery.rest();
         self.outcome = Outcome::default();
-        self.rest_windows();
         self.account.rest(self.memory());
-        if self.standing.is_watched() {
-            self.timers.set(Timer::Rest, now + REST);
-        }
     }
 
     fn follow_verdict(&mut self, timer: Timer, verdict: Verdict) {

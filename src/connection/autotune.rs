@@ -17,6 +17,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::Connection;
 use crate::config::Config;
 use crate::time::Time;
@@ -57,7 +59,7 @@ pub(crate) const SMALL_WINDOW: u32 = 16 << 10;
 const SMALL_SEND_BUFFER: usize = 64 << 10;
 
 /// The receive window of one connection.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct WindowTuner {
     initial: u64,
     max: u64,

@@ -18,6 +18,8 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
 use super::handshake::Handshake;
 use super::{Connection, HEADER_BYTES, Phase};
 use crate::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAMS_QUEUED_MAX};
@@ -46,7 +48,7 @@ pub enum DatagramError {
 }
 
 /// Both queues of a connection, and what became of the datagrams.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Datagrams {
     /// The largest that the peer takes; 0: none.
     pub(super) peer_max: u16,
@@ -58,7 +60,7 @@ pub(super) struct Datagrams {
 }
 
 /// What became of the datagrams.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Counts {
     /// Sent.
     pub(super) sent: u64,
@@ -73,7 +75,7 @@ pub(super) struct Counts {
 }
 
 /// A queue that drops its oldest.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Queue {
     items: VecDeque<Box<[u8]>>,
     bytes: usize,
@@ -111,6 +113,11 @@ impl Queue {
 }
 
 impl Datagrams {
+    /// Whether none waits, in either direction.
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.items.is_empty() && self.arrived.items.is_empty()
+    }
+
     /// Bytes held.
     pub(super) fn memory(&self) -> usize {
         self.waiting.bytes + self.arrived.bytes

@@ -61,7 +61,7 @@ pub struct LastAck {
 }
 
 /// The events that wait to be polled: each kind at most once, so that nobody can make them pile up.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Pending {
     pub opened: Option<ConnectionId>,
     pub readable: bool,

@@ -23,7 +23,7 @@ const CLOCKS: usize = 8;
 pub(super) const PROVING_MAX: Duration = Duration::from_secs(30);
 
 /// How far the opening has come.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) enum Handshake {
     /// SYNs are sent, nothing was heard.
     SynSent(Box<SynSent>),
@@ -33,6 +33,7 @@ pub(super) enum Handshake {
         cookie: Box<[u8]>,
     },
     /// The peer was heard.
+    #[default]
     Done,
 }
 

@@ -5,12 +5,14 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::config::Keepalive;
 use crate::error::CloseReason;
 use crate::time::Time;
 
 /// What the silence of a peer means.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Idle {
     /// When anything valid last came from the peer.
     pub heard_at: Time,

@@ -4,6 +4,8 @@
 //! way. The sender knows when it is not: when it must stop until it hears something, and when acknowledgements
 //! get lost. Those that come alone carry numbers of their own, so their losses can be counted.
 
+use serde::{Deserialize, Serialize};
+
 /// Packets at the start of a connection that ask: slow start's first two rounds.
 const EAGER_PACKETS: u64 = 40;
 /// Packets in a flight whose last one asks. A lone request does not, so that the answer carries the
@@ -55,7 +57,7 @@ pub(super) struct Leaving {
 }
 
 /// Decides for each packet, and counts lost acknowledgements.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Imm {
     /// Packets since the last one that asked.
     since: u32,
@@ -63,7 +65,7 @@ pub(super) struct Imm {
 }
 
 /// How many acknowledgements the path loses, from the numbers of those that arrive.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct AckLoss {
     newest: u64,
     arrived: u64,

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::recovery::EcnState;
 
 /// The RFC 9293 s3.3.2 state that a connection's two halves amount to.
@@ -177,7 +179,7 @@ pub(crate) struct Load {
 }
 
 /// The counters that a connection keeps itself.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Counters {
     pub bytes_retransmitted: u64,
     pub packets_retransmitted: u64,

@@ -8,12 +8,14 @@
 //! Each half knows nothing of the other, so there is no state in which a FIN could be forgotten
 //! (RFC 9293 s3.6). The states of RFC 9293 s3.3.2 are computed from both, for people.
 
+use serde::{Deserialize, Serialize};
+
 use super::info::TcpState;
 use crate::error::PeerFault;
 use crate::wire::Offset;
 
 /// What becomes of the bytes that this side sends.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum SendHalf {
     /// The application may write.
     Open,
@@ -65,7 +67,7 @@ impl SendHalf {
 }
 
 /// What becomes of the bytes that the peer sends.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum RecvHalf {
     /// The peer may send.
     Open,
@@ -140,7 +142,7 @@ impl RecvHalf {
 }
 
 /// Which FIN came first, as far as this side can tell: the side whose FIN went first keeps TIME_WAIT.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) enum FinOrder {
     /// No FIN yet.
     #[default]

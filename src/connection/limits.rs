@@ -11,11 +11,13 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::recovery::Limit;
 use crate::time::Time;
 
 /// How long each limit held the sender back.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Spent {
     /// All of the sender's life: the rest beyond the following was spent sending, or waiting for the socket
     /// or for the proof of a new address.
@@ -31,7 +33,7 @@ pub(super) struct Spent {
 }
 
 /// The account of one sender.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Limits {
     /// From when on the present limit holds; `None` before the beginning and after the end.
     since: Option<Time>,

@@ -24,6 +24,8 @@ mod local;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::time::Time;
 use crate::wire::PacketNumber;
 
@@ -59,7 +61,7 @@ const LOST_LARGE_MAX: u8 = 16;
 const COOL_DOWN: Duration = Duration::from_secs(60);
 
 /// The datagram size in use, and what is known of larger ones.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Mtu {
     size: u16,
     /// The first size to try.
@@ -85,14 +87,14 @@ pub(super) struct Mtu {
 }
 
 /// A size that did not arrive.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Refused {
     size: u16,
     tries: u8,
 }
 
 /// Whether the size in use still passes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Doubt {
     None,
     /// A probe timeout expired since a packet of the size arrived; the probes of the first one begin with

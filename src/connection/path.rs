@@ -9,6 +9,8 @@ mod local;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::time::Time;
 use crate::wire::{Meta, PathMessage};
 
@@ -36,16 +38,17 @@ const SELDOM: Duration = Duration::from_secs(120);
 const SELDOM_PORT: Duration = Duration::from_secs(5);
 
 /// A remote address and the local one to reach it from.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Route {
     /// The peer's address.
+    #[serde(with = "super::packed::address")]
     pub remote: SocketAddr,
     /// The local address, on a socket bound to all.
     pub local_ip: Option<IpAddr>,
 }
 
 /// The path in use, and the one that may follow it.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Path {
     current: Route,
     change: Option<Box<Change>>,
@@ -59,7 +62,7 @@ pub(super) struct Path {
 }
 
 /// A change of path under examination.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Change {
     candidate: Route,
     old: Route,
@@ -76,7 +79,7 @@ struct Change {
     sent: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum ChangeKind {
     /// Same address, new port: already in use.
     Rebound,

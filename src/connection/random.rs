@@ -2,13 +2,14 @@
 
 use std::hash::Hasher;
 
+use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 /// The second half of the key; the first is the seed.
 const KEY: u64 = 0x6171_7565_6475_6374;
 
 /// A sequence of numbers that follows from its seed (C3).
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Random {
     seed: u64,
     count: u64,

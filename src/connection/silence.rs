@@ -14,6 +14,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::Connection;
 use crate::limits::DATAGRAM_MIN;
 use crate::time::{Time, Timer};
@@ -33,7 +35,7 @@ const SILENCE_LONG: Duration = Duration::from_millis(1_500);
 pub(super) const QUESTION_BYTES: usize = DATAGRAM_MIN / 2;
 
 /// What is known of the flow of data towards this side.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Silence {
     /// Data came, or the window opened for it.
     since: Time,

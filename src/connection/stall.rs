@@ -19,6 +19,8 @@ use crate::time::Time;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::autotune::SMALL_WINDOW;
 use super::budget::Account;
 
@@ -42,7 +44,7 @@ struct Progress {
 }
 
 /// Whether a connection that holds memory moves.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Standing {
     /// It holds nothing, or nobody has looked.
     Moves,
@@ -51,7 +53,7 @@ pub(super) enum Standing {
 }
 
 /// How far a connection had come, and how far it must come to count as moving.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Watch {
     /// No step was made since.
     since: Time,

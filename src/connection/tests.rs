@@ -8,6 +8,7 @@ mod datagrams;
 mod gather;
 mod hostile;
 mod opening;
+mod packed;
 mod sizes;
 mod succession;
 mod transfer;

@@ -2,6 +2,8 @@
 //!
 //! There are about a dozen kinds, so a linear scan is cheaper than any queue, and prints well.
 
+use serde::{Deserialize, Serialize};
+
 use crate::time::{Deadline, Time, Timer};
 
 /// The timers that are kept here. Loss, probe and delayed-acknowledgement deadlines are computed by their
@@ -26,7 +28,7 @@ const KINDS: [Timer; 13] = [
 const STOPPED: Time = Time::MAX;
 
 /// The timers of one connection.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Timers {
     slots: [Time; KINDS.len()],
 }

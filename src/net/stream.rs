@@ -221,6 +221,7 @@ impl Stream {
         let mut state = self.cell().lock();
         let now = state.now(runtime::now());
         let mut info = state.connection.info(now);
+        state.doze();
         info.socket_drops = self.cell().port.drops();
         info
     }

@@ -17,6 +17,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::congestion::RateSample;
 use crate::time::Time;
 use crate::wire::PacketNumber;
@@ -25,7 +27,7 @@ use super::report::Limit;
 use super::sent_packets::Snapshot;
 
 /// The sampler of one path.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Delivery {
     /// Bytes ever acknowledged.
     delivered: u64,

@@ -24,6 +24,8 @@
     clippy::as_conversions
 )]
 
+use serde::{Deserialize, Serialize};
+
 use crate::wire::{EcnCounts, PacketNumber};
 
 /// Packets that a test marks; as many lost in a row are no accident (RFC 9000 A.4).
@@ -33,7 +35,7 @@ const TEST_PACKETS: u8 = 10;
 const HOPELESS_PACKETS: u8 = 64;
 
 /// How far the trust in a path's ECN goes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum EcnState {
     /// Nothing is marked: the peer counts no marks, or the congestion control answers none.
     #[default]
@@ -82,7 +84,7 @@ pub struct EcnReport {
 /// assert_eq!(ecn.on_ack(&report), 1, "one packet met congestion");
 /// assert_eq!(ecn.state(), EcnState::Capable);
 /// ```
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct EcnValidation {
     state: EcnState,
     /// The counts that were compared last.

@@ -9,6 +9,8 @@
 //! transmission has a number of its own, so a late acknowledgement proves that this very copy arrived: the
 //! count of mistakes is exact, and nothing is guessed from "few losses".
 
+use serde::{Deserialize, Serialize};
+
 use crate::congestion::Cause;
 use crate::wire::PacketNumber;
 
@@ -16,7 +18,7 @@ use crate::wire::PacketNumber;
 const NOT_YET: PacketNumber = PacketNumber::new(u64::MAX);
 
 /// What was declared lost since the last reduction, and how much of it was a mistake.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Episode {
     /// The first packet declared lost in it.
     first: PacketNumber,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::reorder::Threshold;
 use super::sent_packets::Oldest;
 use crate::time::Time;
@@ -52,12 +54,12 @@ pub(super) fn lost_at(packet: Oldest, overtaken_by: u64, age: Duration) -> Optio
 
 /// The latest packets lost one after the other, none between them acknowledged: long enough a run is
 /// persistent congestion (RFC 9002 s7.6.2).
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LostRun {
     span: Option<Span>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Span {
     first: PacketNumber,
     next: PacketNumber,

@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::congestion::initial_window;
 use crate::limits::{BATCH_BYTES_MAX, BURST_SEGMENTS};
 use crate::time::Time;
@@ -53,7 +55,7 @@ const BYTE: i64 = 1_000_000_000;
 /// let next = pacer.ready_at(Time::ZERO, 1_000, u64::MAX);
 /// assert_eq!(next, Some(Time::from_millis(2)));
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pacer {
     /// Bytes a second; 0 for no pacing.
     rate: u64,

@@ -7,8 +7,10 @@
 //! Invariant: of what was sent, no more than was delivered and one datagram for each safe acknowledgement
 //! (RFC 9937 s5, the conservation and the slow-start reduction bound).
 
+use serde::{Deserialize, Serialize};
+
 /// One reduction of the window, in bytes of datagrams. The names in brackets are those of RFC 9937 s6.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Reduction {
     /// What shall be in flight at the end (`ssthresh`).
     target: u64,

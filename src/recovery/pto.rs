@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::rtt::{GRANULARITY, RttEstimator};
 use crate::limits::BACKOFF_MAX;
 use crate::time::Time;
@@ -24,7 +26,7 @@ pub(super) fn timeout(rtt: &RttEstimator, delay: Duration) -> Duration {
 /// What is sent does not put it off for ever: the oldest packet in flight is acknowledged in its time, too, or there is
 /// silence (RFC 6298 s5.1, s5.3; RFC 9002 s6.2.1 starts anew with every packet). A window of two round trips would
 /// otherwise be sent to its end before anybody asks why nothing comes back.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProbeTimer {
     /// When it was armed last, by whatever.
     armed_at: Time,

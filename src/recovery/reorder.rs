@@ -17,6 +17,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::rtt::{GRANULARITY, RttEstimator};
 use crate::wire::PacketNumber;
 
@@ -30,7 +32,7 @@ const QUARTERS_MAX: u32 = 4;
 const PERSIST: u8 = 16;
 
 /// What is known of the order in which the path delivers.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Reordering {
     /// A packet arrived after one that was sent later, or was thought lost and was not.
     seen: bool,

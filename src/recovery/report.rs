@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::EcnState;
 use crate::time::Time;
 use crate::wire::{Offset, PacketNumber, range_len};
@@ -106,7 +108,7 @@ pub enum Admission {
 }
 
 /// What keeps a sender from sending more.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Limit {
     /// It has nothing to send: no new data, nothing lost to repeat.
     Application,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::time::Time;
 
 /// The granularity G that variance and loss thresholds never go below (RFC 9002 s6.1.2, kGranularity).
@@ -32,7 +34,7 @@ const MIN_RTT_WINDOW: Duration = Duration::from_secs(300);
 /// assert_eq!(rtt.srtt(), Some(Duration::from_millis(80)));
 /// assert_eq!(rtt.rttvar(), Duration::from_millis(40));
 /// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RttEstimator {
     /// `None` before the first sample.
     estimate: Option<Estimate>,
@@ -41,7 +43,7 @@ pub struct RttEstimator {
 
 /// The smallest of the samples of a window of time. Time goes on in steps of half a window: what is kept is
 /// the smallest sample of the present half and that of the half before.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Smallest {
     /// When the present half began; `None` before the time was told.
     began: Option<Time>,
@@ -49,7 +51,7 @@ struct Smallest {
     before: Option<Duration>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Estimate {
     latest: Duration,
     srtt: Duration,

@@ -21,6 +21,8 @@ mod batches;
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 
+use serde::{Deserialize, Serialize};
+
 use super::{Contents, SentPacket};
 use crate::time::Time;
 use crate::wire::{Offset, PacketNumber, range_len};
@@ -53,7 +55,7 @@ const REMEMBERED_WHEN_QUIET: usize = 256;
 /// assert_eq!(sizes, [1200]);
 /// assert_eq!(sent.oldest_tracked(), first.next());
 /// ```
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct SentPackets {
     slots: VecDeque<Slot>,
     batches: Batches,
@@ -68,7 +70,7 @@ pub struct SentPackets {
 }
 
 /// What is known of one number.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Slot {
     /// In flight, or lost and remembered.
     Tracked(Record),
@@ -80,7 +82,7 @@ enum Slot {
 }
 
 /// 24 bytes for each packet.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Record {
     /// The first byte of the stream that it carried.
     start: Offset,
@@ -99,7 +101,7 @@ struct Record {
 }
 
 /// Packets declared lost at the same time.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Losses {
     /// The newest of them.
     through: PacketNumber,

@@ -10,6 +10,7 @@
 
 use std::hash::Hasher;
 
+use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use crate::wire::PacketNumber;
@@ -18,7 +19,7 @@ use crate::wire::PacketNumber;
 const KEY: u64 = 0x736b_6970_6e75_6d62;
 
 /// The number left out last, and when the next one is due.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Skips {
     seed: u64,
     /// Places drawn so far.
@@ -27,7 +28,7 @@ pub(super) struct Skips {
 }
 
 /// The next number to be left out, or the last one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Place {
     /// From this number on the next one may be left out.
     Due(PacketNumber),

@@ -82,13 +82,6 @@ impl Recovery {
         }
     }
 
-    /// Nothing was sent for a while: memory is given back.
-    pub fn rest(&mut self) {
-        self.tell_sent();
-        self.untold = None;
-        self.sent.shrink();
-    }
-
     /// A packet is about to be noted: everything is kept as it is before the first one of a batch.
     pub(super) fn keep_before(&mut self) {
         let mut untold = self.untold.take().unwrap_or_default();

@@ -4,10 +4,12 @@
 //! Everything is noted by packet number, when packets leave: once their acknowledgements come, every
 //! window looks wide.
 
+use serde::{Deserialize, Serialize};
+
 use crate::wire::PacketNumber;
 
 /// How the sender uses its window, round by round.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Usage {
     /// The newest packet in flight when the window was full last. Packets above were sent with room to
     /// spare: their arrival does not show that a wider window would have been used.

@@ -3,6 +3,7 @@
 //! Whoever changes the connection drains it before he lets go: sends what it wants to send, on his own
 //! thread, tells the waiters, and moves its deadline. So a write needs no other thread to leave.
 
+mod berth;
 mod drain;
 
 use std::net::SocketAddr;
@@ -23,6 +24,7 @@ use crate::endpoint::Handle;
 use crate::error::{CloseReason, ResetCode};
 use crate::time::Time;
 use crate::trace::Tracer;
+use berth::Berth;
 pub(crate) use drain::News;
 
 /// Bytes that a waiting thread takes before the connection is drained: a message, not a part of a flow.
@@ -55,7 +57,7 @@ pub(crate) struct Cell {
 /// What the mutex guards.
 #[derive(Debug)]
 pub(crate) struct CellState {
-    pub(crate) connection: Connection,
+    pub(crate) connection: Berth,
     pub(crate) options: Options,
     /// Why the connection failed, if it did; reported or not.
     pub(crate) failure: Option<CloseReason>,
@@ -132,7 +134,7 @@ impl Cell {
             shard,
             crossing: None,
             state: Mutex::new(CellState {
-                connection,
+                connection: Berth::new(connection),
                 options: Options::default(),
                 failure: None,
                 latest: Time::ZERO,
@@ -240,6 +242,7 @@ impl Cell {
         until: Option<Time>,
     ) -> (MutexGuard<'s, CellState>, bool) {
         if waiting.standing() == Standing::Follows {
+            state.doze();
             return self.waiters(side).wait(state, until);
         }
         if until.is_some_and(|until| until <= clock::now()) {
@@ -384,6 +387,11 @@ impl CellState {
     pub(crate) fn now(&mut self, now: Time) -> Time {
         self.latest = self.latest.max(now);
         self.latest
+    }
+
+    /// Packs the connection again if it was unpacked for a look alone.
+    pub(crate) fn doze(&mut self) {
+        self.connection.doze(self.latest);
     }
 
     /// Whether a deadline of the connection has come.

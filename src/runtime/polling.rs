@@ -21,7 +21,8 @@ impl Cell {
         cx: &mut Context<'_>,
         mut attempt: impl FnMut(&mut CellState) -> Option<T>,
     ) -> Poll<Result<T, Blocked>> {
-        let enter = |_: &CellState| {
+        let enter = |state: &mut CellState| {
+            state.doze();
             for (side, seat) in seats {
                 self.waiters(*side).tasks.enter(seat, cx.waker());
             }
@@ -57,7 +58,7 @@ impl Cell {
     fn try_here<T>(
         self: &Arc<Self>,
         attempt: &mut impl FnMut(&mut CellState) -> Option<T>,
-        or_else: impl FnOnce(&CellState),
+        or_else: impl FnOnce(&mut CellState),
     ) -> Option<Result<T, Blocked>> {
         let mut state = self.lock();
         if state.orphaned {
@@ -65,7 +66,7 @@ impl Cell {
         }
         let Some(answer) = attempt(&mut state) else {
             self.remember_to_try_again(&mut state);
-            or_else(&state);
+            or_else(&mut state);
             return None;
         };
         self.conclude(state);

@@ -197,6 +197,10 @@ impl Sim {
         }
         let clock = self.clock(host);
         let occupied = &mut self.connections[key];
+        // On real sockets it may have waited packed: every scenario shows that nothing is lost by that.
+        if let Some(idle) = occupied.connection.take_if(|it| it.idle_since().is_some()) {
+            occupied.connection = Some(idle.pack().unpack());
+        }
         let Some(connection) = &mut occupied.connection else {
             return;
         };

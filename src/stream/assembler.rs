@@ -15,6 +15,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::limits::{CHUNK_BYTES, GAPS_MAX};
 use crate::range_set::RangeSet;
@@ -45,9 +46,10 @@ const COPIED_MAX: usize = 64 << 10;
 /// assert_eq!(&buf[..len], b"hello world");
 /// # Ok::<(), aqueduct::stream::AssemblerError>(())
 /// ```
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Assembler {
     tiles: Tiles,
+    #[serde(skip)]
     linked: Linked,
     read_offset: Offset,
     /// Bytes below it that nobody has read.

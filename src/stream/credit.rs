@@ -6,6 +6,8 @@
 //! Both sides keep out of the silly window (RFC 9293 s3.8.6.2): the receiver does not offer crumbs, and the
 //! sender does not send into them. Data that no window holds back is never delayed here.
 
+use serde::{Deserialize, Serialize};
+
 use crate::wire::{Offset, Window};
 
 /// How far the peer lets us send. The right edge never moves back.
@@ -19,7 +21,7 @@ use crate::wire::{Offset, Window};
 /// assert!(!credit.update(Offset::new(600), Window::new(10)), "a smaller window is ignored");
 /// assert_eq!(credit.limit(), Offset::new(1_600));
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SendCredit {
     limit: Offset,
     largest_window: u64,
@@ -74,7 +76,7 @@ impl SendCredit {
 /// assert_eq!(credit.advertise(Offset::new(100), 1_400), Offset::new(10_000), "100 are not worth it");
 /// assert_eq!(credit.advertise(Offset::new(1_400), 1_400), Offset::new(11_400));
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecvCredit {
     window: u64,
     edge: Offset,

@@ -12,6 +12,7 @@ use std::fmt;
 use std::ops::Range;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::range_set::RangeSet;
 use crate::stream::store::Store;
@@ -35,9 +36,11 @@ const IDLE_BYTES_MAX: usize = 2_048;
 /// assert_eq!(buffer.on_acked(range), 5);
 /// assert_eq!(buffer.snd_una(), Offset::new(5));
 /// ```
+#[derive(Serialize, Deserialize)]
 pub struct SendBuffer {
     capacity: usize,
     /// The bytes `snd_una..end`.
+    #[serde(skip)]
     bytes: Store,
     snd_una: Offset,
     snd_nxt: Offset,

@@ -13,6 +13,8 @@
 use std::collections::VecDeque;
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::limits::CHUNK_BYTES;
 use crate::wire::Offset;
 
@@ -28,15 +30,17 @@ const SPARE_MAX: usize = 512;
 type Chunk = Box<[u8; CHUNK_BYTES]>;
 
 /// The chunks of one stream, from the first that holds unread bytes.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Tiles {
     /// Where the first chunk begins; a multiple of `CHUNK_BYTES`.
     base: Offset,
+    #[serde(skip)]
     chunks: VecDeque<Option<Chunk>>,
     /// Chunks in `chunks`.
     held: usize,
     /// The most that `held` was since the memory was given back.
     held_max: usize,
+    #[serde(skip)]
     spare: Vec<Chunk>,
 }
 

@@ -23,13 +23,15 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::decode::Reader;
 use super::layout::{ACK_LEN, DELAY_UNIT, RANGE_LEN, ack_flag};
 use super::{DecodeError, Ecn, Offset, PacketNumber, TruncatedNumber, Window};
 use crate::limits::ACK_RANGES_DECODE_MAX;
 
 /// Cumulative counts of numbered packets by ECN mark, modulo 2^32.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct EcnCounts {
     /// Packets that arrived with ECT(0).
     pub ect0: u32,

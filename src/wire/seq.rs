@@ -7,8 +7,10 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
+
 /// A position in the byte stream of one direction, from 0.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Offset(u64);
 
 impl Offset {
@@ -65,7 +67,7 @@ pub fn range_len(range: &Range<Offset>) -> usize {
 }
 
 /// The number of a datagram, never used twice in one direction of a connection.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct PacketNumber(u64);
 
 impl PacketNumber {
@@ -166,7 +168,7 @@ impl TruncatedNumber {
 }
 
 /// The name that the receiver of packets gave to a connection: 64 random bits, never 0.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ConnectionId(NonZeroU64);
 
 impl ConnectionId {

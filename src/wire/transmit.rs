@@ -2,10 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use serde::{Deserialize, Serialize};
+
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DATAGRAMS_MAX};
 
 /// The ECN field of an IP packet that is not Not-ECT (RFC 3168 s5).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Ecn {
     /// ECT(0).
     Ect0,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 /// Nanoseconds in a second.
 const SECOND: u128 = 1_000_000_000;
 
@@ -34,7 +36,7 @@ fn saturate(value: u128) -> u64 {
 }
 
 /// Numbers that follow from a seed (SplitMix64): for what only must not be in step with other flows.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Random(u64);
 
 impl Random {

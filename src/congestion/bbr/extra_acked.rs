@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::arithmetic::carried;
 use crate::time::Time;
 
@@ -11,7 +13,7 @@ const FILTER_ROUNDS: u64 = 10;
 const SLOTS: usize = 10;
 
 /// The estimate of aggregation, bytes.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ExtraAcked {
     interval_start: Option<Time>,
     /// Bytes acknowledged since.

@@ -1,6 +1,8 @@
 //! Is the pipe full? (Section 5.3.1.2.) It is when three rounds of trying did not raise the rate by a
 //! quarter. Rounds that the application limited tried nothing.
 
+use serde::{Deserialize, Serialize};
+
 use super::arithmetic::percent;
 
 /// Growth that says that there is more to be had, hundredths.
@@ -14,7 +16,7 @@ const ROUNDS_WITH_QUEUE: u8 = 2;
 const LEAST_GROWTH: u64 = 110;
 
 /// The estimator.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct FullPipe {
     /// The pipe was full at some time.
     pub(super) full_bw_reached: bool,

@@ -1,6 +1,8 @@
 //! How much in flight the path has ever borne (sections 5.3.3.5 and 5.5.10.2): learned from probes that
 //! lost too much, raised by probes that did not.
 
+use serde::{Deserialize, Serialize};
+
 use super::arithmetic::{UNBOUNDED, percent};
 
 /// `Headroom`: what a cruising flow leaves to others, hundredths.
@@ -9,7 +11,7 @@ pub(super) const HEADROOM: u64 = 15;
 const DOUBLINGS_MAX: u32 = 30;
 
 /// The long-term bound, bytes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LongTerm {
     /// Unbounded until a probe went too far.
     pub(super) inflight_longterm: u64,

@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::Rs;
 use super::arithmetic::part;
 use crate::congestion::LostPacket;
@@ -17,7 +19,7 @@ const MEMORY: (u64, u64) = (7, 8);
 const QUEUE_MIN: Duration = Duration::from_millis(1);
 
 /// The present loss round.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LossRound {
     /// Something was lost in it.
     pub(super) is_loss_in_round: bool,
@@ -41,7 +43,7 @@ pub(super) struct LossRound {
 }
 
 /// Bytes of the rounds before, the older the less.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct History {
     lost: u64,
     all: u64,

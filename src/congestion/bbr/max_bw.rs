@@ -1,7 +1,9 @@
 //! The largest delivery rate of this and the last bandwidth-probing cycle (sections 5.5.2 to 5.5.6).
 
+use serde::{Deserialize, Serialize};
+
 /// A maximum over two cycles. Rates are bytes a second.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MaxBwFilter {
     current: u64,
     previous: u64,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::time::Time;
 
 /// `ProbeRTTInterval`: the flow makes room to measure so often.
@@ -16,14 +18,14 @@ const MIN_RTT_FILTER_LEN: u32 = 2;
 const SAME_SHARE: u32 = 32;
 
 /// A measurement, and when it was made.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Stamped {
     rtt: Duration,
     at: Time,
 }
 
 /// Both filters.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MinRtt {
     /// Of ten seconds.
     min: Option<Stamped>,

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::arithmetic::{part, percent};
 use super::short_term::BETA;
 use super::undo::Interrupted;
@@ -27,7 +29,7 @@ const QUEUE_SHARE: u32 = 8;
 const QUEUE_MIN: Duration = Duration::from_millis(1);
 
 /// What the acknowledgements at hand tell: those of a probe come a round trip after it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum AckPhase {
     /// Nothing of a probe.
     Init,
@@ -42,7 +44,7 @@ enum AckPhase {
 }
 
 /// Where the flow is in its cycle.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Cycle {
     ack_phase: AckPhase,
     /// When the cycle began.

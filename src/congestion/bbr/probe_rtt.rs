@@ -4,6 +4,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Bbr, Rs, State};
 use crate::time::Time;
 
@@ -13,7 +15,7 @@ const PROBE_RTT_DURATION: Duration = Duration::from_millis(200);
 pub(super) const PROBE_RTT_CWND_GAIN: u64 = 50;
 
 /// The measurement that runs.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProbeRtt {
     /// What the path carried when it began, bytes a second: less than the model says where it has just become slower. Half
     /// a pipe of the old rate would keep a queue there, and be measured with it.

@@ -1,8 +1,10 @@
 //! Round trips counted in packets (section 5.5.1): one ends when a packet is acknowledged that was sent
 //! after its beginning. Clocks would run on while the application is silent; this does not.
 
+use serde::{Deserialize, Serialize};
+
 /// The count of round trips.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Rounds {
     /// Round trips so far.
     pub(super) round_count: u64,

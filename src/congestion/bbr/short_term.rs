@@ -1,6 +1,8 @@
 //! What the path carries at the moment (section 5.5.10.3): lowered round by round while packets are lost,
 //! forgotten before the next probe.
 
+use serde::{Deserialize, Serialize};
+
 use super::Rs;
 use super::arithmetic::{UNBOUNDED, percent};
 
@@ -11,7 +13,7 @@ pub(super) const BETA: u64 = 70;
 const DRAINING: u64 = 90;
 
 /// The short-term bounds and what they follow.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ShortTerm {
     /// Bytes a second.
     pub(super) bw_shortterm: u64,

@@ -1,9 +1,11 @@
 //! What to go back to when losses prove to be none (section 5.5.11).
 
+use serde::{Deserialize, Serialize};
+
 use super::{Bbr, State};
 
 /// A search that losses ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Interrupted {
     /// Startup.
     Startup,
@@ -12,7 +14,7 @@ pub(super) enum Interrupted {
 }
 
 /// The state before the losses of an episode.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Undo {
     /// What its losses have ended since.
     interrupted: Option<Interrupted>,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::super::cube_root::cube_root;
 
 /// C is 4/10 datagrams a second cubed (RFC 9438 s5).
@@ -15,7 +17,7 @@ const SECOND: u128 = 1_000_000_000;
 const DISTANCE_MAX: u128 = 1 << 42;
 
 /// The window that CUBIC aims at, as a function of the time since congestion avoidance began.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Curve {
     /// Bytes at its flat middle.
     w_max: u64,

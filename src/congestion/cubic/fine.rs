@@ -1,10 +1,12 @@
 //! Bytes with a fraction: what an acknowledgement adds to a window is often less than a byte, and all of it counts.
 
+use serde::{Deserialize, Serialize};
+
 /// Bits of the fraction.
 const FRACTION_BITS: u32 = 32;
 
 /// A count of bytes in steps of 2^-32.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Fine(u128);
 
 impl Fine {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::congestion::AckSample;
 use crate::time::Time;
 
@@ -11,7 +13,7 @@ const SAMPLES_MIN: u32 = 8;
 const SPAN_DIVISOR: u32 = 8;
 
 /// A run of round trips, empty at first.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Run {
     began: Time,
     samples: u32,

@@ -6,6 +6,8 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
 use crate::limits::BATCH_BYTES_MAX;
 use crate::time::Time;
 
@@ -13,7 +15,7 @@ use crate::time::Time;
 pub(super) const BATCHES_KEPT: usize = 64;
 
 /// What the sender knew when a batch left (draft-ietf-ccwg-bbr, "Per-packet (P) state").
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     /// When the batch left.
     pub sent_at: Time,
@@ -51,7 +53,7 @@ pub(in crate::recovery) struct Mark {
 }
 
 /// The snapshots of all tracked packets, oldest first.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Batches {
     ring: VecDeque<Snapshot>,
     /// The index of `ring[0]`, counted from the first batch on; wraps around.

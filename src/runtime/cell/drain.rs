@@ -78,8 +78,8 @@ impl Cell {
             state.connection.handle_timeout(now);
         }
         state.touched = news.more;
-        self.move_deadline(&mut state, &mut news);
         state.write_trace();
+        self.move_deadline(&mut state, &mut news);
         // Waiters are counted under the lock, and woken after it: they need it at once.
         let readers = news.readers && self.readers.any();
         let writers = news.writers && self.writers.any();
@@ -180,8 +180,12 @@ impl Cell {
         }
     }
 
+    /// Tells the shard when to look again: for a timer of the connection, or to pack it. If that time has come, it is packed.
     fn move_deadline(&self, state: &mut CellState, news: &mut News) {
-        let deadline = state.connection.poll_timeout().map(rounded);
+        let timer = state.connection.poll_timeout().map(rounded);
+        let packing = state.connection.doze(state.latest);
+        let packing = packing.map(Time::next_millisecond);
+        let deadline = timer.into_iter().chain(packing).min();
         if deadline != state.deadline && !state.closed {
             state.deadline = deadline;
             news.wake_loop = self.shard.timers().set(self.handle, deadline);

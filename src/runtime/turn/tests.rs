@@ -1,5 +1,6 @@
 //! Turns taken by hand, over sockets of this machine, at times of the test's choice.
 
+mod idle;
 mod room;
 
 use std::net::UdpSocket;

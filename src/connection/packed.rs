@@ -1,0 +1,118 @@
+//! An idle connection in a fraction of its memory.
+//!
+//! A connection is some three hundred numbers of eight or sixteen bytes, most of them small or absent. While it holds no
+//! data they can stand as integers of variable length, and its empty buffers need not stand at all.
+//!
+//! Invariant: nothing is lost. A field that serde skips is carried beside the numbers, or [`Connection::idle_since`]
+//! makes sure that it has its default. The peer sees nothing of it.
+
+use std::sync::Arc;
+
+use super::budget::Account;
+use super::event::Pending;
+use super::handshake::Handshake;
+use super::opening::Rendezvous;
+use super::{Connection, Phase};
+use crate::config::Config;
+use crate::time::Time;
+
+/// Bytes into which a connection is packed without a second allocation, whatever its controller.
+const USUAL_BYTES_MAX: usize = 1_024;
+
+/// A connection that is idle, in about 500 bytes. Its deadline stands: unpack it for that, as for any other input.
+///
+/// ```
+/// use aqueduct::connection::{Connection, Packed};
+///
+/// enum Slot {
+///     Awake(Box<Connection>),
+///     Asleep(Packed),
+/// }
+///
+/// fn put_away(connection: Connection) -> Slot {
+///     match connection.idle_since() {
+///         Some(_) => Slot::Asleep(connection.pack()),
+///         None => Slot::Awake(Box::new(connection)),
+///     }
+/// }
+/// ```
+#[derive(Debug)]
+pub struct Packed {
+    numbers: Box<[u8]>,
+    config: Arc<Config>,
+    account: Account,
+    rendezvous: Option<Box<Rendezvous>>,
+}
+
+impl Connection {
+    /// When the peer was heard last, if the connection may be packed: it is open, holds no data, owes and awaits no
+    /// acknowledgement, and has no event. One that is traced, or has a controller of the user's, never may.
+    pub fn idle_since(&self) -> Option<Time> {
+        let is_idle = self.send.snd_una() == self.send.end()
+            && !self.acks.is_owed()
+            && self.assembler.read_offset() == self.assembler.highest()
+            && self.datagrams.is_empty()
+            && !self.is_in_flight()
+            && self.phase == Phase::Open
+            && matches!(self.handshake, Handshake::Done)
+            && self.pending == Pending::default()
+            && self.recovery.may_pack();
+        is_idle.then_some(self.idle.heard_at)
+    }
+
+    /// Packs a connection that is idle.
+    ///
+    /// # Panics
+    /// If [`Connection::idle_since`] says that it is not.
+    pub fn pack(mut self) -> Packed {
+        assert!(self.idle_since().is_some(), "only what is idle is packed");
+        self.shrink();
+        let numbers = postcard::to_extend(&self, Vec::with_capacity(USUAL_BYTES_MAX))
+            .expect("an idle connection is nothing but numbers");
+        Packed {
+            // A copy: to shrink the vector would leave a hole behind each connection.
+            numbers: numbers.as_slice().into(),
+            config: self.config,
+            account: self.account,
+            rendezvous: self.rendezvous,
+        }
+    }
+}
+
+impl Packed {
+    /// The connection as it was.
+    pub fn unpack(self) -> Connection {
+        let mut connection: Connection =
+            postcard::from_bytes(&self.numbers).expect("nobody but `pack` has written them");
+        let choice = self.config.congestion().clone();
+        connection.recovery.on_unpacked(choice);
+        connection.config = self.config;
+        connection.account = self.account;
+        connection.rendezvous = self.rendezvous;
+        connection
+    }
+}
+
+/// A whole socket address: serde's own form forgets the scope, without which an address of a link leads nowhere.
+pub(super) mod address {
+    use std::net::SocketAddr;
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(address: &SocketAddr, to: S) -> Result<S::Ok, S::Error> {
+        match address {
+            SocketAddr::V4(_) => (address, 0, 0),
+            SocketAddr::V6(v6) => (address, v6.flowinfo(), v6.scope_id()),
+        }
+        .serialize(to)
+    }
+
+    pub(crate) fn deserialize<'d, D: Deserializer<'d>>(from: D) -> Result<SocketAddr, D::Error> {
+        let (mut address, flowinfo, scope_id) = Deserialize::deserialize(from)?;
+        if let SocketAddr::V6(v6) = &mut address {
+            v6.set_flowinfo(flowinfo);
+            v6.set_scope_id(scope_id);
+        }
+        Ok(address)
+    }
+}

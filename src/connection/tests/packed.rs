@@ -1,0 +1,92 @@
+//! Connections that are packed whenever they may be, beside twins that never are.
+
+use super::*;
+use crate::congestion::{Congestion, NewReno};
+
+const ALGORITHMS: [Congestion; 4] = [
+    Congestion::Auto,
+    Congestion::Bbr,
+    Congestion::Cubic,
+    Congestion::NewReno,
+];
+const OF_A_LINK: [&str; 2] = ["[fe80::1%7]:1000", "[fe80::2%7]:2000"];
+
+/// The connection after it was packed and unpacked, if it is idle; each of its fields is as it was.
+fn repacked(mut connection: Connection, count: &mut usize) -> Connection {
+    if connection.idle_since().is_none() {
+        return connection;
+    }
+    *count += 1;
+    connection.shrink();
+    let before = format!("{connection:?}");
+    let after = connection.pack().unpack();
+    assert_eq!(format!("{after:?}"), before);
+    after
+}
+
+/// Messages both ways with pauses between them, of which a packet in eleven is lost; all datagrams.
+fn dialogue(
+    mut pair: Pair,
+    mut between: impl FnMut(Connection) -> Connection,
+) -> Vec<(Time, bool, Vec<u8>)> {
+    pair.settle();
+    pair.fate = Box::new(|number, _, _| number % 11 != 3);
+    let mut offset = 0;
+    for len in [1, 3_000, 100_000, 7, 40_000] {
+        let (there, back) = (bytes_of(1, offset, len), bytes_of(2, offset, len));
+        assert_eq!(pair.client.write(&there), Ok(len));
+        assert_eq!(pair.server().write(&back), Ok(len));
+        let (mut asked, mut answered) = (Vec::new(), Vec::new());
+        for _ in 0..500 {
+            pair.run_for(ONE_WAY);
+            asked.extend(read_all(pair.server()));
+            answered.extend(read_all(&mut pair.client));
+            pair.client = between(pair.client);
+            pair.server = pair.server.map(&mut between);
+        }
+        assert!(asked == there && answered == back, "{len} bytes");
+        offset += crate::wire::len_u64(len);
+    }
+    pair.sent
+}
+
+#[test]
+fn a_connection_that_was_packed_sends_what_its_twin_does() {
+    for congestion in ALGORITHMS {
+        for addresses in [[CLIENT, SERVER], OF_A_LINK] {
+            let pair =
+                || Pair::between(addresses, Config::new().with_congestion(congestion.clone()));
+            let mut count = 0;
+            let sent = dialogue(pair(), |connection| repacked(connection, &mut count));
+            assert!(count > 100, "{congestion:?} was packed {count} times");
+            assert!(sent == dialogue(pair(), |twin| twin), "{congestion:?}");
+        }
+    }
+}
+
+#[test]
+fn who_holds_data_is_not_idle() {
+    let mut pair = Pair::open(Config::new());
+    assert!(pair.client.idle_since().is_some());
+    pair.client.write(b"unsent, then unread").unwrap();
+    assert_eq!(pair.client.idle_since(), None);
+    pair.settle();
+    assert_eq!(pair.server().idle_since(), None);
+    read_all(pair.server());
+    pair.settle();
+    assert!(pair.server().idle_since().is_some());
+}
+
+#[test]
+fn what_is_more_than_numbers_is_never_idle() {
+    assert_eq!(Pair::new(Config::new()).client.idle_since(), None);
+
+    let own = Congestion::custom(|setup| Box::new(NewReno::new(setup.mtu)));
+    let custom = Pair::open(Config::new().with_congestion(own));
+    assert_eq!(custom.client.idle_since(), None);
+
+    let mut failed = Pair::open(Config::new());
+    failed.client.abort(ResetCode::ABORTED);
+    failed.settle();
+    assert_eq!(failed.server().idle_since(), None);
+}
