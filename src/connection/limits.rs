@@ -45,6 +45,9 @@ pub(super) struct Limits {
 impl Limits {
     /// From now on `limit` holds the sender back; the first call begins its life.
     pub(super) fn note(&mut self, now: Time, limit: Option<Limit>) {
+        if self.since.is_some() && self.limit == limit {
+            return;
+        }
         self.spent = self.spent(now);
         self.since = Some(now);
         self.limit = limit;

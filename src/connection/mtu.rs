@@ -200,7 +200,8 @@ impl Mtu {
         if self.doubt == Doubt::Asked {
             return Some(self.size);
         }
-        if now < self.again_at {
+        let is_little = supply.waiting < WORTHWHILE * u64::from(self.size) && !self.is_wanted;
+        if is_little || now < self.again_at {
             return None;
         }
         let size = self.within_reach(self.wanted()?, supply);

@@ -75,7 +75,14 @@ impl Timers {
 
     /// The earliest deadline.
     pub(super) fn next(&self) -> Option<Deadline> {
-        self.iter().min_by_key(|deadline| deadline.at)
+        let (mut first, mut at) = (0, STOPPED);
+        for (index, slot) in self.slots.iter().enumerate() {
+            if *slot < at {
+                (first, at) = (index, *slot);
+            }
+        }
+        let why = KINDS[first];
+        (at != STOPPED).then_some(Deadline { at, why })
     }
 
     /// Every deadline that is set.

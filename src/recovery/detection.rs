@@ -90,7 +90,7 @@ impl Recovery {
     /// When `on_timeout` must be called; `None` exactly when nothing ack-eliciting is in flight.
     pub fn deadline(&self) -> Option<Deadline> {
         let oldest = self.sent.oldest_in_flight()?;
-        let age = self.reordering.threshold(&self.rtt).age;
+        let age = || self.reordering.threshold(&self.rtt).age;
         Some(
             match loss::lost_at(oldest, self.overtaken_by(oldest), age) {
                 Some(at) => Deadline {

@@ -23,7 +23,7 @@ pub(super) enum Verdict {
 /// than newer ones.
 pub(super) fn judge(now: Time, packet: Oldest, overtaken_by: u64, threshold: Threshold) -> Verdict {
     let too_far = is_too_far(overtaken_by, threshold);
-    let too_old = lost_at(packet, overtaken_by, threshold.age).is_some_and(|at| at <= now);
+    let too_old = lost_at(packet, overtaken_by, || threshold.age).is_some_and(|at| at <= now);
     if too_far || too_old {
         Verdict::Lost
     } else {
@@ -48,8 +48,12 @@ pub(super) fn trigger(overtaken_by: u64, threshold: Threshold) -> LossTrigger {
 }
 
 /// When a packet in flight is lost by its age; `None` while nothing sent after it was acknowledged.
-pub(super) fn lost_at(packet: Oldest, overtaken_by: u64, age: Duration) -> Option<Time> {
-    (overtaken_by > 0).then(|| packet.sent_at + age)
+pub(super) fn lost_at(
+    packet: Oldest,
+    overtaken_by: u64,
+    age: impl FnOnce() -> Duration,
+) -> Option<Time> {
+    (overtaken_by > 0).then(|| packet.sent_at + age())
 }
 
 /// The latest packets lost one after the other, none between them acknowledged: long enough a run is

@@ -89,17 +89,19 @@ impl ProbeTimer {
     ) -> Time {
         let patient = backed_off(timeout(rtt, max_ack_delay), self.count);
         let latest = self.heard_at.max(oldest) + patient;
-        let delay = if self.prompt {
-            Duration::ZERO
-        } else {
-            max_ack_delay
+        let awaited = match self.prompt {
+            true => backed_off(timeout(rtt, Duration::ZERO), self.count),
+            false => patient,
         };
-        latest.min(self.armed_at + backed_off(timeout(rtt, delay), self.count))
+        latest.min(self.armed_at + awaited)
     }
 }
 
 /// Twice as long with every timeout, up to a minute; a path slower than that keeps its own pace.
 fn backed_off(timeout: Duration, count: u32) -> Duration {
+    if count == 0 {
+        return timeout;
+    }
     let factor = 1_u32.checked_shl(count).unwrap_or(u32::MAX);
     let doubled = timeout.saturating_mul(factor);
     doubled.min(BACKOFF_MAX).max(timeout)
