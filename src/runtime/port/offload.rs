@@ -1,6 +1,8 @@
-//! Paths that refuse offloaded batches: for a while they get their datagrams one by one.
+//! Paths that refuse offloaded batches: for a while they get their datagrams one by one. With
+//! `AQUEDUCT_OFFLOAD=off` in the environment all paths do: for a device that takes batches and garbles them.
 
 use std::net::IpAddr;
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -13,9 +15,23 @@ pub(super) const OFFLOAD_PAUSE: Duration = Duration::from_secs(60);
 /// Paths without offload that are remembered; one more forgets the oldest, which is then tried again.
 pub(super) const OFFLOAD_PATHS_MAX: usize = 64;
 
+/// Whether the environment forbids offloaded batches.
+static IS_OFF: LazyLock<bool> =
+    LazyLock::new(|| match std::env::var("AQUEDUCT_OFFLOAD").as_deref() {
+        Ok("off") => true,
+        Ok("on") | Err(_) => false,
+        Ok(name) => {
+            tracing::warn!(name, "AQUEDUCT_OFFLOAD is on or off");
+            false
+        }
+    });
+
 impl Port {
     /// Whether this path gets no batches now.
     pub(super) fn is_paused(&self, now: Time, ip: IpAddr) -> bool {
+        if *IS_OFF {
+            return true;
+        }
         if !self.has_pauses.load(Ordering::Relaxed) {
             return false;
         }
