@@ -8,11 +8,14 @@
 //! tell the waiters. When nobody does, the shard's own thread does ([`background`]), asleep until a socket,
 //! a deadline or another thread wants something: what is idle costs no processor time.
 
+#[cfg_attr(any(not(target_os = "linux"), model), path = "runtime/no_alarm.rs")]
+mod alarm;
 mod background;
 mod backlog;
 mod batches;
 mod cell;
 mod clock;
+mod courtesy;
 mod crossing;
 mod deadlines;
 #[cfg(feature = "_tasks")]
@@ -37,7 +40,6 @@ mod shard;
 mod siblings;
 #[cfg(not(model))]
 mod slabs;
-mod sleep;
 mod socket;
 mod spin;
 #[cfg_attr(

@@ -28,7 +28,7 @@
 //! | `mailbox.rs`: `take` leaves `woken` set, so that the next wake-up is none; or `wake` is none | `timeouts_end_…` |
 //! | `cell.rs`, `drain`: readers, or writers, are not woken | `many_wait_…`, `one_stream_…` |
 //! | `waiters.rs`, `any`: one waiter is overlooked | `many_wait_…`, `one_stream_…`, `who_accepts_…` |
-//! | `backlog.rs`, `push`: who accepts is not woken | `who_accepts_…` |
+//! | `backlog.rs`, `announce`: who accepts is not woken | `who_accepts_…` |
 //! | `Drop` of `Waiting`: who asked and gives up leaves `asked` set | `who_asks_…` |
 //! | `cell.rs`, `wait_as`: nobody knows that this connection's thread sleeps in the poll | `a_shutdown_…` |
 //! | `shard.rs`, `hurry`: an earlier deadline does not wake the loop | `the_background_…` |

@@ -16,7 +16,7 @@ pub(crate) fn prepare(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
     let waker = Waker::new(poll.registry(), WAKER)?;
     let registry = poll.registry().try_clone()?;
     let shard = Arc::new(Shard::new(endpoint, registry, Mailbox::new(waker)));
-    shard.baton.begin(Turns::new(shard.clone(), poll));
+    shard.baton.begin(Turns::new(shard.clone(), poll)?);
     Ok(shard)
 }
 

@@ -46,10 +46,14 @@ impl Backlog {
         }
     }
 
-    /// Adds a connection. The shard knows a backlog only while its listener lives.
+    /// Adds a connection, and wakes nobody yet. The shard knows a backlog only while its listener lives.
     pub(crate) fn push(&self, owner: Owner) {
         lock(&self.state).waiting.push_back(owner);
-        self.acceptors.wake_one();
+    }
+
+    /// So many were added: as many are woken.
+    pub(crate) fn announce(&self, count: usize) {
+        (0..count).for_each(|_| self.acceptors.wake_one());
     }
 
     /// Whether one more may wait.

@@ -17,19 +17,15 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use mio::unix::SourceFd;
-use nix::sys::time::TimeSpec;
-use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::{self, Handle};
 use tokio::task::yield_now;
 
 pub(crate) use super::nap::Nap;
-use super::platform::{Interest, Mutex, Registry, Token};
+use super::platform::Mutex;
 use super::shard::Shard;
 use super::turn::{Flow, Glance, Patience, Turns};
 use super::vigil::Vigil;
@@ -39,15 +35,11 @@ use crate::time::Time;
 
 /// Turns that one poll of the task takes before it lets other tasks run.
 const TURNS_PER_POLL: usize = 4;
-/// The token of the timer: no port has it.
-const TIMER: Token = Token(usize::MAX);
 /// Looks before a wait that found nothing, after which most are left out: where each answer is waited for, as in a
 /// ping-pong, a look costs a system call and never finds it.
 const DRY_LOOKS_MAX: u32 = 2;
 /// Of those that are left out, every so many-th is taken all the same.
 const DRY_LOOKS_PAUSE: u32 = 32;
-/// A timer is never set to nothing, which would stop it.
-const SOONEST: Duration = Duration::from_nanos(1);
 
 /// The shards that runtimes drive: of each runtime one of its own, and those of its endpoints.
 static DRIVEN: Mutex<Vec<(runtime::Id, Bond, Weak<Shard>)>> = Mutex::new(Vec::new());
@@ -156,13 +148,12 @@ impl Driver {
         reason = "its successor is unsafe to call; an owned descriptor keeps what that one asks for"
     )]
     fn new(shard: &Arc<Shard>, bond: Bond) -> io::Result<Self> {
-        let alarm = Alarm::new(&shard.registry)?;
         let epoll = AsyncFd::with_interest(
             shard.registry.as_fd().try_clone_to_owned()?,
             tokio::io::Interest::READABLE,
         )?;
         // Nobody else knows the shard yet.
-        let _ = shard.alarm.set(alarm);
+        let _ = shard.dry_looks.set(AtomicU32::new(0));
         shard.baton.begin_task();
         Ok(Driver {
             shard: shard.clone(),
@@ -261,18 +252,18 @@ impl Shard {
 
     /// Whether who finds nothing should look before it waits: seldom while such looks find nothing.
     pub(crate) fn is_look_due(&self) -> bool {
-        self.alarm.get().is_some_and(|alarm| {
-            let dry = alarm.dry_looks.load(Ordering::Relaxed);
+        self.dry_looks.get().is_some_and(|dry_looks| {
+            let dry = dry_looks.load(Ordering::Relaxed);
             dry < DRY_LOOKS_MAX || dry % DRY_LOOKS_PAUSE == 0
         })
     }
 
     /// Somebody found nothing and waits, or has looked and found what it waited for.
     pub(crate) fn on_look(&self, has_found: bool) {
-        if let Some(alarm) = self.alarm.get() {
-            let dry = alarm.dry_looks.load(Ordering::Relaxed);
+        if let Some(dry_looks) = self.dry_looks.get() {
+            let dry = dry_looks.load(Ordering::Relaxed);
             let dry = if has_found { 0 } else { dry.wrapping_add(1) };
-            alarm.dry_looks.store(dry, Ordering::Relaxed);
+            dry_looks.store(dry, Ordering::Relaxed);
         }
     }
 
@@ -310,7 +301,7 @@ impl Shard {
         (self.take_turns(turns), found)
     }
 
-    fn take_turns(self: &Arc<Self>, mut turns: Turns) -> Advance {
+    fn take_turns(self: &Arc<Self>, mut turns: Box<Turns>) -> Advance {
         for _ in 0..TURNS_PER_POLL {
             // It neither sleeps nor looks twice: the reactor waits.
             let mut passing = Patience {
@@ -325,10 +316,7 @@ impl Shard {
                 break;
             }
         }
-        let has_more = turns.has_more();
-        if !has_more {
-            self.set_alarm();
-        }
+        let has_more = turns.has_more() || !turns.set_alarm();
         let was_missed = self.baton.give_back_by_driver(turns);
         if has_more || was_missed {
             Advance::GoesOn
@@ -338,66 +326,11 @@ impl Shard {
     }
 
     /// The loop cannot go on, or has nothing left to serve.
-    fn stop(&self, turns: Turns) -> Advance {
+    fn stop(&self, turns: Box<Turns>) -> Advance {
         drop(turns);
         self.end();
         // For the task, if this is another's look into the sockets.
         self.mailbox.wake();
         Advance::Ended
-    }
-
-    /// Has the descriptor report the next deadline.
-    fn set_alarm(&self) {
-        let until = self.timers().sleep();
-        let (Some(alarm), Some(until)) = (self.alarm.get(), until) else {
-            return;
-        };
-        if let Err(error) = alarm.set(until) {
-            // Late is better than never: the task turns again at once until it succeeds.
-            tracing::warn!(%error, "a timer could not be set");
-            self.mailbox.wake();
-        }
-    }
-}
-
-/// A timer on the shard's `epoll` instance: as exact as the pacer needs, and no concern of the runtime's.
-#[derive(Debug)]
-pub(crate) struct Alarm {
-    timer: TimerFd,
-    /// When it rings; `Time::ZERO`: not.
-    at: Mutex<Time>,
-    /// Waits since a look before one found something.
-    dry_looks: AtomicU32,
-}
-
-/// Where a shard keeps its alarm.
-pub(crate) type AlarmSlot = OnceLock<Alarm>;
-
-impl Alarm {
-    fn new(registry: &Registry) -> io::Result<Self> {
-        let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
-        let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?;
-        let fd = std::os::fd::AsRawFd::as_raw_fd(&timer.as_fd());
-        registry.register(&mut SourceFd(&fd), TIMER, Interest::READABLE)?;
-        Ok(Alarm {
-            timer,
-            at: Mutex::new(Time::ZERO),
-            dry_looks: AtomicU32::new(0),
-        })
-    }
-
-    /// Rings at `until` at the latest. If it is set to ring before, it does, once, for nothing: deadlines mostly
-    /// move back, and that costs no system call then.
-    fn set(&self, until: Time) -> io::Result<()> {
-        let mut at = lock(&self.at);
-        let now = clock::now();
-        if *at > now && *at <= until {
-            return Ok(());
-        }
-        let after = TimeSpec::from_duration((until - now).max(SOONEST));
-        self.timer
-            .set(Expiration::OneShot(after), TimerSetTimeFlags::empty())?;
-        *at = until.max(now);
-        Ok(())
     }
 }

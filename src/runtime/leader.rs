@@ -47,8 +47,8 @@ pub(crate) struct Baton {
 
 #[derive(Debug)]
 struct State {
-    /// The turns, while nobody holds them.
-    turns: Option<Turns>,
+    /// The turns, while nobody holds them. Boxed: they change hands at every wait.
+    turns: Option<Box<Turns>>,
     holder: Holder,
     /// Somebody waits for the holder to let go.
     asked: bool,
@@ -121,7 +121,7 @@ impl Baton {
 
     /// The first to take turns starts with these.
     pub(crate) fn begin(&self, turns: Turns) {
-        lock(&self.state).turns = Some(turns);
+        lock(&self.state).turns = Some(Box::new(turns));
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -131,7 +131,7 @@ impl Baton {
     // --- the background thread --------------------------------------------------------------------
 
     /// Waits until the background thread is needed; `None` when the loop is to end.
-    pub(crate) fn take_for_background(&self) -> Option<Turns> {
+    pub(crate) fn take_for_background(&self) -> Option<Box<Turns>> {
         let mut state = self.lock();
         let (mut seen, mut same) = (state.leads, 0);
         loop {
@@ -170,7 +170,7 @@ impl Baton {
     }
 
     /// The background thread lets go.
-    pub(crate) fn give_back(&self, turns: Turns) {
+    pub(crate) fn give_back(&self, turns: Box<Turns>) {
         self.lock().put(turns);
         self.asking.notify_all();
     }
@@ -190,7 +190,7 @@ impl Baton {
     }
 
     /// The loop has ended: nobody leads any more. Returns the turns, to be dropped.
-    pub(crate) fn end(&self) -> Option<Turns> {
+    pub(crate) fn end(&self) -> Option<Box<Turns>> {
         let mut state = self.lock();
         state.ended = true;
         self.background.notify_one();
@@ -214,7 +214,7 @@ impl Baton {
 
     /// Takes the turns if nobody holds them or asks for them. Otherwise whoever lets go tells the task.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn take_for_driver(&self) -> Option<Turns> {
+    pub(crate) fn take_for_driver(&self) -> Option<Box<Turns>> {
         let mut state = self.lock();
         let is_free = state.driven && state.holder == Holder::Nobody && !state.asked;
         state.missed = !is_free;
@@ -227,7 +227,7 @@ impl Baton {
 
     /// Lets go; whether the task wanted them meanwhile.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn give_back_by_driver(&self, turns: Turns) -> bool {
+    pub(crate) fn give_back_by_driver(&self, turns: Box<Turns>) -> bool {
         let mut state = self.lock();
         state.put(turns);
         // A system call, whether or not anybody waits.
@@ -277,7 +277,7 @@ impl State {
         }
     }
 
-    fn put(&mut self, turns: Turns) {
+    fn put(&mut self, turns: Box<Turns>) {
         self.turns = Some(turns);
         self.holder = Holder::Nobody;
     }
@@ -301,7 +301,7 @@ pub(crate) struct Waiting {
     rank: Rank,
     wish: Wish,
     /// The turns, while this thread leads.
-    turns: Option<Turns>,
+    turns: Option<Box<Turns>>,
     has_asked: bool,
     /// How it wants to wait.
     busy_poll: BusyPoll,

@@ -7,7 +7,7 @@ pub(super) use std::{
         Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicBool, AtomicU64, AtomicUsize},
     },
-    thread::{Builder, ThreadId},
+    thread::{Builder, ThreadId, yield_now},
 };
 
 #[cfg(not(model))]
@@ -19,8 +19,16 @@ pub(super) use super::model::{
     Poll, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard, ThreadId, Token, Waker, current_id,
 };
 
+/// In the model any thread may go on at any step.
+#[cfg(model)]
+pub(super) fn yield_now() {}
+
 /// The name of the thread that asks.
 #[cfg(not(model))]
 pub(super) fn current_id() -> ThreadId {
-    std::thread::current().id()
+    thread_local! {
+        /// To ask the standard library counts a reference up and down.
+        static ID: ThreadId = std::thread::current().id();
+    }
+    ID.with(|id| *id)
 }

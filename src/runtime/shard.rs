@@ -50,9 +50,9 @@ pub(crate) struct Shard {
     ended: AtomicBool,
     /// The process that it serves: one that was forked off has its memory and its sockets, but nobody who serves them.
     process: u32,
-    /// What tells a runtime's reactor of deadlines.
+    /// Waits of tasks since a look before one found something, if a runtime drives the shard.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(super) alarm: super::driver::AlarmSlot,
+    pub(super) dry_looks: OnceLock<std::sync::atomic::AtomicU32>,
 }
 
 /// What the shard's mutex guards.
@@ -154,7 +154,7 @@ impl Shard {
             ended: AtomicBool::new(false),
             process: std::process::id(),
             #[cfg(all(feature = "tokio", target_os = "linux"))]
-            alarm: super::driver::AlarmSlot::new(),
+            dry_looks: OnceLock::new(),
         }
     }
 

@@ -7,20 +7,21 @@ mod drain;
 mod errors;
 mod routes;
 mod strays;
+mod wait;
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
+use super::alarm::Alarm;
 use super::cell::Cell;
 use super::clock;
+use super::courtesy::Courtesy;
 use super::mailbox::Command;
 use super::platform::{Events, Poll};
 use super::port::Port;
 use super::shard::{Shard, ShardState, WAKER};
-use super::sleep::{self, Precision};
 use super::socket::{Receiver, Train, is_news};
 use super::spin::Spin;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
@@ -32,6 +33,9 @@ use routes::Routes;
 /// Datagrams that one turn receives, empty and broken ones included; the train that reaches it is
 /// finished.
 const DATAGRAMS_PER_TURN: usize = 64;
+/// A longer datagram counts as several. On loopback 64 are more than a window: the sender would stand still while all of it is
+/// received, and its beginning would have left the processor's cache before it is read.
+const DATAGRAM_BYTES: usize = 8 << 10;
 /// Datagrams that are received before a connection is told that its peer was silent for too long: those that a
 /// socket's buffer of 8 MiB holds, at 2 KiB each. Who sends more, of whatever, stops no timer by it.
 const DATAGRAMS_BEFORE_TIMEOUT: usize = 4_096;
@@ -40,8 +44,6 @@ const EVENTS_MAX: usize = 256;
 /// Turns in a row that ask only the sockets that were ready, before one asks for all events: what comes to the
 /// others waits no longer than these take.
 const UNASKED_MAX: u32 = 8;
-/// While a thread looks again and again, every so many looks are for all events, the others for one socket alone.
-const LOOKS_PER_ASKING: u32 = 8;
 /// A train of fewer datagrams is short: if it was what a waiting thread waits for, it gets it before the socket is
 /// asked for more.
 const SHORT_TRAIN: usize = 8;
@@ -59,6 +61,7 @@ pub(crate) struct Turns {
     shard: Arc<Shard>,
     poll: Poll,
     events: Events,
+    alarm: Alarm,
     receiver: Receiver,
     /// Sockets that may have something to receive, each in turn.
     ready: VecDeque<Arc<Port>>,
@@ -74,12 +77,13 @@ pub(crate) struct Turns {
     unasked: u32,
     /// Connections to drain in this turn.
     touched: VecDeque<Arc<Cell>>,
-    /// Somebody new has come in this turn.
-    has_admitted: bool,
+    /// How many have come in this turn, of whom nobody in `accept` was told yet.
+    admitted: usize,
     /// Connections whose peer was silent for too long, unless their sockets say otherwise.
     overdue: Vec<Arc<Cell>>,
     /// What it has brought to look again and again before a sleep.
     pub(crate) spin: Spin,
+    courtesy: Courtesy,
 }
 
 /// What the thread that takes the turns waits for.
@@ -121,8 +125,9 @@ pub(crate) struct Patience {
 }
 
 impl Turns {
-    pub(crate) fn new(shard: Arc<Shard>, poll: Poll) -> Self {
-        Turns {
+    pub(crate) fn new(shard: Arc<Shard>, poll: Poll) -> io::Result<Self> {
+        Ok(Turns {
+            alarm: Alarm::new(&shard.registry)?,
             shard,
             poll,
             events: Events::with_capacity(EVENTS_MAX),
@@ -134,16 +139,16 @@ impl Turns {
             hot: None,
             unasked: 0,
             touched: VecDeque::new(),
-            has_admitted: false,
+            admitted: 0,
             overdue: Vec::new(),
             spin: Spin::new(),
-        }
+            courtesy: Courtesy::default(),
+        })
     }
 
     /// Takes one turn; waits as `patience` says. The clock is read after the wait; again after every train that was
     /// received; and again before a connection is told that its peer was silent.
     pub(crate) fn turn(&mut self, patience: &mut Patience) -> io::Result<Flow> {
-        self.has_admitted = false;
         if !self.ready.is_empty() && self.erring.is_empty() && self.unasked < UNASKED_MAX {
             self.unasked += 1;
             let now = clock::now();
@@ -167,7 +172,6 @@ impl Turns {
         let Some(hot) = self.hot.clone() else {
             return (Flow::Continue, Glance::Nothing);
         };
-        self.has_admitted = false;
         self.heat(&hot);
         let now = clock::now();
         if self.receive(now, DATAGRAMS_PER_TURN, Wish::Data) == 0 {
@@ -207,86 +211,9 @@ impl Turns {
             flow = Flow::Stop;
         }
         self.drain(now);
+        self.announce();
         self.send(now);
         flow
-    }
-
-    // --- step 1: wait ---------------------------------------------------------------------------
-
-    /// Waits until a socket, a deadline or another thread wants something; how many datagrams it received meanwhile.
-    fn wait(&mut self, patience: &mut Patience) -> io::Result<usize> {
-        let is_idle = self.ready.is_empty() && self.erring.is_empty() && self.touched.is_empty();
-        let polled = if is_idle {
-            let until = self.shard.timers().sleep();
-            let polled = self.sleep(until, patience);
-            self.shard.timers().awake();
-            polled
-        } else {
-            self.look().map(|()| 0)
-        };
-        match polled {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
-                self.events.clear();
-                Ok(0)
-            }
-            polled => polled,
-        }
-    }
-
-    /// Looks until `patience` is at its end, then sleeps until there are events, or until `deadline`; how many
-    /// datagrams it received meanwhile.
-    fn sleep(&mut self, deadline: Option<Time>, patience: &mut Patience) -> io::Result<usize> {
-        let until = [deadline, patience.limit].into_iter().flatten().min();
-        let spin_until = patience.spin_until.min(until.unwrap_or(Time::MAX));
-        let mut now = clock::now();
-        // Those of the wait before were seen to: they are no reason to end this one.
-        self.events.clear();
-        if now < spin_until {
-            self.aim(patience.wish);
-        }
-        for look in 1.. {
-            if now >= spin_until {
-                break;
-            }
-            let received = self.spin(now, look, patience.wish)?;
-            if received > 0 || !self.events.is_empty() {
-                return Ok(received);
-            }
-            now = clock::now();
-        }
-        if now < patience.spin_until && patience.limit.is_none_or(|limit| now < limit) {
-            // A deadline ends the look, and not the patience: the thread goes on after it, and has not slept.
-            self.look()?;
-            return Ok(0);
-        }
-        patience.slept = true;
-        let precision = match deadline {
-            Some(deadline) if !deadline.is_whole_millisecond() => Precision::Exact,
-            _ => Precision::Millisecond,
-        };
-        let timeout = until.map(|until| until - now);
-        sleep::poll(&mut self.poll, &mut self.events, timeout, precision)?;
-        Ok(0)
-    }
-
-    /// Has the socket asked first from which the thread waits for something.
-    fn aim(&mut self, wish: Wish) {
-        let Wish::Packet(handle) = wish else { return };
-        let state = self.shard.lock();
-        if let Some(cell) = state.cell(handle) {
-            self.hot = Some(cell.port.clone());
-        }
-    }
-
-    /// Looks once: for events, or for datagrams at the socket that had some last; how many it received.
-    fn spin(&mut self, now: Time, look: u32, wish: Wish) -> io::Result<usize> {
-        let hot = self.hot.clone();
-        if let Some(hot) = hot.filter(|_| look % LOOKS_PER_ASKING != 0) {
-            self.heat(&hot);
-            return Ok(self.receive(now, DATAGRAMS_PER_TURN, wish));
-        }
-        self.look()?;
-        Ok(0)
     }
 
     /// Puts a socket on the list of those to receive from.
@@ -294,12 +221,6 @@ impl Turns {
         if !port.is_ready.swap(true, Ordering::Relaxed) {
             self.ready.push_back(port.clone());
         }
-    }
-
-    /// Takes the events that are there.
-    fn look(&mut self) -> io::Result<()> {
-        let (poll, events) = (&mut self.poll, &mut self.events);
-        sleep::poll(poll, events, Some(Duration::ZERO), Precision::Millisecond)
     }
 
     /// Puts the sockets that reported something on their lists.
@@ -386,7 +307,7 @@ impl Turns {
         match wish {
             Wish::Nothing => false,
             Wish::Packet(handle) => self.touched.iter().any(|cell| cell.handle == handle),
-            Wish::Arrival => self.has_admitted,
+            Wish::Arrival => self.admitted > 0,
             #[cfg(all(feature = "tokio", target_os = "linux"))]
             Wish::Data => self.data().is_some(),
         }
@@ -405,9 +326,9 @@ impl Turns {
         }
         let now = state.now(now);
         let mut routes = Routes::new(&shard, &mut state, port, now, train, &self.receiver);
-        self.has_admitted |= routes.deliver(&mut self.touched);
+        self.admitted += routes.deliver(&mut self.touched);
         self.relieve(&mut state, now);
-        train.len.div_ceil(train.stride.max(1))
+        train.len.div_ceil(train.stride.clamp(1, DATAGRAM_BYTES))
     }
 
     /// Gives connections up that stand still, if the endpoint's memory is used up.
@@ -477,8 +398,6 @@ impl Turns {
             self.touched.push_back(cell);
         }
     }
-
-    // --- steps 4 and 5: drain and send ----------------------------------------------------------
 }
 
 /// Whether an error of a receive is the news of one packet, with more to receive behind it.

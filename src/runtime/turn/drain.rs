@@ -37,11 +37,23 @@ impl Turns {
         }
     }
 
+    /// Wakes who accepts. Not at each arrival: he would take the processor from the loop while it holds the shard, and
+    /// sleep again for the request that lies next in the socket.
+    pub(super) fn announce(&mut self) {
+        let admitted = std::mem::take(&mut self.admitted);
+        if admitted == 0 {
+            return;
+        }
+        let backlog = self.shard.lock().backlog.clone();
+        if let Some(backlog) = backlog {
+            backlog.announce(admitted);
+        }
+    }
+
     /// Sends what is left of the last turn: nobody may take the next one soon.
     pub(crate) fn leave(&mut self) {
-        let now = clock::now();
         while !self.touched.is_empty() {
-            self.drain(now);
+            self.drain(clock::now());
         }
     }
 

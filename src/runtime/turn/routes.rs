@@ -80,16 +80,16 @@ impl<'a, 'd> Routes<'a, 'd> {
         }
     }
 
-    /// Passes each datagram on; the connections to drain are touched. Whether somebody new has come in.
-    pub(super) fn deliver(&mut self, touched: &mut VecDeque<Arc<Cell>>) -> bool {
-        let mut has_admitted = false;
+    /// Passes each datagram on; the connections to drain are touched. How many new ones have come in.
+    pub(super) fn deliver(&mut self, touched: &mut VecDeque<Arc<Cell>>) -> usize {
+        let mut arrivals = 0;
         let mut next = self.next();
         while let Some((route, len)) = next {
             next = match route {
                 Route::Connection(handle, packet) => self.run(handle, &packet, len, touched),
                 Route::Arrival(arrival, packet) => {
                     let admitted = self.admit(arrival, &packet, len);
-                    has_admitted |= admitted.is_some();
+                    arrivals += usize::from(admitted.is_some());
                     touched.extend(admitted);
                     self.next()
                 }
@@ -100,7 +100,7 @@ impl<'a, 'd> Routes<'a, 'd> {
                 Route::Drop(_) => self.next(),
             };
         }
-        has_admitted
+        arrivals
     }
 
     /// Where the next datagram goes, and its length.

@@ -19,7 +19,7 @@ impl Turns {
                 let now = state.now(now);
                 let datagram = (meta, &bytes[..]);
                 let mut routes = Routes::passed_on(&shard, &mut state, port, now, datagram);
-                self.has_admitted |= routes.deliver(&mut self.touched);
+                self.admitted += routes.deliver(&mut self.touched);
                 self.relieve(&mut state, now);
             }
             Stray::Error { to, error, quoted } => {

@@ -4,6 +4,7 @@ mod idle;
 mod room;
 
 use std::net::UdpSocket;
+use std::time::Duration;
 
 use super::super::cell::{Blocked, CellState, Owner, Side};
 use super::super::mailbox::Mailbox;
@@ -43,7 +44,7 @@ impl Host {
         let shard = Arc::new(Shard::new(endpoint, registry, Mailbox::new(waker)));
         let options = SocketOptions::at("127.0.0.1:0".parse().unwrap(), 1 << 20);
         let port = shard.open_port(&options).unwrap();
-        let turns = Turns::new(shard.clone(), poll);
+        let turns = Turns::new(shard.clone(), poll).unwrap();
         Host { shard, turns, port }
     }
 

@@ -1,0 +1,64 @@
+//! What timers cost a packet, and a timeout, beside 100 and beside 100,000 other connections.
+
+use std::hint::black_box;
+use std::time::Duration;
+
+// By these names the queue, which is none of the crate's public parts, finds what it uses.
+use aqueduct::{endpoint, time};
+use criterion::Criterion;
+
+use deadlines::Deadlines;
+use endpoint::Handle;
+use time::Time;
+
+#[allow(dead_code, unused_imports, reason = "its tests are not run here")]
+#[path = "../src/runtime/deadlines.rs"]
+mod deadlines;
+
+const STEP: Duration = Duration::from_micros(1);
+
+/// So many connections whose deadlines follow each other, and the last of those.
+fn queue(count: u32) -> (Deadlines, Time) {
+    let (mut deadlines, mut at) = (Deadlines::default(), Time::ZERO);
+    for index in 0..count {
+        at += STEP;
+        deadlines.set(handle(index), Some(at));
+    }
+    (deadlines, at)
+}
+
+fn handle(index: u32) -> Handle {
+    Handle {
+        index,
+        generation: 0,
+    }
+}
+
+fn main() {
+    let mut criterion = Criterion::default().configure_from_args();
+    for count in [100, 100_000] {
+        criterion.bench_function(
+            &format!("a packet moves a deadline back/{count}"),
+            |bench| {
+                let ((mut deadlines, mut at), mut index) = (queue(count), 0);
+                bench.iter(|| {
+                    // A prime: all have their turn, in no order that a cache likes.
+                    (at, index) = (at + STEP, (index + 7_919) % count);
+                    deadlines.set(black_box(handle(index)), Some(at));
+                });
+            },
+        );
+        criterion.bench_function(
+            &format!("a deadline comes and is set again/{count}"),
+            |bench| {
+                let (mut deadlines, mut at) = queue(count);
+                bench.iter(|| {
+                    at += STEP;
+                    let due = deadlines.pop_due(at).expect("all are due");
+                    deadlines.set(due, Some(at));
+                });
+            },
+        );
+    }
+    criterion.final_summary();
+}

@@ -1,0 +1,85 @@
+//! A timer among the events of a shard, so that a sleep needs no timeout of its own (Linux).
+//!
+//! For a timeout the kernel sets a timer at each sleep and cancels it at each wake-up, which in a virtual machine leaves the
+//! guest twice; and `epoll_wait` counts in milliseconds, where the pacer needs microseconds. This timer stays set
+//! from one sleep to the next. A runtime's reactor hears it, too.
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::time::Duration;
+
+use mio::unix::SourceFd;
+use nix::sys::time::TimeSpec;
+use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+
+use super::platform::{Interest, Registry, Token};
+use crate::time::Time;
+
+/// The token of the timer: no port has it.
+const TIMER: Token = Token(usize::MAX);
+/// What is further away is reached by steps: `time_t` may have 32 bits.
+const FURTHEST: Duration = Duration::from_secs(86_400);
+
+/// The timer of one shard; who holds the turns sets it.
+#[derive(Debug)]
+pub(super) struct Alarm {
+    timer: TimerFd,
+    /// It rings then, or a moment later; in the past: it has rung, or is about to.
+    at: Time,
+}
+
+impl Alarm {
+    pub(super) fn new(registry: &Registry) -> io::Result<Self> {
+        let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
+        let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?;
+        let fd = timer.as_fd().as_raw_fd();
+        registry.register(&mut SourceFd(&fd), TIMER, Interest::READABLE)?;
+        Ok(Alarm {
+            timer,
+            at: Time::ZERO,
+        })
+    }
+
+    /// Has an event come at `until` at the latest; false if none will, as when that time has passed. `now` was read after events
+    /// were taken last.
+    ///
+    /// If it is set to ring before, it does, once, for nothing: deadlines mostly move back, and that costs no system call then.
+    pub(super) fn set(&mut self, now: Time, until: Time) -> bool {
+        if until <= now {
+            return false;
+        }
+        if now < self.at && self.at <= until {
+            return true;
+        }
+        let after = (until - now).min(FURTHEST);
+        let once = Expiration::OneShot(TimeSpec::from_duration(after));
+        let is_set = self.timer.set(once, TimerSetTimeFlags::empty()).is_ok();
+        if is_set {
+            self.at = now + after;
+        }
+        is_set
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mio::{Events, Poll};
+
+    use super::*;
+    use crate::runtime::clock;
+
+    #[test]
+    fn it_rings_for_the_earliest_wish_never_before_and_again_for_the_next() {
+        let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
+        let mut alarm = Alarm::new(poll.registry()).unwrap();
+        for _ in 0..3 {
+            let now = clock::now();
+            let soon = now + Duration::from_micros(300);
+            assert!(!alarm.set(now, now), "nobody sleeps for what is due");
+            assert!(alarm.set(now, Time::MAX) && alarm.set(now, soon) && alarm.set(now, Time::MAX));
+            assert_eq!(alarm.at, soon);
+            poll.poll(&mut events, None).unwrap();
+            assert!(clock::now() >= soon);
+        }
+    }
+}
