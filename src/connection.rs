@@ -20,6 +20,7 @@ mod alarms;
 mod application;
 mod autotune;
 mod budget;
+mod crowd;
 mod datagrams;
 mod ending;
 mod event;
@@ -78,6 +79,7 @@ use timers::Timers;
 pub use application::{ReadError, WriteError};
 pub(crate) use autotune::SMALL_WINDOW;
 pub use budget::Budget;
+pub use crowd::Crowd;
 pub use datagrams::DatagramError;
 pub use ending::Linger;
 pub use event::{Event, Farewell, LastAck};
@@ -249,20 +251,11 @@ pub struct Connection {
     write_is_cut: bool,
     /// Whether other connections leave room for what this one sends.
     crowd: Crowd,
+    /// The send buffer is small because of them.
+    is_crowded: bool,
     #[serde(skip)]
     pending: Pending,
     counters: Counters,
-}
-
-/// What other connections to the same peer mean for the new data of this one: its driver knows them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Crowd {
-    /// There is room for all.
-    None,
-    /// They wait, and it is this one's turn: the end of what it sends asks to be acknowledged at once.
-    Turn,
-    /// It waits. Only what was never sent does: repairs, acknowledgements and the end do not.
-    Wait,
 }
 
 /// What is known of the peer once the handshake is done.
@@ -410,6 +403,7 @@ impl Connection {
             writer_waits: false,
             write_is_cut: false,
             crowd: Crowd::None,
+            is_crowded: false,
             pending: Pending::default(),
             counters: Counters::default(),
             config,

@@ -160,6 +160,11 @@ impl Socket {
         Ok(())
     }
 
+    /// This socket gathers nothing: a datagram must be in one piece.
+    pub(crate) fn gather(&self, _to: &Transmit, _slices: &[io::IoSlice<'_>]) -> bool {
+        false
+    }
+
     pub(super) fn watch(&mut self, registry: Registry, token: Token) {
         let mut arrived = self.inbox.lock();
         if !arrived.datagrams.is_empty() {

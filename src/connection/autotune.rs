@@ -42,6 +42,8 @@ const LOCAL_WINDOW_MAX: u64 = 1 << 20;
 /// it is sent costs more than a writer who waits (loopback, processor seconds for 1 GiB: 1.69 without a limit, 1.45 with
 /// 1 MiB, measured).
 const LOCAL_SEND_MAX: usize = 1 << 20;
+/// The send buffer while streams take turns (`crowd.rs`): what leaves in one of them.
+const CROWDED_SEND_MAX: usize = 256 << 10;
 /// A round on a local path, at the least: the round trip of a handshake says nothing of one whose ends are busy.
 const LOCAL_ROUND: Duration = Duration::from_millis(1);
 /// Rounds in a row in which large packets came, until the window grows on a local path. A wide window makes small
@@ -299,11 +301,16 @@ impl Connection {
         if self.account.is_tight() {
             return self.narrow_send();
         }
+        if self.is_crowded() {
+            return self
+                .send
+                .set_capacity(self.config.send_buffer().min(CROWDED_SEND_MAX));
+        }
         let (least, mut most) = (self.config.send_buffer(), self.config.send_buffer_max());
         if self.is_local() {
             most = most.min(LOCAL_SEND_MAX).max(least);
         }
-        let cwnd = usize::try_from(self.recovery.snapshot().cwnd).unwrap_or(usize::MAX);
+        let cwnd = usize::try_from(self.recovery.cwnd()).unwrap_or(usize::MAX);
         let wanted = cwnd.saturating_mul(2).clamp(least, most);
         if wanted > self.send.capacity() {
             self.send.set_capacity(wanted);

@@ -9,11 +9,10 @@
 
 mod alone;
 mod asking;
+mod data;
 mod gather;
 mod plan;
 pub(super) mod succession;
-
-use std::ops::Range;
 
 use super::handshake::Handshake;
 use super::lifecycle::SendHalf;
@@ -25,14 +24,12 @@ use crate::limits::DATAGRAM_MIN;
 use crate::recovery::{Admission, Contents, Limit, SentPacket};
 use crate::time::{Time, Timer};
 use crate::wire::{
-    AckFields, Batch, Ecn, Flags, Kind, Offset, Options, PacketBuilder, PacketNumber, Transmit,
-    Window, len_u64, range_len,
+    AckFields, Batch, Ecn, Flags, Kind, Options, PacketBuilder, PacketNumber, Transmit, Window,
+    len_u64,
 };
 
 /// Bytes of the base header.
 const HEADER: u64 = 32;
-/// A candidate that has a batch to itself.
-type Poll = fn(&mut Connection, Time, &mut Batch) -> Option<Transmit>;
 
 impl Connection {
     /// Fills an empty batch with datagrams for one destination; `None` when nothing may leave now.
@@ -46,15 +43,13 @@ impl Connection {
         self.batch_from = self.recovery.next_number();
         let probes = self.wants.probes;
         self.recovery.begin_batch(now);
-        let alone: [Poll; 5] = [
-            Self::poll_reset,
-            Self::poll_syn,
-            Self::poll_syn_ack,
-            Self::poll_path,
-            Self::poll_mtu_probe,
-        ];
-        let first = alone.into_iter().find_map(|poll| poll(self, now, batch));
-        let transmit = first.or_else(|| self.poll_stream(now, batch));
+        let transmit = self
+            .poll_reset(now, batch)
+            .or_else(|| self.poll_syn(now, batch))
+            .or_else(|| self.poll_syn_ack(now, batch))
+            .or_else(|| self.poll_path(now, batch))
+            .or_else(|| self.poll_mtu_probe(now, batch))
+            .or_else(|| self.poll_stream(now, batch));
         self.note_limit(now, transmit.is_some());
         self.settle(now);
         let timeout_probes = usize::from(probes.saturating_sub(self.wants.probes));
@@ -197,11 +192,6 @@ impl Connection {
             && self.recv_credit.wants_update(rcv_nxt, read, self.mss())
     }
 
-    /// Tells whether there is room for new data beside other connections to the same peer.
-    pub fn set_crowd(&mut self, crowd: Crowd) {
-        self.crowd = crowd;
-    }
-
     /// Bytes of the stream that were sent at least once.
     pub fn sent(&self) -> u64 {
         self.send.snd_nxt().get()
@@ -270,91 +260,6 @@ impl Connection {
             self.wants.probes -= 1;
         }
         built
-    }
-
-    /// One DATA packet of at most `size` bytes; false if the batch is full.
-    fn build_data(&mut self, now: Time, plan: Plan, size: usize, batch: &mut Batch) -> bool {
-        let is_last_of_batch = batch.room_for_more(size) <= 1;
-        let Some(room) = whole_room(size, batch) else {
-            return false;
-        };
-        let number = self.recovery.next_number();
-        let tracked = number.since(self.recovery.oldest_tracked());
-        let mut packet = self.builder(room, Kind::Data);
-        packet.aux(u16::try_from(tracked).unwrap_or(u16::MAX));
-        // Who receives a FIN may let the connection go: it says what was received, lost blocks or not.
-        let ending = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
-        // Data keeps at least half of the datagram.
-        let with_ack = self.put_ack(
-            now,
-            &mut packet,
-            DATAGRAM_MIN / 2,
-            ending || self.is_probing_timeout(),
-        );
-        self.put_cookie(&mut packet);
-        let Some(range) = self.take_range(plan, packet.room()) else {
-            return false;
-        };
-        for piece in self.send.pieces(range.clone()) {
-            packet.payload(piece);
-        }
-        packet.offset(range.start.get());
-        let fin = self.fin_rides_on(&range);
-        let is_repeated = plan != Plan::New && range.start < range.end;
-        let imm = self.wants_imm(fin, is_last_of_batch);
-        let flags = Flags {
-            fin,
-            imm,
-            push: range.end == self.send.end() && !self.write_is_cut,
-            retransmitted: is_repeated,
-        };
-        packet.flags(flags);
-        let len = packet.finish();
-        batch.push(len);
-        self.on_data_sent(now, len, range, flags);
-        if with_ack {
-            self.acks.on_reported();
-        }
-        true
-    }
-
-    /// The bytes that the packet carries; empty for a FIN alone.
-    fn take_range(&mut self, plan: Plan, max: usize) -> Option<Range<Offset>> {
-        match plan {
-            Plan::Lost => self.send.take_lost(max),
-            Plan::New => self.send.take_new(max, self.send_credit.limit()),
-            Plan::TimeoutProbe => self.send.take_oldest(max),
-            Plan::Fin => Some(self.send.end()..self.send.end()),
-            Plan::Datagram | Plan::Liveness | Plan::Ack => None,
-        }
-    }
-
-    /// Whether a FIN is due and these are the last bytes.
-    fn fin_rides_on(&self, range: &Range<Offset>) -> bool {
-        let due = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
-        due && range.end == self.send.end()
-    }
-
-    fn on_data_sent(&mut self, now: Time, len: usize, data: Range<Offset>, flags: Flags) {
-        let is_repair = flags.retransmitted || (flags.fin && self.fin_ever_sent);
-        if flags.fin {
-            self.fin_ever_sent = true;
-            self.send_half.on_fin_sent();
-        }
-        if flags.retransmitted {
-            self.counters.packets_retransmitted += 1;
-            self.counters.bytes_retransmitted += len_u64(range_len(&data));
-        }
-        self.wants.small_segment = false;
-        self.datagrams.on_stream_sent();
-        self.arm_rest(now);
-        let contents = Contents {
-            data,
-            fin: flags.fin,
-            repair: is_repair,
-            ..Contents::default()
-        };
-        self.on_numbered_sent(now, len, flags.imm, contents);
     }
 
     /// A PROBE: answered at once, carries nothing.

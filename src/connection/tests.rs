@@ -4,8 +4,10 @@ use super::*;
 use crate::wire::{Batch, Body, ConnectionId, Ecn, Meta, Packet, decode};
 
 mod closing;
+mod crowd;
 mod datagrams;
 mod gather;
+mod hollow;
 mod hostile;
 mod opening;
 mod packed;

@@ -133,7 +133,7 @@ fn wait(
     timeout: Duration,
 ) -> Result<Result<(), CloseReason>, Blocked> {
     cell.block_on(
-        Side::Write,
+        Side::Delivery,
         |_| Limit::After(timeout),
         |state| delivery(state, what),
     )

@@ -15,7 +15,7 @@ impl Batches {
     /// An empty batch.
     pub(crate) fn take(&self) -> Batch {
         let kept = lock(&self.0).pop();
-        kept.unwrap_or_default()
+        kept.unwrap_or_else(Batch::gathered)
     }
 
     /// Takes a batch back.

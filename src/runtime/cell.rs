@@ -47,10 +47,9 @@ pub(crate) struct Cell {
     pub(super) crossing: Option<Arc<Crossing>>,
     state: Mutex<CellState>,
     readers: Waiters,
-    /// Writers, and whoever waits for the connection to open; threads that wait for delivery, too.
+    /// Writers, and whoever waits for the connection to open.
     writers: Waiters,
-    /// Tasks that wait for delivery: it comes with every acknowledgement, and is no news to a writer.
-    #[cfg(feature = "_tasks")]
+    /// Who waits for delivery: it comes with every acknowledgement, and is no news to a writer.
     watchers: Waiters,
 }
 
@@ -97,12 +96,6 @@ pub(crate) struct Options {
 pub(crate) enum Side {
     Read,
     Write,
-    /// Of a task: it waits for delivery.
-    #[cfg(feature = "_tasks")]
-    #[cfg_attr(
-        not(feature = "tokio"),
-        allow(dead_code, reason = "an event loop never waits for it")
-    )]
     Delivery,
 }
 
@@ -150,7 +143,6 @@ impl Cell {
             }),
             readers: Waiters::default(),
             writers: Waiters::default(),
-            #[cfg(feature = "_tasks")]
             watchers: Waiters::default(),
         }
     }
@@ -349,7 +341,6 @@ impl Cell {
     fn wake_waiters(&self) {
         self.readers.wake();
         self.writers.wake();
-        #[cfg(feature = "_tasks")]
         self.watchers.wake();
     }
 
@@ -357,7 +348,6 @@ impl Cell {
         match side {
             Side::Read => &self.readers,
             Side::Write => &self.writers,
-            #[cfg(feature = "_tasks")]
             Side::Delivery => &self.watchers,
         }
     }

@@ -59,8 +59,11 @@ impl Crossing {
             std::mem::replace(&mut passage.in_flight, in_flight),
             in_flight,
         );
-        if unsent <= MESSAGE_MAX || !self.is_crowded(in_flight) {
+        if !self.is_crowded(in_flight) {
             return Crowd::None;
+        }
+        if unsent <= MESSAGE_MAX {
+            return Crowd::Pass;
         }
         if sent < passage.until {
             return Crowd::Turn;

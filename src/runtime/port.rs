@@ -4,6 +4,7 @@
 //! more is built, and the loop sends it when the socket says that it has room. A queue below it that is full,
 //! of a slow device, say, concerns only those who send by that way: they wait ([`jams`]), and the others go on.
 
+mod gather;
 mod jams;
 mod offload;
 
@@ -241,11 +242,7 @@ impl Port {
 
     /// Sends a batch. Keeps what a full socket does not take; the caller then tells the loop why.
     pub(crate) fn send(&self, now: Time, to: &Transmit, batch: &Batch) -> Sent {
-        let is_wildcard = self.local.ip().is_unspecified();
-        let to = Transmit {
-            from_ip: to.from_ip.filter(|_| is_wildcard),
-            ..*to
-        };
+        let to = self.addressed(to);
         let segment = batch.segment_size();
         let Err(stuck) = self.try_send(now, &to, batch.bytes(), segment) else {
             return Sent::All;
@@ -271,6 +268,12 @@ impl Port {
                 Sent::Stalled
             }
         }
+    }
+
+    /// Only a socket that is bound to all addresses needs to be told from which to send.
+    fn addressed(&self, to: &Transmit) -> Transmit {
+        let from_ip = to.from_ip.filter(|_| self.local.ip().is_unspecified());
+        Transmit { from_ip, ..*to }
     }
 
     /// Whether the socket is full: build nothing for it.
@@ -438,7 +441,6 @@ impl Port {
         lock(&self.faults).extend(faults);
     }
 
-    #[cfg(not(test))]
     fn hand_down(
         &self,
         socket: &Socket,
@@ -446,21 +448,11 @@ impl Port {
         bytes: &[u8],
         segment: usize,
     ) -> Result<(), SendFailure> {
-        socket.send(to, bytes, segment)
-    }
-
-    #[cfg(test)]
-    fn hand_down(
-        &self,
-        socket: &Socket,
-        to: &Transmit,
-        bytes: &[u8],
-        segment: usize,
-    ) -> Result<(), SendFailure> {
-        match lock(&self.faults).pop_front() {
-            Some(fault) => Err(fault),
-            None => socket.send(to, bytes, segment),
+        #[cfg(test)]
+        if let Some(fault) = lock(&self.faults).pop_front() {
+            return Err(fault);
         }
+        socket.send(to, bytes, segment)
     }
 
     fn with_socket<T>(&self, act: impl FnOnce(&Socket) -> io::Result<T>) -> io::Result<T> {

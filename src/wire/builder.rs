@@ -267,6 +267,26 @@ impl<'b> PacketBuilder<'b> {
         self.len
     }
 
+    /// As [`PacketBuilder::finish`], for a payload that is checksummed where it is: its place behind the header is left as it was.
+    ///
+    /// # Panics
+    /// If the payload is longer than [`PacketBuilder::room`].
+    pub fn finish_hollow<'p>(
+        mut self,
+        len: usize,
+        payload: impl Iterator<Item = &'p [u8]>,
+    ) -> usize {
+        debug_assert_eq!(self.len, self.header_len, "all of the payload is elsewhere");
+        assert!(len <= self.room(), "a payload within its room");
+        self.payload_len = len;
+        let base = self.base();
+        let header = &mut self.buffer[..self.len];
+        header[..BASE_LEN].copy_from_slice(&base);
+        let checksum = integrity::checksum_of_parts(header, payload).to_be_bytes();
+        header[at::CHECKSUM..at::DCID].copy_from_slice(&checksum);
+        self.len + len
+    }
+
     /// The base header, its checksum still zero.
     fn base(&self) -> [u8; BASE_LEN] {
         let words = u8::try_from(self.header_len / WORD).expect("all parts together fit a header");

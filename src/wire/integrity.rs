@@ -32,6 +32,14 @@ pub(super) fn checksum_of_new(datagram: &[u8]) -> u32 {
     crc32fast::hash(datagram)
 }
 
+/// The same for a new datagram whose payload lies elsewhere.
+pub(super) fn checksum_of_parts<'p>(header: &[u8], payload: impl Iterator<Item = &'p [u8]>) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(header);
+    payload.for_each(|piece| hasher.update(piece));
+    hasher.finalize()
+}
+
 /// Whether the datagram carries its right checksum; false for one that is too short for a header.
 pub fn is_intact(datagram: &[u8]) -> bool {
     datagram.len() >= BASE_LEN

@@ -1,9 +1,13 @@
 //! What leaves and what arrives beside the bytes: destinations, batches, metadata.
 
+mod hollow;
+
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::Offset;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DATAGRAMS_MAX};
 
 /// The ECN field of an IP packet that is not Not-ECT (RFC 3168 s5).
@@ -64,6 +68,10 @@ pub struct Batch {
     segment: usize,
     count: usize,
     ended: bool,
+    /// Whoever sends it can gather a datagram from several places.
+    may_be_hollow: bool,
+    /// The bytes of the stream that belong at its end, and were not copied there.
+    hollow: Option<Range<Offset>>,
 }
 
 impl Default for Batch {
@@ -82,12 +90,15 @@ impl Batch {
             segment: 0,
             count: 0,
             ended: false,
+            may_be_hollow: false,
+            hollow: None,
         }
     }
 
     /// Forgets the datagrams, keeps the buffer.
     pub fn clear(&mut self) {
         (self.used, self.segment, self.count, self.ended) = (0, 0, 0, false);
+        self.hollow = None;
     }
 
     /// Room for one more datagram of at most `max` bytes, or `None` if the batch is full.

@@ -1,7 +1,7 @@
 //! Whether a packet asks for its acknowledgement at once: what is known of it here, for `imm.rs` to decide.
 
+use crate::connection::Connection;
 use crate::connection::imm::Leaving;
-use crate::connection::{Connection, Crowd};
 
 impl Connection {
     /// Whether the packet asks for an acknowledgement at once.
@@ -11,7 +11,7 @@ impl Connection {
             must: fin || self.is_probing_timeout(),
             is_first: !self.is_in_flight(),
             has_more: self.send.snd_nxt() < self.send.end(),
-            is_held_back: self.is_last_admitted() || self.crowd != Crowd::None || is_gathering,
+            is_held_back: self.is_last_admitted() || self.crowd.takes_turns() || is_gathering,
             ..self.midst()
         };
         self.imm.wants(leaving)

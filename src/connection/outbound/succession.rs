@@ -4,7 +4,7 @@
 //! the same: so it is asked once how many packets that are. The last ones before a limit are built one by one.
 
 use super::HEADER;
-use crate::connection::{Connection, Crowd};
+use crate::connection::Connection;
 use crate::recovery::{Contents, SentPacket};
 use crate::time::Time;
 use crate::wire::{Batch, Kind, PlainData, len_u64};
@@ -71,7 +71,7 @@ impl Connection {
         }
         let (payload, size) = (u64::from(before.payload_len), self.datagram_size());
         let is_alike = payload + HEADER == u64::from(size)
-            && self.crowd == Crowd::None
+            && !self.crowd.takes_turns()
             && !self.datagrams.is_waiting()
             && !self.path.is_unproven();
         if !is_alike {

@@ -6,9 +6,9 @@ use super::super::crossing::Traffic;
 use super::super::platform::MutexGuard;
 use super::super::port::Sent;
 use super::{Cell, CellState};
-use crate::connection::{Event, Farewell};
+use crate::connection::{Connection, Event, Farewell};
 use crate::time::{Deadline, Time, Timer};
-use crate::wire::{Batch, ConnectionId};
+use crate::wire::{Batch, ConnectionId, Transmit};
 
 /// How often one drain looks at transmits, events and timeouts in turn, before it leaves the rest to the
 /// loop: a bound against a connection that always has one thing more.
@@ -68,18 +68,22 @@ impl Cell {
             state.connection.await_answer(now);
         }
         let mut batch = self.shard.batches.take();
-        for _ in 0..DRAIN_ROUNDS_MAX {
+        let mut rounds = 1..DRAIN_ROUNDS_MAX;
+        let due = loop {
             news.more = self.transmit(&mut state, now, &mut batch, quantum, &mut news);
             state.take_events(&mut news);
+            let due = state.connection.poll_timeout();
             // What waits for the peer is the loop's: the peer's answer may lie in the socket, unread.
-            if news.more || !state.is_due(now) || state.connection.is_overdue(now) {
-                break;
+            let fires = due.is_some_and(|due| due.at <= now) && !state.connection.is_overdue(now);
+            if !fires || news.more || rounds.next().is_none() {
+                break due;
             }
             state.connection.handle_timeout(now);
-        }
+        };
         state.touched = news.more;
+        let has_room = news.delivered && !state.connection.is_crowded();
         state.write_trace();
-        self.move_deadline(&mut state, &mut news);
+        self.move_deadline(&mut state, due, &mut news);
         // Waiters are counted under the lock, and woken after it: they need it at once.
         let readers = news.readers && self.readers.any();
         let writers = news.writers && self.writers.any();
@@ -92,12 +96,11 @@ impl Cell {
         }
         if writers {
             self.writers.wake();
-        } else if news.delivered {
+        } else if has_room {
             // Writers, too, though there may be little room: to wake them for a third of the buffer alone spares wake-ups, but over
             // loopback a bulk transfer lost a sixth of its rate by it.
             self.writers.wake_threads();
         }
-        #[cfg(feature = "_tasks")]
         if news.delivered {
             self.watchers.wake();
         }
@@ -133,7 +136,7 @@ impl Cell {
                 return false;
             };
             left += batch.bytes().len();
-            match self.port.send(now, &to, batch) {
+            match self.send(&state.connection, now, &to, batch) {
                 Sent::All => {}
                 Sent::Stalled => {
                     news.is_held = true;
@@ -155,6 +158,20 @@ impl Cell {
         !state.parked && !state.jammed
     }
 
+    /// Sends a batch. A hollow one that the socket does not take at once is filled, and goes the way of all others.
+    fn send(&self, connection: &Connection, now: Time, to: &Transmit, batch: &mut Batch) -> Sent {
+        if let Some((header, missing)) = batch.hollow() {
+            if self
+                .port
+                .gather(to, header, connection.payload(missing.clone()))
+            {
+                return Sent::All;
+            }
+            batch.fill(connection.payload(missing));
+        }
+        self.port.send(now, to, batch)
+    }
+
     /// Tells the others at the crossing what is under way, and the connection whether it must wait for them.
     fn cross(self: &Arc<Self>, state: &mut CellState) {
         if let Some(crossing) = &self.crossing {
@@ -173,7 +190,7 @@ impl Cell {
     pub(in crate::runtime) fn remember_to_try_again(&self, state: &mut CellState) {
         if state.connection.lacks_memory() {
             let mut news = News::default();
-            self.move_deadline(state, &mut news);
+            self.move_deadline(state, state.connection.poll_timeout(), &mut news);
             if news.wake_loop {
                 self.shard.mailbox.wake();
             }
@@ -181,8 +198,8 @@ impl Cell {
     }
 
     /// Tells the shard when to look again: for a timer of the connection, or to pack it. If that time has come, it is packed.
-    fn move_deadline(&self, state: &mut CellState, news: &mut News) {
-        let timer = state.connection.poll_timeout().map(rounded);
+    fn move_deadline(&self, state: &mut CellState, due: Option<Deadline>, news: &mut News) {
+        let timer = due.map(rounded);
         let packing = state.connection.doze(state.latest);
         let packing = packing.map(Time::next_millisecond);
         let deadline = timer.into_iter().chain(packing).min();

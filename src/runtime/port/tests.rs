@@ -274,3 +274,20 @@ fn a_socket_that_closes_forgets_what_waits_for_it() {
     rig.port.close(rig.poll.registry());
     assert!(lock(&rig.port.backlog).unsent.is_empty());
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_datagram_is_gathered_whole_or_not_at_all() {
+    let rig = Rig::new(&[]);
+    let to = Transmit {
+        to: rig.peer.local_addr().unwrap(),
+        from_ip: None,
+        ecn: None,
+    };
+    assert!(!rig.port.gather(&to, b"head", b"too many slices".chunks(1)));
+    assert!(rig.port.gather(&to, b"head", b"payload".chunks(1)));
+    let mut buf = [0; 32];
+    let len = rig.peer.recv(&mut buf).unwrap();
+    assert_eq!(&buf[..len], b"headpayload");
+    assert!(rig.is_silent());
+}

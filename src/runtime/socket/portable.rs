@@ -149,6 +149,11 @@ impl Socket {
             .try_io(|| self.state.try_send((&self.io).into(), &message))
             .map_err(|error| SendFailure::of(&error, batch))
     }
+
+    /// This socket gathers nothing: a datagram must be in one piece.
+    pub(crate) fn gather(&self, _to: &Transmit, _slices: &[io::IoSlice<'_>]) -> bool {
+        false
+    }
 }
 
 impl Source for Socket {

@@ -1,0 +1,48 @@
+//! A connection among many to the same peer, which take turns. Its driver knows them, and says whose turn it is.
+//!
+//! What a writer hands over beyond the next turn only waits, in memory that is cold when it is sent: with a thousand streams a
+//! gigabyte. So in a crowd the send buffer holds one turn. But a peer that does not read is no matter of turns: a program that
+//! writes all before it reads has the whole buffer, crowd or not.
+
+use serde::{Deserialize, Serialize};
+
+use super::Connection;
+
+/// What other connections to the same peer mean for the new data of this one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Crowd {
+    /// There is room for all.
+    None,
+    /// They wait, but this one has a short message at most, which passes them.
+    Pass,
+    /// They wait, and it is this one's turn: the end of what it sends asks to be acknowledged at once.
+    Turn,
+    /// It waits. Only what was never sent does: repairs, acknowledgements and the end do not.
+    Wait,
+}
+
+impl Crowd {
+    /// Whether what is sent now may be the last for a while.
+    pub(super) fn takes_turns(self) -> bool {
+        matches!(self, Crowd::Turn | Crowd::Wait)
+    }
+}
+
+impl Connection {
+    /// Tells whether there is room for new data beside other connections to the same peer.
+    pub fn set_crowd(&mut self, crowd: Crowd) {
+        self.crowd = crowd;
+        // Between two turns it may have nothing left; who never had to wait is left alone.
+        let is_among_them = crowd.takes_turns() || (crowd == Crowd::Pass && self.is_crowded);
+        let is_crowded = is_among_them && self.window_probes == 0;
+        if std::mem::replace(&mut self.is_crowded, is_crowded) != is_crowded {
+            self.tune_send();
+            self.pending.writable |= !is_crowded && self.writer_waits;
+        }
+    }
+
+    /// Whether its writer waits for others' turns rather than for the peer: then a little room is no reason to wake him.
+    pub fn is_crowded(&self) -> bool {
+        self.is_crowded
+    }
+}

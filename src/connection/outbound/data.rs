@@ -1,0 +1,120 @@
+//! One DATA packet: which bytes it carries, what it says beside them, and who hears that it left.
+
+use std::ops::Range;
+
+use super::plan::Plan;
+use super::whole_room;
+use crate::connection::Connection;
+use crate::connection::lifecycle::SendHalf;
+use crate::limits::DATAGRAM_MIN;
+use crate::recovery::Contents;
+use crate::time::Time;
+use crate::wire::{Batch, Flags, Kind, Offset, len_u64, range_len};
+
+impl Connection {
+    /// The bytes that are missing in a hollow datagram ([`Batch::hollow`]), slice by slice.
+    ///
+    /// # Panics
+    /// If they are gone: ask before the next input.
+    pub fn payload(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
+        self.send.pieces(range)
+    }
+
+    /// One DATA packet of at most `size` bytes; false if the batch is full.
+    pub(super) fn build_data(
+        &mut self,
+        now: Time,
+        plan: Plan,
+        size: usize,
+        batch: &mut Batch,
+    ) -> bool {
+        let is_last_of_batch = batch.room_for_more(size) <= 1;
+        let hollow_above = batch.hollow_above();
+        let Some(room) = whole_room(size, batch) else {
+            return false;
+        };
+        let number = self.recovery.next_number();
+        let tracked = number.since(self.recovery.oldest_tracked());
+        let mut packet = self.builder(room, Kind::Data);
+        packet.aux(u16::try_from(tracked).unwrap_or(u16::MAX));
+        // Who receives a FIN may let the connection go: it says what was received, lost blocks or not.
+        let ending = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
+        // Data keeps at least half of the datagram.
+        let with_ack = self.put_ack(
+            now,
+            &mut packet,
+            DATAGRAM_MIN / 2,
+            ending || self.is_probing_timeout(),
+        );
+        self.put_cookie(&mut packet);
+        let Some(range) = self.take_range(plan, packet.room()) else {
+            return false;
+        };
+        packet.offset(range.start.get());
+        let fin = self.fin_rides_on(&range);
+        let is_repeated = plan != Plan::New && range.start < range.end;
+        let imm = self.wants_imm(fin, is_last_of_batch);
+        let flags = Flags {
+            fin,
+            imm,
+            push: range.end == self.send.end() && !self.write_is_cut,
+            retransmitted: is_repeated,
+        };
+        packet.flags(flags);
+        let (payload, pieces) = (range_len(&range), self.send.pieces(range.clone()));
+        let len = if hollow_above.is_some_and(|least| payload > least) {
+            let len = packet.finish_hollow(payload, pieces);
+            batch.push_hollow(len, range.clone());
+            len
+        } else {
+            pieces.for_each(|piece| packet.payload(piece));
+            let len = packet.finish();
+            batch.push(len);
+            len
+        };
+        self.on_data_sent(now, len, range, flags);
+        if with_ack {
+            self.acks.on_reported();
+        }
+        true
+    }
+
+    /// The bytes that the packet carries; empty for a FIN alone.
+    fn take_range(&mut self, plan: Plan, max: usize) -> Option<Range<Offset>> {
+        match plan {
+            Plan::Lost => self.send.take_lost(max),
+            Plan::New => self.send.take_new(max, self.send_credit.limit()),
+            Plan::TimeoutProbe => self.send.take_oldest(max),
+            Plan::Fin => Some(self.send.end()..self.send.end()),
+            Plan::Datagram | Plan::Liveness | Plan::Ack => None,
+        }
+    }
+
+    /// Whether a FIN is due and these are the last bytes.
+    fn fin_rides_on(&self, range: &Range<Offset>) -> bool {
+        let due = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
+        due && range.end == self.send.end()
+    }
+
+    fn on_data_sent(&mut self, now: Time, len: usize, data: Range<Offset>, flags: Flags) {
+        let is_repair = flags.retransmitted || (flags.fin && self.fin_ever_sent);
+        if flags.fin {
+            self.fin_ever_sent = true;
+            self.send_half.on_fin_sent();
+        }
+        if flags.retransmitted {
+            self.counters.packets_retransmitted += 1;
+            self.counters.bytes_retransmitted += len_u64(range_len(&data));
+        }
+        self.wants.small_segment = false;
+        self.datagrams.on_stream_sent();
+        self.arm_rest(now);
+        let contents = Contents {
+            data,
+            fin: flags.fin,
+            repair: is_repair,
+            ..Contents::default()
+        };
+        self.on_numbered_sent(now, len, flags.imm, contents);
+    }
+}
