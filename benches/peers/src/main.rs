@@ -15,6 +15,7 @@
 //! a file, and a run goes on where one that was interrupted stopped: `--results`. QUIC encrypts, and
 //! aqueduct does not: the comparison says what each costs, not which is better.
 
+mod goals;
 mod peers;
 mod picture;
 mod place;

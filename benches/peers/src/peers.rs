@@ -10,7 +10,7 @@ mod s2n;
 use std::io;
 use std::path::Path;
 
-use ::aqueduct::Config;
+use ::aqueduct::{BusyPoll, Config};
 
 use crate::scenarios::{Scenario, Streams, Works};
 use bare_udp::BareUdp;
@@ -76,6 +76,7 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("bare UDP, CRC, copy", BULK, |_| boxed(BareUdp { crc: true, copy: true, spin: false })),
     variant("bare UDP, spinning", SINGLE, |_| boxed(BareUdp { spin: true, ..BareUdp::default() })),
     variant("aqueduct", ALL, |_| streams(aqueduct::copying(Config::new()))),
+    variant("aqueduct, no spin", SHORT, |_| streams(aqueduct::copying(Config::new().with_busy_poll(BusyPoll::Off)))),
     variant("aqueduct, Bytes", BULK, |_| streams(aqueduct::sharing(Config::new()))),
     variant("aqueduct, one socket", SHARED, |_| streams(aqueduct::on_one_socket(Config::new())?)),
     variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)),

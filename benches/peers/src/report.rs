@@ -6,9 +6,9 @@ use std::io;
 use std::path::Path;
 
 use crate::peers::{VARIANTS, Variant};
-use crate::picture;
 use crate::results::{Results, median};
 use crate::scenarios::Scenario;
+use crate::{goals, picture};
 
 /// One table.
 pub(crate) struct Table {
@@ -25,6 +25,7 @@ pub(crate) struct Table {
 const IDLE: &[&str] = &[
     "server, user B",
     "server, kernel B",
+    "server, wake-ups",
     "client, user B",
     "client, kernel B",
     "CPU while idle, %",
@@ -69,6 +70,7 @@ pub(crate) fn write(results: &Results, directory: &Path) -> io::Result<String> {
         // Writing to a string does not fail.
         let _ = write_table(results, table, &mut text);
     }
+    text += &goals::table(results);
     fs::write(directory.join("peers.md"), &text)?;
     picture::draw(results, &directory.join("peers.svg"))?;
     Ok(text)

@@ -49,6 +49,14 @@ pub(crate) fn processor_time() -> Duration {
     duration(usage.user_time()) + duration(usage.system_time())
 }
 
+/// How often the threads of this process went to sleep, and so were woken.
+pub(crate) fn sleeps() -> u64 {
+    let usage = getrusage(UsageWho::RUSAGE_SELF);
+    usage.map_or(0, |usage| {
+        usage.voluntary_context_switches().try_into().unwrap_or(0)
+    })
+}
+
 fn duration(time: TimeVal) -> Duration {
     let part = |count: i64| u64::try_from(count).unwrap_or(0);
     Duration::from_secs(part(time.tv_sec())) + Duration::from_micros(part(time.tv_usec()))

@@ -16,8 +16,8 @@ use crate::stream::{
 };
 use crate::system::{self, nanos};
 
-/// What is left of the work before, such as late acknowledgements, is not idleness.
-const SETTLE: Duration = Duration::from_millis(500);
+/// What is left of the work before, such as late acknowledgements and buffers that are given back, is not idleness.
+const SETTLE: Duration = Duration::from_millis(1_500);
 /// How long the connections are watched.
 const WATCH: Duration = Duration::from_secs(2);
 
@@ -43,12 +43,14 @@ pub(super) async fn rest<P: Peer>(
     let full = (Report::own(), ask(&*peer, server).await?);
     let kernel = kernel.zip(system::socket_memory());
     pause(peer.tasks(), WATCH).await;
-    let after = (Report::own(), ask(&*peer, server).await?);
+    // No whole report: to count ten thousand sockets is no idleness.
+    let own = nanos(system::processor_time()) - full.0.processor;
+    let watched = ask(&*peer, server).await?.since(&full.1);
     let count = count as f64;
     let [ours, theirs] = [full.0.since(&before.0), full.1.since(&before.1)];
     let sockets = (ours.sockets + theirs.sockets).max(1) as f64;
     let grown = kernel.map_or(f64::NAN, |(from, to)| to.saturating_sub(from) as f64);
-    let processor = after.0.since(&full.0).processor + after.1.since(&full.1).processor;
+    let processor = own + watched.processor;
     Ok(figures([
         ("server, user B", theirs.memory as f64 / count),
         (
@@ -60,6 +62,7 @@ pub(super) async fn rest<P: Peer>(
             "client, kernel B",
             grown / sockets * ours.sockets as f64 / count,
         ),
+        ("server, wake-ups", watched.sleeps as f64),
         (
             "CPU while idle, %",
             processor as f64 / WATCH.as_nanos() as f64 * 100.0,
@@ -75,6 +78,8 @@ struct Report {
     sockets: u64,
     /// Nanoseconds.
     processor: u64,
+    /// How often its threads went to sleep; to ask for it costs some.
+    sleeps: u64,
 }
 
 impl Report {
@@ -83,6 +88,7 @@ impl Report {
             memory: system::resident_memory(),
             sockets: system::sockets(),
             processor: nanos(system::processor_time()),
+            sleeps: system::sleeps(),
         }
     }
 
@@ -91,6 +97,7 @@ impl Report {
             memory: self.memory.saturating_sub(before.memory),
             sockets: self.sockets.saturating_sub(before.sockets),
             processor: self.processor.saturating_sub(before.processor),
+            sleeps: self.sleeps.saturating_sub(before.sleeps),
         }
     }
 }
@@ -98,11 +105,13 @@ impl Report {
 async fn ask(peer: &impl Peer, server: SocketAddr) -> io::Result<Report> {
     let mut stream = peer.connect(server).await?;
     stream.write(Bytes::from_static(&[request::REPORT])).await?;
-    let [memory, sockets, processor] = read_numbers(&mut stream, &mut Buffer::new(8)).await?;
+    let [memory, sockets, processor, sleeps] =
+        read_numbers(&mut stream, &mut Buffer::new(8)).await?;
     Ok(Report {
         memory,
         sockets,
         processor,
+        sleeps,
     })
 }
 
@@ -120,7 +129,8 @@ pub(super) async fn report(mut stream: impl Stream, buffer: &mut Buffer) -> io::
         memory,
         sockets,
         processor,
+        sleeps,
     } = Report::own();
-    write_numbers(&mut stream, &[memory, sockets, processor]).await?;
+    write_numbers(&mut stream, &[memory, sockets, processor, sleeps]).await?;
     wait_for_close(&mut stream, buffer).await
 }

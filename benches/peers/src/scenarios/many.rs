@@ -3,15 +3,16 @@
 //! The server counts each connection's bytes. A connection beside them asks for all counts twice; what
 //! came in between is the figure. So neither the beginning nor the end disturbs it.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Figures, Served, at_once, figures, pause, request, wide, wrong};
+use super::{Figures, Served, figures, pause, request, wide, wrong};
 use crate::pattern::Pattern;
 use crate::stream::{Buffer, Peer, READ_MAX, Stream, read_numbers, write_numbers};
 use crate::system::now;
@@ -31,41 +32,37 @@ pub(super) fn send<P: Peer>(
 ) -> io::Result<Figures> {
     let time = time * TIMES;
     let pattern = Arc::new(Pattern::new());
-    let done = Arc::new(AtomicBool::new(false));
-    // The last task counts.
-    let outcomes = at_once(peer, count + 1, |number| {
-        let (peer, pattern, done) = (peer.clone(), pattern.clone(), done.clone());
-        async move {
-            if number < count {
-                push(&*peer, server, number, &pattern, &done).await?;
-                return Ok(None);
-            }
-            let outcome = watch(&*peer, server, count, time).await;
-            done.store(true, Ordering::Relaxed);
-            outcome.map(Some)
-        }
-    })?;
-    let outcome = outcomes.into_iter().flatten().next();
-    outcome.ok_or_else(|| wrong("nobody counted"))
+    let (failed, failures) = mpsc::channel();
+    // Nobody waits for the senders, who end with the process: the last write of one that starves may take minutes.
+    for number in 0..count {
+        let (own, pattern, failed) = (peer.clone(), pattern.clone(), failed.clone());
+        peer.tasks().start(async move {
+            let Err(error) = push(&*own, server, number, &pattern).await;
+            failed.send(error).is_ok()
+        })?;
+    }
+    let own = peer.clone();
+    let figures = peer
+        .tasks()
+        .run(async move { watch(&*own, server, count, time).await });
+    failures.try_recv().map_or(figures, Err)
 }
 
-/// Sends until the one that counts is done.
+/// Sends for ever.
 async fn push(
     peer: &impl Peer,
     server: SocketAddr,
     number: u64,
     pattern: &Pattern,
-    done: &AtomicBool,
-) -> io::Result<()> {
+) -> io::Result<Infallible> {
     let mut stream = peer.connect(server).await?;
     stream.write(Bytes::from_static(&[request::MANY])).await?;
     write_numbers(&mut stream, &[number]).await?;
     let mut offset = 0;
-    while !done.load(Ordering::Relaxed) {
+    loop {
         stream.write(pattern.bytes(number, offset, WRITE)).await?;
         offset += wide(WRITE);
     }
-    Ok(())
 }
 
 async fn watch(

@@ -1,0 +1,84 @@
+//! What aqueduct aims at, and whether one run has met it: ratios of medians.
+
+use crate::results::{Results, median};
+use crate::run::name;
+use crate::scenarios::Scenario::{self, Bulk, Connects, Connects64, Idle, Many, PingPong, Veth};
+
+use Bound::{AtLeast, AtMost};
+use Unit::{Itself, Of, Peer};
+
+const TCP: &str = "kernel TCP, cubic";
+const CEILING: &str = "bare UDP, CRC, copy";
+
+/// A scenario, one of the compared, and a figure.
+type Measure = (Scenario, &'static str, &'static str);
+
+#[derive(Clone, Copy)]
+enum Bound {
+    AtLeast(f64),
+    AtMost(f64),
+}
+
+/// What a figure is divided by.
+#[derive(Clone, Copy)]
+enum Unit {
+    Itself,
+    /// The same figure of another of the compared.
+    Peer(&'static str),
+    Of(Measure),
+}
+
+#[rustfmt::skip]
+const GOALS: &[(Measure, Bound, Unit)] = &[
+    ((Bulk, "aqueduct", "MB/s"), AtLeast(1.0), Peer(TCP)),
+    ((Bulk, "aqueduct", "MB/s"), AtLeast(0.6), Peer(CEILING)),
+    ((Bulk, "aqueduct", "MB/s"), AtLeast(4.0), Peer("quinn")),
+    ((Bulk, "aqueduct, Bytes", "MB/s"), AtLeast(0.75), Peer("bare UDP, CRC")),
+    ((Bulk, "aqueduct, Bytes", "MB/s"), AtLeast(5.0), Peer("quinn")),
+    ((Veth, "aqueduct", "MB/s"), AtLeast(0.6), Peer(CEILING)),
+    ((Veth, "aqueduct", "MB/s"), AtLeast(4.0), Peer("quinn")),
+    ((Bulk, "aqueduct", "CPU s/GiB"), AtMost(1.25), Peer(TCP)),
+    ((Bulk, "aqueduct", "CPU s/GiB"), AtMost(0.35), Peer("quinn")),
+    ((PingPong, "aqueduct, no spin", "p50 us"), AtMost(1.1), Peer("bare UDP")),
+    ((PingPong, "aqueduct, no spin", "p50 us"), AtMost(1.0), Peer(TCP)),
+    ((PingPong, "aqueduct", "p50 us"), AtMost(2.0), Peer("bare UDP, spinning")),
+    ((PingPong, "aqueduct", "p50 us"), AtMost(0.2), Peer(TCP)),
+    ((PingPong, "aqueduct", "p99 us"), AtMost(1.0), Of((PingPong, TCP, "p50 us"))),
+    ((Connects, "aqueduct", "a second"), AtLeast(1.5), Peer(TCP)),
+    ((Connects64, "aqueduct", "a second"), AtLeast(1.0), Peer(TCP)),
+    ((Idle, "aqueduct", "server, user B"), AtMost(2_048.0), Itself),
+    ((Many, "aqueduct", "MB/s"), AtLeast(0.8), Of((Bulk, "aqueduct", "MB/s"))),
+    ((Many, "aqueduct", "Jain"), AtLeast(0.95), Itself),
+];
+
+/// The goals of which all figures were measured, in Markdown.
+pub(crate) fn table(results: &Results) -> String {
+    let rows: String = GOALS
+        .iter()
+        .filter_map(|goal| row(results, *goal))
+        .collect();
+    format!("\n| Goal | in parts of | wanted | measured | |\n|---|---|---:|---:|---|\n{rows}")
+}
+
+fn row(results: &Results, (measure, bound, unit): (Measure, Bound, Unit)) -> Option<String> {
+    let value = |(scenario, variant, figure)| median(&results.values(scenario, variant, figure));
+    let (of, divisor) = match unit {
+        Itself => (String::new(), 1.0),
+        Peer(peer) => (peer.to_owned(), value((measure.0, peer, measure.2))),
+        Of(other) => (title(other), value(other)),
+    };
+    let found = Some(value(measure) / divisor).filter(|found| found.is_finite())?;
+    let (wanted, is_met) = match bound {
+        AtLeast(least) => (format!("≥ {least}"), found >= least),
+        AtMost(most) => (format!("≤ {most}"), found <= most),
+    };
+    let verdict = if is_met { "met" } else { "**missed**" };
+    Some(format!(
+        "| {} | {of} | {wanted} | {found:.2} | {verdict} |\n",
+        title(measure)
+    ))
+}
+
+fn title((scenario, variant, figure): Measure) -> String {
+    format!("{}: {variant}: {figure}", name(scenario))
+}
