@@ -187,8 +187,12 @@ async fn accept_for_ever<P: Peer>(
     let mut buffer = Buffer::new(READ_MAX);
     loop {
         let stream = peer.accept(&listener).await?;
-        if let Err(error) = serve_one(stream, &mut buffer, &served).await {
-            eprintln!("the server: {error}");
+        match serve_one(stream, &mut buffer, &served).await {
+            // A client that has its figures leaves as it is; one that is reset before says so itself.
+            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => {
+                eprintln!("the server: {error}")
+            }
+            _ => {}
         }
     }
 }

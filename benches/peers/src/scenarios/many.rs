@@ -8,7 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -18,6 +18,8 @@ use crate::stream::{Buffer, Peer, READ_MAX, Stream, read_numbers, write_numbers}
 use crate::system::now;
 
 const WRITE: usize = 64 << 10;
+/// Until the first sends: beside those that do already, it takes a minute to start the threads of the others.
+const MUSTER: Duration = Duration::from_secs(2);
 /// Sent before the first count, in parts of the time that is measured.
 const WARM_UP: u32 = 2;
 /// How many times the usual time: a thousand need longer until they are even.
@@ -32,12 +34,13 @@ pub(super) fn send<P: Peer>(
 ) -> io::Result<Figures> {
     let time = time * TIMES;
     let pattern = Arc::new(Pattern::new());
+    let begin = now() + MUSTER;
     let (failed, failures) = mpsc::channel();
-    // Nobody waits for the senders, who end with the process: the last write of one that starves may take minutes.
+    // Nobody waits for the senders, who end with the process.
     for number in 0..count {
         let (own, pattern, failed) = (peer.clone(), pattern.clone(), failed.clone());
         peer.tasks().start(async move {
-            let Err(error) = push(&*own, server, number, &pattern).await;
+            let Err(error) = push(&*own, server, number, &pattern, begin).await;
             failed.send(error).is_ok()
         })?;
     }
@@ -48,16 +51,18 @@ pub(super) fn send<P: Peer>(
     failures.try_recv().map_or(figures, Err)
 }
 
-/// Sends for ever.
+/// Sends from `begin` on, for ever.
 async fn push(
     peer: &impl Peer,
     server: SocketAddr,
     number: u64,
     pattern: &Pattern,
+    begin: Instant,
 ) -> io::Result<Infallible> {
     let mut stream = peer.connect(server).await?;
     stream.write(Bytes::from_static(&[request::MANY])).await?;
     write_numbers(&mut stream, &[number]).await?;
+    pause(peer.tasks(), begin - now()).await;
     let mut offset = 0;
     loop {
         stream.write(pattern.bytes(number, offset, WRITE)).await?;
@@ -73,7 +78,7 @@ async fn watch(
 ) -> io::Result<Figures> {
     let mut stream = peer.connect(server).await?;
     stream.write(Bytes::from_static(&[request::COUNTS])).await?;
-    pause(peer.tasks(), time / WARM_UP).await;
+    pause(peer.tasks(), MUSTER + time / WARM_UP).await;
     let before = counts(&mut stream, count).await?;
     let begin = now();
     pause(peer.tasks(), time).await;
