@@ -19,8 +19,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use redb::{
-    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
-    WriteTransaction,
+    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend,
+    TableDefinition, WriteTransaction,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -105,13 +105,14 @@ from_redb!(
 
 /// Opens the file if each of its pages is as it was written: what is in it becomes the state, and goes to others in snapshots. A damaged
 /// tree may also show as a panic of redb's.
-fn open_whole(path: &Path) -> Result<Database, StoreError> {
-    let open = || {
-        redb::Builder::new()
-            .set_cache_size(CACHE_BYTES)
-            .set_check_integrity_on_open(true)
-            .create(path)
-    };
+fn open_whole(
+    create: impl FnOnce(&redb::Builder) -> Result<Database, redb::DatabaseError>,
+) -> Result<Database, StoreError> {
+    let mut builder = redb::Builder::new();
+    builder
+        .set_cache_size(CACHE_BYTES)
+        .set_check_integrity_on_open(true);
+    let open = || create(&builder);
     match catch_unwind(AssertUnwindSafe(open)) {
         Ok(Err(redb::DatabaseError::Storage(redb::StorageError::Corrupted(what)))) => {
             Err(damaged(&what))
@@ -132,34 +133,43 @@ fn open_whole(path: &Path) -> Result<Database, StoreError> {
 pub(super) struct Disk {
     db: Database,
     /// The same file, to have it written without holding up who commits.
-    file: File,
+    file: Option<File>,
 }
 
 impl Disk {
-    /// Opens the file, or creates it with an empty state; what is in it.
-    pub(super) fn open(
-        path: &Path,
+    /// Opens the file, or creates it.
+    pub(super) fn open(path: &Path) -> Result<Self, StoreError> {
+        begin_database(path)?;
+        Ok(Disk {
+            db: open_whole(|builder| builder.create(path))?,
+            file: Some(File::options().write(true).open(path)?),
+        })
+    }
+
+    /// The same on what is no file.
+    pub(super) fn open_backend(backend: impl StorageBackend) -> Result<Self, StoreError> {
+        let db = open_whole(|builder| builder.create_with_backend(backend))?;
+        Ok(Disk { db, file: None })
+    }
+
+    /// What is in it; a new one gets its owner, and an empty state.
+    pub(super) fn state(
+        &self,
         owner: &PeerIdentity,
         limits: &Limits,
-    ) -> Result<(Self, StateMachine), StoreError> {
-        begin_database(path)?;
-        let disk = Disk {
-            db: open_whole(path)?,
-            file: File::options().write(true).open(path)?,
-        };
+    ) -> Result<StateMachine, StoreError> {
         let owner = encode(&(owner.cluster, &owner.node))?;
-        match disk.meta(OWNER)? {
-            None => disk.create(&owner, limits)?,
+        match self.meta(OWNER)? {
+            None => self.create(&owner, limits)?,
             Some(found) if found != owner => return Err(StoreError::Foreign),
             Some(_) => {}
         }
-        let found: Limits = decode(&disk.meta(LIMITS)?.unwrap_or_default())?;
+        let found: Limits = decode(&self.meta(LIMITS)?.unwrap_or_default())?;
         if found != *limits {
             let found = Box::new(found);
             return Err(StoreError::Limits { found });
         }
-        let state = disk.load(limits)?;
-        Ok((disk, state))
+        self.load(limits)
     }
 
     fn create(&self, owner: &[u8], limits: &Limits) -> Result<(), StoreError> {
@@ -228,7 +238,9 @@ impl Disk {
 
     /// All that was committed is on the disk. Most of it gets there while others commit: nobody can during the rest.
     pub(super) fn settle(&self) -> Result<(), StoreError> {
-        self.file.sync_data()?;
+        if let Some(file) = &self.file {
+            file.sync_data()?;
+        }
         self.db.begin_write()?.commit()?;
         Ok(())
     }

@@ -1,9 +1,10 @@
 //! [`KvStore`]: the state machine as openraft asks for one, in memory and on disk.
 
+mod open;
+
 use std::fmt::{self, Debug};
-use std::fs::{self, File};
-use std::io::{self, BufWriter, Seek};
-use std::path::Path;
+use std::fs::File;
+use std::io::{self, BufWriter};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -23,10 +24,9 @@ use super::disk::{Disk, StoreError};
 use super::events::{EventLog, Watched, Watcher, Watchers};
 use super::files::Files;
 use super::limits::Limits;
-use super::snapshot::{read_snapshot, read_snapshot_head};
+use super::snapshot::read_snapshot_head;
 use super::state::{Position, StateMachine};
-use super::transfer::{SnapshotFile, is_whole};
-use crate::layers::raft::PeerIdentity;
+use super::transfer::SnapshotFile;
 use crate::runtime;
 use crate::time::Time;
 
@@ -103,40 +103,6 @@ struct Engine {
 type Outcome<T> = Result<T, StorageError<u64>>;
 
 impl KvStore {
-    /// Opens the store in this folder, or creates it.
-    ///
-    /// # Errors
-    /// [`StoreError`]: what is there is another node's, or damaged.
-    pub fn open(
-        folder: impl AsRef<Path>,
-        owner: &PeerIdentity,
-        limits: Limits,
-    ) -> Result<Self, StoreError> {
-        let folder = folder.as_ref();
-        fs::create_dir_all(folder)?;
-        // First, as it fails where another process has the folder, whose unfinished files are not ours to remove.
-        let (disk, mut state) = Disk::open(&folder.join("state.redb"), owner, &limits)?;
-        let files = Arc::new(Files::open(folder)?);
-        if let Some(newer) = newer_snapshot(&files, &state)? {
-            disk.replace(&newer)?;
-            state = newer;
-        }
-        let engine = Engine::read(state.engine())?;
-        let (applied, _) = watch::channel(state.applied().index);
-        let state = Mutex::new(Current::new(state, engine));
-        let shared = Arc::new(Shared {
-            limits,
-            state,
-            disk,
-            files,
-            applied,
-            watchers: Arc::default(),
-            sooner: Notify::new(),
-            built: watch::Sender::new(0),
-        });
-        Ok(KvStore { shared })
-    }
-
     /// The bounds of the store.
     pub(super) fn limits(&self) -> &Limits {
         &self.shared.limits
@@ -395,26 +361,6 @@ impl Engine {
             snapshot_id: format!("{}-{}", term.unwrap_or(0), index.unwrap_or(0)),
         }
     }
-}
-
-/// The snapshot in the folder, if the state has been left behind by it: the node ended while it was installed. One that is damaged is
-/// removed: the state is what counts then, and whoever has the log sees whether it is enough.
-fn newer_snapshot(files: &Files, state: &StateMachine) -> Result<Option<StateMachine>, StoreError> {
-    let Some(mut file) = files.current()? else {
-        return Ok(None);
-    };
-    if !is_whole(&mut file)? {
-        tracing::warn!("the snapshot is damaged, and removed");
-        files.discard()?;
-        return Ok(None);
-    }
-    let (applied, _) = read_snapshot_head(&mut file, state.limits())?;
-    files.on_found(applied.index);
-    if applied.index <= state.applied().index {
-        return Ok(None);
-    }
-    file.rewind()?;
-    Ok(Some(read_snapshot(&mut file, state.limits())?))
 }
 
 fn apply_failed(error: StoreError) -> StorageError<u64> {

@@ -28,8 +28,8 @@ struct Image {
     late: VecDeque<Vec<Change>>,
     syncs: usize,
     faults: Faults,
-    /// Changes and syncs that still take effect; `None`: all of them.
-    power: Option<usize>,
+    /// Changes and syncs that still take effect; `None`: all of them. One count for all files of a machine.
+    power: Arc<Mutex<Option<usize>>>,
 }
 
 /// What goes wrong from now on.
@@ -108,17 +108,27 @@ impl FaultyDisk {
 
     /// The power goes after so many more changes and syncs, perhaps in the midst of a commit. Whoever writes later does not notice.
     pub(crate) fn lose_power(&self, after: usize) {
-        self.0.lock().unwrap().power = Some(after);
+        *self.power().lock().unwrap() = Some(after);
     }
 
     /// The power stays, if it is still there.
     pub(crate) fn keep_power(&self) {
-        let power = &mut self.0.lock().unwrap().power;
+        let power = self.power();
+        let mut power = power.lock().unwrap();
         *power = power.filter(|left| *left == 0);
     }
 
     pub(crate) fn has_power(&self) -> bool {
-        self.0.lock().unwrap().power != Some(0)
+        *self.power().lock().unwrap() != Some(0)
+    }
+
+    /// From now on both lose their power at the same moment, and the steps of both count.
+    pub(crate) fn share_power_of(&self, other: &FaultyDisk) {
+        self.0.lock().unwrap().power = other.power();
+    }
+
+    fn power(&self) -> Arc<Mutex<Option<usize>>> {
+        self.0.lock().unwrap().power.clone()
     }
 
     /// A copy of what is on the disk.
@@ -162,8 +172,8 @@ impl Image {
     }
 
     /// Whether there is power for one more step.
-    fn draw_power(&mut self) -> bool {
-        match &mut self.power {
+    fn draw_power(&self) -> bool {
+        match &mut *self.power.lock().unwrap() {
             None => true,
             Some(0) => false,
             Some(left) => {

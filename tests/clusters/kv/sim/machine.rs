@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::Broken;
 use super::life::{Virtual, at_once};
 use super::rules::Rules;
+use crate::faulty_disk::FaultyDisk;
 use crate::identity;
 
 openraft::declare_raft_types!(
@@ -39,9 +40,16 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Opens what is in the folder.
-    pub(crate) fn open(node: u64, folder: &Path, rules: &Rules, broken: Broken) -> Self {
-        let store = KvStore::open(folder, &identity(node), Limits::default()).unwrap();
+    /// Opens the state on the disk, and the snapshots in the folder.
+    pub(crate) fn open(
+        node: u64,
+        disk: FaultyDisk,
+        folder: &Path,
+        rules: &Rules,
+        broken: Broken,
+    ) -> Self {
+        let store =
+            KvStore::open_backend(disk, folder, &identity(node), Limits::default()).unwrap();
         Machine {
             store,
             node,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct::raft::{LogConfig, QuorumGuard, RaftProfile, ReadBatcher, RedbLog, elections};
-use openraft::storage::RaftStateMachine;
+use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{BasicNode, Config, Raft, ServerState, SnapshotPolicy};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
@@ -51,12 +51,14 @@ pub(crate) struct Node {
     pub(crate) reads: ReadBatcher<Types>,
     guard: Arc<Mutex<QuorumGuard>>,
     disk: FaultyDisk,
+    state: FaultyDisk,
     folder: PathBuf,
 }
 
-/// What a node that has ended left: the disk of its log, and the folder of its state.
+/// What a node that has ended left: the disks of its log and of its state, and the folder of its snapshots.
 struct Remains {
     disk: FaultyDisk,
+    state: FaultyDisk,
     folder: PathBuf,
 }
 
@@ -140,8 +142,13 @@ impl World {
     /// Starts a node with what it had, or anew.
     pub(crate) async fn start(&self, id: u64) {
         let remains = self.0.remains.lock().unwrap().remove(&id);
-        let Remains { disk, folder } = remains.unwrap_or_else(|| Remains {
+        let Remains {
+            disk,
+            state,
+            folder,
+        } = remains.unwrap_or_else(|| Remains {
             disk: FaultyDisk::default(),
+            state: FaultyDisk::default(),
             folder: self.folder(id),
         });
         if self.0.broken == Broken::Sync {
@@ -152,12 +159,18 @@ impl World {
         }
         self.rules().on_start(id);
         let life = Life::new(disk.clone());
-        let machine = Machine::open(id, &folder, self.rules(), self.0.broken);
+        state.share_power_of(&disk);
+        let machine = Machine::open(id, state.clone(), &folder, self.rules(), self.0.broken);
         let config_of_log = LogConfig { thread: false };
         let log = RedbLog::open_backend(disk.clone(), None, &identity(id), &config_of_log);
         let mut log = log.unwrap();
         let (applied, _) = machine.clone().applied_state().await.unwrap();
         log.follow(applied).await.unwrap();
+        let purged = log.get_log_state().await.unwrap().last_purged_log_id;
+        assert!(
+            purged <= applied,
+            "node {id} lacks {applied:?} to {purged:?}"
+        );
         let guard = Arc::new(Mutex::new(QuorumGuard::new(profile().election_max)));
         let net = Net {
             me: id,
@@ -178,6 +191,7 @@ impl World {
             machine,
             guard,
             disk,
+            state,
             folder,
         };
         self.0.nodes.lock().unwrap().insert(id, node);
@@ -214,7 +228,12 @@ impl World {
         for (id, node) in &over {
             let folder = copy_folder(&node.folder, self.folder(*id));
             let disk = node.disk.crashed(&mut self.wires().random);
-            let remains = Remains { disk, folder };
+            let state = node.state.crashed(&mut self.wires().random);
+            let remains = Remains {
+                disk,
+                state,
+                folder,
+            };
             self.0.remains.lock().unwrap().insert(*id, remains);
         }
         over.into_keys().collect()

@@ -1,0 +1,98 @@
+//! How a [`KvStore`] begins: with what its file has, or with its snapshot if that is newer.
+
+use std::fs;
+use std::io::Seek;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use redb::StorageBackend;
+use tokio::sync::{Notify, watch};
+
+use super::{Current, Engine, KvStore, Shared};
+use crate::layers::kv::disk::{Disk, StoreError};
+use crate::layers::kv::files::Files;
+use crate::layers::kv::limits::Limits;
+use crate::layers::kv::snapshot::{read_snapshot, read_snapshot_head};
+use crate::layers::kv::state::StateMachine;
+use crate::layers::kv::transfer::is_whole;
+use crate::layers::raft::PeerIdentity;
+
+impl KvStore {
+    /// Opens the store in this folder, or creates it.
+    ///
+    /// # Errors
+    /// [`StoreError`]: what is there is another node's, or damaged.
+    pub fn open(
+        folder: impl AsRef<Path>,
+        owner: &PeerIdentity,
+        limits: Limits,
+    ) -> Result<Self, StoreError> {
+        let folder = folder.as_ref();
+        fs::create_dir_all(folder)?;
+        // First, as it fails where another process has the folder, whose unfinished files are not ours to remove.
+        let disk = Disk::open(&folder.join("state.redb"))?;
+        KvStore::on(disk, folder, owner, limits)
+    }
+
+    /// As [`KvStore::open`], with the state on any storage of redb's: a simulated disk, say. The folder is for snapshots, and nobody else's.
+    ///
+    /// # Errors
+    /// As [`KvStore::open`].
+    pub fn open_backend(
+        backend: impl StorageBackend,
+        folder: impl AsRef<Path>,
+        owner: &PeerIdentity,
+        limits: Limits,
+    ) -> Result<Self, StoreError> {
+        fs::create_dir_all(&folder)?;
+        KvStore::on(Disk::open_backend(backend)?, folder.as_ref(), owner, limits)
+    }
+
+    fn on(
+        disk: Disk,
+        folder: &Path,
+        owner: &PeerIdentity,
+        limits: Limits,
+    ) -> Result<Self, StoreError> {
+        let mut state = disk.state(owner, &limits)?;
+        let files = Arc::new(Files::open(folder)?);
+        if let Some(newer) = newer_snapshot(&files, &state)? {
+            disk.replace(&newer)?;
+            state = newer;
+        }
+        let engine = Engine::read(state.engine())?;
+        let (applied, _) = watch::channel(state.applied().index);
+        let state = Mutex::new(Current::new(state, engine));
+        let shared = Arc::new(Shared {
+            limits,
+            state,
+            disk,
+            files,
+            applied,
+            watchers: Arc::default(),
+            sooner: Notify::new(),
+            built: watch::Sender::new(0),
+        });
+        Ok(KvStore { shared })
+    }
+}
+
+/// The snapshot in the folder, if the state has been left behind by it: the node ended while it was installed. One that is damaged is
+/// removed: the state is what counts then, and whoever has the log sees whether it is enough.
+fn newer_snapshot(files: &Files, state: &StateMachine) -> Result<Option<StateMachine>, StoreError> {
+    let Some(mut file) = files.current()? else {
+        return Ok(None);
+    };
+    if !is_whole(&mut file)? {
+        tracing::warn!("the snapshot is damaged, and removed");
+        files.discard()?;
+        return Ok(None);
+    }
+    let (applied, _) = read_snapshot_head(&mut file, state.limits())?;
+    files.on_found(applied.index);
+    if applied.index <= state.applied().index {
+        return Ok(None);
+    }
+    file.rewind()?;
+    Ok(Some(read_snapshot(&mut file, state.limits())?))
+}
