@@ -1,7 +1,7 @@
 //! The simulated cluster: nodes of the replicated store in one process and in virtual time, whose messages get lost, whose disks forget,
 //! and whose power goes; clients who write down what they see; and rules that are checked at every step.
 //!
-//! What runs is the product: openraft with `RedbLog` on a disk in memory, `KvStore` in a folder, `ReadBatcher`, `QuorumGuard`. What is
+//! What runs is the product: openraft with `RedbLog` and `KvStore` on disks in memory, snapshots in a folder, `ReadBatcher`, `QuorumGuard`. What is
 //! the tests' own is the network, at the level of messages ([`net`]). The transport has a simulator to itself, in which its streams
 //! keep their promises under worse than this; with it below, a second here would cost a hundred, and show nothing that messages do not.
 //! `RaftNet` and `KvClient` are tested over real sockets.
@@ -17,12 +17,14 @@ mod elections;
 mod faults;
 mod life;
 mod machine;
+mod members;
 mod net;
 mod repeats;
 mod rows;
 mod rules;
 mod world;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -66,6 +68,17 @@ struct Report {
 /// After a partition has healed everybody is served within this time.
 fn recovery() -> Duration {
     profile().election_max * 3 + Duration::from_secs(2)
+}
+
+/// Says how to run it again when a run panics, wherever.
+struct Replay(u64);
+
+impl Drop for Replay {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("CLUSTER_SEED={}", self.0);
+        }
+    }
 }
 
 /// Runs a future in virtual time: it passes when nobody has anything to do.
@@ -116,6 +129,18 @@ async fn work(mut client: Client, world: World, work: Work) -> Result<usize, Str
 
 /// One run: first safety, then liveness.
 async fn run(seed: u64, nodes: u64, broken: Broken) -> Result<Report, String> {
+    let faults = async |world: &World| fail(world, nodes, SAFETY).await;
+    run_under(faults, seed, nodes, broken).await
+}
+
+/// A run under these faults, which say how many nodes they have killed.
+async fn run_under(
+    faults: impl AsyncFnOnce(&World) -> Result<usize, String>,
+    seed: u64,
+    nodes: u64,
+    broken: Broken,
+) -> Result<Report, String> {
+    let _replay = Replay(seed);
     let world = World::new(seed, nodes, broken).await;
     let shared = Work::default();
     let mut clients = JoinSet::new();
@@ -123,7 +148,7 @@ async fn run(seed: u64, nodes: u64, broken: Broken) -> Result<Report, String> {
         let client = Client::open(&world, number).await;
         clients.spawn(work(client, world.clone(), shared.clone()));
     }
-    let kills = fail(&world, nodes, SAFETY).await?;
+    let kills = faults(&world).await?;
 
     world.heal().await;
     // One time for all of it: a leader, an answer, and the same state everywhere.
@@ -177,20 +202,25 @@ fn from_environment(name: &str) -> Option<u64> {
 fn tell() {
     let wanted = tracing_subscriber::EnvFilter::from_default_env();
     let printer = tracing_subscriber::fmt().with_env_filter(wanted);
-    printer.without_time().with_test_writer().init();
+    // Another test may have been first.
+    let _ = printer.without_time().with_test_writer().try_init();
+}
+
+/// The seeds that the environment asks for, or so many.
+fn seeds(count: u64) -> Range<u64> {
+    match from_environment("CLUSTER_SEED") {
+        Some(seed) => {
+            tell();
+            seed..seed + 1
+        }
+        None => 0..from_environment("CLUSTER_SEEDS").unwrap_or(count),
+    }
 }
 
 /// R3, R5, R16, R18, R19, R20, K8 under whatever comes.
 #[test]
 fn r19_r20_seeds_of_all_faults_are_safe_and_then_live() {
-    let seeds = match from_environment("CLUSTER_SEED") {
-        Some(seed) => {
-            tell();
-            seed..seed + 1
-        }
-        None => 0..from_environment("CLUSTER_SEEDS").unwrap_or(SEEDS),
-    };
-    for seed in seeds {
+    for seed in seeds(SEEDS) {
         match virtually(run(seed, nodes_of(seed), Broken::Nothing)) {
             Ok(report) => println!("{report:?}"),
             Err(what) => panic!("CLUSTER_SEED={seed}: {what}"),
@@ -202,7 +232,7 @@ fn r19_r20_seeds_of_all_faults_are_safe_and_then_live() {
 fn a_seed_replays() {
     for seed in [2, 3] {
         let run = || virtually(run(seed, nodes_of(seed), Broken::Nothing));
-        assert_eq!(run(), run(), "seed {seed}");
+        assert_eq!(run(), run(), "CLUSTER_SEED={seed}");
     }
 }
 
