@@ -23,6 +23,7 @@ mod members;
 mod processes;
 mod register;
 mod relay;
+mod scripted;
 mod sim;
 mod store;
 #[path = "../../support/mod.rs"]

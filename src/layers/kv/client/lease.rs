@@ -122,10 +122,11 @@ impl KvClient {
 
     /// All who want it, as it was at some time since this one did, and at which revision.
     async fn queue(&self, recipe: &Recipe) -> Result<(Vec<(Bytes, Versioned)>, u64), KvError> {
-        let seen = Consistency::Sequential(self.token());
         let (mut queue, mut at) = (Vec::<(Bytes, Versioned)>::new(), None);
         loop {
             let after = queue.last().map(|(key, _)| key.clone());
+            // No page is older than the first, whichever node gives it.
+            let seen = Consistency::Sequential(self.token());
             let found = self.range(recipe.queue().clone(), after, seen).await?;
             // Whoever goes while the rest is read is seen by who watches from the beginning.
             let at = *at.get_or_insert(found.applied_index);

@@ -15,8 +15,8 @@ use crate::layers::kv::protocol::{
 use crate::layers::msg::tokio::RpcClient;
 use crate::layers::msg::{CallOptions, ClientConfig, RpcError, Status};
 
-/// How long a leader has to say what a read has to wait for, before it is asked again or another one.
-const LEADER_PATIENCE: Duration = Duration::from_millis(500);
+/// How long a leader has to say what a read has to wait for, before it is asked again or another one, at least.
+const LEADER_PATIENCE_MIN: Duration = Duration::from_millis(500);
 /// Before a leader that could not say it is asked again.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -96,8 +96,10 @@ impl KvService {
     }
 
     async fn ask_leader(&self, address: &str) -> Outcome<u64> {
+        // It takes two round trips, and three behind another read's; the times of elections are made for the path.
+        let lease = Duration::from_millis(self.node.raft.config().election_timeout_max);
         let options = CallOptions {
-            timeout: Some(LEADER_PATIENCE),
+            timeout: Some(lease.max(LEADER_PATIENCE_MIN)),
             ..CallOptions::default()
         };
         let asked = async {
@@ -194,6 +196,6 @@ impl KvService {
 }
 
 /// What this node has is as old as its end, and nobody knows how old that is.
-fn stopped<T>() -> Outcome<T> {
+pub(super) fn stopped<T>() -> Outcome<T> {
     Outcome::Failed("the node has stopped".into())
 }

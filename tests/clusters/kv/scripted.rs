@@ -1,0 +1,130 @@
+//! Clients and nodes whose other side is a script: for what a cluster on loopback hardly ever does.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aqueduct::kv::{
+    Answer, ClientConfig, Cmd, Consistency, Found, KvClient, KvNode, KvTypes, Mutex, NodeConfig,
+    Request, Versioned,
+};
+use aqueduct::msg::tokio::{CallCx, RpcServer};
+use aqueduct::msg::{Codec, Hello, Postcard, ServerConfig};
+use aqueduct::raft::{RaftProfile, wire_version};
+use aqueduct::tokio::{Endpoint, Listener};
+use bytes::Bytes;
+use openraft::raft::AppendEntriesRequest;
+use openraft::testing::log_id;
+use openraft::{BasicNode, Entry, EntryPayload, Membership, Vote};
+
+use crate::cluster::{CLUSTER, PATIENCE, run};
+
+const WRITE: u16 = 0x0200;
+const READ: u16 = 0x0201;
+
+/// Answers calls so; its address.
+async fn serve(script: fn(&CallCx, &[u8]) -> Bytes) -> String {
+    let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let hello = Hello {
+        cluster: CLUSTER,
+        wire: wire_version::<u64>(),
+        ..Hello::default()
+    };
+    let answer = move |cx: CallCx, body: Bytes| std::future::ready(Ok(script(&cx, &body)));
+    let server = RpcServer::new(hello, ServerConfig::default(), answer);
+    tokio::spawn(async move { server.serve(&listener).await });
+    address
+}
+
+fn done(answer: impl serde::Serialize) -> Bytes {
+    Postcard.encode(&(0_u8, answer)).unwrap()
+}
+
+fn invalid(why: &str) -> Bytes {
+    Postcard.encode(&(5_u8, why)).unwrap()
+}
+
+fn client_of(address: String) -> KvClient {
+    let mut config = ClientConfig::new(CLUSTER);
+    config.timeout = PATIENCE;
+    KvClient::without_session(vec![address], config).unwrap()
+}
+
+/// The first word of node 1, which leads at this address, to node 2.
+fn first_append(leader: &str, follower: &str) -> AppendEntriesRequest<KvTypes> {
+    let nodes = BTreeMap::from([(1, BasicNode::new(leader)), (2, BasicNode::new(follower))]);
+    let payload = EntryPayload::Membership(Membership::new(vec![[1].into()], nodes));
+    let log_id = log_id(0, 0, 0);
+    AppendEntriesRequest {
+        vote: Vote::new_committed(1, 1),
+        prev_log_id: None,
+        entries: vec![Entry { log_id, payload }],
+        leader_commit: None,
+    }
+}
+
+/// That takes one round trip to the leader, and one from there to a majority.
+#[test]
+fn a_far_leader_has_the_time_to_confirm_a_read() {
+    const RTT: Duration = Duration::from_millis(300);
+    run(async {
+        let leader = serve(|cx, _| match cx.time_left() {
+            Some(left) if left < RTT * 2 => invalid("the answer would be late"),
+            _ => done(0_u64),
+        });
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = NodeConfig::new(CLUSTER, 2, folder.path());
+        config.profile = RaftProfile::wan(RTT);
+        let endpoint = Endpoint::bind("127.0.0.1:0").await.unwrap();
+        let address = endpoint.local_addr().unwrap().to_string();
+        let node = KvNode::start(endpoint, config).await.unwrap();
+        let append = first_append(&leader.await, &address);
+        node.raft().append_entries(append).await.unwrap();
+        let read = client_of(address).get("a", Consistency::Linearizable).await;
+        assert_eq!(read, Ok(None));
+    });
+}
+
+/// The record of who has this lease, and this place in the queue.
+fn waiter(lease: u64, place: u64) -> (Bytes, Versioned) {
+    let record = Versioned {
+        value: Bytes::new(),
+        create_rev: place,
+        mod_rev: place,
+        lease: Some(lease),
+        is_final: false,
+    };
+    (Mutex::lock("job", "", lease).key().clone(), record)
+}
+
+/// A queue of two pages, whose holder goes at revision 15. The first page is of revision 20, the second as old as it may be.
+fn page(read: &[u8]) -> Found {
+    let (consistency, _range, _prefix, after): (_, u8, Bytes, Option<Bytes>) =
+        Postcard.decode(read).unwrap();
+    let (applied_index, records) = match (consistency, &after) {
+        (_, None) => (20, vec![waiter(1, 10)]),
+        (Consistency::Sequential(seen @ ..15), _) => (seen, vec![waiter(2, 5)]),
+        _ => (20, Vec::new()),
+    };
+    Found {
+        applied_index,
+        records,
+        has_more: after.is_none(),
+    }
+}
+
+#[test]
+fn who_reads_a_long_queue_at_two_nodes_waits_for_nobody_who_has_gone() {
+    run(async {
+        let nodes = serve(|cx, body| match cx.method {
+            WRITE => match Postcard.decode::<Request>(body).unwrap().cmd {
+                Cmd::LeaseGrant { .. } => done((1_u64, Answer::Granted { id: 1 })),
+                _ => done((10_u64, Answer::Written { rev: 10 })),
+            },
+            READ => done(page(body)),
+            _ => invalid("nothing happens after revision 20"),
+        });
+        let held = client_of(nodes.await).lock("job", PATIENCE * 10).await;
+        assert_eq!(held.unwrap().token(), 10);
+    });
+}
