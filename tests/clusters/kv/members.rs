@@ -4,12 +4,13 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use aqueduct::kv::{ClientConfig, Consistency, KvClient, KvError, Limits};
+use openraft::{BasicNode, RaftMetrics};
 
-use crate::cluster::{CLUSTER, Cluster, run};
+use crate::cluster::{CLUSTER, Cluster, PATIENCE, run};
 use crate::learner;
 
 /// An address at which nobody answers as long as the socket is there.
-fn nowhere() -> (UdpSocket, String) {
+pub(crate) fn nowhere() -> (UdpSocket, String) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
     (socket, address)
@@ -158,4 +159,75 @@ fn a_node_whose_raft_has_stopped_says_so_and_answers_nothing() {
         );
         client.put("a", "2").await.unwrap();
     });
+}
+
+/// A cluster in which one node votes, and so leads for good, and node 4 learns. Which one votes.
+async fn one_voter_and_a_learner() -> (Cluster, KvClient, u64) {
+    let mut cluster = Cluster::start().await;
+    let client = cluster.client().await;
+    let voter = cluster.leader().await;
+    client.change_membership(vec![voter]).await.unwrap();
+    cluster.start_node(4).await;
+    let address = cluster.addresses[&4].to_string();
+    client.add_learner(4, &address).await.unwrap();
+    let rev = client.put("a", "1").await.unwrap();
+    cluster.nodes[&4].store().wait_applied(rev).await;
+    (cluster, client, voter)
+}
+
+/// If it ended in the midst of that nobody would ever lead again (`sim::members`).
+#[test]
+fn a_leader_leaves_only_where_the_others_can_elect_without_it() {
+    run(async {
+        let (mut cluster, client, voter) = one_voter_and_a_learner().await;
+        let refused = client.change_membership(vec![4]).await;
+        assert!(
+            matches!(&refused, Err(KvError::Invalid(why)) if why.contains("cannot leave")),
+            "{refused:?}"
+        );
+        cluster.start_node(5).await;
+        let address = cluster.addresses[&5].to_string();
+        client.add_learner(5, &address).await.unwrap();
+        client.change_membership(vec![voter, 4, 5]).await.unwrap();
+        let client = cluster.client().await;
+        cluster.nodes[&5].store().wait_applied(client.token()).await;
+        client.change_membership(vec![4]).await.unwrap();
+        client.put("a", "2").await.unwrap();
+    });
+}
+
+/// A change is two entries: after the first alone both the old and the new voters are needed.
+#[test]
+fn a_change_of_voters_that_nobody_waits_for_is_finished() {
+    run(async {
+        let (cluster, client, voter) = one_voter_and_a_learner().await;
+        let (go_on, held) = std::sync::mpsc::channel::<()>();
+        let hold = move || _ = held.recv();
+        cluster.nodes[&4]
+            .raft()
+            .external_request(|_| tokio::task::block_in_place(hold));
+        let leader = &cluster.nodes[&voter];
+        let (term, wait) = (leader.status().term, leader.raft().wait(Some(PATIENCE)));
+        tokio::select! {
+            changed = client.change_membership(vec![voter, 4]) => panic!("{changed:?}"),
+            begun = wait.metrics(is_joint, "it has begun") => drop(begun.unwrap()),
+        }
+        // Behind the word that nobody waits, on the same connection.
+        client
+            .status(&cluster.addresses[&voter].to_string())
+            .await
+            .unwrap();
+        drop(go_on);
+        // Who is deposed, on a busy machine, finishes nothing.
+        let finished = wait.metrics(
+            |now| !is_joint(now) || now.current_term > term,
+            "it is finished",
+        );
+        finished.await.unwrap();
+    });
+}
+
+fn is_joint(metrics: &RaftMetrics<u64, BasicNode>) -> bool {
+    let members = metrics.membership_config.membership();
+    members.get_joint_config().len() > 1
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::{BasicNode, ChangeMembers};
 
+use super::reads::stopped;
 use super::{KvService, write_failed};
 use crate::layers::kv::protocol::{Members, Outcome};
 use crate::layers::kv::purge::answers;
@@ -62,7 +63,26 @@ impl KvService {
                 "nothing is heard of {silent:?}, and the others are no majority of {voters:?}"
             )));
         }
+        if !voters.contains(&self.node.id) {
+            self.check_leaving(patience).await?;
+        }
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await
+    }
+
+    /// Refuses unless the others can elect without this leader. It may end when it alone has the entry that leaves it out: then openraft
+    /// does not let it stand any more, nor vote for those who lack that entry (Ongaro's thesis, section 4.2.2).
+    async fn check_leaving(&self, patience: Duration) -> Result<(), Outcome<()>> {
+        let (node, id) = (&self.node, self.node.id);
+        for voters in node.members().get_joint_config() {
+            let is_away = |voter| voter == id || !answers(node, voter);
+            if let Some(away) = still_missing(voters, is_away, patience).await {
+                return Err(Outcome::Invalid(format!(
+                    "node {id} leads, and cannot leave: without {away:?} there is no majority of {voters:?} to elect another. \
+                     First add voters, or remove those that are silent"
+                )));
+            }
+        }
+        Ok(())
     }
 
     async fn remove_learner(&self, id: u64) -> Result<(), Outcome<()>> {
@@ -73,10 +93,20 @@ impl KvService {
         self.change(ChangeMembers::RemoveNodes([id].into())).await
     }
 
-    /// Has one change agreed on.
+    /// Has one change agreed on, also if nobody waits for it any more: one of voters is two entries, and openraft has its caller's future
+    /// propose the second.
     async fn change(&self, change: ChangeMembers<u64, BasicNode>) -> Result<(), Outcome<()>> {
-        let changed = self.node.raft.change_membership(change, false).await;
-        changed.map(drop).map_err(|error| write_failed(&error))
+        let (raft, mut hearing) = (self.node.raft.clone(), self.node.is_cut_off.clone());
+        let changing = tokio::spawn(async move {
+            tokio::select! {
+                changed = raft.change_membership(change, false) => {
+                    changed.map(drop).map_err(|error| write_failed(&error))
+                }
+                // Its sender ends with the node, whose Raft this task must not keep.
+                _ = hearing.wait_for(|_| false) => Err(stopped()),
+            }
+        });
+        changing.await.unwrap_or_else(|_| Err(stopped()))
     }
 
     /// Those voters that are silent, if there is no majority without them. openraft would begin the change all the same, and it could
@@ -90,15 +120,24 @@ impl KvService {
         // Who is no member is openraft's to refuse.
         let is_silent =
             |id: u64| id != node.id && members.get_node(&id).is_some() && !answers(node, id);
-        let silent = || missing(voters, is_silent);
-        let all_is_well = async {
-            while silent().is_some() {
-                tokio::time::sleep(LOOK_AGAIN).await;
-            }
-        };
-        let _ = tokio::time::timeout(GREETING.min(patience / 2), all_is_well).await;
-        silent()
+        still_missing(voters, is_silent, patience).await
     }
+}
+
+/// Who is [`missing`] after a time to answer in.
+async fn still_missing(
+    voters: &BTreeSet<u64>,
+    is_silent: impl Fn(u64) -> bool + Copy,
+    patience: Duration,
+) -> Option<Vec<u64>> {
+    let silent = || missing(voters, is_silent);
+    let all_is_well = async {
+        while silent().is_some() {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    };
+    let _ = tokio::time::timeout(GREETING.min(patience / 2), all_is_well).await;
+    silent()
 }
 
 fn missing(voters: &BTreeSet<u64>, is_silent: impl Fn(u64) -> bool) -> Option<Vec<u64>> {
