@@ -36,7 +36,8 @@ pub struct ClientConfig {
     /// How long a call goes on trying before it is given up. 10 s.
     pub timeout: Duration,
     /// How long one node has for an answer. 1 s. Where any node can answer the first ones have less, down to a quarter; where only the
-    /// leader can, another one is asked as soon as there is another.
+    /// leader can, another one is asked as soon as there is another. A linearizable read at a follower takes up to three round
+    /// trips between the nodes: this should be four of them at least.
     pub attempt: Duration,
     /// The address of the node that is asked first for reads and watches: one that is near, or has less to do. Without one it is the node that
     /// led last. Linearizable reads are so at any node, which asks the leader how far it must have come.
@@ -381,7 +382,8 @@ impl KvClient {
     /// Makes these nodes, all of them learners or voters, those that vote. Voters that are not named leave; learners stay.
     ///
     /// # Errors
-    /// [`KvError::Invalid`] if one of them is not in the cluster, or there is none, or most of them are silent.
+    /// [`KvError::Invalid`] if one of them is not in the cluster, or there is none, or most of them are silent; or if the leader
+    /// is to leave, and the other voters that answer are no majority without it.
     ///
     /// # Cancel safety
     /// As [`KvClient::add_learner`].
@@ -421,9 +423,7 @@ impl KvClient {
         let shared = &self.shared;
         let asked = shared.nodes.ask(READ, &read, Who::Any, shared.attempt);
         let found: Found = asked.await?;
-        if read.consistency != Consistency::Eventual {
-            self.shared.see(found.applied_index);
-        }
+        shared.see(found.applied_index);
         Ok(found)
     }
 

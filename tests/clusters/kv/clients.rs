@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use aqueduct::kv::{Cmd, Expect, KvError};
+use aqueduct::kv::{ClientConfig, Cmd, Consistency, Expect, KvClient, KvError};
 
-use crate::cluster::{Cluster, run};
+use crate::cluster::{CLUSTER, Cluster, run};
+use crate::members::nowhere;
 
 /// A session has room for 256 answers that were not acknowledged.
 #[test]
@@ -63,6 +64,13 @@ fn whatever_an_answer_shows_the_session_has_seen() {
         let (events, _) = one.watch("a", deleted).await.unwrap();
         assert_eq!(events.last().map(|event| event.rev), Some(rev));
         assert!(one.token() >= rev);
+
+        let rev = other.put("a", "3").await.unwrap();
+        for node in cluster.nodes.values() {
+            node.store().wait_applied(rev).await;
+        }
+        one.get("a", Consistency::Eventual).await.unwrap();
+        assert!(one.token() >= rev, "or a sequential read could go back");
     });
 }
 
@@ -136,4 +144,19 @@ fn clients_that_watch_do_not_hold_up_the_nodes() {
         let first = terms.next();
         assert!(terms.all(|term| Some(term) == first));
     });
+}
+
+/// In virtual time. Connecting, asking and looking for another leader each had all the time that was left.
+#[tokio::test(start_paused = true)]
+async fn a_call_ends_when_its_time_is_over() {
+    let ((_one, first), (_other, second)) = (nowhere(), nowhere());
+    let mut config = ClientConfig::new(CLUSTER);
+    config.timeout = config.attempt;
+    let end = tokio::time::Instant::now() + config.timeout + Duration::from_millis(10);
+    let client = KvClient::without_session(vec![first, second], config).unwrap();
+    let put = tokio::time::timeout_at(end, client.put("a", "1")).await;
+    assert!(
+        matches!(put, Ok(Err(KvError::Unavailable { .. }))),
+        "{put:?}"
+    );
 }

@@ -73,6 +73,22 @@ struct Known {
     without_near: Time,
 }
 
+/// The time that a try has.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    /// For each of its steps: to connect, to be answered, to hear of another leader.
+    step: Duration,
+    /// Of the whole call.
+    end: Time,
+}
+
+impl Wait {
+    /// For a step that begins now.
+    fn left(self, now: Time) -> Duration {
+        self.step.min(self.end - now)
+    }
+}
+
 /// Why a try came to nothing.
 struct Failed {
     why: String,
@@ -142,11 +158,11 @@ impl Nodes {
             };
             tried += 1;
             // The first ones are short where another node is as good: one that has just died says nothing.
-            let wait = match who {
+            let step = match who {
                 Who::Any => (attempt / 4 * tried).min(attempt),
                 Who::Watcher | Who::Leader => attempt,
-            }
-            .min(left);
+            };
+            let wait = Wait { step, end };
             let failed = match self
                 .ask_one(&address, method, body.clone(), who, wait)
                 .await
@@ -182,7 +198,7 @@ impl Nodes {
         address: &str,
         method: u16,
     ) -> Result<A, KvError> {
-        let wait = self.shared.config.attempt;
+        let wait = self.shared.wait(self.shared.config.attempt);
         let answer = self.ask_one(address, method, Bytes::new(), Who::Any, wait);
         answer.await.unwrap_or_else(|failed| {
             let (tried, why) = (1, failed.why);
@@ -197,7 +213,7 @@ impl Nodes {
         method: u16,
         body: Bytes,
         who: Who,
-        wait: Duration,
+        wait: Wait,
     ) -> Result<Result<A, KvError>, Failed> {
         let begun = self.shared.clock.now();
         let call = self.shared.call(address, method, body, wait);
@@ -244,7 +260,8 @@ impl Nodes {
         let next = match next {
             None if who == Who::Leader => {
                 let seeking = self.other_leader(but);
-                let sought = tokio::time::timeout(wait, seeking).await;
+                let left = wait.left(self.shared.clock.now());
+                let sought = tokio::time::timeout(left, seeking).await;
                 sought.ok().flatten()
             }
             next => next,
@@ -274,7 +291,7 @@ impl Nodes {
         for address in self.shared.known().others(than) {
             let (shared, question) = (Arc::clone(&self.shared), question.clone());
             asked.spawn(async move {
-                let wait = shared.config.timeout;
+                let wait = shared.wait(shared.config.timeout);
                 let answer = shared.call(&address, LEADER, question, wait).await;
                 match answer {
                     Ok(Outcome::Done(leader)) => Some(leader),
@@ -292,20 +309,26 @@ impl Nodes {
 }
 
 impl Shared {
+    /// For a call that begins now.
+    fn wait(&self, step: Duration) -> Wait {
+        let end = self.clock.now() + self.config.timeout;
+        Wait { step, end }
+    }
+
     async fn call<A: DeserializeOwned>(
         &self,
         address: &str,
         method: u16,
         body: Bytes,
-        wait: Duration,
+        wait: Wait,
     ) -> Result<Outcome<A>, RpcError> {
         let connecting = self.connection(address);
-        let client = match tokio::time::timeout(wait, connecting).await {
+        let client = match tokio::time::timeout(wait.left(self.clock.now()), connecting).await {
             Ok(client) => client?,
             Err(_) => return Err(RpcError::NotSent("no connection in time".into())),
         };
         let options = CallOptions {
-            timeout: Some(wait),
+            timeout: Some(wait.left(self.clock.now())),
             ..CallOptions::default()
         };
         let answer = client.call_with(method, body, &options).await?;
