@@ -1,5 +1,7 @@
 //! R2: what openraft is told when a call fails; each row of the table against a peer that behaves so.
 
+mod late;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -303,42 +305,6 @@ fn is_heartbeat(body: &Bytes) -> bool {
     body.len() < 1_000
 }
 
-/// An entry that takes longer than openraft gives it gets there all the same, once, while heartbeats go beside it.
-#[test]
-fn an_append_goes_on_over_the_end_of_its_time() {
-    block_on(async {
-        let net = net(identity(1)).await;
-        let appends = Arc::new(AtomicUsize::new(0));
-        let beats = Arc::new(AtomicUsize::new(0));
-        let counts = (appends.clone(), beats.clone());
-        let addr = fake(hello_of(2).await, move |_, body| {
-            let (appends, beats) = counts.clone();
-            async move {
-                if is_heartbeat(&body) {
-                    beats.fetch_add(1, Ordering::SeqCst);
-                    return Ok(success());
-                }
-                appends.fetch_add(1, Ordering::SeqCst);
-                // As long as a slow path would take.
-                while beats.load(Ordering::SeqCst) < 3 {
-                    tokio::task::yield_now().await;
-                }
-                Ok(success())
-            }
-        });
-        let mut peer = peer_at(&net, addr.await).await;
-        let mut partly = 0;
-        while let AppendEntriesResponse::PartialSuccess(upto) =
-            append(&mut peer, large(), TTL).await.unwrap()
-        {
-            assert_eq!(upto, Some(log_id(1, 1, 6)), "as far as it has it");
-            partly += 1;
-        }
-        assert!(partly >= 2, "{partly}");
-        assert_eq!(appends.load(Ordering::SeqCst), 1, "sent once");
-    });
-}
-
 /// A leader that was replaced may still read its log for a follower, while the next leader writes it anew (seed 43 of the simulated
 /// cluster): entry 8 of term 3 does not follow entry 7 of term 1.
 #[test]
@@ -423,37 +389,6 @@ fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
             heartbeat(&mut peer).await.unwrap(),
             AppendEntriesResponse::Success
         );
-    });
-}
-
-#[test]
-fn entries_that_are_lost_are_sent_again_over_another_connection() {
-    block_on(async {
-        let net = net(identity(1)).await;
-        let appends = Arc::new(AtomicUsize::new(0));
-        let count = appends.clone();
-        let addr = fake(hello_of(2).await, move |cx, body| {
-            let is_lost = !is_heartbeat(&body) && count.fetch_add(1, Ordering::SeqCst) == 0;
-            async move {
-                if is_lost {
-                    cx.cancelled().await;
-                }
-                Ok(success())
-            }
-        });
-        let mut peer = peer_at(&net, addr.await).await;
-        let mut given_up = 0;
-        loop {
-            match append(&mut peer, large(), TTL / 4).await {
-                Ok(AppendEntriesResponse::Success) => break,
-                Ok(AppendEntriesResponse::PartialSuccess(_)) | Err(RPCError::Timeout(_)) => {}
-                Err(RPCError::Unreachable(_)) => given_up += 1,
-                other => panic!("{other:?}"),
-            }
-        }
-        assert!(given_up > 0);
-        assert_eq!(appends.load(Ordering::SeqCst), 2);
-        assert_eq!(net.peer_health(&2).unwrap().log.opened, 2);
     });
 }
 

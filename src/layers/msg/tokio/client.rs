@@ -248,6 +248,12 @@ impl RpcClient {
         .map_err(|_| self.link().lock().core.no_pong())
     }
 
+    /// Pings, and does not wait: [`RpcClient::health`] shows whether anything came.
+    #[cfg(feature = "raft")]
+    pub(crate) fn prod(&self) {
+        self.link().with(|core, now| core.session.ping(now));
+    }
+
     /// Calls that wait for their answers.
     pub fn calls(&self) -> usize {
         self.link().lock().core.session.calls()

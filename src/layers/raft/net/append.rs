@@ -106,7 +106,11 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
             return self.on_answer(&underway, last, answered, patience);
         }
         let beat = match underway.beat.take() {
-            Some(beat) => beat,
+            Some(beat) => {
+                // A peer whose disk stalls has acknowledged all by now: asked nothing, it would be as silent as one that is gone.
+                self.peer.connection(Class::Log).prod();
+                beat
+            }
             None => self.beat(&underway, committed)?,
         };
         let beat = underway.beat.insert(beat);

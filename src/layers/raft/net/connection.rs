@@ -234,6 +234,13 @@ impl Connection {
         }
     }
 
+    /// Has the peer give a sign of life, if it is open.
+    pub(super) fn prod(&self) {
+        if let Phase::Open(client, _) = &*self.phase.borrow() {
+            client.prod();
+        }
+    }
+
     /// The number of the connection that is open.
     pub(super) fn open_number(&self) -> Option<u64> {
         match &*self.phase.borrow() {

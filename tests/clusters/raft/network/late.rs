@@ -1,0 +1,100 @@
+//! Entries that are not answered in their time: a slow path, a lost call, a disk that stalls.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use openraft::error::RPCError;
+use openraft::raft::AppendEntriesResponse;
+use openraft::testing::log_id;
+
+use super::{TTL, append, fake, hello_of, is_heartbeat, large, net, peer_at, success, unreachable};
+use crate::support::relay::{Impairment, Relay};
+use crate::{block_on, identity};
+
+/// An entry that takes longer than openraft gives it gets there all the same, once, while heartbeats go beside it.
+#[test]
+fn an_append_goes_on_over_the_end_of_its_time() {
+    block_on(async {
+        let net = net(identity(1)).await;
+        let appends = Arc::new(AtomicUsize::new(0));
+        let beats = Arc::new(AtomicUsize::new(0));
+        let counts = (appends.clone(), beats.clone());
+        let addr = fake(hello_of(2).await, move |_, body| {
+            let (appends, beats) = counts.clone();
+            async move {
+                if is_heartbeat(&body) {
+                    beats.fetch_add(1, Ordering::SeqCst);
+                    return Ok(success());
+                }
+                appends.fetch_add(1, Ordering::SeqCst);
+                // As long as a slow path would take.
+                while beats.load(Ordering::SeqCst) < 3 {
+                    tokio::task::yield_now().await;
+                }
+                Ok(success())
+            }
+        });
+        let mut peer = peer_at(&net, addr.await).await;
+        let mut partly = 0;
+        while let AppendEntriesResponse::PartialSuccess(upto) =
+            append(&mut peer, large(), TTL).await.unwrap()
+        {
+            assert_eq!(upto, Some(log_id(1, 1, 6)), "as far as it has it");
+            partly += 1;
+        }
+        assert!(partly >= 2, "{partly}");
+        assert_eq!(appends.load(Ordering::SeqCst), 1, "sent once");
+    });
+}
+
+#[test]
+fn entries_that_are_lost_are_sent_again_over_another_connection() {
+    block_on(async {
+        let net = net(identity(1)).await;
+        let appends = Arc::new(AtomicUsize::new(0));
+        let count = appends.clone();
+        let addr = fake(hello_of(2).await, move |cx, body| {
+            let is_lost = !is_heartbeat(&body) && count.fetch_add(1, Ordering::SeqCst) == 0;
+            async move {
+                if is_lost {
+                    cx.cancelled().await;
+                }
+                Ok(success())
+            }
+        });
+        let mut peer = peer_at(&net, addr.await).await;
+        let mut given_up = 0;
+        loop {
+            match append(&mut peer, large(), TTL / 4).await {
+                Ok(AppendEntriesResponse::Success) => break,
+                Ok(AppendEntriesResponse::PartialSuccess(_)) | Err(RPCError::Timeout(_)) => {}
+                Err(RPCError::Unreachable(_)) => given_up += 1,
+                other => panic!("{other:?}"),
+            }
+        }
+        assert!(given_up > 0);
+        assert_eq!(appends.load(Ordering::SeqCst), 2);
+        assert_eq!(net.peer_health(&2).unwrap().log.opened, 2);
+    });
+}
+
+/// It answers neither entries nor heartbeats, and has soon acknowledged both.
+#[test]
+fn a_peer_whose_disk_stalls_keeps_its_connections_as_long_as_it_is_there() {
+    block_on(async {
+        let net = net(identity(1)).await;
+        let addr = fake(hello_of(2).await, |_, _| std::future::pending());
+        let relay = Relay::start(addr.await, Impairment::default());
+        let mut peer = peer_at(&net, relay.addr()).await;
+        for _ in 0..2 {
+            let late = append(&mut peer, large(), TTL * 2).await;
+            assert!(matches!(late, Err(RPCError::Timeout(_))), "{late:?}");
+        }
+        let health = net.peer_health(&2).unwrap();
+        assert!(health.log.is_open && health.control.is_open, "{health:?}");
+        relay.cut(true);
+        // What was on its way may still be heard.
+        let _ = append(&mut peer, large(), TTL / 4).await;
+        unreachable(append(&mut peer, large(), TTL / 4).await);
+    });
+}
