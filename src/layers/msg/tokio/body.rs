@@ -139,6 +139,16 @@ impl BodyReader {
         poll_fn(|cx| self.poll_piece(cx)).await
     }
 
+    /// As [`BodyReader::next_piece`]; what it has beyond `max` bytes comes next.
+    #[cfg(feature = "raft")]
+    pub(crate) async fn next_upto(&mut self, max: usize) -> Result<Option<Bytes>, RpcError> {
+        let Some(piece) = self.next_piece().await? else {
+            return Ok(None);
+        };
+        self.current = piece;
+        Ok(Some(self.current.split_to(self.current.len().min(max))))
+    }
+
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, RpcError>> {
         if !self.current.is_empty() {
             return Poll::Ready(Ok(Some(std::mem::take(&mut self.current))));
@@ -237,7 +247,7 @@ impl BodyWriter {
     }
 
     /// Waits no longer than this for room.
-    pub(super) fn with_patience(mut self, patience: Duration) -> Self {
+    pub(crate) fn with_patience(mut self, patience: Duration) -> Self {
         self.patience.limit = Some(patience);
         self
     }

@@ -18,9 +18,7 @@ use crate::layers::msg::{CallOptions, RpcError};
 use crate::layers::raft::wire::{End, Head, SNAPSHOT};
 
 /// Bytes of one piece, and of one read: a file has another thread do each, which costs little beside so much.
-const PIECE_BYTES: usize = 256 << 10;
-/// So much must go on within the time that a snapshot may stand still: 13 kbit/s are enough, with 10 s.
-const PART_BYTES: usize = 16 << 10;
+const PIECE_BYTES: usize = 1 << 20;
 /// How often it is looked whether more of it has arrived, within the time for its installation.
 const LOOKS: u32 = 16;
 /// What counts as more of it: pings arrive, too, and come to less in that time.
@@ -57,8 +55,9 @@ where
     C::SnapshotData: AsyncRead + AsyncSeek + Unpin,
 {
     let call = client.call_streaming(SNAPSHOT, &CallOptions::default());
-    let (mut writer, reader) =
-        call.map_err(|error| Stopped::Call(Failure::of(error, true), None))?;
+    let (writer, reader) = call.map_err(|error| Stopped::Call(Failure::of(error, true), None))?;
+    // There is room again with each frame of 16 KiB that leaves: 13 kbit/s are enough, with 10 s.
+    let mut writer = writer.with_patience(sending.idle);
     let signature = snapshot.meta.signature();
     let unreadable = |error: io::Error| {
         let error = StorageIOError::read_snapshot(Some(signature.clone()), &error);
@@ -68,30 +67,12 @@ where
         .map_err(|error| unreadable(io::Error::other(error)))?;
     let mut data = snapshot.snapshot;
     data.seek(SeekFrom::Start(0)).await.map_err(&unreadable)?;
-    let mut end = End {
-        crc32c: 0,
-        bytes: 0,
-    };
-    let mut sent = put(&mut writer, head.into(), sending.idle).await;
-    while sent.is_ok() {
-        let mut piece = Vec::with_capacity(4 + PIECE_BYTES);
-        piece.put_u32(0);
-        let mut part = (&mut data).take(PIECE_BYTES as u64);
-        let len = part.read_to_end(&mut piece).await.map_err(&unreadable)?;
-        if len == 0 {
-            break;
-        }
-        let len = u32::try_from(len).expect("a piece is short");
-        (&mut piece[..4]).put_u32(len);
-        end.add(&piece[4..]);
-        sent = put(&mut writer, piece.into(), sending.idle).await;
-    }
-    if sent.is_ok() {
-        let tail = Bytes::copy_from_slice(&end.encode());
-        sent = put(&mut writer, tail, sending.idle).await;
-    }
+    tracing::debug!(id = snapshot.meta.snapshot_id, "a snapshot leaves");
+    let sent = put(&mut writer, head.into(), &mut data).await;
+    let sent = sent.map_err(&unreadable)?;
     let patience = match &sent {
         Ok(()) => {
+            tracing::debug!(id = snapshot.meta.snapshot_id, "a snapshot has left");
             writer.finish();
             sending.install
         }
@@ -151,12 +132,39 @@ fn begin(head: Head, meta: &impl serde::Serialize) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Hands a piece over; the receiver takes each part of it, or has taken the one before, within `idle`.
-async fn put(writer: &mut BodyWriter, mut piece: Bytes, idle: Duration) -> io::Result<()> {
-    while !piece.is_empty() {
-        let part = piece.split_to(piece.len().min(PART_BYTES));
-        let sent = timeout(idle, writer.send(part)).await;
-        sent.map_err(|_| io::ErrorKind::TimedOut)??;
+/// Hands all of it over, each piece while the next one is read. The outer error is the data's, the inner one the call's.
+async fn put(
+    writer: &mut BodyWriter,
+    head: Bytes,
+    data: &mut (impl AsyncRead + Unpin),
+) -> io::Result<io::Result<()>> {
+    let mut end = End {
+        crc32c: 0,
+        bytes: 0,
+    };
+    let mut next = Some(head);
+    while let Some(piece) = next {
+        let (read, sent) = tokio::join!(read_piece(data, &mut end), writer.send(piece));
+        next = read?;
+        if sent.is_err() {
+            return Ok(sent);
+        }
     }
-    Ok(())
+    Ok(writer.send(Bytes::copy_from_slice(&end.encode())).await)
+}
+
+/// The next piece behind its length, counted; `None` after the last.
+async fn read_piece(
+    data: &mut (impl AsyncRead + Unpin),
+    end: &mut End,
+) -> io::Result<Option<Bytes>> {
+    let mut piece = Vec::with_capacity(4 + PIECE_BYTES);
+    piece.put_u32(0);
+    let len = data
+        .take(PIECE_BYTES as u64)
+        .read_to_end(&mut piece)
+        .await?;
+    (&mut piece[..4]).put_u32(u32::try_from(len).expect("a piece is short"));
+    end.add(&piece[4..]);
+    Ok((len > 0).then(|| piece.into()))
 }

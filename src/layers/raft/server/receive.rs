@@ -1,9 +1,11 @@
 //! A snapshot that comes in: written as it arrives, and installed only if all of it is there and whole.
 
+use std::io::{self, IoSlice};
+
 use bytes::{Buf, Bytes};
 use openraft::raft::SnapshotResponse;
 use openraft::{RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncWrite, AsyncWriteExt, BufWriter};
 
 use super::{RaftService, check_vote, fatal};
 use crate::layers::msg::tokio::BodyReader;
@@ -14,7 +16,11 @@ use crate::layers::raft::wire::{
 
 /// Bytes of one write: a file has another thread do each, which costs little beside so much. No more is held, whatever length a piece says
 /// it has.
-const HELD_BYTES: usize = 256 << 10;
+const HELD_BYTES: usize = 1 << 20;
+/// Frames of one write: twice what it takes of whole ones. Each, however short, keeps the buffer in which it came.
+const FRAMES_MAX: usize = 128;
+/// Frames are copied together up to so much where they are short, or the data takes no vectored writes.
+const BUFFER_BYTES: usize = 256 << 10;
 
 fn broken(what: impl ToString) -> Fault {
     Fault::new(FaultKind::SnapshotBroken, what)
@@ -79,7 +85,7 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
         crc32c: 0,
         bytes: 0,
     };
-    let mut held = vec![0; HELD_BYTES];
+    let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
     loop {
         let len = body.read_u32().await.map_err(broken)?;
         if len == 0 {
@@ -87,11 +93,12 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
         }
         let mut left = usize::try_from(len).map_err(broken)?;
         while left > 0 {
-            let part = &mut held[..left.min(HELD_BYTES)];
-            body.read_exact(part).await.map_err(broken)?;
-            count.add(part);
-            to.write_all(part).await.map_err(broken)?;
-            left -= part.len();
+            let frames = gather(body, left.min(HELD_BYTES)).await?;
+            for frame in &frames {
+                count.add(frame);
+                left -= frame.len();
+            }
+            write_all(&mut to, &frames).await.map_err(broken)?;
         }
     }
     to.flush().await.map_err(broken)?;
@@ -109,4 +116,28 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
         Ok(Some(_)) => Err(broken("more follows its end")),
         Err(error) => Err(broken(error)),
     }
+}
+
+/// The next frames as they came, of `len` bytes at most.
+async fn gather(body: &mut BodyReader, mut len: usize) -> Result<Vec<Bytes>, Fault> {
+    let mut frames = Vec::new();
+    while len > 0 && frames.len() < FRAMES_MAX {
+        let frame = body.next_upto(len).await.map_err(broken)?;
+        let frame = frame.ok_or_else(|| broken("it ends within a piece"))?;
+        len -= frame.len();
+        frames.push(frame);
+    }
+    Ok(frames)
+}
+
+async fn write_all(to: &mut (impl AsyncWrite + Unpin), frames: &[Bytes]) -> io::Result<()> {
+    let mut slices: Vec<_> = frames.iter().map(|frame| IoSlice::new(frame)).collect();
+    let mut left = &mut slices[..];
+    while !left.is_empty() {
+        match to.write_vectored(left).await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            len => IoSlice::advance_slices(&mut left, len),
+        }
+    }
+    Ok(())
 }
