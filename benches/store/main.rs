@@ -7,6 +7,7 @@
 //! Over a path between two hosts, or two ends of an emulated one: `-- --serve --there A` runs nodes 2 and 3 at the address A, and
 //! `-- --here B --there A --rtt-ms 50` node 1 and the clients at B. With `--snapshot-mib 256` the nodes that join are at A.
 
+mod baseline;
 mod carrier;
 mod load;
 mod node;
@@ -112,15 +113,16 @@ fn main() -> Outcome<()> {
 /// With one address both sides are in this process.
 async fn run_snapshot(mib: u64, arguments: &Arguments, data: &std::path::Path) -> Outcome<()> {
     let (here, there) = (arguments.here, arguments.there);
+    let travels = snapshot::Travels::watch(mib)?;
     let _joining = if arguments.serve || here == there {
-        snapshot::serve(mib, there, data).await?
+        snapshot::serve(there, data).await?
     } else {
         Vec::new()
     };
     if arguments.serve {
         std::future::pending::<()>().await;
     }
-    snapshot::run(mib, (here, there), data).await
+    snapshot::run(mib, (here, there), data, &travels).await
 }
 
 async fn run(arguments: &Arguments, data: &std::path::Path) -> Outcome<()> {
@@ -197,16 +199,17 @@ fn report(clients: usize, results: &[(Samples, Samples); 3]) {
     print_table(&head, &rows.collect::<Vec<_>>());
 }
 
-/// Reads of 64 clients that share their confirmations, and reads that do not.
+/// Reads of 64 clients that share their confirmations, and reads that do not. Over the store's network: openraft makes new clients for each
+/// confirmation, for which the plain one would connect anew.
 async fn reads(arguments: &Arguments, time: Duration) -> Outcome<()> {
-    let leader = arguments.address(Carrier::Aqueduct, 1);
+    let leader = arguments.address(Carrier::Store, 1);
     let mut results = [Samples::default(), Samples::default()];
     for _ in 0..arguments.rounds {
         for (load, rates) in [Load::ReadBatched, Load::ReadAlone]
             .into_iter()
             .zip(&mut results)
         {
-            rates.add(measure(Carrier::Aqueduct, leader, 64, time, load).await?.0);
+            rates.add(measure(Carrier::Store, leader, 64, time, load).await?.0);
         }
     }
     let [batched, alone] = &results;

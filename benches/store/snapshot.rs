@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,9 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use aqueduct::kv::{ClientConfig, KvClient, KvNode, NodeConfig};
-use aqueduct::raft::RaftProfile;
-use aqueduct::tokio::{Endpoint, Listener, Stream};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use aqueduct::tokio::Endpoint;
 use tokio::task::JoinHandle;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -20,6 +19,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::Outcome;
+use crate::baseline::{self, bare, from_file};
 use crate::carrier::CLUSTER;
 use crate::support::now;
 use crate::support::statistics::{megabytes, micros, nanos, per_second, percentile};
@@ -31,33 +31,54 @@ const BEFORE: Duration = Duration::from_secs(3);
 /// How often a node that joins is asked how far it is.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Where the nodes that join wait for it, and whoever takes a bare stream.
+/// Where the nodes that join wait for it.
 const JOINS: [(u64, u16); 2] = [(4, 17_344), (5, 17_345)];
-const TAKES: u16 = 17_346;
 
-/// Who tells of a snapshot that comes.
-const RECEIVED: &str = "aqueduct::layers::raft::server::receive";
+/// Who tells of a snapshot that leaves, and of one that comes.
+const TELLERS: [&str; 2] = [
+    "aqueduct::layers::raft::net::snapshot",
+    "aqueduct::layers::raft::server::receive",
+];
 
-/// Says how fast each snapshot came, in the process that it came to.
-struct Coming {
+/// Says how fast each snapshot came, in the process that it came to; knows when it travelled, in the one that it left.
+#[derive(Clone)]
+pub(crate) struct Travels {
     bytes: u64,
-    began: Mutex<Option<Instant>>,
+    /// When each thing was last said.
+    said: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
-impl<S: Subscriber> Layer<S> for Coming {
+impl Travels {
+    /// From now on, for snapshots of so many MiB.
+    pub(crate) fn watch(mib: u64) -> Outcome<Self> {
+        let travels = Travels {
+            bytes: mib << 20,
+            said: Arc::default(),
+        };
+        let tellers = Targets::new().with_targets(TELLERS.map(|it| (it, Level::DEBUG)));
+        tracing_subscriber::registry()
+            .with(tellers)
+            .with(travels.clone())
+            .try_init()?;
+        Ok(travels)
+    }
+
+    /// When the last one was sent.
+    fn last(&self) -> Option<Range<Instant>> {
+        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        Some(*said.get("a snapshot leaves")?..*said.get("a snapshot has left")?)
+    }
+}
+
+impl<S: Subscriber> Layer<S> for Travels {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut text = Text(String::new());
         event.record(&mut text);
-        let mut began = self.began.lock().unwrap_or_else(PoisonError::into_inner);
-        match text.0.as_str() {
-            "a snapshot comes" => *began = Some(now()),
-            "a snapshot has come" => {
-                if let Some(began) = began.take() {
-                    show("the snapshot came", self.bytes, began.elapsed());
-                }
-            }
-            _ => {}
+        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        if let ("a snapshot has come", Some(began)) = (&*text.0, said.get("a snapshot comes")) {
+            show("the snapshot came", self.bytes, began.elapsed());
         }
+        said.insert(text.0, now());
     }
 }
 
@@ -82,31 +103,13 @@ async fn start(id: u64, at: SocketAddr, data: &Path) -> Outcome<(KvNode, String)
     let folder = data.join(format!("snapshot-{id}"));
     std::fs::create_dir_all(&folder)?;
     let mut config = NodeConfig::new(CLUSTER, id, folder);
-    config.profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(100));
     config.snapshot_after = u64::MAX;
     Ok((KvNode::start(endpoint, config).await?, address))
 }
 
-/// The far side: the nodes that will join, and one who takes bare streams and says when he has all of each.
-pub(crate) async fn serve(mib: u64, ip: IpAddr, data: &Path) -> Outcome<Vec<KvNode>> {
-    let coming = Coming {
-        bytes: mib << 20,
-        began: Mutex::default(),
-    };
-    let received = Targets::new().with_target(RECEIVED, Level::DEBUG);
-    tracing_subscriber::registry()
-        .with(received)
-        .with(coming)
-        .try_init()?;
-    let listener = Listener::bind((ip, TAKES)).await?;
-    tokio::spawn(async move {
-        let mut piece = vec![0; 64 << 10];
-        while let Ok((mut stream, _)) = listener.accept().await {
-            while stream.read(&mut piece).await.is_ok_and(|len| len > 0) {}
-            // Who sent it sees it if this fails.
-            let _ = stream.write_all(b"!").await;
-        }
-    });
+/// The far side: the nodes that will join, and those who take streams.
+pub(crate) async fn serve(ip: IpAddr, data: &Path) -> Outcome<Vec<KvNode>> {
+    baseline::serve(ip, data).await?;
     let mut nodes = Vec::new();
     for (id, port) in JOINS {
         nodes.push(start(id, (ip, port).into(), data).await?.0);
@@ -114,24 +117,10 @@ pub(crate) async fn serve(mib: u64, ip: IpAddr, data: &Path) -> Outcome<Vec<KvNo
     Ok(nodes)
 }
 
-/// A stream that carries nothing but bytes.
-async fn bare(bytes: u64, to: IpAddr) -> Outcome<()> {
-    let mut stream = Stream::connect((to, TAKES)).await?;
-    let begin = now();
-    let piece = vec![7; 64 << 10];
-    for _ in 0..usize::try_from(bytes)? / piece.len() {
-        stream.write_all(&piece).await?;
-    }
-    stream.shutdown().await?;
-    stream.read_exact(&mut [0]).await?;
-    show("a bare stream", bytes, begin.elapsed());
-    Ok(())
-}
-
 /// One who writes all the time.
 struct Writing {
     ends: Arc<AtomicBool>,
-    task: JoinHandle<Result<Vec<u64>, aqueduct::kv::KvError>>,
+    task: JoinHandle<Outcome<Writes>>,
 }
 
 impl Writing {
@@ -141,25 +130,31 @@ impl Writing {
         Writing { ends, task }
     }
 
-    /// The 99th percentile of what its writes took.
-    async fn end(self) -> Outcome<u64> {
+    async fn end(self) -> Outcome<Writes> {
         self.ends.store(true, Ordering::Relaxed);
-        Ok(percentile(&self.task.await??, 99))
+        self.task.await?
     }
 }
 
-/// Writes until it is told to end: how long each write took.
-async fn write(client: KvClient, ends: Arc<AtomicBool>) -> Result<Vec<u64>, aqueduct::kv::KvError> {
-    let mut times = Vec::new();
+/// From when to when each write went.
+type Writes = Vec<Range<Instant>>;
+
+/// Writes until it is told to end.
+async fn write(client: KvClient, ends: Arc<AtomicBool>) -> Outcome<Writes> {
+    let mut writes = Vec::new();
     while !ends.load(Ordering::Relaxed) {
-        let begin = now();
-        client
-            .put(format!("small/{}", times.len() % 100), "x")
-            .await?;
-        times.push(nanos(begin.elapsed()));
+        let (key, begin) = (format!("small/{}", writes.len() % 100), now());
+        client.put(key, "x").await?;
+        writes.push(begin..now());
     }
+    Ok(writes)
+}
+
+fn show_p99(when: &str, writes: &[Range<Instant>]) {
+    let mut times: Vec<_> = writes.iter().map(|it| nanos(it.end - it.start)).collect();
     times.sort_unstable();
-    Ok(times)
+    let p99 = micros(percentile(&times, 99));
+    println!("  {when:26} {p99:>6} us, of {}", times.len());
 }
 
 /// Whoever joins now needs the snapshot.
@@ -192,7 +187,12 @@ async fn join(bytes: u64, (id, at): (u64, SocketAddr), client: &KvClient) -> Out
 }
 
 /// Measures with a state of so many MiB; who joins has the address `there`.
-pub(crate) async fn run(mib: u64, (here, there): (IpAddr, IpAddr), data: &Path) -> Outcome<()> {
+pub(crate) async fn run(
+    mib: u64,
+    (here, there): (IpAddr, IpAddr),
+    data: &Path,
+    travels: &Travels,
+) -> Outcome<()> {
     let (mut nodes, mut members) = (Vec::new(), BTreeMap::new());
     for id in 1..=3 {
         let (node, address) = start(id, (here, 0).into(), data).await?;
@@ -213,24 +213,30 @@ pub(crate) async fn run(mib: u64, (here, there): (IpAddr, IpAddr), data: &Path) 
     let [first, second] = JOINS.map(|(id, port)| (id, SocketAddr::new(there, port)));
 
     println!("a state of {mib} MiB");
-    bare(bytes, there).await?;
+    let file = baseline::file(bytes, data)?;
+    show("a bare stream", bytes, bare(bytes, there).await?);
+    show("from file to file", bytes, from_file(&file, there).await?);
     join(bytes, first, &client).await?;
     let writing = Writing::begin(&client);
     tokio::time::sleep(BEFORE).await;
     let before = writing.end().await?;
     println!("beside one who writes");
     let writing = Writing::begin(&client);
-    bare(bytes, there).await?;
+    show("a bare stream", bytes, bare(bytes, there).await?);
     let beside = writing.end().await?;
     let writing = Writing::begin(&client);
+    show("from file to file", bytes, from_file(&file, there).await?);
+    writing.end().await?;
+    let writing = Writing::begin(&client);
     join(bytes, second, &client).await?;
-    let during = writing.end().await?;
-    println!(
-        "99th percentile of writes: {} us, {} beside the stream, {} beside the node that joins",
-        micros(before),
-        micros(beside),
-        micros(during)
-    );
+    let mut during = writing.end().await?;
+    println!("99th percentile of writes");
+    show_p99("before", &before);
+    show_p99("beside the bare stream", &beside);
+    show_p99("during the whole join", &during);
+    let travel = travels.last().ok_or("no snapshot was sent")?;
+    during.retain(|write| write.end > travel.start && write.start < travel.end);
+    show_p99("while the snapshot travels", &during);
     println!("elections: {}", nodes[0].status().term - elections);
     Ok(())
 }
