@@ -227,6 +227,33 @@ fn a_change_of_voters_that_nobody_waits_for_is_finished() {
     });
 }
 
+/// openraft's leader was no member after the first entry of the second change, and failed an assertion with the next.
+#[test]
+fn a_leader_that_has_half_left_begins_no_other_change_without_itself() {
+    run(async {
+        let cluster = Cluster::start().await;
+        let client = cluster.client().await;
+        let leader = &cluster.nodes[&cluster.leader().await];
+        let before = leader.status();
+        let stay: Vec<u64> = (1..=3).filter(|id| *id != before.id).collect();
+        // Polled once, it proposes the first entry alone.
+        tokio::select! {
+            biased;
+            _ = leader.raft().change_membership(stay.clone(), false) => {}
+            () = std::future::ready(()) => {}
+        }
+        client.put("a", "1").await.unwrap();
+        let is_unfinished = is_joint(&leader.raft().metrics().borrow());
+        let refused = client.change_membership(vec![stay[0]]).await;
+        // On a busy machine another may lead by now.
+        if is_unfinished && leader.status().term == before.term {
+            assert!(matches!(refused, Err(KvError::Invalid(_))), "{refused:?}");
+            client.change_membership(stay).await.unwrap();
+        }
+        client.put("a", "2").await.unwrap();
+    });
+}
+
 fn is_joint(metrics: &RaftMetrics<u64, BasicNode>) -> bool {
     let members = metrics.membership_config.membership();
     members.get_joint_config().len() > 1

@@ -24,6 +24,10 @@ impl KvService {
         if let Some(refused) = self.refuse() {
             return refused;
         }
+        if self.node.members().get_node(&self.node.id).is_none() {
+            // It has left, and leads a moment longer: openraft takes no change from it.
+            return Outcome::NotLeader(None);
+        }
         if let Some(excess) = excess(&members, self.node.members().nodes().count()) {
             return Outcome::Invalid(excess);
         }
@@ -64,9 +68,22 @@ impl KvService {
             )));
         }
         if !voters.contains(&self.node.id) {
+            self.check_unfinished(&voters)?;
             self.check_leaving(patience).await?;
         }
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await
+    }
+
+    /// Refuses to go on from an unfinished change that leaves this leader out, to other voters without it: it would be no member after the
+    /// first entry, and could not propose the second.
+    fn check_unfinished(&self, voters: &BTreeSet<u64>) -> Result<(), Outcome<()>> {
+        match self.node.members().get_joint_config().as_slice() {
+            [_, next] if next != voters && !next.contains(&self.node.id) => {
+                let what = format!("the change to {next:?} is not finished: ask for that first");
+                Err(Outcome::Invalid(what))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Refuses unless the others can elect without this leader. It may end when it alone has the entry that leaves it out: then openraft

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::{BasicNode, ChangeMembers};
+use openraft::{BasicNode, ChangeMembers, RaftMetrics};
 use tokio::time::{sleep, timeout};
 
 use super::faults::fail;
@@ -22,11 +22,22 @@ fn latest_leader(world: &World) -> Option<Node> {
     leaders.max_by_key(|node| node.raft.metrics().borrow().current_term)
 }
 
+/// Whether a leader is a member until it has proposed all of this change. openraft asserts that, and the store sees to it.
+fn stays_for_both_entries(leader: &RaftMetrics<u64, BasicNode>, voters: &BTreeSet<u64>) -> bool {
+    let members = leader.membership_config.membership();
+    let next = members.get_joint_config().last().unwrap();
+    let stays = next == voters || next.contains(&leader.id) || voters.contains(&leader.id);
+    stays && members.get_node(&leader.id).is_some()
+}
+
 /// Tries once to make these the voters, of whom some may have left before. Whether that is known to be done.
 async fn change(world: &World, voters: BTreeSet<u64>) -> bool {
     let Some(Node { raft, life, .. }) = latest_leader(world) else {
         return false;
     };
+    if !stays_for_both_entries(&raft.metrics().borrow(), &voters) {
+        return false;
+    }
     let nodes = voters
         .iter()
         .map(|id| (*id, BasicNode::new(format!("n{id}"))));
