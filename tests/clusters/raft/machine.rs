@@ -1,6 +1,7 @@
 //! A state machine in memory: the strings that were applied.
 
 use std::io::Cursor;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use openraft::storage::{RaftStateMachine, Snapshot};
@@ -9,8 +10,11 @@ use openraft::{
     StorageError, StorageIOError, StoredMembership,
 };
 use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
 
 use crate::Types;
+
+const MIB: usize = 1 << 20;
 
 type Outcome<T> = Result<T, StorageError<u64>>;
 
@@ -26,12 +30,39 @@ struct Applied {
 pub(crate) struct Machine {
     applied: Arc<Mutex<Applied>>,
     snapshot: Arc<Mutex<Option<Vec<u8>>>>,
+    /// MiB that follow the state in a snapshot that is sent, or did in the one that came: a large one needs no large log.
+    pub(crate) padding_mib: Arc<AtomicUsize>,
 }
 
 impl Machine {
     pub(crate) fn strings(&self) -> Vec<String> {
         self.applied.lock().unwrap().strings.clone()
     }
+
+    pub(crate) fn holds(&self, strings: &[String]) -> bool {
+        self.applied.lock().unwrap().strings == strings
+    }
+}
+
+/// The MiB of this number of the padding. It begins with a zero, of which JSON has none.
+fn padding(number: usize) -> Vec<u8> {
+    u64::try_from(number).unwrap().to_be_bytes().repeat(MIB / 8)
+}
+
+fn padded(mut snapshot: Snapshot<Types>, mib: usize) -> Snapshot<Types> {
+    let bytes = snapshot.snapshot.get_mut();
+    bytes.reserve_exact(mib * MIB);
+    (0..mib).for_each(|number| bytes.extend(padding(number)));
+    snapshot
+}
+
+/// The state, and how many MiB of padding behind it are right.
+fn unpadded(bytes: &[u8]) -> (Vec<u8>, usize) {
+    let end = bytes.iter().position(|byte| *byte == 0);
+    let (state, rest) = bytes.split_at(end.unwrap_or(bytes.len()));
+    let blocks = rest.chunks(MIB).enumerate();
+    let right = blocks.filter(|(number, block)| *block == padding(*number));
+    (state.to_vec(), right.count())
 }
 
 fn read(bytes: &[u8]) -> Outcome<Applied> {
@@ -102,7 +133,9 @@ impl RaftStateMachine<Types> for Machine {
         _meta: &SnapshotMeta<u64, BasicNode>,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Outcome<()> {
-        let bytes = snapshot.into_inner();
+        let checked = spawn_blocking(move || unpadded(&snapshot.into_inner()));
+        let (bytes, mib) = checked.await.unwrap();
+        self.padding_mib.store(mib, Ordering::Relaxed);
         *self.applied.lock().unwrap() = read(&bytes)?;
         *self.snapshot.lock().unwrap() = Some(bytes);
         Ok(())
@@ -110,6 +143,12 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn get_current_snapshot(&mut self) -> Outcome<Option<Snapshot<Types>>> {
         let snapshot = self.snapshot.lock().unwrap().clone();
-        snapshot.map(snapshot_of).transpose()
+        let Some(snapshot) = snapshot.map(snapshot_of).transpose()? else {
+            return Ok(None);
+        };
+        let mib = self.padding_mib.load(Ordering::Relaxed);
+        // All nodes share the thread of the runtime.
+        let padded = spawn_blocking(move || padded(snapshot, mib));
+        Ok(Some(padded.await.unwrap()))
     }
 }

@@ -210,7 +210,7 @@ impl Node {
     pub(crate) async fn has(&self, strings: &[String]) {
         let looks = tokio::time::timeout(PATIENCE, async {
             let mut metrics = self.raft.metrics();
-            while self.machine.strings() != strings {
+            while !self.machine.holds(strings) {
                 metrics.changed().await.unwrap();
             }
         });

@@ -58,7 +58,7 @@ fn r13_a_follower_whose_log_was_purged_gets_a_snapshot() {
     });
 }
 
-/// Their sizes add up to this many MiB, or to `RAFT_SNAPSHOT_MIB`: 256 take 17 s.
+/// The snapshot has 32 MiB, or `RAFT_SNAPSHOT_MIB`.
 #[test]
 fn r17_entries_of_8_mib_beside_a_large_snapshot_cost_no_leader() {
     let mib = std::env::var("RAFT_SNAPSHOT_MIB").map_or(32, |mib| mib.parse().unwrap());
@@ -69,17 +69,10 @@ fn r17_entries_of_8_mib_beside_a_large_snapshot_cost_no_leader() {
         let lagging = nodes.remove((at + 1) % 3);
         let id = lagging.id;
         let (addr, disk) = lagging.stop().await;
-        let mut append = async |nodes: &[Node], count: usize| {
-            for _ in 0..count {
-                let string = format!("{}{}", written.len(), "z".repeat(8 << 20));
-                let at = leader(nodes).await;
-                nodes[at].raft.client_write(string.clone()).await.unwrap();
-                written.push(string);
-            }
-            written.clone()
-        };
-        append(&nodes, mib / 8).await;
+        write(&nodes, 5, &mut written).await;
         for node in &nodes {
+            node.has(&written).await;
+            node.machine.padding_mib.store(mib, Ordering::Relaxed);
             let applied = node.raft.metrics().borrow().last_applied.unwrap();
             node.raft.trigger().snapshot().await.unwrap();
             let wait = node.raft.wait(Some(PATIENCE));
@@ -94,8 +87,17 @@ fn r17_entries_of_8_mib_beside_a_large_snapshot_cost_no_leader() {
         };
         let before = terms(&nodes);
         let node = Node::start(id, Some(addr), disk, &cuts).await;
-        let all = append(&nodes, 4).await;
-        node.has(&all).await;
+        for _ in 0..4 + mib / 256 {
+            let string = format!("{}{}", written.len(), "z".repeat(8 << 20));
+            let at = leader(&nodes).await;
+            nodes[at].raft.client_write(string.clone()).await.unwrap();
+            written.push(string);
+            // One a second as long as it travels: each stays in memory a dozen times.
+            let wait = node.raft.wait(Some(Duration::from_secs(1)));
+            let _ = wait.metrics(|now| now.snapshot.is_some(), "it came").await;
+        }
+        node.has(&written).await;
+        assert_eq!(node.machine.padding_mib.load(Ordering::Relaxed), mib);
         assert!(node.raft.metrics().borrow().snapshot.is_some());
         assert_eq!(terms(&nodes), before, "nobody else leads");
     });
