@@ -253,9 +253,9 @@ impl Connection {
         self.assembler.rcv_nxt().get()
     }
 
-    /// Bytes of the stream that the peer has acknowledged since the beginning.
-    pub fn acked(&self) -> u64 {
-        self.send.snd_una().get()
+    /// Up to which byte of the stream there is room to write: it moves with acknowledgements, and with the size of the buffer.
+    pub fn write_limit(&self) -> u64 {
+        self.send.snd_una().plus_len(self.send.capacity()).get()
     }
 
     /// The application was told of what has come, and is likely to answer: for a millisecond a lone acknowledgement of

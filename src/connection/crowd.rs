@@ -1,8 +1,8 @@
 //! A connection among many to the same peer, which take turns. Its driver knows them, and says whose turn it is.
 //!
 //! What a writer hands over beyond the next turn only waits, in memory that is cold when it is sent: with a thousand streams a
-//! gigabyte. So in a crowd the send buffer holds one turn. But a peer that does not read is no matter of turns: a program that
-//! writes all before it reads has the whole buffer, crowd or not.
+//! gigabyte. So in a crowd the send buffer holds one turn, unless its size was fixed. But a peer that does not read is no
+//! matter of turns: a program that writes all before it reads has the whole buffer, crowd or not.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +34,8 @@ impl Connection {
         self.crowd = crowd;
         // Between two turns it may have nothing left; who never had to wait is left alone.
         let is_among_them = crowd.takes_turns() || (crowd == Crowd::Pass && self.is_crowded);
-        let is_crowded = is_among_them && self.window_probes == 0;
+        let is_tuned = self.config.send_buffer() < self.config.send_buffer_max();
+        let is_crowded = is_among_them && is_tuned && self.window_probes == 0;
         if std::mem::replace(&mut self.is_crowded, is_crowded) != is_crowded {
             self.tune_send();
             self.pending.writable |= !is_crowded && self.writer_waits;

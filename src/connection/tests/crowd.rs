@@ -22,7 +22,12 @@ fn a_crowd_leaves_a_writer_one_turn_and_its_end_the_rest() {
         assert_eq!(client.write(&data[TURN..]), Err(WriteError::Blocked));
         assert!(!is_told_to_write(&mut client));
     }
+    let limit = client.write_limit();
     client.set_crowd(Crowd::None);
+    assert!(
+        client.write_limit() > limit,
+        "a task tries again only if it has moved"
+    );
     assert!(is_told_to_write(&mut client));
     assert_eq!(client.write(&data[TURN..]), Ok(BUFFER - TURN));
 }
@@ -37,4 +42,11 @@ fn a_peer_that_does_not_read_leaves_the_whole_buffer_in_a_crowd_too() {
         pair.run_for(Duration::from_millis(500));
     }
     assert_eq!(written, BUFFER);
+}
+
+#[test]
+fn a_buffer_of_a_fixed_size_keeps_it() {
+    let mut client = Pair::open(Config::new().with_send_buffer(BUFFER)).client;
+    client.set_crowd(Crowd::Wait);
+    assert_eq!(client.write(&bytes_of(1, 0, BUFFER)), Ok(BUFFER));
 }

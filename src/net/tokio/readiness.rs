@@ -54,7 +54,7 @@ impl Flank {
     }
 
     fn may_write(&self, connection: &Connection) -> bool {
-        let has_more = || self.has_gone_on(connection.acked());
+        let has_more = || self.has_gone_on(connection.write_limit());
         self.may_try() || connection.is_ended() || connection.is_writable() && has_more()
     }
 }
@@ -172,7 +172,7 @@ impl Stream {
     ) -> io::Result<R> {
         let mut state = self.cell().lock();
         let is_ready = self.readiness(&mut state, interest).is_some();
-        let (arrived, acked) = (state.connection.arrived(), state.connection.acked());
+        let (arrived, limit) = (state.connection.arrived(), state.connection.write_limit());
         drop(state);
         if !is_ready {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -187,7 +187,7 @@ impl Stream {
                 // Memory comes back without anything being acknowledged.
                 let lacks_memory = self.cell().lock().connection.lacks_memory();
                 self.write
-                    .wants_more_than(if lacks_memory { u64::MAX } else { acked });
+                    .wants_more_than(if lacks_memory { u64::MAX } else { limit });
             }
         }
         outcome
