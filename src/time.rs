@@ -59,11 +59,6 @@ impl Time {
         Time::from_millis(self.0.div_ceil(MILLISECOND))
     }
 
-    /// Whether this is a whole number of milliseconds after the origin.
-    pub const fn is_whole_millisecond(self) -> bool {
-        self.0 % MILLISECOND == 0
-    }
-
     /// Whole microseconds since the origin.
     pub const fn as_micros(self) -> u64 {
         self.0 / 1_000

@@ -31,16 +31,18 @@ fn live(region: &Region<'_, System>) -> usize {
         .saturating_sub(change.bytes_deallocated)
 }
 
-/// A byte each way.
-fn greet(client: &mut Stream, server: &mut Stream, number: usize) {
-    let byte = [(number % 251) as u8];
-    let mut got = [0];
+/// Sends a byte, and waits until it is back.
+fn ask(mut client: &Stream, number: usize) {
+    let (byte, mut got) = ([(number % 251) as u8], [0]);
     client.write_all(&byte).expect("open");
-    server.read_exact(&mut got).expect("open");
-    assert_eq!(got, byte);
-    server.write_all(&got).expect("open");
     client.read_exact(&mut got).expect("open");
     assert_eq!(got, byte);
+}
+
+fn answer(mut server: &Stream) {
+    let mut got = [0];
+    server.read_exact(&mut got).expect("open");
+    server.write_all(&got).expect("open");
 }
 
 #[test]
@@ -53,13 +55,16 @@ fn a_hundred_thousand_idle_connections_cost_little() {
     let listener = server.listen().expect("one listener");
     let client = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let region = Region::new(COUNTED);
-    let mut held = Vec::with_capacity(CONNECTIONS);
+    let serving = thread::spawn(move || {
+        let accepted = (0..CONNECTIONS).map(|_| listener.accept().expect("a client").0);
+        accepted.inspect(answer).collect::<Vec<_>>()
+    });
+    let mut clients = Vec::with_capacity(CONNECTIONS);
     for number in 0..CONNECTIONS {
-        let mut ours = client.connect(address).expect("a listener");
-        let (mut theirs, _) = listener.accept().expect("a client");
-        greet(&mut ours, &mut theirs, number);
-        held.push((ours, theirs));
+        clients.push(client.connect(address).expect("a listener"));
+        ask(&clients[number], number);
     }
+    let servers = serving.join().expect("no panic");
     let busy = live(&region) / (2 * CONNECTIONS);
     eventually("they give back what they do not need", || {
         live(&region) / (2 * CONNECTIONS) <= BYTES_MAX
@@ -69,10 +74,9 @@ fn a_hundred_thousand_idle_connections_cost_little() {
         live(&region) / (2 * CONNECTIONS)
     );
     // They are as good as new.
-    for (number, (ours, theirs)) in held.iter_mut().enumerate().step_by(997) {
-        greet(ours, theirs, number);
-    }
+    let some = || (0..CONNECTIONS).step_by(997);
     thread::scope(|scope| {
-        scope.spawn(|| drop(held));
+        scope.spawn(|| some().for_each(|number| answer(&servers[number])));
+        some().for_each(|number| ask(&clients[number], number));
     });
 }

@@ -79,7 +79,7 @@ impl Stream {
     /// although the peer would take it has that looked for: try again some round trips later. `None` if the peer takes none, or the
     /// connection is over.
     pub fn datagram_len_max(&self) -> Option<usize> {
-        self.cell().lock().connection.datagram_len_max()
+        self.cell().ask(|state| state.connection.datagram_len_max())
     }
 
     pub(super) fn datagram_error(&self, error: DatagramError) -> io::Error {

@@ -114,7 +114,7 @@ impl Stream {
     /// None.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
         let cell = self.cell();
-        let reason = cell.lock().connection.take_error();
+        let reason = cell.ask(|state| state.connection.take_error());
         Ok(reason.map(|reason| failed(cell.peer, reason)))
     }
 

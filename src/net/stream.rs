@@ -122,7 +122,7 @@ impl Stream {
     /// `NotConnected` once the connection was reset or failed.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         let peer = self.cell().peer;
-        if self.cell().lock().has_failed() {
+        if self.cell().ask(|state| state.has_failed()) {
             return Err(StreamError::NotConnected { peer }.into());
         }
         Ok(peer)
@@ -218,10 +218,10 @@ impl Stream {
 
     /// A snapshot of what the connection knows, like `TCP_INFO`.
     pub fn info(&self) -> Info {
-        let mut state = self.cell().lock();
-        let now = state.now(runtime::now());
-        let mut info = state.connection.info(now);
-        state.doze();
+        let mut info = self.cell().ask(|state| {
+            let now = state.now(runtime::now());
+            state.connection.info(now)
+        });
         info.socket_drops = self.cell().port.drops();
         info
     }

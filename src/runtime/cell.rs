@@ -64,6 +64,8 @@ pub(crate) struct CellState {
     latest: Time,
     /// The deadline that the shard knows.
     deadline: Option<Time>,
+    /// Bytes by which its latest batch went beyond its quantum: the next one is so much less (deficit round robin).
+    deficit: usize,
     /// On the loop's list of connections to drain in this turn.
     touched: bool,
     /// Waiting for room in the socket.
@@ -132,6 +134,7 @@ impl Cell {
                 failure: None,
                 latest: Time::ZERO,
                 deadline: None,
+                deficit: 0,
                 touched: false,
                 parked: false,
                 jammed: false,
@@ -150,6 +153,14 @@ impl Cell {
     /// Locks the connection. Drain it afterwards if anything was changed.
     pub(crate) fn lock(&self) -> MutexGuard<'_, CellState> {
         lock(&self.state)
+    }
+
+    /// Asks the connection something that leaves nothing to drain; one that was packed stays so.
+    pub(crate) fn ask<T>(&self, question: impl FnOnce(&mut CellState) -> T) -> T {
+        let mut state = self.lock();
+        let answer = question(&mut state);
+        state.doze();
+        answer
     }
 
     /// Changes the connection and drains it.
@@ -270,6 +281,8 @@ impl Cell {
             let now = state.now(clock::now());
             state.connection.await_answer(now);
             self.drain(state, now);
+        } else {
+            state.doze();
         }
     }
 
@@ -380,7 +393,7 @@ impl CellState {
     }
 
     /// Packs the connection again if it was unpacked for a look alone.
-    pub(crate) fn doze(&mut self) {
+    pub(super) fn doze(&mut self) {
         self.connection.doze(self.latest);
     }
 

@@ -6,7 +6,7 @@
 //!
 //! But who yields to a thread that computes waits for a whole time slice, where a sleeper would have been woken at once.
 //!
-//! Invariant: yields that take long cost at most one part in [`RESTRAINT`] of the time.
+//! Invariant: time slices that are given away cost at most one part in [`RESTRAINT`] of the time.
 
 use std::time::Duration;
 
@@ -18,7 +18,9 @@ const LOOKS_PER_YIELD: u32 = 16;
 const ALONE_MAX: Duration = Duration::from_micros(4);
 /// Who kept the processor for longer was not answering, but using up his time slice.
 const ANSWER_MAX: Duration = Duration::from_micros(700);
-/// After that nobody yields for so many times as long.
+/// What took longer still was no time slice: the process was stopped.
+const SLICE_MAX: Duration = Duration::from_millis(30);
+/// After a time slice nobody yields for so many times as long.
 const RESTRAINT: u32 = 32;
 
 /// What the yields of a shard have found.
@@ -40,7 +42,7 @@ impl Courtesy {
         let away = back - left;
         self.is_shared = ALONE_MAX < away && away <= ANSWER_MAX;
         if away > ANSWER_MAX {
-            self.not_before = back + away.saturating_mul(RESTRAINT);
+            self.not_before = back + away.min(SLICE_MAX) * RESTRAINT;
         }
     }
 }

@@ -72,7 +72,7 @@ impl Stream {
     /// # Errors
     /// `NotConnected` before the connection is open, and once it was reset or failed.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        if !self.cell().lock().connection.is_open() {
+        if !self.cell().ask(|state| state.connection.is_open()) {
             let peer = self.cell().peer;
             return Err(StreamError::NotConnected { peer }.into());
         }

@@ -120,7 +120,7 @@ impl Cell {
         quantum: usize,
         news: &mut News,
     ) -> bool {
-        let mut left = 0;
+        let mut left = std::mem::take(&mut state.deficit);
         while left < quantum {
             // Others that wait have their turns first, though there may be room by now.
             if state.parked || state.jammed {
@@ -155,6 +155,7 @@ impl Cell {
                 }
             }
         }
+        state.deficit = left - quantum;
         !state.parked && !state.jammed
     }
 

@@ -337,13 +337,13 @@ fn connections_of_one_socket_send_by_turns() {
         Cell::touch(&mut state);
         rig.client.turns.touched.push_back(cell.clone());
     }
-    let batch = u64::try_from(QUANTUM).unwrap() + 65_507;
+    let quantum = u64::try_from(QUANTUM).unwrap();
     for turn in 0..2 {
         rig.client.turns.drain(clock::now());
         for cell in &cells {
             let sent = sent(cell);
             assert!(
-                sent > turn * 65_507 / 2 && sent <= (turn + 1) * batch,
+                sent > turn * 65_507 / 2 && sent <= (turn + 1) * quantum + 65_507,
                 "turn {turn}: {sent}"
             );
         }

@@ -36,8 +36,13 @@ fn an_idle_connection_is_packed_has_no_deadline_and_wakes_for_a_packet() {
 fn a_look_leaves_a_connection_packed() {
     let mut rig = Rig::new();
     rig.wait_out();
-    let mut state = rig.cell.lock();
-    assert!(state.connection.is_open() && !state.connection.is_packed());
-    state.doze();
-    assert!(state.connection.is_packed());
+    assert!(rig.cell.ask(|state| state.connection.is_open()));
+    assert!(rig.is_packed());
+    let is_delivered = |state: &mut CellState| state.connection.is_all_acked().then_some(());
+    assert_eq!(
+        rig.cell
+            .block_on(Side::Delivery, |_| Limit::Now, is_delivered),
+        Ok(())
+    );
+    assert!(rig.is_packed());
 }
