@@ -46,37 +46,37 @@ const GOALS: &[(Measure, Bound, Unit)] = &[
     ((PingPong, "aqueduct", "p99 us"), AtMost(1.0), Of((PingPong, TCP, "p50 us"))),
     ((Connects, "aqueduct", "a second"), AtLeast(1.5), Peer(TCP)),
     ((Connects64, "aqueduct", "a second"), AtLeast(1.0), Peer(TCP)),
-    ((Idle, "aqueduct", "server, user B"), AtMost(2_048.0), Itself),
+    ((Idle, "aqueduct", "server, B"), AtMost(2_048.0), Itself),
+    // The two questions wake it, too; a timer of each connection would do so hundreds of times.
+    ((Idle, "aqueduct", "server, wake-ups"), AtMost(50.0), Itself),
     ((Many, "aqueduct", "MB/s"), AtLeast(0.8), Of((Bulk, "aqueduct", "MB/s"))),
     ((Many, "aqueduct", "Jain"), AtLeast(0.95), Itself),
 ];
 
-/// The goals of which all figures were measured, in Markdown.
+/// All goals, in Markdown.
 pub(crate) fn table(results: &Results) -> String {
-    let rows: String = GOALS
-        .iter()
-        .filter_map(|goal| row(results, *goal))
-        .collect();
+    let rows: String = GOALS.iter().map(|goal| row(results, *goal)).collect();
     format!("\n| Goal | in parts of | wanted | measured | |\n|---|---|---:|---:|---|\n{rows}")
 }
 
-fn row(results: &Results, (measure, bound, unit): (Measure, Bound, Unit)) -> Option<String> {
+fn row(results: &Results, (measure, bound, unit): (Measure, Bound, Unit)) -> String {
     let value = |(scenario, variant, figure)| median(&results.values(scenario, variant, figure));
     let (of, divisor) = match unit {
         Itself => (String::new(), 1.0),
         Peer(peer) => (peer.to_owned(), value((measure.0, peer, measure.2))),
         Of(other) => (title(other), value(other)),
     };
-    let found = Some(value(measure) / divisor).filter(|found| found.is_finite())?;
+    let found = value(measure) / divisor;
     let (wanted, is_met) = match bound {
         AtLeast(least) => (format!("≥ {least}"), found >= least),
         AtMost(most) => (format!("≤ {most}"), found <= most),
     };
-    let verdict = if is_met { "met" } else { "**missed**" };
-    Some(format!(
-        "| {} | {of} | {wanted} | {found:.2} | {verdict} |\n",
-        title(measure)
-    ))
+    let verdict = match is_met {
+        _ if !found.is_finite() => "- | not measured".to_owned(),
+        true => format!("{found:.2} | met"),
+        false => format!("{found:.2} | **missed**"),
+    };
+    format!("| {} | {of} | {wanted} | {verdict} |\n", title(measure))
 }
 
 fn title((scenario, variant, figure): Measure) -> String {

@@ -23,6 +23,7 @@ pub(crate) struct Table {
 }
 
 const IDLE: &[&str] = &[
+    "server, B",
     "server, user B",
     "server, kernel B",
     "server, wake-ups",

@@ -51,17 +51,16 @@ pub(super) async fn rest<P: Peer>(
     let sockets = (ours.sockets + theirs.sockets).max(1) as f64;
     let grown = kernel.map_or(f64::NAN, |(from, to)| to.saturating_sub(from) as f64);
     let processor = own + watched.processor;
+    let in_kernel = |side: &Report| grown / sockets * side.sockets as f64 / count;
     Ok(figures([
+        (
+            "server, B",
+            theirs.memory as f64 / count + in_kernel(&theirs),
+        ),
         ("server, user B", theirs.memory as f64 / count),
-        (
-            "server, kernel B",
-            grown / sockets * theirs.sockets as f64 / count,
-        ),
+        ("server, kernel B", in_kernel(&theirs)),
         ("client, user B", ours.memory as f64 / count),
-        (
-            "client, kernel B",
-            grown / sockets * ours.sockets as f64 / count,
-        ),
+        ("client, kernel B", in_kernel(&ours)),
         ("server, wake-ups", watched.sleeps as f64),
         (
             "CPU while idle, %",
