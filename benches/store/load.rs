@@ -20,8 +20,9 @@ use crate::support::statistics::{nanos, per_second, percentile};
 pub(crate) enum Load {
     /// 100 bytes, each in a session.
     Write,
-    ReadBatched,
-    ReadAlone,
+    /// So many reads for each call, one after the other.
+    ReadBatched(u64),
+    ReadAlone(u64),
 }
 
 /// How many of them are done a second, and the median time of one, nanoseconds.
@@ -73,8 +74,8 @@ async fn work(client: RpcClient, session: u128, time: Duration, load: Load) -> O
         };
         let (method, body) = match load {
             Load::Write => (WRITE, Postcard.encode(&request)?),
-            Load::ReadBatched => (READ_BATCHED, Bytes::new()),
-            Load::ReadAlone => (READ_ALONE, Bytes::new()),
+            Load::ReadBatched(times) => (READ_BATCHED, Postcard.encode(&times)?),
+            Load::ReadAlone(times) => (READ_ALONE, Postcard.encode(&times)?),
         };
         let called = now();
         call(&client, method, body).await?;

@@ -168,7 +168,9 @@ async fn run(arguments: &Arguments, data: &std::path::Path) -> Outcome<()> {
         report(*clients, &results);
     }
     if arguments.reads {
-        reads(arguments, time).await?;
+        reads(arguments, time, 1).await?;
+        // Nearly as readers in the leader's process, who need no call at all.
+        reads(arguments, time, 50).await?;
     }
     Ok(())
 }
@@ -201,15 +203,15 @@ fn report(clients: usize, results: &[(Samples, Samples); 3]) {
 
 /// Reads of 64 clients that share their confirmations, and reads that do not. Over the store's network: openraft makes new clients for each
 /// confirmation, for which the plain one would connect anew.
-async fn reads(arguments: &Arguments, time: Duration) -> Outcome<()> {
+async fn reads(arguments: &Arguments, time: Duration, in_a_call: u64) -> Outcome<()> {
     let leader = arguments.address(Carrier::Store, 1);
     let mut results = [Samples::default(), Samples::default()];
     for _ in 0..arguments.rounds {
-        for (load, rates) in [Load::ReadBatched, Load::ReadAlone]
+        for (load, rates) in [Load::ReadBatched(in_a_call), Load::ReadAlone(in_a_call)]
             .into_iter()
             .zip(&mut results)
         {
-            rates.add(measure(Carrier::Store, leader, 64, time, load).await?.0);
+            rates.add(measure(Carrier::Store, leader, 64, time, load).await?.0 * in_a_call);
         }
     }
     let [batched, alone] = &results;
@@ -222,6 +224,7 @@ async fn reads(arguments: &Arguments, time: Duration) -> Outcome<()> {
             ratio(batched.median(), alone.median()),
         ],
     ];
-    print_table(&["64 clients", "linearizable reads/s"], &rows);
+    let title = format!("64 clients, {in_a_call} in a call");
+    print_table(&[&title, "linearizable reads/s"], &rows);
     Ok(())
 }

@@ -33,9 +33,9 @@ const APPEND: u16 = 1;
 const VOTE: u16 = 2;
 /// A request of a client; whether it is done.
 pub(crate) const WRITE: u16 = 3;
-/// A linearizable read that shares its confirmation with others; whether it may be answered.
+/// So many linearizable reads in a row, which share their confirmations with others; whether all may be answered.
 pub(crate) const READ_BATCHED: u16 = 4;
-/// One that asks the quorum for itself.
+/// The same, each asking the quorum for itself.
 pub(crate) const READ_ALONE: u16 = 5;
 
 /// Runs a node until its runtime ends.
@@ -115,10 +115,21 @@ async fn answer(
             let request: Request = decode(&body)?;
             encode(&raft.client_write(vec![request]).await.is_ok())
         }
-        READ_BATCHED => encode(&reads.read_log_id().await.is_ok()),
-        READ_ALONE => encode(&raft.get_read_log_id().await.is_ok()),
+        READ_BATCHED => repeat(decode(&body)?, || reads.read_log_id()).await,
+        READ_ALONE => repeat(decode(&body)?, || raft.get_read_log_id()).await,
         _ => Err(Status::refused(code::UNKNOWN_METHOD, "no such method")),
     }
+}
+
+async fn repeat<T, E, F>(times: u64, read: impl Fn() -> F) -> Result<Bytes, Status>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let mut all = true;
+    for _ in 0..times {
+        all &= read().await.is_ok();
+    }
+    encode(&all)
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
