@@ -10,7 +10,7 @@
 //!   no longer than [`SOON`], so that a timer that saves a wake-up is a failure, too;
 //! * at the end all connections, sockets and threads are gone.
 //!
-//! `AQUEDUCT_MODEL=20000 cargo test --release --test model` runs each scenario so often, `AQUEDUCT_SEED` chooses the
+//! `AQUEDUCT_MODEL=20000 cargo test --test model` runs each scenario so often, `AQUEDUCT_SEED` chooses the
 //! orders. A failure prints shuttle's schedule beside the seed; the same seed fails again.
 //!
 //! # That it finds what it looks for
