@@ -15,6 +15,7 @@ mod error;
 mod open;
 mod seal;
 mod storage;
+mod sweep;
 mod tail;
 mod writer;
 

@@ -259,3 +259,43 @@ fn entries_of_every_kind_come_back_as_they_were() {
         assert_eq!(found, written);
     });
 }
+
+/// How many entries the file of a closed log holds, purged or not.
+fn stored(path: &Path) -> u64 {
+    use redb::{ReadableDatabase, ReadableTableMetadata};
+
+    let table = redb::TableDefinition::<u64, &[u8]>::new("log");
+    let db = redb::Database::open(path).unwrap();
+    db.begin_read()
+        .unwrap()
+        .open_table(table)
+        .unwrap()
+        .len()
+        .unwrap()
+}
+
+/// Raft stands still while it purges: one transaction for 256 MiB cost a leader its office.
+#[test]
+fn a_long_purge_is_swept_by_degrees_and_nothing_of_it_comes_back() {
+    block_on(async {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("log.redb");
+        let mut log = open(&path).unwrap();
+        log.blocking_append((0..5_000).map(entry)).await.unwrap();
+        log.purge(log_id(1, 1, 4_989)).await.unwrap();
+        assert_entries(&log.try_get_log_entries(..).await.unwrap(), 4_990, 5_000);
+        drop(log);
+        assert_eq!(stored(&path), 5_000 - 1_024);
+
+        let mut log = open(&path).unwrap();
+        assert_entries(&log.try_get_log_entries(..).await.unwrap(), 4_990, 5_000);
+        log.purge(log_id(1, 1, 4_994)).await.unwrap();
+        for index in 5_000..5_005 {
+            log.blocking_append([entry(index)]).await.unwrap();
+        }
+        drop(log);
+        assert_eq!(stored(&path), 10);
+        let found = open(&path).unwrap().try_get_log_entries(..).await;
+        assert_entries(&found.unwrap(), 4_995, 5_005);
+    });
+}

@@ -13,6 +13,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use redb::{Database, Durability, ReadableDatabase, TableDefinition};
 
+use super::sweep::Sweep;
+
 /// One `redb::Database` cache for readers behind the tail, bytes.
 pub(super) const CACHE_BYTES: usize = 32 << 20;
 
@@ -40,8 +42,12 @@ pub(super) enum Write {
     },
     /// Removes the entries from `since` on.
     Truncate { since: u64 },
-    /// Removes the entries below `until`; `id` is the last of them, sealed.
-    Purge { until: u64, id: Bytes },
+    /// Lets the entries below `until` go, and removes the others if it `truncates`; `id` is the last of the former, sealed.
+    Purge {
+        until: u64,
+        id: Bytes,
+        truncates: bool,
+    },
     /// Nothing: an answer says that everything before is on the disk.
     Barrier,
 }
@@ -73,6 +79,7 @@ pub(super) fn commit<'w>(
     db: &Database,
     writes: impl Iterator<Item = &'w Write>,
     durable: bool,
+    sweep: &mut Sweep,
 ) -> Result<(), redb::Error> {
     let mut transaction = db.begin_write()?;
     if durable {
@@ -86,6 +93,7 @@ pub(super) fn commit<'w>(
         for write in writes {
             match write {
                 Write::Append(entries) => {
+                    sweep.step(&mut log, entries.iter().map(|(_, sealed)| sealed.len()))?;
                     for (index, sealed) in entries {
                         log.insert(index, &sealed[..])?;
                     }
@@ -94,8 +102,16 @@ pub(super) fn commit<'w>(
                     meta.insert(name, &sealed[..])?;
                 }
                 Write::Truncate { since } => log.retain_in::<u64, _>(since.., |_, _| false)?,
-                Write::Purge { until, id } => {
-                    log.retain_in::<u64, _>(..until, |_, _| false)?;
+                Write::Purge {
+                    until,
+                    id,
+                    truncates,
+                } => {
+                    if *truncates {
+                        log.retain_in::<u64, _>(until.., |_, _| false)?;
+                    }
+                    *sweep = Sweep::below(*until);
+                    sweep.step(&mut log, [])?;
                     meta.insert(PURGED, &id[..])?;
                 }
                 Write::Barrier => {}

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use super::disk::{self, CLUSTER, COMMITTED, FORMAT, NODE, PURGED, VOTE, Write};
 use super::error::{OpenError, Place};
 use super::seal::{Damage, seal, unseal};
+use super::sweep::Sweep;
 use super::tail::Tail;
 use crate::layers::raft::PeerIdentity;
 
@@ -191,7 +192,7 @@ fn found(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
         write(CLUSTER, &identity.cluster)?,
         write(NODE, &&identity.node[..])?,
     ];
-    disk::commit(db, writes.iter(), true).map_err(failed)
+    disk::commit(db, writes.iter(), true, &mut Sweep::default()).map_err(failed)
 }
 
 fn check_identity(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
@@ -251,7 +252,8 @@ impl<C: RaftTypeConfig> Scan<C> {
 
     #[expect(clippy::type_complexity, reason = "the two halves of what was found")]
     fn run(mut self, db: &Database) -> Result<(Option<LogId<C::NodeId>>, Tail), OpenError> {
-        let mut from = 0;
+        // What was purged may not be swept yet.
+        let mut from = self.last.as_ref().map_or(0, |id| id.index + 1);
         loop {
             let found = disk::entries(db, from..u64::MAX, CHECK_BYTES).map_err(failed)?;
             let Some((newest, _)) = found.last() else {

@@ -142,7 +142,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
                 return Ok(Write::Barrier);
             }
             let id = seal(&log_id)?;
-            let mut until = log_id.index + 1;
+            let until = log_id.index + 1;
             let there = state.id_at(log_id.index, &db)?;
             let is_of_this_log = match there {
                 Some(there) => there == log_id,
@@ -154,10 +154,13 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
                 // A snapshot ends with another entry than the log has there: nothing of the log is of any use (Raft, figure 13).
                 contents.tail.truncate(until);
                 contents.last = Some(log_id.clone());
-                until = u64::MAX;
             }
             contents.purged = Some(log_id.clone());
-            Ok(Write::Purge { until, id })
+            Ok(Write::Purge {
+                until,
+                id,
+                truncates: !is_of_this_log,
+            })
         })
         .await
     }

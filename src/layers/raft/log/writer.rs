@@ -10,6 +10,7 @@ use std::time::Duration;
 use redb::Database;
 
 use super::disk::{self, Write};
+use super::sweep::Sweep;
 use crate::runtime;
 
 /// Entries of one transaction: more would keep the first of them waiting.
@@ -59,6 +60,7 @@ impl Writer {
             times,
             failed: None,
             unsynced: false,
+            sweep: Sweep::default(),
         };
         if !thread {
             return Ok(Writer::Inline(Mutex::new(core)));
@@ -145,6 +147,7 @@ pub(super) struct Core {
     failed: Option<String>,
     /// Something was committed that is not on the disk.
     unsynced: bool,
+    sweep: Sweep,
 }
 
 impl Core {
@@ -154,7 +157,8 @@ impl Core {
         if self.failed.is_none() {
             let durable = jobs.iter().any(|job| job.write.is_durable());
             let begun = runtime::now();
-            match disk::commit(&self.db, jobs.iter().map(|job| &job.write), durable) {
+            let writes = jobs.iter().map(|job| &job.write);
+            match disk::commit(&self.db, writes, durable, &mut self.sweep) {
                 Ok(()) => {
                     self.unsynced = !durable;
                     if durable {
@@ -185,7 +189,7 @@ impl Core {
     /// What needed no sync is synced after all, so that the next start knows it.
     fn close(&mut self) {
         if self.unsynced && self.failed.is_none() {
-            if let Err(error) = disk::commit(&self.db, std::iter::empty(), true) {
+            if let Err(error) = disk::commit(&self.db, std::iter::empty(), true, &mut self.sweep) {
                 self.fail(&error);
             }
         }
