@@ -47,6 +47,8 @@ pub(super) struct KvService {
     raft: RaftService<KvTypes>,
     /// To the nodes that have led.
     leaders: Mutex<BTreeMap<String, RpcClient>>,
+    /// One place, for who changes the members.
+    changes: Arc<Semaphore>,
     clients: Semaphore,
     long: Semaphore,
     readers: Semaphore,
@@ -83,6 +85,7 @@ impl KvService {
             node,
             raft,
             leaders: Mutex::default(),
+            changes: Arc::new(Semaphore::new(1)),
             clients: Semaphore::new(CLIENTS_MAX),
             long: Semaphore::new(LONG_MAX),
             readers: Semaphore::new(READERS_MAX),

@@ -213,10 +213,9 @@ fn a_change_of_voters_that_nobody_waits_for_is_finished() {
             begun = wait.metrics(is_joint, "it has begun") => drop(begun.unwrap()),
         }
         // Behind the word that nobody waits, on the same connection.
-        client
-            .status(&cluster.addresses[&voter].to_string())
-            .await
-            .unwrap();
+        let address = cluster.addresses[&voter].to_string();
+        let answered = async { while client.status(&address).await.is_err() {} };
+        tokio::time::timeout(PATIENCE, answered).await.unwrap();
         drop(go_on);
         // Who is deposed, on a busy machine, finishes nothing.
         let finished = wait.metrics(

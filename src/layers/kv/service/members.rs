@@ -1,9 +1,11 @@
 //! Changes of the members: only what the cluster survives gets into the log.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{BasicNode, ChangeMembers};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::reads::stopped;
 use super::{KvService, write_failed};
@@ -19,11 +21,17 @@ const GREETING: Duration = Duration::from_secs(2);
 /// How often to look whether it has.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
+/// The right to change the members. One request at a time has it, so that what it has checked still holds when it proposes.
+type Permit = Arc<OwnedSemaphorePermit>;
+
 impl KvService {
     pub(super) async fn change_members(&self, members: Members, patience: Duration) -> Outcome<()> {
         if let Some(refused) = self.refuse() {
             return refused;
         }
+        let Ok(permit) = self.changes.clone().try_acquire_owned().map(Arc::new) else {
+            return Outcome::Failed("another change of the members is under way".to_owned());
+        };
         if self.node.members().get_node(&self.node.id).is_none() {
             // It has left, and leads a moment longer: openraft takes no change from it.
             return Outcome::NotLeader(None);
@@ -32,17 +40,17 @@ impl KvService {
             return Outcome::Invalid(excess);
         }
         let changed = match members {
-            Members::AddLearner { id, addr } => self.add_learner(id, addr).await,
+            Members::AddLearner { id, addr } => self.add_learner(&permit, id, addr).await,
             Members::Change { voters } => {
                 let voters = voters.into_iter().collect();
-                self.change_voters(voters, patience).await
+                self.change_voters(&permit, voters, patience).await
             }
-            Members::RemoveLearner { id } => self.remove_learner(id).await,
+            Members::RemoveLearner { id } => self.remove_learner(&permit, id).await,
         };
         changed.map_or_else(|failed| failed, Outcome::Done)
     }
 
-    async fn add_learner(&self, id: u64, addr: String) -> Result<(), Outcome<()>> {
+    async fn add_learner(&self, permit: &Permit, id: u64, addr: String) -> Result<(), Outcome<()>> {
         let members = self.node.members();
         let known = members.get_node(&id).filter(|known| known.addr != addr);
         if let Some(BasicNode { addr }) = known {
@@ -51,14 +59,16 @@ impl KvService {
                 return Err(Outcome::Invalid(what));
             }
             // openraft would keep the old address.
-            self.change(ChangeMembers::RemoveNodes([id].into())).await?;
+            self.change(permit, ChangeMembers::RemoveNodes([id].into()))
+                .await?;
         }
         let learner = ChangeMembers::AddNodes([(id, BasicNode { addr })].into());
-        self.change(learner).await
+        self.change(permit, learner).await
     }
 
     async fn change_voters(
         &self,
+        permit: &Permit,
         voters: BTreeSet<u64>,
         patience: Duration,
     ) -> Result<(), Outcome<()>> {
@@ -71,7 +81,8 @@ impl KvService {
             self.check_unfinished(&voters)?;
             self.check_leaving(patience).await?;
         }
-        self.change(ChangeMembers::ReplaceAllVoters(voters)).await
+        self.change(permit, ChangeMembers::ReplaceAllVoters(voters))
+            .await
     }
 
     /// Refuses to go on from an unfinished change that leaves this leader out, to other voters without it: it would be no member after the
@@ -102,19 +113,26 @@ impl KvService {
         Ok(())
     }
 
-    async fn remove_learner(&self, id: u64) -> Result<(), Outcome<()>> {
+    async fn remove_learner(&self, permit: &Permit, id: u64) -> Result<(), Outcome<()>> {
         if self.node.members().voter_ids().any(|voter| voter == id) {
             let what = format!("node {id} votes: it leaves when others are named as voters");
             return Err(Outcome::Invalid(what));
         }
-        self.change(ChangeMembers::RemoveNodes([id].into())).await
+        self.change(permit, ChangeMembers::RemoveNodes([id].into()))
+            .await
     }
 
     /// Has one change agreed on, also if nobody waits for it any more: one of voters is two entries, and openraft has its caller's future
     /// propose the second.
-    async fn change(&self, change: ChangeMembers<u64, BasicNode>) -> Result<(), Outcome<()>> {
+    async fn change(
+        &self,
+        permit: &Permit,
+        change: ChangeMembers<u64, BasicNode>,
+    ) -> Result<(), Outcome<()>> {
         let (raft, mut hearing) = (self.node.raft.clone(), self.node.is_cut_off.clone());
+        let permit = permit.clone();
         let changing = tokio::spawn(async move {
+            let _permit = permit;
             tokio::select! {
                 changed = raft.change_membership(change, false) => {
                     changed.map(drop).map_err(|error| write_failed(&error))
