@@ -141,6 +141,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             let me = Postcard.decode::<C::NodeId>(&identity.node).ok();
             vote.committed &= vote.leader_id().voted_for() != me;
         }
+        let sweep = sweep::Sweep::below(next(&contents.purged));
         let state = State {
             contents,
             backlog: 0,
@@ -148,7 +149,13 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         };
         let (db, state) = (Arc::new(db), Arc::new(Mutex::new(state)));
         let times = Arc::new(Times::default());
-        let writer = Writer::new(db.clone(), state.clone(), times.clone(), config.thread)?;
+        let writer = Writer::new(
+            db.clone(),
+            state.clone(),
+            times.clone(),
+            sweep,
+            config.thread,
+        )?;
         let shared = Shared {
             writer,
             order: Mutex::new(0),

@@ -73,7 +73,13 @@ fn r17_entries_of_8_mib_beside_a_large_snapshot_cost_no_leader() {
         for node in &nodes {
             node.has(&written).await;
             node.machine.padding_mib.store(mib, Ordering::Relaxed);
-            let applied = node.raft.metrics().borrow().last_applied.unwrap();
+            // The machine has applied before the metrics say so.
+            let wait = node.raft.wait(Some(PATIENCE));
+            let told = wait.metrics(
+                |now| now.last_applied.map(|id| id.index) == now.last_log_index,
+                "all is applied",
+            );
+            let applied = told.await.unwrap().last_applied.unwrap();
             node.raft.trigger().snapshot().await.unwrap();
             let wait = node.raft.wait(Some(PATIENCE));
             wait.snapshot(applied, "a snapshot").await.unwrap();

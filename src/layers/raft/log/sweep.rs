@@ -2,7 +2,7 @@
 //!
 //! To remove an entry redb reads it, and openraft sends no heartbeat while it waits for a purge: 256 MiB in one transaction took
 //! longer than an election timeout. So a purge notes how far it goes, which is all that readers and the next start look at,
-//! and it and the appends after it each remove a share. What is left at a restart goes with the next purge.
+//! and it and the appends after it each remove a share, also after a restart. What a follower truncates must go at once.
 //!
 //! Invariant: while a sweep is unfinished, an append removes more than it adds.
 

@@ -52,6 +52,7 @@ impl Writer {
         db: Arc<Database>,
         watcher: Arc<dyn Watcher>,
         times: Arc<Times>,
+        sweep: Sweep,
         thread: bool,
     ) -> io::Result<Self> {
         let mut core = Core {
@@ -60,7 +61,7 @@ impl Writer {
             times,
             failed: None,
             unsynced: false,
-            sweep: Sweep::default(),
+            sweep,
         };
         if !thread {
             return Ok(Writer::Inline(Mutex::new(core)));
