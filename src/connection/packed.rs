@@ -19,7 +19,7 @@ use crate::time::Time;
 /// Bytes into which a connection is packed without a second allocation, whatever its controller.
 const USUAL_BYTES_MAX: usize = 1_024;
 
-/// A connection that is idle, in about 500 bytes. Its deadline stands: unpack it for that, as for any other input.
+/// A connection that is idle, without its buffers. Its deadline stands: unpack it for that, as for any other input.
 ///
 /// ```
 /// use aqueduct::connection::{Connection, Packed};

@@ -149,7 +149,7 @@ impl Batch {
         self.bytes().chunks(self.segment.max(1)).last()
     }
 
-    /// All bytes, datagram behind datagram.
+    /// All bytes, datagram behind datagram. Of a [hollow](Batch::hollow) one the payload is stale until [`Batch::fill`].
     pub fn bytes(&self) -> &[u8] {
         &self.buffer[..self.used]
     }

@@ -14,7 +14,7 @@ use crate::time::Time;
 pub(super) const QUANTUM: usize = 64 << 10;
 
 impl Turns {
-    /// Sends what the touched connections want to send, and tells their waiters: each in its turn and no more than
+    /// Sends what the touched connections want to send, and tells their waiters: each in its turn and in the mean
     /// [`QUANTUM`] of each, if there are several. What is left waits for the next turn, which comes without a sleep.
     pub(super) fn drain(&mut self, now: Time) {
         let quantum = if self.touched.len() > 1 {
