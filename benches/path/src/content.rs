@@ -2,15 +2,18 @@
 
 /// Writes the bytes of the flow `seed` from `offset` on.
 pub(crate) fn fill(seed: u64, offset: u64, buffer: &mut [u8]) {
-    let mut at = 0;
-    while at < buffer.len() {
-        let position = offset + at as u64;
-        let word = word(seed, position / 8).to_le_bytes();
-        let skip = (position % 8) as usize;
-        let len = (8 - skip).min(buffer.len() - at);
-        buffer[at..at + len].copy_from_slice(&word[skip..skip + len]);
-        at += len;
+    let skip = (offset % 8) as usize;
+    let (head, rest) = buffer.split_at_mut(buffer.len().min(8 - skip));
+    head.copy_from_slice(&word(seed, offset / 8).to_le_bytes()[skip..skip + head.len()]);
+    // Whole words by themselves: both ends share their processors with the path.
+    let mut index = offset / 8 + 1;
+    let mut words = rest.chunks_exact_mut(8);
+    for bytes in &mut words {
+        bytes.copy_from_slice(&word(seed, index).to_le_bytes());
+        index += 1;
     }
+    let tail = words.into_remainder();
+    tail.copy_from_slice(&word(seed, index).to_le_bytes()[..tail.len()]);
 }
 
 /// Compares what arrived.

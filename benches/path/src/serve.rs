@@ -22,6 +22,7 @@ pub(crate) fn run(at: SocketAddr) -> io::Result<()> {
 
 fn serve(connection: &mut dyn Connection) -> io::Result<()> {
     let (order, seed) = Order::read(connection)?;
+    let mut buffer = vec![0; READ];
     let answer = match order {
         Order::Timed { skip, until } => {
             let begin = Instant::now();
@@ -32,7 +33,7 @@ fn serve(connection: &mut dyn Connection) -> io::Result<()> {
                 if elapsed < skip {
                     before = checker.total();
                 }
-                if elapsed >= until || take(connection, &mut checker, READ)? == 0 {
+                if elapsed >= until || take(connection, &mut checker, &mut buffer)? == 0 {
                     break;
                 }
             }
@@ -42,7 +43,7 @@ fn serve(connection: &mut dyn Connection) -> io::Result<()> {
             let mut checker = Checker::new(seed);
             while checker.total() < bytes {
                 let left = usize::try_from(bytes - checker.total()).unwrap_or(READ);
-                if take(connection, &mut checker, left.min(READ))? == 0 {
+                if take(connection, &mut checker, &mut buffer[..left.min(READ)])? == 0 {
                     break;
                 }
             }
@@ -52,14 +53,12 @@ fn serve(connection: &mut dyn Connection) -> io::Result<()> {
     answer.write(connection)?;
     connection.finish_writing()?;
     // The client closes first; whatever it still sends is not counted.
-    let mut rest = vec![0; READ];
-    while connection.read(&mut rest)? > 0 {}
+    while connection.read(&mut buffer)? > 0 {}
     Ok(())
 }
 
-fn take(connection: &mut dyn Connection, checker: &mut Checker, most: usize) -> io::Result<usize> {
-    let mut buffer = vec![0; most];
-    let len = connection.read(&mut buffer)?;
+fn take(connection: &mut dyn Connection, checker: &mut Checker, buffer: &mut [u8]) -> io::Result<usize> {
+    let len = connection.read(buffer)?;
     checker.take(&buffer[..len]);
     Ok(len)
 }
