@@ -21,8 +21,9 @@ const RENO_ROUNDS_MAX: u64 = 63;
 const PROBE_WAIT_MIN: Duration = Duration::from_secs(2);
 const PROBE_WAIT_RANDOM_NANOS: u64 = 1_000_000_000;
 
-/// What a probe that lost too much leaves at once of what was in flight then, hundredths.
-const PROBE_HEADROOM: u64 = 25;
+/// What a probe that lost too much leaves at once of what was in flight then, hundredths. With 25 it had 0.60 to 0.67 of a
+/// path beside kernel cubic.
+const PROBE_HEADROOM: u64 = 40;
 
 /// A round trip that is longer than the smallest by this part of it, and by this time, shows a queue.
 const QUEUE_SHARE: u32 = 8;
@@ -240,8 +241,7 @@ impl Bbr {
             return false;
         };
         // What comes after a lost acknowledgement has no round trip of its own.
-        let rtt = rs.rtt.unwrap_or(rs.srtt);
-        rtt > min_rtt + (min_rtt / QUEUE_SHARE).max(QUEUE_MIN)
+        is_queued(rs.rtt.unwrap_or(rs.srtt), min_rtt)
     }
 
     /// `AdaptLongTermModel`; true if it has changed the state.
@@ -373,4 +373,9 @@ impl Bbr {
             .max(self.inflight_without_queue())
             .min(tx_in_flight)
     }
+}
+
+/// Whether a packet with this round trip has waited in a queue.
+pub(super) fn is_queued(rtt: Duration, min_rtt: Duration) -> bool {
+    rtt.saturating_sub(min_rtt) > (min_rtt / QUEUE_SHARE).max(QUEUE_MIN)
 }
