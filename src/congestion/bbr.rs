@@ -24,7 +24,8 @@
 //!   What is lost when the flow's rate cannot be the cause, a probe may lose too (`loss_round`).
 //! * Losses end Startup only with a queue, or above 10 %: what is lost by chance does not say that the pipe is
 //!   full (`startup`).
-//! * Startup sends at four times the measured rate and not at 2.77 times; its window is the draft's (`control`).
+//! * Startup sends at four times the measured rate and not at 2.77 times (`control`).
+//! * Its first two flights treble the window if they meet no queue (`head_start`).
 //! * One packet is no loss rate: a probe has gone too far when two are lost (`probe_bw`).
 //! * Startup ends after the first round that brings a queue and no rate (`startup`).
 //! * A probe that brings a queue and no rate ends a round earlier, and one that lost too much leaves
@@ -40,6 +41,7 @@ mod arithmetic;
 mod control;
 mod extra_acked;
 mod full_pipe;
+mod head_start;
 mod long_term;
 mod loss_round;
 mod max_bw;
@@ -64,6 +66,7 @@ use crate::time::Time;
 use arithmetic::Random;
 use extra_acked::ExtraAcked;
 use full_pipe::FullPipe;
+use head_start::HeadStart;
 use long_term::LongTerm;
 use loss_round::{Judge, LossRound, Verdict};
 use max_bw::MaxBwFilter;
@@ -106,6 +109,7 @@ pub struct Bbr {
     min_rtt: MinRtt,
     extra_acked: ExtraAcked,
     full_pipe: FullPipe,
+    head_start: HeadStart,
     losses: LossRound,
     short_term: ShortTerm,
     long_term: LongTerm,
@@ -238,6 +242,7 @@ impl Bbr {
             min_rtt: MinRtt::default(),
             extra_acked: ExtraAcked::default(),
             full_pipe: FullPipe::default(),
+            head_start: HeadStart::new(setup),
             losses: LossRound::default(),
             short_term: ShortTerm::new(),
             long_term: LongTerm::new(),
@@ -263,6 +268,7 @@ impl Bbr {
     pub fn by_the_draft(setup: Setup) -> Self {
         Bbr {
             by_the_draft: true,
+            head_start: HeadStart::OVER,
             ..Bbr::new(setup)
         }
     }
@@ -399,6 +405,7 @@ impl Bbr {
 impl Controller for Bbr {
     fn on_ack(&mut self, sample: &AckSample) {
         self.delivered = sample.delivered;
+        self.head_start.on_ack(sample);
         if let Some(rate) = &sample.rate {
             self.update(sample, rate);
         }

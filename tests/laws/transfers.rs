@@ -95,12 +95,11 @@ fn timers_that_are_late_do_not_take_the_rate_away() {
     }
 }
 
-/// A kernel whose ten segments double without pacing takes 0.17, 0.33 and 1.9 seconds, with the answer. BBR leaves a hundredth
-/// of the rate unused, so 20 ms of the last.
+/// A kernel whose ten segments double without pacing takes 0.17, 0.33 and 1.9 seconds, with the answer. BBR has a head start.
 #[test]
 fn a_clean_path_brings_a_small_transfer_in_three_flights() {
     for (congestion, most) in [
-        (Congestion::Auto, [150, 310, 1_920]),
+        (Congestion::Auto, [150, 280, 1_860]),
         (Congestion::Cubic, [150, 310, 1_880]),
     ] {
         for (bytes, most) in [100_000, 1_000_000, 20_000_000].into_iter().zip(most) {

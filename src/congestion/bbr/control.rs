@@ -102,6 +102,9 @@ impl Bbr {
         let max_inflight = self.max_inflight();
         if self.full_pipe.full_bw_reached {
             self.cwnd = self.cwnd.saturating_add(rs.newly_acked).min(max_inflight);
+        } else if self.state == State::Startup && self.head_start.lasts() && rs.cwnd_limited {
+            let growth = self.head_start.growth(rs.newly_acked);
+            self.cwnd = self.cwnd.saturating_add(growth);
         } else if self.cwnd < max_inflight || rs.total < self.initial_cwnd {
             self.cwnd = self.cwnd.saturating_add(rs.newly_acked);
         }

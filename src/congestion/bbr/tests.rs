@@ -1,4 +1,5 @@
 mod draft;
+mod head_start;
 mod limits;
 mod peers;
 mod pipe;

@@ -1,0 +1,50 @@
+//! The first flights: when they treble the window, and when not.
+
+use super::*;
+use crate::congestion::{Algorithm, Congestion};
+
+/// The windows after each of three flights, each acknowledged at once; `alter` changes what the first acknowledgement tells.
+fn windows(mut controller: impl Controller, alter: fn(&mut AckSample)) -> [u64; 3] {
+    let mut delivered = 0;
+    [1, 2, 3].map(|round| {
+        let (flight, now) = (controller.cwnd(), Time::from_millis(40 * round));
+        let mut sample = ack(now, delivered, delivered + flight, flight * 25);
+        (sample.newly_acked, sample.cwnd_limited) = (flight, true);
+        if round == 1 {
+            alter(&mut sample);
+        }
+        controller.on_ack(&sample);
+        delivered += flight;
+        controller.cwnd()
+    })
+}
+
+fn default() -> Algorithm {
+    Algorithm::new(&Congestion::Auto, Setup::new(1_200))
+}
+
+const DOUBLING: [u64; 3] = [32_000, 64_000, 128_000];
+
+#[test]
+fn two_flights_treble_the_window_and_the_third_doubles_it() {
+    assert_eq!(windows(default(), |_| ()), [48_000, 144_000, 288_000]);
+}
+
+#[test]
+fn a_queue_or_a_loss_in_the_very_first_acknowledgement_ends_it_for_good() {
+    assert_eq!(windows(default(), |it| it.rtt = Some(46 * MS)), DOUBLING);
+    assert_eq!(windows(default(), |it| it.lost = MTU), DOUBLING);
+}
+
+#[test]
+fn a_window_that_was_not_full_does_not_treble() {
+    assert_eq!(windows(default(), |it| it.cwnd_limited = false)[0], 32_000);
+}
+
+#[test]
+fn neither_the_draft_nor_who_asks_for_short_bursts_has_it() {
+    let mut setup = Setup::new(1_200);
+    assert_eq!(windows(Bbr::by_the_draft(setup), |_| ()), DOUBLING);
+    setup.max_burst_segments = 8;
+    assert_eq!(windows(Bbr::new(setup), |_| ()), DOUBLING);
+}
