@@ -37,23 +37,18 @@ fn after_a_blackout_of_five_seconds_data_flows_within_one_probe_interval() {
     for congestion in algorithms() {
         for (there, back) in CUTS {
             for offset in [0, 700, 2_900] {
-                let (gap, timeout) = blackout(congestion.clone(), (there, back), ms(offset));
-                let interval = probe_interval(timeout, secs(5));
+                let (gap, interval) = blackout(congestion.clone(), (there, back), ms(offset));
                 println!("{congestion:?}, there {there}, back {back}: {gap:?} of {interval:?}");
-                assert!(
-                    gap <= interval + RTT,
-                    "{gap:?} after the end, probe timeout {timeout:?}, one in {interval:?}"
-                );
+                assert!(gap <= interval, "{gap:?} after the end");
             }
         }
     }
 }
 
-/// Cuts the path for five seconds; how long after its end the reader got something, and the probe timeout before.
+/// Cuts the path for five seconds; how long after its end the reader got something, and the probe interval in which it ended.
 fn blackout(congestion: Congestion, cut: (bool, bool), offset: Duration) -> (Duration, Duration) {
     let mut lab = running(31, congestion, secs(5) + offset);
     let (sender, receiver) = (lab.flows[0].sender, lab.flows[0].receiver);
-    let timeout = lab.probe_timeout(0);
     if cut.0 {
         lab.sim.partition_one_way(sender, receiver);
     }
@@ -62,6 +57,8 @@ fn blackout(congestion: Congestion, cut: (bool, bool), offset: Duration) -> (Dur
     }
     lab.run_for(secs(5));
     let end = lab.sim.now();
+    // Timeouts double (RFC 9002 s6.2.1).
+    let interval = lab.probe_timeout(0) * (1 << lab.info(0).pto_count);
     lab.sim.heal(sender, receiver);
     let before = lab.read(0);
     let is_back = (0..40_000).any(|_| {
@@ -69,14 +66,7 @@ fn blackout(congestion: Congestion, cut: (bool, bool), offset: Duration) -> (Dur
         lab.read(0) > before
     });
     assert!(is_back, "nothing came in ten seconds");
-    (lab.sim.now() - end, timeout)
-}
-
-/// The longest time from one probe to the next when nothing was heard for `silence`: timeouts double (RFC 9002 s6.2.1), so
-/// that after n of them, `timeout` times 2^n - 1 in all, the next one takes `timeout` times 2^n: as long as all
-/// before it together, and one `timeout` more.
-fn probe_interval(timeout: Duration, silence: Duration) -> Duration {
-    silence + timeout
+    (lab.sim.now() - end, interval)
 }
 
 #[test]
