@@ -4,6 +4,8 @@
 //! The number before the peer's first counts as received, so the set of received numbers is never
 //! empty. Numbers below the replay floor are forgotten, and never new again.
 
+mod dialogue;
+
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use crate::limits::RECEIVED_RANGES_MAX;
 use crate::range_set::RangeSet;
 use crate::time::Time;
 use crate::wire::{Ecn, EcnCounts, PacketNumber, TruncatedNumber, len_u64};
+use dialogue::Dialogue;
 
 /// More unacknowledged packets than this are acknowledged at once.
 const PACKETS_MAX: u32 = 64;
@@ -69,6 +72,7 @@ pub(super) struct Acks {
     /// Marks of the packets received, for the sender.
     ecn: EcnCounts,
     owed: Owed,
+    dialogue: Dialogue,
     max_delay: Duration,
     next_ack_number: u64,
     dropped: bool,
@@ -100,6 +104,7 @@ impl Acks {
             marked: false,
             ecn: EcnCounts::default(),
             owed: Owed::Nothing,
+            dialogue: Dialogue::default(),
             max_delay,
             next_ack_number: 1,
             dropped: false,
@@ -162,13 +167,26 @@ impl Acks {
         let many = self.unacked_packets > PACKETS_MAX
             || self.unacked_bytes > BYTES_MAX.min(window / 4)
             || (self.packets <= EAGER_PACKETS && self.unacked_data >= 2);
+        let is_question = arrived.is_data && self.dialogue.on_heard(now);
         if !in_order || first_ce || many {
             self.owe_now();
         } else if arrived.at_once {
             self.ask();
+        } else if is_question && self.unacked_bytes <= HELD_BYTES_MAX {
+            self.owe_by(now + self.longest_delay().max(self.delay(srtt)));
         } else {
             self.owe_by(now + self.delay(srtt));
         }
+    }
+
+    /// Data of this side left.
+    pub(super) fn on_data_sent(&mut self, now: Time) {
+        self.dialogue.on_said(now, self.longest_delay());
+    }
+
+    /// How long an acknowledgement waits in a dialogue: what the peer was told, less a quarter for a timer that is late.
+    fn longest_delay(&self) -> Duration {
+        self.max_delay - self.max_delay / 4
     }
 
     /// How long a lone acknowledgement waits.

@@ -216,3 +216,29 @@ fn only_the_first_of_several_marks_asks_for_haste() {
         acks.on_reported();
     }
 }
+
+/// On a short path a packet comes every 10 ms, and is answered after so many milliseconds, or not: how many its acknowledgement may wait.
+fn delays(answers: &[Option<u64>]) -> Vec<u128> {
+    let mut acks = warm();
+    let exchange = |(number, answer): (u64, &Option<u64>)| {
+        let now = Time::from_millis(10 * number);
+        acks.on_received(now, packet(number), Some(Duration::from_micros(50)), WINDOW);
+        let delay = acks.deadline().expect("it is owed") - now;
+        if let Some(after) = answer {
+            acks.on_data_sent(now + Duration::from_millis(*after));
+        }
+        acks.on_reported();
+        delay.as_millis()
+    };
+    (EAGER_PACKETS..).zip(answers).map(exchange).collect()
+}
+
+#[test]
+fn in_a_dialogue_an_acknowledgement_waits_longer_until_an_answer_is_late_or_missing() {
+    for lapse in [Some(6), None] {
+        let mut answers = [Some(2); 22];
+        answers[18] = lapse;
+        assert_eq!(delays(&answers), [&[1; 16][..], &[6; 3], &[1; 3]].concat());
+    }
+    assert_eq!(delays(&[None; 20]), [1; 20]);
+}

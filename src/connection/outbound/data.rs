@@ -73,6 +73,7 @@ impl Connection {
             len
         };
         self.on_data_sent(now, len, range, flags);
+        self.acks.on_data_sent(now);
         if with_ack {
             self.acks.on_reported();
         }
