@@ -12,6 +12,8 @@ use crate::time::Time;
 
 /// Rubbish that is tolerated whatever the number of live entries: a rebuild of less does not pay.
 const RUBBISH_MIN: usize = 64;
+/// Entries that one look sees to before their time.
+const AHEAD_MAX: usize = 64;
 
 /// One connection's deadline.
 #[derive(Clone, Copy, Debug)]
@@ -72,8 +74,14 @@ impl Deadlines {
     }
 
     /// Takes a connection out whose deadline has come.
+    ///
+    /// A wake-up for nothing also sees to the next entries that would be such: the deadlines of busy connections all move back.
     pub(crate) fn pop_due(&mut self, now: Time) -> Option<Handle> {
-        while self.earliest()? <= now {
+        if self.earliest()? > now {
+            return None;
+        }
+        let mut ahead = 0..AHEAD_MAX;
+        while self.earliest()? <= now || (self.is_first_stale() && ahead.next().is_some()) {
             let Reverse((at, handle)) = self.heap.pop()?;
             let slot = &mut self.slots[slot_index(handle)];
             if slot.generation != handle.generation || slot.armed != at {
@@ -96,6 +104,13 @@ impl Deadlines {
             }
         }
         None
+    }
+
+    fn is_first_stale(&self) -> bool {
+        self.heap.peek().is_some_and(|Reverse((at, handle))| {
+            let slot = &self.slots[slot_index(*handle)];
+            slot.generation != handle.generation || slot.wanted != *at
+        })
     }
 
     fn forget(&mut self, index: usize, generation: u32) {
@@ -139,6 +154,22 @@ mod tests {
             index,
             generation: 0,
         }
+    }
+
+    #[test]
+    fn deadlines_that_all_move_back_cost_one_wake_up_together() {
+        let mut deadlines = Deadlines::default();
+        for index in 1..=10 {
+            for millis in [index, 100 + index] {
+                let handle = Handle {
+                    index,
+                    generation: 0,
+                };
+                deadlines.set(handle, Some(Time::from_millis(millis.into())));
+            }
+        }
+        assert_eq!(deadlines.pop_due(Time::from_millis(1)), None);
+        assert_eq!(deadlines.earliest(), Some(Time::from_millis(101)));
     }
 
     #[test]
