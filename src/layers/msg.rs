@@ -44,7 +44,7 @@ pub use codec::{Codec, CodecError, Json, Postcard};
 pub use dedup::{DedupLimits, DedupTable, Seen, Sequencer};
 pub use error::{RpcError, Status, code};
 pub use ext::{EXT_BYTES_MAX, Ext, IdemKey};
-pub use flow::{BODY_WINDOW, CONNECTION_WINDOW};
+pub use flow::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW};
 pub use frame::{FRAME_BYTES_MAX, FRAME_BYTES_MIN, Frame, FrameError, HEAD_BYTES, Kind, Parser};
 pub use health::Health;
 pub use hello::{Hello, Mismatch, NAME_BYTES_MAX};

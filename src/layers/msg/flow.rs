@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-/// Bytes of one body that may be under way or unread; docs/LAYERS.md.
+/// Bytes of one body that may be under way or unread, unless its reader asks for more; docs/LAYERS.md.
 pub const BODY_WINDOW: u64 = 1 << 20;
 /// The same of all bodies of one direction of a connection.
 pub const CONNECTION_WINDOW: u64 = 8 << 20;
+/// The widest that the reader of a body can make its window, bytes: as wide as that of a stream becomes.
+pub const BODY_WINDOW_MAX: u64 = 32 << 20;
 /// What a body with more than a chunk under way leaves of the connection's window: so much is for those that have less. Whoever is not
 /// read holds up his own body, and no short answer.
 const RESERVE: u64 = CONNECTION_WINDOW / 4;
@@ -49,12 +51,14 @@ struct Body {
     queued: usize,
     has_ended: bool,
     credit: u64,
+    /// The most credit that it ever had: the peer's window is no narrower.
+    window: u64,
     has_turn: bool,
 }
 
 impl Body {
     fn has_little_under_way(&self) -> bool {
-        BODY_WINDOW.saturating_sub(self.credit) < len_u64(CHUNK_BYTES)
+        self.window - self.credit < len_u64(CHUNK_BYTES)
     }
 }
 
@@ -74,6 +78,7 @@ impl Outbox {
             queued: 0,
             has_ended: false,
             credit: BODY_WINDOW,
+            window: BODY_WINDOW,
             has_turn: false,
         };
         self.bodies.insert(id, body);
@@ -142,6 +147,7 @@ impl Outbox {
             self.credit = self.credit.saturating_add(bytes);
         } else if let Some(body) = self.bodies.get_mut(&id) {
             body.credit = body.credit.saturating_add(bytes);
+            body.window = body.window.max(body.credit);
             self.give_turn(id);
         }
     }
@@ -226,7 +232,7 @@ pub(super) struct Intake {
     step: u64,
     /// What the peer may still send.
     allowed: u64,
-    /// Read since the last grant.
+    /// Read since the last grant, or added to the window.
     read: u64,
 }
 
@@ -263,6 +269,14 @@ impl Intake {
     pub(super) fn read(&mut self, len: usize) -> bool {
         self.read = (self.read + len_u64(len)).min(self.window - self.allowed);
         self.read >= self.step
+    }
+
+    /// It has at least so many bytes from now on: whether that is worth a CREDIT.
+    pub(super) fn widen(&mut self, window: u64) -> bool {
+        let more = window.saturating_sub(self.window);
+        self.window += more;
+        self.read += more;
+        more > 0
     }
 
     /// A CREDIT leaves: what it grants, bytes. Not before may the peer send more: who does not listen is not read on for ever.

@@ -28,7 +28,7 @@ use bytes::Bytes;
 
 use super::error::{RpcError, Status};
 use super::ext::Ext;
-use super::flow::{Intake, Outbox};
+use super::flow::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW, Intake, Outbox};
 use super::frame::{Frame, Kind, Parser};
 use super::hello::{HELLO_BYTES_MAX, Hello};
 use super::stamping::Stamping;
@@ -424,6 +424,19 @@ impl Session {
         }
         if self.intake_of(id).is_some_and(|intake| intake.read(len)) {
             self.grants.insert(id);
+        }
+    }
+
+    /// Lets so many bytes of a body that comes be under way or unread, [`BODY_WINDOW_MAX`] at most: a body moves no more than its window
+    /// in a round trip. The connection's window grows by as much as that of its widest body has. No window ever shrinks.
+    pub fn widen(&mut self, id: u64, window: u64) {
+        let window = window.min(BODY_WINDOW_MAX);
+        if !self.intake_of(id).is_some_and(|it| it.widen(window)) {
+            return;
+        }
+        self.grants.insert(id);
+        if self.intake.widen(CONNECTION_WINDOW - BODY_WINDOW + window) {
+            self.grants.insert(0);
         }
     }
 

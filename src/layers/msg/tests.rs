@@ -7,6 +7,7 @@ mod hostile;
 mod pulse;
 mod repeats;
 mod verdicts;
+mod windows;
 
 use std::time::Duration;
 

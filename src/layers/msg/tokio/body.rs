@@ -101,6 +101,13 @@ impl BodyReader {
         self.link.is_none()
     }
 
+    /// Lets so many bytes of it be under way or unread, for a long body on a long path: [`Session::widen`](crate::msg::Session::widen).
+    pub fn widen(&self, window: u64) {
+        if let Some(link) = &self.link {
+            link.with(|core, _| core.session.widen(self.id, window));
+        }
+    }
+
     /// The rest of the body.
     ///
     /// # Errors

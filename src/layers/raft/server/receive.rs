@@ -1,11 +1,13 @@
 //! A snapshot that comes in: written as it arrives, and installed only if all of it is there and whole.
 
 use std::io::{self, IoSlice};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use openraft::raft::SnapshotResponse;
 use openraft::{RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncWrite, AsyncWriteExt, BufWriter};
+use tokio::time::Instant;
 
 use super::{RaftService, check_vote, fatal};
 use crate::layers::msg::tokio::BodyReader;
@@ -21,6 +23,33 @@ const HELD_BYTES: usize = 1 << 20;
 const FRAMES_MAX: usize = 128;
 /// Frames are copied together up to so much where they are short, or the data takes no vectored writes.
 const BUFFER_BYTES: usize = 256 << 10;
+/// The window is the most that was written within this time. That fills a long path; and a slow path or disk never has so much before
+/// it that its sender would take it for one that stands still.
+const WINDOW_TIME: Duration = Duration::from_secs(1);
+
+/// Counts what is written within [`WINDOW_TIME`].
+struct Pace {
+    since: Instant,
+    before: u64,
+}
+
+impl Pace {
+    /// Counts from now on, when so many bytes are written.
+    fn new(written: u64) -> Self {
+        Pace {
+            since: Instant::now(),
+            before: written,
+        }
+    }
+
+    /// How many of all these bytes were written lately.
+    fn lately(&mut self, written: u64) -> u64 {
+        if self.since.elapsed() > WINDOW_TIME {
+            *self = Pace::new(written);
+        }
+        written - self.before
+    }
+}
 
 fn broken(what: impl ToString) -> Fault {
     Fault::new(FaultKind::SnapshotBroken, what)
@@ -86,6 +115,7 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
         bytes: 0,
     };
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
+    let mut pace = Pace::new(0);
     loop {
         let len = body.read_u32().await.map_err(broken)?;
         if len == 0 {
@@ -99,6 +129,7 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
                 left -= frame.len();
             }
             write_all(&mut to, &frames).await.map_err(broken)?;
+            body.widen(pace.lately(count.bytes));
         }
     }
     to.flush().await.map_err(broken)?;
@@ -140,4 +171,21 @@ async fn write_all(to: &mut (impl AsyncWrite + Unpin), frames: &[Bytes]) -> io::
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_window_is_no_more_than_a_second_brings() {
+        for (millis_for_each, wanted) in [(50, 20), (400, 2), (120_000, 0)] {
+            let (mut pace, mut widest) = (Pace::new(0), 0);
+            for written in 1..100 {
+                tokio::time::advance(Duration::from_millis(millis_for_each)).await;
+                widest = pace.lately(written).max(widest);
+            }
+            assert_eq!(widest, wanted);
+        }
+    }
 }

@@ -1,0 +1,68 @@
+//! Windows that a reader has widened.
+
+use super::{Pair, pattern};
+use crate::layers::msg::flow::len_u64;
+use crate::layers::msg::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW, Event};
+
+/// What comes of all bodies until the client has to wait.
+fn flight(pair: &mut Pair) -> Vec<u8> {
+    pair.run();
+    let mut bytes = Vec::new();
+    for event in pair.server_events() {
+        if let Event::Chunk { data, .. } = event {
+            bytes.extend_from_slice(&data);
+        }
+    }
+    bytes
+}
+
+#[test]
+fn a_body_has_as_much_under_way_as_its_reader_allows() {
+    let mut pair = Pair::open();
+    let body = pattern(1, 60 << 20);
+    let id = pair.call(body.clone());
+    let mut got = Vec::new();
+    for (asked, window) in [
+        (0, BODY_WINDOW),
+        (12 << 20, 12 << 20),
+        (2 << 20, 12 << 20),
+        (u64::MAX, BODY_WINDOW_MAX),
+    ] {
+        pair.server.widen(id, asked);
+        let came = flight(&mut pair);
+        assert_eq!(len_u64(came.len()), window, "{asked} were asked for");
+        pair.server.consumed(id, came.len());
+        got.extend(came);
+    }
+    got.extend(flight(&mut pair));
+    assert!(got == body);
+}
+
+#[test]
+fn a_wide_body_that_nobody_reads_holds_up_no_other() {
+    let mut pair = Pair::open();
+    let id = pair.call(pattern(1, 40 << 20));
+    pair.run();
+    pair.server.widen(id, u64::MAX);
+    flight(&mut pair);
+    let other = pattern(2, 1 << 20);
+    pair.call(other.clone());
+    assert!(flight(&mut pair) == other);
+}
+
+#[test]
+fn many_wide_bodies_share_the_room_of_one_and_leave_the_reserve() {
+    let mut pair = Pair::open();
+    let body = pattern(1, 40 << 20);
+    let ids = [(); 3].map(|()| pair.call(body.clone()));
+    pair.run();
+    for id in ids {
+        pair.server.widen(id, u64::MAX);
+    }
+    let unread = len_u64(flight(&mut pair).len());
+    assert!((BODY_WINDOW_MAX..BODY_WINDOW_MAX + CONNECTION_WINDOW).contains(&unread));
+    let other = pattern(2, 1 << 20);
+    pair.call(other.clone());
+    let came = flight(&mut pair);
+    assert!(!came.is_empty() && other.starts_with(&came));
+}
