@@ -1,4 +1,4 @@
-//! Clients that do the same thing again and again.
+//! Clients that write 100 bytes again and again, each in a session.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,27 +11,16 @@ use tokio::task::JoinSet;
 
 use crate::Outcome;
 use crate::carrier::Carrier;
-use crate::node::{READ_ALONE, READ_BATCHED, WRITE};
+use crate::node::WRITE;
 use crate::support::now;
 use crate::support::statistics::{nanos, per_second, percentile};
 
-/// What clients do.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Load {
-    /// 100 bytes, each in a session.
-    Write,
-    /// So many reads for each call, one after the other.
-    ReadBatched(u64),
-    ReadAlone(u64),
-}
-
-/// How many of them are done a second, and the median time of one, nanoseconds.
+/// How many writes are done a second, and the median time of one, nanoseconds.
 pub(crate) async fn measure(
     carrier: Carrier,
     leader: SocketAddr,
     clients: usize,
     time: Duration,
-    load: Load,
 ) -> Outcome<(u64, u64)> {
     let door = carrier.door(leader).await?;
     let mut working = JoinSet::new();
@@ -41,7 +30,7 @@ pub(crate) async fn measure(
     }
     let begin = now();
     for (number, client) in (1_u128..).zip(connected) {
-        working.spawn(work(client, number, time, load));
+        working.spawn(work(client, number, time));
     }
     let mut times = Vec::new();
     while let Some(worked) = working.join_next().await {
@@ -52,11 +41,9 @@ pub(crate) async fn measure(
     Ok((rate, percentile(&times, 50)))
 }
 
-async fn work(client: RpcClient, session: u128, time: Duration, load: Load) -> Outcome<Vec<u64>> {
+async fn work(client: RpcClient, session: u128, time: Duration) -> Outcome<Vec<u64>> {
     let open = Request::without_session(Cmd::SessionOpen { client: session });
-    if load == Load::Write {
-        call(&client, WRITE, Postcard.encode(&open)?).await?;
-    }
+    call(&client, WRITE, Postcard.encode(&open)?).await?;
     let (begin, mut times) = (now(), Vec::new());
     while begin.elapsed() < time {
         // Greater than those of any run before.
@@ -72,19 +59,16 @@ async fn work(client: RpcClient, session: u128, time: Duration, load: Load) -> O
             ack_below: seq,
             cmd: put,
         };
-        let (method, body) = match load {
-            Load::Write => (WRITE, Postcard.encode(&request)?),
-            Load::ReadBatched(times) => (READ_BATCHED, Postcard.encode(&times)?),
-            Load::ReadAlone(times) => (READ_ALONE, Postcard.encode(&times)?),
-        };
+        let body = Postcard.encode(&request)?;
         let called = now();
-        call(&client, method, body).await?;
+        call(&client, WRITE, body).await?;
         times.push(nanos(called.elapsed()));
     }
     Ok(times)
 }
 
-async fn call(client: &RpcClient, method: u16, body: Bytes) -> Outcome<()> {
+/// A call whose answer is whether it was done.
+pub(crate) async fn call(client: &RpcClient, method: u16, body: Bytes) -> Outcome<()> {
     let answer = client.call(method, body).await?;
     let is_done: bool = Postcard.decode(&answer)?;
     is_done

@@ -11,6 +11,7 @@ mod baseline;
 mod carrier;
 mod load;
 mod node;
+mod reads;
 mod snapshot;
 #[path = "../support/mod.rs"]
 #[allow(dead_code, reason = "each benchmark uses what it needs")]
@@ -19,16 +20,17 @@ mod support;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aqueduct::kv::KvTypes;
 use aqueduct::raft::RaftProfile;
 use clap::Parser;
-use openraft::{BasicNode, ServerState};
+use openraft::{BasicNode, Raft, ServerState};
 use support::statistics::{Samples, micros, print_table, ratio};
 
 use carrier::Carrier;
-use load::{Load, measure};
+use load::measure;
 
 /// What may end a benchmark early.
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -111,7 +113,7 @@ fn main() -> Outcome<()> {
 }
 
 /// With one address both sides are in this process.
-async fn run_snapshot(mib: u64, arguments: &Arguments, data: &std::path::Path) -> Outcome<()> {
+async fn run_snapshot(mib: u64, arguments: &Arguments, data: &Path) -> Outcome<()> {
     let (here, there) = (arguments.here, arguments.there);
     let travels = snapshot::Travels::watch(mib)?;
     let _joining = if arguments.serve || here == there {
@@ -125,32 +127,42 @@ async fn run_snapshot(mib: u64, arguments: &Arguments, data: &std::path::Path) -
     snapshot::run(mib, (here, there), data, &travels).await
 }
 
-async fn run(arguments: &Arguments, data: &std::path::Path) -> Outcome<()> {
-    let is_split = arguments.here != arguments.there;
-    for carrier in CARRIERS {
-        let nodes: &[u16] = match (is_split, arguments.serve) {
-            (_, true) => &[2, 3],
-            (true, false) => &[1],
-            (false, false) => &[2, 3, 1],
-        };
-        for id in nodes {
-            let folder = data.join(format!("{carrier:?}-{id}"));
-            let at = arguments.address(carrier, *id);
-            let profile = arguments.profile();
-            let raft = node::start(carrier, u64::from(*id), at, &folder, &profile).await?;
-            if *id == 1 {
-                let members = (1..=3_u16).map(|id| {
-                    let address = arguments.address(carrier, id);
-                    (u64::from(id), BasicNode::new(address))
-                });
-                raft.initialize(members.collect::<BTreeMap<_, _>>()).await?;
-                let leads = raft.wait(Some(Duration::from_secs(30)));
-                leads
-                    .state(ServerState::Leader, "the first node leads")
-                    .await?;
-            }
-        }
+/// Starts the nodes of a cluster that run in this process; its leader, if that is one of them.
+async fn start(
+    carrier: Carrier,
+    arguments: &Arguments,
+    data: &Path,
+) -> Outcome<Option<Raft<KvTypes>>> {
+    let start = async |id: u16| {
+        let folder = data.join(format!("{carrier:?}-{id}"));
+        let at = arguments.address(carrier, id);
+        node::start(carrier, id.into(), at, &folder, &arguments.profile()).await
+    };
+    if arguments.serve || arguments.here == arguments.there {
+        start(2).await?;
+        start(3).await?;
     }
+    if arguments.serve {
+        return Ok(None);
+    }
+    let raft = start(1).await?;
+    let member = |id| {
+        (
+            u64::from(id),
+            BasicNode::new(arguments.address(carrier, id)),
+        )
+    };
+    raft.initialize(BTreeMap::from([1, 2, 3].map(member)))
+        .await?;
+    let wait = raft.wait(Some(Duration::from_secs(30)));
+    wait.state(ServerState::Leader, "node 1 leads").await?;
+    Ok(Some(raft))
+}
+
+async fn run(arguments: &Arguments, data: &Path) -> Outcome<()> {
+    let leader = start(Carrier::Store, arguments, data).await?;
+    start(Carrier::Aqueduct, arguments, data).await?;
+    start(Carrier::Tcp, arguments, data).await?;
     if arguments.serve {
         std::future::pending::<()>().await;
     }
@@ -160,17 +172,16 @@ async fn run(arguments: &Arguments, data: &std::path::Path) -> Outcome<()> {
         for _ in 0..arguments.rounds {
             for (carrier, (rates, medians)) in CARRIERS.into_iter().zip(&mut results) {
                 let leader = arguments.address(carrier, 1);
-                let (rate, p50) = measure(carrier, leader, *clients, time, Load::Write).await?;
+                let (rate, p50) = measure(carrier, leader, *clients, time).await?;
                 rates.add(rate);
                 medians.add(p50);
             }
         }
         report(*clients, &results);
     }
-    if arguments.reads {
-        reads(arguments, time, 1).await?;
-        // Nearly as readers in the leader's process, who need no call at all.
-        reads(arguments, time, 50).await?;
+    if let Some(leader) = leader.filter(|_| arguments.reads) {
+        let at = arguments.address(Carrier::Store, 1);
+        reads::run(leader, at, arguments.rounds, time).await?;
     }
     Ok(())
 }
@@ -199,32 +210,4 @@ fn report(clients: usize, results: &[(Samples, Samples); 3]) {
         .map(|(name, result)| row(name, result));
     let head = [&clients, "writes/s", "p50, us", "of TCP: writes", "p50"];
     print_table(&head, &rows.collect::<Vec<_>>());
-}
-
-/// Reads of 64 clients that share their confirmations, and reads that do not. Over the store's network: openraft makes new clients for each
-/// confirmation, for which the plain one would connect anew.
-async fn reads(arguments: &Arguments, time: Duration, in_a_call: u64) -> Outcome<()> {
-    let leader = arguments.address(Carrier::Store, 1);
-    let mut results = [Samples::default(), Samples::default()];
-    for _ in 0..arguments.rounds {
-        for (load, rates) in [Load::ReadBatched(in_a_call), Load::ReadAlone(in_a_call)]
-            .into_iter()
-            .zip(&mut results)
-        {
-            rates.add(measure(Carrier::Store, leader, 64, time, load).await?.0 * in_a_call);
-        }
-    }
-    let [batched, alone] = &results;
-    let count = |rate: u64| rate.to_string();
-    let rows = [
-        vec!["together".to_owned(), batched.show(count)],
-        vec!["each alone".to_owned(), alone.show(count)],
-        vec![
-            "together / alone".to_owned(),
-            ratio(batched.median(), alone.median()),
-        ],
-    ];
-    let title = format!("64 clients, {in_a_call} in a call");
-    print_table(&[&title, "linearizable reads/s"], &rows);
-    Ok(())
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use aqueduct::kv::{KvStore, KvTypes, Limits, Request};
 use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, RpcClient, RpcServer, Service};
 use aqueduct::msg::{CallOptions, Codec, Postcard, ServerConfig, Status, code};
-use aqueduct::raft::{PeerIdentity, RaftNet, RaftProfile, RaftService, ReadBatcher, RedbLog};
+use aqueduct::raft::{PeerIdentity, RaftNet, RaftProfile, RaftService, RedbLog};
 use bytes::Bytes;
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
@@ -26,6 +26,7 @@ use serde::de::DeserializeOwned;
 
 use crate::Outcome;
 use crate::carrier::{CLUSTER, Carrier, Door, hello};
+use crate::reads::{READ, Reads};
 
 /// An append; its response.
 const APPEND: u16 = 1;
@@ -33,10 +34,6 @@ const APPEND: u16 = 1;
 const VOTE: u16 = 2;
 /// A request of a client; whether it is done.
 pub(crate) const WRITE: u16 = 3;
-/// So many linearizable reads in a row, which share their confirmations with others; whether all may be answered.
-pub(crate) const READ_BATCHED: u16 = 4;
-/// The same, each asking the quorum for itself.
-pub(crate) const READ_ALONE: u16 = 5;
 
 /// Runs a node until its runtime ends.
 pub(crate) async fn start(
@@ -72,7 +69,7 @@ pub(crate) async fn start(
     };
     let service = Node {
         raft: raft.clone(),
-        reads: ReadBatcher::new(raft.clone()),
+        reads: Reads::new(raft.clone()),
         peers,
     };
     tokio::spawn(entrance.serve(RpcServer::with_service(hello, config, service)));
@@ -82,7 +79,7 @@ pub(crate) async fn start(
 /// What nodes and clients ask of a node.
 struct Node {
     raft: Raft<KvTypes>,
-    reads: ReadBatcher<KvTypes>,
+    reads: Reads,
     /// Who answers the nodes of [`Carrier::Store`].
     peers: Option<RaftService<KvTypes>>,
 }
@@ -97,17 +94,12 @@ impl Service for Node {
         let method = cx.method;
         let body = body.read_whole(16 << 20).await;
         let body = body.map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))?;
-        let (raft, reads) = (self.raft.clone(), self.reads.clone());
-        answer(raft, reads, method, body).await.map(Reply::Whole)
+        answer(self, method, body).await.map(Reply::Whole)
     }
 }
 
-async fn answer(
-    raft: Raft<KvTypes>,
-    reads: ReadBatcher<KvTypes>,
-    method: u16,
-    body: Bytes,
-) -> Result<Bytes, Status> {
+async fn answer(node: &Node, method: u16, body: Bytes) -> Result<Bytes, Status> {
+    let Node { raft, reads, .. } = node;
     match method {
         APPEND => encode(&raft.append_entries(decode(&body)?).await.ok()),
         VOTE => encode(&raft.vote(decode(&body)?).await.ok()),
@@ -115,21 +107,9 @@ async fn answer(
             let request: Request = decode(&body)?;
             encode(&raft.client_write(vec![request]).await.is_ok())
         }
-        READ_BATCHED => repeat(decode(&body)?, || reads.read_log_id()).await,
-        READ_ALONE => repeat(decode(&body)?, || raft.get_read_log_id()).await,
+        READ => encode(&reads.confirm(decode(&body)?).await),
         _ => Err(Status::refused(code::UNKNOWN_METHOD, "no such method")),
     }
-}
-
-async fn repeat<T, E, F>(times: u64, read: impl Fn() -> F) -> Result<Bytes, Status>
-where
-    F: Future<Output = Result<T, E>>,
-{
-    let mut all = true;
-    for _ in 0..times {
-        all &= read().await.is_ok();
-    }
-    encode(&all)
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::error::{CheckIsLeaderError, Fatal, RaftError};
-use openraft::{LogId, Raft, RaftTypeConfig};
+use openraft::{LogId, LogIdOptionExt, Raft, RaftTypeConfig};
 use tokio::sync::oneshot;
 
 /// Why a linearizable read cannot be answered here: this node does not lead, no quorum answers, or its Raft has stopped.
@@ -64,7 +64,11 @@ impl<C: RaftTypeConfig> ReadBatcher<C> {
     /// As [`ReadBatcher::read_log_id`].
     pub async fn linearizable(&self) -> Result<(), ReadError<C>> {
         let read = self.read_log_id().await?;
-        let index = read.map(|id| id.index);
+        let index = read.index();
+        // Mostly it is applied already, and a wait copies all metrics.
+        if self.raft.metrics().borrow().last_applied.index() >= index {
+            return Ok(());
+        }
         let applied = self.raft.wait(None);
         let applied = applied.applied_index_at_least(index, "a linearizable read");
         applied

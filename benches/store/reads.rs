@@ -1,0 +1,148 @@
+//! What the linearizable reads of many clients gain from sharing their confirmations.
+//!
+//! Over the store's network: openraft makes new clients for each confirmation, for which the plain one would connect anew.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use aqueduct::kv::KvTypes;
+use aqueduct::msg::tokio::RpcClient;
+use aqueduct::msg::{Codec, Postcard};
+use aqueduct::raft::ReadBatcher;
+use openraft::Raft;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use crate::Outcome;
+use crate::carrier::Carrier;
+use crate::load::call;
+use crate::support::now;
+use crate::support::statistics::{Samples, per_second, print_table, ratio};
+
+/// The method: a [`Confirmation`]; whether the read may be answered.
+pub(crate) const READ: u16 = 4;
+
+const CLIENTS: usize = 64;
+
+/// How a read makes sure that its node leads.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Confirmation {
+    Alone,
+    Shared,
+    /// Not at all, which no way of sharing can beat.
+    Skipped,
+}
+
+/// A node's side of reads.
+#[derive(Clone)]
+pub(crate) struct Reads {
+    raft: Raft<KvTypes>,
+    batcher: ReadBatcher<KvTypes>,
+}
+
+impl Reads {
+    pub(crate) fn new(raft: Raft<KvTypes>) -> Self {
+        let batcher = ReadBatcher::new(raft.clone());
+        Reads { raft, batcher }
+    }
+
+    /// Whether a read that begins now may be answered.
+    pub(crate) async fn confirm(&self, how: Confirmation) -> bool {
+        match how {
+            Confirmation::Alone => self.raft.ensure_linearizable().await.is_ok(),
+            Confirmation::Shared => self.batcher.linearizable().await.is_ok(),
+            Confirmation::Skipped => true,
+        }
+    }
+}
+
+#[derive(Clone)]
+enum Client {
+    /// A task of the leader's process.
+    Local(Reads),
+    Remote(RpcClient),
+}
+
+impl Client {
+    /// Reads one after the other for so long; how many.
+    async fn work(self, how: Confirmation, time: Duration) -> Outcome<u64> {
+        let (begin, mut count) = (now(), 0);
+        while begin.elapsed() < time {
+            match &self {
+                Client::Local(reads) if reads.confirm(how).await => {}
+                Client::Local(_) => return Err("the leader is not confirmed".into()),
+                Client::Remote(client) => call(client, READ, Postcard.encode(&how)?).await?,
+            }
+            count += 1;
+        }
+        Ok(count)
+    }
+}
+
+/// Reads a second.
+async fn rate(clients: &[Client], how: Confirmation, time: Duration) -> Outcome<u64> {
+    let begin = now();
+    let working: JoinSet<_> = clients
+        .iter()
+        .map(|it| it.clone().work(how, time))
+        .collect();
+    let count: Outcome<u64> = working.join_all().await.into_iter().sum();
+    Ok(per_second(count?, begin.elapsed()))
+}
+
+async fn row(
+    name: &str,
+    clients: &[Client],
+    rounds: usize,
+    time: Duration,
+) -> Outcome<Vec<String>> {
+    let [mut alone, mut shared, mut skipped] = <[Samples; 3]>::default();
+    let are_remote = matches!(clients, [Client::Remote(_), ..]);
+    for _ in 0..rounds {
+        alone.add(rate(clients, Confirmation::Alone, time).await?);
+        shared.add(rate(clients, Confirmation::Shared, time).await?);
+        if are_remote {
+            skipped.add(rate(clients, Confirmation::Skipped, time).await?);
+        }
+    }
+    let show = |rates: &Samples| rates.show(|rate| rate.to_string());
+    let gain = |rates: &Samples| [show(rates), ratio(rates.median(), alone.median())];
+    let mut row = vec![name.to_owned(), show(&alone)];
+    row.extend(gain(&shared));
+    row.extend(are_remote.then(|| gain(&skipped)).unwrap_or_default());
+    Ok(row)
+}
+
+/// Measures with the leader, which is at this address.
+pub(crate) async fn run(
+    leader: Raft<KvTypes>,
+    at: SocketAddr,
+    rounds: usize,
+    time: Duration,
+) -> Outcome<()> {
+    let door = Carrier::Store.door(at).await?;
+    let mut remote = Vec::new();
+    for _ in 0..CLIENTS {
+        remote.push(Client::Remote(door.connect(at).await?));
+    }
+    let local = Client::Local(Reads::new(leader));
+    let mut rows = Vec::new();
+    for (name, clients) in [
+        ("in the leader's process", vec![local; CLIENTS]),
+        ("on one connection", vec![remote[0].clone(); CLIENTS]),
+        ("on a connection each", remote),
+    ] {
+        rows.push(row(name, &clients, rounds, time).await?);
+    }
+    let title = format!("reads/s of {CLIENTS} clients");
+    let head = [
+        &title,
+        "each alone",
+        "together",
+        "ratio",
+        "unconfirmed",
+        "ratio",
+    ];
+    print_table(&head, &rows);
+    Ok(())
+}
