@@ -1,7 +1,9 @@
 //! [`KvClient`]: asks whoever leads, as often as it takes, and has it done once.
 
+mod addresses;
 mod ask;
 mod lease;
+mod members;
 mod places;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,8 +17,7 @@ use super::answer::{Answer, Refusal, Versioned};
 use super::command::{Cmd, Expect, Request, Txn};
 use super::events::Watched;
 use super::protocol::{
-    Consistency, Found, MEMBERS, Members, NodeStatus, Query, READ, RENEW, Read, Renew, STATUS,
-    WATCH, WRITE, Watch, Written,
+    Consistency, Found, Query, READ, RENEW, Read, Renew, WATCH, WRITE, Watch, Written,
 };
 use crate::layers::msg::RpcError;
 use crate::layers::raft::wire_version;
@@ -358,56 +359,6 @@ impl KvClient {
         }
     }
 
-    /// What the node at this address says of itself, without asking others.
-    ///
-    /// # Cancel safety
-    /// Nothing has changed.
-    pub async fn status(&self, address: &str) -> Result<NodeStatus, KvError> {
-        self.shared.nodes.ask_only(address, STATUS).await
-    }
-
-    /// Adds a node that gets the log, but does not vote. It catches up by itself, and [`KvClient::status`] says how far it is: let it
-    /// vote when it is there. One that was added under another address moves to this one.
-    ///
-    /// # Errors
-    /// [`KvError::Invalid`] if the cluster cannot take it, or it votes under another address.
-    ///
-    /// # Cancel safety
-    /// It may be done or not; to ask again does no harm.
-    pub async fn add_learner(&self, id: u64, addr: &str) -> Result<(), KvError> {
-        let addr = addr.to_owned();
-        self.change_members(Members::AddLearner { id, addr }).await
-    }
-
-    /// Makes these nodes, all of them learners or voters, those that vote. Voters that are not named leave; learners stay.
-    ///
-    /// # Errors
-    /// [`KvError::Invalid`] if one of them is not in the cluster, or there is none, or most of them are silent; or if the leader
-    /// is to leave, and the other voters that answer are no majority without it.
-    ///
-    /// # Cancel safety
-    /// As [`KvClient::add_learner`].
-    pub async fn change_membership(&self, voters: Vec<u64>) -> Result<(), KvError> {
-        self.change_members(Members::Change { voters }).await
-    }
-
-    /// Has a node leave that does not vote. One that is not in the cluster is no error.
-    ///
-    /// # Errors
-    /// [`KvError::Invalid`] if it votes.
-    ///
-    /// # Cancel safety
-    /// As [`KvClient::add_learner`].
-    pub async fn remove_learner(&self, id: u64) -> Result<(), KvError> {
-        self.change_members(Members::RemoveLearner { id }).await
-    }
-
-    async fn change_members(&self, change: Members) -> Result<(), KvError> {
-        let nodes = &self.shared.nodes;
-        let patience = nodes.patience();
-        nodes.ask(MEMBERS, &change, Who::Leader, patience).await
-    }
-
     /// Ends the session.
     ///
     /// # Cancel safety
@@ -434,7 +385,7 @@ impl KvClient {
         }
     }
 
-    /// Says now and then that the session is in use, as long as anybody has it.
+    /// Says now and then that the session is in use, and learns who the members are, as long as anybody has it.
     fn keep_session(&self) {
         let weak = Arc::downgrade(&self.shared);
         let task = tokio::spawn(async move {
@@ -446,6 +397,8 @@ impl KvClient {
                     tracing::debug!("the session has expired");
                     return;
                 }
+                // If nobody answers now, somebody may at the next beat.
+                let _ = KvClient { shared }.sync_members().await;
             }
         });
         let mut beat = self

@@ -13,9 +13,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
+use super::addresses::Addresses;
 use super::{ClientConfig, KvError, is_certain};
 use crate::config::Keepalive;
-use crate::layers::kv::protocol::{ANSWER_BYTES_MAX, LEADER, Outcome, REQUEST_BYTES_MAX};
+use crate::layers::kv::protocol::{
+    ANSWER_BYTES_MAX, LEADER, NodeStatus, Outcome, REQUEST_BYTES_MAX,
+};
 use crate::layers::msg::tokio::RpcClient;
 use crate::layers::msg::{self, CallOptions, Codec, Hello, Postcard, RpcError};
 use crate::layers::task_clock::TaskClock;
@@ -63,9 +66,7 @@ struct Shared {
 
 #[derive(Debug)]
 struct Known {
-    addresses: Vec<String>,
-    /// Whom to ask now.
-    current: usize,
+    addresses: Addresses,
     /// How long the leader takes for an answer, smoothed.
     usual: Duration,
     open: BTreeMap<String, RpcClient>,
@@ -103,8 +104,7 @@ struct Failed {
 impl Nodes {
     pub(super) fn new(addresses: Vec<String>, config: ClientConfig, wire: u16) -> Self {
         let known = Mutex::new(Known {
-            addresses,
-            current: 0,
+            addresses: Addresses::new(addresses),
             usual: Duration::ZERO,
             open: BTreeMap::new(),
             without_near: Time::ZERO,
@@ -149,7 +149,7 @@ impl Nodes {
         loop {
             let left = end - self.shared.clock.now();
             let near = self.near().filter(|_| tried == 0 && who != Who::Leader);
-            let address = near.or_else(|| self.shared.known().current());
+            let address = near.or_else(|| self.shared.known().addresses.current());
             let Some(address) = address.filter(|_| !left.is_zero()) else {
                 return Err(match is_unknown {
                     true => KvError::Unknown,
@@ -180,9 +180,24 @@ impl Nodes {
             if who != Who::Leader && self.shared.config.near.as_ref() == Some(&address) {
                 self.shared.known().without_near = self.shared.clock.now() + NEAR_PAUSE;
             }
-            self.shared.known().turn_from(&address, failed.next);
+            self.shared
+                .known()
+                .addresses
+                .turn_from(&address, failed.next);
             tokio::time::sleep(pause.min(end - self.shared.clock.now())).await;
             pause = (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        }
+    }
+
+    /// Takes note of the members that a node names. Only a leader is believed that there are no others.
+    pub(super) fn learn(&self, status: &NodeStatus) {
+        let members = || status.nodes.iter().map(|(_, address)| address);
+        let known = &mut self.shared.known().addresses;
+        if status.leader == Some(status.id) && status.has_quorum {
+            known.retain(|address| members().any(|member| member == address));
+        }
+        for member in members() {
+            known.add(member);
         }
     }
 
@@ -288,7 +303,7 @@ impl Nodes {
     async fn other_leader(&self, than: &str) -> Option<String> {
         let question = Postcard.encode(&Some(than)).ok()?;
         let mut asked = JoinSet::new();
-        for address in self.shared.known().others(than) {
+        for address in self.shared.known().addresses.others(than) {
             let (shared, question) = (Arc::clone(&self.shared), question.clone());
             asked.spawn(async move {
                 let wait = shared.wait(shared.config.timeout);
@@ -362,35 +377,5 @@ impl Shared {
 
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Known {
-    /// Nodes that a client remembers: those it was told of at first, and leaders that others named.
-    const ADDRESSES_MAX: usize = 64;
-
-    fn current(&self) -> Option<String> {
-        self.addresses.get(self.current).cloned()
-    }
-
-    fn others(&self, than: &str) -> Vec<String> {
-        let others = self.addresses.iter().filter(|address| *address != than);
-        others.cloned().collect()
-    }
-
-    /// This node was of no use: ask the one that was named, or the next.
-    fn turn_from(&mut self, address: &str, next: Option<String>) {
-        if let Some(next) = next {
-            let at = self.addresses.iter().position(|known| *known == next);
-            if at.is_none() && self.addresses.len() < Self::ADDRESSES_MAX {
-                self.addresses.push(next);
-                self.current = self.addresses.len() - 1;
-                return;
-            }
-            self.current = at.unwrap_or(self.current);
-        } else if self.current().as_deref() == Some(address) {
-            // Another call may have found a better one meanwhile.
-            self.current = (self.current + 1) % self.addresses.len();
-        }
     }
 }
