@@ -45,7 +45,7 @@ enum Command {
         /// Seconds of a flow alone on its path
         #[arg(long, default_value_t = 20)]
         seconds: u64,
-        /// Paths of at most 100 Mbit/s measured at a time
+        /// Measurements at a time that carry at most 100 Mbit/s; of those with at most 15, four times as many
         #[arg(long, default_value_t = 1)]
         jobs: usize,
         /// Measurements of each kind on each path, with as many patterns of random loss
@@ -54,6 +54,9 @@ enum Command {
         /// Only what has all of these in its name or path
         #[arg(long)]
         only: Vec<String>,
+        /// Nothing that has one of these
+        #[arg(long)]
+        except: Vec<String>,
     },
     /// Write the table and the pictures of what was measured
     Report {
@@ -108,12 +111,14 @@ fn follow(command: Command) -> io::Result<()> {
             jobs,
             seeds,
             only,
+            except,
         } => {
             let wanted = run::Wanted {
                 plans,
                 seconds,
                 seeds,
                 only,
+                except,
             };
             run::run(&wanted, out, jobs)
         }

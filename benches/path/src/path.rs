@@ -19,6 +19,10 @@ const KERNEL: [&str; 4] = [
     "net.ipv4.tcp_slow_start_after_idle=1",
 ];
 
+/// Both ends run just below the emulator, whatever their stack. Kernel TCP does its work within the emulator's system calls, and so at its
+/// real-time priority; an ordinary thread that shares a processor with it waits for milliseconds, which no path makes it do.
+const REAL_TIME: [&str; 3] = ["chrt", "--fifo", "1"];
+
 /// Rate, round trip, loss and queue.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Path {
@@ -87,8 +91,10 @@ impl Path {
             .args(["--json", "--limit", &limit.to_string()])
             .args(KERNEL.iter().flat_map(|setting| ["--sysctl", setting]))
             .arg("--")
+            .args(REAL_TIME)
             .arg(&program)
             .args(["serve", SERVER, "::"])
+            .args(REAL_TIME)
             .arg(&program)
             .args(arguments)
             .args(["--to", SERVER])

@@ -8,6 +8,9 @@ const ROUND_TRIPS: [f64; 3] = [10.0, 40.0, 200.0];
 const LOSSES: [f64; 4] = [0.0, 0.1, 1.0, 5.0];
 const QUEUES: [f64; 3] = [0.25, 1.0, 5.0];
 
+/// A packet of 1,500 bytes.
+const PACKET_KBIT: f64 = 12.0;
+
 /// Seconds after which a flow alone on its path has found its rate.
 pub(crate) const START: u64 = 3;
 
@@ -52,6 +55,20 @@ impl Task {
     pub(crate) fn with_seed(mut self, seed: u64) -> Self {
         self.path.seed = seed;
         self
+    }
+
+    /// About what the path will carry, Mbit/s: less than its rate for a flow that answers every loss (Mathis et al., 1997).
+    pub(crate) fn load(&self) -> f64 {
+        let Path {
+            rate, rtt, loss, ..
+        } = self.path;
+        let name = self.name();
+        let answers_losses = name.contains("cubic") || name.contains("reno");
+        if !answers_losses {
+            return rate;
+        }
+        let packets = (1.5 / (loss / 100.0)).sqrt();
+        rate.min(packets * PACKET_KBIT / rtt)
     }
 
     /// The name under which its result is kept.

@@ -41,37 +41,21 @@ fn matrix(results: &Results, text: &mut String) {
     line(
         text,
         format_args!(
-            "| path | algorithm | goodput, Mbit/s: ours, kernel, ratio | after {START} s, share of the link: ours, kernel | p95 of the round trip, ms: ours, kernel | sent again, %: ours, kernel |\n|---|---|---|---|---|---|"
+            "| path | algorithm | goodput, Mbit/s: ours, kernel | ratio | after {START} s, share of the link: ours, kernel | p95 of the round trip, ms: ours, kernel | sent again, %: ours, kernel |\n|---|---|---|---|---|---|---|"
         ),
     );
     let mut ratios = Vec::new();
     for path in cells() {
         for (ours, kernel) in PAIRS {
-            let (Some(a), Some(b)) = (
-                results.find("matrix", &path, ours),
-                results.find("matrix", &path, kernel),
-            ) else {
+            let runs = results.pairs(path, (ours, kernel));
+            if runs.is_empty() {
                 continue;
-            };
-            let (Some(own), Some(other)) = (a.flows.first(), b.flows.first()) else {
-                continue;
-            };
-            let ratio = own.overall / other.overall;
-            ratios.push((ours, ratio));
+            }
+            ratios.push((ours, percentile(&goodput_ratios(&runs), 50)));
+            let algorithm = ours.trim_start_matches("aqueduct:");
             line(
                 text,
-                format_args!(
-                    "| {path} | {} | {:.2}, {:.2}, {ratio:.2} | {:.3}, {:.3} | {:.0}, {:.0} | {:.2}, {:.2} |",
-                    ours.trim_start_matches("aqueduct:"),
-                    own.overall,
-                    other.overall,
-                    own.goodput / path.rate,
-                    other.goodput / path.rate,
-                    delay(a),
-                    delay(b),
-                    own.retransmitted * 100.0,
-                    other.retransmitted * 100.0,
-                ),
+                format_args!("| {path} | {algorithm} | {} |", cell(&runs)),
             );
         }
     }
@@ -93,6 +77,36 @@ fn matrix(results: &Results, text: &mut String) {
             ),
         );
     }
+}
+
+/// Ours in parts of the kernel's, for each pattern of losses.
+fn goodput_ratios(runs: &[[&Result; 2]]) -> Vec<f64> {
+    let ratio = |[ours, kernel]: &[&Result; 2]| ours.flows[0].overall / kernel.flows[0].overall;
+    runs.iter().map(ratio).collect()
+}
+
+/// The columns of one path and algorithm: medians.
+fn cell(runs: &[[&Result; 2]]) -> String {
+    let both = |digits: usize, figure: fn(&Result) -> f64| {
+        let [ours, kernel] = [0, 1].map(|side| {
+            let figures: Vec<_> = runs.iter().map(|run| figure(run[side])).collect();
+            percentile(&figures, 50)
+        });
+        format!("{ours:.digits$}, {kernel:.digits$}")
+    };
+    let [least, median, most] = [0, 50, 100].map(|at| percentile(&goodput_ratios(runs), at));
+    let ratio = match runs.len() {
+        1 => format!("{median:.2}"),
+        count => format!("{median:.2} ({count} runs, {least:.2} to {most:.2})"),
+    };
+    let columns = [
+        both(2, |run| run.flows[0].overall),
+        ratio,
+        both(3, |run| run.flows[0].goodput / run.path.rate),
+        both(0, delay),
+        both(2, |run| run.flows[0].retransmitted * 100.0),
+    ];
+    columns.join(" | ")
 }
 
 /// Single flows on the paths of the figures.

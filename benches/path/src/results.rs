@@ -51,6 +51,13 @@ impl Results {
             .find(|one| one.kind == kind && one.path == *path && one.name == name)
     }
 
+    /// What two stacks made of a path of the matrix, for each pattern of losses that both were measured with.
+    pub(crate) fn pairs(&self, path: Path, (one, other): (&str, &str)) -> Vec<[&Result; 2]> {
+        let find = |seed, name| self.find("matrix", &Path { seed, ..path }, name);
+        let pair = |seed| Some([find(seed, one)?, find(seed, other)?]);
+        (1..).map_while(pair).collect()
+    }
+
     pub(crate) fn add(&mut self, result: Result) -> io::Result<()> {
         let mut line = serde_json::to_string(&result)?;
         line.push('\n');

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use clap::ValueEnum;
 
@@ -12,8 +13,13 @@ use crate::path::Link;
 use crate::plan::{self, Task, Work};
 use crate::results::{Result, Results};
 
-/// Paths up to this rate leave the processors mostly idle: several may be measured at a time, Mbit/s.
-const SLOW: f64 = 100.0;
+/// Measurements that carry no more leave the processors mostly idle: several may be made at a time, Mbit/s.
+const LIGHT: f64 = 100.0;
+/// Of those that carry no more than this, [`TRICKLES`] count as one.
+const TRICKLE: f64 = 15.0;
+const TRICKLES: usize = 4;
+/// Between the beginnings of those that are made at a time: each is busiest in its slow start.
+const STAGGER: Duration = Duration::from_millis(1_700);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Plan {
@@ -47,6 +53,8 @@ pub(crate) struct Wanted {
     pub(crate) seeds: u64,
     /// What their names and paths must contain.
     pub(crate) only: Vec<String>,
+    /// And what they must not.
+    pub(crate) except: Vec<String>,
 }
 
 impl Wanted {
@@ -61,7 +69,8 @@ impl Wanted {
 
     fn includes(&self, task: &Task) -> bool {
         let text = format!("{} on {}", task.name(), task.path);
-        self.only.iter().all(|part| text.contains(part.as_str()))
+        let has = |part: &String| text.contains(part.as_str());
+        self.only.iter().all(has) && !self.except.iter().any(has)
     }
 }
 
@@ -73,17 +82,21 @@ pub(crate) fn run(wanted: &Wanted, out: PathBuf, jobs: usize) -> io::Result<()> 
         .filter(|task| results.find(task.kind, &task.path, &task.name()).is_none())
         .collect();
     println!("{} measurements to make", tasks.len());
-    let (slow, fast): (Vec<_>, Vec<_>) = tasks.into_iter().partition(|task| task.path.rate <= SLOW);
+    let (light, heavy): (Vec<_>, Vec<_>) = tasks.into_iter().partition(|it| it.load() <= LIGHT);
+    let (trickles, light): (Vec<_>, Vec<_>) =
+        light.into_iter().partition(|it| it.load() <= TRICKLE);
     let results = Mutex::new(results);
-    measure_all(&slow, jobs.max(1), &results)?;
-    measure_all(&fast, 1, &results)
+    measure_all(&trickles, TRICKLES * jobs.max(1), &results)?;
+    measure_all(&light, jobs.max(1), &results)?;
+    measure_all(&heavy, 1, &results)
 }
 
 fn measure_all(tasks: &[Task], jobs: usize, results: &Mutex<Results>) -> io::Result<()> {
     let next = AtomicUsize::new(0);
     thread::scope(|scope| {
-        let workers: Vec<_> = (0..jobs)
+        let workers: Vec<_> = (0..jobs.min(tasks.len()))
             .map(|_| {
+                thread::sleep(STAGGER);
                 scope.spawn(|| {
                     while let Some(task) = tasks.get(next.fetch_add(1, Ordering::Relaxed)) {
                         measure(task, results)?;

@@ -57,7 +57,11 @@ fn serve(connection: &mut dyn Connection) -> io::Result<()> {
     Ok(())
 }
 
-fn take(connection: &mut dyn Connection, checker: &mut Checker, buffer: &mut [u8]) -> io::Result<usize> {
+fn take(
+    connection: &mut dyn Connection,
+    checker: &mut Checker,
+    buffer: &mut [u8],
+) -> io::Result<usize> {
     let len = connection.read(buffer)?;
     checker.take(&buffer[..len]);
     Ok(len)
