@@ -51,6 +51,8 @@ fn who_has_filled_a_socket_goes_on_after_those_who_found_it_full() {
 fn a_full_queue_below_the_socket_holds_up_nobody_but_who_sends_there() {
     let mut rig = Rig::new();
     let (jammed, other) = (rig.cell.clone(), rig.another());
+    // As if it were planned: on a busy machine the loop would try again by itself before the other is done.
+    rig.client.port.plan_retry(true);
     rig.client.port.fail([Congested]);
     write(&jammed, 1_000);
     write(&jammed, 1_000);
