@@ -75,19 +75,15 @@ impl NewReno {
         bytes - growth
     }
 
-    /// Grows by a datagram for each window of bytes; a part of a window is kept for the next time.
+    /// Grows by a datagram for each window of bytes, and by a part of one for a part (RFC 9002 B.5). In whole steps each reduction
+    /// would forget half a step, and a window of twelve datagrams would carry a twentieth less than a kernel's.
     fn avoid_congestion(&mut self, bytes: u64) {
         let (mtu, target) = (u64::from(self.mtu), &mut self.target);
-        target.credit = target.credit.saturating_add(bytes);
-        loop {
-            // Only whole datagrams are ever in flight: they are what one round trip acknowledges.
-            let round = target.cwnd - target.cwnd % mtu;
-            if target.credit < round {
-                break;
-            }
-            target.credit -= round;
-            target.cwnd = target.cwnd.saturating_add(mtu);
-        }
+        // Only whole datagrams are ever in flight: they are what one round trip acknowledges.
+        let datagrams = (target.cwnd / mtu).max(1);
+        let credit = target.credit.saturating_add(bytes);
+        target.cwnd = target.cwnd.saturating_add(credit / datagrams);
+        target.credit = credit % datagrams;
     }
 
     /// Reduces what was used of the window to these tenths of it.

@@ -55,9 +55,8 @@ fn worst(pairs: &[Pair]) -> Pair {
 
 #[test]
 fn new_reno_has_the_window_of_the_reference_in_every_round() {
-    // Ours grows in steps of a segment, and so is up to one behind; a halving keeps half of that: 1 + 1/2 + 1/4 ...
     let tolerance = Tolerance {
-        segments: 2.0,
+        segments: 0.5,
         share: 0.0,
     };
     compare(&Congestion::NewReno, &tolerance);
