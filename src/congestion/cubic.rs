@@ -201,7 +201,9 @@ impl Cubic {
         let used = self.flight.used(self.cwnd(), event);
         // The reduction is one of the window as it was; only what is remembered of it is made smaller for
         // the sake of flows that have just come (RFC 9438 s4.7).
-        self.target.w_max = if used < self.target.w_max {
+        // The curve lingers for seconds within a datagram of `W_max`: that is no smaller window.
+        let has_shrunk = used.saturating_add(self.mtu.into()) < self.target.w_max;
+        self.target.w_max = if has_shrunk {
             share(used, CONVERGENCE)
         } else {
             used

@@ -219,8 +219,8 @@ impl Controller for Cubic {
             Cause::Mark => BETA_MARK,
             Cause::Loss | Cause::Persistent => BETA,
         };
-        // RFC 9438 s4.7: fast convergence.
-        self.w_max = if cwnd < self.w_max {
+        // RFC 9438 s4.7: fast convergence; less than a segment is no difference, as where windows are whole numbers.
+        self.w_max = if cwnd + 1.0 < self.w_max {
             cwnd * (1.0 + beta) / 2.0
         } else {
             cwnd
