@@ -34,7 +34,9 @@ impl HeadStart {
     /// By what the connection knows, and not the controller: the round trip of the handshake, and losses before `Auto` had chosen.
     pub(super) fn on_ack(&mut self, sample: &AckSample) {
         let rtt = sample.rtt.unwrap_or(sample.srtt);
-        if self.lasts() && (sample.lost > 0 || is_queued(rtt, sample.min_rtt)) {
+        // What leaves the window unused asks for no haste, and so its acknowledgement is late without any queue.
+        let has_queued = || sample.cwnd_limited && is_queued(rtt, sample.min_rtt);
+        if self.lasts() && (sample.lost > 0 || has_queued()) {
             *self = HeadStart::OVER;
         }
     }

@@ -37,8 +37,9 @@ fn a_queue_or_a_loss_in_the_very_first_acknowledgement_ends_it_for_good() {
 }
 
 #[test]
-fn a_window_that_was_not_full_does_not_treble() {
-    assert_eq!(windows(default(), |it| it.cwnd_limited = false)[0], 32_000);
+fn a_greeting_that_is_acknowledged_late_neither_trebles_nor_ends_it() {
+    let greeting = |it: &mut AckSample| (it.cwnd_limited, it.rtt) = (false, Some(48 * MS));
+    assert_eq!(windows(default(), greeting)[..2], [32_000, 96_000]);
 }
 
 #[test]
