@@ -15,24 +15,26 @@ const ANSWERS: u8 = 16;
 /// What is known of the turns.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Dialogue {
-    /// When the first data came that this side has not answered.
+    /// When data came last, unless this side has answered it.
     heard_at: Option<Time>,
-    /// Answers in time, in a row; at most [`ANSWERS`].
+    /// Answers in time, in a row. It wraps, so that a dialogue has to prove itself again: a peer that waits for each acknowledgement, and
+    /// gets it with words that answer nothing, looks the same until it is acknowledged sooner.
     answers: u8,
 }
 
 impl Dialogue {
     /// Data came. Whether an answer is to be expected: not once the peer speaks twice in a row.
     pub(super) fn on_heard(&mut self, now: Time) -> bool {
-        let is_first = self.heard_at.is_none();
-        self.heard_at.get_or_insert(now);
-        is_first && self.answers == ANSWERS
+        if self.heard_at.replace(now).is_some() {
+            self.answers = 0;
+        }
+        self.answers >= ANSWERS
     }
 
     /// Data left; it is an answer if that took less than `patience`.
     pub(super) fn on_said(&mut self, now: Time, patience: Duration) {
         match self.heard_at.take() {
-            Some(at) if now - at < patience => self.answers = ANSWERS.min(self.answers + 1),
+            Some(at) if now - at < patience => self.answers = self.answers.wrapping_add(1),
             Some(_) => self.answers = 0,
             None => {}
         }

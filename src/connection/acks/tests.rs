@@ -220,6 +220,7 @@ fn only_the_first_of_several_marks_asks_for_haste() {
 /// On a short path a packet comes every 10 ms, and is answered after so many milliseconds, or not: how many its acknowledgement may wait.
 fn delays(answers: &[Option<u64>]) -> Vec<u128> {
     let mut acks = warm();
+    acks.on_data_sent(Time::from_millis(100));
     let exchange = |(number, answer): (u64, &Option<u64>)| {
         let now = Time::from_millis(10 * number);
         acks.on_received(now, packet(number), Some(Duration::from_micros(50)), WINDOW);
@@ -241,4 +242,10 @@ fn in_a_dialogue_an_acknowledgement_waits_longer_until_an_answer_is_late_or_miss
         assert_eq!(delays(&answers), [&[1; 16][..], &[6; 3], &[1; 3]].concat());
     }
     assert_eq!(delays(&[None; 20]), [1; 20]);
+}
+
+#[test]
+fn a_dialogue_has_to_prove_itself_again() {
+    let cycle = [&[1; 16][..], &[6; 240]].concat();
+    assert_eq!(delays(&[Some(2); 512]), cycle.repeat(2));
 }
