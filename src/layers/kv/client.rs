@@ -393,12 +393,15 @@ impl KvClient {
                 tokio::time::sleep(SESSION_BEAT).await;
                 let Some(shared) = weak.upgrade() else { return };
                 let renew = Renew::Session(shared.client);
-                if let Ok(false) = shared.renew(renew).await {
-                    tracing::debug!("the session has expired");
-                    return;
+                match shared.renew(renew).await {
+                    Ok(false) => return tracing::debug!("the session has expired"),
+                    Ok(true) => {
+                        // Briefly: the next beat matters more.
+                        let syncing = shared.nodes.sync_members();
+                        let _ = tokio::time::timeout(SESSION_BEAT / 5, syncing).await;
+                    }
+                    Err(_) => {}
                 }
-                // If nobody answers now, somebody may at the next beat.
-                let _ = KvClient { shared }.sync_members().await;
             }
         });
         let mut beat = self

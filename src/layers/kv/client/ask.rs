@@ -17,7 +17,7 @@ use super::addresses::Addresses;
 use super::{ClientConfig, KvError, is_certain};
 use crate::config::Keepalive;
 use crate::layers::kv::protocol::{
-    ANSWER_BYTES_MAX, LEADER, NodeStatus, Outcome, REQUEST_BYTES_MAX,
+    ANSWER_BYTES_MAX, LEADER, NodeStatus, Outcome, REQUEST_BYTES_MAX, STATUS,
 };
 use crate::layers::msg::tokio::RpcClient;
 use crate::layers::msg::{self, CallOptions, Codec, Hello, Postcard, RpcError};
@@ -38,6 +38,7 @@ const KEEPALIVE: Keepalive = Keepalive {
     interval: Duration::from_millis(250),
     count: 4,
 };
+const NOBODY: &str = "there is no address to ask";
 
 /// Who can do what is asked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -143,7 +144,7 @@ impl Nodes {
         }
         let end = self.shared.clock.now() + self.patience();
         let mut is_unknown = false;
-        let (mut tried, mut why) = (0, "there is no address to ask".to_owned());
+        let (mut tried, mut why) = (0, NOBODY.to_owned());
         let mut has_answered = false;
         let mut pause = Duration::ZERO;
         loop {
@@ -189,16 +190,32 @@ impl Nodes {
         }
     }
 
-    /// Takes note of the members that a node names. Only a leader is believed that there are no others.
-    pub(super) fn learn(&self, status: &NodeStatus) {
+    /// Asks one after the other who the members are, until one answers that leads: any other may have left long ago.
+    pub(super) async fn sync_members(&self) -> Result<(), KvError> {
+        let (tried, why) = (0, NOBODY.to_owned());
+        let mut outcome = Err(KvError::Unavailable { tried, why });
+        let all = self.shared.known().addresses.others("");
+        for address in all {
+            match self.ask_only(&address, STATUS).await {
+                Ok(status) if self.learn(&status) => return Ok(()),
+                asked => outcome = outcome.or(asked.map(drop)),
+            }
+        }
+        outcome
+    }
+
+    /// Takes note of the members that a node names. Whether it leads: only then it is believed that there are no others.
+    fn learn(&self, status: &NodeStatus) -> bool {
         let members = || status.nodes.iter().map(|(_, address)| address);
         let known = &mut self.shared.known().addresses;
-        if status.leader == Some(status.id) && status.has_quorum {
+        let leads = status.leader == Some(status.id) && status.has_quorum;
+        if leads {
             known.retain(|address| members().any(|member| member == address));
         }
         for member in members() {
             known.add(member);
         }
+        leads
     }
 
     /// The near node, unless it has just been of no use.

@@ -14,10 +14,7 @@ impl KvClient {
     /// # Cancel safety
     /// It knows whom it knew.
     pub async fn sync_members(&self) -> Result<(), KvError> {
-        let nodes = &self.shared.nodes;
-        let asked = nodes.ask(STATUS, &(), Who::Any, self.shared.attempt);
-        nodes.learn(&asked.await?);
-        Ok(())
+        self.shared.nodes.sync_members().await
     }
 
     /// What the node at this address says of itself, without asking others.
