@@ -23,7 +23,7 @@ const HELD_BYTES: usize = 1 << 20;
 const FRAMES_MAX: usize = 128;
 /// Frames are copied together up to so much where they are short, or the data takes no vectored writes.
 const BUFFER_BYTES: usize = 256 << 10;
-/// The window is the most that was written within this time. That fills a long path; and a slow path or disk never has so much before
+/// The window is the most that was written within this time. That fills a path whose round trip is shorter; and a slow path or disk never has so much before
 /// it that its sender would take it for one that stands still.
 const WINDOW_TIME: Duration = Duration::from_secs(1);
 
@@ -42,12 +42,15 @@ impl Pace {
         }
     }
 
-    /// How many of all these bytes were written lately.
+    /// How many of all these bytes were written lately; of a longer time, its part.
     fn lately(&mut self, written: u64) -> u64 {
-        if self.since.elapsed() > WINDOW_TIME {
-            *self = Pace::new(written);
+        let (bytes, took) = (written - self.before, self.since.elapsed());
+        if took <= WINDOW_TIME {
+            return bytes;
         }
-        written - self.before
+        *self = Pace::new(written);
+        let part = u128::from(bytes) * WINDOW_TIME.as_nanos() / took.as_nanos();
+        u64::try_from(part).unwrap_or(bytes)
     }
 }
 
@@ -179,11 +182,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_window_is_no_more_than_a_second_brings() {
-        for (millis_for_each, wanted) in [(50, 20), (400, 2), (120_000, 0)] {
+        for (millis_for_each, wanted) in [(50, 20_000), (600, 1_666), (120_000, 8)] {
             let (mut pace, mut widest) = (Pace::new(0), 0);
             for written in 1..100 {
                 tokio::time::advance(Duration::from_millis(millis_for_each)).await;
-                widest = pace.lately(written).max(widest);
+                widest = pace.lately(1_000 * written).max(widest);
             }
             assert_eq!(widest, wanted);
         }
