@@ -241,7 +241,7 @@ impl Recovery {
         if u64::from(size) > room && self.bytes_in_flight > 0 {
             return Admission::AwaitAck;
         }
-        if waiting <= SHORT && self.is_beginning() {
+        if waiting.saturating_add(self.bytes_in_flight) <= SHORT && self.is_beginning() {
             return Admission::Send;
         }
         match self.pacer.ready_at(now, size, room.min(waiting)) {

@@ -401,11 +401,11 @@ fn the_window_is_reduced_once_for_a_round_trip() {
     script.send(at(100), 4);
     script.ack(at(200), &[10..=13]);
     assert_eq!(script.lost(), [4, 5, 6, 7, 8, 9]);
-    assert_eq!(script.cwnd(), 6_000);
+    assert_eq!(script.cwnd(), 6_960, "four fifths of a datagram more");
     // The next flight is another round.
     script.send(at(200), 5);
     script.ack(at(300), &[15..=18]);
-    assert_eq!((script.lost(), script.cwnd()), (vec![14], 3_000));
+    assert_eq!((script.lost(), script.cwnd()), (vec![14], 3_480));
 }
 
 #[test]
@@ -746,17 +746,19 @@ fn what_is_left_of_a_short_transfer_is_not_spread_on_a_new_path() {
             script.send(at(0), 1);
         }
         script.ack(at(100), &[0..=last]);
-        let class = SendClass::Data { waiting };
+        let class = |sent: u64| SendClass::Data {
+            waiting: waiting - sent * u64::from(MTU),
+        };
         let mut sent = 0;
-        while script.recovery.admission(at(100), MTU, class) == Admission::Send {
+        while script.recovery.admission(at(100), MTU, class(sent)) == Admission::Send {
             script.send(at(100), 1);
             sent += 1;
         }
-        (sent, script.recovery.admission(at(100), MTU, class))
+        (sent, script.recovery.admission(at(100), MTU, class(sent)))
     };
     let (all, then) = left_at_once(100_000, 40);
     assert_eq!(then, Admission::AwaitAck, "the window alone is the limit");
-    for (waiting, delivered) in [(200_000, 40), (100_000, 60)] {
+    for (waiting, delivered) in [(200_000, 40), (140_000, 40), (100_000, 60)] {
         let (some, then) = left_at_once(waiting, delivered);
         assert!(some < all && matches!(then, Admission::At(_)), "{some}");
     }
