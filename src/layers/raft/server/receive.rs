@@ -7,7 +7,6 @@ use bytes::{Buf, Bytes};
 use openraft::raft::SnapshotResponse;
 use openraft::{RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncWrite, AsyncWriteExt, BufWriter};
-use tokio::time::Instant;
 
 use super::{RaftService, check_vote, fatal};
 use crate::layers::msg::tokio::BodyReader;
@@ -15,6 +14,8 @@ use crate::layers::msg::{Codec, Postcard};
 use crate::layers::raft::wire::{
     END_BYTES, End, Fault, FaultKind, HEAD_BYTES, Head, META_BYTES_MAX,
 };
+use crate::layers::task_clock::TaskClock;
+use crate::time::Time;
 
 /// Bytes of one write: a file has another thread do each, which costs little beside so much. No more is held, whatever length a piece says
 /// it has.
@@ -29,7 +30,7 @@ const WINDOW_TIME: Duration = Duration::from_secs(1);
 
 /// Counts what is written within [`WINDOW_TIME`].
 struct Pace {
-    since: Instant,
+    clock: TaskClock,
     before: u64,
 }
 
@@ -37,14 +38,14 @@ impl Pace {
     /// Counts from now on, when so many bytes are written.
     fn new(written: u64) -> Self {
         Pace {
-            since: Instant::now(),
+            clock: TaskClock::start(),
             before: written,
         }
     }
 
     /// How many of all these bytes were written lately; of a longer time, its part.
     fn lately(&mut self, written: u64) -> u64 {
-        let (bytes, took) = (written - self.before, self.since.elapsed());
+        let (bytes, took) = (written - self.before, self.clock.now() - Time::ZERO);
         if took <= WINDOW_TIME {
             return bytes;
         }
