@@ -306,8 +306,11 @@ fn k7_a_minority_answers_what_is_old_and_says_so() {
             alone,
             Err(KvError::Unavailable { .. } | KvError::Unknown)
         ));
+        let later = config.timeout + Duration::from_secs(1);
         let alone = KvClient::without_session(vec![address], config).unwrap();
-        let strict = alone.find("a", Consistency::Linearizable).await;
+        // Timers of one runtime fire in their order, however late.
+        let strict = tokio::time::timeout(later, alone.find("a", Consistency::Linearizable));
+        let strict = strict.await.expect("it ends by its own deadline");
         assert!(
             matches!(strict, Err(KvError::Unavailable { .. })),
             "{strict:?}"

@@ -9,14 +9,42 @@ use todc_utils::specifications::Specification;
 use crate::history::{History, Timed};
 use crate::register::{Operation, Register};
 
-/// Asks both judges.
+/// Asks all three judges.
 ///
 /// # Panics
 /// If they do not agree: one of them is wrong.
 pub(crate) fn is_linearizable(history: &History) -> bool {
-    let (theirs, ours) = (by_search(history), by_states(history));
-    assert_eq!(theirs, ours, "the judges do not agree on {history:#?}");
+    let ours = by_states(history);
+    let theirs = [by_porcupine(history), by_todc(history)];
+    assert_eq!(theirs, [ours; 2], "the judges do not agree on {history:#?}");
     ours
+}
+
+impl porcupine_rs::Model for Register {
+    type State = Register;
+    type Op = Operation;
+    type Metadata = ();
+
+    fn init() -> Register {
+        Register::default()
+    }
+
+    fn step(state: &Register, operation: &Operation) -> (bool, Register) {
+        Register::apply(operation, state)
+    }
+}
+
+/// By `porcupine-rs`; what is open is answered at the end.
+fn by_porcupine(history: &History) -> bool {
+    let time = |at: u64| i64::try_from(at).unwrap();
+    let operations = history.iter().map(|timed| porcupine_rs::Operation {
+        client_id: None,
+        call_time: time(timed.called),
+        return_time: timed.returned.map_or(i64::MAX, time),
+        op: timed.operation.clone(),
+        metadata: None,
+    });
+    porcupine_rs::check_operations::<Register>(&operations.collect::<Vec<_>>())
 }
 
 impl Specification for Register {
@@ -51,7 +79,7 @@ fn events(history: &History) -> Vec<(u64, usize, bool)> {
 }
 
 /// By `todc-utils`: depth first, one order after the other. To it every operation is a process of its own.
-pub(crate) fn by_search(history: &History) -> bool {
+fn by_todc(history: &History) -> bool {
     if history.is_empty() {
         return true;
     }
@@ -71,7 +99,7 @@ pub(crate) fn by_search(history: &History) -> bool {
 type Possible = (Register, BTreeSet<usize>);
 
 /// By our own: forward through the events, with all that is possible at each.
-pub(crate) fn by_states(history: &History) -> bool {
+fn by_states(history: &History) -> bool {
     let mut possible = HashSet::from([(Register::default(), BTreeSet::new())]);
     let mut open = BTreeSet::new();
     for (_, at, is_call) in events(history) {

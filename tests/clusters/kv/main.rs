@@ -1,9 +1,7 @@
 //! The replicated store: openraft's storage suite, clusters on loopback and in virtual time, and the judges of what their clients saw.
 //!
-//! Histories are judged twice, by `todc-utils` (the search of Wing, Gong and Lowe) and by a checker of our own that goes through the
-//! history once with all states that are possible. The two share no code and no idea. `porcupine-rs` agrees with
-//! both on 40,000 histories made as in `histories`; it is no third judge here, for it brings `paste` with it, which nobody maintains any more
-//! (RUSTSEC-2024-0436), and criterion with all its features.
+//! Histories have three judges, which must agree: `porcupine-rs` and `todc-utils`, each with the search of Wing, Gong and Lowe, and a
+//! checker of our own that goes through the history once with all states that are possible.
 #![expect(
     clippy::unwrap_used,
     reason = "a test ends where something unexpected happens"

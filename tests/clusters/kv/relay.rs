@@ -7,16 +7,21 @@ use std::sync::{Arc, Mutex};
 
 use tokio::net::UdpSocket;
 
-/// Between which addresses nothing goes, whoever has begun.
+/// From which address to which nothing goes, whoever has begun.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cuts(Arc<Mutex<BTreeSet<(SocketAddr, SocketAddr)>>>);
 
 impl Cuts {
-    /// The one side hears nothing of the other any more.
+    /// Neither side hears anything of the other any more.
     pub(crate) fn between(&self, side: &[SocketAddr], other: &[SocketAddr]) {
+        self.one_way(side, other);
+        self.one_way(other, side);
+    }
+
+    pub(crate) fn one_way(&self, from: &[SocketAddr], to: &[SocketAddr]) {
         let mut cuts = self.0.lock().unwrap();
-        for a in side {
-            cuts.extend(other.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
+        for a in from {
+            cuts.extend(to.iter().map(|b| (*a, *b)));
         }
     }
 

@@ -369,7 +369,7 @@ fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
-        let mut request = AppendEntriesRequest {
+        let request = AppendEntriesRequest {
             vote: Vote::new_committed(9, 1),
             prev_log_id: None,
             entries: Vec::new(),
@@ -381,9 +381,14 @@ fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
         };
         let refused = say(&node, nameless, &request).await.unwrap_err();
         assert!(refused.to_string().contains("names"), "{refused}");
-        request.vote.leader_id.voted_for = None;
-        let answer = say(&node, net.hello(), &request).await.unwrap();
-        assert_eq!(answer[..2], [1, 4], "malformed (docs/WIRE.md)");
+        // Only there can a vote be for nobody.
+        #[cfg(feature = "single-term-leader")]
+        {
+            let mut request = request;
+            request.vote.leader_id.voted_for = None;
+            let answer = say(&node, net.hello(), &request).await.unwrap();
+            assert_eq!(answer[..2], [1, 4], "malformed (docs/WIRE.md)");
+        }
         let mut peer = peer_at(&net, node.addr).await;
         assert_eq!(
             heartbeat(&mut peer).await.unwrap(),

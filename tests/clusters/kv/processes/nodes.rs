@@ -1,0 +1,206 @@
+//! [`Processes`]: a cluster of which each node is this test binary, run again.
+
+use std::env;
+use std::io::Read;
+use std::net::{SocketAddr, UdpSocket};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::Duration;
+
+use aqueduct::kv::{ClientConfig, KvClient, KvNode, NodeConfig};
+use aqueduct::raft::RaftProfile;
+use aqueduct::tokio::Endpoint;
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+
+use crate::cluster::{CLUSTER, PATIENCE};
+use crate::relay::{Cuts, relay};
+
+/// What a child is to be: its number, its folder, where it listens, and the addresses by which all are known.
+const NODE: &str = "AQUEDUCT_TEST_NODE";
+const FAST: &str = "KV_FAST";
+
+/// Not a test by itself: the life of a node.
+#[test]
+fn child() {
+    let Ok(node) = env::var(NODE) else { return };
+    let mut words = node.split(' ');
+    let id: u64 = words.next().unwrap().parse().unwrap();
+    let folder = words.next().unwrap().to_owned();
+    let listen = words.next().unwrap().to_owned();
+    let addresses: Vec<String> = words.map(str::to_owned).collect();
+    // It ends with whoever has started it, however that ends.
+    std::thread::spawn(|| {
+        let _ = std::io::stdin().read_to_end(&mut Vec::new());
+        std::process::exit(1);
+    });
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let endpoint = Endpoint::bind(listen).await.unwrap();
+        let mut config = NodeConfig::new(CLUSTER, id, folder);
+        config.snapshot_after = 2_000;
+        if env::var(FAST).is_ok() {
+            config.profile = RaftProfile::fast();
+        }
+        let node = KvNode::start(endpoint, config).await.unwrap();
+        if id == 1 {
+            node.initialize((1..).zip(addresses).collect())
+                .await
+                .unwrap();
+        }
+        std::future::pending::<()>().await;
+    });
+}
+
+/// Nodes that are processes, each at one less than its number; they are killed if the test ends before them.
+pub(super) struct Processes {
+    folders: TempDir,
+    /// Where they listen.
+    pub(super) listen: Vec<SocketAddr>,
+    /// By what they are known.
+    pub(super) addresses: Vec<String>,
+    pub(super) nodes: Vec<Child>,
+    relays: JoinSet<()>,
+}
+
+impl Processes {
+    pub(super) fn start(count: usize) -> Self {
+        let listen = free_addresses(count);
+        let addresses = listen.iter().map(SocketAddr::to_string).collect();
+        Processes::launch_all(listen, addresses, JoinSet::new())
+    }
+
+    /// Nodes that hear each other, and their clients, only by relays.
+    pub(super) async fn behind_relays(count: usize, cuts: &Cuts) -> Self {
+        let listen = free_addresses(count);
+        let (mut addresses, mut relays) = (Vec::new(), JoinSet::new());
+        for node in &listen {
+            let front = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            addresses.push(front.local_addr().unwrap().to_string());
+            relays.spawn(relay(front, *node, cuts.clone()));
+        }
+        Processes::launch_all(listen, addresses, relays)
+    }
+
+    fn launch_all(listen: Vec<SocketAddr>, addresses: Vec<String>, relays: JoinSet<()>) -> Self {
+        let all = 0..listen.len();
+        let mut processes = Processes {
+            folders: tempfile::tempdir().unwrap(),
+            listen,
+            addresses,
+            nodes: Vec::new(),
+            relays,
+        };
+        processes.nodes = all.map(|at| processes.launch(at)).collect();
+        processes
+    }
+
+    /// One more, of which the cluster does not know yet.
+    pub(super) fn add(&mut self) {
+        let address = free_addresses(1)[0];
+        self.listen.push(address);
+        self.addresses.push(address.to_string());
+        self.nodes.push(self.launch(self.nodes.len()));
+    }
+
+    /// One that was killed comes back.
+    pub(super) fn restart(&mut self, at: usize) {
+        self.nodes[at] = self.launch(at);
+    }
+
+    /// Waits until one has applied all that this client knows of.
+    pub(super) async fn catches_up(&self, at: usize, client: &KvClient) {
+        let known = client.token();
+        loop {
+            let status = client.status(&self.addresses[at]).await;
+            if status.is_ok_and(|status| status.applied_index >= known) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    fn launch(&self, at: usize) -> Child {
+        let folder = self.folders.path().join(at.to_string());
+        std::fs::create_dir_all(&folder).unwrap();
+        let node = format!(
+            "{} {} {} {}",
+            at + 1,
+            folder.display(),
+            self.listen[at],
+            self.addresses.join(" ")
+        );
+        Command::new(env::current_exe().unwrap())
+            .args([
+                "--exact",
+                "processes::nodes::child",
+                "--nocapture",
+                "--test-threads=1",
+            ])
+            .env(NODE, node)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap()
+    }
+
+    pub(super) async fn client(&self) -> KvClient {
+        let mut config = ClientConfig::new(CLUSTER);
+        config.timeout = PATIENCE;
+        KvClient::connect(self.addresses.clone(), config)
+            .await
+            .unwrap()
+    }
+
+    /// Which of them leads and is answered by a majority.
+    pub(super) async fn leader(&self, client: &KvClient) -> usize {
+        loop {
+            for (at, address) in self.addresses.iter().enumerate() {
+                let status = client.status(address).await;
+                if status.is_ok_and(|status| status.leader == Some(status.id) && status.has_quorum)
+                {
+                    return at;
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    pub(super) fn signal(&self, at: usize, signal: &str) {
+        let id = self.nodes[at].id().to_string();
+        assert!(
+            Command::new("kill")
+                .args([signal, &id])
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+
+    /// `kill -9`.
+    pub(super) fn kill(&mut self, at: usize) {
+        self.nodes[at].kill().unwrap();
+        self.nodes[at].wait().unwrap();
+    }
+}
+
+/// Ports that nobody has: below those that the system gives to whoever asks for any, so that a node finds its own again.
+fn free_addresses(count: usize) -> Vec<SocketAddr> {
+    /// No port is looked at twice in this process.
+    static TRIED: AtomicU16 = AtomicU16::new(0);
+    let first = 20_000 + u16::try_from(std::process::id() % 100).unwrap() * 100;
+    let ports = std::iter::repeat_with(|| first + TRIED.fetch_add(1, Ordering::Relaxed));
+    let addresses = ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let free = addresses.filter(|address| UdpSocket::bind(address).is_ok());
+    free.take(count).collect()
+}
+
+impl Drop for Processes {
+    fn drop(&mut self) {
+        for node in &mut self.nodes {
+            let _ = node.kill();
+            let _ = node.wait();
+        }
+        self.relays.abort_all();
+    }
+}
