@@ -109,7 +109,9 @@ async fn row(
     let gain = |rates: &Samples| [show(rates), ratio(rates.median(), alone.median())];
     let mut row = vec![name.to_owned(), show(&alone)];
     row.extend(gain(&shared));
-    row.extend(are_remote.then(|| gain(&skipped)).unwrap_or_default());
+    if are_remote {
+        row.extend(gain(&skipped));
+    }
     Ok(row)
 }
 
