@@ -84,8 +84,6 @@ sed 's/crate::/std::/g' "$net/test.rs" | grep -v '^#!\[' >"$crate/net_test.rs"
     echo '[dependencies]'
     echo "aqueduct = { path = \"$PWD\" }"
     echo '[workspace]'
-    # The same profile, so that what is built already is used.
-    sed -n '/^\[profile\./,/^$/p' Cargo.toml
 } >"$crate/Cargo.toml"
 cp Cargo.lock "$crate/Cargo.lock"
 

@@ -105,8 +105,6 @@ done
     echo 'socket2 = "0.6"'
     echo 'tempfile = "3"'
     echo '[workspace]'
-    # The same profile, so that what is built already is used.
-    sed -n '/^\[profile\.dev/,/^$/p' Cargo.toml
 } >"$crate/Cargo.toml"
 # The versions of this repository, whatever the last run took.
 cp Cargo.lock "$crate/Cargo.lock"
