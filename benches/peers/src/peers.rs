@@ -10,6 +10,7 @@ mod s2n;
 use std::io;
 use std::path::Path;
 
+use ::aqueduct::congestion::Congestion;
 use ::aqueduct::{BusyPoll, Config};
 
 use crate::scenarios::{Scenario, Streams, Works};
@@ -78,6 +79,7 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("aqueduct", ALL, |_| streams(aqueduct::copying(Config::new()))),
     variant("aqueduct, no spin", SHORT, |_| streams(aqueduct::copying(Config::new().with_busy_poll(BusyPoll::Off)))),
     variant("aqueduct, Bytes", BULK, |_| streams(aqueduct::sharing(Config::new()))),
+    variant("aqueduct, BBR", BULK, |_| streams(aqueduct::copying(Config::new().with_congestion(Congestion::Bbr)))),
     variant("aqueduct, one socket", SHARED, |_| streams(aqueduct::on_one_socket(Config::new())?)),
     variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)),
     variant("quinn, one thread", SHORT, |at| streams(quic::Quic::on_one_thread(at)?)),
