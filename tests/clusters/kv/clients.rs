@@ -160,3 +160,17 @@ async fn a_call_ends_when_its_time_is_over() {
         "{put:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn who_asks_silent_nodes_for_the_members_ends_at_his_timeout() {
+    let silent = [(); 8].map(|()| std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
+    let seeds = silent.iter().map(|it| it.local_addr().unwrap().to_string());
+    let mut config = ClientConfig::new(CLUSTER);
+    config.timeout = config.attempt * 5 / 2;
+    let client = KvClient::without_session(seeds.collect(), config).unwrap();
+    let synced = client.sync_members().await;
+    assert!(
+        matches!(synced, Err(KvError::Unavailable { tried: 3, .. })),
+        "{synced:?}"
+    );
+}

@@ -24,6 +24,10 @@ impl Addresses {
         self.turns.front().cloned()
     }
 
+    pub(super) fn all(&self) -> Vec<String> {
+        self.turns.clone().into()
+    }
+
     pub(super) fn others(&self, than: &str) -> Vec<String> {
         let others = self.turns.iter().filter(|address| *address != than);
         others.cloned().collect()

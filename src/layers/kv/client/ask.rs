@@ -192,16 +192,23 @@ impl Nodes {
 
     /// Asks one after the other who the members are, until one answers that leads: any other may have left long ago.
     pub(super) async fn sync_members(&self) -> Result<(), KvError> {
-        let (tried, why) = (0, NOBODY.to_owned());
-        let mut outcome = Err(KvError::Unavailable { tried, why });
-        let all = self.shared.known().addresses.others("");
+        let wait = self.shared.wait(self.shared.config.attempt);
+        let (mut tried, mut outcome) = (0, Err(NOBODY.to_owned()));
+        let all = self.shared.known().addresses.all();
         for address in all {
-            match self.ask_only(&address, STATUS).await {
-                Ok(status) if self.learn(&status) => return Ok(()),
-                asked => outcome = outcome.or(asked.map(drop)),
+            if self.shared.clock.now() >= wait.end {
+                break;
+            }
+            tried += 1;
+            let asked = self.ask_one(&address, STATUS, Bytes::new(), Who::Any, wait);
+            match asked.await {
+                Ok(Ok(status)) if self.learn(&status) => return Ok(()),
+                Ok(Ok(_)) => outcome = Ok(()),
+                Ok(Err(error)) => return Err(error),
+                Err(failed) => outcome = outcome.or(Err(failed.why)),
             }
         }
-        outcome
+        outcome.map_err(|why| KvError::Unavailable { tried, why })
     }
 
     /// Takes note of the members that a node names. Whether it leads: only then it is believed that there are no others.
