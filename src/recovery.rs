@@ -57,7 +57,7 @@ const PACED_RTT_MIN: Duration = Duration::from_micros(250);
 const FIRST_FLIGHTS: u64 = 64 << 10;
 /// So many times as fast: what bounds them is the window and the answers to the flight before.
 const FIRST_GAIN: u64 = 2;
-/// If no more than so much is left to send then, nothing is spread, as in a kernel without pacing: the answers to one flight
+/// If no more than so much is left to send or in flight then, nothing is spread, as in a kernel without pacing: the answers to one flight
 /// set the pace of the next, and no later one has to bear the queue.
 const SHORT: u64 = 128 << 10;
 /// A pause that ends the trust in the window, unless the probe timeout is longer.

@@ -70,7 +70,8 @@ impl From<CloseError> for io::Error {
 }
 
 impl Stream {
-    /// Waits until everything written so far is delivered, for at most `timeout`.
+    /// Waits until everything written so far is delivered, for at most `timeout`. The peer may hold the acknowledgement
+    /// of a short message back for its `max_ack_delay`, to send it with an answer.
     ///
     /// # Errors
     /// `TimedOut` if it is not; the connection's own error, without taking it, if it failed first;
