@@ -67,6 +67,8 @@ pub struct Cubic {
     hystart: Option<Box<HyStart>>,
     rounds: Rounds,
     flight: Flight,
+    /// The path's round trip without a queue; `None` before the first one is measured.
+    min_rtt: Option<Duration>,
     /// What a reduction changed, as long as it may prove to be wrong.
     before: Option<Box<Target>>,
 }
@@ -111,6 +113,7 @@ impl Cubic {
             hystart: None,
             rounds: Rounds::default(),
             flight: Flight::default(),
+            min_rtt: None,
             before: None,
         }
     }
@@ -226,6 +229,9 @@ impl Controller for Cubic {
     }
 
     fn on_ack(&mut self, sample: &AckSample) {
+        if sample.rtt.is_some() {
+            self.min_rtt = Some(sample.min_rtt);
+        }
         let begins_round = self.rounds.begins(sample);
         if begins_round {
             self.flight.on_round(sample);
@@ -306,8 +312,12 @@ impl Controller for Cubic {
         self.target.ssthresh
     }
 
+    /// Time in a queue does not slow the pace, up to that of slow start. A flow that is smoother than its acknowledgements slips
+    /// through a full queue, and leaves the losses to those that are not paced: it took 0.6 of a path beside the kernel's CUBIC.
     fn pacing_rate(&self, srtt: Duration) -> u64 {
-        window::pacing_rate(self.cwnd(), self.is_slow_start(), srtt)
+        let unqueued = self.min_rtt.map_or(srtt, |min_rtt| min_rtt.min(srtt));
+        let doubles = self.is_slow_start() || unqueued < srtt / 8 * 5;
+        window::pacing_rate(self.cwnd(), doubles, if doubles { srtt } else { unqueued })
     }
 
     fn state(&self) -> &'static str {

@@ -497,6 +497,15 @@ fn the_pacing_rate_is_two_windows_a_round_trip_and_later_five_quarters() {
 }
 
 #[test]
+fn a_queue_slows_the_pace_only_where_it_would_be_more_than_two_windows() {
+    let mut flow = Flow::after_loss_at(100, RTT);
+    flow.round();
+    let pace = |srtt| flow.cubic.pacing_rate(srtt);
+    assert_eq!(pace(RTT * 3 / 2), pace(RTT));
+    assert_eq!(pace(RTT * 4), flow.cwnd() * 5, "two windows in 400 ms");
+}
+
+#[test]
 fn another_mtu_leaves_the_bytes_of_the_window() {
     let mut cubic = Flow::after_loss_at(20, RTT).cubic;
     for (mtu, window) in [(9_000, 18_000), (65_487, 130_974), (1_200, 130_974)] {
