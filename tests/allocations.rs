@@ -33,13 +33,13 @@ fn is_pattern(pattern: &[u8], from: usize, bytes: &[u8]) -> bool {
     bytes == &pattern[start..start + bytes.len()]
 }
 
-fn send(mut client: Stream, stop: &AtomicBool) {
+fn send(mut writer: Stream, stop: &AtomicBool) {
     let mut pattern = vec![0; 64 * 1_024 + 251];
     fill(&mut pattern, 0);
     let mut at = 0_usize;
     while !stop.load(Ordering::Relaxed) {
         let start = at % 251;
-        client
+        writer
             .write_all(&pattern[start..start + 64 * 1_024])
             .expect("open");
         at += 64 * 1_024;
@@ -47,11 +47,11 @@ fn send(mut client: Stream, stop: &AtomicBool) {
 }
 
 /// How many allocations a flow makes, in all threads.
-fn allocations(server: &mut Stream, pattern: &[u8], space: &mut [u8], at: &mut usize) -> usize {
+fn allocations(reader: &mut Stream, pattern: &[u8], space: &mut [u8], at: &mut usize) -> usize {
     let region = Region::new(COUNTED);
     let end = *at + FLOW;
     while *at < end {
-        let len = server.read(space).expect("open");
+        let len = reader.read(space).expect("open");
         assert!(is_pattern(pattern, *at, &space[..len]), "other bytes");
         *at += len;
     }
@@ -61,24 +61,36 @@ fn allocations(server: &mut Stream, pattern: &[u8], space: &mut [u8], at: &mut u
 
 #[test]
 fn a_steady_stream_allocates_nothing() {
-    let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    let address = listener.local_addr().expect("bound");
-    let client = Stream::connect(address).expect("a listener");
-    let (mut server, _) = listener.accept().expect("a client");
+    // A server's datagrams need notes that a client's do not: from which of its addresses they come, for one.
+    for ip in [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED] {
+        let listener = Listener::bind((ip, 0)).expect("a free port");
+        let port = listener.local_addr().expect("bound").port();
+        let open = || {
+            let client = Stream::connect((Ipv4Addr::LOCALHOST, port)).expect("a listener");
+            (client, listener.accept().expect("a client").0)
+        };
+        let (client, server) = open();
+        becomes_steady(client, server);
+        let (client, server) = open();
+        becomes_steady(server, client);
+    }
+}
+
+fn becomes_steady(writer: Stream, mut reader: Stream) {
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
-        scope.spawn(|| send(client, &stop));
+        scope.spawn(|| send(writer, &stop));
         let mut pattern = vec![0; 256 * 1_024 + 251];
         fill(&mut pattern, 0);
         let (mut space, mut at) = (vec![0; 256 * 1_024], 0);
         let mut counts = Vec::with_capacity(FLOWS_MAX);
         let steady = (0..FLOWS_MAX).any(|_| {
-            let count = allocations(&mut server, &pattern, &mut space, &mut at);
+            let count = allocations(&mut reader, &pattern, &mut space, &mut at);
             counts.push(count);
             count == 0
         });
         stop.store(true, Ordering::Relaxed);
-        while server.read(&mut space).expect("open") > 0 {}
+        while reader.read(&mut space).expect("open") > 0 {}
         println!("allocations in each {} MiB: {counts:?}", FLOW / MIB);
         assert!(steady, "allocations in each {} MiB: {counts:?}", FLOW / MIB);
     });

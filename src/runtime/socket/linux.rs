@@ -6,13 +6,14 @@
 //! two IPv6 sockets to find out what the kernel can do, each time, which costs ten times as much as
 //! opening the socket itself (the kernel patches its code when the first GRO socket of a family comes).
 
+mod headers;
+mod marking;
 mod send;
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
 
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
@@ -29,6 +30,7 @@ use rustix::net::sockopt::{
 };
 use socket2::SockRef;
 
+use self::marking::Marking;
 use super::{IcmpReport, SocketOptions, Train, open_plain};
 use crate::connection::IcmpError;
 use crate::runtime::slabs::Slabs;
@@ -40,10 +42,9 @@ pub(crate) struct Socket {
     pub(super) io: std::net::UdpSocket,
     v4: bool,
     connected: bool,
-    /// The ECN bits of all that leaves, unless a datagram brings its own.
-    tos: AtomicU8,
-    /// Messages with other bits since the last one with these.
-    strays: AtomicU8,
+    /// The one address at which strangers reach it, if it has but one: the kernel need not tell it with each datagram.
+    sole_ip: Option<IpAddr>,
+    marking: Marking,
 }
 
 /// Memory to receive into; one serves any number of sockets.
@@ -85,20 +86,22 @@ impl Socket {
         let io = open_plain(options)?;
         let v4 = options.bind.is_ipv4();
         let connected = options.peer.is_some();
+        let is_any = options.bind.ip().to_canonical().is_unspecified();
+        let sole_ip = (!connected && !is_any).then(|| options.bind.ip());
         // Sent datagrams are never cut to pieces on the way, and none is refused because of an estimate.
         set_ip_mtu_discover(&io, Ipv4PathMtuDiscovery::PROBE)?;
         if !v4 {
             set_ipv6_mtu_discover(&io, Ipv6PathMtuDiscovery::PROBE)?;
         }
-        for errno in wishes(&io, v4, connected).into_iter().flatten() {
+        for errno in wishes(&io, v4, is_any && !connected).into_iter().flatten() {
             tracing::debug!(%errno, "a socket option is not supported");
         }
         Ok(Socket {
             io,
             v4,
             connected,
-            tos: AtomicU8::new(ecn_bits(None)),
-            strays: AtomicU8::new(0),
+            sole_ip,
+            marking: Marking::default(),
         })
     }
 
@@ -143,7 +146,7 @@ impl Socket {
         let mut train = Train {
             meta: Meta {
                 from,
-                to_ip: None,
+                to_ip: self.sole_ip,
                 ecn: None,
             },
             len: message.bytes,
@@ -183,14 +186,14 @@ impl Socket {
 
 /// Sets the options without which a socket works all the same, only worse: batches arrive one by one, a
 /// peer that is gone is found out by a timeout, drops are not counted. What the kernel refused.
-fn wishes(io: &std::net::UdpSocket, v4: bool, connected: bool) -> [Option<Errno>; 6] {
+fn wishes(io: &std::net::UdpSocket, v4: bool, has_many_ips: bool) -> [Option<Errno>; 6] {
     // IPv6 sockets may carry IPv4 too, and then get its marks.
     let (mut ecn, mut errors, mut addresses) = (Ok(()), Ok(()), Ok(()));
     if !v4 {
         ecn = setsockopt(io, Ipv6RecvTClass, &true);
         errors = setsockopt(io, Ipv6RecvErr, &true);
     }
-    if !connected {
+    if has_many_ips {
         addresses = if v4 {
             setsockopt(io, Ipv4PacketInfo, &true)
         } else {

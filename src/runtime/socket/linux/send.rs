@@ -1,25 +1,19 @@
 //! Sending on Linux: each message by the cheapest call that can say what it needs.
 
-use std::cell::RefCell;
 use std::io::IoSlice;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
-use std::sync::atomic::Ordering;
 
 use nix::errno::Errno;
-use nix::sys::socket::{
-    ControlMessage, MsgFlags, MultiHeaders, SockaddrStorage, sendmmsg, sendmsg,
-};
-use nix::{cmsg_space, libc};
+use nix::libc;
+use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmmsg, sendmsg};
 use rustix::net::SendFlags;
 use rustix::net::sockopt::{set_ip_tos, set_ipv6_tclass};
 
 use super::super::{SendFailure, is_ipv4};
+use super::headers::with_header;
 use super::{Socket, ecn_bits};
 use crate::wire::Transmit;
-
-/// Messages in a row with other ECN bits than the socket's, after which it takes theirs.
-const STRAYS_MAX: u8 = 3;
 
 impl Socket {
     /// Sends datagrams of `segment` bytes each, but the last, in one call.
@@ -54,7 +48,8 @@ impl Socket {
     ) -> Result<(), Errno> {
         let mut notes = [segment.map(ControlMessage::UdpGsoSegments), None, None];
         let (tos, class) = (ecn_bits(to.ecn), i32::from(ecn_bits(to.ecn)));
-        if self.needs_tos(tos) {
+        let own = self.marking.hold(tos, || self.set_tos(tos));
+        if *own != tos {
             notes[1] = Some(if is_ipv4(&to.to) {
                 ControlMessage::Ipv4Tos(&tos)
             } else {
@@ -66,31 +61,8 @@ impl Socket {
         self.send_message(&to.to, slices, notes)
     }
 
-    /// Whether datagrams with these ECN bits must bring them along.
-    ///
-    /// On the socket of one stream a mark beside the datagram makes the kernel look up the route again (2.9 µs
-    /// for a small one instead of 2.5), so the socket's own bits follow the stream; but not for a bare ACK now
-    /// and then. On a shared socket streams with and without a mark take turns, on any thread, and the route
-    /// is looked up anyway: there the mark beside the datagram costs 0.1 µs for each call.
-    fn needs_tos(&self, tos: u8) -> bool {
-        if !self.connected {
-            return tos != 0;
-        }
-        if self.tos.load(Ordering::Relaxed) == tos {
-            self.strays.store(0, Ordering::Relaxed);
-            return false;
-        }
-        if self.strays.fetch_add(1, Ordering::Relaxed) < STRAYS_MAX {
-            return true;
-        }
-        self.set_tos(tos);
-        false
-    }
-
     /// Marks all that leaves from now on. If that fails nothing is marked, as the peer's counts will tell.
     fn set_tos(&self, tos: u8) {
-        self.strays.store(0, Ordering::Relaxed);
-        self.tos.store(tos, Ordering::Relaxed);
         let set = set_ip_tos(&self.io, tos).and_then(|()| match self.v4 {
             true => Ok(()),
             false => set_ipv6_tclass(&self.io, tos.into()),
@@ -110,44 +82,6 @@ impl Socket {
             .map_err(|errno| Errno::from_raw(errno.raw_os_error()))
     }
 
-    /// Sends a batch without other notes.
-    fn send_segments(
-        &self,
-        to: Option<SockaddrStorage>,
-        bytes: &[u8],
-        segment: &u16,
-    ) -> Result<(), Errno> {
-        // Where a thread ends its header is gone, and what the exit of the process drains is still to be sent.
-        let sent = SEGMENTED
-            .try_with(|headers| self.send_with(&mut headers.borrow_mut(), to, bytes, segment));
-        sent.unwrap_or_else(|_| self.send_with(&mut segmented(), to, bytes, segment))
-    }
-
-    fn send_with(
-        &self,
-        headers: &mut MultiHeaders<SockaddrStorage>,
-        to: Option<SockaddrStorage>,
-        bytes: &[u8],
-        segment: &u16,
-    ) -> Result<(), Errno> {
-        let slices = [[IoSlice::new(bytes)]];
-        let notes = [ControlMessage::UdpGsoSegments(segment)];
-        loop {
-            let sent = sendmmsg(
-                self.io.as_raw_fd(),
-                headers,
-                &slices,
-                [to],
-                notes,
-                MsgFlags::MSG_DONTWAIT,
-            );
-            match sent {
-                Err(Errno::EINTR) => {}
-                sent => return sent.map(drop),
-            }
-        }
-    }
-
     fn send_message(
         &self,
         to: &SocketAddr,
@@ -158,40 +92,25 @@ impl Socket {
             return self.send_plain(to, bytes);
         }
         let address = (!self.connected).then(|| SockaddrStorage::from(*to));
-        if let ([bytes], [Some(ControlMessage::UdpGsoSegments(segment)), None, None]) =
-            (slices, &notes)
-        {
-            return self.send_segments(address, bytes, segment);
-        }
         let (mut used, mut count) = ([ControlMessage::UdpGsoSegments(&0); 3], 0);
         for note in notes.into_iter().flatten() {
             used[count] = note;
             count += 1;
         }
+        let (fd, notes, flags) = (self.io.as_raw_fd(), &used[..count], MsgFlags::MSG_DONTWAIT);
         loop {
-            let sent = sendmsg(
-                self.io.as_raw_fd(),
-                slices,
-                &used[..count],
-                MsgFlags::MSG_DONTWAIT,
-                address.as_ref(),
-            );
+            let sent = match notes {
+                [] => sendmsg(fd, slices, notes, flags, address.as_ref()).map(drop),
+                _ => with_header(notes, |header| {
+                    sendmmsg(fd, header, &[slices], [address], notes, flags).map(drop)
+                }),
+            };
             match sent {
                 Err(Errno::EINTR) => {}
-                sent => return sent.map(drop),
+                sent => return sent,
             }
         }
     }
-}
-
-thread_local! {
-    /// The header of a batch that has no other note than the size of its segments: the batch allocates nothing.
-    static SEGMENTED: RefCell<MultiHeaders<SockaddrStorage>> =
-        RefCell::new(segmented());
-}
-
-fn segmented() -> MultiHeaders<SockaddrStorage> {
-    MultiHeaders::preallocate(1, Some(cmsg_space!(u16)))
 }
 
 /// The local address that a datagram shall come from, as the kernel wants it.
