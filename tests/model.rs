@@ -231,6 +231,23 @@ fn one_thread_waits_for_two_sockets_in_turn() {
 }
 
 #[test]
+fn a_reader_who_comes_late_takes_nobodys_wake_up() {
+    explored(|| {
+        let (listener, address) = listener(&with(BusyPoll::Off));
+        let client = Stream::connect(address).expect("it answers");
+        let (mut server, _) = listener.accept().expect("it comes");
+        let readers = [(); 3].map(|()| {
+            let mut reading = client.try_clone().expect("a handle");
+            spawn(move || receive(&mut reading, b"x"))
+        });
+        server.write_all(b"x").expect("open");
+        server.write_all(b"xx").expect("open");
+        readers.into_iter().for_each(|reader| reader.join());
+        drop((client, server, listener));
+    });
+}
+
+#[test]
 fn a_shutdown_by_another_thread_ends_a_wait() {
     // Of reading alone no packet tells: nothing comes back that would end the wait in its stead.
     for how in [Shutdown::Both, Shutdown::Read] {

@@ -9,17 +9,18 @@ const KEPT_MAX: usize = 4;
 
 /// A pool of batches.
 #[derive(Debug, Default)]
-pub(crate) struct Batches(Mutex<Vec<Batch>>);
+#[expect(clippy::vec_box, reason = "they change hands at every drain")]
+pub(crate) struct Batches(Mutex<Vec<Box<Batch>>>);
 
 impl Batches {
     /// An empty batch.
-    pub(crate) fn take(&self) -> Batch {
+    pub(crate) fn take(&self) -> Box<Batch> {
         let kept = lock(&self.0).pop();
-        kept.unwrap_or_else(Batch::gathered)
+        kept.unwrap_or_else(|| Box::new(Batch::gathered()))
     }
 
     /// Takes a batch back.
-    pub(crate) fn give(&self, mut batch: Batch) {
+    pub(crate) fn give(&self, mut batch: Box<Batch>) {
         batch.clear();
         let mut kept = lock(&self.0);
         if kept.len() < KEPT_MAX {

@@ -2,12 +2,15 @@
 //!
 //! A wake-up of nobody costs nothing: waiters are counted, and the count changes only under the mutex
 //! that also guards what they wait for.
+//!
+//! Where a thousand threads sleep, a wake-up walks past scores of them in the kernel's table, and to its end unless it asks for one
+//! thread and finds it. So a [`Call`] is for those alone who were not called yet, and for one where there is one.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use super::clock;
-use super::platform::{AtomicUsize, Condvar, MutexGuard};
+use super::platform::{AtomicBool, AtomicUsize, Condvar, MutexGuard};
 #[cfg(feature = "_tasks")]
 use super::tasks::Tasks;
 use crate::time::Time;
@@ -17,6 +20,10 @@ use crate::time::Time;
 pub(crate) struct Waiters {
     condvar: Condvar,
     count: AtomicUsize,
+    /// A thread has begun to wait since the latest call.
+    is_uncalled: AtomicBool,
+    /// Two threads have waited at once, at some time.
+    is_shared: AtomicBool,
     /// Entered under the same mutex that a thread lets go of to wait.
     #[cfg(feature = "_tasks")]
     pub(crate) tasks: Tasks,
@@ -31,7 +38,10 @@ impl Waiters {
         guard: MutexGuard<'m, T>,
         deadline: Option<Time>,
     ) -> (MutexGuard<'m, T>, bool) {
-        self.count.fetch_add(1, Ordering::Relaxed);
+        if self.count.fetch_add(1, Ordering::Relaxed) > 0 {
+            self.is_shared.store(true, Ordering::SeqCst);
+        }
+        self.is_uncalled.store(true, Ordering::Relaxed);
         let woken = match deadline {
             None => (
                 self.condvar
@@ -76,7 +86,9 @@ impl Waiters {
 
     /// Wakes everybody who waits.
     pub(crate) fn wake(&self) {
-        self.wake_threads();
+        if self.any_thread() {
+            self.condvar.notify_all();
+        }
         #[cfg(feature = "_tasks")]
         self.tasks.wake();
     }
@@ -90,10 +102,54 @@ impl Waiters {
         self.tasks.wake();
     }
 
-    /// Wakes the threads that wait, and no task.
-    pub(crate) fn wake_threads(&self) {
-        if self.any_thread() {
+    /// Calls the threads that wait, and no task. Under the mutex.
+    pub(crate) fn call_threads(&self) -> Call<'_> {
+        let is_due = self.any_thread() && self.is_uncalled.swap(false, Ordering::Relaxed);
+        Call {
+            threads: is_due.then_some(self),
+            #[cfg(feature = "_tasks")]
+            tasks: None,
+        }
+    }
+
+    /// Calls everybody who waits. Under the mutex.
+    pub(crate) fn call(&self) -> Call<'_> {
+        Call {
+            #[cfg(feature = "_tasks")]
+            tasks: Some(&self.tasks),
+            ..self.call_threads()
+        }
+    }
+
+    fn notify(&self) {
+        let is_shared = || self.is_shared.load(Ordering::SeqCst);
+        if !is_shared() {
+            self.condvar.notify_one();
+        }
+        // Asked again: a second thread may have come, and taken the wake-up of the first.
+        if is_shared() {
             self.condvar.notify_all();
+        }
+    }
+}
+
+/// Who is to be woken once the mutex is let go: they need it at once.
+#[must_use = "nobody else will wake them"]
+#[derive(Debug)]
+pub(crate) struct Call<'w> {
+    threads: Option<&'w Waiters>,
+    #[cfg(feature = "_tasks")]
+    tasks: Option<&'w Tasks>,
+}
+
+impl Call<'_> {
+    pub(crate) fn wake(self) {
+        if let Some(threads) = self.threads {
+            threads.notify();
+        }
+        #[cfg(feature = "_tasks")]
+        if let Some(tasks) = self.tasks {
+            tasks.wake();
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::super::crossing::Traffic;
 use super::super::platform::MutexGuard;
 use super::super::port::Sent;
+use super::super::waiters::Call;
 use super::{Cell, CellState};
 use crate::connection::{Connection, Event, Farewell};
 use crate::time::{Deadline, Time, Timer};
@@ -81,34 +82,33 @@ impl Cell {
             state.connection.handle_timeout(now);
         };
         state.touched = news.more;
-        let has_room = news.delivered && !state.connection.is_crowded();
+        let is_crowded = state.connection.is_crowded();
         state.write_trace();
         self.move_deadline(&mut state, due, &mut news);
-        // Waiters are counted under the lock, and woken after it: they need it at once.
-        let readers = news.readers && self.readers.any();
-        let writers = news.writers && self.writers.any();
+        let calls = self.calls(&news, is_crowded);
         let told = news.readers || news.writers || news.delivered;
         news.wake_loop |= told && state.is_led_by_another();
         drop(state);
         self.shard.batches.give(batch);
-        if readers {
-            self.readers.wake();
-        }
-        if writers {
-            self.writers.wake();
-        } else if has_room {
-            // Writers, too, though there may be little room: to wake them for a third of the buffer alone spares wake-ups, but over
-            // loopback a bulk transfer lost a sixth of its rate by it.
-            self.writers.wake_threads();
-        }
-        if news.delivered {
-            self.watchers.wake();
-        }
+        calls.into_iter().flatten().for_each(Call::wake);
         if news.wake_loop {
             self.shard.mailbox.wake();
         }
         self.shard.settle(self, now, &news);
         news.more
+    }
+
+    /// Whom the news concern.
+    fn calls(&self, news: &News, is_crowded: bool) -> [Option<Call<'_>>; 3] {
+        let writers = match news.writers {
+            true => Some(self.writers.call()),
+            // Though there may be little room: to wake them for a third of the buffer alone spares wake-ups, but over
+            // loopback a bulk transfer lost a sixth of its rate by it.
+            false => (news.delivered && !is_crowded).then(|| self.writers.call_threads()),
+        };
+        let readers = news.readers.then(|| self.readers.call());
+        let watchers = news.delivered.then(|| self.watchers.call());
+        [readers, writers, watchers]
     }
 
     /// Sends until there is nothing more to send, or `quantum` bytes have left; whether it was the latter.
