@@ -110,6 +110,8 @@ pub struct Recovery {
     reduction: Option<Reduction>,
     /// The latest acknowledgement came before a timeout had asked for it.
     has_clock: bool,
+    /// The present path is known to be short, whatever its round trips take.
+    is_near: bool,
     skips: Skips,
     mtu: u16,
     max_ack_delay: Duration,
@@ -163,6 +165,7 @@ impl Recovery {
             episode: Episode::none(first),
             reduction: None,
             has_clock: true,
+            is_near: false,
             skips: Skips::new(setup.seed, first, window),
             mtu,
             max_ack_delay: Duration::ZERO,
@@ -191,6 +194,17 @@ impl Recovery {
     pub fn on_handshake_rtt(&mut self, rtt: Duration) {
         self.sample_rtt(rtt, Duration::ZERO);
         self.repace(Time::ZERO);
+    }
+
+    /// The present path is short, whatever its round trips take: nothing is paced.
+    pub(crate) fn set_near(&mut self, now: Time) {
+        if !std::mem::replace(&mut self.is_near, true) {
+            self.repace(now);
+        }
+    }
+
+    pub(crate) fn is_near(&self) -> bool {
+        self.is_near
     }
 
     /// The peer's longest acknowledgement delay.
@@ -464,6 +478,7 @@ impl Recovery {
     fn restart_congestion(&mut self, mtu: u16) {
         self.mtu = mtu;
         self.setup.mtu = mtu;
+        self.is_near = false;
         self.controller = Algorithm::new(&self.choice, self.setup);
         self.pacer = Pacer::new(mtu).with_burst_max(self.setup.max_burst_segments);
         self.delivery = Delivery::default();
@@ -482,7 +497,7 @@ impl Recovery {
 
     fn repace(&mut self, now: Time) {
         let is_paced = self.rtt.srtt().is_some_and(|srtt| srtt >= PACED_RTT_MIN);
-        let spreading = self.rtt.spreading().filter(|_| is_paced);
+        let spreading = self.rtt.spreading().filter(|_| is_paced && !self.is_near);
         let gain = if self.is_beginning() { FIRST_GAIN } else { 1 };
         let rate = spreading.map_or(0, |rtt| {
             self.controller.pacing_rate(rtt).saturating_mul(gain)

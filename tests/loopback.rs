@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, UdpSocket};
-use std::sync::mpsc;
+use std::sync::{Barrier, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -131,6 +131,42 @@ fn both_directions_and_many_streams_at_once() {
         shared.wait_idle(PATIENCE),
         "the endpoint's streams are over"
     );
+}
+
+#[test]
+fn streams_that_take_turns_all_arrive_beside_some_that_nobody_reads() {
+    const STREAMS: u64 = 64;
+    const BYTES: usize = 2 << 20;
+    let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    // Its streams take the peer's buffer to be as small as their own, which a few of them fill.
+    let small = EndpointConfig::new().with_socket_buffer(256 << 10);
+    let clients = Endpoint::builder().endpoint_config(small);
+    let clients = clients.bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let receive = |(number, mut server): (u64, Stream)| {
+        let mut all = Vec::new();
+        server.set_read_timeout(Some(PATIENCE)).unwrap();
+        server.read_to_end(&mut all).unwrap();
+        assert!(all == pattern(number << 32, BYTES), "stream {number}");
+    };
+    let start = &Barrier::new(STREAMS as usize);
+    thread::scope(|scope| {
+        let servers = (0..STREAMS).map(|number| {
+            let mut client = clients.connect(listener.local_addr().unwrap()).unwrap();
+            scope.spawn(move || {
+                let data = pattern(number << 32, BYTES);
+                start.wait();
+                client.write_all(&data).unwrap();
+            });
+            (number, listener.accept().unwrap().0)
+        });
+        let (late, prompt): (Vec<_>, Vec<_>) = servers.partition(|(number, _)| number % 4 == 0);
+        thread::scope(|readers| {
+            for server in prompt {
+                readers.spawn(|| receive(server));
+            }
+        });
+        late.into_iter().for_each(receive);
+    });
 }
 
 #[test]

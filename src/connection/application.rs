@@ -284,10 +284,15 @@ impl Connection {
         self.writer_waits = true;
     }
 
-    /// Whether a writer should try: room for a third of the buffer, as in the kernel, or an end.
+    /// Whether a writer should try: room for a third of the buffer, as in the kernel, or an end. In a crowd he is
+    /// woken once for each turn.
     pub fn is_writable(&self) -> bool {
         let open = self.phase == Phase::Open && !self.lacks_memory;
-        let room = open && self.send.free() >= self.send.capacity() / 3;
+        let wanted = match self.is_crowded {
+            true => self.send.capacity() / 4 * 3,
+            false => self.send.capacity() / 3,
+        };
+        let room = open && self.send.free() >= wanted;
         room || self.failed || self.send_half.is_shut()
     }
 }

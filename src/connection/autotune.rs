@@ -42,8 +42,9 @@ const LOCAL_WINDOW_MAX: u64 = 1 << 20;
 /// it is sent costs more than a writer who waits (loopback, processor seconds for 1 GiB: 1.69 without a limit, 1.45 with
 /// 1 MiB, measured).
 const LOCAL_SEND_MAX: usize = 1 << 20;
-/// The send buffer while streams take turns (`crowd.rs`): what leaves in one of them.
-const CROWDED_SEND_MAX: usize = 256 << 10;
+/// The send buffer while streams take turns (`crowd.rs`): what leaves in one of them, and a rest that is more than a message.
+/// A buffer that runs empty gives its memory back, and has to ask for it again.
+const CROWDED_SEND_MAX: usize = (256 + 8) << 10;
 /// A round on a local path, at the least: the round trip of a handshake says nothing of one whose ends are busy.
 const LOCAL_ROUND: Duration = Duration::from_millis(1);
 /// Rounds in a row in which large packets came, until the window grows on a local path. A wide window makes small
@@ -256,10 +257,10 @@ impl Connection {
         self.is_loopback() || self.is_near()
     }
 
-    /// Whether it answers as quickly as one on this machine does.
-    pub(super) fn is_near(&self) -> bool {
+    /// Whether it answers as quickly as one on this machine does: within 250 µs, once at least.
+    pub fn is_near(&self) -> bool {
         let min_rtt = self.recovery.rtt().min_rtt();
-        min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)
+        self.recovery.is_near() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)
     }
 
     fn is_loopback(&self) -> bool {

@@ -15,16 +15,17 @@ pub enum Crowd {
     None,
     /// They wait, but this one has a short message at most, which passes them.
     Pass,
-    /// They wait, and it is this one's turn: the end of what it sends asks to be acknowledged at once.
+    /// They wait, and it is this one's turn.
     Turn,
+    /// The same for one more batch, whose end asks to be acknowledged at once, and tells the peer not to expect more.
+    Last,
     /// It waits. Only what was never sent does: repairs, acknowledgements and the end do not.
     Wait,
 }
 
 impl Crowd {
-    /// Whether what is sent now may be the last for a while.
-    pub(super) fn takes_turns(self) -> bool {
-        matches!(self, Crowd::Turn | Crowd::Wait)
+    fn takes_turns(self) -> bool {
+        matches!(self, Crowd::Turn | Crowd::Last | Crowd::Wait)
     }
 }
 
@@ -40,6 +41,12 @@ impl Connection {
             self.tune_send();
             self.pending.writable |= !is_crowded && self.writer_waits;
         }
+    }
+
+    /// Another connection has found the peer to be near ([`Connection::is_near`]). What this one measures beyond that is the
+    /// wait for a processor: no reason to pace, or to keep datagrams small (RFC 9040 s7).
+    pub fn set_near(&mut self) {
+        self.recovery.set_near(self.latest);
     }
 
     /// Whether its writer waits for others' turns rather than for the peer: then a little room is no reason to wake him.

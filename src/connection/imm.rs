@@ -37,7 +37,7 @@ const LOST_MAX: u64 = 1_000;
 /// What is sent, as far as the decision cares.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Leaving {
-    /// FIN, or the probe of a timeout.
+    /// FIN, the end of a turn, or the probe of a timeout.
     pub must: bool,
     /// Packets sent since the connection began, this one aside.
     pub sent: u64,

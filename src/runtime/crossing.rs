@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 
 use super::cell::Cell;
 use super::lock;
-use super::platform::{AtomicU64, AtomicUsize, Mutex};
+use super::platform::{AtomicBool, AtomicU64, AtomicUsize, Mutex};
 use crate::connection::Crowd;
 
 /// The least that may be under way, bytes: what a single stream may have in flight at first.
@@ -23,7 +23,8 @@ const ROOM_MIN: u64 = 256 << 10;
 
 /// New bytes after which a turn has no further batch, so that it has four: so much is worth a wake-up at the peer. What is
 /// sent again, or asks, is not counted.
-const BYTES_OF_A_TURN: u64 = 3 * (64 << 10);
+const BYTES_OF_A_TURN: u64 = 3 * BATCH + BATCH / 2;
+const BATCH: u64 = 64 << 10;
 /// Unsent bytes that never wait for others: a message does not stand behind flows.
 const MESSAGE_MAX: u64 = 4 << 10;
 
@@ -36,6 +37,8 @@ pub(crate) struct Crossing {
     waiting: Mutex<VecDeque<Weak<Cell>>>,
     /// How many wait; spares the lock where nobody does.
     queued: AtomicUsize,
+    /// One of the streams has found the peer to be near: it is no relay that holds packets back.
+    is_near: AtomicBool,
 }
 
 impl Crossing {
@@ -45,7 +48,17 @@ impl Crossing {
             in_flight: AtomicU64::new(0),
             waiting: Mutex::default(),
             queued: AtomicUsize::new(0),
+            is_near: AtomicBool::new(false),
         }
+    }
+
+    /// Whether the peer is near, as this stream has `found`, or any other.
+    pub(crate) fn is_near(&self, found: bool) -> bool {
+        let is_known = self.is_near.load(Ordering::Relaxed);
+        if found && !is_known {
+            self.is_near.store(true, Ordering::Relaxed);
+        }
+        found || is_known
     }
 
     /// Whether a stream with this much `traffic` may send its next batch. If not, it has its place in the queue.
@@ -65,8 +78,10 @@ impl Crossing {
         if unsent <= MESSAGE_MAX {
             return Crowd::Pass;
         }
-        if sent < passage.until {
-            return Crowd::Turn;
+        match passage.until.saturating_sub(sent) {
+            0 => {}
+            1..=BATCH => return Crowd::Last,
+            _ => return Crowd::Turn,
         }
         if !std::mem::replace(&mut passage.is_queued, true) {
             lock(&self.waiting).push_back(Arc::downgrade(cell));

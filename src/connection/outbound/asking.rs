@@ -1,17 +1,17 @@
 //! Whether a packet asks for its acknowledgement at once: what is known of it here, for `imm.rs` to decide.
 
-use crate::connection::Connection;
 use crate::connection::imm::Leaving;
+use crate::connection::{Connection, Crowd};
 
 impl Connection {
-    /// Whether the packet asks for an acknowledgement at once.
-    pub(super) fn wants_imm(&mut self, fin: bool, is_last_of_batch: bool) -> bool {
+    /// Whether the packet asks for an acknowledgement at once. `ends`: the stream, or a turn.
+    pub(super) fn wants_imm(&mut self, ends: bool, is_last_of_batch: bool) -> bool {
         let is_gathering = is_last_of_batch && self.gathers();
         let leaving = Leaving {
-            must: fin || self.is_probing_timeout(),
+            must: ends || self.is_probing_timeout(),
             is_first: !self.is_in_flight(),
             has_more: self.send.snd_nxt() < self.send.end(),
-            is_held_back: self.is_last_admitted() || self.crowd.takes_turns() || is_gathering,
+            is_held_back: self.is_last_admitted() || self.crowd == Crowd::Wait || is_gathering,
             ..self.midst()
         };
         self.imm.wants(leaving)

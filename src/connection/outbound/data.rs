@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use super::plan::Plan;
 use super::whole_room;
-use crate::connection::Connection;
 use crate::connection::lifecycle::SendHalf;
+use crate::connection::{Connection, Crowd};
 use crate::limits::DATAGRAM_MIN;
 use crate::recovery::Contents;
 use crate::time::Time;
@@ -53,11 +53,12 @@ impl Connection {
         packet.offset(range.start.get());
         let fin = self.fin_rides_on(&range);
         let is_repeated = plan != Plan::New && range.start < range.end;
-        let imm = self.wants_imm(fin, is_last_of_batch);
+        let ends_turn = self.crowd == Crowd::Last && is_last_of_batch;
+        let imm = self.wants_imm(fin || ends_turn, is_last_of_batch);
         let flags = Flags {
             fin,
             imm,
-            push: range.end == self.send.end() && !self.write_is_cut,
+            push: ends_turn || (range.end == self.send.end() && !self.write_is_cut),
             retransmitted: is_repeated,
         };
         packet.flags(flags);

@@ -71,7 +71,6 @@ impl Connection {
         }
         let (payload, size) = (u64::from(before.payload_len), self.datagram_size());
         let is_alike = payload + HEADER == u64::from(size)
-            && !self.crowd.takes_turns()
             && !self.datagrams.is_waiting()
             && !self.path.is_unproven();
         if !is_alike {

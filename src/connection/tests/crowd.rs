@@ -1,8 +1,8 @@
-//! The send buffer of a connection that takes turns with others.
+//! A connection that takes turns with others.
 
 use super::*;
 
-const TURN: usize = 256 << 10;
+const TURN: usize = (256 + 8) << 10;
 const BUFFER: usize = 1 << 20;
 
 fn is_told_to_write(connection: &mut Connection) -> bool {
@@ -17,7 +17,7 @@ fn a_crowd_leaves_a_writer_one_turn_and_its_end_the_rest() {
     assert!(!client.is_crowded(), "it never had to wait");
     client.set_crowd(Crowd::Wait);
     assert_eq!(client.write(&data), Ok(TURN));
-    for crowd in [Crowd::Turn, Crowd::Pass, Crowd::Wait] {
+    for crowd in [Crowd::Turn, Crowd::Last, Crowd::Pass, Crowd::Wait] {
         client.set_crowd(crowd);
         assert_eq!(client.write(&data[TURN..]), Err(WriteError::Blocked));
         assert!(!is_told_to_write(&mut client));
@@ -49,4 +49,44 @@ fn a_buffer_of_a_fixed_size_keeps_it() {
     let mut client = Pair::open(Config::new().with_send_buffer(BUFFER)).client;
     client.set_crowd(Crowd::Wait);
     assert_eq!(client.write(&bytes_of(1, 0, BUFFER)), Ok(BUFFER));
+}
+
+/// A pair past its slow start, whose client waits for its turn with a full buffer.
+fn waiting() -> Pair {
+    let mut pair = Pair::open(Config::new().with_receive_window(4 << 20));
+    assert_eq!(pair.client.write(&bytes_of(1, 0, BUFFER)), Ok(BUFFER));
+    pair.run_for(Duration::from_millis(500));
+    assert_eq!(read_all(pair.server()), bytes_of(1, 0, BUFFER));
+    pair.client.set_crowd(Crowd::Wait);
+    let more = bytes_of(1, BUFFER as u64, BUFFER);
+    assert_eq!(pair.client.write(&more), Ok(TURN));
+    pair
+}
+
+#[test]
+fn the_end_of_a_turn_alone_asks_for_its_acknowledgement_and_promises_no_more() {
+    let mut pair = waiting();
+    pair.client.set_near();
+    let mut flags = Vec::new();
+    for crowd in [Crowd::Turn, Crowd::Last, Crowd::Wait] {
+        let mut batch = Batch::new();
+        pair.client.set_crowd(crowd);
+        pair.client.poll_transmit(pair.now, &mut batch);
+        let packets = batch.datagrams().map(|bytes| decode(bytes).unwrap());
+        flags.extend(packets.map(|packet| (packet.flags.imm, packet.flags.push)));
+    }
+    assert_eq!(flags.len(), 2 * 44, "two whole batches");
+    assert_eq!(flags.pop(), Some((true, true)));
+    assert!(flags.iter().all(|flags| *flags == (false, false)));
+}
+
+#[test]
+fn what_others_know_to_be_near_is_not_paced_however_late_it_answers() {
+    let mut pair = waiting();
+    assert!(!pair.client.is_near() && pair.client.info(pair.now).pacing_rate > 0);
+    pair.client.set_near();
+    pair.client.set_crowd(Crowd::Turn);
+    pair.run_for(Duration::from_millis(200));
+    assert_eq!(read_all(pair.server()), bytes_of(1, BUFFER as u64, TURN));
+    assert!(pair.client.is_near() && pair.client.info(pair.now).pacing_rate == 0);
 }

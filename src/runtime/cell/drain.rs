@@ -183,6 +183,9 @@ impl Cell {
             };
             let crowd = crossing.admit(self, &mut state.passage, traffic);
             state.connection.set_crowd(crowd);
+            if crossing.is_near(state.connection.is_near()) && state.connection.is_crowded() {
+                state.connection.set_near();
+            }
         }
     }
 
