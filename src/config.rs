@@ -6,13 +6,13 @@
 
 mod busy_poll;
 mod endpoint;
+mod keepalive;
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 pub use busy_poll::BusyPoll;
 pub use endpoint::EndpointConfig;
+pub use keepalive::Keepalive;
 
 use crate::congestion::Congestion;
 use crate::limits::{BURST_SEGMENTS, DATAGRAM_MAX_V4, DATAGRAM_MIN};
@@ -58,34 +58,6 @@ const BURST_MIN: u16 = 2;
 const BUFFER_MIN: usize = 2 * DATAGRAM_MIN;
 /// The largest buffer or window, 1 GiB: the memory that a whole process should not exceed.
 const BUFFER_MAX: usize = 1 << 30;
-
-/// Keep-alive as `TCP_KEEPIDLE`, `TCP_KEEPINTVL` and `TCP_KEEPCNT` (RFC 1122 s4.2.3.6).
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Keepalive {
-    /// Silence after which the first probe is sent.
-    pub idle: Duration,
-    /// Time between probes.
-    pub interval: Duration,
-    /// Unanswered probes after which the connection ends with `TimedOut`.
-    pub count: u32,
-}
-
-impl Default for Keepalive {
-    /// Probes after 15 s of silence, 5 s apart; four unanswered ones end the connection.
-    fn default() -> Self {
-        Keepalive {
-            idle: Duration::from_secs(15),
-            interval: Duration::from_secs(5),
-            count: 4,
-        }
-    }
-}
-
-impl Keepalive {
-    fn is_valid(&self) -> bool {
-        is_timeout(self.idle) && is_timeout(self.interval) && self.count > 0
-    }
-}
 
 fn is_timeout(duration: Duration) -> bool {
     (TIMEOUT_MIN..=TIMEOUT_MAX).contains(&duration)

@@ -2,6 +2,7 @@
 //! counts, never the stream's contents (RFC 9002; docs/ARCHITECTURE.md, "Walk 2: a loss").
 
 mod acknowledgement;
+mod admission;
 mod answer;
 mod delivery;
 mod detection;
@@ -27,7 +28,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::congestion::{Algorithm, Congestion, Controller, Sent, Setup};
-use crate::limits::BURST_SEGMENTS;
 use crate::time::Time;
 use crate::trace::Log;
 use crate::wire::{Ecn, PacketNumber};
@@ -50,16 +50,6 @@ pub use report::{
 pub use rtt::{GRANULARITY, INITIAL_RTT, RttEstimator};
 pub use sent_packets::{Oldest, Resolved, SentPackets, Snapshot};
 
-/// Below this round trip nothing is paced: a timer would cost more than it spreads.
-const PACED_RTT_MIN: Duration = Duration::from_micros(250);
-/// Until a path has delivered so many bytes its first flights leave faster than the controller says: no rate is known yet,
-/// and a short transfer is nothing but first flights. Spread over half the round trip each would be as late as that.
-const FIRST_FLIGHTS: u64 = 64 << 10;
-/// So many times as fast: what bounds them is the window and the answers to the flight before.
-const FIRST_GAIN: u64 = 2;
-/// If no more than so much is left to send or in flight then, nothing is spread, as in a kernel without pacing: the answers to one flight
-/// set the pace of the next, and no later one has to bear the queue.
-const SHORT: u64 = 128 << 10;
 /// A pause that ends the trust in the window, unless the probe timeout is longer.
 const IDLE_MIN: Duration = Duration::from_secs(1);
 
@@ -196,17 +186,6 @@ impl Recovery {
         self.repace(Time::ZERO);
     }
 
-    /// The present path is short, whatever its round trips take: nothing is paced.
-    pub(crate) fn set_near(&mut self, now: Time) {
-        if !std::mem::replace(&mut self.is_near, true) {
-            self.repace(now);
-        }
-    }
-
-    pub(crate) fn is_near(&self) -> bool {
-        self.is_near
-    }
-
     /// The peer's longest acknowledgement delay.
     pub fn set_max_ack_delay(&mut self, delay: Duration) {
         self.max_ack_delay = delay;
@@ -243,25 +222,6 @@ impl Recovery {
             self.pacer.set_mtu(mtu);
         }
         self.repace(Time::ZERO);
-    }
-
-    /// Whether a packet of `size` bytes may leave now.
-    pub fn admission(&self, now: Time, size: u16, class: SendClass) -> Admission {
-        let SendClass::Data { waiting } = class else {
-            return Admission::Send;
-        };
-        let room = self.burst_room();
-        // A window smaller than the packet must not wait for an acknowledgement that nobody owes.
-        if u64::from(size) > room && self.bytes_in_flight > 0 {
-            return Admission::AwaitAck;
-        }
-        if waiting.saturating_add(self.bytes_in_flight) <= SHORT && self.is_beginning() {
-            return Admission::Send;
-        }
-        match self.pacer.ready_at(now, size, room.min(waiting)) {
-            Some(at) => Admission::At(at),
-            None => Admission::Send,
-        }
     }
 
     /// A numbered packet left. `last`: nothing more is waiting behind it.
@@ -486,24 +446,6 @@ impl Recovery {
         self.episode = Episode::none(self.next_number());
         self.reordering = Reordering::new(self.next_number());
         self.reduction = None;
-    }
-
-    /// Whether the path gets its first flights, and has lost nothing.
-    fn is_beginning(&self) -> bool {
-        self.delivery.delivered() < FIRST_FLIGHTS
-            && self.delivery.lost() == 0
-            && self.setup.max_burst_segments >= BURST_SEGMENTS
-    }
-
-    fn repace(&mut self, now: Time) {
-        let is_paced = self.rtt.srtt().is_some_and(|srtt| srtt >= PACED_RTT_MIN);
-        let spreading = self.rtt.spreading().filter(|_| is_paced && !self.is_near);
-        let gain = if self.is_beginning() { FIRST_GAIN } else { 1 };
-        let rate = spreading.map_or(0, |rtt| {
-            self.controller.pacing_rate(rtt).saturating_mul(gain)
-        });
-        self.pacer.set_rate(now, rate);
-        self.pacer.set_quantum(self.controller.send_quantum());
     }
 }
 

@@ -49,6 +49,7 @@ mod spin;
 mod stand_in;
 #[cfg(feature = "_tasks")]
 mod tasks;
+mod timers;
 mod turn;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 mod vigil;

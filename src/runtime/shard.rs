@@ -12,7 +12,7 @@ use super::backlog::Backlog;
 use super::batches::Batches;
 use super::cell::{Cell, News, Owner};
 use super::crossing::{Crossing, Crossings};
-use super::deadlines::{Deadlines, slot_index};
+use super::deadlines::slot_index;
 use super::leader::Baton;
 use super::mailbox::{Command, Mailbox};
 use super::platform::{AtomicBool, Mutex, MutexGuard, Registry, Token};
@@ -20,6 +20,7 @@ use super::port::Port;
 use super::ports::Ports;
 use super::siblings::Siblings;
 use super::socket::SocketOptions;
+use super::timers::Timers;
 use super::waiters::Waiters;
 use super::{clock, lock};
 use crate::connection::{Connection, Farewell};
@@ -74,58 +75,6 @@ pub(crate) struct ShardState {
     owned: bool,
     /// Until when the last connections' peers may still need an answer.
     quiet_at: Time,
-}
-
-/// The deadlines, and until when the loop sleeps.
-#[derive(Debug, Default)]
-pub(crate) struct Timers {
-    deadlines: Deadlines,
-    /// When the shard itself has something to do.
-    chores: Option<Time>,
-    /// Until when the loop sleeps; `Time::ZERO`: it is awake.
-    asleep_until: Time,
-}
-
-impl Timers {
-    /// Sets a connection's deadline; true if the loop must be woken to know.
-    pub(crate) fn set(&mut self, handle: Handle, at: Option<Time>) -> bool {
-        self.deadlines.set(handle, at);
-        at.is_some_and(|at| self.hurry(at))
-    }
-
-    /// Takes the next connection whose deadline has come.
-    pub(crate) fn pop_due(&mut self, now: Time) -> Option<Handle> {
-        self.deadlines.pop_due(now)
-    }
-
-    /// Says until when the loop will sleep now (`None`: until it is woken).
-    pub(crate) fn sleep(&mut self) -> Option<Time> {
-        let next = [self.deadlines.earliest(), self.chores]
-            .into_iter()
-            .flatten()
-            .min();
-        self.asleep_until = next.unwrap_or(Time::MAX);
-        next
-    }
-
-    /// The loop is awake, and will look at every deadline before it sleeps.
-    pub(crate) fn awake(&mut self) {
-        self.asleep_until = Time::ZERO;
-    }
-
-    /// Whether the shard's own chores are due.
-    pub(crate) fn are_chores_due(&self, now: Time) -> bool {
-        self.chores.is_some_and(|at| at <= now)
-    }
-
-    /// Whether `at` is before the loop wakes; asked once, as the loop is woken then.
-    fn hurry(&mut self, at: Time) -> bool {
-        let hurry = at < self.asleep_until;
-        if hurry {
-            self.asleep_until = at;
-        }
-        hurry
-    }
 }
 
 impl Shard {
@@ -258,7 +207,7 @@ impl Shard {
             state.endpoint.on_stalled(cell.handle, since);
         }
         if let Some(farewell) = news.closed {
-            self.timers().deadlines.remove(cell.handle);
+            self.timers().remove(cell.handle);
             state.remove(now, cell, farewell);
             if state.live == 0 && !state.owned && !cell.port.single {
                 self.retire(&mut state);
@@ -292,10 +241,7 @@ impl Shard {
             state.retries.first().map(|(at, _)| *at),
         ];
         let chores = chores.into_iter().flatten().min();
-        let mut timers = self.timers();
-        timers.chores = chores;
-        let hurry = chores.is_some_and(|at| timers.hurry(at));
-        drop(timers);
+        let hurry = self.timers().set_chores(chores);
         if hurry {
             self.mailbox.wake();
         }

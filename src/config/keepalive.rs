@@ -1,0 +1,35 @@
+//! [`Keepalive`]: when a silent peer is asked whether it is still there.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::is_timeout;
+
+/// Keep-alive as `TCP_KEEPIDLE`, `TCP_KEEPINTVL` and `TCP_KEEPCNT` (RFC 1122 s4.2.3.6).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Keepalive {
+    /// Silence after which the first probe is sent.
+    pub idle: Duration,
+    /// Time between probes.
+    pub interval: Duration,
+    /// Unanswered probes after which the connection ends with `TimedOut`.
+    pub count: u32,
+}
+
+impl Default for Keepalive {
+    /// Probes after 15 s of silence, 5 s apart; four unanswered ones end the connection.
+    fn default() -> Self {
+        Keepalive {
+            idle: Duration::from_secs(15),
+            interval: Duration::from_secs(5),
+            count: 4,
+        }
+    }
+}
+
+impl Keepalive {
+    pub(super) fn is_valid(&self) -> bool {
+        is_timeout(self.idle) && is_timeout(self.interval) && self.count > 0
+    }
+}

@@ -1,0 +1,190 @@
+//! The drain rule (contract C1): after each input a connection's datagrams, events and deadline are seen to.
+
+use crate::connection::Event;
+use crate::limits::DATAGRAM_MIN;
+use crate::sim::network::Happening;
+use crate::sim::{HostId, Sim};
+use crate::trace::Tracer;
+use crate::wire::{self, Kind, Transmit};
+
+/// Rounds of output after one input that no honest connection needs.
+const ROUNDS_MAX: u32 = 1_000;
+
+impl Sim {
+    /// Transmits, events, then the deadline, until there is none left.
+    pub(in crate::sim) fn drain(&mut self, key: usize) {
+        let host = self.connections[key].seat.report.host;
+        if self.is_stopped(host) {
+            return;
+        }
+        let may_send = self.hosts[host.0].sends_refused_until <= self.now;
+        for round in 0.. {
+            if may_send {
+                self.drain_transmits(key);
+            }
+            if !self.drain_events(key) || self.violation.is_some() {
+                break;
+            }
+            self.wake_application(key);
+            if round > ROUNDS_MAX {
+                return self.violate(format!("I11: {ROUNDS_MAX} rounds of events at one instant"));
+            }
+        }
+        self.settle(key, may_send);
+    }
+
+    fn drain_transmits(&mut self, key: usize) {
+        let clock = self.clock(self.connections[key].seat.report.host);
+        for count in 0.. {
+            if count > ROUNDS_MAX {
+                return self.violate(format!("I11: {ROUNDS_MAX} batches at one instant"));
+            }
+            let occupied = &mut self.connections[key];
+            let Some(connection) = &mut occupied.connection else {
+                return;
+            };
+            occupied.tap.before_sending(connection);
+            self.batch.clear();
+            let Some(transmit) = connection.poll_transmit(clock, &mut self.batch) else {
+                return;
+            };
+            if self.batch.is_empty() {
+                return self.violate("I11: a transmit without a datagram".to_owned());
+            }
+            let interface = self.hosts[occupied.seat.report.host.0].interface_mtu;
+            let is_refused = self.batch.segment_size() > interface;
+            if is_refused {
+                connection.handle_refused(clock, &self.batch, 0);
+                // There is no smaller size than this one: such packets count as sent, and are lost.
+                if self.batch.segment_size() > DATAGRAM_MIN {
+                    continue;
+                }
+            }
+            let checked = occupied.tap.after_sending(connection);
+            if let Err(violation) = checked.and_then(|()| self.check_sent(key, &transmit)) {
+                return self.violate(violation);
+            }
+            if !is_refused {
+                let host = self.connections[key].seat.report.host;
+                self.send_batch(host, &transmit);
+            }
+        }
+    }
+
+    fn check_sent(&mut self, key: usize, transmit: &Transmit) -> Result<(), String> {
+        let occupied = &mut self.connections[key];
+        let peer = occupied
+            .connection
+            .as_ref()
+            .and_then(|connection| connection.peer_cid());
+        let flow = occupied.seat.flow;
+        for datagram in self.batch.datagrams() {
+            occupied
+                .tap
+                .on_sent(transmit.to, datagram, flow, peer, &mut self.ledger)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn send_batch(&mut self, host: HostId, transmit: &Transmit) {
+        let from = self.hosts[host.0].address;
+        let is_reset = |bytes| wire::glance(bytes).is_ok_and(|glance| glance.kind == Kind::Rst);
+        if self.is_reset && self.batch.datagrams().any(is_reset) {
+            self.violate("I13: a RST answers a RST".to_owned());
+        }
+        for datagram in self.batch.datagrams() {
+            self.network.send(self.now, host, from, transmit, datagram);
+        }
+    }
+
+    /// Hands events on; whether there was one.
+    fn drain_events(&mut self, key: usize) -> bool {
+        let mut any = false;
+        let clock = self.clock(self.connections[key].seat.report.host);
+        loop {
+            let occupied = &mut self.connections[key];
+            let Some(event) = occupied.connection.as_mut().and_then(|it| it.poll_event()) else {
+                return any;
+            };
+            any = true;
+            let host = &mut self.hosts[occupied.seat.report.host.0];
+            match event {
+                Event::Opened { peer_cid } => {
+                    occupied.seat.report.opened_at.get_or_insert(self.now);
+                    occupied.seat.peer_flow = self.ledger.find(peer_cid);
+                    host.endpoint.on_opened(occupied.handle, peer_cid);
+                }
+                Event::Closed(farewell) => {
+                    occupied.seat.report.closed_at = Some(self.now);
+                    host.endpoint.remove(clock, occupied.handle, farewell);
+                    host.seat(occupied.handle, None);
+                    occupied.is_removed = true;
+                }
+                Event::Stalled(since) => host.endpoint.on_stalled(occupied.handle, since),
+                Event::Readable | Event::Writable | Event::Delivered | Event::Failed(_) => {}
+            }
+        }
+    }
+
+    /// The deadline and the checks, once everything is drained.
+    fn settle(&mut self, key: usize, may_send: bool) {
+        let (now, timing) = (
+            self.now,
+            self.hosts[self.connections[key].seat.report.host.0].clock,
+        );
+        let clock = timing.show(now);
+        let occupied = &mut self.connections[key];
+        let Some(connection) = &mut occupied.connection else {
+            return;
+        };
+        connection.write_trace(&mut occupied.tracer);
+        if may_send {
+            let (host, peer) = (occupied.seat.report.host, occupied.peer_host);
+            let floor = peer.map(|peer| self.network.round_trip_min(host, peer));
+            // A coarse clock may show a round trip by one step too short.
+            let rtt_min = floor.unwrap_or_default().saturating_sub(timing.step());
+            let info = connection.info(clock);
+            let mut checked = occupied.tap.on_drained(connection, &info, rtt_min);
+            if !occupied.is_removed && !connection.is_failed() {
+                checked = checked.and_then(|()| occupied.tap.check_packets(&info));
+            }
+            if let Err(violation) = checked {
+                return self.violate(violation);
+            }
+        }
+        if occupied.is_removed {
+            // All is told: a file that stayed open would be one of the few that a process may have.
+            occupied.tracer = Tracer::default();
+            if occupied.seat.is_released {
+                occupied.connection = None;
+                if let Some(flow) = occupied.seat.peer_flow {
+                    self.ledger.flow_mut(flow).on_reader_gone();
+                }
+            }
+            let host = occupied.seat.report.host;
+            return self.arm_endpoint(host);
+        }
+        let deadline = connection
+            .poll_timeout()
+            .map(|deadline| timing.due(now, deadline.at));
+        // An earlier event that is still in the queue will look again; a later one is made stale.
+        if let Some(at) = deadline.filter(|at| occupied.timer.is_none_or(|armed| *at < armed)) {
+            occupied.timer = Some(at);
+            self.network
+                .queue
+                .push(at, Happening::ConnectionTimer { connection: key });
+        }
+    }
+
+    pub(in crate::sim) fn arm_endpoint(&mut self, host: HostId) {
+        let state = &mut self.hosts[host.0];
+        let due = state.endpoint.poll_timeout();
+        let due = due.map(|at| state.clock.due(self.now, at));
+        if let Some(at) = due.filter(|at| state.timer.is_none_or(|armed| *at < armed)) {
+            state.timer = Some(at);
+            self.network
+                .queue
+                .push(at, Happening::EndpointTimer { host });
+        }
+    }
+}
