@@ -21,7 +21,7 @@ pub enum BusyPoll {
     /// Sleep at once: the least processor time.
     Off,
     /// Look for as long as answers took to come, twice that, while at least one wait in four ends so; not at all on
-    /// a machine, or in a process, that has one processor alone.
+    /// a machine, or under a quota, of one processor. A thread that is bound to one of several looks: its peer may have another.
     #[default]
     Adaptive,
     /// Look for 50 microseconds at each wait, whatever it brings.

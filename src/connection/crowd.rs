@@ -38,15 +38,17 @@ impl Connection {
         let is_tuned = self.config.send_buffer() < self.config.send_buffer_max();
         let is_crowded = is_among_them && is_tuned && self.window_probes == 0;
         if std::mem::replace(&mut self.is_crowded, is_crowded) != is_crowded {
+            self.recovery.set_near(self.latest, false);
             self.tune_send();
             self.pending.writable |= !is_crowded && self.writer_waits;
         }
     }
 
     /// Another connection has found the peer to be near ([`Connection::is_near`]). What this one measures beyond that is the
-    /// wait for a processor: no reason to pace, or to keep datagrams small (RFC 9040 s7).
+    /// wait for a processor: no reason to pace, or to keep datagrams small (RFC 9040 s7). It holds only in a crowd, whose turns
+    /// bound what is under way.
     pub fn set_near(&mut self) {
-        self.recovery.set_near(self.latest);
+        self.recovery.set_near(self.latest, self.is_crowded);
     }
 
     /// Whether its writer waits for others' turns rather than for the peer: then a little room is no reason to wake him.

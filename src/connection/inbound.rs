@@ -306,7 +306,7 @@ impl Connection {
         self.wake_writer(before);
     }
 
-    /// Tells a writer that waits once a third of the buffer is free.
+    /// Tells a writer that waits once enough of the buffer is free.
     fn wake_writer(&mut self, snd_una_before: Offset) {
         if self.send.snd_una() == snd_una_before {
             return;

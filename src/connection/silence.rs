@@ -5,7 +5,7 @@
 //!   data, data, data,  ...a round trip without...  PROBE, padded --> the peer sees where we are, and may answer
 //!                                                                    with three times as much
 //! ```
-//! The peer is known to have more while the newest of its bytes does not end what its application wrote (PSH),
+//! The peer is known to have more while the newest of its bytes does not end what its application wrote, or its turn (PSH),
 //! while a byte before it is missing, and while our window has room. So an idle stream, one whose writer pauses
 //! and one whose reader does not read are never asked about, and nothing wakes up for them.
 //!
@@ -39,7 +39,7 @@ pub(super) const QUESTION_BYTES: usize = DATAGRAM_MIN / 2;
 pub(super) struct Silence {
     /// Data came, or the window opened for it.
     since: Time,
-    /// The furthest end of what the peer's application wrote.
+    /// The furthest end of what the peer's application wrote, or of a turn.
     pushed: Offset,
     /// Packets of data since the last question.
     packets: u32,

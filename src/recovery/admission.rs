@@ -38,9 +38,9 @@ impl Recovery {
         }
     }
 
-    /// The present path is short, whatever its round trips take: nothing is paced.
-    pub(crate) fn set_near(&mut self, now: Time) {
-        if !std::mem::replace(&mut self.is_near, true) {
+    /// Whether the present path is short, whatever its round trips take: nothing is paced then, unless bursts are to be short.
+    pub(crate) fn set_near(&mut self, now: Time, is_near: bool) {
+        if std::mem::replace(&mut self.is_near, is_near) != is_near {
             self.repace(now);
         }
     }
@@ -58,7 +58,8 @@ impl Recovery {
 
     pub(super) fn repace(&mut self, now: Time) {
         let is_paced = self.rtt.srtt().is_some_and(|srtt| srtt >= PACED_RTT_MIN);
-        let spreading = self.rtt.spreading().filter(|_| is_paced && !self.is_near);
+        let is_spared = self.is_near && self.setup.max_burst_segments >= BURST_SEGMENTS;
+        let spreading = self.rtt.spreading().filter(|_| is_paced && !is_spared);
         let gain = if self.is_beginning() { FIRST_GAIN } else { 1 };
         let rate = spreading.map_or(0, |rtt| {
             self.controller.pacing_rate(rtt).saturating_mul(gain)

@@ -272,7 +272,9 @@ impl Port {
 
     /// Only a socket that is bound to all addresses needs to be told from which to send.
     fn addressed(&self, to: &Transmit) -> Transmit {
-        let from_ip = to.from_ip.filter(|_| self.local.ip().is_unspecified());
+        let from_ip = to
+            .from_ip
+            .filter(|_| self.local.ip().to_canonical().is_unspecified());
         Transmit { from_ip, ..*to }
     }
 

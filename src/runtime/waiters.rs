@@ -104,9 +104,8 @@ impl Waiters {
 
     /// Calls the threads that wait, and no task. Under the mutex.
     pub(crate) fn call_threads(&self) -> Call<'_> {
-        let is_due = self.any_thread() && self.is_uncalled.swap(false, Ordering::Relaxed);
         Call {
-            threads: is_due.then_some(self),
+            threads: self.take_uncalled(),
             #[cfg(feature = "_tasks")]
             tasks: None,
         }
@@ -115,10 +114,14 @@ impl Waiters {
     /// Calls everybody who waits. Under the mutex.
     pub(crate) fn call(&self) -> Call<'_> {
         Call {
+            threads: self.take_uncalled(),
             #[cfg(feature = "_tasks")]
             tasks: Some(&self.tasks),
-            ..self.call_threads()
         }
+    }
+
+    fn take_uncalled(&self) -> Option<&Self> {
+        (self.any_thread() && self.is_uncalled.swap(false, Ordering::Relaxed)).then_some(self)
     }
 
     fn notify(&self) {
@@ -134,7 +137,7 @@ impl Waiters {
 }
 
 /// Who is to be woken once the mutex is let go: they need it at once.
-#[must_use = "nobody else will wake them"]
+#[must_use]
 #[derive(Debug)]
 pub(crate) struct Call<'w> {
     threads: Option<&'w Waiters>,
@@ -144,12 +147,18 @@ pub(crate) struct Call<'w> {
 
 impl Call<'_> {
     pub(crate) fn wake(self) {
-        if let Some(threads) = self.threads {
-            threads.notify();
-        }
         #[cfg(feature = "_tasks")]
         if let Some(tasks) = self.tasks {
             tasks.wake();
+        }
+    }
+}
+
+impl Drop for Call<'_> {
+    /// Also if a waker has panicked: nobody calls these threads again.
+    fn drop(&mut self) {
+        if let Some(threads) = self.threads {
+            threads.notify();
         }
     }
 }

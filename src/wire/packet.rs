@@ -40,7 +40,7 @@ pub struct Flags {
     pub fin: bool,
     /// IMM: acknowledge this packet at once.
     pub imm: bool,
-    /// PSH: ends an application write. DATA only.
+    /// PSH: ends an application write, or the sender's turn among many. DATA only.
     pub push: bool,
     /// RETX: the payload was sent before.
     pub retransmitted: bool,

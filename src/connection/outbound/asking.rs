@@ -32,7 +32,7 @@ impl Connection {
     }
 
     /// Whether cwnd or window will hold back the packet after this one.
-    fn is_last_admitted(&self) -> bool {
+    pub(super) fn is_last_admitted(&self) -> bool {
         let window = self.send_credit.limit().since(self.send.snd_nxt());
         let cwnd = self.recovery.burst_room();
         let mss = self.mss();

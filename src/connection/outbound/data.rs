@@ -53,7 +53,9 @@ impl Connection {
         packet.offset(range.start.get());
         let fin = self.fin_rides_on(&range);
         let is_repeated = plan != Plan::New && range.start < range.end;
-        let ends_turn = self.crowd == Crowd::Last && is_last_of_batch;
+        let ends_turn = self.crowd == Crowd::Last
+            && plan == Plan::New
+            && (is_last_of_batch || self.is_last_admitted());
         let imm = self.wants_imm(fin || ends_turn, is_last_of_batch);
         let flags = Flags {
             fin,

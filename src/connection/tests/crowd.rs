@@ -89,4 +89,7 @@ fn what_others_know_to_be_near_is_not_paced_however_late_it_answers() {
     pair.run_for(Duration::from_millis(200));
     assert_eq!(read_all(pair.server()), bytes_of(1, BUFFER as u64, TURN));
     assert!(pair.client.is_near() && pair.client.info(pair.now).pacing_rate == 0);
+    pair.client.set_crowd(Crowd::None);
+    pair.client.set_near();
+    assert!(pair.client.info(pair.now).pacing_rate > 0, "alone again");
 }

@@ -183,7 +183,7 @@ impl Cell {
             };
             let crowd = crossing.admit(self, &mut state.passage, traffic);
             state.connection.set_crowd(crowd);
-            if crossing.is_near(state.connection.is_near()) && state.connection.is_crowded() {
+            if crossing.is_near(state.connection.is_near()) {
                 state.connection.set_near();
             }
         }

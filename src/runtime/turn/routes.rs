@@ -225,7 +225,10 @@ impl<'a, 'd> Routes<'a, 'd> {
 /// to a link is of the same link as the peer's.
 fn reached_at(local: SocketAddr, meta: &Meta) -> SocketAddr {
     let mut at = local;
-    if let Some(ip) = meta.to_ip.filter(|_| local.ip().is_unspecified()) {
+    if let Some(ip) = meta
+        .to_ip
+        .filter(|_| local.ip().to_canonical().is_unspecified())
+    {
         at.set_ip(ip);
     }
     if let (SocketAddr::V6(at), SocketAddr::V6(from)) = (&mut at, meta.from) {

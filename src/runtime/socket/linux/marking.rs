@@ -20,13 +20,14 @@ pub(super) struct Marking {
 }
 
 impl Marking {
-    /// The socket's bits, to be held while a message is sent that is to have the `wanted` ones. `set` gives it those.
-    pub(super) fn hold(&self, wanted: u8, set: impl FnOnce()) -> RwLockReadGuard<'_, u8> {
+    /// The socket's bits, to be held while a message is sent that is to have the `wanted` ones. `set` gives it those, and says
+    /// whether it could.
+    pub(super) fn hold(&self, wanted: u8, set: impl FnOnce() -> bool) -> RwLockReadGuard<'_, u8> {
         let mut strays = self.strays.load(Ordering::Relaxed);
         if strays == STRAYS_MAX {
             // Nobody waits for another's system call to spare himself a note.
-            if let Some(mut bits) = self.bits.try_write().ok().filter(|bits| **bits != wanted) {
-                set();
+            let bits = self.bits.try_write().ok();
+            if let Some(mut bits) = bits.filter(|bits| **bits != wanted && set()) {
                 *bits = wanted;
             }
             strays = 0;
@@ -44,15 +45,16 @@ mod tests {
 
     #[test]
     fn the_bits_follow_a_run_and_no_stray() {
-        let (marking, mut changes) = (Marking::default(), 0);
-        let held = [2, 2, 2, 0, 2, 2, 2, 2, 0, 2].map(|bits| *marking.hold(bits, || changes += 1));
-        assert_eq!((held, changes), ([0, 0, 0, 0, 0, 0, 0, 2, 2, 2], 1));
+        let marking = Marking::default();
+        let held = [2, 2, 2, 0, 2, 2, 2, 2, 0, 2].map(|bits| *marking.hold(bits, || true));
+        assert_eq!(held, [0, 0, 0, 0, 0, 0, 0, 2, 2, 2]);
+        assert!((0..300).all(|_| *marking.hold(0, || false) == 2), "refused");
     }
 
     #[test]
     fn they_stay_while_another_thread_sends() {
         let marking = Marking::default();
-        let _sending = marking.hold(0, || ());
+        let _sending = marking.hold(0, || true);
         let other = || (0..300).all(|_| *marking.hold(2, || panic!("changed")) == 0);
         assert!(std::thread::scope(|scope| scope.spawn(other).join()).unwrap());
     }

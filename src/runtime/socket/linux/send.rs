@@ -61,8 +61,8 @@ impl Socket {
         self.send_message(&to.to, slices, notes)
     }
 
-    /// Marks all that leaves from now on. If that fails nothing is marked, as the peer's counts will tell.
-    fn set_tos(&self, tos: u8) {
+    /// Marks all that leaves from now on; whether the kernel does.
+    fn set_tos(&self, tos: u8) -> bool {
         let set = set_ip_tos(&self.io, tos).and_then(|()| match self.v4 {
             true => Ok(()),
             false => set_ipv6_tclass(&self.io, tos.into()),
@@ -70,6 +70,7 @@ impl Socket {
         if let Err(errno) = set {
             tracing::debug!(%errno, "ECN marks are not supported");
         }
+        set.is_ok()
     }
 
     /// Sends one datagram without notes: the kernel has no header to fetch, and no vector.
