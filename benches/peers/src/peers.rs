@@ -8,6 +8,7 @@ mod quic;
 mod s2n;
 
 use std::io;
+use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 
 use ::aqueduct::congestion::Congestion;
@@ -17,6 +18,9 @@ use crate::scenarios::{Scenario, Streams, Works};
 use bare_udp::BareUdp;
 
 pub(crate) use quic::make_certificate;
+
+/// What every UDP socket asks of the kernel, for both directions.
+const SOCKET_BUFFER: usize = 4 << 20;
 
 /// One of the compared.
 pub(crate) struct Variant {
@@ -58,7 +62,12 @@ const ALL: &[Scenario] = &[
 ];
 const BULK: &[Scenario] = &[Scenario::Bulk, Scenario::Veth];
 const SINGLE: &[Scenario] = &[Scenario::Bulk, Scenario::Veth, Scenario::PingPong];
-const SHORT: &[Scenario] = &[Scenario::PingPong, Scenario::Connects];
+const IN_TURN: &[Scenario] = &[
+    Scenario::Bulk,
+    Scenario::Veth,
+    Scenario::PingPong,
+    Scenario::Connects,
+];
 const SHARED: &[Scenario] = &[
     Scenario::PingPong,
     Scenario::Connects,
@@ -74,15 +83,17 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("kernel TCP, bbr", SINGLE, |_| streams(kernel::Kernel::new("bbr"))),
     variant("bare UDP", SINGLE, |_| boxed(BareUdp::default())),
     variant("bare UDP, CRC", BULK, |_| boxed(BareUdp { crc: true, ..BareUdp::default() })),
-    variant("bare UDP, CRC, copy", BULK, |_| boxed(BareUdp { crc: true, copy: true, spin: false })),
+    variant("bare UDP, CRC, copy", BULK, |_| boxed(BareUdp { crc: true, copy: true, ..BareUdp::default() })),
+    variant("bare UDP, CRC, copy, 64 KB", &[Scenario::Bulk], |_| boxed(BareUdp { crc: true, copy: true, whole: true, spin: false })),
+    variant("the same, spinning", &[Scenario::Bulk], |_| boxed(BareUdp { crc: true, copy: true, whole: true, spin: true })),
     variant("bare UDP, spinning", SINGLE, |_| boxed(BareUdp { spin: true, ..BareUdp::default() })),
     variant("aqueduct", ALL, |_| streams(aqueduct::copying(Config::new()))),
-    variant("aqueduct, no spin", SHORT, |_| streams(aqueduct::copying(Config::new().with_busy_poll(BusyPoll::Off)))),
+    variant("aqueduct, no spin", IN_TURN, |_| streams(aqueduct::copying(Config::new().with_busy_poll(BusyPoll::Off)))),
     variant("aqueduct, Bytes", BULK, |_| streams(aqueduct::sharing(Config::new()))),
     variant("aqueduct, BBR", BULK, |_| streams(aqueduct::copying(Config::new().with_congestion(Congestion::Bbr)))),
     variant("aqueduct, one socket", SHARED, |_| streams(aqueduct::on_one_socket(Config::new())?)),
     variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)),
-    variant("quinn, one thread", SHORT, |at| streams(quic::Quic::on_one_thread(at)?)),
+    variant("quinn, one thread", IN_TURN, |at| streams(quic::Quic::on_one_thread(at)?)),
     variant("s2n-quic", ALL, |at| streams(s2n::S2n::new(at)?)),
     // It has no handshake and no end of a connection: nothing to count, and nothing that rests.
     variant("KCP", SINGLE, |_| streams(kcp::Kcp::new()?)),
@@ -103,6 +114,16 @@ fn streams(peer: impl crate::stream::Peer) -> io::Result<Box<dyn Works>> {
 /// With the outcome that the lines of the table have, of which some can fail.
 fn boxed(works: impl Works + 'static) -> io::Result<Box<dyn Works>> {
     Ok(Box::new(works))
+}
+
+/// A socket that does not block, with the buffers that all have.
+fn udp_socket(at: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind(at)?;
+    let options = socket2::SockRef::from(&socket);
+    options.set_recv_buffer_size(SOCKET_BUFFER)?;
+    options.set_send_buffer_size(SOCKET_BUFFER)?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
 }
 
 /// The variant of this name.

@@ -16,8 +16,6 @@ use crate::system;
 
 /// What a measurement may take beyond its own time: 10,000 connections to be made, one after the other.
 const PATIENCE: Duration = Duration::from_secs(45);
-/// Rounds of what hardly varies, and takes long.
-const IDLE_ROUNDS: u64 = 3;
 
 /// Measures all that the options ask for.
 ///
@@ -59,11 +57,7 @@ struct Bench<'o> {
 
 impl Bench<'_> {
     fn run(&self, results: &mut Results) -> io::Result<()> {
-        let rounds = match self.scenario {
-            Scenario::Idle => self.options.rounds.min(IDLE_ROUNDS),
-            _ => self.options.rounds,
-        };
-        for round in 1..=rounds {
+        for round in 1..=self.options.rounds {
             for variant in VARIANTS.iter().filter(|one| self.takes(one)) {
                 if results.has(self.scenario, variant.name, round) {
                     continue;

@@ -28,7 +28,6 @@ const DATAGRAM: usize = 1_452;
 /// Connection and offset, then the CRC of those and the data, or zero.
 const HEADER: usize = 20;
 const CRC_AT: usize = 16;
-const DATA: usize = DATAGRAM - HEADER;
 /// Datagrams in one system call: as many as GSO takes bytes.
 const BATCH: usize = 44;
 /// Bytes without an answer, at most; well below the receive buffer.
@@ -37,8 +36,6 @@ const WINDOW: u64 = 1 << 20;
 const ANSWER_EVERY: u64 = 256 << 10;
 /// Set in the connection's number of a datagram that wants an answer at once.
 const ANSWER_NOW: u64 = 1 << 63;
-/// Asked of the kernel for both directions.
-const SOCKET_BUFFER: usize = 4 << 20;
 /// After this time without an answer, what is on its way is lost.
 const PATIENCE: Duration = Duration::from_millis(200);
 /// Room for one batch as GRO delivers it.
@@ -53,6 +50,8 @@ pub(crate) struct BareUdp {
     pub(crate) crc: bool,
     /// One more copy on each side.
     pub(crate) copy: bool,
+    /// A batch is one datagram, as aqueduct's are on loopback.
+    pub(crate) whole: bool,
     /// Never sleep.
     pub(crate) spin: bool,
 }
@@ -88,10 +87,7 @@ struct Socket(UdpSocket);
 
 impl Socket {
     fn bind(at: SocketAddr, spin: bool) -> io::Result<Socket> {
-        let socket = UdpSocket::bind(at)?;
-        let options = socket2::SockRef::from(&socket);
-        options.set_recv_buffer_size(SOCKET_BUFFER)?;
-        options.set_send_buffer_size(SOCKET_BUFFER)?;
+        let socket = super::udp_socket(at)?;
         setsockopt(&socket, UdpGroSegment, &true)?;
         socket.set_nonblocking(spin)?;
         Ok(Socket(socket))
@@ -125,9 +121,9 @@ impl Socket {
         Ok((from, got.bytes, stride.unwrap_or(got.bytes).max(1)))
     }
 
-    /// Sends what the slices hold together as datagrams of [`DATAGRAM`] bytes.
-    fn send(&self, slices: &[IoSlice<'_>]) -> io::Result<()> {
-        let size = u16::try_from(DATAGRAM).expect("a datagram is small");
+    /// Sends what the slices hold together as datagrams of `size` bytes.
+    fn send(&self, slices: &[IoSlice<'_>], size: usize) -> io::Result<()> {
+        let size = u16::try_from(size).expect("a datagram is small");
         let notes = [ControlMessage::UdpGsoSegments(&size)];
         let fd = self.0.as_raw_fd();
         loop {
@@ -263,8 +259,11 @@ impl Client {
         self.space.clear();
         let flag = if answer_now { ANSWER_NOW } else { 0 };
         let mut end = offset;
-        for _ in 0..BATCH {
-            let data = self.pattern.slice(self.connection, end, DATA);
+        let count = if self.mode.whole { 1 } else { BATCH };
+        let size = BATCH * DATAGRAM / count;
+        let payload = size - HEADER;
+        for _ in 0..count {
+            let data = self.pattern.slice(self.connection, end, payload);
             let mut head = [0; HEADER];
             head[..8].copy_from_slice(&(self.connection | flag).to_be_bytes());
             head[8..CRC_AT].copy_from_slice(&end.to_be_bytes());
@@ -276,19 +275,19 @@ impl Client {
             if self.mode.copy {
                 self.space.extend(data);
             }
-            end += wide(DATA);
+            end += wide(payload);
         }
         if self.mode.copy {
-            self.socket.send(&[IoSlice::new(&self.space)])?;
+            self.socket.send(&[IoSlice::new(&self.space)], size)?;
         } else {
             let mut slices = [IoSlice::new(&[]); 2 * BATCH];
             let mut from = offset;
             for (pair, head) in slices.chunks_mut(2).zip(self.space.chunks(HEADER)) {
                 pair[0] = IoSlice::new(head);
-                pair[1] = IoSlice::new(self.pattern.slice(self.connection, from, DATA));
-                from += wide(DATA);
+                pair[1] = IoSlice::new(self.pattern.slice(self.connection, from, payload));
+                from += wide(payload);
             }
-            self.socket.send(&slices)?;
+            self.socket.send(&slices, size)?;
         }
         Ok(end)
     }

@@ -1,13 +1,15 @@
 //! KCP, by the crate `tokio_kcp`, with the settings that its authors call the fastest.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UdpSocket;
 use tokio::sync::Mutex;
 use tokio_kcp::{KcpConfig, KcpListener, KcpNoDelayConfig, KcpStream};
 
+use super::udp_socket;
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
 /// Packets in each window.
@@ -47,7 +49,8 @@ impl Peer for Kcp {
         let Tasks::Tokio(runtime) = &self.tasks else {
             unreachable!("KCP runs on tokio");
         };
-        let listener = runtime.block_on(KcpListener::bind(self.config, at));
+        let socket = self.tasks.inside(|| UdpSocket::from_std(udp_socket(at)?))?;
+        let listener = runtime.block_on(KcpListener::from_socket(self.config, socket));
         let listener = listener.map_err(io::Error::other)?;
         let address = listener.local_addr()?;
         Ok((Mutex::new(listener), address))
@@ -59,7 +62,8 @@ impl Peer for Kcp {
     }
 
     async fn connect(&self, server: SocketAddr) -> io::Result<KcpStream> {
-        let stream = KcpStream::connect(&self.config, server).await;
+        let socket = UdpSocket::from_std(udp_socket((Ipv4Addr::UNSPECIFIED, 0).into())?)?;
+        let stream = KcpStream::connect_with_socket(&self.config, socket, server).await;
         stream.map_err(io::Error::other)
     }
 

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use bytes::Bytes;
-use socket2::SockRef;
+use socket2::{Domain, Socket, Type};
 
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
@@ -25,10 +25,12 @@ impl Kernel {
         Kernel(algorithm)
     }
 
-    fn set_up(&self, stream: TcpStream) -> io::Result<TcpStream> {
-        SockRef::from(&stream).set_tcp_congestion(self.0.as_bytes())?;
-        stream.set_nodelay(true)?;
-        Ok(stream)
+    /// The algorithm is chosen before the handshake: where the system's is bbr, its pacing would stay on after a change.
+    fn socket(&self, address: SocketAddr) -> io::Result<Socket> {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+        socket.set_tcp_congestion(self.0.as_bytes())?;
+        socket.set_tcp_nodelay(true)?;
+        Ok(socket)
     }
 }
 
@@ -37,18 +39,23 @@ impl Peer for Kernel {
     type Stream = TcpStream;
 
     fn listen(&self, at: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
-        let listener = TcpListener::bind(at)?;
-        SockRef::from(&listener).listen(BACKLOG)?;
+        let socket = self.socket(at)?;
+        socket.set_reuse_address(true)?;
+        socket.bind(&at.into())?;
+        socket.listen(BACKLOG)?;
+        let listener = TcpListener::from(socket);
         let address = listener.local_addr()?;
         Ok((listener, address))
     }
 
     async fn accept(&self, listener: &TcpListener) -> io::Result<TcpStream> {
-        self.set_up(listener.accept()?.0)
+        Ok(listener.accept()?.0)
     }
 
     async fn connect(&self, server: SocketAddr) -> io::Result<TcpStream> {
-        self.set_up(TcpStream::connect(server)?)
+        let socket = self.socket(server)?;
+        socket.connect(&server.into())?;
+        Ok(socket.into())
     }
 
     fn tasks(&self) -> &Tasks {

@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -26,8 +26,6 @@ const KEY: &str = "key.der";
 /// The same two as text.
 pub(super) const CERTIFICATE_TEXT: &str = "certificate.pem";
 pub(super) const KEY_TEXT: &str = "key.pem";
-/// Asked of the kernel for both directions.
-const SOCKET_BUFFER: usize = 4 << 20;
 
 /// Both sides of QUIC, with a certificate that both processes find in one directory.
 pub(crate) struct Quic {
@@ -88,10 +86,7 @@ impl Quic {
 }
 
 fn endpoint(at: SocketAddr, server: Option<ServerConfig>) -> io::Result<Endpoint> {
-    let socket = UdpSocket::bind(at)?;
-    let options = socket2::SockRef::from(&socket);
-    options.set_recv_buffer_size(SOCKET_BUFFER)?;
-    options.set_send_buffer_size(SOCKET_BUFFER)?;
+    let socket = super::udp_socket(at)?;
     let runtime = Arc::new(quinn::TokioRuntime);
     Endpoint::new(EndpointConfig::default(), server, socket, runtime)
 }

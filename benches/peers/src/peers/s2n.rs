@@ -1,6 +1,6 @@
 //! s2n-quic: one QUIC connection with one bidirectional stream, on tokio's threads.
 //!
-//! It takes and hands out `Bytes`, as its own interface does. Settings are its own.
+//! It takes and hands out `Bytes`, as its own interface does. Settings are its own, but for the socket's buffers.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,11 +9,13 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, Bytes};
 use s2n_quic::client::Connect;
 use s2n_quic::connection::{self, Handle};
+use s2n_quic::provider::io::Default as Io;
 use s2n_quic::provider::tls::rustls;
 use s2n_quic::stream::{BidirectionalStream, Error};
 use s2n_quic::{Client, Server};
 use tokio::sync::Mutex;
 
+use super::SOCKET_BUFFER;
 use super::quic::{CERTIFICATE_TEXT, KEY_TEXT, NAME};
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
@@ -38,7 +40,7 @@ impl S2n {
             Client::builder()
                 .with_tls(tls)
                 .map_err(io::Error::other)?
-                .with_io(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))?
+                .with_io(socket((Ipv4Addr::UNSPECIFIED, 0).into())?)?
                 .start()
                 .map_err(io::Error::other)
         })?;
@@ -48,6 +50,14 @@ impl S2n {
             directory: directory.to_owned(),
         })
     }
+}
+
+fn socket(at: SocketAddr) -> io::Result<Io> {
+    Io::builder()
+        .with_receive_address(at)?
+        .with_recv_buffer_size(SOCKET_BUFFER)?
+        .with_send_buffer_size(SOCKET_BUFFER)?
+        .build()
 }
 
 impl Peer for S2n {
@@ -64,7 +74,7 @@ impl Peer for S2n {
             Server::builder()
                 .with_tls(tls)
                 .map_err(io::Error::other)?
-                .with_io(at)?
+                .with_io(socket(at)?)?
                 .start()
                 .map_err(io::Error::other)
         })?;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::{Figures, Served, figures, pause, request, wide, wrong};
 use crate::pattern::Pattern;
 use crate::stream::{Buffer, Peer, READ_MAX, Stream, read_numbers, write_numbers};
-use crate::system::now;
+use crate::system::{nanos, now};
 
 const WRITE: usize = 64 << 10;
 /// Until the first sends: beside those that do already, it takes a minute to start the threads of the others.
@@ -79,11 +79,10 @@ async fn watch(
     let mut stream = peer.connect(server).await?;
     stream.write(Bytes::from_static(&[request::COUNTS])).await?;
     pause(peer.tasks(), MUSTER + time / WARM_UP).await;
-    let before = counts(&mut stream, count).await?;
-    let begin = now();
+    let (begin, before) = counts(&mut stream, count).await?;
     pause(peer.tasks(), time).await;
-    let after = counts(&mut stream, count).await?;
-    let seconds = begin.elapsed().as_secs_f64();
+    let (end, after) = counts(&mut stream, count).await?;
+    let seconds = (end - begin).as_secs_f64();
     let moved: Vec<f64> = before
         .iter()
         .zip(&after)
@@ -97,7 +96,8 @@ async fn watch(
     ]))
 }
 
-async fn counts(stream: &mut impl Stream, count: u64) -> io::Result<Vec<u64>> {
+/// When the server counted, by its clock, and what.
+async fn counts(stream: &mut impl Stream, count: u64) -> io::Result<(Duration, Vec<u64>)> {
     stream.write(Bytes::from_static(&[request::COUNTS])).await?;
     let mut buffer = Buffer::new(8);
     let mut counts = Vec::new();
@@ -105,7 +105,8 @@ async fn counts(stream: &mut impl Stream, count: u64) -> io::Result<Vec<u64>> {
         let [one] = read_numbers(stream, &mut buffer).await?;
         counts.push(one);
     }
-    Ok(counts)
+    let [at] = read_numbers(stream, &mut buffer).await?;
+    Ok((Duration::from_nanos(at), counts))
 }
 
 /// Is the server of one that sends.
@@ -138,11 +139,13 @@ pub(super) async fn report<S: Stream>(
     buffer: &mut Buffer,
     served: &Served<S>,
 ) -> io::Result<()> {
+    let begin = now();
     while !stream.read(buffer, 1).await?.is_empty() {
         let counts: Vec<u64> = served
             .counts
             .iter()
             .map(|one| one.load(Ordering::Relaxed))
+            .chain([nanos(begin.elapsed())])
             .collect();
         write_numbers(&mut stream, &counts).await?;
     }
