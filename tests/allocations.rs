@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use aqueduct::{Listener, Stream};
+use aqueduct::{Config, Listener, Stream};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
 #[global_allocator]
@@ -62,11 +62,17 @@ fn allocations(reader: &mut Stream, pattern: &[u8], space: &mut [u8], at: &mut u
 #[test]
 fn a_steady_stream_allocates_nothing() {
     // A server's datagrams need notes that a client's do not: from which of its addresses they come, for one.
-    for ip in [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED] {
+    let ethernet = Config::new().with_udp_payload_max(1_472);
+    for (ip, config) in [
+        (Ipv4Addr::LOCALHOST, Config::new()),
+        (Ipv4Addr::UNSPECIFIED, Config::new()),
+        (Ipv4Addr::UNSPECIFIED, ethernet),
+    ] {
         let listener = Listener::bind((ip, 0)).expect("a free port");
         let port = listener.local_addr().expect("bound").port();
         let open = || {
-            let client = Stream::connect((Ipv4Addr::LOCALHOST, port)).expect("a listener");
+            let client =
+                Stream::connect_with((Ipv4Addr::LOCALHOST, port), &config).expect("a listener");
             (client, listener.accept().expect("a client").0)
         };
         let (client, server) = open();

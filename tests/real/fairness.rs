@@ -46,6 +46,12 @@ fn a_peer_that_never_reads_stalls_no_other() {
                 thread::spawn(move || while stream.write(&[9; 32 << 10]).is_ok() {})
             })
             .collect();
+        while slow
+            .iter()
+            .any(|stream| stream.info().limited_by_window.is_zero())
+        {
+            thread::yield_now();
+        }
         let (mut near, mut far) = open(&client, &listener);
         let echo = thread::spawn(move || {
             let mut buffer = vec![0; LENGTH];

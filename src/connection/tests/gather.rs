@@ -71,6 +71,27 @@ fn small_writes_on_one_machine_leave_together_while_much_is_under_way() {
 }
 
 #[test]
+fn a_fast_flow_is_acknowledged_about_once_a_batch_and_four_times_a_round_trip_at_least() {
+    const ROUNDS: u32 = 4;
+    let (mut pair, mut written) = crowded([CLIENT, SERVER]);
+    let from = pair.sent.len();
+    for _ in 0..2 * ROUNDS {
+        let data = bytes_of(7, written as u64, 4 << 20);
+        written += pair.client.write(&data).unwrap_or(0);
+        pair.run_for(ONE_WAY);
+        read_all(pair.server());
+    }
+    let (data, acks): (Vec<_>, Vec<_>) = pair.sent[from..].iter().partition(|sent| sent.1);
+    let batches = data.iter().map(|(.., bytes)| bytes.len()).sum::<usize>() / BATCH;
+    let acks = acks.len();
+    assert!(acks >= 4 * ROUNDS as usize, "{acks}");
+    assert!(
+        (batches / 3..=batches).contains(&acks),
+        "{acks} for {batches} batches"
+    );
+}
+
+#[test]
 fn what_was_written_before_the_end_waits_for_nothing() {
     let (mut pair, written) = crowded(HERE);
     let before = sent(&pair);
