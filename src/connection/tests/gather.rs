@@ -71,19 +71,18 @@ fn small_writes_on_one_machine_leave_together_while_much_is_under_way() {
 }
 
 #[test]
-fn a_fast_flow_is_acknowledged_about_once_a_batch_and_four_times_a_round_trip_at_least() {
+fn a_fast_flow_is_acknowledged_every_one_to_three_batches_and_four_times_a_round_trip_at_least() {
     const ROUNDS: u32 = 4;
     let (mut pair, mut written) = crowded([CLIENT, SERVER]);
-    let from = pair.sent.len();
+    let (from, mut arrived) = (pair.sent.len(), 0);
     for _ in 0..2 * ROUNDS {
         let data = bytes_of(7, written as u64, 4 << 20);
         written += pair.client.write(&data).unwrap_or(0);
         pair.run_for(ONE_WAY);
-        read_all(pair.server());
+        arrived += read_all(pair.server()).len();
     }
-    let (data, acks): (Vec<_>, Vec<_>) = pair.sent[from..].iter().partition(|sent| sent.1);
-    let batches = data.iter().map(|(.., bytes)| bytes.len()).sum::<usize>() / BATCH;
-    let acks = acks.len();
+    let acks = pair.sent[from..].iter().filter(|sent| !sent.1).count();
+    let batches = arrived / BATCH;
     assert!(acks >= 4 * ROUNDS as usize, "{acks}");
     assert!(
         (batches / 3..=batches).contains(&acks),
