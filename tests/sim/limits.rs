@@ -76,8 +76,13 @@ fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
     let config = Config::default().with_congestion(congestion);
     let app = Transfer::send(u64::MAX / 4).label(3);
     let key = pair.sim.connect(pair.client, pair.server, config, app);
+    // The handshake, and the four round trips in which slow start fills the path.
+    pair.sim.run_for(ms(100));
+    // Early flights are spread over a quarter of a round trip each; without pacing this is zero.
+    let paced = info(&pair, key).limited_by_pacing;
+    assert!(paced > ms(5), "slow start is paced: {paced:?}");
     // At first the peer's window is narrow, and widens by and by.
-    pair.sim.run_for(secs(3));
+    pair.sim.run_for(ms(2_900));
     let before = info(&pair, key);
     pair.sim.run_for(secs(5));
     let info = info(&pair, key);
@@ -85,7 +90,6 @@ fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
     let cwnd = info.limited_by_cwnd - before.limited_by_cwnd;
     let pacing = info.limited_by_pacing - before.limited_by_pacing;
     assert!(cwnd + pacing >= ms(4_950), "{cwnd:?} and {pacing:?}");
-    assert!(before.limited_by_pacing > ms(50), "slow start is paced");
     assert_eq!(info.limited_by_application, ms(0));
     // 50 Mbit/s: what the path delivers is known to within a few percent.
     let rate = info.delivery_rate.expect("a path in full use");
