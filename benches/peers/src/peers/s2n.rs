@@ -40,7 +40,8 @@ impl S2n {
             Client::builder()
                 .with_tls(tls)
                 .map_err(io::Error::other)?
-                .with_io(socket((Ipv4Addr::UNSPECIFIED, 0).into())?)?
+                .with_io(socket((Ipv4Addr::UNSPECIFIED, 0).into())?)
+                .map_err(io::Error::other)?
                 .start()
                 .map_err(io::Error::other)
         })?;
@@ -74,7 +75,8 @@ impl Peer for S2n {
             Server::builder()
                 .with_tls(tls)
                 .map_err(io::Error::other)?
-                .with_io(socket(at)?)?
+                .with_io(socket(at)?)
+                .map_err(io::Error::other)?
                 .start()
                 .map_err(io::Error::other)
         })?;
