@@ -1,7 +1,7 @@
 //! quinn: one QUIC connection with one bidirectional stream.
 //!
-//! It runs on tokio, in two ways: with tokio's threads, which carries most bytes, or on one thread
-//! alone, which has the shorter way for one message. Settings are quinn's own, but for socket buffers of
+//! It runs on tokio, in two ways: with tokio's threads, as most programs have it, or on one thread
+//! alone, which spares hops between them. Settings are quinn's own, but for socket buffers of
 //! the size that all others here have. It encrypts, which most others here do not.
 
 use std::fs;
