@@ -69,6 +69,8 @@ pub struct Cubic {
     flight: Flight,
     /// The path's round trip without a queue; `None` before the first one is measured.
     min_rtt: Option<Duration>,
+    /// There was a loss or a mark, at some time.
+    has_reduced: bool,
     /// What a reduction changed, as long as it may prove to be wrong.
     before: Option<Box<Target>>,
 }
@@ -114,6 +116,7 @@ impl Cubic {
             rounds: Rounds::default(),
             flight: Flight::default(),
             min_rtt: None,
+            has_reduced: false,
             before: None,
         }
     }
@@ -211,6 +214,7 @@ impl Cubic {
         } else {
             used
         };
+        self.has_reduced = true;
         self.target.prior = used;
         self.target.ssthresh = share(used, left).max(minimum_window(self.mtu));
         self.target.cwnd = Fine::new(self.target.ssthresh);
@@ -312,10 +316,12 @@ impl Controller for Cubic {
         self.target.ssthresh
     }
 
-    /// Time in a queue does not slow the pace, up to that of slow start. A flow that is smoother than its acknowledgements slips
+    /// Once a queue was full, time in it does not slow the pace, up to that of slow start.
+    /// A flow that is smoother than its acknowledgements slips
     /// through a full queue, and leaves the losses to those that are not paced: it took 0.6 of a path beside the kernel's CUBIC.
     fn pacing_rate(&self, srtt: Duration) -> u64 {
-        let unqueued = self.min_rtt.map_or(srtt, |min_rtt| min_rtt.min(srtt));
+        let min_rtt = self.min_rtt.filter(|_| self.has_reduced);
+        let unqueued = min_rtt.map_or(srtt, |min_rtt| min_rtt.min(srtt));
         let doubles = self.is_slow_start() || unqueued < srtt / 8 * 5;
         window::pacing_rate(self.cwnd(), doubles, if doubles { srtt } else { unqueued })
     }

@@ -257,7 +257,8 @@ impl Connection {
         self.is_loopback() || self.is_near()
     }
 
-    /// Whether it answers as quickly as one on this machine does: within 250 µs, once at least.
+    /// Whether it answers as quickly as one on this machine does: within 250 µs, once at least, or as
+    /// [`Connection::set_near`] has told.
     pub fn is_near(&self) -> bool {
         let min_rtt = self.recovery.rtt().min_rtt();
         self.recovery.is_near() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)

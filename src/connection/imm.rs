@@ -24,7 +24,7 @@ const TINY_WINDOW: u64 = 16;
 /// Nor more than one in this time: what an acknowledgement costs is bounded, however fast the path is.
 const TICKS_PER_SECOND: u64 = 4_000;
 /// Acknowledgements in a window that are enough where none is lost (draft-ietf-ccwg-bbr: four in a round trip
-/// keep samples good). The receiver's timer of a quarter of a round trip sends so many unasked.
+/// keep samples good). The receiver's timer of a quarter of a round trip sends so many unasked, from 4 ms on.
 const PER_WINDOW: u64 = 4;
 /// Further ones for each that is lost beside one that arrives. Of `n` that are sent with the share `p` lost, all
 /// are lost with the chance `p^n`; 14 / (1 - p) make it a millionth.

@@ -146,6 +146,7 @@ pub(crate) struct Call<'w> {
 }
 
 impl Call<'_> {
+    /// Wakes the tasks, and by its drop the threads.
     pub(crate) fn wake(self) {
         #[cfg(feature = "_tasks")]
         if let Some(tasks) = self.tasks {

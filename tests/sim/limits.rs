@@ -90,6 +90,7 @@ fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
     let cwnd = info.limited_by_cwnd - before.limited_by_cwnd;
     let pacing = info.limited_by_pacing - before.limited_by_pacing;
     assert!(cwnd + pacing >= ms(4_950), "{cwnd:?} and {pacing:?}");
+    assert!(before.limited_by_pacing > ms(50), "slow start is paced");
     assert_eq!(info.limited_by_application, ms(0));
     // 50 Mbit/s: what the path delivers is known to within a few percent.
     let rate = info.delivery_rate.expect("a path in full use");
