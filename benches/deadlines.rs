@@ -3,7 +3,6 @@
 use std::hint::black_box;
 use std::time::Duration;
 
-// By these names the queue, which is none of the crate's public parts, finds what it uses.
 use aqueduct::{endpoint, time};
 use criterion::Criterion;
 
@@ -12,7 +11,7 @@ use endpoint::Handle;
 use time::Time;
 
 #[allow(dead_code, unused_imports, reason = "its tests are not run here")]
-#[path = "../src/runtime/deadlines.rs"]
+#[path = "../src/net/runtime/deadlines.rs"]
 mod deadlines;
 
 const STEP: Duration = Duration::from_micros(1);

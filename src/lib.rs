@@ -107,58 +107,42 @@
 //! | `axum`, `hyper`, `tonic` | no | what these need to serve and to connect over them |
 //! | `mio` | no | `aqueduct::mio`: streams and listeners for an event loop on mio (Linux) |
 
-pub mod config;
-pub mod congestion;
-pub mod connection;
-pub mod endpoint;
-pub mod error;
-pub mod limits;
-pub mod range_set;
-pub mod recovery;
-#[cfg(feature = "sim")]
-pub mod sim;
-pub mod stream;
-pub mod time;
-#[cfg(feature = "trace")]
-pub mod trace;
-#[cfg(not(feature = "trace"))]
-#[expect(
-    dead_code,
-    unreachable_pub,
-    unused_imports,
-    reason = "events are made for traces alone, and nobody asks for one"
-)]
-mod trace;
-pub mod wire;
-
-#[cfg(feature = "rpc")]
-mod layers;
-#[cfg(feature = "runtime")]
-mod net;
-#[cfg(feature = "runtime")]
-mod runtime;
-#[cfg(model)]
-pub use runtime::model;
-
-pub use config::{BusyPoll, Config, EndpointConfig, Keepalive};
-pub use congestion::Congestion;
-pub use connection::{Info, TcpState};
-pub use error::CloseReason;
 #[cfg(feature = "kv")]
-pub use layers::kv;
-#[cfg(feature = "raft")]
-pub use layers::raft;
-#[cfg(feature = "rpc")]
-pub use layers::{clock, detect, discovery, msg};
+#[doc(inline)]
+pub use aqueduct_kv as kv;
 #[cfg(all(feature = "mio", target_os = "linux"))]
-pub use net::mio;
+#[doc(inline)]
+pub use aqueduct_net::mio;
 #[cfg(feature = "tokio")]
-pub use net::tokio;
+#[doc(inline)]
+pub use aqueduct_net::tokio;
 #[cfg(feature = "runtime")]
-pub use net::{
+#[doc(inline)]
+pub use aqueduct_net::{
     CloseError, Closed, Delivered, Endpoint, EndpointBuilder, Incoming, Listener, Report, Stream,
     StreamError, drain, set_exit_drain,
 };
+#[cfg(feature = "trace")]
+#[doc(inline)]
+pub use aqueduct_proto::trace;
+#[doc(inline)]
+pub use aqueduct_proto::{
+    BusyPoll, CloseReason, Config, Congestion, EndpointConfig, Info, Keepalive, TcpState,
+};
+#[doc(inline)]
+pub use aqueduct_proto::{
+    config, congestion, connection, endpoint, error, limits, range_set, recovery, stream, time,
+    wire,
+};
+#[cfg(feature = "raft")]
+#[doc(inline)]
+pub use aqueduct_raft as raft;
+#[cfg(feature = "rpc")]
+#[doc(inline)]
+pub use aqueduct_rpc::{clock, detect, discovery, msg};
+#[cfg(feature = "sim")]
+#[doc(inline)]
+pub use aqueduct_sim as sim;
 
 /// The programs in the README are compiled with the tests.
 #[cfg(all(doctest, feature = "runtime"))]

@@ -1,5 +1,5 @@
 //! Streams and listeners in an event loop of one thread, on mio.
-#![cfg(all(feature = "mio", target_os = "linux"))]
+#![cfg(target_os = "linux")]
 
 #[path = "support/mod.rs"]
 mod support;

@@ -20,7 +20,7 @@ fn scripts(folder: &Path, found: &mut Vec<PathBuf>) {
 }
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts")
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn is_test(name: &str) -> bool {
     let Some((module, test)) = name.split_once("::") else {
         return false;
     };
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sim");
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("sim");
     let source = std::fs::read_to_string(sources.join(format!("{module}.rs"))).unwrap_or_default();
     source.contains(&format!("#[test]\nfn {test}() {{"))
 }

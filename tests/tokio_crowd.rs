@@ -1,7 +1,6 @@
 //! Ten thousand connections at once in one runtime, and no thread but the runtime's.
 //!
 //! A binary of its own: it counts what the process holds.
-#![cfg(feature = "tokio")]
 #![expect(
     clippy::unwrap_used,
     reason = "a test ends where something unexpected happens"

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::pin::pin;
 use std::time::Duration;
 
-use aqueduct::kv::{
+use aqueduct_kv::{
     ClientConfig, Consistency, Expect, KvClient, KvError, LockGuard, NodeStatus, WriteOnce,
 };
 use tokio::task::JoinSet;
@@ -110,7 +110,7 @@ fn reader(nodes: &Nodes) -> Result<KvClient, KvError> {
     KvClient::without_session(nodes.nodes.clone(), config(nodes))
 }
 
-fn text(record: Option<aqueduct::kv::Versioned>) -> String {
+fn text(record: Option<aqueduct_kv::Versioned>) -> String {
     record.map_or("nothing".into(), |record| {
         String::from_utf8_lossy(&record.value).into_owned()
     })

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use aqueduct::kv::{Consistency, KvClient};
+use aqueduct_kv::{Consistency, KvClient};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -38,7 +38,7 @@ async fn demonstrate(
     };
     let client = connect(&nodes).await?;
     let written = Arc::new(AtomicU64::new(0));
-    let writer: JoinHandle<Result<(), aqueduct::kv::KvError>> =
+    let writer: JoinHandle<Result<(), aqueduct_kv::KvError>> =
         tokio::spawn(write(client.clone(), Arc::clone(&written)));
     let mut gaps = Vec::new();
     for round in 1..=rounds {
@@ -69,7 +69,7 @@ async fn demonstrate(
 }
 
 /// Writes `demo/N` for N = 0, 1, ...; counts what was acknowledged.
-async fn write(client: KvClient, written: Arc<AtomicU64>) -> Result<(), aqueduct::kv::KvError> {
+async fn write(client: KvClient, written: Arc<AtomicU64>) -> Result<(), aqueduct_kv::KvError> {
     loop {
         let number = written.load(Ordering::SeqCst);
         let value = format!("the content of {number}");

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use aqueduct::kv::{Consistency, KvClient};
+use aqueduct_kv::{Consistency, KvClient};
 
 /// Adds a node, and waits until it has all that there was then.
 pub(crate) async fn add(client: &KvClient, id: u64, address: &str) -> Result<(), Box<dyn Error>> {

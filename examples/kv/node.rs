@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::PathBuf;
 
-use aqueduct::kv::{KvNode, NodeConfig};
-use aqueduct::raft::RaftProfile;
 use aqueduct::tokio::Endpoint;
+use aqueduct_kv::{KvNode, NodeConfig};
+use aqueduct_raft::RaftProfile;
 
 use crate::CLUSTER;
 

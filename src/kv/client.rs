@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use aqueduct_raft::wire_version;
+use aqueduct_rpc::msg::RpcError;
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
@@ -19,8 +21,6 @@ use super::events::Watched;
 use super::protocol::{
     Consistency, Found, Query, READ, RENEW, Read, Renew, WATCH, WRITE, Watch, Written,
 };
-use crate::layers::msg::RpcError;
-use crate::layers::raft::wire_version;
 use ask::{Nodes, Who};
 pub use lease::{Lease, LockGuard};
 use places::Places;

@@ -16,10 +16,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
+
 use super::answer::Change;
 use super::command::Cmd;
 use super::state::StateMachine;
-use crate::time::Time;
 
 /// How long a session lives of which nothing is heard.
 pub const SESSION_TTL: Duration = Duration::from_secs(60);
@@ -58,6 +59,7 @@ struct Entry {
 /// The deadlines that a leader keeps.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
 /// use aqueduct::kv::{Cmd, Limits, LeaseClock, Position, Request, StateMachine, Tenancy};
 /// use aqueduct::time::Time;
 ///

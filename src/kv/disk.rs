@@ -17,6 +17,7 @@ use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
+use aqueduct_raft::{PeerIdentity, begin_database};
 use bytes::Bytes;
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend,
@@ -29,7 +30,6 @@ use super::answer::{Answer, Change, Versioned};
 use super::limits::Limits;
 use super::snapshot::{SnapshotError, SnapshotWriter};
 use super::state::{Position, StateMachine};
-use crate::layers::raft::{PeerIdentity, begin_database};
 
 const RECORDS: TableDefinition<'static, &'static [u8], &'static [u8]> =
     TableDefinition::new("records");

@@ -11,6 +11,7 @@
 /// The greatest token that a resource has seen. It belongs where the resource is, and lasts as long as the resource does.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_kv as kv; }
 /// use aqueduct::kv::fence::Gate;
 ///
 /// let mut gate = Gate::new(0);
@@ -62,6 +63,7 @@ impl Gate {
 /// A resource behind a gate.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_kv as kv; }
 /// use aqueduct::kv::fence::FencedStore;
 ///
 /// let mut file = FencedStore::new(Vec::new());

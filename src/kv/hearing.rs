@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use aqueduct_raft::quiet_for;
 use openraft::Raft;
 use tokio::sync::watch;
 
 use super::machine::KvTypes;
-use crate::layers::raft::quiet_for;
 
 /// Keeps `is_cut_off` up to date until Raft stops; then it is so for good.
 pub(super) async fn run(raft: Raft<KvTypes>, is_cut_off: watch::Sender<bool>) {

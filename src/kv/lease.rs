@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 /// What a holder knows of its lease, by its own clock alone.
 ///
@@ -11,6 +11,7 @@ use crate::time::Time;
 /// 5 % each.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
 /// use aqueduct::kv::LeaseView;
 /// use aqueduct::time::Time;
 /// use std::time::Duration;

@@ -12,7 +12,7 @@
 //! What needs a clock stands beside it: [`LeaseClock`] is the leader's, [`LeaseView`] the holder's. [`Mutex`] makes locks and elections of the commands,
 //! [`fence`] protects what they protect from holders that come too late.
 //!
-//! [`KvStore`] keeps the state on disk, and is what openraft asks of a state machine; the log is a [`RedbLog`](crate::raft::RedbLog).
+//! [`KvStore`] keeps the state on disk, and is what openraft asks of a state machine; the log is a [`RedbLog`](aqueduct_raft::RedbLog).
 //!
 //! Invariant: what a command does follows from the state, the command, and its place in the log.
 

@@ -15,6 +15,7 @@ pub(super) const RECORD_OVERHEAD: usize = 64;
 /// Whatever they say, a request has 4 MiB at most.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_kv as kv; }
 /// use aqueduct::kv::{Cmd, Limits, Refusal};
 ///
 /// let long = Cmd::Delete { key: vec![b'k'; 5_000].into() };

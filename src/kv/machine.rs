@@ -8,6 +8,8 @@ use std::io::{self, BufWriter};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use aqueduct_net::system_clock;
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
@@ -27,8 +29,6 @@ use super::limits::Limits;
 use super::snapshot::read_snapshot_head;
 use super::state::{Position, StateMachine};
 use super::transfer::SnapshotFile;
-use crate::runtime;
-use crate::time::Time;
 
 /// Ends that are proposed together before anything else is looked at.
 const EXPIRED_MAX: usize = 512;
@@ -59,6 +59,7 @@ openraft::declare_raft_types!(
 /// | its own snapshot is damaged | as before; the next one that is wanted is built anew |
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_raft as raft}; }
 /// use aqueduct::kv::{KvStore, Limits};
 /// use aqueduct::raft::PeerIdentity;
 ///
@@ -133,7 +134,7 @@ impl KvStore {
 impl KvStore {
     /// This node leads in this term, or does not: what has run out if it does.
     pub(super) fn lead(&self, term: Option<u64>) -> Vec<Cmd> {
-        let now = runtime::boot();
+        let now = system_clock::boot();
         let current = &mut *self.shared.current();
         if current.leases.term() != term {
             match term {
@@ -152,7 +153,7 @@ impl KvStore {
 
     /// How long nothing runs out.
     pub(super) fn until_expiry(&self) -> Duration {
-        let now = runtime::boot();
+        let now = system_clock::boot();
         let next = self.shared.current().leases.poll_timeout();
         next.map_or(NO_DEADLINE, |next| next - now).min(NO_DEADLINE)
     }
@@ -168,7 +169,7 @@ impl KvStore {
 
     /// Whether it is renewed.
     pub(super) fn renew(&self, renewal: Renewal) -> bool {
-        let now = runtime::boot();
+        let now = system_clock::boot();
         self.shared.current().leases.renew(now, renewal).is_ok()
     }
 
@@ -207,7 +208,7 @@ impl Shared {
     ) -> Outcome<Vec<Vec<Answer>>> {
         let mut current = self.current();
         let (mut answers, mut changes) = (Vec::new(), Vec::new());
-        let now = runtime::boot();
+        let now = system_clock::boot();
         let due = current.leases.poll_timeout();
         for entry in entries {
             let begin = changes.len();

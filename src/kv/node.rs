@@ -8,6 +8,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_net::tokio::{Endpoint, Listener};
+use aqueduct_raft::{
+    OpenError, PeerIdentity, RaftNet, RaftProfile, RaftService, ReadBatcher, RedbLog, elections,
+};
+use aqueduct_rpc::msg::tokio::RpcServer;
+use aqueduct_rpc::msg::{Codec, CodecError, Postcard, ServerConfig};
 use openraft::error::{InitializeError, RaftError};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{BasicNode, Membership, Raft, ServerState, SnapshotPolicy};
@@ -23,12 +29,6 @@ use super::proposer::Proposer;
 use super::protocol::{NodeStatus, REQUEST_BYTES_MAX};
 use super::purge;
 use super::service::{HANDLERS_MAX, KvService};
-use crate::layers::msg::tokio::RpcServer;
-use crate::layers::msg::{Codec, CodecError, Postcard, ServerConfig};
-use crate::layers::raft::{
-    OpenError, PeerIdentity, RaftNet, RaftProfile, RaftService, ReadBatcher, RedbLog, elections,
-};
-use crate::tokio::{Endpoint, Listener};
 
 /// Connections at once: one from each session that there may be, as many from clients without one, and those of other nodes.
 const CONNECTIONS_MAX: usize = 8_192 + 1_024;
@@ -105,6 +105,7 @@ pub enum NodeError {
 /// A node that runs: Raft with its log and its state on disk, answering other nodes and clients on one address.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_net::*}; }
 /// use aqueduct::kv::{ClientConfig, Consistency, KvClient, KvNode, NodeConfig};
 /// use aqueduct::tokio::Endpoint;
 ///

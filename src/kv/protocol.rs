@@ -1,4 +1,4 @@
-//! What clients and nodes say to each other, by postcard, over [`crate::msg`].
+//! What clients and nodes say to each other, by postcard, over [`aqueduct_rpc::msg`].
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -21,6 +21,7 @@ const LEASE_DIGITS: usize = 16;
 /// A lock by its name, and somebody who wants it.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_kv as kv; }
 /// use aqueduct::kv::{Answer, Expect, Mutex, Turn, Versioned};
 ///
 /// let mine = Mutex::lock("backup", "host-3", 17);

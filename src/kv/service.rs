@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aqueduct_raft::{RaftService, ReadError};
+use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcClient, Service};
+use aqueduct_rpc::msg::{Codec, Postcard, Status, code};
 use bytes::Bytes;
 use openraft::BasicNode;
 use openraft::error::{ChangeMembershipError, CheckIsLeaderError, ClientWriteError, RaftError};
@@ -23,9 +26,6 @@ use super::protocol::{
     LEADER, MEMBERS, Outcome, READ, READ_INDEX, RENEW, REQUEST_BYTES_MAX, Renew, STATUS, WATCH,
     WRITE, WriteOutcome, Written,
 };
-use crate::layers::msg::tokio::{BodyReader, CallCx, Reply, RpcClient, Service};
-use crate::layers::msg::{Codec, Postcard, Status, code};
-use crate::layers::raft::{RaftService, ReadError};
 
 /// How long a node waits for itself or the leader, if its caller does not say how long he does.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -216,9 +216,9 @@ mod tests {
     use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId};
 
     use super::*;
-    use crate::layers::kv::command::Cmd;
-    use crate::layers::kv::limits::Limits;
-    use crate::layers::raft::PeerIdentity;
+    use crate::command::Cmd;
+    use crate::limits::Limits;
+    use aqueduct_raft::PeerIdentity;
 
     /// A lock was reported lost whose lease lived on.
     #[tokio::test]

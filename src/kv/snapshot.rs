@@ -89,6 +89,7 @@ pub enum SnapshotError {
 /// Writes a snapshot of a state, in many small pieces: a file wants a `BufWriter`. How many bytes it has.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_kv as kv; }
 /// use aqueduct::kv::{Limits, StateMachine, read_snapshot, write_snapshot};
 ///
 /// let state = StateMachine::new(Limits::default());

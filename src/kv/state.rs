@@ -38,6 +38,7 @@ pub struct Applied {
 /// The replicated state: records, leases, sessions, and how far in the log that is.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_kv as kv; }
 /// use aqueduct::kv::{Answer, Cmd, Limits, Position, Request, StateMachine};
 ///
 /// let mut state = StateMachine::new(Limits::default());

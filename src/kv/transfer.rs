@@ -1,7 +1,7 @@
 //! [`SnapshotFile`]: a snapshot on its way from one node to another.
 //!
 //! openraft purges the log as soon as it is told of a snapshot, and has it installed later. So by then what has come must be on the
-//! disk, whole and under its name: that is what closing the file does (`shutdown`), and [`RaftService`](crate::raft::RaftService)
+//! disk, whole and under its name: that is what closing the file does (`shutdown`), and [`RaftService`](aqueduct_raft::RaftService)
 //! closes it first. A node that ends in between starts from the snapshot; one to which something damaged was sent has lost nothing.
 
 use std::fmt;

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use aqueduct_proto::error::CloseReason;
+
 use super::Stream;
 use super::error::{StreamError, failed, of_blocked};
-use crate::error::CloseReason;
 use crate::runtime::{self, Blocked, CellState, Limit, Side};
 
 /// How long the end of the process waits at most, unless [`set_exit_drain`] says otherwise.
@@ -169,6 +170,7 @@ pub(super) fn delivery(state: &CellState, what: Delivered) -> Option<Result<(), 
 /// * The platform runs thread-local destructors at exit: Linux does.
 ///
 /// ```
+/// # use aqueduct_net as aqueduct;
 /// assert!(aqueduct::drain(std::time::Duration::from_secs(1)), "nothing was written");
 /// ```
 pub fn drain(timeout: Duration) -> bool {

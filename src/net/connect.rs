@@ -4,14 +4,15 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use aqueduct_proto::config::Config;
+use aqueduct_proto::error::CloseReason;
+use aqueduct_proto::time::Time;
+
 use super::Stream;
 use super::error::{failed, of_blocked};
 use super::race::{Race, Step};
 use super::stream::is_opened;
-use crate::config::Config;
-use crate::error::CloseReason;
 use crate::runtime::{self, Blocked, Limit, Owner, Side};
-use crate::time::Time;
 
 /// While several attempts run, one of them can be waited for; the others are looked at so often.
 const LOOK: Duration = Duration::from_millis(10);

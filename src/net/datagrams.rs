@@ -2,9 +2,10 @@
 
 use std::io;
 
+use aqueduct_proto::connection::DatagramError;
+
 use super::Stream;
 use super::error::{StreamError, of_blocked};
-use crate::connection::DatagramError;
 use crate::runtime::Side;
 
 impl Stream {
@@ -13,9 +14,10 @@ impl Stream {
     ///
     /// It is subject to congestion control, but not to the peer's window, and nothing waits for it. It never blocks: where
     /// datagrams come faster than the path takes them, the oldest that wait are dropped
-    /// ([`Info::datagrams_unsent`](crate::Info::datagrams_unsent)).
+    /// ([`Info::datagrams_unsent`](aqueduct_proto::Info::datagrams_unsent)).
     ///
     /// ```
+    /// # use aqueduct_net as aqueduct;
     /// use aqueduct::{Listener, Stream};
     ///
     /// let listener = Listener::bind("127.0.0.1:0")?;
@@ -41,7 +43,7 @@ impl Stream {
     /// Waits for a datagram and copies it into `buf`; how many bytes. What does not fit is cut off, as from a UDP socket.
     ///
     /// The read timeout and `set_nonblocking` hold for it as for a read. Datagrams that nobody takes are dropped, the oldest
-    /// first ([`Info::datagrams_unread`](crate::Info::datagrams_unread)).
+    /// first ([`Info::datagrams_unread`](aqueduct_proto::Info::datagrams_unread)).
     ///
     /// # Errors
     /// `NotConnected` when no more can come: the peer has shut its writing down, or the connection is over. (Why it failed, the
@@ -91,6 +93,7 @@ impl Stream {
                 let peer = self.cell().peer;
                 return StreamError::NotConnected { peer }.into();
             }
+            _ => io::ErrorKind::Other,
         };
         io::Error::new(kind, error)
     }

@@ -7,16 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use aqueduct_proto::config::{Config, EndpointConfig};
+use aqueduct_proto::endpoint::{self, DropReason};
+use aqueduct_proto::error::ResetCode;
+use aqueduct_proto::time::Time;
+
 use super::close::drain_at_exit;
 use super::connect::{no_address, open_first};
 use super::error::invalid;
 use super::stream::{as_the_kernel_tells, connect_error, this_host_if_unspecified, try_each};
 use super::{Listener, Stream};
-use crate::config::{Config, EndpointConfig};
-use crate::endpoint::{self, DropReason};
-use crate::error::ResetCode;
 use crate::runtime::{self, Owner, Port, Shard, Siblings, SocketOptions};
-use crate::time::Time;
 
 /// A UDP socket for any number of connections in both directions, served by one thread, or by several with a socket for each
 /// ([`EndpointBuilder::shards`]).
@@ -25,6 +26,7 @@ use crate::time::Time;
 /// closes when they are over.
 ///
 /// ```
+/// # use aqueduct_net as aqueduct;
 /// use aqueduct::Endpoint;
 /// use std::io::{Read, Write};
 ///
@@ -193,9 +195,10 @@ impl Endpoint {
     }
 
     /// How many datagrams its sockets have received that went nowhere for this reason: noise, strangers, attacks. What the
-    /// system itself dropped because nobody read in time, [`Info::socket_drops`](crate::Info::socket_drops) counts.
+    /// system itself dropped because nobody read in time, [`Info::socket_drops`](aqueduct_proto::Info::socket_drops) counts.
     ///
     /// ```
+    /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*}; }
     /// use aqueduct::Endpoint;
     /// use aqueduct::endpoint::DropReason;
     ///
@@ -287,6 +290,7 @@ impl EndpointBuilder {
     /// fails as ever, unless it is the same user's and asks to join (`SO_REUSEPORT`).
     ///
     /// ```
+    /// # use aqueduct_net as aqueduct;
     /// use aqueduct::{Endpoint, Stream};
     ///
     /// # #[cfg(target_os = "linux")] {
@@ -310,7 +314,7 @@ impl EndpointBuilder {
     ///
     /// # Errors
     /// `InvalidInput` if a value of a configuration is out of its range, with the
-    /// [`ConfigError`](crate::config::ConfigError) as its source; `AddrInUse` if somebody has the port;
+    /// [`ConfigError`](aqueduct_proto::config::ConfigError) as its source; `AddrInUse` if somebody has the port;
     /// what the system says about the address.
     pub fn bind<A: ToSocketAddrs>(self, addr: A) -> io::Result<Endpoint> {
         self.bind_served(addr, runtime::start)
@@ -328,7 +332,7 @@ impl EndpointBuilder {
         let endpoint = Arc::new(self.endpoint);
         let config = Arc::new(self.config);
         try_each(addr, |bind| {
-            let mut options = SocketOptions::at(bind, endpoint.socket_buffer);
+            let mut options = SocketOptions::at(bind, endpoint.socket_buffer());
             let mut berths: Vec<Berth> = Vec::new();
             for core in runtime::endpoints(&endpoint)? {
                 if let [first] = &berths[..] {
@@ -345,7 +349,7 @@ impl EndpointBuilder {
             let anchor = Anchor {
                 berths,
                 next: AtomicUsize::new(0),
-                backlog: endpoint.backlog,
+                backlog: endpoint.backlog(),
             };
             Ok(Endpoint {
                 anchor: Arc::new(anchor),

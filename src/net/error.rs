@@ -3,14 +3,16 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::config::ConfigError;
-use crate::connection::{ReadError, WriteError};
-use crate::error::CloseReason;
+use aqueduct_proto::config::ConfigError;
+use aqueduct_proto::connection::{ReadError, WriteError};
+use aqueduct_proto::error::CloseReason;
+
 use crate::runtime::Blocked;
 
 /// Why an operation on a stream failed: the source of the `io::Error` that it returned.
 ///
 /// ```
+/// # use aqueduct_net as aqueduct;
 /// use aqueduct::{Stream, StreamError};
 /// use std::net::UdpSocket;
 ///
@@ -86,6 +88,7 @@ pub(super) fn of_read(peer: SocketAddr, error: ReadError) -> io::Error {
     match error {
         ReadError::Blocked => io::ErrorKind::WouldBlock.into(),
         ReadError::Failed(reason) => failed(peer, reason),
+        other => io::Error::other(other),
     }
 }
 
@@ -95,6 +98,7 @@ pub(super) fn of_write(peer: SocketAddr, error: WriteError) -> io::Error {
         WriteError::Blocked => io::ErrorKind::WouldBlock.into(),
         WriteError::Closed => StreamError::WriteClosed { peer }.into(),
         WriteError::Failed(reason) => failed(peer, reason),
+        other => io::Error::other(other),
     }
 }
 

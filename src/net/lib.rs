@@ -1,4 +1,6 @@
-//! The face of the crate: blocking streams and listeners that look like those of `std::net`.
+//! Streams, listeners and endpoints on UDP sockets, with blocking, tokio and mio APIs.
+//!
+//! Applications depend on the `aqueduct` crate, which re-exports these types.
 
 mod close;
 mod connect;
@@ -10,6 +12,7 @@ mod listener;
 pub mod mio;
 mod options;
 mod race;
+mod runtime;
 mod stream;
 #[cfg(feature = "tokio")]
 pub mod tokio;
@@ -18,7 +21,16 @@ pub use close::{CloseError, Closed, Delivered, drain, set_exit_drain};
 pub use endpoint::{Endpoint, EndpointBuilder, Report};
 pub use error::StreamError;
 pub use listener::{Incoming, Listener};
+#[cfg(model)]
+pub use runtime::model;
 pub use stream::Stream;
+
+/// The runtime's clocks, for the other aqueduct crates.
+#[cfg(not(model))]
+#[doc(hidden)]
+pub mod system_clock {
+    pub use crate::runtime::clock::{boot, now};
+}
 
 #[cfg(test)]
 mod tests {

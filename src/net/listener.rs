@@ -8,11 +8,12 @@ use std::sync::Arc;
 #[cfg(feature = "_tasks")]
 use std::task::{Context, Poll, ready};
 
+use aqueduct_proto::config::Config;
+
 use super::close::drain_at_exit;
 use super::endpoint::{Anchor, Endpoint};
 use super::error::of_blocked;
 use super::{EndpointBuilder, Stream};
-use crate::config::Config;
 #[cfg(feature = "_tasks")]
 use crate::runtime::Seat;
 #[cfg(feature = "tokio")]
@@ -25,6 +26,7 @@ use crate::runtime::{Backlog, Limit};
 /// Dropping the last handle resets the connections that nobody accepted; accepted ones live on.
 ///
 /// ```
+/// # use aqueduct_net as aqueduct;
 /// use aqueduct::{Listener, Stream};
 ///
 /// let listener = Listener::bind("127.0.0.1:0")?;
@@ -59,7 +61,7 @@ impl Listener {
     ///
     /// # Errors
     /// As [`Listener::bind`]; `InvalidInput` if a value of the configuration is out of its range, with the
-    /// [`ConfigError`](crate::config::ConfigError) as its source.
+    /// [`ConfigError`](aqueduct_proto::config::ConfigError) as its source.
     pub fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
         EndpointBuilder::new()
             .config(config.clone())
@@ -256,9 +258,9 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::error::CloseReason;
-    use crate::net::StreamError;
+    use crate::StreamError;
     use crate::runtime::Command;
+    use aqueduct_proto::error::CloseReason;
 
     fn is_loop_ended(error: &io::Error) -> bool {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
@@ -325,8 +327,8 @@ mod tests {
     fn whoever_asks_for_the_turns_and_goes_leaves_them_to_somebody() {
         use std::time::Duration;
 
-        use crate::config::BusyPoll;
         use crate::runtime::{Baton, Wish};
+        use aqueduct_proto::config::BusyPoll;
 
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let shard = listener.listening.anchor.berths[0].shard.clone();

@@ -5,6 +5,7 @@
 //! go on until `WouldBlock` before you wait for the next.
 //!
 //! ```
+//! # use aqueduct_net as aqueduct;
 //! use aqueduct::mio::{Listener, Stream};
 //! use mio::{Events, Interest, Poll, Token};
 //! use std::io::{ErrorKind, Read, Write};

@@ -3,11 +3,12 @@
 use std::io;
 use std::time::Duration;
 
+use aqueduct_proto::config::{Config, Keepalive};
+use aqueduct_proto::error::CloseReason;
+
 use super::Stream;
 use super::error::{failed, invalid};
 use super::stream::zero_timeout;
-use crate::config::{Config, Keepalive};
-use crate::error::CloseReason;
 
 impl Stream {
     /// Sets how long a read may wait; `None`: for ever. Clones share it.

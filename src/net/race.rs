@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 /// How long an attempt goes on alone (RFC 8305 s5, Connection Attempt Delay).
 pub(super) const STAGGER: Duration = Duration::from_millis(250);

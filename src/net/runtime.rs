@@ -14,7 +14,7 @@ mod background;
 mod backlog;
 mod batches;
 mod cell;
-mod clock;
+pub(crate) mod clock;
 mod courtesy;
 mod crossing;
 mod deadlines;
@@ -27,7 +27,7 @@ pub(crate) mod driver;
 mod leader;
 mod mailbox;
 #[cfg(model)]
-#[path = "../model/src/model.rs"]
+#[path = "../../tests/model/src/model.rs"]
 pub mod model;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 mod nap;
@@ -58,8 +58,8 @@ mod waiters;
 use std::io;
 use std::sync::{Arc, PoisonError, Weak};
 
-use crate::config::EndpointConfig;
-use crate::endpoint::Endpoint;
+use aqueduct_proto::config::EndpointConfig;
+use aqueduct_proto::endpoint::Endpoint;
 
 use platform::{Mutex, MutexGuard};
 
@@ -67,8 +67,6 @@ use platform::{Mutex, MutexGuard};
 pub(crate) use background::serve;
 pub(crate) use backlog::Backlog;
 pub(crate) use cell::{Blocked, Cell, CellState, Limit, Owner, Side};
-#[cfg(feature = "kv")]
-pub(crate) use clock::boot;
 pub(crate) use clock::now;
 #[cfg(test)]
 pub(crate) use leader::Baton;
@@ -97,7 +95,7 @@ shuttle::lazy_static! {
 
 /// What serves one address, or several of them together, in the core.
 pub(crate) fn endpoints(config: &Arc<EndpointConfig>) -> io::Result<Vec<Endpoint>> {
-    Ok(match config.shards {
+    Ok(match config.shards() {
         1 => vec![Endpoint::new(config.clone(), seed()?)],
         _ => Endpoint::several(config.clone(), seed()?),
     })

@@ -6,15 +6,15 @@ use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_proto::config::{Config, EndpointConfig, TIMEOUT_MAX, TIMEOUT_MIN};
+use aqueduct_proto::connection::{Connection, Info, ReadError, WriteError};
+use aqueduct_proto::endpoint::ConnectError;
+use aqueduct_proto::error::{CloseReason, ResetCode};
 use bytes::Bytes;
 
 use super::close::drain_at_exit;
 use super::connect::{no_address, open_first};
 use super::error::{StreamError, failed, of_blocked, of_read, of_write};
-use crate::config::{Config, EndpointConfig, TIMEOUT_MAX, TIMEOUT_MIN};
-use crate::connection::{Connection, Info, ReadError, WriteError};
-use crate::endpoint::ConnectError;
-use crate::error::{CloseReason, ResetCode};
 use crate::runtime::{self, Cell, CellState, Limit, Owner, Shard, Side, SocketOptions};
 
 /// A reliable stream of bytes in both directions, over UDP: what `std::net::TcpStream` is over IP.
@@ -26,6 +26,7 @@ use crate::runtime::{self, Cell, CellState, Limit, Owner, Shard, Side, SocketOpt
 /// background, then the connection closes. The process must live that long: see [`drain`](crate::drain).
 ///
 /// ```
+/// # use aqueduct_net as aqueduct;
 /// use aqueduct::{Listener, Stream};
 /// use std::io::{Read, Write};
 ///
@@ -62,7 +63,7 @@ impl Stream {
     /// answers within the connect timeout (20 s by default), `InvalidInput` for port 0, a multicast or broadcast address, and
     /// the ports of services from which forged requests are reflected (DNS 53, LDAP 389, memcached 11211 and others). An
     /// [`Endpoint`](crate::Endpoint) reaches those, with
-    /// [`EndpointConfig::with_allow_reflector_ports`](crate::config::EndpointConfig::with_allow_reflector_ports).
+    /// [`EndpointConfig::with_allow_reflector_ports`](aqueduct_proto::config::EndpointConfig::with_allow_reflector_ports).
     pub fn connect<A: ToSocketAddrs>(addr: A) -> io::Result<Stream> {
         Stream::connect_with(addr, &Config::default())
     }
@@ -75,10 +76,7 @@ impl Stream {
         if timeout.is_zero() {
             return Err(zero_timeout());
         }
-        let config = Config {
-            connect_timeout: timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX),
-            ..Config::default()
-        };
+        let config = Config::new().with_connect_timeout(timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX));
         connect_one(*addr, &Arc::new(config))
     }
 
@@ -95,7 +93,7 @@ impl Stream {
 
     /// The first handle to an open connection, with the options that its configuration says.
     pub(super) fn from_owner(owner: Owner, config: &Config) -> Stream {
-        owner.0.lock().options.nodelay = config.nodelay;
+        owner.0.lock().options.nodelay = config.nodelay();
         Stream {
             owner: Arc::new(owner),
         }
@@ -315,7 +313,7 @@ pub(super) fn begin(
 ) -> io::Result<Owner> {
     drain_at_exit();
     let addr = as_the_kernel_tells(this_host_if_unspecified(addr));
-    let buffer = EndpointConfig::default().socket_buffer;
+    let buffer = EndpointConfig::default().socket_buffer();
     let port = shard.open_port(&SocketOptions::toward(addr, buffer))?;
     shard
         .connect(&port, |endpoint, now| {

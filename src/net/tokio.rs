@@ -3,6 +3,7 @@
 //! A program that says `use tokio::net::{TcpListener, TcpStream}` runs over aqueduct when that line becomes:
 //!
 //! ```
+//! # use aqueduct_net as aqueduct;
 //! use aqueduct::tokio::{Listener as TcpListener, Stream as TcpStream};
 //! use tokio::io::{AsyncReadExt, AsyncWriteExt};
 //!

@@ -43,9 +43,11 @@ fn check(holds: bool, name: &'static str, range: &'static str) -> Result<(), Con
 }
 
 /// The shortest timeout that a configuration may have.
-pub(crate) const TIMEOUT_MIN: Duration = Duration::from_millis(1);
+#[doc(hidden)]
+pub const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 /// The longest timeout that a configuration may have: a year, so that no sum of times overflows.
-pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
+#[doc(hidden)]
+pub const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// The longest idle timeout: what 32 bits of milliseconds say.
 const IDLE_MAX: Duration = Duration::from_millis(0xffff_ffff);
 /// The longest delay of an acknowledgement: less than half a second (RFC 9293 s3.8.6.3, MUST-40).
@@ -66,6 +68,7 @@ fn is_timeout(duration: Duration) -> bool {
 /// How one connection behaves.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::config::{Config, Keepalive};
 /// use std::time::Duration;
 ///
@@ -415,6 +418,7 @@ impl Config {
     /// which then costs rate. Round trips below 250 microseconds are not paced, and probes of a timeout do not ask.
     ///
     /// ```
+    /// # use aqueduct_proto as aqueduct;
     /// use aqueduct::Config;
     ///
     /// let config = Config::new().with_max_burst_segments(4);
@@ -437,6 +441,7 @@ impl Config {
     /// [`Config::with_traces`] with [`Traces::in_dir`].
     ///
     /// ```
+    /// # use aqueduct_proto as aqueduct;
     /// use aqueduct::Config;
     ///
     /// let config = Config::new().with_trace_dir("traces");

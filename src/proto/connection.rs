@@ -83,8 +83,8 @@ pub use crowd::Crowd;
 pub use datagrams::DatagramError;
 pub use ending::Linger;
 pub use event::{Event, Farewell, LastAck};
-#[cfg(feature = "sim")]
-pub(crate) use info::Load;
+#[doc(hidden)]
+pub use info::Load;
 pub use info::{Info, TcpState};
 pub use packed::Packed;
 

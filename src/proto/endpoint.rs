@@ -125,6 +125,7 @@ pub struct Quoted {
 /// The first two packets of a handshake, with the network played by hand:
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use std::sync::Arc;
 ///
 /// use aqueduct::config::{Config, EndpointConfig};
@@ -210,6 +211,7 @@ impl Endpoint {
     /// are one to their peers. How many there are says the configuration ([`EndpointConfig::with_shards`]), a valid one.
     ///
     /// ```
+    /// # use aqueduct_proto as aqueduct;
     /// use std::sync::Arc;
     ///
     /// use aqueduct::config::EndpointConfig;

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 /// A sorted set of numbers held as disjoint ranges.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::range_set::RangeSet;
 ///
 /// let mut set = RangeSet::new();

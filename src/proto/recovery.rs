@@ -56,6 +56,7 @@ const IDLE_MIN: Duration = Duration::from_secs(1);
 /// Loss recovery, congestion control and pacing of one connection.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::congestion::{Congestion, Setup};
 /// use aqueduct::recovery::{Admission, Contents, Outcome, Recovery, SendClass, SentPacket};
 /// use aqueduct::time::Time;

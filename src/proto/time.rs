@@ -17,6 +17,7 @@ const MILLISECOND: u64 = 1_000_000;
 /// All arithmetic saturates: an instant never wraps, and no instant lies before the origin.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::time::Time;
 /// use std::time::Duration;
 ///

@@ -16,6 +16,7 @@
 //! is; only an ACK block's packet numbers wait for [`AckBlock::expand`], which needs to know what was sent.
 //!
 //! ```
+//! # use aqueduct_proto as aqueduct;
 //! use aqueduct::wire::{self, Body, ConnectionId, Kind, PacketBuilder, PacketNumber};
 //!
 //! let mut buffer = [0; 1200];

@@ -11,9 +11,9 @@
 mod view;
 
 use std::collections::BTreeSet;
-#[cfg(feature = "kv")]
 use std::time::Duration;
 
+use aqueduct_rpc::msg::Backoff;
 use openraft::error::Fatal;
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{Raft, RaftTypeConfig, ServerState};
@@ -21,7 +21,6 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::view::{Times, View};
-use crate::layers::msg::Backoff;
 
 /// Those whom a node asks whether they would vote for it: [`RaftNet`](super::RaftNet) reaches them.
 pub trait Electorate<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
@@ -58,10 +57,7 @@ pub async fn would_vote<C: RaftTypeConfig>(
 ///
 /// # Errors
 /// openraft's, once it has stopped.
-#[cfg(feature = "kv")]
-pub(crate) async fn quiet_for<C: RaftTypeConfig>(
-    raft: &Raft<C>,
-) -> Result<Duration, Fatal<C::NodeId>> {
+pub async fn quiet_for<C: RaftTypeConfig>(raft: &Raft<C>) -> Result<Duration, Fatal<C::NodeId>> {
     Ok(View::of(raft).await?.quiet_for())
 }
 
@@ -70,6 +66,7 @@ pub(crate) async fn quiet_for<C: RaftTypeConfig>(
 /// `seed` makes the chance in its pauses; each node has another.
 ///
 /// ```no_run
+/// # mod aqueduct { pub use aqueduct_raft as raft; }
 /// # use aqueduct::raft::{NodeAddr, RaftNet};
 /// # use openraft::{Raft, RaftTypeConfig};
 /// # use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 /// Decides whether a leader may speak. Told the time and when a quorum last answered; does nothing by itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,6 +49,7 @@ impl QuorumGuard {
     /// whom none has answered yet it is the time since it began to lead, or since there are other voters. `now` does not go back.
     ///
     /// ```
+    /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_raft as raft}; }
     /// use aqueduct::raft::QuorumGuard;
     /// use aqueduct::time::Time;
     /// use std::time::Duration;
@@ -88,7 +89,7 @@ mod tests {
     use std::time::Duration;
 
     use super::QuorumGuard;
-    use crate::time::Time;
+    use aqueduct_proto::time::Time;
 
     const ELECTION_MAX: Duration = Duration::from_millis(300);
     const TICK: Duration = Duration::from_millis(5);

@@ -1,13 +1,13 @@
 //! [`PeerIdentity`]: which node of which cluster.
 
+use aqueduct_rpc::msg::{Codec, CodecError, NAME_BYTES_MAX, Postcard};
 use bytes::Bytes;
 use serde::Serialize;
-
-use crate::layers::msg::{Codec, CodecError, NAME_BYTES_MAX, Postcard};
 
 /// A node of a cluster, as files and connections name it.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_raft as raft, aqueduct_rpc::*}; }
 /// use aqueduct::raft::PeerIdentity;
 ///
 /// let me = PeerIdentity::of(0xA9_u128, &7_u64)?;

@@ -31,13 +31,13 @@ mod reads;
 mod server;
 mod wire;
 
-#[cfg(feature = "kv")]
-pub(crate) use elections::quiet_for;
+#[doc(hidden)]
+pub use elections::quiet_for;
 pub use elections::{Electorate, elections, would_vote};
 pub use guard::QuorumGuard;
 pub use identity::PeerIdentity;
-#[cfg(feature = "kv")]
-pub(crate) use log::begin_database;
+#[doc(hidden)]
+pub use log::begin_database;
 pub use log::{LogConfig, OpenError, Place, RedbLog};
 pub use net::{ClassHealth, NodeAddr, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
 pub use profile::RaftProfile;

@@ -37,12 +37,11 @@ use tokio::sync::oneshot;
 use self::disk::Write;
 pub use self::error::{OpenError, Place};
 use self::open::Contents;
-#[cfg(feature = "kv")]
-pub(crate) use self::open::begin_database;
+pub use self::open::begin_database;
 use self::seal::unseal;
 use self::writer::{Done, Job, Times, Watcher, Writer};
 use super::PeerIdentity;
-use crate::layers::msg::{Codec, Postcard};
+use aqueduct_rpc::msg::{Codec, Postcard};
 
 /// How a log writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,6 +62,7 @@ impl Default for LogConfig {
 /// file go.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_raft as raft; }
 /// use aqueduct::raft::{PeerIdentity, RedbLog};
 /// use openraft::storage::RaftLogStorage;
 /// use std::io::Cursor;

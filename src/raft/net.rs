@@ -36,11 +36,11 @@ pub use self::peer::RaftPeer;
 use self::quorum::Quorum;
 use super::wire::{Head, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
-use crate::layers::msg::{
+use aqueduct_net::tokio::{Endpoint, Listener};
+use aqueduct_rpc::msg::{
     ClientConfig, Codec, CodecError, Hello, NAME_BYTES_MAX, Postcard, ServerConfig,
 };
-use crate::layers::task_clock::TaskClock;
-use crate::tokio::{Endpoint, Listener};
+use aqueduct_rpc::task_clock::TaskClock;
 
 /// The first pause between attempts to reach a peer.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -183,6 +183,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 /// The network of one node: openraft's `RaftNetworkFactory`. A handle: clones share the connections.
 ///
 /// ```no_run
+/// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_raft as raft}; }
 /// use aqueduct::raft::{PeerIdentity, RaftNet, RaftProfile, RedbLog};
 /// use aqueduct::tokio::Endpoint;
 /// use openraft::{BasicNode, Raft};
@@ -255,7 +256,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         self.shared.hello()
     }
 
-    /// Answers for this node's Raft, as a [`Service`](crate::msg::tokio::Service) that a server may share with others: it takes the
+    /// Answers for this node's Raft, as a [`Service`](aqueduct_rpc::msg::tokio::Service) that a server may share with others: it takes the
     /// methods for which [`RaftService::takes`] is true. The Raft's quorum is watched from now on.
     pub fn service(&self, raft: Raft<C>) -> RaftService<C> {
         *lock(&self.shared.quorum) = Some(Quorum::of(&raft));

@@ -18,6 +18,7 @@ const INSTALL_MIN: Duration = Duration::from_secs(10);
 /// `election_max` more, and looks at that every 1.5 intervals.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_raft as raft; }
 /// use aqueduct::raft::RaftProfile;
 /// use std::time::Duration;
 ///

@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use aqueduct_net::tokio::Listener;
+use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
+use aqueduct_rpc::msg::{Codec, Hello, Postcard, RpcError, ServerConfig, Status, code};
 use bytes::Bytes;
 use openraft::error::{InstallSnapshotError, RaftError};
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
@@ -20,9 +23,6 @@ use super::net::{Settings, is_torn};
 use super::wire::{
     APPEND, Fault, FaultKind, Head, INSTALL_CHUNK, PRE_VOTE, SNAPSHOT, VOTE, answer, wire_version,
 };
-use crate::layers::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
-use crate::layers::msg::{Codec, Hello, Postcard, RpcError, ServerConfig, Status, code};
-use crate::tokio::Listener;
 
 /// Requests of more than 64 KiB that are held at once; others wait, and hold little more than that.
 const LONG_MAX: usize = 16;
@@ -32,6 +32,7 @@ const LONG_MAX: usize = 16;
 /// A program with calls of its own on the same listener makes a service that hands over what this one takes:
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_raft as raft, aqueduct_rpc::*}; }
 /// use aqueduct::msg::Status;
 /// use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, Service};
 /// use aqueduct::raft::RaftService;

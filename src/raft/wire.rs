@@ -6,12 +6,11 @@
 //! snapshot:  group u64 | wire u16 | len u32 | postcard(vote, meta) | (len u32 | bytes)* | 0 u32 | crc32c u32 | bytes u64
 //! ```
 
+use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 use bytes::{Buf, BufMut, Bytes};
 use openraft::{CommittedLeaderId, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::layers::msg::{Codec, CodecError, Postcard};
 
 /// `AppendEntries`: entries, or a heartbeat, or the question of a read.
 pub const APPEND: u16 = 0x0101;
@@ -209,7 +208,7 @@ mod tests {
     use openraft::{LeaderId, Vote};
 
     use super::{Fault, FaultKind, Head, WIRE_0_9, answer, read_answer, wire_version};
-    use crate::layers::msg::{Codec, Postcard};
+    use aqueduct_rpc::msg::{Codec, Postcard};
 
     #[test]
     fn a_request_is_laid_out_as_documented() {

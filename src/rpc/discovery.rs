@@ -2,7 +2,7 @@
 //!
 //! Whatever can be given to `connect` is a [`Resolve`]: an address, several, `"name:port"`, `("name", port)`. A program with a registry of
 //! its own implements the trait. What comes of it is tried in the manner of RFC 8305
-//! ([`Stream::connect`](crate::Stream::connect)).
+//! ([`Stream::connect`](aqueduct_net::Stream::connect)).
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -10,6 +10,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 /// Says where a service is now.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::discovery::Resolve;
 /// use std::net::SocketAddr;
 ///
@@ -51,6 +52,7 @@ pub mod tokio {
     /// Says where a service is now: [`crate::discovery::Resolve`] for tasks.
     ///
     /// ```
+    /// # use aqueduct_rpc as aqueduct;
     /// use aqueduct::discovery::tokio::Resolve;
     /// use std::net::SocketAddr;
     ///

@@ -1,15 +1,12 @@
-//! What distributed programs otherwise write by hand, above the stream.
+//! RPC, failure detection and logical clocks over aqueduct streams.
 //!
-//! Each layer is again a machine without I/O, which is told the time, and thin drivers for it. The layers know
-//! the stream through its public face alone; docs/LAYERS.md says what each of them gives.
+//! Applications use these modules through the `aqueduct` crate, with its `rpc` feature. Each
+//! protocol is a sans-I/O state machine with a blocking driver and a tokio driver.
 
 pub mod clock;
 pub mod detect;
 pub mod discovery;
-#[cfg(feature = "kv")]
-pub mod kv;
 pub mod msg;
-#[cfg(feature = "raft")]
-pub mod raft;
 #[cfg(feature = "tokio")]
-mod task_clock;
+#[doc(hidden)]
+pub mod task_clock;

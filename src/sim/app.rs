@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::connection::{Connection, DatagramError, Info, Linger, ReadError, WriteError};
-use crate::error::{CloseReason, ResetCode};
-use crate::time::Time;
+use aqueduct_proto::connection::{Connection, DatagramError, Info, Linger, ReadError, WriteError};
+use aqueduct_proto::error::{CloseReason, ResetCode};
+use aqueduct_proto::time::Time;
 
 use super::Rng;
 use super::host::Seat;
@@ -16,6 +16,7 @@ use super::ledger::Ledger;
 /// open), then after every event of the connection, and when a time that it asked for has come.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_sim as sim}; }
 /// use aqueduct::config::Config;
 /// use aqueduct::sim::{App, Io, Link, Sim, apps};
 /// use std::time::Duration;
@@ -115,7 +116,7 @@ impl Io<'_> {
             Ok(0) => self.on_end(),
             Ok(taken) => self.on_read(&buffer[..*taken]),
             Err(ReadError::Failed(reason)) => self.on_failed(reason.clone()),
-            Err(ReadError::Blocked) => {}
+            Err(_) => {}
         }
         result
     }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use crate::connection::{Linger, ReadError, WriteError};
-use crate::error::ResetCode;
-use crate::time::Time;
+use aqueduct_proto::connection::{Linger, ReadError, WriteError};
+use aqueduct_proto::error::ResetCode;
+use aqueduct_proto::time::Time;
 
 use super::{App, Io, content};
 
@@ -32,6 +32,7 @@ pub enum Ending {
 /// Writes a number of bytes, reads whatever comes, and ends as it is told: the sender and the receiver of most tests.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_sim as sim; }
 /// use aqueduct::sim::apps::{Ending, Transfer};
 /// use std::time::Duration;
 ///

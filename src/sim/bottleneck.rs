@@ -15,8 +15,8 @@ mod meter;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::time::Time;
-use crate::wire::Ecn;
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::Ecn;
 
 use super::Sim;
 use super::link::Parcel;
@@ -30,6 +30,7 @@ pub struct BottleneckId(pub(super) usize);
 /// What lies at the narrowest place of several paths. A new one has no bound.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_sim as sim}; }
 /// use aqueduct::config::Config;
 /// use aqueduct::sim::{Bottleneck, Link, Sim, apps};
 /// use std::time::Duration;

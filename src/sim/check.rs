@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::config::Config;
-use crate::connection::{Connection, Info, Load, TcpState};
-use crate::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAM_MIN};
-use crate::time::Time;
-use crate::wire::{
+use aqueduct_proto::config::Config;
+use aqueduct_proto::connection::{Connection, Info, Load, TcpState};
+use aqueduct_proto::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAM_MIN};
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::{
     self, AckBlock, Body, ConnectionId, Packet, PacketNumber, ProbeKind, TruncatedNumber,
 };
 

@@ -3,14 +3,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aqueduct_proto::config::Config;
+use aqueduct_proto::connection::{Connection, Info};
+use aqueduct_proto::endpoint::{ConnectError, Handle, Listening};
+
 use super::app::{App, Io};
 use super::check::Tap;
 use super::host::{ListenerState, Occupied, Report, Seat};
 use super::random::Rng;
 use super::{ConnectionKey, HostId, Sim};
-use crate::config::Config;
-use crate::connection::{Connection, Info};
-use crate::endpoint::{ConnectError, Handle, Listening};
 
 impl Sim {
     /// Listens on a host: every connection that comes gets an application from `make`.
@@ -56,7 +57,7 @@ impl Sim {
     /// Opens a connection to an address, where perhaps nobody is.
     ///
     /// # Errors
-    /// As [`Endpoint::connect`](crate::endpoint::Endpoint::connect).
+    /// As [`Endpoint::connect`](aqueduct_proto::endpoint::Endpoint::connect).
     pub fn connect_to(
         &mut self,
         from: HostId,
@@ -73,7 +74,7 @@ impl Sim {
     /// Opens a connection with a host that does the same with the same token.
     ///
     /// # Errors
-    /// As [`Endpoint::connect_rendezvous`](crate::endpoint::Endpoint::connect_rendezvous).
+    /// As [`Endpoint::connect_rendezvous`](aqueduct_proto::endpoint::Endpoint::connect_rendezvous).
     pub fn connect_rendezvous(
         &mut self,
         from: HostId,

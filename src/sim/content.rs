@@ -6,6 +6,7 @@ use super::random::mix;
 /// Fills `buffer` with the content of stream `label` from `offset` on.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_sim as sim; }
 /// use aqueduct::sim::content;
 ///
 /// let mut whole = [0; 100];

@@ -5,10 +5,10 @@ mod drain;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::connection::{Connection, IcmpError};
-use crate::endpoint::Route;
-use crate::trace::Tracer;
-use crate::wire::{self, Ecn, Kind, Meta, Packet, Transmit};
+use aqueduct_proto::connection::{Connection, IcmpError};
+use aqueduct_proto::endpoint::Route;
+use aqueduct_proto::trace::Tracer;
+use aqueduct_proto::wire::{self, Ecn, Kind, Meta, Packet, Transmit};
 
 use super::app::Io;
 use super::host::Process;

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::time::Time;
-use crate::wire::{self, Ecn, Packet};
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::{self, Ecn, Packet};
 
 use super::{HostId, Rng};
 

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::{Config, EndpointConfig};
-use crate::connection::Connection;
-use crate::endpoint::{Endpoint, Handle, Listening};
-use crate::error::CloseReason;
-use crate::time::Time;
-use crate::trace::Tracer;
+use aqueduct_proto::config::{Config, EndpointConfig};
+use aqueduct_proto::connection::Connection;
+use aqueduct_proto::endpoint::{Endpoint, Handle, Listening};
+use aqueduct_proto::error::CloseReason;
+use aqueduct_proto::time::Time;
+use aqueduct_proto::trace::Tracer;
 
 use super::check::Tap;
 use super::link::Parcel;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::wire::ConnectionId;
+use aqueduct_proto::wire::ConnectionId;
 
 /// What one side of a connection wrote, and what its peer has read of it.
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
 //! Networks that exist only in memory: virtual time, seeded links, every fault, the real protocol core.
 //!
-//! A [`Sim`] has hosts, each with an [`Endpoint`](crate::endpoint::Endpoint) as a real socket has one; links between them, each
+//! A [`Sim`] has hosts, each with an [`Endpoint`](aqueduct_proto::endpoint::Endpoint) as a real socket has one; links between them, each
 //! direction with its rate, queue, delay, loss and other faults; and applications on the connections. Time is a
 //! number that jumps from one event to the next, so an hour of idleness costs nothing, and a run depends on its
 //! seed alone: the same seed gives the same datagrams at the same nanoseconds on every machine.
@@ -12,6 +12,7 @@
 //! run it again.
 //!
 //! ```
+//! # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_sim as sim}; }
 //! use aqueduct::config::Config;
 //! use aqueduct::sim::{Link, Loss, Sim, apps};
 //! use std::time::Duration;
@@ -61,9 +62,9 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::config::EndpointConfig;
-use crate::time::Time;
-use crate::wire::Batch;
+use aqueduct_proto::config::EndpointConfig;
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::Batch;
 
 pub use app::{App, Io};
 pub use bottleneck::{Bottleneck, BottleneckId, BottleneckStats, QueueMeter};

@@ -9,8 +9,8 @@ mod stats;
 
 use std::time::Duration;
 
-use crate::time::Time;
-use crate::wire::Ecn;
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::Ecn;
 
 use self::backlog::Backlog;
 use super::fault::{Corruption, EcnFault, Loss, LossState};
@@ -21,6 +21,7 @@ pub use stats::LinkStats;
 /// How one direction of a path treats datagrams. A new one is perfect: it adds nothing, not even time.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_sim as sim; }
 /// use aqueduct::sim::{Link, Loss};
 /// use std::time::Duration;
 ///

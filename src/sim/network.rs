@@ -5,8 +5,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::time::Time;
-use crate::wire::Transmit;
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::Transmit;
 
 use super::bottleneck::{Admission, BottleneckState};
 use super::fault::{Fate, Passing};

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 /// Events by time; equal times come out first in, first out, so that a run has one order only.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl<E> Queue<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::Rng;
+    use crate::Rng;
 
     #[test]
     fn events_come_in_order_of_time_then_of_arrival() {

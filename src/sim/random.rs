@@ -7,6 +7,7 @@ use std::time::Duration;
 /// Not for secrets: whoever knows the seed knows every number.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_sim as sim; }
 /// use aqueduct::sim::Rng;
 ///
 /// let mut loss = Rng::new(7, "loss of link a-b");

@@ -7,6 +7,7 @@
 //! ignores): one more, one less, or one at another time fails the script.
 //!
 //! ```
+//! # mod aqueduct { pub use aqueduct_sim as sim; }
 //! let report = aqueduct::sim::script::run(
 //!     "
 //!     # A peer says five bytes and finishes.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 use super::HostId;
 use super::random::{FNV_START, fnv1a_on};
@@ -182,6 +182,7 @@ fn long(bytes: &[u8], at: usize) -> u64 {
 /// A datagram as a line of text: what its header says, or that it has none.
 ///
 /// ```
+/// # mod aqueduct { pub use aqueduct_sim as sim; }
 /// use aqueduct::sim::Described;
 ///
 /// assert_eq!(Described(&[1, 2, 3]).to_string(), "(too short)");

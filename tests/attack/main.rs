@@ -6,7 +6,6 @@
 mod attacker;
 mod core;
 mod memory;
-#[cfg(feature = "runtime")]
 mod sockets;
 #[path = "../support/mod.rs"]
 mod support;

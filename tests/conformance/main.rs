@@ -3,7 +3,6 @@
 //! Basic input and output, ping-pong, racing readers, racing writers, and time limits: on reads, on writes, past,
 //! present, future, and while the stream closes; and all methods at once. The cases are those that network stacks
 //! are usually held to; none of them asserts a time.
-#![cfg(feature = "tokio")]
 #![expect(
     clippy::unwrap_used,
     reason = "a test ends where something unexpected happens"

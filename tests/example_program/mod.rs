@@ -226,7 +226,7 @@ fn build(cargo: &Path, example: &str, directory: &Path) {
             profile,
         ])
         .arg("--manifest-path")
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml"))
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml"))
         .arg("--target-dir")
         .arg(directory.parent().unwrap())
         .status();

@@ -4,7 +4,6 @@
 //! `std::net`, in `ours` those of aqueduct: the change of one import is all that differs. So every case checks
 //! the oracle as well. Where a rule of ours differs by design the case asks `KERNEL` and states both answers
 //! (docs/SEMANTICS.md). `row_07` in a name is row 7 of the table there.
-#![cfg(feature = "runtime")]
 #![expect(
     clippy::duplicate_mod,
     reason = "the cases are compiled once for each of the two"

@@ -3,7 +3,6 @@
 //! Every rule reads the sources as tokens (comments and literals taken out), so that prose may name what code
 //! may not do. A failure lists every place at once, and says what to do about it.
 
-#[path = "tidy/source.rs"]
 mod source;
 
 use std::fmt::Write as _;

@@ -8,6 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use aqueduct_net::tokio::Stream;
+use aqueduct_proto::config::Keepalive;
+use aqueduct_proto::time::Time;
+use aqueduct_rpc::msg::tokio::RpcClient;
+use aqueduct_rpc::msg::{self, CallOptions, Codec, Hello, Postcard, RpcError};
+use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,15 +21,7 @@ use tokio::task::JoinSet;
 
 use super::addresses::Addresses;
 use super::{ClientConfig, KvError, is_certain};
-use crate::config::Keepalive;
-use crate::layers::kv::protocol::{
-    ANSWER_BYTES_MAX, LEADER, NodeStatus, Outcome, REQUEST_BYTES_MAX, STATUS,
-};
-use crate::layers::msg::tokio::RpcClient;
-use crate::layers::msg::{self, CallOptions, Codec, Hello, Postcard, RpcError};
-use crate::layers::task_clock::TaskClock;
-use crate::time::Time;
-use crate::tokio::Stream;
+use crate::protocol::{ANSWER_BYTES_MAX, LEADER, NodeStatus, Outcome, REQUEST_BYTES_MAX, STATUS};
 
 /// The pause after a second try that came to nothing, doubled each time up to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(10);

@@ -3,18 +3,18 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use aqueduct_net::system_clock::boot;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::{ClientShared, KvClient, KvError, unexpected};
-use crate::layers::kv::answer::{Answer, Versioned};
-use crate::layers::kv::command::{Cmd, Request};
-use crate::layers::kv::events::Event;
-use crate::layers::kv::lease::LeaseView;
-use crate::layers::kv::protocol::{Consistency, Renew};
-use crate::layers::kv::recipe::{Mutex as Recipe, Turn};
-use crate::runtime::boot;
+use crate::answer::{Answer, Versioned};
+use crate::command::{Cmd, Request};
+use crate::events::Event;
+use crate::lease::LeaseView;
+use crate::protocol::{Consistency, Renew};
+use crate::recipe::{Mutex as Recipe, Turn};
 
 /// A lease that is renewed as long as this value lives. Dropped, it runs out.
 ///

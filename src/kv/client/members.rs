@@ -2,7 +2,7 @@
 
 use super::ask::Who;
 use super::{KvClient, KvError};
-use crate::layers::kv::protocol::{MEMBERS, Members, NodeStatus, STATUS};
+use crate::protocol::{MEMBERS, Members, NodeStatus, STATUS};
 
 impl KvClient {
     /// Learns the addresses of all members, so as to find the cluster when the nodes that it was told of have been replaced.

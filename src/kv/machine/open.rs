@@ -5,17 +5,17 @@ use std::io::Seek;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use aqueduct_raft::PeerIdentity;
 use redb::StorageBackend;
 use tokio::sync::{Notify, watch};
 
 use super::{Current, Engine, KvStore, Shared};
-use crate::layers::kv::disk::{Disk, StoreError};
-use crate::layers::kv::files::Files;
-use crate::layers::kv::limits::Limits;
-use crate::layers::kv::snapshot::{read_snapshot, read_snapshot_head};
-use crate::layers::kv::state::StateMachine;
-use crate::layers::kv::transfer::is_whole;
-use crate::layers::raft::PeerIdentity;
+use crate::disk::{Disk, StoreError};
+use crate::files::Files;
+use crate::limits::Limits;
+use crate::snapshot::{read_snapshot, read_snapshot_head};
+use crate::state::StateMachine;
+use crate::transfer::is_whole;
 
 impl KvStore {
     /// Opens the store in this folder, or creates it.

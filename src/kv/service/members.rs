@@ -9,8 +9,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::reads::stopped;
 use super::{KvService, write_failed};
-use crate::layers::kv::protocol::{Members, Outcome};
-use crate::layers::kv::purge::answers;
+use crate::protocol::{Members, Outcome};
+use crate::purge::answers;
 
 /// Bytes of a member's address, at most: a name has up to 253 (RFC 1035 s2.3.4), and a port follows.
 const ADDR_BYTES_MAX: usize = 260;

@@ -3,17 +3,17 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use aqueduct_rpc::msg::tokio::RpcClient;
+use aqueduct_rpc::msg::{CallOptions, ClientConfig, RpcError, Status};
 use bytes::Bytes;
 
 use super::{KvService, decode, read_failed};
-use crate::layers::kv::events::Watched;
-use crate::layers::kv::node::Leader;
-use crate::layers::kv::protocol::{
+use crate::events::Watched;
+use crate::node::Leader;
+use crate::protocol::{
     Consistency, Found, Outcome, Query, RANGE_BYTES_MAX, RANGE_RECORDS_MAX, READ_INDEX, Read,
     WATCH_MS_MAX, Watch,
 };
-use crate::layers::msg::tokio::RpcClient;
-use crate::layers::msg::{CallOptions, ClientConfig, RpcError, Status};
 
 /// How long a leader has to say what a read has to wait for, before it is asked again or another one, at least.
 const LEADER_PATIENCE_MIN: Duration = Duration::from_millis(500);

@@ -5,14 +5,14 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::layers::kv::answer::{Change, Refusal, Versioned};
-use crate::layers::kv::limits::{Limits, RECORD_OVERHEAD};
+use crate::answer::{Change, Refusal, Versioned};
+use crate::limits::{Limits, RECORD_OVERHEAD};
 
 /// Records by key, leases by number.
 ///
 /// Invariant: a lease lists exactly the keys whose records name it, and `bytes` is what all records cost.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(in crate::layers::kv) struct Store {
+pub(crate) struct Store {
     records: BTreeMap<Bytes, Versioned>,
     leases: BTreeMap<u64, Lease>,
     bytes: usize,
@@ -28,49 +28,49 @@ struct Lease {
 
 /// What is to be written.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::layers::kv) struct Write<'a> {
-    pub(in crate::layers::kv) key: &'a Bytes,
-    pub(in crate::layers::kv) value: &'a Bytes,
-    pub(in crate::layers::kv) lease: Option<u64>,
-    pub(in crate::layers::kv) rev: u64,
-    pub(in crate::layers::kv) is_final: bool,
+pub(crate) struct Write<'a> {
+    pub(crate) key: &'a Bytes,
+    pub(crate) value: &'a Bytes,
+    pub(crate) lease: Option<u64>,
+    pub(crate) rev: u64,
+    pub(crate) is_final: bool,
 }
 
 impl Store {
-    pub(in crate::layers::kv) fn record(&self, key: &[u8]) -> Option<&Versioned> {
+    pub(crate) fn record(&self, key: &[u8]) -> Option<&Versioned> {
         self.records.get(key)
     }
 
     /// Records in the order of their keys, from a key on.
-    pub(in crate::layers::kv) fn records_from(
+    pub(crate) fn records_from(
         &self,
         from: Bound<Bytes>,
     ) -> impl Iterator<Item = (&Bytes, &Versioned)> {
         self.records.range((from, Bound::Unbounded))
     }
 
-    pub(in crate::layers::kv) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.records.len()
     }
 
-    pub(in crate::layers::kv) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Number and time to live, in milliseconds, of every lease.
-    pub(in crate::layers::kv) fn leases(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+    pub(crate) fn leases(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.leases.iter().map(|(id, lease)| (*id, lease.ttl_ms))
     }
 
-    pub(in crate::layers::kv) fn lease_count(&self) -> usize {
+    pub(crate) fn lease_count(&self) -> usize {
         self.leases.len()
     }
 
-    pub(in crate::layers::kv) fn lease_ttl_ms(&self, id: u64) -> Option<u64> {
+    pub(crate) fn lease_ttl_ms(&self, id: u64) -> Option<u64> {
         self.leases.get(&id).map(|lease| lease.ttl_ms)
     }
 
-    pub(in crate::layers::kv) fn lease_keys(&self, id: u64) -> Vec<Bytes> {
+    pub(crate) fn lease_keys(&self, id: u64) -> Vec<Bytes> {
         let keys = self.leases.get(&id).map(|lease| &lease.keys);
         keys.into_iter().flatten().cloned().collect()
     }
@@ -153,13 +153,13 @@ impl Store {
     }
 
     /// A lease as a snapshot has it. False if it is there.
-    pub(in crate::layers::kv) fn insert_lease(&mut self, id: u64, ttl_ms: u64) -> bool {
+    pub(crate) fn insert_lease(&mut self, id: u64, ttl_ms: u64) -> bool {
         let keys = BTreeSet::new();
         self.leases.insert(id, Lease { ttl_ms, keys }).is_none()
     }
 
     /// A record as a snapshot has it. False if its lease is not there.
-    pub(in crate::layers::kv) fn insert_record(&mut self, key: Bytes, record: Versioned) -> bool {
+    pub(crate) fn insert_record(&mut self, key: Bytes, record: Versioned) -> bool {
         let has_lease = record.lease.is_none_or(|id| self.leases.contains_key(&id));
         if has_lease {
             self.set(key, Some(record));
@@ -201,7 +201,7 @@ impl Store {
 
     /// The invariant that is promised above.
     #[cfg(test)]
-    pub(in crate::layers::kv) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let bytes: usize = self
             .records
             .iter()

@@ -1,7 +1,8 @@
 //! Leases: never early, not much too late, and what they protect (K4, K5, K6).
 
-use crate::layers::kv::fence::FencedStore;
-use crate::time::Time;
+use aqueduct_proto::time::Time;
+
+use crate::fence::FencedStore;
 
 use super::world::{Broken, World};
 use super::*;

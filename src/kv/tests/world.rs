@@ -3,10 +3,11 @@
 //!
 //! Consensus itself is taken as given: there is one log, and only who really leads appends to it, in the term of now.
 
-use crate::layers::kv::fence::FencedStore;
-use crate::layers::kv::tests::leases::queue;
-use crate::layers::kv::tests::model::Random;
-use crate::time::Time;
+use aqueduct_proto::time::Time;
+
+use crate::fence::FencedStore;
+use crate::tests::leases::queue;
+use crate::tests::model::Random;
 
 use super::*;
 

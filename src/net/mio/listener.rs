@@ -11,7 +11,7 @@ use mio::{Interest, Registry, Token};
 
 use super::Stream;
 use super::bell::{Sign, Signs, Tone};
-use crate::net::Listener as Blocking;
+use crate::Listener as Blocking;
 
 /// A listener whose readiness a `mio::Poll` tells: what `mio::net::TcpListener` is over IP.
 ///

@@ -6,16 +6,16 @@ use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use aqueduct_proto::config::Config;
+use aqueduct_proto::connection::{Connection, Info, ReadError, WriteError};
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
 
 use super::bell::{Sign, Signs};
-use crate::config::Config;
-use crate::connection::{Connection, Info, ReadError, WriteError};
-use crate::net::Stream as Blocking;
-use crate::net::error::{StreamError, of_blocked, of_read, of_write};
-use crate::net::stream::{begin, is_opened, read_vectored, write_vectored};
+use crate::Stream as Blocking;
+use crate::error::{StreamError, of_blocked, of_read, of_write};
 use crate::runtime::{self, Blocked, Cell, CellState, Side};
+use crate::stream::{begin, is_opened, read_vectored, write_vectored};
 
 /// A stream whose readiness a `mio::Poll` tells: what `mio::net::TcpStream` is over IP.
 ///

@@ -8,12 +8,12 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use mio::unix::SourceFd;
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 
 use super::platform::{Interest, Registry, Token};
-use crate::time::Time;
 
 /// The token of the timer: no port has it.
 const TIMER: Token = Token(usize::MAX);

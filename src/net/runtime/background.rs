@@ -4,11 +4,12 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use aqueduct_proto::endpoint::Endpoint;
+
 use super::mailbox::Mailbox;
 use super::platform::{Builder, Poll, Waker};
 use super::shard::{Shard, WAKER};
 use super::turn::{Flow, Patience, Turns};
-use crate::endpoint::Endpoint;
 
 /// A shard with everything but somebody who serves it.
 pub(crate) fn prepare(endpoint: Endpoint) -> io::Result<Arc<Shard>> {

@@ -5,6 +5,9 @@ use std::sync::Arc;
 #[cfg(feature = "_tasks")]
 use std::task::{Context, Poll};
 
+use aqueduct_proto::config::Config;
+use aqueduct_proto::time::Time;
+
 use super::cell::{Blocked, Limit, Owner};
 use super::leader::{Baton, Standing, Waiting};
 use super::platform::{Mutex, MutexGuard};
@@ -14,8 +17,6 @@ use super::tasks::Seat;
 use super::turn::Wish;
 use super::waiters::Waiters;
 use super::{clock, lock};
-use crate::config::Config;
-use crate::time::Time;
 
 /// The queue between a loop and a listener.
 #[derive(Debug)]

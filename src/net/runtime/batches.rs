@@ -1,8 +1,9 @@
 //! Buffers to build batches in: as many as threads that build at once, not as many as connections.
 
+use aqueduct_proto::wire::Batch;
+
 use super::lock;
 use super::platform::Mutex;
-use crate::wire::Batch;
 
 /// Buffers that are kept for later; more than that many threads at once allocate their own.
 const KEPT_MAX: usize = 4;

@@ -10,6 +10,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_proto::connection::{Connection, Linger};
+use aqueduct_proto::endpoint::Handle;
+use aqueduct_proto::error::{CloseReason, ResetCode};
+use aqueduct_proto::time::Time;
+use aqueduct_proto::trace::Tracer;
+
 use super::crossing::{Crossing, Passage};
 use super::leader::{Baton, Standing, Waiting};
 use super::platform::{Mutex, MutexGuard, ThreadId, current_id};
@@ -19,11 +25,6 @@ use super::stand_in::StandIn;
 use super::turn::Wish;
 use super::waiters::Waiters;
 use super::{clock, lock};
-use crate::connection::{Connection, Linger};
-use crate::endpoint::Handle;
-use crate::error::{CloseReason, ResetCode};
-use crate::time::Time;
-use crate::trace::Tracer;
 use berth::Berth;
 pub(crate) use drain::News;
 
@@ -265,7 +266,7 @@ impl Cell {
 
     /// How to wait for this connection, if a task waits for data of it and some is there.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn data_for_task(&self) -> Option<crate::config::BusyPoll> {
+    pub(crate) fn data_for_task(&self) -> Option<aqueduct_proto::config::BusyPoll> {
         if !self.waiters(Side::Read).tasks.any() {
             return None;
         }

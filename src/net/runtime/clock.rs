@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::time::{Instant, SystemTime};
 
 #[cfg(not(model))]
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 #[cfg(model)]
 pub(crate) use super::model::now;
@@ -22,15 +22,15 @@ static ORIGIN: OnceLock<Instant> = OnceLock::new();
     clippy::disallowed_methods,
     reason = "this is the one place that reads a clock"
 )]
-pub(crate) fn now() -> Time {
+pub fn now() -> Time {
     let now = Instant::now();
     let origin = *ORIGIN.get_or_init(|| now);
     Time::ZERO + now.saturating_duration_since(origin)
 }
 
 /// The time for deadlines that another host counts too: it goes on while this one sleeps, where the system has such a clock.
-#[cfg(all(feature = "kv", target_os = "linux", not(model)))]
-pub(crate) fn boot() -> Time {
+#[cfg(all(target_os = "linux", not(model)))]
+pub fn boot() -> Time {
     use nix::time::{ClockId, clock_gettime};
     // Linux has had this clock since 2.6.39; where it is forbidden, the other one is what there is.
     let Ok(since_boot) = clock_gettime(ClockId::CLOCK_BOOTTIME) else {
@@ -40,8 +40,8 @@ pub(crate) fn boot() -> Time {
 }
 
 /// The time for deadlines that another host counts too.
-#[cfg(all(feature = "kv", any(not(target_os = "linux"), model)))]
-pub(crate) fn boot() -> Time {
+#[cfg(all(not(target_os = "linux"), not(model)))]
+pub fn boot() -> Time {
     now()
 }
 

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 /// Looks in vain before a yield: by then a peer on another processor has mostly answered.
 const LOOKS_PER_YIELD: u32 = 16;

@@ -13,10 +13,11 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
+use aqueduct_proto::connection::Crowd;
+
 use super::cell::Cell;
 use super::lock;
 use super::platform::{AtomicBool, AtomicU64, AtomicUsize, Mutex};
-use crate::connection::Crowd;
 
 /// The least that may be under way, bytes: what a single stream may have in flight at first.
 const ROOM_MIN: u64 = 256 << 10;

@@ -7,8 +7,8 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use crate::endpoint::Handle;
-use crate::time::Time;
+use aqueduct_proto::endpoint::Handle;
+use aqueduct_proto::time::Time;
 
 /// Rubbish that is tolerated whatever the number of live entries: a rebuild of less does not pay.
 const RUBBISH_MIN: usize = 64;

@@ -30,8 +30,8 @@ use super::shard::Shard;
 use super::turn::{Flow, Glance, Patience, Turns};
 use super::vigil::Vigil;
 use super::{background, clock, lock};
-use crate::endpoint::Endpoint;
-use crate::time::Time;
+use aqueduct_proto::endpoint::Endpoint;
+use aqueduct_proto::time::Time;
 
 /// Turns that one poll of the task takes before it lets other tasks run.
 const TURNS_PER_POLL: usize = 4;

@@ -21,12 +21,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use aqueduct_proto::config::BusyPoll;
+use aqueduct_proto::time::Time;
+
 use super::platform::{Condvar, Mutex, MutexGuard};
 use super::shard::Shard;
 use super::turn::{Flow, Patience, Turns, Wish};
 use super::{clock, lock, spin};
-use crate::config::BusyPoll;
-use crate::time::Time;
 
 /// How long nobody needs to have led before the background thread takes over. It bounds what others pay
 /// while the application leads now and then: the peers of a thread that waits for another shard, or does

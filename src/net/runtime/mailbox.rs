@@ -111,7 +111,7 @@ mod tests {
     use mio::{Events, Poll, Token};
 
     use super::*;
-    use crate::connection::IcmpError;
+    use aqueduct_proto::connection::IcmpError;
 
     #[test]
     fn what_is_for_others_has_a_bound() {

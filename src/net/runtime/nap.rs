@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use tokio::io::Interest;
@@ -12,7 +13,6 @@ use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 
 use super::clock;
-use crate::time::Time;
 
 /// A timer is never set to nothing, which would stop it.
 const SOONEST: Duration = Duration::from_nanos(1);

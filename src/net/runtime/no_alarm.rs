@@ -2,8 +2,9 @@
 
 use std::io;
 
+use aqueduct_proto::time::Time;
+
 use super::platform::Registry;
-use crate::time::Time;
 
 /// A timer that cannot be set.
 #[derive(Debug)]

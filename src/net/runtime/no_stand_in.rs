@@ -1,6 +1,6 @@
 //! Where every shard has a thread of its own, nobody has to stand in for it.
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 #[derive(Debug)]
 pub(super) struct StandIn;

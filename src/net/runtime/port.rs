@@ -15,6 +15,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::{Batch, Transmit};
+
 use self::jams::Jams;
 use super::cell::Cell;
 use super::lock;
@@ -23,8 +26,6 @@ use super::platform::{
     Token,
 };
 use super::socket::{IcmpReport, Receiver, SendFailure, Socket, SocketOptions, Train};
-use crate::time::Time;
-use crate::wire::{Batch, Transmit};
 
 /// Time between two tries to open another socket in the place of one whose address has gone.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);

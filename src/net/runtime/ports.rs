@@ -13,10 +13,11 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
+
 use super::platform::{Registry, Token};
 use super::port::Port;
 use super::socket::SocketOptions;
-use crate::time::Time;
 
 /// How long the address of a stream that is over belongs to nobody, at the least: the peer's program may still know the
 /// stream by it.

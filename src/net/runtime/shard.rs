@@ -8,6 +8,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use aqueduct_proto::connection::{Connection, Farewell};
+use aqueduct_proto::endpoint::{self, ConnectError, Handle, Listening};
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::Batch;
+
 use super::backlog::Backlog;
 use super::batches::Batches;
 use super::cell::{Cell, News, Owner};
@@ -23,10 +28,6 @@ use super::socket::SocketOptions;
 use super::timers::Timers;
 use super::waiters::Waiters;
 use super::{clock, lock};
-use crate::connection::{Connection, Farewell};
-use crate::endpoint::{self, ConnectError, Handle, Listening};
-use crate::time::Time;
-use crate::wire::Batch;
 
 /// When it is tried again to send what was full.
 const RETRY: Duration = Duration::from_millis(1);

@@ -8,14 +8,15 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
+use aqueduct_proto::connection::IcmpError;
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::{self, Kind, Meta, steering_byte};
+
 use super::lock;
 use super::mailbox::Command;
 use super::platform::{AtomicBool, Mutex};
 use super::port::Port;
 use super::shard::Shard;
-use crate::connection::IcmpError;
-use crate::time::Time;
-use crate::wire::{self, Kind, Meta, steering_byte};
 
 /// Bytes of an UNKNOWN: its header alone.
 const UNKNOWN_LEN: usize = 32;

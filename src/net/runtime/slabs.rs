@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::wire::Slab;
+use aqueduct_proto::wire::Slab;
 
 /// Slabs that are kept, in use or free: twice what a wide window on one machine holds (1 MiB). Where connections
 /// keep more, the others are allocated for one call each, and freed when they are read.
@@ -61,7 +61,7 @@ impl Slabs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::SLAB_BYTES;
+    use aqueduct_proto::limits::SLAB_BYTES;
 
     #[test]
     fn what_somebody_keeps_is_not_written_over_and_comes_back_when_he_is_done() {

@@ -19,8 +19,8 @@ mod steering;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use crate::connection::IcmpError;
-use crate::wire::Meta;
+use aqueduct_proto::connection::IcmpError;
+use aqueduct_proto::wire::Meta;
 
 #[cfg(not(model))]
 use open::{is_ipv4, open_plain, set_ttl, ttl};

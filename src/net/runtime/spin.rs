@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
-use crate::config::BusyPoll;
+use aqueduct_proto::config::BusyPoll;
 
 /// The longest that a wait looks before it sleeps: about what waking a thread costs where it costs most.
 const BUDGET_MAX: Duration = Duration::from_micros(50);

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::clock;
 use super::driver;
 use super::shard::Shard;
-use crate::time::Time;
 
 /// So often it looks after the runtime's connections.
 const TICK: Duration = Duration::from_millis(1);

@@ -1,8 +1,9 @@
 //! When the loop of a shard has to look next, and whether it knows.
 
+use aqueduct_proto::endpoint::Handle;
+use aqueduct_proto::time::Time;
+
 use super::deadlines::Deadlines;
-use crate::endpoint::Handle;
-use crate::time::Time;
 
 /// The deadlines, and until when the loop sleeps.
 #[derive(Debug, Default)]

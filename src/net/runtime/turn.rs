@@ -14,6 +14,11 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+#[cfg(all(feature = "tokio", target_os = "linux"))]
+use aqueduct_proto::config::BusyPoll;
+use aqueduct_proto::endpoint::Handle;
+use aqueduct_proto::time::Time;
+
 use super::alarm::Alarm;
 use super::cell::Cell;
 use super::clock;
@@ -24,10 +29,6 @@ use super::port::Port;
 use super::shard::{Shard, ShardState, WAKER};
 use super::socket::{Receiver, Train, is_news};
 use super::spin::Spin;
-#[cfg(all(feature = "tokio", target_os = "linux"))]
-use crate::config::BusyPoll;
-use crate::endpoint::Handle;
-use crate::time::Time;
 use routes::Routes;
 
 /// Datagrams that one turn receives, empty and broken ones included; the train that reaches it is

@@ -4,9 +4,10 @@ use std::sync::Arc;
 #[cfg(feature = "tokio")]
 use std::task::{Context, Poll};
 
-use super::shard::Shard;
 #[cfg(feature = "tokio")]
-use crate::time::Time;
+use aqueduct_proto::time::Time;
+
+use super::shard::Shard;
 
 #[cfg(feature = "tokio")]
 pub(crate) use super::{common, start};

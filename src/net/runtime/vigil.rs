@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
+use aqueduct_proto::config::BusyPoll;
+use aqueduct_proto::time::Time;
+
 use super::spin::{self, Spin};
-use crate::config::BusyPoll;
-use crate::time::Time;
 
 /// What the waits of a runtime's task have brought, and the one that lasts.
 #[derive(Debug)]

@@ -9,11 +9,12 @@
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
+use aqueduct_proto::time::Time;
+
 use super::clock;
 use super::platform::{AtomicBool, AtomicUsize, Condvar, MutexGuard};
 #[cfg(feature = "_tasks")]
 use super::tasks::Tasks;
-use crate::time::Time;
 
 /// Threads and tasks that wait for one kind of event.
 #[derive(Debug, Default)]

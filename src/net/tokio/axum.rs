@@ -16,6 +16,7 @@ pub struct PeerAddr(pub SocketAddr);
 /// Serves HTTP over aqueduct: `axum::serve(listener, router)`.
 ///
 /// ```no_run
+/// # use aqueduct_net as aqueduct;
 /// use aqueduct::tokio::Listener;
 /// use axum::{Router, routing::get};
 ///

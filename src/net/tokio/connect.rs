@@ -5,18 +5,18 @@ use std::io;
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
 
+use aqueduct_proto::config::Config;
+use aqueduct_proto::time::Time;
 use tokio::net::ToSocketAddrs;
 
 use super::Stream;
-use crate::config::Config;
-use crate::net::Stream as Blocking;
-use crate::net::connect::no_address;
-use crate::net::error::{failed, of_blocked};
-use crate::net::race::{Race, Step};
-use crate::net::stream::is_opened;
+use crate::Stream as Blocking;
+use crate::connect::no_address;
+use crate::error::{failed, of_blocked};
+use crate::race::{Race, Step};
 use crate::runtime::driver::Nap;
 use crate::runtime::{self, Owner, Seat, Side};
-use crate::time::Time;
+use crate::stream::is_opened;
 
 /// A connection that is not open yet, and where the task waits for it.
 struct Attempt {

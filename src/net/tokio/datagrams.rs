@@ -2,17 +2,19 @@
 
 use std::io;
 
+use aqueduct_proto::connection::DatagramError;
+use aqueduct_proto::error::CloseReason;
+
 use super::Stream;
-use crate::connection::DatagramError;
-use crate::error::CloseReason;
-use crate::net::datagrams::copy;
-use crate::net::error::of_blocked;
+use crate::datagrams::copy;
+use crate::error::of_blocked;
 use crate::runtime::Side;
 
 impl Stream {
     /// Sends a datagram beside the stream, without waiting: [`crate::Stream::send_datagram`].
     ///
     /// ```
+    /// # use aqueduct_net as aqueduct;
     /// use aqueduct::tokio::{Listener, Stream};
     ///
     /// # #[tokio::main(flavor = "current_thread")]
@@ -39,7 +41,7 @@ impl Stream {
     /// Waits for a datagram and copies it into `buf`; how many bytes. What does not fit is cut off, as from a UDP socket.
     ///
     /// Any number of tasks may wait; each datagram goes to one of them. Datagrams that nobody takes are dropped, the oldest first
-    /// ([`Info::datagrams_unread`](crate::Info::datagrams_unread)).
+    /// ([`Info::datagrams_unread`](aqueduct_proto::Info::datagrams_unread)).
     ///
     /// # Errors
     /// `NotConnected` when no more can come: the peer has shut its writing down, or the connection is over. (Why it failed, the

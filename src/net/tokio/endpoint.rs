@@ -4,17 +4,18 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 
+use aqueduct_proto::endpoint::DropReason;
 use tokio::net::ToSocketAddrs;
 
 use super::connect::open_first;
 use super::{Listener, Stream};
-use crate::endpoint::DropReason;
-use crate::net::{Endpoint as Blocking, EndpointBuilder};
 use crate::runtime::driver;
+use crate::{Endpoint as Blocking, EndpointBuilder};
 
 /// A UDP socket that carries many connections: [`crate::Endpoint`] for tasks.
 ///
 /// ```
+/// # use aqueduct_net as aqueduct;
 /// use aqueduct::tokio::Endpoint;
 ///
 /// # #[tokio::main(flavor = "current_thread")]

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use futures_io::{AsyncRead, AsyncWrite};
 
 use super::Stream;
-use crate::net::stream::{read_vectored, write_vectored};
+use crate::stream::{read_vectored, write_vectored};
 
 impl AsyncRead for Stream {
     fn poll_read(
@@ -63,7 +63,7 @@ mod tests {
     use futures_io::{AsyncRead, AsyncWrite};
 
     use super::*;
-    use crate::net::tokio::Listener;
+    use crate::tokio::Listener;
 
     #[tokio::test]
     async fn bytes_go_there_and_the_end_follows() {

@@ -6,13 +6,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use aqueduct_proto::config::Config;
 use http::Uri;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
 use tower_service::Service;
 
 use super::Stream;
-use crate::config::Config;
 
 /// Opens a stream to the host of a URI: the connector of `hyper_util`'s client, and of tonic's `Endpoint`.
 ///
@@ -20,6 +20,7 @@ use crate::config::Config;
 /// is around it does ([`Connector::within_tls`]).
 ///
 /// ```no_run
+/// # use aqueduct_net as aqueduct;
 /// use aqueduct::tokio::Connector;
 /// use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 ///

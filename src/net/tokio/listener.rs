@@ -6,13 +6,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::task::{Context, Poll, ready};
 
+use aqueduct_proto::config::Config;
 use tokio::net::ToSocketAddrs;
 use tokio::task::coop;
 
 use super::{Endpoint, Stream};
-use crate::config::Config;
-use crate::net::{EndpointBuilder, Listener as Blocking};
 use crate::runtime::{self, Seat};
+use crate::{EndpointBuilder, Listener as Blocking};
 
 /// A socket that takes connections: what `tokio::net::TcpListener` is over IP. All its streams share one UDP
 /// socket.
@@ -20,6 +20,7 @@ use crate::runtime::{self, Seat};
 /// Dropping it resets the connections that nobody accepted; accepted ones live on.
 ///
 /// ```
+/// # use aqueduct_net as aqueduct;
 /// use aqueduct::tokio::{Listener, Stream};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
@@ -187,9 +188,9 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::error::CloseReason;
-    use crate::net::StreamError;
+    use crate::StreamError;
     use crate::runtime::Command;
+    use aqueduct_proto::error::CloseReason;
 
     fn is_loop_ended(error: &io::Error) -> bool {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref());

@@ -4,9 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use aqueduct_proto::config::Keepalive;
+use aqueduct_proto::connection::Info;
+
 use super::Stream;
-use crate::config::Keepalive;
-use crate::connection::Info;
 
 impl Stream {
     /// The address of the peer, as it was when the stream was opened.

@@ -4,12 +4,12 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
+use aqueduct_proto::connection::Connection;
 use tokio::io::{Interest, Ready};
 use tokio::task::coop;
 
 use super::Stream;
-use crate::connection::Connection;
-use crate::net::error::of_blocked;
+use crate::error::of_blocked;
 use crate::runtime::{CellState, Seat, Side};
 
 /// One direction, as the tasks of one stream wait for it.

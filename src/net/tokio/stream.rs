@@ -7,6 +7,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use aqueduct_proto::config::Config;
+use aqueduct_proto::connection::{Connection, ReadError, WriteError};
 use bytes::BufMut;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::ToSocketAddrs;
@@ -16,13 +18,11 @@ use super::connect::open_first;
 use super::owned::{self, OwnedReadHalf, OwnedWriteHalf};
 use super::readiness::Flank;
 use super::split::{self, ReadHalf, WriteHalf};
-use crate::config::Config;
-use crate::connection::{Connection, ReadError, WriteError};
-use crate::net::Stream as Blocking;
-use crate::net::close::{CloseError, Closed, Delivered, delivery, drain_at_exit, how_it_ended};
-use crate::net::error::{failed, invalid, of_blocked, of_read, of_write};
-use crate::net::stream::{begin, read_vectored, write_vectored};
+use crate::Stream as Blocking;
+use crate::close::{CloseError, Closed, Delivered, delivery, drain_at_exit, how_it_ended};
+use crate::error::{failed, invalid, of_blocked, of_read, of_write};
 use crate::runtime::{self, Blocked, Cell, Side, driver};
+use crate::stream::{begin, read_vectored, write_vectored};
 
 /// Bytes that [`Stream::try_read_buf`] takes at most in one call: they pass through memory of its own.
 const TRY_READ_BUF_MAX: usize = 1 << 14;
@@ -37,6 +37,7 @@ const TRY_READ_BUF_MAX: usize = 1 << 14;
 /// half, ends the writing side alone.
 ///
 /// ```
+/// # use aqueduct_net as aqueduct;
 /// use aqueduct::tokio::{Listener, Stream};
 /// use tokio::io::{AsyncReadExt, AsyncWriteExt};
 ///
@@ -130,7 +131,8 @@ impl Stream {
         }
     }
 
-    pub(crate) fn blocking(&self) -> &Blocking {
+    #[doc(hidden)]
+    pub fn blocking(&self) -> &Blocking {
         &self.inner
     }
 

@@ -12,6 +12,7 @@ use super::{Listener, Stream};
 /// What a listener accepts, as long as it can: for `serve_with_incoming` of tonic's server.
 ///
 /// ```no_run
+/// # use aqueduct_net as aqueduct;
 /// use aqueduct::tokio::{Incoming, Listener};
 ///
 /// # async fn run() -> std::io::Result<()> {

@@ -11,6 +11,7 @@
 /// The variable `AQUEDUCT_BUSY_POLL` of the environment (`off`, `adaptive`, `always`) overrides it for a process.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::config::{BusyPoll, Config};
 ///
 /// let config = Config::new().with_busy_poll(BusyPoll::Off);

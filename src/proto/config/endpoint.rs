@@ -16,6 +16,7 @@ const SHARDS_MAX: usize = 64;
 /// [`Stream::connect`](crate::Stream::connect) share what the defaults say, so one budget of memory.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::config::EndpointConfig;
 /// use std::time::Duration;
 ///

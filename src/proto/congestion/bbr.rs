@@ -87,6 +87,7 @@ const NOISE_MAX: u64 = 100;
 /// The controller. Volumes are bytes, rates bytes a second.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::congestion::{Bbr, Controller, Setup};
 /// use std::time::Duration;
 ///

@@ -12,6 +12,7 @@ use crate::limits::BURST_SEGMENTS;
 /// The congestion control of a connection.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::Config;
 /// use aqueduct::congestion::Congestion;
 ///

@@ -50,6 +50,7 @@ const ALPHA_LATER: Share = (1, 1);
 /// The controller. All figures are bytes.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::congestion::{AckSample, Cause, Congested, Controller, Cubic, Setup};
 /// use aqueduct::time::Time;
 ///

@@ -17,6 +17,7 @@ const AFTER_MARK: u64 = 8;
 /// The controller. All figures are bytes.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::congestion::{AckSample, Cause, Congested, Controller, NewReno};
 /// use aqueduct::time::Time;
 ///

@@ -279,8 +279,8 @@ impl Connection {
     }
 
     /// A writer waits for room without having tried: it is told as one that has.
-    #[cfg(feature = "tokio")]
-    pub(crate) fn wait_for_room(&mut self) {
+    #[doc(hidden)]
+    pub fn wait_for_room(&mut self) {
         self.writer_waits = true;
     }
 

@@ -25,6 +25,7 @@ const SLACK_MAX: usize = 2 * STEP;
 /// The memory of one endpoint, bytes: how much there is, and how much its connections hold.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::connection::Budget;
 ///
 /// let budget = Budget::new(1 << 20);

@@ -170,9 +170,9 @@ pub struct Info {
 }
 
 /// What is under way: the parts of [`Info`] of the same names.
-#[cfg(feature = "sim")]
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Load {
+#[doc(hidden)]
+pub struct Load {
     pub bytes_in_flight: u64,
     pub packets_sent: u64,
     pub path_mtu: u16,

@@ -22,6 +22,7 @@ const USUAL_BYTES_MAX: usize = 1_024;
 /// A connection that is idle, without its buffers. Its deadline stands: unpack it for that, as for any other input.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::connection::{Connection, Packed};
 ///
 /// enum Slot {

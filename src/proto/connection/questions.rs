@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use super::handshake::Handshake;
-#[cfg(feature = "sim")]
 use super::info::Load;
 use super::info::{Info, TcpState};
 use super::lifecycle::{self, SendHalf};
@@ -83,8 +82,8 @@ impl Connection {
     }
 
     /// What is under way: of [`Connection::info`] the part that can be asked at every packet.
-    #[cfg(feature = "sim")]
-    pub(crate) fn load(&self) -> Load {
+    #[doc(hidden)]
+    pub fn load(&self) -> Load {
         Load {
             bytes_in_flight: self.recovery.bytes_in_flight(),
             packets_sent: self.recovery.packets_sent(),

@@ -3,7 +3,6 @@
 //!
 //! Nothing of this changes the connection, and without a trace none of it is done.
 
-#[cfg(any(feature = "trace", feature = "runtime", feature = "sim"))]
 mod driver;
 
 use super::{Connection, Phase, TcpState};

@@ -64,6 +64,7 @@ pub struct EcnReport {
 /// The validation of one connection's marks, path after path.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::recovery::{EcnReport, EcnState, EcnValidation};
 /// use aqueduct::wire::{EcnCounts, PacketNumber};
 ///

@@ -42,6 +42,7 @@ const BYTE: i64 = 1_000_000_000;
 /// A token bucket; without a rate it lets everything through.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::recovery::Pacer;
 /// use aqueduct::time::Time;
 ///

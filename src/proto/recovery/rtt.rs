@@ -25,6 +25,7 @@ const MIN_RTT_WINDOW: Duration = Duration::from_secs(300);
 /// Smoothed round trip, its deviation, and its minimum.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::recovery::RttEstimator;
 /// use std::time::Duration;
 ///

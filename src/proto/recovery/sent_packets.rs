@@ -41,6 +41,7 @@ const REMEMBERED_WHEN_QUIET: usize = 256;
 /// The packets in flight, and those declared lost a short while ago.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::recovery::{Contents, SentPacket, SentPackets, Snapshot};
 /// use aqueduct::wire::PacketNumber;
 ///

@@ -30,6 +30,7 @@ const COPIED_MAX: usize = 64 << 10;
 /// The receiving half's bytes.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::stream::Assembler;
 /// use aqueduct::wire::Offset;
 ///
@@ -94,6 +95,7 @@ impl Assembler {
     /// bytes were received. If they are many they stay there, instead of being copied.
     ///
     /// ```
+    /// # use aqueduct_proto as aqueduct;
     /// use std::sync::Arc;
     ///
     /// use aqueduct::limits::SLAB_BYTES;

@@ -13,6 +13,7 @@ use crate::wire::{Offset, Window};
 /// How far the peer lets us send. The right edge never moves back.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::stream::SendCredit;
 /// use aqueduct::wire::{Offset, Window};
 ///
@@ -69,6 +70,7 @@ impl SendCredit {
 /// How far we let the peer send.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::stream::RecvCredit;
 /// use aqueduct::wire::Offset;
 ///

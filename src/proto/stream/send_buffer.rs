@@ -24,6 +24,7 @@ const IDLE_BYTES_MAX: usize = 2_048;
 /// The sending half's bytes.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::stream::SendBuffer;
 /// use aqueduct::wire::Offset;
 ///

@@ -52,6 +52,7 @@ impl About {
     /// A name for a file, in order of time, alike for both ends: `1764331200000-00c0ffee00c0ffee-client.sqlog`.
     ///
     /// ```
+    /// # use aqueduct_proto as aqueduct;
     /// use aqueduct::time::Time;
     /// use aqueduct::trace::{About, Role};
     /// use aqueduct::wire::ConnectionId;
@@ -90,6 +91,7 @@ type Open = dyn Fn(&About) -> io::Result<Option<Box<dyn io::Write + Send>>>
 /// Where the traces of connections go ([`Config::with_traces`](crate::config::Config::with_traces)).
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::Config;
 /// use aqueduct::trace::Traces;
 /// use std::fs::File;

@@ -18,6 +18,7 @@ const HELD_BACK: Duration = Duration::from_secs(1);
 /// The first error ends the trace, is told once as a warning, and goes no further.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::time::Time;
 /// use aqueduct::trace::{About, Event, Record, Role, Writer};
 /// use aqueduct::wire::ConnectionId;

@@ -19,6 +19,7 @@ use crate::limits::{ACK_RANGES_ENCODE_MAX, COOKIE_BYTES_MAX, SYN_BYTES};
 /// SYN, the parts in another order) is a mistake of the caller, which debug builds assert.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::wire::{AckFields, ConnectionId, Kind, Offset, PacketBuilder, PacketNumber, Window};
 ///
 /// let mut buffer = [0; 1200];

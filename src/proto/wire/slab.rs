@@ -7,6 +7,7 @@ use crate::limits::SLAB_BYTES;
 /// What one receive call may fill: [`SLAB_BYTES`] bytes, shared by all that keep a part of them.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::wire::Slab;
 ///
 /// let mut slab = Slab::new();

@@ -71,6 +71,7 @@ impl PlainData {
 /// Datagrams behind each other in memory, each the next of the one before.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::wire::{ConnectionId, Kind, PacketBuilder, PacketNumber, Succession};
 ///
 /// let mut train = [0; 3 * 40];

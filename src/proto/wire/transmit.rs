@@ -49,6 +49,7 @@ pub struct Transmit {
 /// that no datagram allocates.
 ///
 /// ```
+/// # use aqueduct_proto as aqueduct;
 /// use aqueduct::wire::Batch;
 ///
 /// let mut batch = Batch::new();

@@ -15,7 +15,7 @@ use super::error::{OpenError, Place};
 use super::seal::{Damage, seal, unseal};
 use super::sweep::Sweep;
 use super::tail::Tail;
-use crate::layers::raft::PeerIdentity;
+use crate::PeerIdentity;
 
 const FORMAT_NOW: u16 = 1;
 /// Entries that are checked at once.
@@ -36,7 +36,7 @@ pub(super) struct Contents<C: RaftTypeConfig> {
 ///
 /// # Errors
 /// Those of the file system.
-pub(crate) fn begin_database(path: &Path) -> io::Result<()> {
+pub fn begin_database(path: &Path) -> io::Result<()> {
     if path.try_exists()? {
         return Ok(());
     }

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use aqueduct_net::system_clock;
 use redb::Database;
 
 use super::disk::{self, Write};
 use super::sweep::Sweep;
-use crate::runtime;
 
 /// Entries of one transaction: more would keep the first of them waiting.
 pub(super) const BATCH_ENTRIES_MAX: usize = 4_096;
@@ -157,13 +157,13 @@ impl Core {
     fn run(&mut self, jobs: VecDeque<Job>) {
         if self.failed.is_none() {
             let durable = jobs.iter().any(|job| job.write.is_durable());
-            let begun = runtime::now();
+            let begun = system_clock::now();
             let writes = jobs.iter().map(|job| &job.write);
             match disk::commit(&self.db, writes, durable, &mut self.sweep) {
                 Ok(()) => {
                     self.unsynced = !durable;
                     if durable {
-                        self.times.add(runtime::now() - begun);
+                        self.times.add(system_clock::now() - begun);
                     }
                     if let Some(last) = jobs.back() {
                         self.watcher.on_written(last.number);

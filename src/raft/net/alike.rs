@@ -1,6 +1,6 @@
 //! What all nodes must have alike beside the version of their messages: it stands in HELLO, behind the name of the service.
 
-use crate::layers::msg::Hello;
+use aqueduct_rpc::msg::Hello;
 
 const SERVICE: &str = "raft";
 
@@ -26,7 +26,7 @@ pub(super) fn difference(mine: &Hello, theirs: &Hello) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::{difference, service};
-    use crate::layers::msg::Hello;
+    use aqueduct_rpc::msg::Hello;
 
     #[test]
     fn nodes_that_name_different_settings_do_not_agree() {

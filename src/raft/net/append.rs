@@ -23,7 +23,7 @@ use openraft::{CommittedLeaderId, LogId, RPCTypes, RaftLogId, RaftTypeConfig, Vo
 use super::lock;
 use super::peer::{Class, Outcome, Peer, RaftFailure, RaftPeer, network, unreachable};
 use super::verdict::Failure;
-use crate::layers::raft::wire::APPEND;
+use crate::wire::APPEND;
 
 /// An append that takes longer is given up: a megabyte has come through at 150 kbit/s by then.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ type Call<C> = Pin<Box<dyn Future<Output = Answered<C>> + Send>>;
 /// Whether these entries cannot be those of a leader's log that follow the one before them. openraft 0.9 reads the log for a follower
 /// while it changes: entries may have been purged meanwhile, or, where this node leads no more, replaced by a later leader's. It sends what it
 /// finds; a peer that took it would have another log than everybody else, for ever.
-pub(in crate::layers::raft) fn is_torn<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool {
+pub(crate) fn is_torn<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool {
     let mut before = rpc.prev_log_id.as_ref();
     for entry in &rpc.entries {
         let id = entry.get_log_id();

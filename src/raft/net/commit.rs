@@ -13,14 +13,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{LogId, RaftLogId, RaftTypeConfig, Vote};
 
 use super::lock;
 use super::peer::{Class, Peer};
-use crate::layers::raft::wire::APPEND;
-use crate::time::Time;
+use crate::wire::APPEND;
 
 /// An answer as old as this is none any more: openraft counts it as a sign of life.
 const FRESH: Duration = Duration::from_millis(20);

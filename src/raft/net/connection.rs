@@ -8,6 +8,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use aqueduct_net::tokio::Endpoint;
+use aqueduct_proto::time::Time;
+use aqueduct_rpc::msg::tokio::RpcClient;
+use aqueduct_rpc::msg::{Backoff, ClientConfig, Health, Hello};
+use aqueduct_rpc::task_clock::TaskClock;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
@@ -15,11 +20,6 @@ use tokio::time::MissedTickBehavior;
 use super::alike::difference;
 use super::verdict::{Failure, Track, Verdict};
 use super::{PAUSE_MIN, lock};
-use crate::layers::msg::tokio::RpcClient;
-use crate::layers::msg::{Backoff, ClientConfig, Health, Hello};
-use crate::layers::task_clock::TaskClock;
-use crate::time::Time;
-use crate::tokio::Endpoint;
 
 /// Handshakes with a silent peer that go on at once.
 const HANDSHAKES_MAX: usize = 8;

@@ -14,7 +14,7 @@ pub struct ClassHealth {
     pub missed: u32,
     /// Time since anything came from the peer on it; `None`: unknown.
     pub since_heard: Option<Duration>,
-    /// The smoothed round trip; `None`: unknown. Of use for [`RaftProfile::from_measured`](crate::raft::RaftProfile::from_measured).
+    /// The smoothed round trip; `None`: unknown. Of use for [`RaftProfile::from_measured`](crate::RaftProfile::from_measured).
     pub rtt: Option<Duration>,
 }
 

@@ -6,6 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use aqueduct_rpc::msg;
+use aqueduct_rpc::msg::tokio::RpcClient;
+use aqueduct_rpc::msg::{CallOptions, CodecError};
+use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
 use openraft::error::{
     Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed,
@@ -31,11 +35,7 @@ use super::health::{ClassHealth, PeerHealth};
 use super::snapshot::{self, Sending, Stopped};
 use super::verdict::{Answer, Failure, Verdict};
 use super::{NodeAddr, PAUSE_MIN, Shared};
-use crate::layers::msg;
-use crate::layers::msg::tokio::RpcClient;
-use crate::layers::msg::{CallOptions, CodecError};
-use crate::layers::raft::wire::{APPEND, Fault, FaultKind, INSTALL_CHUNK, VOTE, read_answer};
-use crate::layers::task_clock::TaskClock;
+use crate::wire::{APPEND, Fault, FaultKind, INSTALL_CHUNK, VOTE, read_answer};
 
 /// What a call is like: each class has a connection of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use openraft::{Raft, RaftTypeConfig, ServerState, Vote};
 use tokio::sync::watch;
-
-use crate::time::Time;
 
 pub(super) struct Quorum<C: RaftTypeConfig> {
     data: watch::Receiver<RaftDataMetrics<C::NodeId>>,
@@ -61,8 +60,8 @@ mod tests {
     use std::time::Duration;
 
     use super::Unanswered;
-    use crate::layers::raft::QuorumGuard;
-    use crate::time::Time;
+    use crate::QuorumGuard;
+    use aqueduct_proto::time::Time;
 
     const ELECTION_MAX: Duration = Duration::from_millis(300);
 

@@ -6,6 +6,8 @@ use std::io::{self, SeekFrom};
 use std::pin::pin;
 use std::time::Duration;
 
+use aqueduct_rpc::msg::tokio::{BodyReader, BodyWriter, RpcClient};
+use aqueduct_rpc::msg::{CallOptions, RpcError};
 use bytes::{BufMut, Bytes};
 use openraft::{NodeId, RaftTypeConfig, Snapshot, StorageError, StorageIOError, Vote};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt};
@@ -13,9 +15,7 @@ use tokio::time::timeout;
 
 use super::peer::{broken, was_heard};
 use super::verdict::Failure;
-use crate::layers::msg::tokio::{BodyReader, BodyWriter, RpcClient};
-use crate::layers::msg::{CallOptions, RpcError};
-use crate::layers::raft::wire::{End, Head, SNAPSHOT};
+use crate::wire::{End, Head, SNAPSHOT};
 
 /// Bytes of one piece, and of one read: a file has another thread do each, which costs little beside so much.
 const PIECE_BYTES: usize = 1 << 20;

@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use crate::layers::msg::RpcError;
-use crate::layers::raft::wire::{Fault, FaultKind};
+use aqueduct_rpc::msg::RpcError;
+
+use crate::wire::{Fault, FaultKind};
 
 /// Heartbeats without an answer, in a row and on one connection, after which it is taken for dead.
 pub(super) const MISSED_MAX: u32 = 3;
@@ -138,8 +139,8 @@ impl Track {
 #[cfg(test)]
 mod tests {
     use super::{Answer, Failure, MISSED_MAX, Track, Verdict};
-    use crate::layers::msg::{Mismatch, RpcError, Status, code};
-    use crate::layers::raft::wire::{Fault, FaultKind};
+    use crate::wire::{Fault, FaultKind};
+    use aqueduct_rpc::msg::{Mismatch, RpcError, Status, code};
 
     fn judge(failure: Failure) -> (Answer, bool) {
         let Verdict { answer, resets } = Track::default().judge(&failure);

@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 use super::peer::{Class, Peer};
 use super::verdict::{Answer, Failure, Verdict};
 use super::{NodeAddr, RaftNet};
-use crate::layers::raft::elections::Electorate;
-use crate::layers::raft::wire::PRE_VOTE;
+use crate::elections::Electorate;
+use crate::wire::PRE_VOTE;
 
 impl Peer {
     /// Asks once, and again if the connection breaks: a peer that has restarted says so at once, and may vote. openraft asks each node

@@ -3,19 +3,17 @@
 use std::io::{self, IoSlice};
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
+use aqueduct_rpc::msg::tokio::BodyReader;
+use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::task_clock::TaskClock;
 use bytes::{Buf, Bytes};
 use openraft::raft::SnapshotResponse;
 use openraft::{RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncWrite, AsyncWriteExt, BufWriter};
 
 use super::{RaftService, check_vote, fatal};
-use crate::layers::msg::tokio::BodyReader;
-use crate::layers::msg::{Codec, Postcard};
-use crate::layers::raft::wire::{
-    END_BYTES, End, Fault, FaultKind, HEAD_BYTES, Head, META_BYTES_MAX,
-};
-use crate::layers::task_clock::TaskClock;
-use crate::time::Time;
+use crate::wire::{END_BYTES, End, Fault, FaultKind, HEAD_BYTES, Head, META_BYTES_MAX};
 
 /// Bytes of one write: a file has another thread do each, which costs little beside so much. No more is held, whatever length a piece says
 /// it has.

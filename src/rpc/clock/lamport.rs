@@ -16,6 +16,7 @@ const STEP_MAX: u64 = 1 << 32;
 /// A logical clock that threads share: a counter that never goes back.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::clock::Lamport;
 ///
 /// let (here, there) = (Lamport::new(), Lamport::new());
@@ -101,6 +102,7 @@ fn believable(stamp: u64) -> Result<u64, StampError> {
 /// A Lamport stamp and whose it is: a total order in which causes come before their effects.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::clock::Stamp;
 ///
 /// let mut log = [Stamp::new(2, "b"), Stamp::new(2, "a"), Stamp::new(1, "c")];

@@ -7,6 +7,7 @@ use super::vector::{ClockError, VectorClock};
 /// The vector clock of this process, as its threads share it: it counts the events of one name, and takes what messages say of the others.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::clock::OwnClock;
 ///
 /// let (here, there) = (OwnClock::new("a"), OwnClock::new("b"));

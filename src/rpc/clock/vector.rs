@@ -21,6 +21,7 @@ pub const ENTRIES_MAX: usize = 256;
 /// are equal bytes.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::clock::VectorClock;
 /// use std::cmp::Ordering;
 ///

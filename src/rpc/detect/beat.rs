@@ -14,6 +14,7 @@ const VERSION: u8 = 1;
 /// ```
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::detect::Beat;
 /// use std::time::Duration;
 ///

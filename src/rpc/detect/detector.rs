@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 /// What a detector takes a peer for.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -49,6 +49,7 @@ pub trait Detector {
 /// Silence for a fixed time is death, and for half of it a reason to suspect.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::{Deadline, Detector, Liveness};
 /// use aqueduct::time::Time;
 /// use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 /// Compares when somebody wanted to be woken with when he was.
 ///
@@ -10,6 +10,7 @@ use crate::time::Time;
 /// Lifeguard (arXiv 1707.00788): before suspecting others, suspect yourself.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::PauseGuard;
 /// use aqueduct::time::Time;
 /// use std::time::Duration;

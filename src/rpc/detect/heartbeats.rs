@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
+
 use super::guard::PauseGuard;
 use super::node::{Evidence, Finding, Life, Node, Standing, Verdict};
 use super::phi::{PhiAccrual, PhiConfig};
-use crate::time::Time;
 
 /// How often heartbeats are expected, and how silence is judged.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -56,6 +57,7 @@ pub enum PeerEvent<N> {
 /// Watches nodes by the heartbeats that they send, and by what the transport hears of them.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::{Heartbeats, HeartbeatsConfig, PeerEvent, Verdict};
 /// use aqueduct::time::Time;
 /// use std::time::Duration;

@@ -4,10 +4,11 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 
+use aqueduct_net::Stream;
+use aqueduct_net::system_clock;
+
 use super::heartbeats::{HeartbeatsConfig, PeerEvent};
 use super::watch::{Link, Watch};
-use crate::Stream;
-use crate::runtime;
 
 /// Sends heartbeats on streams and watches those that come back, for both ends do the same.
 ///
@@ -17,6 +18,7 @@ use crate::runtime;
 /// attach and detach. Dropping the monitor ends the thread, and leaves the streams open.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::{HeartbeatsConfig, Monitor, PeerEvent};
 /// use aqueduct::{Listener, Stream};
 /// use std::sync::mpsc;
@@ -107,7 +109,7 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
 
     /// How strong the suspicion against a node is (`phi`, see [`PhiAccrual`](super::PhiAccrual)); `None` if it is not watched.
     pub fn level(&self, node: &N) -> Option<f64> {
-        self.shared.lock().watch.level(runtime::now(), node)
+        self.shared.lock().watch.level(system_clock::now(), node)
     }
 }
 
@@ -119,7 +121,7 @@ impl<N: Ord + Clone> Shared<N> {
     fn run(&self, mut on_event: impl FnMut(PeerEvent<N>)) {
         loop {
             let mut state = self.lock();
-            let events = state.watch.look(runtime::now());
+            let events = state.watch.look(system_clock::now());
             // The callback may attach and detach.
             drop(state);
             events.into_iter().for_each(&mut on_event);

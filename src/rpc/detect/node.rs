@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use aqueduct_proto::Info;
+use aqueduct_proto::error::CloseReason;
+use aqueduct_proto::time::Time;
+
 use super::detector::{Detector, Liveness};
 use super::phi::PhiAccrual;
-use crate::Info;
-use crate::error::CloseReason;
-use crate::time::Time;
 
 /// What the transport knows of a peer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -24,7 +25,7 @@ pub struct Evidence {
 }
 
 impl Evidence {
-    /// What [`Stream::info`](crate::Stream::info) says.
+    /// What [`Stream::info`](aqueduct_net::Stream::info) says.
     pub fn of(info: &Info, failure: Option<CloseReason>) -> Self {
         let unread = u64::from(info.unread_at_peer);
         Evidence {

@@ -6,8 +6,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
+
 use super::detector::{Detector, Liveness, judge, next_of};
-use crate::time::Time;
 
 /// Intervals that are remembered at most, whatever the configuration says.
 const WINDOW_MAX: usize = 10_000;
@@ -62,6 +63,7 @@ impl PhiConfig {
 /// A suspicion that grows with the silence, the faster the steadier the heartbeats were.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::{Detector, Liveness, PhiAccrual, PhiConfig};
 /// use aqueduct::time::Time;
 ///

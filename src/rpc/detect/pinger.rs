@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
+
 use super::detector::{Detector, Liveness};
 use super::guard::PauseGuard;
-use crate::time::Time;
 
 /// Pings whose answers are still awaited; an answer to an older one is proof of life without a round trip.
 const AWAITED_MAX: usize = 8;
@@ -35,6 +36,7 @@ enum Said {
 /// Pings a peer each interval unless it was heard anyway, and says what it is taken for.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::{Deadline, PingEvent, Pinger};
 /// use aqueduct::time::Time;
 /// use std::time::Duration;

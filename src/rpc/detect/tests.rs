@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use aqueduct_proto::error::CloseReason;
+use aqueduct_proto::time::Time;
+
 use super::*;
-use crate::error::CloseReason;
-use crate::time::Time;
 
 const BEAT: Duration = Duration::from_millis(100);
 

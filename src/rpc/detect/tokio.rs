@@ -3,13 +3,13 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use aqueduct_net::tokio::Stream;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::heartbeats::{HeartbeatsConfig, PeerEvent};
 use super::watch::{Link, Watch};
-use crate::layers::task_clock::TaskClock;
-use crate::tokio::Stream;
+use crate::task_clock::TaskClock;
 
 /// Sends heartbeats on streams and watches those that come back: [`crate::detect::Monitor`], as a task.
 ///
@@ -17,6 +17,7 @@ use crate::tokio::Stream;
 /// wait, and may attach and detach. Dropping the monitor ends the task, and leaves the streams open.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::{HeartbeatsConfig, PeerEvent, tokio::Monitor};
 /// use aqueduct::tokio::{Listener, Stream};
 /// use std::time::Duration;

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use aqueduct_net::Stream;
+use aqueduct_proto::error::CloseReason;
+use aqueduct_proto::time::Time;
+
 use super::beat::{BEAT_BYTES, Beat};
 use super::heartbeats::{Heartbeats, HeartbeatsConfig, PeerEvent};
 use super::node::Evidence;
-use crate::Stream;
-use crate::error::CloseReason;
-use crate::time::Time;
 
 /// Looks in each interval: what arrives in between is known a quarter of an interval later at most.
 const LOOKS: u32 = 4;

@@ -6,6 +6,7 @@ use std::time::Duration;
 /// back in the same moment.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::msg::Backoff;
 /// use std::time::Duration;
 ///

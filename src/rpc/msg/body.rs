@@ -4,14 +4,14 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_net::system_clock;
+use aqueduct_proto::time::Time;
 use bytes::{Buf, Bytes};
 
 use super::error::RpcError;
 use super::flow::CHUNK_BYTES;
 use super::inflow::Next;
 use super::link::{Link, Owner};
-use crate::runtime;
-use crate::time::Time;
 
 /// Reads a body: of a call that is served, or of an answer. Dropping it throws the rest away; of an answer that has not ended it
 /// cancels the call.
@@ -108,7 +108,7 @@ impl BodyReader {
 
     /// When whoever waits from now on gives up.
     fn until(&self) -> Option<Time> {
-        self.patience.map(|patience| runtime::now() + patience)
+        self.patience.map(|patience| system_clock::now() + patience)
     }
 
     fn next_piece_until(&mut self, until: Option<Time>) -> Result<Option<Bytes>, RpcError> {
@@ -218,7 +218,7 @@ impl BodyWriter {
 
     /// How many bytes may be handed over, at least one.
     fn wait_for_room(&self) -> io::Result<usize> {
-        let until = self.patience.map(|patience| runtime::now() + patience);
+        let until = self.patience.map(|patience| system_clock::now() + patience);
         let mut core = self.link.lock();
         loop {
             match core.session.body_room(self.id) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use bytes::{Bytes, BytesMut};
 
 use super::error::{RpcError, Status, code};
@@ -14,7 +15,6 @@ use super::flow::{CONNECTION_WINDOW, len_u64};
 use super::hello::Hello;
 use super::inflow::Inflow;
 use super::session::{Event, INLINE_BYTES_MAX, Request, Session};
-use crate::time::Time;
 
 /// Bytes of long answers that wait here without their handlers: what the other side takes at once.
 const UNSENT_MAX: u64 = CONNECTION_WINDOW;

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use aqueduct_net::{Stream, system_clock};
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,8 +20,6 @@ use super::link::{Link, Owner, greet};
 use super::session::{Role, Session};
 use super::stamping::Stamping;
 use crate::detect::{Deadline, Evidence, Pinger};
-use crate::time::Time;
-use crate::{Stream, runtime};
 
 /// How a client calls unless a call says otherwise.
 #[derive(Clone, Debug)]
@@ -105,6 +105,7 @@ impl CallOptions {
 /// calls.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
 /// use aqueduct::msg::{CallCx, ClientConfig, Hello, RpcClient, RpcServer, ServerConfig, Status};
 /// use aqueduct::{Listener, Stream};
 /// use bytes::Bytes;
@@ -133,7 +134,7 @@ impl RpcClient {
     /// their bounds ([`Hello::is_valid`]).
     pub fn over(stream: Stream, hello: Hello, config: ClientConfig) -> Result<Self, RpcError> {
         check(&hello)?;
-        let session = config.session(runtime::now(), hello);
+        let session = config.session(system_clock::now(), hello);
         let link = greet(stream, session)?;
         let owner = Arc::new(Owner(link));
         Ok(RpcClient { owner, config })

@@ -18,8 +18,8 @@ pub enum CodecError {
 }
 
 impl CodecError {
-    #[cfg(feature = "raft")]
-    pub(in crate::layers) fn new(what: &str) -> Self {
+    #[doc(hidden)]
+    pub fn new(what: &str) -> Self {
         CodecError::Decode(what.to_owned())
     }
 
@@ -35,6 +35,7 @@ impl CodecError {
 /// Writes values into bodies and reads them.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::msg::{Codec, Json, Postcard};
 ///
 /// let value = (7_u32, "seven".to_owned());
@@ -96,6 +97,7 @@ impl CodecError {
     /// For a handler that cannot read its request and has done nothing yet: the caller hears that nothing was executed.
     ///
     /// ```
+    /// # use aqueduct_rpc as aqueduct;
     /// use aqueduct::msg::{Codec, CodecError, Json, Status};
     ///
     /// fn double(request: &[u8]) -> Result<u64, Status> {

@@ -64,6 +64,7 @@ struct Client {
 /// snapshot (serde), where calls that run count as not begun.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::msg::{DedupTable, IdemKey, Seen};
 ///
 /// let mut table = DedupTable::default();
@@ -169,6 +170,7 @@ impl Client {
 /// The client's side: gives each call a key, and knows which answers it has.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::msg::Sequencer;
 ///
 /// let mut calls = Sequencer::new(7);

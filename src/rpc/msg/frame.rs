@@ -178,6 +178,7 @@ impl Frame {
 /// Takes bytes as they come, gives whole frames.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::msg::{Frame, Kind, Parser};
 ///
 /// let bytes = Frame::new(Kind::Ping, 0).with_payload(vec![1; 16].into()).encode();

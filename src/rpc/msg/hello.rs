@@ -14,6 +14,7 @@ pub(super) const HELLO_BYTES_MAX: u32 = 4 << 10;
 /// What a side says of itself.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::msg::Hello;
 ///
 /// let me = Hello { cluster: 7, node: "n1".into(), wire: 3, ..Hello::default() };

@@ -11,14 +11,14 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use aqueduct_net::{Stream, system_clock};
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
 use super::calls::{Act, Calls, Done, STALL, goodbye};
 use super::error::RpcError;
 use super::ext::Ext;
 use super::session::{Request, Session};
-use crate::time::Time;
-use crate::{Stream, runtime};
 
 /// Bytes read at once.
 const READ_BYTES: usize = 64 << 10;
@@ -127,7 +127,7 @@ impl Link {
         let Some(until) = until else {
             return Some(self.wait(core));
         };
-        let left = until - runtime::now();
+        let left = until - system_clock::now();
         if left.is_zero() {
             return None;
         }
@@ -150,7 +150,7 @@ impl Link {
     /// Changes the session, lets the writer say what follows, and does what follows elsewhere.
     pub(super) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut Core, Time) -> T) -> T {
         let mut core = self.lock();
-        let answer = act(&mut core, runtime::now());
+        let answer = act(&mut core, system_clock::now());
         self.settle(core);
         answer
     }
@@ -273,11 +273,11 @@ impl Link {
                     // To the last frames there is an end, however slowly they are taken.
                     stalled_since = stalled_since.filter(|_| self.lock().session.is_closed());
                     // A slow path takes a little at a time, and all of it may take longer than calls have.
-                    drop(self.keep_time(self.lock(), runtime::now()));
+                    drop(self.keep_time(self.lock(), system_clock::now()));
                 }
                 // Held up by the peer: deadlines come all the same.
                 Err(error) if is_timeout(&error) => {
-                    let now = runtime::now();
+                    let now = system_clock::now();
                     let is_closed = self.with(|core, now| {
                         self.look_after_deadlines(core, now);
                         core.session.is_closed()
@@ -305,7 +305,7 @@ impl Link {
         let mut core = self.lock();
         loop {
             // Also while there is always something to write, or deadlines would wait for a pause.
-            let now = runtime::now();
+            let now = system_clock::now();
             core = self.keep_time(core, now);
             while batch.len() < WRITE_BYTES && core.session.poll_output_into(batch) {}
             if !batch.is_empty() {

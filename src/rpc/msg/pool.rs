@@ -11,6 +11,9 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use aqueduct_net::{Stream, system_clock};
+use aqueduct_proto::Config;
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
 use super::backoff::Backoff;
@@ -21,8 +24,6 @@ use super::roster::{
     Choice, Member, PoolConfig, PoolState, Remedy, Roster, of_all_attempts, remedy,
 };
 use crate::discovery::Resolve;
-use crate::time::Time;
-use crate::{Config, Stream, runtime};
 
 /// What a call is like, as far as others should not wait for it. Any number will do; these are usual.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -56,6 +57,7 @@ impl Member for RpcClient {
 /// Each connection is opened on a thread of its own, so that no caller waits beyond his time; what he began is for the next one.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
 /// use aqueduct::msg::{CallCx, CallOptions, Class, ClientConfig, Hello, Pool, RpcServer, ServerConfig};
 /// use aqueduct::{Endpoint, Listener};
 /// use bytes::Bytes;
@@ -125,6 +127,7 @@ impl Pool {
     /// A pool of connections to a name, which is resolved anew for each of them. Each has a UDP socket of its own.
     ///
     /// ```
+    /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_rpc::*}; }
     /// use aqueduct::msg::{CallCx, CallOptions, Class, Hello, Pool, PoolConfig, RpcServer, ServerConfig};
     /// use aqueduct::{Config, Listener};
     /// use bytes::Bytes;
@@ -168,11 +171,11 @@ impl Pool {
         // Dropped after the lock, for that runs what waits for their calls.
         let mut gone = Vec::new();
         let mut roster = shared.lock();
-        let now = runtime::now();
+        let now = system_clock::now();
         let (until, failures) = (roster.patience(now, end), roster.failures(now, class));
         let mut is_first = true;
         loop {
-            let now = runtime::now();
+            let now = system_clock::now();
             let verdict = (!is_first).then(|| roster.verdict(now, class, (failures, until)));
             if let Some(error) = verdict.flatten() {
                 gone.append(&mut roster.take_gone());
@@ -210,7 +213,7 @@ impl Pool {
     ) -> Result<Bytes, RpcError> {
         let config = &self.shared.config;
         let timeout = options.timeout.or(config.client.call_timeout);
-        let end = timeout.map_or(Time::MAX, |timeout| runtime::now() + timeout);
+        let end = timeout.map_or(Time::MAX, |timeout| system_clock::now() + timeout);
         let mut backoff = Backoff::new(config.pause_min, config.pause_max, seed());
         let mut repeats = config.repeats;
         let mut maybe_executed = false;
@@ -219,9 +222,9 @@ impl Pool {
                 .client_until(class, end)
                 .map_err(|error| of_all_attempts(maybe_executed, error))?;
             let mut options = options.clone();
-            options.timeout = timeout.map(|_| end - runtime::now());
+            options.timeout = timeout.map(|_| end - system_clock::now());
             let error = match client.call_with(method, body.clone(), &options) {
-                Err(error) if repeats > 0 && runtime::now() < end => error,
+                Err(error) if repeats > 0 && system_clock::now() < end => error,
                 result => return result.map_err(|error| of_all_attempts(maybe_executed, error)),
             };
             repeats -= 1;
@@ -230,7 +233,7 @@ impl Pool {
                 Remedy::None => return Err(of_all_attempts(maybe_executed, error)),
                 Remedy::Again => {}
                 Remedy::AfterPause => {
-                    let pause = backoff.next_pause().min(end - runtime::now());
+                    let pause = backoff.next_pause().min(end - system_clock::now());
                     self.shared.pause(pause);
                 }
             }
@@ -262,7 +265,7 @@ impl Shared {
 
     fn change<T>(&self, act: impl FnOnce(&mut Roster<RpcClient>, Time) -> T) -> T {
         let mut roster = self.lock();
-        let answer = act(&mut roster, runtime::now());
+        let answer = act(&mut roster, system_clock::now());
         let gone = roster.take_gone();
         drop(roster);
         drop(gone);
@@ -284,7 +287,7 @@ impl Shared {
         }));
         let panicked = |_| Err(RpcError::NotSent("connecting panicked".into()));
         let opened = opened.unwrap_or_else(panicked);
-        let now = runtime::now();
+        let now = system_clock::now();
         let mut roster = self.lock();
         match opened {
             Ok(client) => roster.on_opened(now, class, client),

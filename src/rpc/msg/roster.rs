@@ -13,13 +13,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
+
 use super::backoff::Backoff;
 use super::client::ClientConfig;
 use super::error::{RpcError, code};
 use super::ext::IdemKey;
 use super::pool::Class;
 use super::session::CALLS_MAX;
-use crate::time::Time;
 
 /// Nobody tells when a call ends: so often those look who wait for a connection of another class to become idle.
 const LOOK: Duration = Duration::from_millis(20);

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use aqueduct_net::{Listener, Stream, system_clock};
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
 use super::body::{BodyReader, BodyWriter};
@@ -20,8 +22,6 @@ use super::session::{Request, Role, Session};
 use super::stamping::Stamping;
 use super::workers::{self, Workers};
 use crate::detect::{Deadline, Pinger};
-use crate::time::Time;
-use crate::{Listener, Stream, runtime};
 
 /// How a server serves.
 #[derive(Clone, Debug)]
@@ -102,7 +102,7 @@ impl CallCx {
 
     /// Time that the caller has left; `None`: all there is.
     pub fn time_left(&self) -> Option<Duration> {
-        self.deadline.map(|at| at - runtime::now())
+        self.deadline.map(|at| at - system_clock::now())
     }
 }
 
@@ -230,7 +230,9 @@ impl RpcServer {
     pub fn serve_stream(&self, stream: Stream) -> io::Result<()> {
         self.guests()
             .admit(self.config.connections, |number, leaves| {
-                let session = self.config.session(runtime::now(), &self.hello, leaves);
+                let session = self
+                    .config
+                    .session(system_clock::now(), &self.hello, leaves);
                 let front = Front(self.shared.clone(), number);
                 let stall = self.config.body_timeout;
                 Link::start(stream, session, Some(Arc::new(front)), stall)
@@ -248,7 +250,7 @@ impl RpcServer {
     /// Waits until all calls that were taken are answered and their answers have left; false if that takes longer. After
     /// [`RpcServer::go_away`] the server may be dropped then.
     pub fn wait_idle(&self, timeout: Duration) -> bool {
-        let until = runtime::now() + timeout;
+        let until = system_clock::now() + timeout;
         self.links().iter().all(|link| link.wait_idle(until))
     }
 

@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
 use super::error::{RpcError, Status};
@@ -32,7 +33,6 @@ use super::flow::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW, Intake, Outbo
 use super::frame::{Frame, Kind, Parser};
 use super::hello::{HELLO_BYTES_MAX, Hello};
 use super::stamping::Stamping;
-use crate::time::Time;
 
 pub use event::{Event, Request, Role};
 use pulse::Pulse;
@@ -80,6 +80,7 @@ enum Phase {
 /// it, and reads nothing while [`Session::wants_input`] says no.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::msg::{Ext, Event, Hello, Role, Session};
 /// use aqueduct::time::Time;
 ///

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::ext::{EXT_BYTES_MAX, Ext};
-use crate::layers::clock::{ClockError, Lamport, OwnClock, VectorClock};
+use crate::clock::{ClockError, Lamport, OwnClock, VectorClock};
 
 /// Bytes of a vector clock that learns of further processes: a frame has room for it beside all other extensions.
 const VECTOR_BYTES_MAX: usize = EXT_BYTES_MAX - 128;
@@ -16,6 +16,7 @@ const COUNT_GROWTH: usize = 9;
 /// A logical clock that stamps what leaves, and moves by what comes: [`Lamport`], [`OwnClock`], or one of a program's own.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::clock::OwnClock;
 /// use aqueduct::msg::{ClientConfig, ServerConfig};
 /// use std::sync::Arc;

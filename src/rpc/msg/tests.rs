@@ -11,10 +11,10 @@ mod windows;
 
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
 use super::*;
-use crate::time::Time;
 
 /// Numbers that follow from a seed.
 struct Dice(u64);

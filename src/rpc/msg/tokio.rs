@@ -4,6 +4,7 @@
 //! thread is started. Deadlines are of tokio's time. The runtime must have a reactor and a timer (`enable_all`).
 //!
 //! ```
+//! # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
 //! use aqueduct::msg::tokio::{CallCx, RpcClient, RpcServer};
 //! use aqueduct::msg::{ClientConfig, Hello, ServerConfig};
 //! use aqueduct::tokio::Listener;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 /// Steps within each doubling of the delay: percentiles are exact to 1/64.
 const STEPS: u64 = 64;

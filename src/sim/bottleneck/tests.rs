@@ -1,7 +1,7 @@
 use std::net::SocketAddr;
 
 use super::*;
-use crate::sim::Rng;
+use crate::Rng;
 
 fn parcel(len: usize) -> Parcel {
     Parcel {

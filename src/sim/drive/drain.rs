@@ -1,18 +1,19 @@
 //! The drain rule (contract C1): after each input a connection's datagrams, events and deadline are seen to.
 
-use crate::connection::Event;
-use crate::limits::DATAGRAM_MIN;
-use crate::sim::network::Happening;
-use crate::sim::{HostId, Sim};
-use crate::trace::Tracer;
-use crate::wire::{self, Kind, Transmit};
+use aqueduct_proto::connection::Event;
+use aqueduct_proto::limits::DATAGRAM_MIN;
+use aqueduct_proto::trace::Tracer;
+use aqueduct_proto::wire::{self, Kind, Transmit};
+
+use crate::network::Happening;
+use crate::{HostId, Sim};
 
 /// Rounds of output after one input that no honest connection needs.
 const ROUNDS_MAX: u32 = 1_000;
 
 impl Sim {
     /// Transmits, events, then the deadline, until there is none left.
-    pub(in crate::sim) fn drain(&mut self, key: usize) {
+    pub(crate) fn drain(&mut self, key: usize) {
         let host = self.connections[key].seat.report.host;
         if self.is_stopped(host) {
             return;
@@ -176,7 +177,7 @@ impl Sim {
         }
     }
 
-    pub(in crate::sim) fn arm_endpoint(&mut self, host: HostId) {
+    pub(crate) fn arm_endpoint(&mut self, host: HostId) {
         let state = &mut self.hosts[host.0];
         let due = state.endpoint.poll_timeout();
         let due = due.map(|at| state.clock.due(self.now, at));

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 const BIT_NANOS_IN_A_BYTE: u128 = 8_000_000_000;
 

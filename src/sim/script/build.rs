@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::sim::content;
-use crate::wire::{
+use aqueduct_proto::wire::{
     AckFields, ConnectionId, Flags, Kind, Offset, Opening, Options, PacketBuilder, PacketNumber,
     Window, integrity,
 };
+
+use crate::content;
 
 use super::line::parse_seconds;
 use super::notation::Notation;
@@ -359,7 +360,7 @@ fn parse_hex(text: &str) -> Result<Vec<u8>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{self, Body};
+    use aqueduct_proto::wire::{self, Body};
 
     #[test]
     fn ranges_are_read_lowest_first() {

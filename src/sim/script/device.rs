@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::config::{Config, EndpointConfig};
-use crate::connection::{Connection, Event, IcmpError};
-use crate::endpoint::{Endpoint, Handle, Listening, Route};
-use crate::time::Time;
-use crate::wire::{Batch, Meta, Packet};
+use aqueduct_proto::config::{Config, EndpointConfig};
+use aqueduct_proto::connection::{Connection, Event, IcmpError};
+use aqueduct_proto::endpoint::{Endpoint, Handle, Listening, Route};
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::{Batch, Meta, Packet};
 
 /// When scripts begin: late enough that nothing lies before the origin.
 const START: Time = Time::from_millis(1_000);

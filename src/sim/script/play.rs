@@ -1,6 +1,6 @@
 //! Plays the lines of a script against the device.
 
-use crate::time::Time;
+use aqueduct_proto::time::Time;
 
 use super::Report;
 use super::build::{Peer, address};
@@ -151,7 +151,7 @@ impl Player {
 
     /// Whom a packet is for; one with an unknown id goes to the first.
     fn receiver(&self, sent: &Sent) -> usize {
-        let dcid = crate::wire::glance(&sent.bytes)
+        let dcid = aqueduct_proto::wire::glance(&sent.bytes)
             .ok()
             .and_then(|glance| glance.dcid);
         self.peers

@@ -3,9 +3,12 @@
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
-use crate::error::ResetCode;
-use crate::sim::content;
-use crate::wire::{self, Body, Flags, Packet, PacketNumber, PathMessage, ProbeKind, integrity};
+use aqueduct_proto::error::ResetCode;
+use aqueduct_proto::wire::{
+    self, Body, Flags, Packet, PacketNumber, PathMessage, ProbeKind, integrity,
+};
+
+use crate::content;
 
 use super::build::{FIRST, OURS, Peer, address};
 use super::notation::Notation;

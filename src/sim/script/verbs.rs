@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use crate::config::{Config, EndpointConfig, Keepalive};
-use crate::congestion::Congestion;
-use crate::connection::{Info, Linger, ReadError, WriteError};
-use crate::endpoint::Listening;
-use crate::error::ResetCode;
-use crate::sim::content;
+use aqueduct_proto::config::{Config, EndpointConfig, Keepalive};
+use aqueduct_proto::congestion::Congestion;
+use aqueduct_proto::connection::{Info, Linger, ReadError, WriteError};
+use aqueduct_proto::endpoint::Listening;
+use aqueduct_proto::error::ResetCode;
+
+use crate::content;
 
 use super::build::{OURS, THEIRS, address};
 use super::device::Line;
@@ -171,6 +172,7 @@ fn write(line: &mut Line, count: usize, wanted: &str) -> Done {
         Err(WriteError::Blocked) => "blocked".to_owned(),
         Err(WriteError::Closed) => "closed".to_owned(),
         Err(WriteError::Failed(reason)) => format!("{:?}", reason.kind()),
+        Err(other) => return Err(other.to_string()),
     };
     same("write", wanted, &result)
 }
@@ -210,12 +212,13 @@ fn read_once(line: &mut Line) -> Result<String, String> {
         }
         Err(ReadError::Blocked) => "blocked".to_owned(),
         Err(ReadError::Failed(reason)) => format!("{:?}", reason.kind()),
+        Err(other) => return Err(other.to_string()),
     })
 }
 
 /// The state as RFC 9293 writes it.
 fn state_name(info: &Info) -> String {
-    use crate::connection::TcpState::*;
+    use aqueduct_proto::connection::TcpState::*;
     let name = match info.state {
         SynSent => "SYN_SENT",
         SynReceived => "SYN_RCVD",

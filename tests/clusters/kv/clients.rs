@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aqueduct::kv::{ClientConfig, Cmd, Consistency, Expect, KvClient, KvError};
+use aqueduct_kv::{ClientConfig, Cmd, Consistency, Expect, KvClient, KvError};
 
 use crate::cluster::{CLUSTER, Cluster, run};
 use crate::members::nowhere;

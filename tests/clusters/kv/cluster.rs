@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aqueduct::kv::fence::FencedStore;
-use aqueduct::kv::{
+use aqueduct::tokio::Endpoint;
+use aqueduct_kv::fence::FencedStore;
+use aqueduct_kv::{
     ClientConfig, Consistency, Expect, KvClient, KvError, KvNode, Limits, NodeConfig, WriteOnce,
 };
-use aqueduct::raft::RaftProfile;
-use aqueduct::tokio::Endpoint;
+use aqueduct_raft::RaftProfile;
 use bytes::Bytes;
 use tempfile::TempDir;
 

@@ -27,7 +27,7 @@ mod store;
 #[path = "../../support/mod.rs"]
 mod support;
 
-use aqueduct::raft::PeerIdentity;
+use aqueduct_raft::PeerIdentity;
 
 fn identity(node: u64) -> PeerIdentity {
     PeerIdentity::of(0xA9_u128 << 100, &node).unwrap()

@@ -3,7 +3,7 @@
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use aqueduct::kv::{ClientConfig, Consistency, KvClient, KvError, Limits};
+use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError, Limits};
 use openraft::{BasicNode, RaftMetrics};
 
 use crate::cluster::{CLUSTER, Cluster, PATIENCE, run};

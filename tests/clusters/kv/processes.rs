@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aqueduct::kv::{ClientConfig, Consistency, Expect, KvClient};
+use aqueduct_kv::{ClientConfig, Consistency, Expect, KvClient};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aqueduct::kv::{
+use aqueduct::msg::tokio::{CallCx, RpcServer};
+use aqueduct::msg::{Codec, Hello, Postcard, ServerConfig};
+use aqueduct::tokio::{Endpoint, Listener};
+use aqueduct_kv::{
     Answer, ClientConfig, Cmd, Consistency, Found, KvClient, KvNode, KvTypes, Mutex, NodeConfig,
     Request, Versioned,
 };
-use aqueduct::msg::tokio::{CallCx, RpcServer};
-use aqueduct::msg::{Codec, Hello, Postcard, ServerConfig};
-use aqueduct::raft::{RaftProfile, wire_version};
-use aqueduct::tokio::{Endpoint, Listener};
+use aqueduct_raft::{RaftProfile, wire_version};
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
 use openraft::testing::log_id;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use aqueduct::kv::{Answer, Cmd, KvStore, KvTypes, Limits, Request, StoreError};
-use aqueduct::raft::RedbLog;
+use aqueduct_kv::{Answer, Cmd, KvStore, KvTypes, Limits, Request, StoreError};
+use aqueduct_raft::RedbLog;
 use openraft::storage::RaftStateMachine;
 use openraft::testing::{StoreBuilder, Suite, log_id};
 use openraft::{BasicNode, Entry, EntryPayload, Membership, RaftSnapshotBuilder, StorageError};

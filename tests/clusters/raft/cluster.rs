@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aqueduct::raft::ReadBatcher;
+use aqueduct_raft::ReadBatcher;
 use openraft::{BasicNode, RaftMetrics, ServerState};
 
 use crate::block_on;

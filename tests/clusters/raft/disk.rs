@@ -1,6 +1,6 @@
 //! R14: what the log does when the disk fails. Nothing that was acknowledged may be lost, and what is damaged is not taken for whole.
 
-use aqueduct::raft::{LogConfig, OpenError, Place, RedbLog};
+use aqueduct_raft::{LogConfig, OpenError, Place, RedbLog};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::log_id;
 use openraft::{RaftLogReader, StorageError, Vote};

@@ -27,7 +27,7 @@ mod support;
 
 use std::io::Cursor;
 
-use aqueduct::raft::PeerIdentity;
+use aqueduct_raft::PeerIdentity;
 
 openraft::declare_raft_types!(
     /// Strings go in; how many there were comes out.

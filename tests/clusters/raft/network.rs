@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use aqueduct::msg::tokio::{CallCx, RpcClient, RpcServer};
 use aqueduct::msg::{ClientConfig, Codec, Hello, Postcard, RpcError, ServerConfig, Status};
-use aqueduct::raft::{APPEND, PeerIdentity, RaftNet, RaftPeer, RaftProfile, wire_version};
 use aqueduct::tokio::{Endpoint, Listener};
+use aqueduct_raft::{APPEND, PeerIdentity, RaftNet, RaftPeer, RaftProfile, wire_version};
 use bytes::Bytes;
 use openraft::error::{RPCError, RaftError};
 use openraft::network::RPCOption;

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aqueduct::raft::{
+use aqueduct::tokio::Endpoint;
+use aqueduct_raft::{
     Electorate, LogConfig, RaftNet, RaftPeer, RaftProfile, RaftServer, RedbLog, elections,
 };
-use aqueduct::tokio::Endpoint;
 use openraft::error::{
     Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
     Unreachable,

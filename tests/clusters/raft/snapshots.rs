@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, RpcClient, RpcServer, Service};
 use aqueduct::msg::{CallOptions, ClientConfig, ServerConfig, Status};
-use aqueduct::raft::{RaftNet, SNAPSHOT, wire_version};
 use aqueduct::tokio::{Endpoint, Listener};
+use aqueduct_raft::{RaftNet, SNAPSHOT, wire_version};
 use bytes::Bytes;
 use openraft::error::{Fatal, ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use aqueduct::raft::{LogConfig, OpenError, PeerIdentity, RedbLog};
+use aqueduct_raft::{LogConfig, OpenError, PeerIdentity, RedbLog};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::{StoreBuilder, Suite, blank_ent, log_id};
 use openraft::{Entry, EntryPayload, RaftLogReader, StorageError, Vote};

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use aqueduct::kv::{Cmd, Request};
 use aqueduct::msg::tokio::RpcClient;
 use aqueduct::msg::{Codec, Postcard};
+use aqueduct_kv::{Cmd, Request};
 use bytes::Bytes;
 use tokio::task::JoinSet;
 

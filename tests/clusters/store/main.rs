@@ -13,7 +13,7 @@ mod load;
 mod node;
 mod reads;
 mod snapshot;
-#[path = "../support/mod.rs"]
+#[path = "../../../benches/support/mod.rs"]
 #[allow(dead_code, reason = "each benchmark uses what it needs")]
 mod support;
 
@@ -23,8 +23,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aqueduct::kv::KvTypes;
-use aqueduct::raft::RaftProfile;
+use aqueduct_kv::KvTypes;
+use aqueduct_raft::RaftProfile;
 use clap::Parser;
 use openraft::{BasicNode, Raft, ServerState};
 use support::statistics::{Samples, micros, print_table, ratio};

@@ -9,10 +9,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use aqueduct::kv::{KvStore, KvTypes, Limits, Request};
 use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, RpcClient, RpcServer, Service};
 use aqueduct::msg::{CallOptions, Codec, Postcard, ServerConfig, Status, code};
-use aqueduct::raft::{PeerIdentity, RaftNet, RaftProfile, RaftService, RedbLog};
+use aqueduct_kv::{KvStore, KvTypes, Limits, Request};
+use aqueduct_raft::{PeerIdentity, RaftNet, RaftProfile, RaftService, RedbLog};
 use bytes::Bytes;
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, Unreachable};
 use openraft::network::{Backoff, RPCOption};

@@ -5,10 +5,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use aqueduct::kv::KvTypes;
 use aqueduct::msg::tokio::RpcClient;
 use aqueduct::msg::{Codec, Postcard};
-use aqueduct::raft::ReadBatcher;
+use aqueduct_kv::KvTypes;
+use aqueduct_raft::ReadBatcher;
 use openraft::Raft;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use aqueduct::kv::{ClientConfig, KvClient, KvNode, NodeConfig};
 use aqueduct::tokio::Endpoint;
+use aqueduct_kv::{ClientConfig, KvClient, KvNode, NodeConfig};
 use tokio::task::JoinHandle;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};

@@ -5,14 +5,14 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use aqueduct_proto::limits::SLAB_BYTES;
+use aqueduct_proto::wire::{Meta, Slab, Transmit};
 use shuttle::rand::{Rng, thread_rng};
 
 use super::poll::{Interest, Registry, Token};
 use super::sync::{Mutex, held};
 use super::world::world;
-use crate::limits::SLAB_BYTES;
 use crate::runtime::socket::{IcmpReport, SendFailure, SocketOptions, Train};
-use crate::wire::{Meta, Slab, Transmit};
 
 /// What has arrived at a socket.
 #[derive(Debug, Default)]

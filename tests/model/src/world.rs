@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use shuttle::rand::{Rng, thread_rng};
 use shuttle::sync::{Condvar, Mutex, MutexGuard};
 
 use super::network::Inbox;
 use super::sync::held;
-use crate::time::Time;
 
 /// What reading the clock takes: a thread that looks again and again comes to an end.
 const READING: Duration = Duration::from_nanos(500);

@@ -4,8 +4,8 @@ use std::cell::{OnceCell, RefCell};
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use crate::connection::{Connection, Packed};
-use crate::time::Time;
+use aqueduct_proto::connection::{Connection, Packed};
+use aqueduct_proto::time::Time;
 
 /// Silence after which a connection is packed for the first time. Many are opened at once and then wait; what they hold
 /// together at the peak an allocator rarely gives back to the system.

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use aqueduct_proto::connection::{Connection, Event, Farewell};
+use aqueduct_proto::time::{Deadline, Time, Timer};
+use aqueduct_proto::wire::{Batch, ConnectionId, Transmit};
+
 use super::super::crossing::Traffic;
 use super::super::platform::MutexGuard;
 use super::super::port::Sent;
 use super::super::waiters::Call;
 use super::{Cell, CellState};
-use crate::connection::{Connection, Event, Farewell};
-use crate::time::{Deadline, Time, Timer};
-use crate::wire::{Batch, ConnectionId, Transmit};
 
 /// How often one drain looks at transmits, events and timeouts in turn, before it leaves the rest to the
 /// loop: a bound against a connection that always has one thing more.

@@ -2,8 +2,9 @@
 
 use std::io::IoSlice;
 
+use aqueduct_proto::wire::Transmit;
+
 use super::Port;
-use crate::wire::Transmit;
 
 /// Slices of one datagram, its header among them; more are short, and cheaper to copy.
 const SLICES_MAX: usize = 8;

@@ -7,11 +7,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use aqueduct_proto::time::Time;
+
 use super::super::cell::Cell;
 use super::super::lock;
 use super::super::platform::{AtomicBool, Mutex};
 use super::{Hindrance, Port, Unsent};
-use crate::time::Time;
 
 /// How often it is tried again before it counts as lost: a device that drops what its other end does not take says the same, each time.
 const TRIES_MAX: u8 = 3;

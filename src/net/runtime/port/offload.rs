@@ -6,9 +6,10 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
+
 use super::super::lock;
 use super::Port;
-use crate::time::Time;
 
 /// How long a path that refused an offloaded batch gets its datagrams one by one.
 pub(super) const OFFLOAD_PAUSE: Duration = Duration::from_secs(60);

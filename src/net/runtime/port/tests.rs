@@ -1,8 +1,8 @@
+use aqueduct_proto::wire::Transmit;
 use mio::Poll;
 
 use super::offload::{OFFLOAD_PATHS_MAX, OFFLOAD_PAUSE};
 use super::*;
-use crate::wire::Transmit;
 
 /// A port, and a plain socket that it sends to.
 struct Rig {

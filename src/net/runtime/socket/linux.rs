@@ -15,6 +15,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::Arc;
 
+use aqueduct_proto::connection::IcmpError;
+use aqueduct_proto::wire::{Ecn, Meta, Slab};
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
 use nix::cmsg_space;
@@ -32,9 +34,7 @@ use socket2::SockRef;
 
 use self::marking::Marking;
 use super::{IcmpReport, SocketOptions, Train, open_plain};
-use crate::connection::IcmpError;
 use crate::runtime::slabs::Slabs;
-use crate::wire::{Ecn, Meta, Slab};
 
 /// A UDP socket.
 #[derive(Debug)]

@@ -4,15 +4,15 @@ use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aqueduct_proto::connection::IcmpError;
+use aqueduct_proto::wire::{Ecn, Meta, Slab, Transmit};
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
 use quinn_udp::{EcnCodepoint, RecvMeta, UdpSocketState};
 use socket2::SockRef;
 
 use super::{IcmpReport, SendFailure, SocketOptions, Train, open_plain};
-use crate::connection::IcmpError;
 use crate::runtime::slabs::Slabs;
-use crate::wire::{Ecn, Meta, Slab, Transmit};
 
 /// A UDP socket.
 #[derive(Debug)]

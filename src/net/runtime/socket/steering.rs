@@ -1,7 +1,7 @@
 //! Several sockets on one address, and which of them the kernel gives a packet to.
 //!
 //! The first one binds the address for itself alone, so that a second program's bind fails as ever; then it lets the others in. A program in
-//! the kernel reads the packet as [`steering_byte`](crate::wire::steering_byte) does.
+//! the kernel reads the packet as [`steering_byte`](aqueduct_proto::wire::steering_byte) does.
 
 use std::io;
 
@@ -40,7 +40,7 @@ impl Socket {
     }
 }
 
-/// What [`steering_byte`](crate::wire::steering_byte) does, modulo `count`. A packet that is too short gets 0.
+/// What [`steering_byte`](aqueduct_proto::wire::steering_byte) does, modulo `count`. A packet that is too short gets 0.
 fn program(count: u32) -> [sock_filter; 16] {
     [
         (BYTE, 0, 0),
@@ -69,7 +69,7 @@ mod tests {
 
     use super::super::{Receiver, SocketOptions};
     use super::*;
-    use crate::wire::steering_byte;
+    use aqueduct_proto::wire::steering_byte;
 
     /// Whom the kernel gives a packet to is whom the shards take for its owner.
     #[test]

@@ -1,5 +1,6 @@
+use aqueduct_proto::wire::{Ecn, Transmit};
+
 use super::*;
-use crate::wire::{Ecn, Transmit};
 
 fn loopback() -> SocketOptions {
     SocketOptions::at((Ipv4Addr::LOCALHOST, 0).into(), 1 << 20)

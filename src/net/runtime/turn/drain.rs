@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use aqueduct_proto::time::Time;
+
 use super::super::cell::{Cell, CellState};
 use super::super::clock;
 use super::super::platform::MutexGuard;
 use super::super::port::Port;
 use super::Turns;
-use crate::time::Time;
 
 /// Bytes that one connection sends before the next one that wants to send has its turn: a batch, so that fairness
 /// breaks none up.

@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aqueduct_proto::connection::IcmpError;
+use aqueduct_proto::time::Time;
+
 use super::super::cell::Cell;
 use super::super::port::Port;
 use super::super::shard::Shard;
 use super::super::socket::IcmpReport;
 use super::Turns;
-use crate::connection::IcmpError;
-use crate::time::Time;
 
 /// Entries of a socket's error queue that are read at one time.
 const ERRORS_PER_TURN: usize = 16;

@@ -4,15 +4,16 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aqueduct_proto::endpoint::{Arrival, Handle, Listening, Route};
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::{Meta, Packet, Slab, Succession, Transmit};
+
 use super::super::backlog::Backlog;
 use super::super::cell::{Cell, Owner};
 use super::super::port::{Port, Sent};
 use super::super::shard::{Shard, ShardState};
 use super::super::siblings::Siblings;
 use super::super::socket::{Receiver, Train};
-use crate::endpoint::{Arrival, Handle, Listening, Route};
-use crate::time::Time;
-use crate::wire::{Meta, Packet, Slab, Succession, Transmit};
 
 /// The datagrams of one train on their way through the endpoint.
 pub(super) struct Routes<'a, 'd> {

@@ -6,15 +6,16 @@ mod room;
 use std::net::UdpSocket;
 use std::time::Duration;
 
+use aqueduct_proto::config::{Config, EndpointConfig};
+use aqueduct_proto::congestion::{AckSample, Congested, Congestion, Controller};
+use aqueduct_proto::endpoint::{DropReason, Endpoint};
+use aqueduct_proto::time::Timer;
+
 use super::super::cell::{Blocked, CellState, Owner, Side};
 use super::super::mailbox::Mailbox;
 use super::super::{Backlog, Limit, SocketOptions};
 use super::drain::QUANTUM;
 use super::*;
-use crate::config::{Config, EndpointConfig};
-use crate::congestion::{AckSample, Congested, Congestion, Controller};
-use crate::endpoint::{DropReason, Endpoint};
-use crate::time::Timer;
 
 /// Takes what is there.
 fn at_once() -> Patience {

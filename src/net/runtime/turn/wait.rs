@@ -3,9 +3,10 @@
 use std::io;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
+
 use super::super::{clock, platform};
 use super::{DATAGRAMS_PER_TURN, Patience, Turns, Wish};
-use crate::time::Time;
 
 /// While a thread looks again and again, every so many looks are for all events, the others for one socket alone.
 const LOOKS_PER_ASKING: u32 = 8;

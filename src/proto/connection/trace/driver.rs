@@ -9,19 +9,17 @@ use crate::time::Time;
 use crate::trace::Tracer;
 
 /// Without the feature there is nothing to write.
-#[cfg(all(not(feature = "trace"), any(feature = "runtime", feature = "sim")))]
+#[cfg(not(feature = "trace"))]
 impl Connection {
     #[inline(always)]
-    pub(crate) fn open_trace(
-        &mut self,
-        _local: SocketAddr,
-        _wall: fn() -> Option<Duration>,
-    ) -> Tracer {
+    #[doc(hidden)]
+    pub fn open_trace(&mut self, _local: SocketAddr, _wall: fn() -> Option<Duration>) -> Tracer {
         Tracer::default()
     }
 
     #[inline(always)]
-    pub(crate) fn write_trace(&mut self, _tracer: &mut Tracer) {}
+    #[doc(hidden)]
+    pub fn write_trace(&mut self, _tracer: &mut Tracer) {}
 }
 
 #[cfg(feature = "trace")]
@@ -30,6 +28,7 @@ impl Connection {
     /// [`Connection::poll_transmit`] and what it says of that batch.
     ///
     /// ```
+    /// # use aqueduct_proto as aqueduct;
     /// use aqueduct::config::Config;
     /// use aqueduct::connection::{ActiveOpen, Connection};
     /// use aqueduct::time::Time;

@@ -2,7 +2,7 @@
 
 use super::samples::one_of_each;
 
-const SPECIFICATION: &str = include_str!("../../../docs/WIRE.md");
+const SPECIFICATION: &str = include_str!("../../../../docs/WIRE.md");
 
 /// Name, length of the datagram, and its bytes up to the padding.
 const GOLDEN: [(&str, usize, &str); 10] = [

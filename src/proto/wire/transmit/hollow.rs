@@ -17,6 +17,7 @@ impl Batch {
     /// An empty batch for a driver that asks [`Batch::hollow`] before it sends.
     ///
     /// ```
+    /// # use aqueduct_proto as aqueduct;
     /// use aqueduct::wire::{Batch, Offset};
     ///
     /// let mut batch = Batch::gathered();

@@ -1,7 +1,7 @@
 //! What a driver keeps of a session: nothing that nobody reads.
 
 use super::*;
-use crate::layers::msg::session::Role;
+use crate::msg::session::Role;
 
 type Core = Calls<Arc<AtomicBool>>;
 

@@ -2,10 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
+use aqueduct_net::Listener;
+
 use super::*;
-use crate::Listener;
-use crate::layers::msg::hello::Hello;
-use crate::layers::msg::session::Role;
+use crate::msg::hello::Hello;
+use crate::msg::session::Role;
 
 /// A link whose threads do not run.
 fn idle_link() -> Arc<Link> {

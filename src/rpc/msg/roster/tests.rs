@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use super::*;
-use crate::layers::msg::error::Status;
+use crate::msg::error::Status;
 
 #[derive(Debug, Default)]
 struct Fake {

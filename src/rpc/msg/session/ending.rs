@@ -2,8 +2,8 @@
 //! calls hears then.
 
 use super::{Event, Phase, Session};
-use crate::layers::msg::error::{RpcError, Status};
-use crate::layers::msg::frame::{Frame, Kind};
+use crate::msg::error::{RpcError, Status};
+use crate::msg::frame::{Frame, Kind};
 
 impl Session {
     /// Takes no further calls; those that run are answered still.
@@ -56,7 +56,7 @@ impl Session {
     }
 
     /// Whether the other side leaves, or the session has ended.
-    pub(in crate::layers::msg) fn may_send(&self) -> Result<(), RpcError> {
+    pub(in crate::msg) fn may_send(&self) -> Result<(), RpcError> {
         if let Phase::Closed(error) = &self.phase {
             return Err(before_sending(error));
         }

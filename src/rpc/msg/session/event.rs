@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::layers::msg::error::RpcError;
-use crate::layers::msg::ext::Ext;
-use crate::layers::msg::hello::Hello;
+use crate::msg::error::RpcError;
+use crate::msg::ext::Ext;
+use crate::msg::hello::Hello;
 
 /// Which side opened the stream. Calls of the one have odd numbers, those of the other even ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,18 +1,18 @@
 //! What a session makes of the frames that come. Each is checked against what its sender may do at that moment; whoever does
 //! something else is told so, and the session ends.
 
+use aqueduct_proto::time::Time;
 use bytes::Buf;
 #[cfg(feature = "tokio")]
 use bytes::BytesMut;
 
 use super::ending::go_away_frame;
 use super::{CALLS_MAX, Event, INLINE_BYTES_MAX, Phase, Request, Served, Session, error_frame};
-use crate::layers::msg::error::{RpcError, Status, code, text_of};
-use crate::layers::msg::ext::Ext;
-use crate::layers::msg::flow::Intake;
-use crate::layers::msg::frame::{Frame, Kind};
-use crate::layers::msg::hello::{Hello, Mismatch};
-use crate::time::Time;
+use crate::msg::error::{RpcError, Status, code, text_of};
+use crate::msg::ext::Ext;
+use crate::msg::flow::Intake;
+use crate::msg::frame::{Frame, Kind};
+use crate::msg::hello::{Hello, Mismatch};
 use std::time::Duration;
 
 /// What the other side did wrong.
@@ -33,7 +33,7 @@ impl Session {
     /// As [`Session::handle_bytes`], out of the buffer into which the stream was read: what is no whole frame yet stays there, and more is
     /// to be read behind it.
     #[cfg(feature = "tokio")]
-    pub(in crate::layers::msg) fn handle_input(&mut self, now: Time, input: &mut BytesMut) {
+    pub(in crate::msg) fn handle_input(&mut self, now: Time, input: &mut BytesMut) {
         if self.is_closed() {
             return input.clear();
         }

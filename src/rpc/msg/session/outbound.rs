@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{Phase, Session};
-use crate::layers::msg::flow::{Intake, Piece};
-use crate::layers::msg::frame::{Frame, Kind};
+use crate::msg::flow::{Intake, Piece};
+use crate::msg::frame::{Frame, Kind};
 
 /// A frame that leaves: what waited is encoded already, as its length counted.
 enum Output {

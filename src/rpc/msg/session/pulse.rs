@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use bytes::{Buf, Bytes};
 
 use super::{Event, Session};
-use crate::layers::detect::{Deadline, PingEvent, Pinger};
-use crate::layers::msg::error::RpcError;
-use crate::layers::msg::frame::{Frame, Kind};
-use crate::time::Time;
+use crate::detect::{Deadline, PingEvent, Pinger};
+use crate::msg::error::RpcError;
+use crate::msg::frame::{Frame, Kind};
 
 /// Pings whose answers are awaited.
 const PINGS_MAX: usize = 8;

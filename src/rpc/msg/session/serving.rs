@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::{Session, check_ext, error_frame};
-use crate::layers::msg::error::Status;
-use crate::layers::msg::ext::Ext;
-use crate::layers::msg::frame::{Frame, Kind};
-use crate::layers::msg::session::INLINE_BYTES_MAX;
+use crate::msg::error::Status;
+use crate::msg::ext::Ext;
+use crate::msg::frame::{Frame, Kind};
+use crate::msg::session::INLINE_BYTES_MAX;
 
 impl Session {
     /// Answers a call. False if nobody wants the answer any more.

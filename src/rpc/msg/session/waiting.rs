@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::layers::msg::frame::{Frame, Kind};
+use crate::msg::frame::{Frame, Kind};
 
 /// Frames of each sort that wait: what the other side draws, before nothing is read any more; and this side's own messages, before
 /// no further one is taken.

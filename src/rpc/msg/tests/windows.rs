@@ -1,8 +1,8 @@
 //! Windows that a reader has widened.
 
 use super::{Pair, pattern};
-use crate::layers::msg::flow::len_u64;
-use crate::layers::msg::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW, Event};
+use crate::msg::flow::len_u64;
+use crate::msg::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW, Event};
 
 /// What comes of all bodies until the client has to wait.
 fn flight(pair: &mut Pair) -> Vec<u8> {

@@ -12,9 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 use super::link::{Link, Owner};
-use crate::layers::msg::error::RpcError;
-use crate::layers::msg::flow::CHUNK_BYTES;
-use crate::layers::msg::inflow::Next;
+use crate::msg::error::RpcError;
+use crate::msg::flow::CHUNK_BYTES;
+use crate::msg::inflow::Next;
 
 /// How long to wait for the other side to go on; the time counts from the moment at which it was waited for first.
 #[derive(Debug, Default)]
@@ -96,8 +96,8 @@ impl BodyReader {
     }
 
     /// Whether all of it is in memory already: then it has 64 KiB at the most.
-    #[cfg(feature = "raft")]
-    pub(crate) fn is_here(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_here(&self) -> bool {
         self.link.is_none()
     }
 
@@ -147,8 +147,8 @@ impl BodyReader {
     }
 
     /// As [`BodyReader::next_piece`]; what it has beyond `max` bytes comes next.
-    #[cfg(feature = "raft")]
-    pub(crate) async fn next_upto(&mut self, max: usize) -> Result<Option<Bytes>, RpcError> {
+    #[doc(hidden)]
+    pub async fn next_upto(&mut self, max: usize) -> Result<Option<Bytes>, RpcError> {
         let Some(piece) = self.next_piece().await? else {
             return Ok(None);
         };
@@ -254,7 +254,8 @@ impl BodyWriter {
     }
 
     /// Waits no longer than this for room.
-    pub(crate) fn with_patience(mut self, patience: Duration) -> Self {
+    #[doc(hidden)]
+    pub fn with_patience(mut self, patience: Duration) -> Self {
         self.patience.limit = Some(patience);
         self
     }

@@ -4,6 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_net::tokio::{Endpoint, Stream};
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -14,15 +16,13 @@ use tokio::time::timeout;
 
 use super::body::{BodyReader, BodyWriter};
 use super::link::{Link, Owner};
-use crate::layers::msg::calls::STALL;
-use crate::layers::msg::client::{CallOptions, ClientConfig, check};
-use crate::layers::msg::codec::Codec;
-use crate::layers::msg::error::RpcError;
-use crate::layers::msg::ext::Ext;
-use crate::layers::msg::health::Health;
-use crate::layers::msg::hello::Hello;
-use crate::time::Time;
-use crate::tokio::{Endpoint, Stream};
+use crate::msg::calls::STALL;
+use crate::msg::client::{CallOptions, ClientConfig, check};
+use crate::msg::codec::Codec;
+use crate::msg::error::RpcError;
+use crate::msg::ext::Ext;
+use crate::msg::health::Health;
+use crate::msg::hello::Hello;
 
 /// Calls over one stream. A handle: clones share the connection. It is closed when the last one is dropped, and the last body of its
 /// calls.
@@ -117,7 +117,7 @@ impl RpcClient {
 
     async fn start(
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        probe: Option<crate::Stream>,
+        probe: Option<aqueduct_net::Stream>,
         hello: Hello,
         config: ClientConfig,
     ) -> Result<Self, RpcError> {
@@ -249,8 +249,8 @@ impl RpcClient {
     }
 
     /// Pings, and does not wait: [`RpcClient::health`] shows whether anything came.
-    #[cfg(feature = "raft")]
-    pub(crate) fn prod(&self) {
+    #[doc(hidden)]
+    pub fn prod(&self) {
         self.link().with(|core, now| core.session.ping(now));
     }
 

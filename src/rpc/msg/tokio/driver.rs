@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::link::Link;
-use crate::layers::msg::calls::goodbye;
-use crate::time::Time;
+use crate::msg::calls::goodbye;
 
 /// Bytes read at once.
 const READ_BYTES: usize = 64 << 10;

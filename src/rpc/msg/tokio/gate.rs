@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::panics::unpanicked;
-use crate::layers::msg::fair::Fair;
+use crate::msg::fair::Fair;
 
 /// What a task does.
 pub(super) trait Job: Send + 'static {

@@ -6,21 +6,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use aqueduct_net::Stream;
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::driver::Driver;
 use super::signal::Cancel;
-use crate::Stream;
 use crate::detect::Evidence;
-use crate::layers::msg::calls::{Act, Calls};
-use crate::layers::msg::error::RpcError;
-use crate::layers::msg::ext::Ext;
-use crate::layers::msg::health::Health;
-use crate::layers::msg::server::unknown_method;
-use crate::layers::msg::session::{Request, Session};
-use crate::layers::task_clock::TaskClock;
-use crate::time::Time;
+use crate::msg::calls::{Act, Calls};
+use crate::msg::error::RpcError;
+use crate::msg::ext::Ext;
+use crate::msg::health::Health;
+use crate::msg::server::unknown_method;
+use crate::msg::session::{Request, Session};
+use crate::task_clock::TaskClock;
 
 /// A session that tasks wait for.
 pub(super) type Core = Calls<Cancel>;

@@ -7,24 +7,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use aqueduct_net::tokio::Stream;
+use aqueduct_proto::Config;
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::client::RpcClient;
-use crate::Config;
 use crate::discovery::tokio::Resolve;
-use crate::layers::msg::backoff::Backoff;
-use crate::layers::msg::client::{CallOptions, ClientConfig};
-use crate::layers::msg::error::RpcError;
-use crate::layers::msg::hello::Hello;
-use crate::layers::msg::pool::{Class, seed};
-use crate::layers::msg::roster::{
+use crate::msg::backoff::Backoff;
+use crate::msg::client::{CallOptions, ClientConfig};
+use crate::msg::error::RpcError;
+use crate::msg::hello::Hello;
+use crate::msg::pool::{Class, seed};
+use crate::msg::roster::{
     Choice, Member, PoolConfig, PoolState, Remedy, Roster, of_all_attempts, remedy,
 };
-use crate::layers::task_clock::TaskClock;
-use crate::time::Time;
-use crate::tokio::Stream;
+use crate::task_clock::TaskClock;
 
 type Opening = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
 type Connect = Box<dyn Fn(Class) -> Opening + Send + Sync>;
@@ -47,6 +47,7 @@ impl Member for RpcClient {
 /// Connections are opened in tasks of their own: a caller that is dropped leaves what it began to others.
 ///
 /// ```
+/// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
 /// use aqueduct::msg::tokio::{CallCx, Pool, RpcServer};
 /// use aqueduct::msg::{CallOptions, Class, ClientConfig, Hello, ServerConfig, Status};
 /// use aqueduct::tokio::{Endpoint, Listener};
@@ -135,6 +136,7 @@ impl Pool {
     /// A pool of connections to a name, which is resolved anew for each of them. Each has a UDP socket of its own.
     ///
     /// ```
+    /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_rpc::*}; }
     /// # use aqueduct::msg::tokio::{CallCx, RpcServer};
     /// # use aqueduct::msg::{ServerConfig, Status};
     /// # use aqueduct::tokio::Listener;

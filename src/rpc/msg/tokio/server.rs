@@ -11,6 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
+use aqueduct_net::tokio::{Listener, Stream};
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -19,15 +21,13 @@ use super::gate::{self, Gate};
 use super::link::{Handler, Link};
 use super::panics::unpanicked;
 use super::signal::Cancel;
-use crate::layers::msg::error::{Status, code};
-use crate::layers::msg::ext::Ext;
-use crate::layers::msg::flow::CHUNK_BYTES;
-use crate::layers::msg::guests::Guests;
-use crate::layers::msg::hello::{Hello, NAME_BYTES_MAX};
-use crate::layers::msg::server::{ServerConfig, outlived};
-use crate::layers::msg::session::Request;
-use crate::time::Time;
-use crate::tokio::{Listener, Stream};
+use crate::msg::error::{Status, code};
+use crate::msg::ext::Ext;
+use crate::msg::flow::CHUNK_BYTES;
+use crate::msg::guests::Guests;
+use crate::msg::hello::{Hello, NAME_BYTES_MAX};
+use crate::msg::server::{ServerConfig, outlived};
+use crate::msg::session::Request;
 use service::{AnyService, Whole};
 pub use service::{CallCx, Reply, Service};
 
@@ -161,7 +161,7 @@ impl RpcServer {
     fn start(
         &self,
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        probe: Option<crate::Stream>,
+        probe: Option<aqueduct_net::Stream>,
         hello: &Hello,
     ) -> io::Result<()> {
         self.guests()

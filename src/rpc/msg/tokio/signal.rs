@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 
-use crate::layers::msg::calls::Signal;
+use crate::msg::calls::Signal;
 
 /// Raised once; any number of tasks may wait for it.
 #[derive(Clone, Debug, Default)]

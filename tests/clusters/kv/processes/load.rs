@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aqueduct::kv::{Consistency, KvClient};
+use aqueduct_kv::{Consistency, KvClient};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 

@@ -7,9 +7,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use aqueduct::kv::{ClientConfig, KvClient, KvNode, NodeConfig};
-use aqueduct::raft::RaftProfile;
 use aqueduct::tokio::Endpoint;
+use aqueduct_kv::{ClientConfig, KvClient, KvNode, NodeConfig};
+use aqueduct_raft::RaftProfile;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 

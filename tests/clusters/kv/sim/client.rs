@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aqueduct::kv::{Answer, Cmd, Expect, Refusal, Request, Versioned};
+use aqueduct_kv::{Answer, Cmd, Expect, Refusal, Request, Versioned};
 use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use aqueduct::kv::{Answer, Cmd, Expect, KvStore, KvTypes, Limits, Request, SnapshotFile};
+use aqueduct_kv::{Answer, Cmd, Expect, KvStore, KvTypes, Limits, Request, SnapshotFile};
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
     BasicNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, SnapshotMeta, StorageError,

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aqueduct::raft::{Electorate, QuorumGuard, would_vote};
 use aqueduct::time::Time;
+use aqueduct_raft::{Electorate, QuorumGuard, would_vote};
 use openraft::error::{
     Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
     Unreachable,

@@ -1,6 +1,6 @@
 //! Writes that are sent more than once are done once, whoever has ended in between.
 
-use aqueduct::kv::{Answer, Cmd, Expect};
+use aqueduct_kv::{Answer, Cmd, Expect};
 
 use super::client::Client;
 use super::recovery;

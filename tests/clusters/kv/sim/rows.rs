@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aqueduct::kv::{Answer, Cmd, Request};
+use aqueduct_kv::{Answer, Cmd, Request};
 use openraft::{BasicNode, ChangeMembers};
 use tokio::time::timeout;
 
@@ -54,7 +54,7 @@ async fn expect(client: &mut Client, value: u64) -> Done {
     is_it.then_some(()).ok_or(format!("{found:?}, not {value}"))
 }
 
-fn value_of(record: &Option<aqueduct::kv::Versioned>) -> Option<u64> {
+fn value_of(record: &Option<aqueduct_kv::Versioned>) -> Option<u64> {
     let value = &record.as_ref()?.value;
     std::str::from_utf8(value).unwrap().parse().ok()
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use aqueduct::raft::{LogConfig, QuorumGuard, RaftProfile, ReadBatcher, RedbLog, elections};
+use aqueduct_raft::{LogConfig, QuorumGuard, RaftProfile, ReadBatcher, RedbLog, elections};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{BasicNode, Config, Raft, ServerState, SnapshotPolicy};
 use tempfile::TempDir;
@@ -344,7 +344,7 @@ impl World {
     }
 }
 
-fn state(node: &Node) -> aqueduct::kv::StateMachine {
+fn state(node: &Node) -> aqueduct_kv::StateMachine {
     node.machine.store.read(Clone::clone)
 }
 

@@ -4,6 +4,7 @@ use std::io::IoSlice;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 
+use aqueduct_proto::wire::Transmit;
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmmsg, sendmsg};
@@ -13,7 +14,6 @@ use rustix::net::sockopt::{set_ip_tos, set_ipv6_tclass};
 use super::super::{SendFailure, is_ipv4};
 use super::headers::with_header;
 use super::{Socket, ecn_bits};
-use crate::wire::Transmit;
 
 impl Socket {
     /// Sends datagrams of `segment` bytes each, but the last, in one call.

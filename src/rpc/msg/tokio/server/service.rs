@@ -4,18 +4,18 @@ use std::fmt;
 use std::pin::Pin;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use tokio::io::AsyncRead;
 
-use crate::layers::msg::error::Status;
-use crate::layers::msg::ext::Ext;
-use crate::layers::msg::hello::Hello;
-use crate::layers::msg::server::body_refused;
-use crate::layers::msg::tokio::body::BodyReader;
-use crate::layers::msg::tokio::panics::Boxed;
-use crate::layers::msg::tokio::signal::Cancel;
-use crate::layers::task_clock::TaskClock;
-use crate::time::Time;
+use crate::msg::error::Status;
+use crate::msg::ext::Ext;
+use crate::msg::hello::Hello;
+use crate::msg::server::body_refused;
+use crate::msg::tokio::body::BodyReader;
+use crate::msg::tokio::panics::Boxed;
+use crate::msg::tokio::signal::Cancel;
+use crate::task_clock::TaskClock;
 
 /// What a handler knows of a call beside its body.
 #[derive(Clone, Debug)]
@@ -84,6 +84,7 @@ impl fmt::Debug for Reply {
 /// What a server does. [`RpcServer::new`](super::RpcServer::new) makes one of a function of context and whole body.
 ///
 /// ```
+/// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, Service};
 /// use aqueduct::msg::Status;
 ///

@@ -1,0 +1,27 @@
+//! The sans-I/O protocol core of aqueduct.
+//!
+//! This crate performs no I/O, reads no clock and takes all randomness from a seed, so the same
+//! code runs on sockets, in the simulator and under a fuzzer. [`connection`] is the state machine
+//! of one connection, and [`endpoint`] routes packets to connections.
+//!
+//! Applications depend on the `aqueduct` crate, which re-exports these modules.
+
+pub mod config;
+pub mod congestion;
+pub mod connection;
+pub mod endpoint;
+pub mod error;
+pub mod limits;
+pub mod range_set;
+pub mod recovery;
+pub mod stream;
+pub mod time;
+// Drivers hold a `Tracer` with or without the feature.
+#[cfg_attr(not(feature = "trace"), doc(hidden))]
+pub mod trace;
+pub mod wire;
+
+pub use config::{BusyPoll, Config, EndpointConfig, Keepalive};
+pub use congestion::Congestion;
+pub use connection::{Info, TcpState};
+pub use error::CloseReason;
