@@ -1,0 +1,71 @@
+//! The files and tests that the documentation names must exist.
+
+use std::fs;
+
+use crate::assert_none;
+use crate::source::{Source, files, root};
+
+/// Returns the inline code spans of a Markdown page.
+fn code_spans(page: &Source) -> impl Iterator<Item = &str> {
+    page.text
+        .lines()
+        .flat_map(|line| line.split('`').skip(1).step_by(2))
+}
+
+#[test]
+fn documented_paths_and_links_exist() {
+    let mut missing = Vec::new();
+    for page in files("", ".md") {
+        let paths = code_spans(&page).filter(|span| {
+            let directories = ["src/", "tests/", "benches/", "examples/", "docs/"];
+            directories.iter().any(|name| span.starts_with(name))
+                && !span.contains(['*', ':', '{', '<', ' '])
+        });
+        let links = page
+            .text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split([')', '#']).next());
+        let links = links.filter(|link| !link.contains("://"));
+        let targets = paths
+            .map(|path| root().join(path))
+            .chain(links.map(|link| root().join(&page.name).with_file_name(link)));
+        for target in targets.filter(|target| !target.exists()) {
+            missing.push(format!("{}: {}", page.name, target.display()));
+        }
+    }
+    assert_none(missing, "These files do not exist.");
+}
+
+#[test]
+fn documented_limits_name_tests_that_exist() {
+    let code: String = files("", ".rs")
+        .into_iter()
+        .map(|source| source.text)
+        .collect();
+    let pages = ["docs/ARCHITECTURE.md", "docs/LIMITS.md"].map(|page| files(page, ""));
+    let spans = pages.iter().flatten().flat_map(code_spans);
+    let names = spans.filter_map(|span| span.rsplit([':', ' ']).next());
+    let is_test = |name: &&str| {
+        name.matches('_').count() >= 3 && !name.contains(|c: char| c.is_uppercase() || c == '/')
+    };
+    let mut tests: Vec<_> = names
+        .filter(is_test)
+        .map(|name| format!("fn {name}("))
+        .collect();
+    assert!(tests.len() > 20, "each limit names its test");
+    tests.retain(|test| !code.contains(test));
+    assert_none(tests, "These tests do not exist.");
+}
+
+#[test]
+fn every_regression_names_a_test_that_exists() {
+    let page = files("tests/REGRESSIONS.md", "").remove(0);
+    assert!(code_spans(&page).count() > 100, "each row names a test");
+    let missing = code_spans(&page).filter(|span| match span.rsplit_once("::") {
+        Some((file, test)) => !fs::read_to_string(root().join(file).with_extension("rs"))
+            .is_ok_and(|code| code.contains(&format!("fn {test}("))),
+        None => !root().join(span).exists(),
+    });
+    assert_none(missing.map(str::to_owned), "These tests do not exist.");
+}

@@ -1,0 +1,99 @@
+//! Imports go one way. Cargo enforces this between crates, and these tests within them.
+
+use crate::assert_none;
+use crate::graph::{self, Edges};
+use crate::source::{files, implementation};
+
+const ADVICE: &str = "Move the shared item to a lower module, or pass it in as an argument.";
+
+/// The modules of the runtime. Each may import only earlier ones.
+const RUNTIME: &[&str] = &[
+    "sys",
+    "timers",
+    "busy_poll",
+    "waiters",
+    "driver_lock",
+    "udp",
+    "context",
+    "accept_queue",
+    "connection",
+    "shard",
+    "event_loop",
+    "thread",
+    "tokio",
+    "wait",
+];
+
+/// Modules of the protocol core that any of `PROTO` may import.
+const PROTO_BASE: &[&str] = &["time", "range_set", "config", "limits", "error"];
+
+/// The other modules of the protocol core, with what else each may import.
+const PROTO: &[(&str, &[&str])] = &[
+    ("wire", &[]),
+    ("stream", &["wire"]),
+    ("congestion", &["wire"]),
+    ("trace", &["wire"]),
+    ("recovery", &["wire", "congestion", "trace"]),
+    (
+        "connection",
+        &["wire", "stream", "congestion", "trace", "recovery"],
+    ),
+    ("endpoint", &["wire", "stream", "recovery", "connection"]),
+];
+
+#[test]
+fn no_library_crate_has_an_import_cycle() {
+    let cycles = files("src", "/Cargo.toml")
+        .into_iter()
+        .flat_map(|manifest| {
+            let directory = manifest.name.replace("/Cargo.toml", "");
+            let cyclic = graph::cyclic(&edges(&directory)).into_iter();
+            cyclic.map(move |edge| format!("{directory}: {edge}"))
+        });
+    assert_none(cycles, ADVICE);
+}
+
+#[test]
+fn runtime_modules_import_only_earlier_ones() {
+    let rank = |module: &str| RUNTIME.iter().position(|name| *name == module);
+    assert_layers("src/net", "runtime::", |from, to| {
+        rank(to).is_some() && rank(to) < rank(from)
+    });
+}
+
+#[test]
+fn core_modules_import_only_what_lies_below_them() {
+    assert_layers("src/proto", "", |from, to| {
+        match PROTO.iter().find(|(name, _)| *name == from) {
+            Some((_, below)) => PROTO_BASE.contains(&to) || below.contains(&to),
+            None => from == "config" && ["time", "limits", "congestion", "trace"].contains(&to),
+        }
+    });
+}
+
+#[test]
+fn rpc_modules_import_only_what_lies_below_them() {
+    assert_layers("src/rpc", "", |from, to| {
+        matches!((from, to), ("msg", _) | ("detect", "task_clock" | "clock"))
+    });
+}
+
+fn edges(directory: &str) -> Edges {
+    graph::edges(directory, implementation(directory))
+}
+
+/// Checks the imports among the modules directly below `prefix`.
+#[track_caller]
+fn assert_layers(directory: &str, prefix: &str, may_import: impl Fn(&str, &str) -> bool) {
+    let mut edges = edges(directory);
+    edges.retain(|(from, _), _| {
+        from.strip_prefix(prefix)
+            .is_some_and(|name| !name.contains("::"))
+    });
+    assert!(
+        !edges.is_empty(),
+        "no imports found in {directory} {prefix}"
+    );
+    edges.retain(|(from, to), _| !may_import(&from[prefix.len()..], &to[prefix.len()..]));
+    assert_none(edges.into_values(), ADVICE);
+}
