@@ -6,7 +6,7 @@
 #
 # The tests are not part of this repository. They are read where a distribution's package has installed them
 # (Debian: rust-src), or out of that package, downloaded into target/. Only paths are changed: `crate::` becomes
-# `std::`, and two names are imported from aqueduct. Without the package the script says so and succeeds.
+# `std::`, and two names are imported from aqueduct.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 face=${1:-aqueduct}
@@ -21,9 +21,9 @@ if [ "$face" = kernel ]; then
     excluded+=("linger|std has not made set_linger stable")
 fi
 
-skip() {
-    echo "std suite: SKIPPED: $1"
-    exit 0
+fail() {
+    echo "std suite: $1" >&2
+    exit 1
 }
 
 # Prints the folder that holds tcp/tests.rs and test.rs: library/std/src/net of some release.
@@ -57,7 +57,7 @@ without_functions() {
 }
 
 mkdir -p "$work"
-net=$(find_sources) || skip "no rust-src package here, and none could be downloaded (apt-get download rust-src)"
+net=$(find_sources) || fail "no rust-src package here, and none could be downloaded (apt-get download rust-src)"
 mkdir -p "$crate/tests" "$crate/src"
 : >"$crate/src/lib.rs"
 if [ "$face" = kernel ]; then

@@ -1,0 +1,79 @@
+# Runs the examples and benchmarks as a user would.
+
+step_readme_commands() {
+    cargo build --release --example file_transfer
+    timeout 120 cargo run --release --example file_transfer | verified
+    timeout 180 cargo run --release --example file_transfer -- --size 8MiB --loss 0.05 \
+        --delay 20ms --reorder 0.1 --duplicate 0.02 --corrupt 0.01 --seed 7 | verified
+}
+
+verified() { grep '^verified: sha256' | sed 's/^/= /'; }
+
+step_examples() {
+    local bin=target/debug/examples source name
+    use_scratch
+    cargo build --examples
+    for source in examples/*.rs examples/*/main.rs; do
+        name=$(basename "${source%/main.rs}" .rs)
+        case $name in
+        echo) echo_between "$bin" "$bin" ;;
+        file_transfer) file_between "$bin" "$bin" ;;
+        kv) timeout 120 "$bin/kv" demo --rounds 3 ;;
+        sim_trace) timeout 120 "$bin/sim_trace" slow-start -o "$scratch/start.sqlog" ;;
+        plot)
+            timeout 120 "$bin/sim_trace" black-hole -o "$scratch/trace.sqlog"
+            timeout 120 "$bin/plot" "$scratch/trace.sqlog" -o "$scratch/trace.svg"
+            grep -q '</svg>' "$scratch/trace.svg"
+            ;;
+        *) timeout 120 "$bin/$name" ;;
+        esac
+        echo "= $name ran"
+    done
+}
+
+# Starts a server in the background, and sets $address to the address that it prints.
+serve() {
+    local log
+    log=$(mktemp -p "$scratch")
+    timeout 120 "$@" >"$log" &
+    for _ in {1..100}; do
+        address=$(grep -m1 -oE '127\.0\.0\.1:[1-9][0-9]*' "$log") && return
+        sleep 0.1
+    done
+    fail "$1 printed no address within 10 s"
+}
+
+# echo_between CLIENT_DIRECTORY SERVER_DIRECTORY
+echo_between() {
+    serve "$2/echo" server 127.0.0.1:0
+    timeout 60 "$1/echo" client "$address" --count 50 --size 64
+    timeout 60 "$1/echo" client "$address" --count 5 --size 100000
+}
+
+# file_between SENDER_DIRECTORY RECEIVER_DIRECTORY
+file_between() {
+    local into
+    into=$(mktemp -d -p "$scratch")
+    head -c 30000000 /dev/urandom >"$scratch/file"
+    serve "$2/file_transfer" receive 127.0.0.1:0 --into "$into"
+    timeout 60 "$1/file_transfer" send "$scratch/file" "$address"
+    cmp "$scratch/file" "$into/file"
+}
+
+step_ecosystem() {
+    cd examples/ecosystem
+    cargo test --locked --all-targets --no-run
+    for example in http grpc rpc tls tls_blocking websocket; do
+        timeout 120 cargo run --locked --example "$example" | sed 's/^/= /'
+    done
+    timeout 300 cargo test --locked --test impaired
+}
+
+step_benchmarks() {
+    need_apt ip iproute2
+    use_scratch
+    export CRITERION_HOME=$scratch
+    timeout 1200 cargo bench --bench throughput --bench rtt -- --quick --save-baseline ci
+    find "$scratch" -path '*/ci/estimates.json' -printf '= saved %P\n' | grep .
+    timeout 600 cargo test --locked --release --manifest-path benches/linkem/Cargo.toml
+}

@@ -1,0 +1,47 @@
+# Checks that run no aqueduct code.
+
+# Packages outside the workspace.
+separate=(benches/linkem benches/path benches/peers fuzz)
+
+step_format() {
+    cargo fmt --all -- --check
+    for package in "${separate[@]}" examples/ecosystem; do
+        cargo fmt --manifest-path "$package/Cargo.toml" -- --check
+    done
+}
+
+# Includes tests/compat, which uses every public item of the last release.
+step_lints() { cargo clippy --locked --workspace --all-targets --all-features -- -D warnings; }
+
+step_other_packages() {
+    for package in "${separate[@]}"; do
+        cargo clippy --locked --manifest-path "$package/Cargo.toml" --all-targets -- -D warnings
+    done
+}
+
+step_documentation() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --all-features; }
+
+step_tidy() { cargo test --test tidy; }
+
+# Keeps the README's first command quick to build.
+step_dependencies() {
+    local packages count
+    packages=$(RUSTC_BOOTSTRAP=1 cargo build --release --example file_transfer \
+        -Zunstable-options --unit-graph | grep -oE '"pkg_id":"[^"]*"' | sort -u)
+    count=$(wc -l <<<"$packages")
+    echo "= file_transfer builds $count packages"
+    [ "$count" -le 100 ] || fail "the limit is 100 packages"
+    if grep -E '#(openraft|redb|criterion|shuttle)@' <<<"$packages"; then
+        fail "file_transfer must not build these; does a default member enable aqueduct/raft?"
+    fi
+}
+
+deny() {
+    command -v cargo-deny || need_conda cargo-deny cargo-deny=0.19
+    cargo deny --workspace check "$@"
+}
+
+step_supply_chain() { deny bans licenses sources; }
+
+# Downloads the RustSec database.
+step_advisories() { deny advisories; }

@@ -1,0 +1,59 @@
+# The test suites.
+
+# The README's test command.
+step_tests() {
+    need_apt ip iproute2
+    timeout 1500 cargo test
+}
+
+step_sweeps() {
+    need_apt ip iproute2
+    AQUEDUCT_FULL=1 timeout 3600 cargo test --no-fail-fast
+}
+
+step_model() { AQUEDUCT_MODEL=20000 timeout 3600 cargo test --test model; }
+
+step_non_root() {
+    local variable
+    [ "$(id -u)" -eq 0 ] || fail "this step needs root, to run the tests as the user nobody"
+    variable=CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER
+    cargo build --examples
+    ulimit -Sn 1024
+    # Without $CARGO the tests use the examples as built, and write nothing to target/.
+    export "$variable=setpriv --reuid 65534 --regid 65534 --clear-groups env -u CARGO"
+    env -u AQUEDUCT_REQUIRE_ALL timeout 1500 cargo test --tests --no-fail-fast
+}
+
+api_suites() { timeout 900 cargo test --test={loopback,std_api,conformance,tokio_api,mio_api}; }
+
+step_plain_sockets() { AQUEDUCT_BUSY_POLL=off AQUEDUCT_OFFLOAD=off api_suites; }
+
+step_socket_modes() {
+    AQUEDUCT_BUSY_POLL=off api_suites
+    AQUEDUCT_BUSY_POLL=always AQUEDUCT_OFFLOAD=off api_suites
+}
+
+# openraft's default mode, in which a term may have several leaders.
+step_several_leaders() {
+    CLUSTER_SEEDS=2 timeout 1500 cargo test -p aqueduct-clusters --no-default-features \
+        -- r3_ r4_ r9_ r19_
+}
+
+step_std_suite() { tests/std_suite.sh | sed 's/^/= /'; }
+
+step_tokio_suite() { tests/tokio_suite.sh | sed 's/^/= /'; }
+
+step_fuzzing() {
+    local targets target corpora
+    cargo +nightly --version || rustup toolchain install nightly --profile minimal
+    need_crate cargo-fuzz 0.13.2
+    cargo +nightly fuzz build
+    targets=$(cargo +nightly fuzz list | grep .)
+    for target in $targets; do
+        corpora=("fuzz/corpus/$target")
+        mkdir -p "${corpora[0]}"
+        [ ! -d "fuzz/seeds/$target" ] || corpora+=("fuzz/seeds/$target")
+        cargo +nightly fuzz run "$target" "${corpora[@]}" -- -timeout=60 -rss_limit_mb=2048 \
+            -max_total_time="${FUZZ_SECONDS:-8}" 2>&1 | sed "s/^Done /= $target: /"
+    done
+}

@@ -1,0 +1,33 @@
+#!/usr/bin/env python3
+"""Cuts the rustdoc JSON of the single-crate release down to what one of today's crates holds."""
+
+import json
+import sys
+
+
+def owner(name: str, source: str) -> str:
+    """Returns the crate that holds a top-level item, given the path it was exported from."""
+    if name in ("sim", "raft", "kv"):
+        return name
+    return {"net": "net", "layers": "rpc"}.get(source.split("::")[0], "proto")
+
+
+def main() -> None:
+    wanted, crate = sys.argv[1], json.load(sys.stdin)
+    index = crate["index"]
+    root = index[str(crate["root"])]
+    kept = []
+    for key in root["inner"]["module"]["items"]:
+        export = index[str(key)]["inner"].get("use", index[str(key)])
+        if export["name"] == wanted:
+            kept += index[str(export["id"])]["inner"]["module"]["items"]
+        elif owner(export["name"], export.get("source", "")) == wanted:
+            kept.append(key)
+    if not kept:
+        sys.exit(f"the release has no items for {wanted}")
+    root["name"], root["inner"]["module"]["items"] = f"aqueduct_{wanted}", kept
+    json.dump(crate, sys.stdout)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,229 @@
+#!/usr/bin/env python3
+"""Prints Rust code that uses every public item of a release, given its rustdoc JSON.
+
+The code names each path, field and variant, calls each function with its declared signature and
+requires each trait implementation. `.ci/full semver` checks that api.rs.in matches this output.
+"""
+
+import json
+import sys
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+Json = dict[str, Any]
+
+# Unstable traits, which stable Rust cannot name.
+UNSTABLE = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
+# Public modules of other crates. rustdoc reports an item's defining module, which may be private.
+FOREIGN_MODULES = """
+    axum::extract::connect_info axum::serve hyper_util::client::legacy::connect hyper_util::rt
+    mio::event openraft::error openraft::network openraft::raft openraft::storage serde::de
+    std::os::fd std::sync::mpsc tokio::io tokio::sync::watch tokio::sync::mpsc tokio::task
+    tokio::net tokio::time tonic::transport::server
+""".split()
+CRATES = {"core": "std", "alloc": "std", "serde_core": "serde"}
+
+
+def tagged(value: Json) -> tuple[str, Any]:
+    return next(iter(value.items()))
+
+
+def commas(parts: Iterable[str]) -> str:
+    return ", ".join(parts)
+
+
+def angled(parts: list[str]) -> str:
+    return f"<{commas(parts)}>" if parts else ""
+
+
+class Api:
+    """The public items of one crate."""
+
+    def __init__(self, crate: Json) -> None:
+        self.crate = crate
+        self.exports = sorted(self.walk(crate["root"], "aqueduct"))
+        self.names = {key: path for path, key in reversed(self.exports)}
+        self.self_type = "Self"
+
+    def item(self, key: int) -> Json:
+        return self.crate["index"][str(key)]
+
+    def walk(self, module: int, prefix: str) -> Iterator[tuple[str, int]]:
+        for key in self.item(module)["inner"]["module"]["items"]:
+            export = self.item(key)["inner"].get("use", self.item(key))
+            path = f"{prefix}::{export['name']}"
+            yield path, export["id"]
+            if "module" in self.item(export["id"])["inner"]:
+                yield from self.walk(export["id"], path)
+
+    def name(self, key: int) -> str:
+        if key in self.names:
+            return self.names[key]
+        crate, *modules, name = self.crate["paths"][str(key)]["path"]
+        crate = CRATES.get(crate, crate)
+        defined = "::".join([crate, *modules, ""])
+        default = f"std::{modules[0]}" if crate == "std" else crate
+        module = next((m for m in FOREIGN_MODULES if defined.startswith(m + "::")), default)
+        return f"{module}::{name}"
+
+    def path(self, path: Json) -> str:
+        name = self.name(path["id"])
+        if not path["args"]:
+            return name
+        kind, args = tagged(path["args"])
+        if kind == "parenthesized":
+            return f"{name}({commas(map(self.type, args['inputs']))}){self.output(args)}"
+        bindings = [
+            f"{c['name']} = {self.type(c['binding']['equality'])}" for c in args["constraints"]
+        ]
+        return name + angled([*map(self.type, args["args"]), *bindings])
+
+    def output(self, signature: Json) -> str:
+        return f" -> {self.type(signature['output'])}" if signature["output"] else ""
+
+    def bounds(self, bounds: list[Json]) -> str:
+        return " + ".join(self.type(bound) for bound in bounds if "use" not in bound)
+
+    def type(self, node: Json) -> str:
+        kind, inner = tagged(node)
+        match kind:
+            case "generic" | "primitive" | "lifetime" | "outlives":
+                return {"Self": self.self_type, "never": "_"}.get(inner, inner)
+            case "type":
+                return self.type(inner)
+            case "resolved_path":
+                return self.path(inner)
+            case "trait_bound":
+                return "?" * (inner["modifier"] == "maybe") + self.path(inner["trait"])
+            case "tuple":
+                return f"({commas(map(self.type, inner))})"
+            case "slice":
+                return f"[{self.type(inner)}]"
+            case "array":
+                return f"[{self.type(inner['type'])}; {inner['len']}]"
+            case "borrowed_ref":
+                lifetime = f"{inner['lifetime']} " if inner["lifetime"] else ""
+                return f"&{lifetime}{'mut ' * inner['is_mutable']}{self.type(inner['type'])}"
+            case "impl_trait":
+                return f"(impl {self.bounds(inner)})"
+            case "dyn_trait":
+                return f"(dyn {' + '.join(self.path(t['trait']) for t in inner['traits'])})"
+            case "function_pointer":
+                inputs = commas(self.type(t) for _, t in inner["sig"]["inputs"])
+                return f"fn({inputs}){self.output(inner['sig'])}"
+            case "qualified_path":
+                return f"{self.type(inner['self_type'])}::{inner['name']}"
+        raise ValueError(f"unsupported type: {node}")
+
+    def generics(self, *scopes: Json) -> tuple[list[str], list[str]]:
+        """Returns the parameter names, lifetimes first, and the `where` clauses."""
+        names, clauses = [], []
+        for scope in scopes:
+            for param in scope["params"]:
+                inner = tagged(param["kind"])[1]
+                if not inner.get("is_synthetic"):
+                    names.append(param["name"])
+                    if inner.get("bounds"):
+                        clauses.append(f"{param['name']}: {self.bounds(inner['bounds'])}")
+            for predicate in scope["where_predicates"]:
+                bound = predicate["bound_predicate"]
+                clauses.append(f"{self.type(bound['type'])}: {self.bounds(bound['bounds'])}")
+        return sorted(names, key=lambda name: name[0] != "'"), clauses
+
+    def check(self, scopes: list[Json], inputs: str, body: str, qualifier: str = "") -> str:
+        names, clauses = self.generics(*scopes)
+        where = f" where {commas(clauses)}" if clauses else ""
+        return f"const _: () = {{ {qualifier}fn f{angled(names)}({inputs}){where} {{ {body} }} }};"
+
+    def call(self, path: str, function: Json, scopes: list[Json]) -> str:
+        signature, is_async = function["sig"], function["header"]["is_async"]
+        inputs = {f"a{n}": self.type(t) for n, (_, t) in enumerate(signature["inputs"])}
+        types = [name for name in self.generics(function["generics"])[0] if name[0] != "'"]
+        output = self.type(signature["output"] or {"tuple": []})
+        call = f"{path}{'::' * bool(types)}{angled(types)}({commas(inputs)}){'.await' * is_async}"
+        return self.check(
+            [*scopes, function["generics"]],
+            commas(f"{name}: {kind}" for name, kind in inputs.items()),
+            f"let _: {'_' if 'impl ' in output else output} = {call};",
+            "async " * is_async,
+        )
+
+    def members(self, keys: list[int], scopes: list[Json]) -> Iterator[str]:
+        for member in map(self.item, keys):
+            kind, inner = tagged(member["inner"])
+            path = f"<{self.self_type}>::{member['name']}"
+            if kind == "function":
+                yield self.call(path, inner, scopes)
+            elif kind == "assoc_const":
+                yield self.check(scopes, "", f"let _: {self.type(inner['type'])} = {path};")
+
+    def fields(self, path: str, shape: Json | str, scope: Json) -> str:
+        keys = [] if isinstance(shape, str) else tagged(shape)[1]
+        keys = keys["fields"] if isinstance(keys, dict) else keys
+        fields = [self.item(key) for key in keys if key is not None]
+        pattern = "".join(f"{f['name']}: f{n}, " for n, f in enumerate(fields))
+        types = (self.type(f["inner"]["struct_field"]) for f in fields)
+        body = "".join(f"let _: &{kind} = f{n}; " for n, kind in enumerate(types))
+        body = f"if let {path} {{ {pattern}.. }} = x {{ {body}}}"
+        return self.check([scope], f"x: &{self.self_type}", body)
+
+    def implementations(self, definition: Json) -> Iterator[str]:
+        traits: dict[tuple[str, str], list[str]] = {}
+        for key in definition["impls"]:
+            block = self.item(key)["inner"]["impl"]
+            if block["blanket_impl"] or block["is_negative"]:
+                continue
+            self.self_type = self.type(block["for"])
+            if not block["trait"]:
+                yield from self.members(block["items"], [block["generics"]])
+            elif block["trait"]["path"] not in UNSTABLE:
+                scopes = [block["generics"]]
+                if block["is_synthetic"]:
+                    scopes.append({**definition["generics"], "params": []})
+                    scopes[0] = {**scopes[0], "params": definition["generics"]["params"]}
+                group = traits.setdefault((self.self_type, json.dumps(scopes)), [])
+                group.append(self.path(block["trait"]).replace("'_", "'static"))
+        for (self.self_type, encoded), bounds in traits.items():
+            names, clauses = self.generics(*json.loads(encoded))
+            where = f" where {commas(clauses)}" if clauses else ""
+            head = f"Has{angled(names)}"
+            yield (
+                f"const _: () = {{ trait {head}: Sized + {' + '.join(sorted(bounds))}{where} {{}} "
+                f"impl{angled(names)} {head} for {self.self_type}{where} {{}} }};"
+            )
+
+    def uses(self, key: int, path: str) -> Iterator[str]:
+        kind, inner = tagged(self.item(key)["inner"])
+        if kind == "function":
+            yield self.call(path, inner, [])
+        elif kind == "constant":
+            yield f"const _: {self.type(inner['type'])} = {path};"
+        elif kind == "trait":
+            self.self_type = "This"
+            bound = {"generic": path + angled(self.generics(inner["generics"])[0])}
+            this = {"name": "This", "kind": {"type": {"bounds": [bound]}}}
+            scope = {"params": [this], "where_predicates": []}
+            yield from self.members(inner["items"], [inner["generics"], scope])
+        elif kind in ("struct", "enum"):
+            scope = inner["generics"]
+            self.self_type = path + angled(self.generics(scope)[0])
+            if kind == "struct":
+                yield self.fields(path, inner["kind"], scope)
+            for variant in map(self.item, inner.get("variants", [])):
+                shape = variant["inner"]["variant"]["kind"]
+                yield self.fields(f"{path}::{variant['name']}", shape, scope)
+            yield from self.implementations(inner)
+
+
+def main() -> None:
+    api = Api(json.load(sys.stdin))
+    print("// Generated by generate.py from commit 0fa8c88. Do not edit.")
+    for path, key in api.exports:
+        print(f"const _: () = {{ use {path}; }};")
+        if api.names[key] == path:
+            for line in api.uses(key, path):
+                print(line)
+
+
+if __name__ == "__main__":
+    main()
