@@ -11,7 +11,7 @@ use endpoint::Handle;
 use time::Time;
 
 #[allow(dead_code, unused_imports, reason = "its tests are not run here")]
-#[path = "../src/net/runtime/deadlines.rs"]
+#[path = "../src/net/runtime/timers/deadlines.rs"]
 mod deadlines;
 
 const STEP: Duration = Duration::from_micros(1);

@@ -4,15 +4,12 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use aqueduct_proto::config::Config;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 
-use super::Stream;
 use super::error::{failed, of_blocked};
 use super::race::{Race, Step};
-use super::stream::is_opened;
-use crate::runtime::{self, Blocked, Limit, Owner, Side};
+use crate::runtime::{self, Blocked, ConnectionState, Limit, OwnedConnection, Side};
 
 /// While several attempts run, one of them can be waited for; the others are looked at so often.
 const LOOK: Duration = Duration::from_millis(10);
@@ -20,9 +17,8 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Begins connections to the addresses in a [`Race`], until one is open; the error of the last one that failed.
 pub(super) fn open_first<A: ToSocketAddrs>(
     addr: A,
-    config: &Config,
-    begin: impl Fn(SocketAddr) -> io::Result<Owner>,
-) -> io::Result<Stream> {
+    begin: impl Fn(SocketAddr) -> io::Result<OwnedConnection>,
+) -> io::Result<OwnedConnection> {
     let mut race = Race::new(addr.to_socket_addrs()?);
     let (mut attempts, mut last) = (Vec::new(), None);
     loop {
@@ -37,7 +33,7 @@ pub(super) fn open_first<A: ToSocketAddrs>(
                 Err(error) => last.take().unwrap_or(error),
             },
             Step::Wait(until) => match wait(&mut attempts, until) {
-                Some((owner, Ok(()))) => return Ok(Stream::from_owner(owner, config)),
+                Some((owner, Ok(()))) => return Ok(owner),
                 Some((_, Err(error))) => error,
                 None => continue,
             },
@@ -56,7 +52,10 @@ pub(super) fn no_address() -> io::Error {
 }
 
 /// Waits until one of the attempts is open or has failed, and takes it out; `None` if it is time to look again.
-fn wait(attempts: &mut Vec<Owner>, until: Option<Time>) -> Option<(Owner, io::Result<()>)> {
+fn wait(
+    attempts: &mut Vec<OwnedConnection>,
+    until: Option<Time>,
+) -> Option<(OwnedConnection, io::Result<()>)> {
     let newest = attempts.len().checked_sub(1)?;
     for at in 0..newest {
         let opened = is_opened(&mut attempts[at].0.lock());
@@ -81,13 +80,21 @@ fn wait(attempts: &mut Vec<Owner>, until: Option<Time>) -> Option<(Owner, io::Re
 }
 
 fn outcome(
-    owner: Owner,
+    owner: OwnedConnection,
     opened: Result<Result<(), CloseReason>, Blocked>,
-) -> (Owner, io::Result<()>) {
+) -> (OwnedConnection, io::Result<()>) {
     let peer = owner.0.peer;
     let outcome = match opened {
         Ok(opened) => opened.map_err(|reason| failed(peer, reason)),
         Err(blocked) => Err(of_blocked(peer, blocked)),
     };
     (owner, outcome)
+}
+
+/// Whether the connection is open, or why it will never be.
+pub(super) fn is_opened(state: &mut ConnectionState) -> Option<Result<(), CloseReason>> {
+    if let Some(reason) = state.failure.clone() {
+        return Some(Err(reason));
+    }
+    state.connection().is_open().then_some(Ok(()))
 }

@@ -35,8 +35,8 @@ impl Stream {
     /// `InvalidInput` if it is longer than [`Stream::datagram_len_max`]; `Unsupported` if the peer takes none; `NotConnected`
     /// after a shutdown of writing or when the connection is over.
     pub fn send_datagram(&self, data: &[u8]) -> io::Result<()> {
-        let cell = self.cell();
-        let sent = cell.with(|state, _| state.connection.send_datagram(data));
+        let conn = self.conn();
+        let sent = conn.with(|state, _| state.connection().send_datagram(data));
         sent.map_err(|error| self.datagram_error(error))
     }
 
@@ -49,17 +49,17 @@ impl Stream {
     /// `NotConnected` when no more can come: the peer has shut its writing down, or the connection is over. (Why it failed, the
     /// stream says.) `WouldBlock` (Windows: `TimedOut`) as for a read.
     pub fn recv_datagram(&self, buf: &mut [u8]) -> io::Result<usize> {
-        let cell = self.cell();
-        let received = cell.block_on(
+        let conn = self.conn();
+        let received = conn.block_on(
             Side::Read,
             |options| options.limit(options.read_timeout),
-            |state| match state.connection.recv_datagram() {
+            |state| match state.connection().recv_datagram() {
                 Err(DatagramError::Blocked) => None,
                 outcome => Some(outcome),
             },
         );
         let data = received
-            .map_err(|blocked| of_blocked(cell.peer, blocked))?
+            .map_err(|blocked| of_blocked(conn.peer, blocked))?
             .map_err(|error| self.datagram_error(error))?;
         Ok(copy(&data, buf))
     }
@@ -70,8 +70,8 @@ impl Stream {
     /// `WouldBlock` if none has arrived; `NotConnected` when no more can come.
     pub fn try_recv_datagram(&self, buf: &mut [u8]) -> io::Result<usize> {
         let received = self
-            .cell()
-            .with(|state, _| state.connection.recv_datagram());
+            .conn()
+            .with(|state, _| state.connection().recv_datagram());
         let data = received.map_err(|error| self.datagram_error(error))?;
         Ok(copy(&data, buf))
     }
@@ -81,7 +81,8 @@ impl Stream {
     /// although the peer would take it has that looked for: try again some round trips later. `None` if the peer takes none, or the
     /// connection is over.
     pub fn datagram_len_max(&self) -> Option<usize> {
-        self.cell().ask(|state| state.connection.datagram_len_max())
+        self.conn()
+            .ask(|state| state.connection().datagram_len_max())
     }
 
     pub(super) fn datagram_error(&self, error: DatagramError) -> io::Error {
@@ -90,7 +91,7 @@ impl Stream {
             DatagramError::Unsupported => io::ErrorKind::Unsupported,
             DatagramError::TooLarge { .. } => io::ErrorKind::InvalidInput,
             DatagramError::Closed => {
-                let peer = self.cell().peer;
+                let peer = self.conn().peer;
                 return StreamError::NotConnected { peer }.into();
             }
             _ => io::ErrorKind::Other,

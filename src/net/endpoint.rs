@@ -4,20 +4,19 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aqueduct_proto::config::{Config, EndpointConfig};
-use aqueduct_proto::endpoint::{self, DropReason};
+use aqueduct_proto::endpoint::DropReason;
 use aqueduct_proto::error::ResetCode;
 use aqueduct_proto::time::Time;
 
-use super::close::drain_at_exit;
+use super::binding::{Binding, BoundShard, Start};
 use super::connect::{no_address, open_first};
-use super::error::invalid;
-use super::stream::{as_the_kernel_tells, connect_error, this_host_if_unspecified, try_each};
+use super::exit::drain_at_exit;
+use super::stream::{as_the_kernel_tells, connect_error, this_host_if_unspecified};
 use super::{Listener, Stream};
-use crate::runtime::{self, Owner, Port, Shard, Siblings, SocketOptions};
+use crate::runtime::{self, OwnedConnection};
 
 /// A UDP socket for any number of connections in both directions, served by one thread, or by several with a socket for each
 /// ([`EndpointBuilder::shards`]).
@@ -43,63 +42,8 @@ use crate::runtime::{self, Owner, Port, Shard, Siblings, SocketOptions};
 /// ```
 #[derive(Clone)]
 pub struct Endpoint {
-    anchor: Arc<Anchor>,
+    binding: Arc<Binding>,
     config: Arc<Config>,
-}
-
-/// Keeps an endpoint open: its handles and its listener hold it.
-pub(super) struct Anchor {
-    /// What serves it, at least one.
-    pub(super) berths: Vec<Berth>,
-    /// The berth of the next connection to others.
-    next: AtomicUsize,
-    /// Connections that may wait for `accept`.
-    pub(super) backlog: usize,
-}
-
-/// A shard with its socket; it ends once nobody needs it.
-pub(super) struct Berth {
-    pub(super) shard: Arc<Shard>,
-    pub(super) port: Arc<Port>,
-}
-
-impl Drop for Berth {
-    fn drop(&mut self) {
-        if !self.shard.is_inherited() {
-            self.shard.disown();
-            self.shard.close_unused();
-        }
-    }
-}
-
-impl Berth {
-    fn open(shard: Arc<Shard>, options: &SocketOptions) -> io::Result<Self> {
-        match shard.open_port(options) {
-            Ok(port) => Ok(Berth { shard, port }),
-            Err(error) => {
-                shard.disown();
-                Err(error)
-            }
-        }
-    }
-}
-
-impl Anchor {
-    /// Its address.
-    pub(super) fn local(&self) -> SocketAddr {
-        self.berths[0].port.local
-    }
-
-    /// The shards, one after the other.
-    pub(super) fn shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
-        self.berths.iter().map(|berth| &berth.shard)
-    }
-
-    /// Where the next connection to others begins.
-    fn next(&self) -> &Berth {
-        let next = self.next.fetch_add(1, Ordering::Relaxed);
-        &self.berths[next % self.berths.len()]
-    }
 }
 
 /// What [`Endpoint::close`] found when it was over.
@@ -131,17 +75,18 @@ impl Endpoint {
     /// # Errors
     /// As [`Stream::connect`].
     pub fn connect<A: ToSocketAddrs>(&self, addr: A) -> io::Result<Stream> {
-        open_first(addr, &self.config, |addr| self.begin(addr))
+        let owner = open_first(addr, |addr| self.begin(addr))?;
+        Ok(Stream::from_owner(owner, &self.config))
     }
 
     /// Begins a connection over the endpoint's socket.
-    pub(super) fn begin(&self, addr: SocketAddr) -> io::Result<Owner> {
+    pub(super) fn begin(&self, addr: SocketAddr) -> io::Result<OwnedConnection> {
         drain_at_exit();
-        let Berth { shard, port } = self.anchor.next();
+        let BoundShard { shard, udp } = self.binding.next();
         let addr = as_the_kernel_tells(this_host_if_unspecified(addr));
-        let addr = as_reached_from(port.local, addr)?;
+        let addr = as_reached_from(udp.local, addr)?;
         shard
-            .connect(port, |endpoint, now| {
+            .connect(udp, |endpoint, now| {
                 endpoint.connect(now, addr, self.config.clone())
             })
             .map_err(connect_error)
@@ -163,15 +108,15 @@ impl Endpoint {
         drain_at_exit();
         // The peer's packets come to the shard that its last byte names (`wire::steering_byte`).
         let [.., last] = token.to_be_bytes();
-        let berths = &self.anchor.berths;
-        let Berth { shard, port } = &berths[usize::from(last) % berths.len()];
-        let is_reached = |addr: &SocketAddr| addr.is_ipv4() == port.local.is_ipv4();
+        let shards = &self.binding.shards;
+        let BoundShard { shard, udp } = &shards[usize::from(last) % shards.len()];
+        let is_reached = |addr: &SocketAddr| addr.is_ipv4() == udp.local.is_ipv4();
         let all: Vec<_> = addr.to_socket_addrs()?.collect();
         let addr = all.iter().copied().find(is_reached);
         let addr = addr.or(all.first().copied()).ok_or_else(no_address)?;
-        let addr = as_reached_from(port.local, as_the_kernel_tells(addr))?;
+        let addr = as_reached_from(udp.local, as_the_kernel_tells(addr))?;
         let owner = shard
-            .connect(port, |endpoint, now| {
+            .connect(udp, |endpoint, now| {
                 endpoint.connect_rendezvous(now, addr, token, self.config.clone())
             })
             .map_err(connect_error)?;
@@ -183,7 +128,7 @@ impl Endpoint {
     /// # Errors
     /// `AddrInUse` if the endpoint has a listener.
     pub fn listen(&self) -> io::Result<Listener> {
-        Listener::new(self.anchor.clone(), self.config.clone())
+        Listener::new(self.binding.clone(), self.config.clone())
     }
 
     /// The address of its socket.
@@ -191,7 +136,7 @@ impl Endpoint {
     /// # Errors
     /// None today; kept as an `io::Result` as everywhere in `std::net`.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.anchor.local())
+        Ok(self.binding.local())
     }
 
     /// How many datagrams its sockets have received that went nowhere for this reason: noise, strangers, attacks. What the
@@ -209,7 +154,7 @@ impl Endpoint {
     /// # Ok::<(), std::io::Error>(())
     /// ```
     pub fn dropped(&self, reason: DropReason) -> u64 {
-        let shards = self.anchor.shards();
+        let shards = self.binding.shards();
         shards
             .map(|shard| shard.lock().endpoint.dropped(reason))
             .sum()
@@ -223,7 +168,7 @@ impl Endpoint {
     fn wait_until_idle(&self, until: Time) -> bool {
         // While one was waited for, another may have got a new connection.
         let are_idle = |until| {
-            self.anchor
+            self.binding
                 .shards()
                 .all(|shard| shard.wait_idle(Some(until)))
         };
@@ -237,13 +182,18 @@ impl Endpoint {
 
     /// Waits for at most `timeout` until all connections are over, then resets the others.
     pub fn close(self, timeout: Duration) -> Report {
-        let cells = || -> Vec<_> { self.anchor.shards().flat_map(|it| it.cells()).collect() };
-        let before = cells().len();
+        let connections = || -> Vec<_> {
+            self.binding
+                .shards()
+                .flat_map(|it| it.connections())
+                .collect()
+        };
+        let before = connections().len();
         self.wait_until_idle(runtime::now() + timeout);
-        let left = cells();
-        for cell in &left {
-            cell.with(|state, _| state.connection.abort(ResetCode::ABORTED));
-            cell.wake_all();
+        let left = connections();
+        for conn in &left {
+            conn.with(|state, _| state.connection().abort(ResetCode::ABORTED));
+            conn.wake_all();
         }
         Report {
             finished: before.saturating_sub(left.len()),
@@ -255,7 +205,7 @@ impl Endpoint {
 impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Endpoint")
-            .field("local", &self.anchor.local())
+            .field("local", &self.binding.local())
             .finish_non_exhaustive()
     }
 }
@@ -320,41 +270,15 @@ impl EndpointBuilder {
         self.bind_served(addr, runtime::start)
     }
 
-    /// As [`EndpointBuilder::bind`], on a shard that `start` has served.
+    /// Binds an endpoint whose shards are started by `start`.
     pub(super) fn bind_served<A: ToSocketAddrs>(
         self,
         addr: A,
-        start: impl Fn(endpoint::Endpoint) -> io::Result<Arc<Shard>>,
+        start: Start,
     ) -> io::Result<Endpoint> {
-        self.endpoint.validate().map_err(invalid)?;
-        self.config.validate().map_err(invalid)?;
-        drain_at_exit();
-        let endpoint = Arc::new(self.endpoint);
-        let config = Arc::new(self.config);
-        try_each(addr, |bind| {
-            let mut options = SocketOptions::at(bind, endpoint.socket_buffer());
-            let mut berths: Vec<Berth> = Vec::new();
-            for core in runtime::endpoints(&endpoint)? {
-                if let [first] = &berths[..] {
-                    first.port.let_in()?;
-                    (options.bind, options.joins) = (first.port.local, true);
-                }
-                berths.push(Berth::open(start(core)?, &options)?);
-            }
-            if let [first, _, ..] = &berths[..] {
-                first.port.steer(berths.len())?;
-                let shards = berths.iter().map(|it| (it.shard.clone(), it.port.clone()));
-                Siblings::introduce(&shards.collect::<Vec<_>>());
-            }
-            let anchor = Anchor {
-                berths,
-                next: AtomicUsize::new(0),
-                backlog: endpoint.backlog(),
-            };
-            Ok(Endpoint {
-                anchor: Arc::new(anchor),
-                config: config.clone(),
-            })
+        Ok(Endpoint {
+            binding: Binding::bind(addr, self.endpoint, &self.config, start)?,
+            config: Arc::new(self.config),
         })
     }
 }

@@ -2,11 +2,14 @@
 //!
 //! Applications depend on the `aqueduct` crate, which re-exports these types.
 
+mod binding;
 mod close;
 mod connect;
 mod datagrams;
+mod delivery;
 mod endpoint;
 mod error;
+mod exit;
 mod listener;
 #[cfg(all(feature = "mio", target_os = "linux"))]
 pub mod mio;
@@ -17,19 +20,21 @@ mod stream;
 #[cfg(feature = "tokio")]
 pub mod tokio;
 
-pub use close::{CloseError, Closed, Delivered, drain, set_exit_drain};
+pub use close::{CloseError, Closed};
+pub use delivery::Delivered;
 pub use endpoint::{Endpoint, EndpointBuilder, Report};
 pub use error::StreamError;
+pub use exit::{drain, set_exit_drain};
 pub use listener::{Incoming, Listener};
 #[cfg(model)]
-pub use runtime::model;
+pub use runtime::sys::model;
 pub use stream::Stream;
 
 /// The runtime's clocks, for the other aqueduct crates.
 #[cfg(not(model))]
 #[doc(hidden)]
 pub mod system_clock {
-    pub use crate::runtime::clock::{boot, now};
+    pub use crate::runtime::sys::clock::{boot, now};
 }
 
 #[cfg(test)]

@@ -8,17 +8,17 @@ use std::sync::Arc;
 #[cfg(feature = "_tasks")]
 use std::task::{Context, Poll, ready};
 
-use aqueduct_proto::config::Config;
+use aqueduct_proto::config::{Config, EndpointConfig};
 
-use super::close::drain_at_exit;
-use super::endpoint::{Anchor, Endpoint};
+use super::Stream;
+use super::binding::{Binding, Start};
 use super::error::of_blocked;
-use super::{EndpointBuilder, Stream};
-#[cfg(feature = "_tasks")]
-use crate::runtime::Seat;
+use super::exit::drain_at_exit;
 #[cfg(feature = "tokio")]
 use crate::runtime::Shard;
-use crate::runtime::{Backlog, Limit};
+#[cfg(feature = "_tasks")]
+use crate::runtime::WakerSlot;
+use crate::runtime::{self, Backlog, Limit};
 
 /// A socket that takes connections: what `std::net::TcpListener` is over IP. All its streams share one
 /// UDP socket.
@@ -42,7 +42,7 @@ pub struct Listener {
 
 /// What the handles of one listener share.
 struct Listening {
-    anchor: Arc<Anchor>,
+    binding: Arc<Binding>,
     backlog: Arc<Backlog>,
     /// What the connections to come begin with.
     config: Arc<Config>,
@@ -54,7 +54,7 @@ impl Listener {
     /// # Errors
     /// `AddrInUse` if somebody has the port; no address is ever reused silently.
     pub fn bind<A: ToSocketAddrs>(addr: A) -> io::Result<Listener> {
-        Endpoint::bind(addr)?.listen()
+        Listener::bind_with(addr, &Config::default())
     }
 
     /// As [`Listener::bind`], with a configuration for the connections to come.
@@ -63,17 +63,24 @@ impl Listener {
     /// As [`Listener::bind`]; `InvalidInput` if a value of the configuration is out of its range, with the
     /// [`ConfigError`](aqueduct_proto::config::ConfigError) as its source.
     pub fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
-        EndpointBuilder::new()
-            .config(config.clone())
-            .bind(addr)?
-            .listen()
+        Listener::bind_served(addr, config, runtime::start)
     }
 
-    pub(super) fn new(anchor: Arc<Anchor>, config: Arc<Config>) -> io::Result<Listener> {
-        let backlog = Arc::new(Backlog::new(anchor.backlog, config.clone()));
+    /// Binds a listener whose shard is started by `start`.
+    pub(super) fn bind_served(
+        addr: impl ToSocketAddrs,
+        config: &Config,
+        start: Start,
+    ) -> io::Result<Listener> {
+        let binding = Binding::bind(addr, EndpointConfig::default(), config, start)?;
+        Listener::new(binding, Arc::new(config.clone()))
+    }
+
+    pub(super) fn new(binding: Arc<Binding>, config: Arc<Config>) -> io::Result<Listener> {
+        let backlog = Arc::new(Backlog::new(binding.backlog, config.clone()));
         let mut listening = Vec::new();
-        listening.extend(anchor.shards().take_while(|shard| shard.listen(&backlog)));
-        if listening.len() < anchor.berths.len() {
+        listening.extend(binding.shards().take_while(|shard| shard.listen(&backlog)));
+        if listening.len() < binding.shards.len() {
             listening.iter().for_each(|shard| shard.unlisten(&backlog));
             return Err(io::Error::new(
                 io::ErrorKind::AddrInUse,
@@ -82,7 +89,7 @@ impl Listener {
         }
         Ok(Listener {
             listening: Arc::new(Listening {
-                anchor,
+                binding,
                 backlog,
                 config,
             }),
@@ -96,20 +103,20 @@ impl Listener {
     pub fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         drain_at_exit();
         let Listening {
-            anchor,
+            binding,
             backlog,
             config,
         } = &*self.listening;
         // Who waits for several shards leads none of them.
-        let alone = match &anchor.berths[..] {
+        let alone = match &binding.shards[..] {
             [alone] => Some(&alone.shard),
             _ => None,
         };
         let (owner, was_full) = backlog
             .accept(alone, Limit::Never)
-            .map_err(|blocked| of_blocked(anchor.local(), blocked))?;
+            .map_err(|blocked| of_blocked(binding.local(), blocked))?;
         if was_full {
-            anchor.shards().for_each(|shard| shard.resume(backlog));
+            binding.shards().for_each(|shard| shard.resume(backlog));
         }
         let peer = owner.0.peer;
         Ok((Stream::from_owner(owner, config), peer))
@@ -119,19 +126,19 @@ impl Listener {
     #[cfg(feature = "_tasks")]
     pub(super) fn poll_accept(
         &self,
-        seat: &Seat,
+        slot: &WakerSlot,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<(Stream, SocketAddr)>> {
         drain_at_exit();
         let Listening {
-            anchor,
+            binding,
             backlog,
             config,
         } = &*self.listening;
-        let (owner, was_full) = ready!(backlog.poll_accept(seat, cx))
-            .map_err(|blocked| of_blocked(anchor.local(), blocked))?;
+        let (owner, was_full) = ready!(backlog.poll_accept(slot, cx))
+            .map_err(|blocked| of_blocked(binding.local(), blocked))?;
         if was_full {
-            anchor.shards().for_each(|shard| shard.resume(backlog));
+            binding.shards().for_each(|shard| shard.resume(backlog));
         }
         let peer = owner.0.peer;
         Poll::Ready(Ok((Stream::from_owner(owner, config), peer)))
@@ -139,20 +146,20 @@ impl Listener {
 
     /// Has whoever waits in the seat woken by the next connection that comes.
     #[cfg(feature = "mio")]
-    pub(super) fn watch(&self, seat: &Seat, cx: &Context<'_>) {
-        self.listening.backlog.watch(seat, cx);
+    pub(super) fn watch(&self, slot: &WakerSlot, cx: &Context<'_>) {
+        self.listening.backlog.watch(slot, cx);
     }
 
     /// Gives the seat of a task back.
     #[cfg(feature = "_tasks")]
-    pub(super) fn leave(&self, seat: &Seat) {
-        self.listening.backlog.leave(seat);
+    pub(super) fn leave(&self, slot: &WakerSlot) {
+        self.listening.backlog.leave(slot);
     }
 
     /// What serves it.
     #[cfg(feature = "tokio")]
     pub(super) fn shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
-        self.listening.anchor.shards()
+        self.listening.binding.shards()
     }
 
     /// The connections to come, without end.
@@ -165,7 +172,7 @@ impl Listener {
     /// # Errors
     /// None today; the signature is that of `std::net::TcpListener`.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.listening.anchor.local())
+        Ok(self.listening.binding.local())
     }
 
     /// Another handle to the same listener.
@@ -193,8 +200,8 @@ impl Listener {
     /// # Errors
     /// What the system says about the number.
     pub fn set_ttl(&self, ttl: u32) -> io::Result<()> {
-        let mut berths = self.listening.anchor.berths.iter();
-        berths.try_for_each(|berth| berth.port.set_ttl(ttl))
+        let mut shards = self.listening.binding.shards.iter();
+        shards.try_for_each(|bound| bound.udp.set_ttl(ttl))
     }
 
     /// The time to live (IPv6: hop limit) of what leaves.
@@ -202,7 +209,7 @@ impl Listener {
     /// # Errors
     /// What the system says.
     pub fn ttl(&self) -> io::Result<u32> {
-        self.listening.anchor.berths[0].port.ttl()
+        self.listening.binding.shards[0].udp.ttl()
     }
 
     /// The error that is pending: never any, as no error of one peer is one of the listener.
@@ -216,7 +223,7 @@ impl Listener {
 
 impl Drop for Listening {
     fn drop(&mut self) {
-        self.anchor
+        self.binding
             .shards()
             .for_each(|shard| shard.unlisten(&self.backlog));
     }
@@ -231,7 +238,7 @@ impl fmt::Debug for Listening {
 impl fmt::Debug for Listener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Listener")
-            .field("local", &self.listening.anchor.local())
+            .field("local", &self.listening.binding.local())
             .finish_non_exhaustive()
     }
 }
@@ -293,8 +300,9 @@ mod tests {
         let acceptor = listener.try_clone().unwrap();
         let accepting = thread::spawn(move || acceptor.accept());
 
-        listener.listening.anchor.berths[0]
+        listener.listening.binding.shards[0]
             .shard
+            .context
             .mailbox
             .send(Command::Panic);
         for reader in blocked {
@@ -308,7 +316,12 @@ mod tests {
                 ErrorKind::NotConnected
             );
         }
-        assert!(listener.listening.anchor.berths[0].shard.has_ended());
+        assert!(
+            listener.listening.binding.shards[0]
+                .shard
+                .context
+                .has_ended()
+        );
     }
 
     #[test]
@@ -316,10 +329,10 @@ mod tests {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let _client = Stream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut server, _) = listener.accept().unwrap();
-        let shard = listener.listening.anchor.berths[0].shard.clone();
+        let shard = listener.listening.binding.shards[0].shard.clone();
         let reading = thread::spawn(move || server.read(&mut [0; 8]));
         // Whoever takes the turns then, the reader or the shard's own thread, meets it.
-        shard.mailbox.send(Command::Panic);
+        shard.context.mailbox.send(Command::Panic);
         assert!(is_loop_ended(&reading.join().unwrap().unwrap_err()));
     }
 
@@ -327,11 +340,11 @@ mod tests {
     fn whoever_asks_for_the_turns_and_goes_leaves_them_to_somebody() {
         use std::time::Duration;
 
-        use crate::runtime::{Baton, Wish};
+        use crate::runtime::{WaitTarget, Waiting};
         use aqueduct_proto::config::BusyPoll;
 
         let listener = Listener::bind("127.0.0.1:0").unwrap();
-        let shard = listener.listening.anchor.berths[0].shard.clone();
+        let shard = listener.listening.binding.shards[0].shard.clone();
         let pass = |time| {
             let mutex = std::sync::Mutex::new(());
             let guard = mutex.lock().unwrap();
@@ -340,7 +353,7 @@ mod tests {
         for wait in [0, 1, 5, 20].map(Duration::from_millis) {
             // Time for the shard's own thread to take the turns; asked, it lets go and may fall asleep.
             pass(Duration::from_millis(10));
-            let waiting = Baton::enter(&shard, Wish::Nothing, BusyPoll::Off);
+            let waiting = Waiting::enter(&shard, WaitTarget::Nothing, BusyPoll::Off);
             pass(wait);
             drop(waiting);
             let client = Stream::connect(listener.local_addr().unwrap()).unwrap();

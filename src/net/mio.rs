@@ -39,8 +39,8 @@
 //! # }
 //! ```
 
-mod bell;
 mod listener;
+mod notifier;
 mod stream;
 
 pub use listener::Listener;

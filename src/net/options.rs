@@ -18,7 +18,7 @@ impl Stream {
     /// # Errors
     /// `InvalidInput` for zero.
     pub fn set_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
-        self.cell().lock().options.read_timeout = checked(timeout)?;
+        self.conn().lock().options.read_timeout = checked(timeout)?;
         Ok(())
     }
 
@@ -27,7 +27,7 @@ impl Stream {
     /// # Errors
     /// None.
     pub fn read_timeout(&self) -> io::Result<Option<Duration>> {
-        Ok(self.cell().lock().options.read_timeout)
+        Ok(self.conn().lock().options.read_timeout)
     }
 
     /// Sets how long a write may wait for room; `None`: for ever. Clones share it.
@@ -35,7 +35,7 @@ impl Stream {
     /// # Errors
     /// `InvalidInput` for zero.
     pub fn set_write_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
-        self.cell().lock().options.write_timeout = checked(timeout)?;
+        self.conn().lock().options.write_timeout = checked(timeout)?;
         Ok(())
     }
 
@@ -44,7 +44,7 @@ impl Stream {
     /// # Errors
     /// None.
     pub fn write_timeout(&self) -> io::Result<Option<Duration>> {
-        Ok(self.cell().lock().options.write_timeout)
+        Ok(self.conn().lock().options.write_timeout)
     }
 
     /// Makes reads and writes fail with `WouldBlock` rather than wait.
@@ -52,7 +52,7 @@ impl Stream {
     /// # Errors
     /// None.
     pub fn set_nonblocking(&self, nonblocking: bool) -> io::Result<()> {
-        self.cell().lock().options.nonblocking = nonblocking;
+        self.conn().lock().options.nonblocking = nonblocking;
         Ok(())
     }
 
@@ -62,7 +62,7 @@ impl Stream {
     /// # Errors
     /// None.
     pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
-        self.cell().lock().options.nodelay = nodelay;
+        self.conn().lock().options.nodelay = nodelay;
         Ok(())
     }
 
@@ -71,7 +71,7 @@ impl Stream {
     /// # Errors
     /// None.
     pub fn nodelay(&self) -> io::Result<bool> {
-        Ok(self.cell().lock().options.nodelay)
+        Ok(self.conn().lock().options.nodelay)
     }
 
     /// Sets how long delivery may go on after the last handle is dropped: then the connection is reset,
@@ -80,7 +80,7 @@ impl Stream {
     /// # Errors
     /// None.
     pub fn set_linger(&self, linger: Option<Duration>) -> io::Result<()> {
-        self.cell().lock().options.linger = linger;
+        self.conn().lock().options.linger = linger;
         Ok(())
     }
 
@@ -89,7 +89,7 @@ impl Stream {
     /// # Errors
     /// None.
     pub fn linger(&self) -> io::Result<Option<Duration>> {
-        Ok(self.cell().lock().options.linger)
+        Ok(self.conn().lock().options.linger)
     }
 
     /// Sets the time to live (IPv6: hop limit) of what leaves. It belongs to the UDP socket, and so to
@@ -98,7 +98,7 @@ impl Stream {
     /// # Errors
     /// What the system says about the number.
     pub fn set_ttl(&self, ttl: u32) -> io::Result<()> {
-        self.cell().port.set_ttl(ttl)
+        self.conn().udp.set_ttl(ttl)
     }
 
     /// The time to live (IPv6: hop limit) of what leaves.
@@ -106,7 +106,7 @@ impl Stream {
     /// # Errors
     /// What the system says.
     pub fn ttl(&self) -> io::Result<u32> {
-        self.cell().port.ttl()
+        self.conn().udp.ttl()
     }
 
     /// The error that is pending, if any, as `SO_ERROR`: taking it reports it.
@@ -114,15 +114,15 @@ impl Stream {
     /// # Errors
     /// None.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
-        let cell = self.cell();
-        let reason = cell.ask(|state| state.connection.take_error());
-        Ok(reason.map(|reason| failed(cell.peer, reason)))
+        let conn = self.conn();
+        let reason = conn.ask(|state| state.connection().take_error());
+        Ok(reason.map(|reason| failed(conn.peer, reason)))
     }
 
     /// Why the connection failed, if it did. Unlike [`Stream::take_error`] this takes nothing: the next read or write still
     /// reports it.
     pub fn failure(&self) -> Option<CloseReason> {
-        self.cell().lock().failure.clone()
+        self.conn().lock().failure.clone()
     }
 
     /// Has a silent peer asked whether it is still there; `None`: not.
@@ -133,8 +133,8 @@ impl Stream {
     pub fn set_keepalive(&self, keepalive: Option<Keepalive>) -> io::Result<()> {
         let config = Config::default().with_keepalive(keepalive);
         config.validate().map_err(invalid)?;
-        self.cell()
-            .with(|state, now| state.connection.set_keepalive(now, keepalive));
+        self.conn()
+            .with(|state, now| state.connection().set_keepalive(now, keepalive));
         Ok(())
     }
 
@@ -146,8 +146,8 @@ impl Stream {
     pub fn set_user_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         let config = Config::default().with_user_timeout(timeout);
         config.validate().map_err(invalid)?;
-        self.cell()
-            .with(|state, now| state.connection.set_user_timeout(now, timeout));
+        self.conn()
+            .with(|state, now| state.connection().set_user_timeout(now, timeout));
         Ok(())
     }
 }

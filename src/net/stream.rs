@@ -9,13 +9,13 @@ use std::time::Duration;
 use aqueduct_proto::config::{Config, EndpointConfig, TIMEOUT_MAX, TIMEOUT_MIN};
 use aqueduct_proto::connection::{Connection, Info, ReadError, WriteError};
 use aqueduct_proto::endpoint::ConnectError;
-use aqueduct_proto::error::{CloseReason, ResetCode};
+use aqueduct_proto::error::ResetCode;
 use bytes::Bytes;
 
-use super::close::drain_at_exit;
-use super::connect::{no_address, open_first};
+use super::connect::{is_opened, open_first};
 use super::error::{StreamError, failed, of_blocked, of_read, of_write};
-use crate::runtime::{self, Cell, CellState, Limit, Owner, Shard, Side, SocketOptions};
+use super::exit::drain_at_exit;
+use crate::runtime::{self, ConnectionRef, Limit, OwnedConnection, Shard, Side, SocketOptions};
 
 /// A reliable stream of bytes in both directions, over UDP: what `std::net::TcpStream` is over IP.
 ///
@@ -49,7 +49,7 @@ use crate::runtime::{self, Cell, CellState, Limit, Owner, Shard, Side, SocketOpt
 /// # Ok::<(), std::io::Error>(())
 /// ```
 pub struct Stream {
-    owner: Arc<Owner>,
+    owner: Arc<OwnedConnection>,
 }
 
 impl Stream {
@@ -86,13 +86,12 @@ impl Stream {
     /// As [`Stream::connect`]; `InvalidInput` if a value of the configuration is out of its range.
     pub fn connect_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Stream> {
         let config = Arc::new(config.clone());
-        open_first(addr, &config, |addr| {
-            begin(&runtime::common()?, addr, &config)
-        })
+        let owner = open_first(addr, |addr| begin(&runtime::common()?, addr, &config))?;
+        Ok(Stream::from_owner(owner, &config))
     }
 
     /// The first handle to an open connection, with the options that its configuration says.
-    pub(super) fn from_owner(owner: Owner, config: &Config) -> Stream {
+    pub(super) fn from_owner(owner: OwnedConnection, config: &Config) -> Stream {
         owner.0.lock().options.nodelay = config.nodelay();
         Stream {
             owner: Arc::new(owner),
@@ -100,17 +99,17 @@ impl Stream {
     }
 
     /// Waits until a connection that was begun is open.
-    pub(super) fn opened(owner: Owner, config: &Config) -> io::Result<Stream> {
-        let cell = &owner.0;
-        let opened = cell.block_on(Side::Write, |_| Limit::Never, is_opened);
+    pub(super) fn opened(owner: OwnedConnection, config: &Config) -> io::Result<Stream> {
+        let conn = &owner.0;
+        let opened = conn.block_on(Side::Write, |_| Limit::Never, is_opened);
         match opened {
             Ok(Ok(())) => Ok(Stream::from_owner(owner, config)),
-            Ok(Err(reason)) => Err(failed(cell.peer, reason)),
-            Err(blocked) => Err(of_blocked(cell.peer, blocked)),
+            Ok(Err(reason)) => Err(failed(conn.peer, reason)),
+            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
         }
     }
 
-    pub(super) fn cell(&self) -> &Arc<Cell> {
+    pub(super) fn conn(&self) -> &ConnectionRef {
         &self.owner.0
     }
 
@@ -119,8 +118,8 @@ impl Stream {
     /// # Errors
     /// `NotConnected` once the connection was reset or failed.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        let peer = self.cell().peer;
-        if self.cell().ask(|state| state.has_failed()) {
+        let peer = self.conn().peer;
+        if self.conn().ask(|state| state.has_failed()) {
             return Err(StreamError::NotConnected { peer }.into());
         }
         Ok(peer)
@@ -131,7 +130,7 @@ impl Stream {
     /// # Errors
     /// None today; the signature is that of `std::net::TcpStream`.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.cell().local)
+        Ok(self.conn().local)
     }
 
     /// Shuts one direction or both down. Doing it again does nothing.
@@ -143,22 +142,22 @@ impl Stream {
     /// `NotConnected` once the connection was reset or failed.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         drain_at_exit();
-        let cell = self.cell();
-        let failed = cell.with(|state, _| {
+        let conn = self.conn();
+        let failed = conn.with(|state, _| {
             if state.has_failed() {
                 return true;
             }
             if matches!(how, Shutdown::Write | Shutdown::Both) {
-                state.connection.shutdown_write();
+                state.connection().shutdown_write();
             }
             if matches!(how, Shutdown::Read | Shutdown::Both) {
-                state.connection.shutdown_read();
+                state.connection().shutdown_read();
             }
             false
         });
-        cell.wake_all();
+        conn.wake_all();
         if failed {
-            return Err(StreamError::NotConnected { peer: cell.peer }.into());
+            return Err(StreamError::NotConnected { peer: conn.peer }.into());
         }
         Ok(())
     }
@@ -210,17 +209,17 @@ impl Stream {
     /// eyes ([`Info::reset_code`]); codes below 256 are the protocol's and are sent as 0.
     pub fn abort(&self, code: u16) {
         let code = ResetCode::from_application(code);
-        self.cell().with(|state, _| state.connection.abort(code));
-        self.cell().wake_all();
+        self.conn().with(|state, _| state.connection().abort(code));
+        self.conn().wake_all();
     }
 
     /// A snapshot of what the connection knows, like `TCP_INFO`.
     pub fn info(&self) -> Info {
-        let mut info = self.cell().ask(|state| {
+        let mut info = self.conn().ask(|state| {
             let now = state.now(runtime::now());
-            state.connection.info(now)
+            state.connection().info(now)
         });
-        info.socket_drops = self.cell().port.drops();
+        info.socket_drops = self.conn().udp.drops();
         info
     }
 
@@ -229,18 +228,18 @@ impl Stream {
         mut read: impl FnMut(&mut Connection) -> Result<T, ReadError>,
     ) -> io::Result<T> {
         drain_at_exit();
-        let cell = self.cell();
-        let outcome = cell.block_on(
+        let conn = self.conn();
+        let outcome = conn.block_on(
             Side::Read,
             |options| options.limit(options.read_timeout),
-            |state| match read(&mut state.connection) {
+            |state| match read(state.connection()) {
                 Err(ReadError::Blocked) => None,
                 outcome => Some(outcome),
             },
         );
         match outcome {
-            Ok(outcome) => outcome.map_err(|error| of_read(cell.peer, error)),
-            Err(blocked) => Err(of_blocked(cell.peer, blocked)),
+            Ok(outcome) => outcome.map_err(|error| of_read(conn.peer, error)),
+            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
         }
     }
 
@@ -254,7 +253,7 @@ impl Stream {
         let began = runtime::now();
         let mut taken = self.write_with(|connection| write(connection, 0))?;
         while taken < len {
-            let more = self.cell().block_on(
+            let more = self.conn().block_on(
                 Side::Write,
                 |options| match options.limit(options.write_timeout) {
                     Limit::After(timeout) => {
@@ -262,10 +261,10 @@ impl Stream {
                     }
                     limit => limit,
                 },
-                |state| match state.connection.is_failed() {
+                |state| match state.connection().is_failed() {
                     // Why, the next call is to say.
                     true => Some(Ok(0)),
-                    false => match write(&mut state.connection, taken) {
+                    false => match write(state.connection(), taken) {
                         Err(WriteError::Blocked) => None,
                         outcome => Some(outcome),
                     },
@@ -284,18 +283,18 @@ impl Stream {
         mut write: impl FnMut(&mut Connection) -> Result<usize, WriteError>,
     ) -> io::Result<usize> {
         drain_at_exit();
-        let cell = self.cell();
-        let outcome = cell.block_on(
+        let conn = self.conn();
+        let outcome = conn.block_on(
             Side::Write,
             |options| options.limit(options.write_timeout),
-            |state| match write(&mut state.connection) {
+            |state| match write(state.connection()) {
                 Err(WriteError::Blocked) => None,
                 outcome => Some(outcome),
             },
         );
         match outcome {
-            Ok(outcome) => outcome.map_err(|error| of_write(cell.peer, error)),
-            Err(blocked) => Err(of_blocked(cell.peer, blocked)),
+            Ok(outcome) => outcome.map_err(|error| of_write(conn.peer, error)),
+            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
         }
     }
 }
@@ -310,13 +309,13 @@ pub(super) fn begin(
     shard: &Arc<Shard>,
     addr: SocketAddr,
     config: &Arc<Config>,
-) -> io::Result<Owner> {
+) -> io::Result<OwnedConnection> {
     drain_at_exit();
     let addr = as_the_kernel_tells(this_host_if_unspecified(addr));
     let buffer = EndpointConfig::default().socket_buffer();
-    let port = shard.open_port(&SocketOptions::toward(addr, buffer))?;
+    let udp = shard.open_socket(&SocketOptions::toward(addr, buffer))?;
     shard
-        .connect(&port, |endpoint, now| {
+        .connect(&udp, |endpoint, now| {
             endpoint.connect(now, addr, config.clone())
         })
         .map_err(connect_error)
@@ -352,29 +351,6 @@ pub(super) fn connect_error(error: ConnectError) -> io::Error {
 
 pub(super) fn zero_timeout() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, "cannot set a timeout of zero")
-}
-
-/// Tries addresses until one answers; the error of the last one.
-pub(super) fn try_each<A: ToSocketAddrs, T>(
-    addr: A,
-    mut act: impl FnMut(SocketAddr) -> io::Result<T>,
-) -> io::Result<T> {
-    let mut last = None;
-    for addr in addr.to_socket_addrs()? {
-        match act(addr) {
-            Ok(done) => return Ok(done),
-            Err(error) => last = Some(error),
-        }
-    }
-    Err(last.unwrap_or_else(no_address))
-}
-
-/// Whether the connection is open, or why it will never be.
-pub(super) fn is_opened(state: &mut CellState) -> Option<Result<(), CloseReason>> {
-    if let Some(reason) = state.failure.clone() {
-        return Some(Err(reason));
-    }
-    state.connection.is_open().then_some(Ok(()))
 }
 
 impl Read for Stream {
@@ -482,8 +458,8 @@ pub(super) fn write_vectored(
 impl fmt::Debug for Stream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Stream")
-            .field("local", &self.cell().local)
-            .field("peer", &self.cell().peer)
+            .field("local", &self.conn().local)
+            .field("peer", &self.conn().peer)
             .finish_non_exhaustive()
     }
 }

@@ -48,6 +48,7 @@
 mod axum;
 mod connect;
 mod datagrams;
+mod direction;
 mod endpoint;
 #[cfg(feature = "futures")]
 mod futures;

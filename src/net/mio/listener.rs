@@ -10,7 +10,7 @@ use mio::event::Source;
 use mio::{Interest, Registry, Token};
 
 use super::Stream;
-use super::bell::{Sign, Signs, Tone};
+use super::notifier::{Sign, Signs, Tone};
 use crate::Listener as Blocking;
 
 /// A listener whose readiness a `mio::Poll` tells: what `mio::net::TcpListener` is over IP.
@@ -53,9 +53,9 @@ impl Listener {
         self.sign.quiet();
         let mut cx = Context::from_waker(&self.sign.waker);
         let signs = ready.map_or_else(Signs::new, Ok).inspect_err(|_| {
-            self.inner.watch(&self.sign.seat, &cx);
+            self.inner.watch(&self.sign.slot, &cx);
         })?;
-        match self.inner.poll_accept(&self.sign.seat, &mut cx) {
+        match self.inner.poll_accept(&self.sign.slot, &mut cx) {
             Poll::Pending => {
                 *self.next() = Some(signs);
                 Err(io::ErrorKind::WouldBlock.into())
@@ -116,7 +116,7 @@ impl Source for Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        self.inner.leave(&self.sign.seat);
+        self.inner.leave(&self.sign.slot);
     }
 }
 

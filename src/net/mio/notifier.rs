@@ -9,7 +9,7 @@ use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use crate::runtime::Seat;
+use crate::runtime::WakerSlot;
 
 /// The most that an `eventfd` counts: it has no room, and so is not writable.
 const FULL: u64 = u64::MAX - 1;
@@ -25,14 +25,14 @@ pub(super) enum Tone {
 
 /// Rings from a wake-up until somebody finds that there is nothing to do.
 #[derive(Debug)]
-struct Bell {
+struct Notifier {
     fd: EventFd,
     tone: Tone,
     /// The lock is held over the system call, so that the descriptor says the same.
     rings: Mutex<bool>,
 }
 
-impl Bell {
+impl Notifier {
     fn set(&self, on: bool) {
         let mut rings = self.rings.lock().unwrap_or_else(PoisonError::into_inner);
         if *rings == on {
@@ -51,7 +51,7 @@ impl Bell {
     }
 }
 
-impl Wake for Bell {
+impl Wake for Notifier {
     fn wake(self: Arc<Self>) {
         self.set(true);
     }
@@ -60,9 +60,9 @@ impl Wake for Bell {
 /// A bell in use: where it waits, and whether a poll listens to it.
 #[derive(Debug)]
 pub(super) struct Sign {
-    pub(super) seat: Seat,
+    pub(super) slot: WakerSlot,
     pub(super) waker: Waker,
-    bell: Arc<Bell>,
+    notifier: Arc<Notifier>,
     is_registered: bool,
 }
 
@@ -70,28 +70,28 @@ impl Sign {
     /// A sign that rings.
     pub(super) fn new(tone: Tone) -> io::Result<Self> {
         let fd = EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC)?;
-        let bell = Arc::new(Bell {
+        let notifier = Arc::new(Notifier {
             fd,
             tone,
             rings: Mutex::new(tone == Tone::Writable),
         });
-        bell.set(true);
+        notifier.set(true);
         Ok(Sign {
-            seat: Seat::default(),
-            waker: bell.clone().into(),
-            bell,
+            slot: WakerSlot::default(),
+            waker: notifier.clone().into(),
+            notifier,
             is_registered: false,
         })
     }
 
     /// A try is worth it.
     pub(super) fn ring(&self) {
-        self.bell.set(true);
+        self.notifier.set(true);
     }
 
     /// A try found nothing; what comes from here on rings.
     pub(super) fn quiet(&self) {
-        self.bell.set(false);
+        self.notifier.set(false);
     }
 
     /// Has the poll listen, or not.
@@ -101,8 +101,8 @@ impl Sign {
         token: Token,
         wanted: bool,
     ) -> io::Result<()> {
-        let fd = self.bell.fd.as_fd().as_raw_fd();
-        let interest = match self.bell.tone {
+        let fd = self.notifier.fd.as_fd().as_raw_fd();
+        let interest = match self.notifier.tone {
             Tone::Readable => Interest::READABLE,
             Tone::Writable => Interest::WRITABLE,
         };

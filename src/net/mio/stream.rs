@@ -11,11 +11,12 @@ use aqueduct_proto::connection::{Connection, Info, ReadError, WriteError};
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
 
-use super::bell::{Sign, Signs};
+use super::notifier::{Sign, Signs};
 use crate::Stream as Blocking;
+use crate::connect::is_opened;
 use crate::error::{StreamError, of_blocked, of_read, of_write};
-use crate::runtime::{self, Blocked, Cell, CellState, Side};
-use crate::stream::{begin, is_opened, read_vectored, write_vectored};
+use crate::runtime::{self, Blocked, ConnectionRef, ConnectionState, Side};
+use crate::stream::{begin, read_vectored, write_vectored};
 
 /// A stream whose readiness a `mio::Poll` tells: what `mio::net::TcpStream` is over IP.
 ///
@@ -42,8 +43,8 @@ impl Stream {
         for (side, sign) in waits {
             let mut cx = Context::from_waker(&sign.waker);
             let opened = stream
-                .cell()
-                .poll_on(&[(side, &sign.seat)], &mut cx, is_opened);
+                .conn()
+                .poll_on(&[(side, &sign.slot)], &mut cx, is_opened);
             if opened.is_ready() {
                 sign.ring();
             }
@@ -63,8 +64,8 @@ impl Stream {
         Stream { inner, read, write }
     }
 
-    fn cell(&self) -> &Arc<Cell> {
-        self.inner.cell()
+    fn conn(&self) -> &ConnectionRef {
+        self.inner.conn()
     }
 
     /// The address of the peer.
@@ -72,8 +73,8 @@ impl Stream {
     /// # Errors
     /// `NotConnected` before the connection is open, and once it was reset or failed.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        if !self.cell().ask(|state| state.connection.is_open()) {
-            let peer = self.cell().peer;
+        if !self.conn().ask(|state| state.connection().is_open()) {
+            let peer = self.conn().peer;
             return Err(StreamError::NotConnected { peer }.into());
         }
         self.inner.peer_addr()
@@ -153,10 +154,10 @@ impl Stream {
         mut read: impl FnMut(&mut Connection) -> Result<usize, ReadError>,
     ) -> io::Result<usize> {
         let outcome = self.attempt(Side::Read, &self.read, |state| {
-            let outcome = read(&mut state.connection);
+            let outcome = read(state.connection());
             (outcome != Err(ReadError::Blocked)).then_some(outcome)
         });
-        let peer = self.cell().peer;
+        let peer = self.conn().peer;
         match outcome {
             Ok(outcome) => outcome.map_err(|error| of_read(peer, error)),
             Err(blocked) => Err(of_blocked(peer, blocked)),
@@ -168,10 +169,10 @@ impl Stream {
         mut write: impl FnMut(&mut Connection) -> Result<usize, WriteError>,
     ) -> io::Result<usize> {
         let outcome = self.attempt(Side::Write, &self.write, |state| {
-            let outcome = write(&mut state.connection);
+            let outcome = write(state.connection());
             (outcome != Err(WriteError::Blocked)).then_some(outcome)
         });
-        let peer = self.cell().peer;
+        let peer = self.conn().peer;
         match outcome {
             Ok(outcome) => outcome.map_err(|error| of_write(peer, error)),
             Err(blocked) => Err(of_blocked(peer, blocked)),
@@ -183,16 +184,16 @@ impl Stream {
         &self,
         side: Side,
         sign: &Sign,
-        mut attempt: impl FnMut(&mut CellState) -> Option<T>,
+        mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Result<T, Blocked> {
-        let cell = self.cell();
-        match cell.try_on(&mut attempt) {
+        let conn = self.conn();
+        match conn.try_on(&mut attempt) {
             Err(Blocked::Nonblocking) => {}
             outcome => return outcome,
         }
         sign.quiet();
         let mut cx = Context::from_waker(&sign.waker);
-        match cell.poll_on(&[(side, &sign.seat)], &mut cx, attempt) {
+        match conn.poll_on(&[(side, &sign.slot)], &mut cx, attempt) {
             Poll::Pending => Err(Blocked::Nonblocking),
             Poll::Ready(outcome) => {
                 sign.ring();
@@ -278,9 +279,9 @@ impl Source for Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let cell = self.cell();
-        cell.leave(Side::Read, &self.read.seat);
-        cell.leave(Side::Write, &self.write.seat);
+        let conn = self.conn();
+        conn.leave(Side::Read, &self.read.slot);
+        conn.leave(Side::Write, &self.write.slot);
     }
 }
 

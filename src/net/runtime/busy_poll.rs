@@ -7,6 +7,10 @@
 //!
 //! Invariant: one wait looks for at most [`BUDGET_MAX`], then it sleeps.
 
+#[cfg(all(feature = "tokio", target_os = "linux"))]
+pub(super) mod task_spin;
+pub(super) mod yield_policy;
+
 use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;

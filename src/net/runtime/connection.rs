@@ -3,30 +3,26 @@
 //! Whoever changes the connection drains it before he lets go: sends what it wants to send, on his own
 //! thread, tells the waiters, and moves its deadline. So a write needs no other thread to leave.
 
-mod berth;
-mod drain;
+pub(super) mod flush;
+pub(super) mod loopback;
+mod slot;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aqueduct_proto::connection::{Connection, Linger};
+use aqueduct_proto::connection::Connection;
 use aqueduct_proto::endpoint::Handle;
-use aqueduct_proto::error::{CloseReason, ResetCode};
+use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
 
-use super::crossing::{Crossing, Passage};
-use super::leader::{Baton, Standing, Waiting};
-use super::platform::{Mutex, MutexGuard, ThreadId, current_id};
-use super::port::Port;
-use super::shard::Shard;
-use super::stand_in::StandIn;
-use super::turn::Wish;
-use super::waiters::Waiters;
-use super::{clock, lock};
-use berth::Berth;
-pub(crate) use drain::News;
+use self::loopback::{LoopbackScheduler, SendQuota};
+use self::slot::ConnectionSlot;
+use super::context::ShardContext;
+use super::sys::{Mutex, MutexGuard, ThreadId, clock, current_id, lock};
+use super::udp::UdpIo;
+use super::waiters::{Limit, Waiters};
 
 /// Bytes that a waiting thread takes before the connection is drained: a message, not a part of a flow.
 const SHORT_MESSAGE: usize = 1_200;
@@ -35,18 +31,21 @@ const SHORT_MESSAGE: usize = 1_200;
 /// one is a matter of a lost packet.
 const SILENT_TIMEOUTS: u32 = 2;
 
+/// A socket on which connections wait when it is full.
+pub(crate) type Udp = UdpIo<SharedConnection>;
+
 /// One connection and everything that threads need to share it.
 #[derive(Debug)]
-pub(crate) struct Cell {
+pub(crate) struct SharedConnection {
     pub(crate) handle: Handle,
     pub(crate) peer: SocketAddr,
     /// This side's address, as exactly as it is known.
     pub(crate) local: SocketAddr,
-    pub(crate) port: Arc<Port>,
-    pub(crate) shard: Arc<Shard>,
+    pub(crate) udp: Arc<Udp>,
+    context: Arc<ShardContext>,
     /// Where it meets other streams to the same address, if that is on this machine and this side called.
-    pub(super) crossing: Option<Arc<Crossing>>,
-    state: Mutex<CellState>,
+    pub(super) scheduler: Option<Arc<LoopbackScheduler<SharedConnection>>>,
+    state: Mutex<ConnectionState>,
     readers: Waiters,
     /// Writers, and whoever waits for the connection to open.
     writers: Waiters,
@@ -56,8 +55,8 @@ pub(crate) struct Cell {
 
 /// What the mutex guards.
 #[derive(Debug)]
-pub(crate) struct CellState {
-    pub(crate) connection: Berth,
+pub(crate) struct ConnectionState {
+    pub(super) slot: ConnectionSlot,
     pub(crate) options: Options,
     /// Why the connection failed, if it did; reported or not.
     pub(crate) failure: Option<CloseReason>,
@@ -68,15 +67,15 @@ pub(crate) struct CellState {
     /// Bytes by which its latest batch went beyond its quantum: the next one is so much less (deficit round robin).
     deficit: usize,
     /// On the loop's list of connections to drain in this turn.
-    touched: bool,
+    pub(super) touched: bool,
     /// Waiting for room in the socket.
     parked: bool,
     /// Waiting for a queue below it.
-    jammed: bool,
+    congested: bool,
     /// What it has at its crossing.
-    passage: Passage,
+    quota: SendQuota,
     /// The thread that waits for this connection by taking the shard's turns.
-    leader: Option<ThreadId>,
+    pub(super) driver: Option<ThreadId>,
     /// The endpoint has forgotten it: no more deadlines.
     closed: bool,
     /// The loop ended and left it behind.
@@ -102,35 +101,24 @@ pub(crate) enum Side {
     Delivery,
 }
 
-/// Why an operation did not end.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Blocked {
-    /// The stream is not to block.
-    Nonblocking,
-    /// The time is over.
-    TimedOut,
-    /// The thread that serves the socket has ended.
-    LoopEnded,
-}
-
-impl Cell {
+impl SharedConnection {
     pub(crate) fn new(
-        shard: Arc<Shard>,
-        port: Arc<Port>,
+        context: Arc<ShardContext>,
+        udp: Arc<Udp>,
         handle: Handle,
         mut connection: Connection,
         local: SocketAddr,
     ) -> Self {
         let tracer = connection.open_trace(local, clock::wall);
-        Cell {
+        SharedConnection {
             handle,
             peer: connection.remote(),
             local,
-            port,
-            shard,
-            crossing: None,
-            state: Mutex::new(CellState {
-                connection: Berth::new(connection),
+            udp,
+            context,
+            scheduler: None,
+            state: Mutex::new(ConnectionState {
+                slot: ConnectionSlot::new(connection),
                 options: Options::default(),
                 failure: None,
                 latest: Time::ZERO,
@@ -138,9 +126,9 @@ impl Cell {
                 deficit: 0,
                 touched: false,
                 parked: false,
-                jammed: false,
-                passage: Passage::default(),
-                leader: None,
+                congested: false,
+                quota: SendQuota::default(),
+                driver: None,
                 closed: false,
                 orphaned: false,
                 tracer,
@@ -152,116 +140,16 @@ impl Cell {
     }
 
     /// Locks the connection. Drain it afterwards if anything was changed.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, CellState> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, ConnectionState> {
         lock(&self.state)
     }
 
     /// Asks the connection something that leaves nothing to drain; one that was packed stays so.
-    pub(crate) fn ask<T>(&self, question: impl FnOnce(&mut CellState) -> T) -> T {
+    pub(crate) fn ask<T>(&self, question: impl FnOnce(&mut ConnectionState) -> T) -> T {
         let mut state = self.lock();
         let answer = question(&mut state);
-        state.doze();
+        state.compact();
         answer
-    }
-
-    /// Changes the connection and drains it.
-    pub(crate) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut CellState, Time) -> T) -> T {
-        let mut state = self.lock();
-        let now = state.now(clock::now());
-        let answer = act(&mut state, now);
-        self.drain(state, now);
-        answer
-    }
-
-    /// Nobody uses the connection any more: it ends in order, or as its options say.
-    pub(crate) fn release(self: &Arc<Self>) {
-        if self.shard.is_inherited() || self.lock().orphaned {
-            return;
-        }
-        self.with(|state, now| {
-            let linger = state.options.linger.map_or(Linger::Background, Linger::For);
-            state.connection.release(now, linger);
-        });
-    }
-
-    /// Tries `attempt` until it has an answer, sleeping between the tries.
-    ///
-    /// `timeout` reads the limit from the options; the attempt must not change anything if it has none.
-    pub(crate) fn block_on<T>(
-        self: &Arc<Self>,
-        side: Side,
-        limit: impl Fn(&Options) -> Limit,
-        mut attempt: impl FnMut(&mut CellState) -> Option<T>,
-    ) -> Result<T, Blocked> {
-        // Before the lock, so that they go after it: who leaves the turns locks what he has served.
-        let mut waiting: Option<Waiting> = None;
-        let mut stand_in: Option<StandIn> = None;
-        let mut state = self.lock();
-        let mut deadline = None;
-        loop {
-            if state.orphaned {
-                return Err(Blocked::LoopEnded);
-            }
-            if let Some(answer) = attempt(&mut state) {
-                self.conclude(state);
-                return Ok(answer);
-            }
-            if state.touched {
-                let now = state.now(clock::now());
-                self.drain(state, now);
-                state = self.lock();
-                continue;
-            }
-            self.remember_to_try_again(&mut state);
-            let until = match limit(&state.options) {
-                Limit::Now => return Err(Blocked::Nonblocking),
-                Limit::Never => None,
-                Limit::After(wait) => Some(*deadline.get_or_insert_with(|| clock::now() + wait)),
-            };
-            let waiting = waiting.get_or_insert_with(|| {
-                let busy_poll = state.connection.config().busy_poll();
-                Baton::enter(&self.shard, Wish::Packet(self.handle), busy_poll)
-            });
-            let stand_in = stand_in.get_or_insert_with(StandIn::new);
-            let wake = stand_in.limit(until);
-            let (again, in_time) = self.wait_as(waiting, side, state, wake);
-            state = again;
-            if !in_time && wake == until {
-                return Err(Blocked::TimedOut);
-            }
-            if stand_in.is_needed() {
-                drop(state);
-                stand_in.serve();
-                state = self.lock();
-            }
-        }
-    }
-
-    /// Waits for anything to happen: leads, asks to, or sleeps. False once `until` has passed.
-    fn wait_as<'s>(
-        &'s self,
-        waiting: &mut Waiting,
-        side: Side,
-        mut state: MutexGuard<'s, CellState>,
-        until: Option<Time>,
-    ) -> (MutexGuard<'s, CellState>, bool) {
-        if waiting.standing() == Standing::Follows {
-            state.doze();
-            return self.waiters(side).wait(state, until);
-        }
-        if until.is_some_and(|until| until <= clock::now()) {
-            return (state, false);
-        }
-        // From here on whoever changes the connection wakes the poll, not only the waiters.
-        state.leader = Some(current_id());
-        drop(state);
-        match waiting.standing() {
-            Standing::Leads => waiting.turn(until),
-            _ => waiting.obtain(),
-        }
-        let mut state = self.lock();
-        state.leader = None;
-        (state, true)
     }
 
     /// How to wait for this connection, if a task waits for data of it and some is there.
@@ -270,67 +158,65 @@ impl Cell {
         if !self.waiters(Side::Read).tasks.any() {
             return None;
         }
-        let connection = &self.lock().connection;
+        let mut state = self.lock();
+        let connection = state.connection();
         connection
             .is_readable()
             .then(|| connection.config().busy_poll())
     }
 
-    /// Lets go of the connection after a call of the application that has its answer, and drains it if there is a reason.
-    pub(super) fn conclude(self: &Arc<Self>, mut state: MutexGuard<'_, CellState>) {
-        if state.touched || !state.connection.is_quiet() {
-            let now = state.now(clock::now());
-            state.connection.await_answer(now);
-            self.drain(state, now);
-        } else {
-            state.doze();
-        }
-    }
-
     /// Marks the connection as touched in this turn; true if it was not yet.
-    pub(crate) fn touch(state: &mut CellState) -> bool {
+    pub(crate) fn touch(state: &mut ConnectionState) -> bool {
         !std::mem::replace(&mut state.touched, true)
     }
 
     /// Whether the peer must be heard before the deadline is dealt with.
     pub(crate) fn is_overdue(&self, now: Time) -> bool {
-        self.lock().connection.is_overdue(now)
+        self.lock().connection().is_overdue(now)
     }
 
     /// The deadline has come: the shard has forgotten it. All that the socket held has been read, if the
     /// connection waits for its peer.
-    pub(crate) fn fire(&self, now: Time) -> MutexGuard<'_, CellState> {
+    pub(crate) fn fire(&self, now: Time) -> MutexGuard<'_, ConnectionState> {
         let mut state = self.lock();
         let now = state.now(now);
         state.deadline = None;
         if state.is_due(now) {
-            state.connection.handle_timeout(now);
-            self.look_after_address(&mut state, now);
+            state.connection().handle_timeout(now);
+            self.check_local_address(&mut state, now);
         }
         state
     }
 
     /// The peer stays silent: perhaps this host's address has gone. Of an IPv4 address every send says so, but
     /// Linux sends from an IPv6 address that it no longer has.
-    fn look_after_address(&self, state: &mut CellState, now: Time) {
-        let is_silent = state.connection.pto_count() >= SILENT_TIMEOUTS;
-        if is_silent && self.port.has_lost_address() && self.port.reopen(now, &self.shard.registry)
+    fn check_local_address(&self, state: &mut ConnectionState, now: Time) {
+        let is_silent = state.connection().pto_count() >= SILENT_TIMEOUTS;
+        if is_silent && self.udp.has_lost_address() && self.udp.reopen(now, &self.context.registry)
         {
-            state.connection.handle_moved(now, usize::MAX);
+            state.connection().handle_moved(now, usize::MAX);
         }
     }
 
     /// The socket has room again.
-    pub(crate) fn unpark(&self) -> MutexGuard<'_, CellState> {
+    pub(crate) fn unpark(&self) -> MutexGuard<'_, ConnectionState> {
         let mut state = self.lock();
         state.parked = false;
         state
     }
 
-    /// The queue below the socket has taken what it had turned away, or never will.
-    pub(crate) fn unjam(&self) -> MutexGuard<'_, CellState> {
+    /// Locks the connection and starts its send quantum in the loopback scheduler.
+    pub(crate) fn begin_quantum(&self) -> MutexGuard<'_, ConnectionState> {
         let mut state = self.lock();
-        state.jammed = false;
+        let sent = state.connection().sent();
+        state.quota.begin_quantum(sent);
+        state
+    }
+
+    /// The queue below the socket has taken what it had turned away, or never will.
+    pub(crate) fn end_backpressure(&self) -> MutexGuard<'_, ConnectionState> {
+        let mut state = self.lock();
+        state.congested = false;
         state
     }
 
@@ -345,10 +231,10 @@ impl Cell {
 
     /// Wakes everybody who waits, to look again.
     pub(crate) fn wake_all(&self) {
-        let led = self.lock().is_led_by_another();
+        let led = self.lock().is_driven_by_another();
         self.wake_waiters();
         if led {
-            self.shard.mailbox.wake();
+            self.context.mailbox.wake();
         }
     }
 
@@ -367,14 +253,6 @@ impl Cell {
     }
 }
 
-/// How long an operation may wait.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Limit {
-    Now,
-    After(Duration),
-    Never,
-}
-
 impl Options {
     /// How long an operation with this timeout may wait.
     pub(crate) fn limit(&self, timeout: Option<Duration>) -> Limit {
@@ -386,7 +264,12 @@ impl Options {
     }
 }
 
-impl CellState {
+impl ConnectionState {
+    /// Returns the connection, unpacking it if it was compacted.
+    pub(crate) fn connection(&mut self) -> &mut Connection {
+        self.slot.unpacked()
+    }
+
     /// The time to tell the connection: it never runs backwards, whichever thread read its clock first.
     pub(crate) fn now(&mut self, now: Time) -> Time {
         self.latest = self.latest.max(now);
@@ -394,50 +277,31 @@ impl CellState {
     }
 
     /// Packs the connection again if it was unpacked for a look alone.
-    pub(super) fn doze(&mut self) {
-        self.connection.doze(self.latest);
+    pub(super) fn compact(&mut self) {
+        self.slot.compact(self.latest);
     }
 
     /// Whether a deadline of the connection has come.
-    fn is_due(&self, now: Time) -> bool {
-        let due = self.connection.poll_timeout();
+    fn is_due(&mut self, now: Time) -> bool {
+        let due = self.connection().poll_timeout();
         due.is_some_and(|due| due.at <= now)
     }
 
     /// Whether the thread that takes this turn waits for the connection, and will drain it when it has seen what came: an
     /// answer then carries the acknowledgement. But what waits to be sent, and who waits for more room, comes first.
-    pub(super) fn is_left_to_waiter(&self) -> bool {
-        self.leader == Some(current_id())
-            && self.connection.unread() <= SHORT_MESSAGE
-            && self.connection.is_quiet()
+    pub(super) fn is_left_to_waiter(&mut self) -> bool {
+        self.driver == Some(current_id())
+            && self.connection().unread() <= SHORT_MESSAGE
+            && self.connection().is_quiet()
     }
 
     /// Whether a thread other than this one sleeps in the poll for this connection's sake.
-    fn is_led_by_another(&self) -> bool {
-        self.leader.is_some_and(|leader| leader != current_id())
+    fn is_driven_by_another(&self) -> bool {
+        self.driver.is_some_and(|driver| driver != current_id())
     }
 
     /// Whether the connection ended by a reset or an error.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.failure.is_some() || self.connection.is_failed()
-    }
-}
-
-/// Holds a connection for the application. When it is dropped nobody can use the connection any more:
-/// it delivers what was written, and closes.
-#[derive(Debug)]
-pub(crate) struct Owner(pub(crate) Arc<Cell>);
-
-impl Owner {
-    /// Ends the connection with a reset, as nobody will ever look at it.
-    pub(crate) fn reject(self) {
-        self.0
-            .with(|state, _| state.connection.abort(ResetCode::ABORTED));
-    }
-}
-
-impl Drop for Owner {
-    fn drop(&mut self) {
-        self.0.release();
+    pub(crate) fn has_failed(&mut self) -> bool {
+        self.failure.is_some() || self.connection().is_failed()
     }
 }

@@ -17,29 +17,24 @@
 //! when the application holds them, the holder looks at every event and deadline of the shard.
 
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, PoisonError};
+use std::sync::PoisonError;
 use std::time::Duration;
 
-use aqueduct_proto::config::BusyPoll;
-use aqueduct_proto::time::Time;
+use aqueduct_proto::endpoint::Handle;
 
-use super::platform::{Condvar, Mutex, MutexGuard};
-use super::shard::Shard;
-use super::turn::{Flow, Patience, Turns, Wish};
-use super::{clock, lock, spin};
+use super::sys::{Condvar, Mutex, MutexGuard, lock};
 
 /// How long nobody needs to have led before the background thread takes over. It bounds what others pay
 /// while the application leads now and then: the peers of a thread that waits for another shard, or does
 /// not wait at all, are served one or two ticks late. Longer ticks spare nothing that can be measured.
 const TICK: Duration = Duration::from_millis(1);
 /// Ticks of one and the same lead after which the background thread sleeps until it is called.
-const TICKS_OF_ONE_LEAD: u32 = 5;
+const TICKS_BEFORE_PARK: u32 = 5;
 
 /// The right to take turns, and who has it.
 #[derive(Debug)]
-pub(crate) struct Baton {
-    state: Mutex<State>,
+pub(crate) struct DriverLock<T> {
+    state: Mutex<State<T>>,
     /// The background thread waits here while it does not hold the turns.
     background: Condvar,
     /// A thread that asked for the turns waits here.
@@ -47,9 +42,9 @@ pub(crate) struct Baton {
 }
 
 #[derive(Debug)]
-struct State {
+struct State<T> {
     /// The turns, while nobody holds them. Boxed: they change hands at every wait.
-    turns: Option<Box<Turns>>,
+    loop_state: Option<Box<T>>,
     holder: Holder,
     /// Somebody waits for the holder to let go.
     asked: bool,
@@ -58,7 +53,7 @@ struct State {
     /// Threads that wait in `accept`.
     accepting: usize,
     /// How often the application let go of the turns.
-    leads: u64,
+    releases: u64,
     /// The background thread sleeps without a tick.
     asleep: bool,
     /// There is a background thread.
@@ -89,25 +84,25 @@ enum Rank {
 }
 
 impl Rank {
-    fn of(wish: Wish) -> Self {
-        match wish {
-            Wish::Arrival => Rank::Accept,
+    fn of(target: WaitTarget) -> Self {
+        match target {
+            WaitTarget::Arrival => Rank::Accept,
             _ => Rank::Stream,
         }
     }
 }
 
-impl Baton {
-    /// Nobody holds the turns yet, and there are none: see [`Baton::begin`].
-    pub(crate) fn new() -> Self {
-        Baton {
+impl<T> DriverLock<T> {
+    /// Nobody holds the turns yet, and there are none: see [`DriverLock::begin`].
+    pub(crate) fn new(loop_state: T) -> Self {
+        DriverLock {
             state: Mutex::new(State {
-                turns: None,
+                loop_state: Some(Box::new(loop_state)),
                 holder: Holder::Nobody,
                 asked: false,
                 waiting: 0,
                 accepting: 0,
-                leads: 0,
+                releases: 0,
                 asleep: false,
                 has_thread: false,
                 driven: false,
@@ -120,41 +115,36 @@ impl Baton {
         }
     }
 
-    /// The first to take turns starts with these.
-    pub(crate) fn begin(&self, turns: Turns) {
-        lock(&self.state).turns = Some(Box::new(turns));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, State<T>> {
         lock(&self.state)
     }
 
     // --- the background thread --------------------------------------------------------------------
 
     /// Waits until the background thread is needed; `None` when the loop is to end.
-    pub(crate) fn take_for_background(&self) -> Option<Box<Turns>> {
+    pub(crate) fn take_for_background(&self) -> Option<Box<T>> {
         let mut state = self.lock();
-        let (mut seen, mut same) = (state.leads, 0);
+        let (mut seen, mut same) = (state.releases, 0);
         loop {
             if state.ended {
                 return None;
             }
             let is_free = state.holder == Holder::Nobody && !state.asked;
-            let is_needed = state.waiting > 0 || state.leads == seen;
-            if is_free && is_needed && state.turns.is_some() {
+            let is_needed = state.waiting > 0 || state.releases == seen;
+            if is_free && is_needed && state.loop_state.is_some() {
                 state.holder = Holder::Background;
-                return state.turns.take();
+                return state.loop_state.take();
             }
-            same = if state.leads == seen { same + 1 } else { 0 };
-            seen = state.leads;
+            same = if state.releases == seen { same + 1 } else { 0 };
+            seen = state.releases;
             state = self.park(state, same);
         }
     }
 
     /// Sleeps for a tick, or, while one lead lasts, until it ends.
-    fn park<'s>(&self, mut state: MutexGuard<'s, State>, same: u32) -> MutexGuard<'s, State> {
+    fn park<'s>(&self, mut state: MutexGuard<'s, State<T>>, same: u32) -> MutexGuard<'s, State<T>> {
         let is_led = state.holder != Holder::Nobody || state.asked;
-        if is_led && same >= TICKS_OF_ONE_LEAD {
+        if is_led && same >= TICKS_BEFORE_PARK {
             state.asleep = true;
             let woken = self.background.wait(state);
             let mut state = woken.unwrap_or_else(PoisonError::into_inner);
@@ -171,8 +161,8 @@ impl Baton {
     }
 
     /// The background thread lets go.
-    pub(crate) fn give_back(&self, turns: Box<Turns>) {
-        self.lock().put(turns);
+    pub(crate) fn give_back(&self, loop_state: Box<T>) {
+        self.lock().put(loop_state);
         self.asking.notify_all();
     }
 
@@ -191,12 +181,12 @@ impl Baton {
     }
 
     /// The loop has ended: nobody leads any more. Returns the turns, to be dropped.
-    pub(crate) fn end(&self) -> Option<Box<Turns>> {
+    pub(crate) fn end(&self) -> Option<Box<T>> {
         let mut state = self.lock();
         state.ended = true;
         self.background.notify_one();
         self.asking.notify_all();
-        state.turns.take()
+        state.loop_state.take()
     }
 
     // --- a runtime's task ---------------------------------------------------------------------------
@@ -215,22 +205,26 @@ impl Baton {
 
     /// Takes the turns if nobody holds them or asks for them. Otherwise whoever lets go tells the task.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn take_for_driver(&self) -> Option<Box<Turns>> {
+    pub(crate) fn take_for_driver(&self) -> Option<Box<T>> {
         let mut state = self.lock();
         let is_free = state.driven && state.holder == Holder::Nobody && !state.asked;
         state.missed = !is_free;
-        let turns = if is_free { state.turns.take() } else { None };
-        if turns.is_some() {
+        let loop_state = if is_free {
+            state.loop_state.take()
+        } else {
+            None
+        };
+        if loop_state.is_some() {
             state.holder = Holder::Background;
         }
-        turns
+        loop_state
     }
 
     /// Lets go; whether the task wanted them meanwhile.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn give_back_by_driver(&self, turns: Box<Turns>) -> bool {
+    pub(crate) fn give_back_by_driver(&self, loop_state: Box<T>) -> bool {
         let mut state = self.lock();
-        state.put(turns);
+        state.put(loop_state);
         // A system call, whether or not anybody waits.
         if state.asked {
             self.asking.notify_all();
@@ -243,26 +237,104 @@ impl Baton {
 
     // --- threads of the application -----------------------------------------------------------------
 
-    /// A thread begins to wait. It may lead; see [`Waiting::standing`].
-    pub(crate) fn enter(shard: &Arc<Shard>, wish: Wish, busy_poll: BusyPoll) -> Waiting {
-        let rank = Rank::of(wish);
-        let mut state = shard.baton.lock();
-        *state.count(rank) += 1;
-        let mut waiting = Waiting {
-            shard: shard.clone(),
+    /// Registers a waiting thread. Calls `interrupt` if the holder must be woken to hand over.
+    pub(crate) fn enter(&self, target: WaitTarget, interrupt: impl FnOnce()) -> Ticket<T> {
+        let rank = Rank::of(target);
+        let mut ticket = Ticket {
             rank,
-            wish,
-            turns: None,
+            loop_state: None,
             has_asked: false,
-            busy_poll: spin::mode(busy_poll),
-            lead: None,
         };
-        waiting.try_take(&mut state);
-        waiting
+        let mut state = self.lock();
+        *state.count(rank) += 1;
+        if state.ended || state.asked || !state.is_best(rank) {
+            return ticket;
+        }
+        match state.holder {
+            Holder::Nobody => {
+                state.holder = Holder::Application(rank);
+                ticket.loop_state = state.loop_state.take();
+            }
+            Holder::Background | Holder::Application(Rank::Accept) => {
+                state.asked = true;
+                ticket.has_asked = true;
+                interrupt();
+            }
+            Holder::Application(Rank::Stream) => {}
+        }
+        ticket
+    }
+
+    /// Waits for the holder to hand over. The caller must hold no lock, as the holder may need it.
+    pub(crate) fn obtain(&self, ticket: &mut Ticket<T>) {
+        let mut state = self.lock();
+        while state.loop_state.is_none() && !state.ended {
+            state = self
+                .asking
+                .wait(state)
+                .unwrap_or_else(PoisonError::into_inner);
+        }
+        state.asked = false;
+        ticket.has_asked = false;
+        ticket.loop_state = state.loop_state.take();
+        if ticket.loop_state.is_some() {
+            state.holder = Holder::Application(ticket.rank);
+        }
+    }
+
+    /// Hands the lock from a thread in `accept` to a reader or writer that has requested it.
+    pub(crate) fn make_way(&self, ticket: &mut Ticket<T>) {
+        if ticket.rank == Rank::Stream {
+            return;
+        }
+        let mut state = self.lock();
+        if let Some(loop_state) = ticket.loop_state.take_if(|_| state.asked) {
+            state.put(loop_state);
+            self.asking.notify_all();
+        }
+    }
+
+    /// Stops the event loop. Returns true if no background thread will end the shard.
+    pub(crate) fn stop(&self, ticket: &mut Ticket<T>) -> bool {
+        let mut state = self.lock();
+        state.ended = true;
+        let is_driven = state.driven;
+        drop(state);
+        self.background.notify_one();
+        ticket.loop_state = None;
+        is_driven
+    }
+
+    /// Deregisters a thread and releases the lock if it holds it. Calls `wake_task` if a tokio
+    /// task must resume driving.
+    pub(crate) fn leave(&self, ticket: &mut Ticket<T>, has_driven: bool, wake_task: impl FnOnce()) {
+        let mut state = self.lock();
+        *state.count(ticket.rank) -= 1;
+        if ticket.has_asked {
+            state.asked = false;
+        }
+        let was_holder = ticket.loop_state.is_some();
+        if let Some(loop_state) = ticket.loop_state.take() {
+            state.put(loop_state);
+            state.releases += u64::from(has_driven);
+        }
+        if state.driven {
+            wake_task();
+        }
+        if state.holder != Holder::Nobody {
+            return;
+        }
+        // A thread that requested the lock and leaves without it must also wake a parked
+        // background thread, which released the lock for that request.
+        if state.asked {
+            self.asking.notify_all();
+        } else if state.asleep || (was_holder && state.waiting > 0) {
+            self.background.notify_one();
+        }
     }
 }
 
-impl State {
+impl<T> State<T> {
     fn count(&mut self, rank: Rank) -> &mut usize {
         match rank {
             Rank::Stream => &mut self.waiting,
@@ -278,191 +350,57 @@ impl State {
         }
     }
 
-    fn put(&mut self, turns: Box<Turns>) {
-        self.turns = Some(turns);
+    fn put(&mut self, loop_state: Box<T>) {
+        self.loop_state = Some(loop_state);
         self.holder = Holder::Nobody;
     }
 }
 
 /// What a waiting thread has to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
-    /// Take a turn: [`Waiting::turn`].
-    Leads,
+pub(crate) enum Role {
+    /// Take a turn: [`Waiting::iterate`].
+    Driver,
     /// Let go of every lock and call [`Waiting::obtain`].
-    Asks,
+    Requester,
     /// Sleep until woken.
-    Follows,
+    Follower,
 }
 
-/// A thread that waits for something of a shard.
+/// A thread's registration, from [`DriverLock::enter`] until [`DriverLock::leave`].
 #[derive(Debug)]
-pub(crate) struct Waiting {
-    shard: Arc<Shard>,
+pub(crate) struct Ticket<T> {
     rank: Rank,
-    wish: Wish,
-    /// The turns, while this thread leads.
-    turns: Option<Box<Turns>>,
+    /// The guarded value, while this thread holds the lock.
+    loop_state: Option<Box<T>>,
     has_asked: bool,
-    /// How it wants to wait.
-    busy_poll: BusyPoll,
-    /// Its lead, once it has taken a turn: only then the background thread may count on it.
-    lead: Option<Lead>,
 }
 
-/// What one lead has been like so far.
-#[derive(Debug)]
-struct Lead {
-    began: Time,
-    /// How long it was to look before it slept.
-    budget: Duration,
-    patience: Patience,
-}
-
-impl Waiting {
-    /// What this thread has to do.
-    pub(crate) fn standing(&self) -> Standing {
-        match (&self.turns, self.has_asked) {
-            (Some(_), _) => Standing::Leads,
-            (None, true) => Standing::Asks,
-            (None, false) => Standing::Follows,
+impl<T> Ticket<T> {
+    pub(crate) fn role(&self) -> Role {
+        match (&self.loop_state, self.has_asked) {
+            (Some(_), _) => Role::Driver,
+            (None, true) => Role::Requester,
+            (None, false) => Role::Follower,
         }
     }
 
-    fn try_take(&mut self, state: &mut State) {
-        if state.ended || !state.is_best(self.rank) {
-            return;
-        }
-        match state.holder {
-            Holder::Nobody if !state.asked => {
-                state.holder = Holder::Application(self.rank);
-                self.turns = state.turns.take();
-            }
-            Holder::Background | Holder::Application(Rank::Accept) if !state.asked => {
-                state.asked = true;
-                self.has_asked = true;
-                self.shard.mailbox.wake();
-            }
-            _ => {}
-        }
-    }
-
-    /// Waits until the holder has let go. Must be called without any lock: the holder may need it.
-    pub(crate) fn obtain(&mut self) {
-        let shard = self.shard.clone();
-        let mut state = shard.baton.lock();
-        while state.turns.is_none() && !state.ended {
-            let woken = shard.baton.asking.wait(state);
-            state = woken.unwrap_or_else(PoisonError::into_inner);
-        }
-        state.asked = false;
-        self.has_asked = false;
-        self.turns = state.turns.take();
-        if self.turns.is_some() {
-            state.holder = Holder::Application(self.rank);
-        }
-    }
-
-    /// Takes one turn, asleep until `until` at the longest. If the loop cannot go on, it ends, and the
-    /// shard's own thread tells everybody who waits. So does a panic in the turn: it is none of the
-    /// application's.
-    pub(crate) fn turn(&mut self, until: Option<Time>) {
-        let Some(turns) = &mut self.turns else { return };
-        let lead = self.lead.get_or_insert_with(|| {
-            let budget = turns.spin.budget(self.busy_poll);
-            Lead::begin(self.wish, budget)
-        });
-        lead.patience.limit = until;
-        match catch_unwind(AssertUnwindSafe(|| turns.turn(&mut lead.patience))) {
-            Ok(Ok(Flow::Continue)) => self.make_way(),
-            Ok(Ok(Flow::Stop)) => self.stop(),
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "the loop that serves a socket ends");
-                self.stop();
-            }
-            Err(_) => self.stop(),
-        }
-    }
-
-    /// The loop cannot go on: its own thread ends it.
-    fn stop(&mut self) {
-        let turns = self.turns.take();
-        let mut state = self.shard.baton.lock();
-        state.ended = true;
-        let is_driven = state.driven;
-        drop(state);
-        self.shard.baton.background.notify_one();
-        drop(turns);
-        if is_driven {
-            self.shard.end();
-        }
-    }
-
-    /// Who accepts lets go for one who reads or writes.
-    fn make_way(&mut self) {
-        if self.rank == Rank::Stream {
-            return;
-        }
-        let mut state = self.shard.baton.lock();
-        if state.asked {
-            if let Some(turns) = self.turns.take() {
-                state.put(turns);
-                self.shard.baton.asking.notify_all();
-            }
-        }
+    pub(crate) fn held(&mut self) -> Option<&mut T> {
+        self.loop_state.as_deref_mut()
     }
 }
 
-impl Lead {
-    fn begin(wish: Wish, budget: Duration) -> Self {
-        let began = clock::now();
-        let patience = Patience {
-            wish,
-            spin_until: began + budget,
-            ..Patience::default()
-        };
-        Lead {
-            began,
-            budget,
-            patience,
-        }
-    }
-}
-
-impl Drop for Waiting {
-    fn drop(&mut self) {
-        if let (Some(turns), Some(lead)) = (&mut self.turns, &self.lead) {
-            let waited = clock::now() - lead.began;
-            let slept = lead.patience.slept;
-            turns.spin.on_wait(lead.budget, waited, slept);
-            // It serves others: what panics there ends the loop, as in a turn.
-            if catch_unwind(AssertUnwindSafe(|| turns.leave())).is_err() {
-                self.stop();
-            }
-        }
-        let mut state = self.shard.baton.lock();
-        *state.count(self.rank) -= 1;
-        if self.has_asked {
-            state.asked = false;
-        }
-        let led = self.turns.is_some();
-        if let Some(turns) = self.turns.take() {
-            state.put(turns);
-            state.leads += u64::from(self.lead.is_some());
-        }
-        let others_wait = state.waiting > 0;
-        if state.driven {
-            self.shard.mailbox.ring();
-        }
-        if state.holder != Holder::Nobody {
-            return;
-        }
-        // Whoever asked and leaves without them must wake a background thread that sleeps, too: it let
-        // go for him, and nobody else will.
-        if state.asked {
-            self.shard.baton.asking.notify_all();
-        } else if state.asleep || (led && others_wait) {
-            self.shard.baton.background.notify_one();
-        }
-    }
+/// What the thread that takes the turns waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) enum WaitTarget {
+    /// Nothing of its own.
+    #[default]
+    Nothing,
+    /// A packet for this connection.
+    Packet(Handle),
+    /// Somebody new.
+    Arrival,
+    /// Data for any connection whose task waits for some.
+    #[cfg(all(feature = "tokio", target_os = "linux"))]
+    Data,
 }

@@ -1,53 +1,47 @@
 //! One turn of the loop: wait, receive, fire, drain, send. A plain function; it owns no thread.
 //!
-//! A turn that finds much to receive stops after [`DATAGRAMS_PER_TURN`] datagrams, so that deadlines
+//! A turn that finds much to receive stops after [`DATAGRAMS_PER_ITERATION`] datagrams, so that deadlines
 //! and senders get their turn; it does not sleep before it has received the rest.
 
-mod drain;
 mod errors;
+mod flush;
+mod forwarded;
 mod routes;
-mod strays;
 mod wait;
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 use aqueduct_proto::config::BusyPoll;
-use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
 
-use super::alarm::Alarm;
-use super::cell::Cell;
-use super::clock;
-use super::courtesy::Courtesy;
-use super::mailbox::Command;
-use super::platform::{Events, Poll};
-use super::port::Port;
-use super::shard::{Shard, ShardState, WAKER};
-use super::socket::{Receiver, Train, is_news};
-use super::spin::Spin;
-use routes::Routes;
+use self::routes::Routes;
+use super::connection::{SharedConnection, Udp};
+use super::context::WAKER;
+use super::context::mailbox::Command;
+use super::driver_lock::WaitTarget;
+use super::shard::loop_state::LoopState;
+use super::shard::{Shard, ShardState};
+use super::sys::clock;
+use super::sys::socket::{RecvBatch, is_packet_error};
 
 /// Datagrams that one turn receives, empty and broken ones included; the train that reaches it is
 /// finished.
-const DATAGRAMS_PER_TURN: usize = 64;
+const DATAGRAMS_PER_ITERATION: usize = 64;
 /// A longer datagram counts as several. On loopback 64 are more than a window: the sender would stand still while all of it is
 /// received, and its beginning would have left the processor's cache before it is read.
 const DATAGRAM_BYTES: usize = 8 << 10;
 /// Datagrams that are received before a connection is told that its peer was silent for too long: those that a
 /// socket's buffer of 8 MiB holds, at 2 KiB each. Who sends more, of whatever, stops no timer by it.
 const DATAGRAMS_BEFORE_TIMEOUT: usize = 4_096;
-/// Events that one wait takes.
-const EVENTS_MAX: usize = 256;
 /// Turns in a row that ask only the sockets that were ready, before one asks for all events: what comes to the
 /// others waits no longer than these take.
 const UNASKED_MAX: u32 = 8;
 /// A train of fewer datagrams is short: if it was what a waiting thread waits for, it gets it before the socket is
 /// asked for more.
-const SHORT_TRAIN: usize = 8;
+const SHORT_BATCH: usize = 8;
 
 /// Whether the loop goes on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,56 +50,10 @@ pub(crate) enum Flow {
     Stop,
 }
 
-/// Takes the turns of one shard.
-#[derive(Debug)]
-pub(crate) struct Turns {
-    shard: Arc<Shard>,
-    poll: Poll,
-    events: Events,
-    alarm: Alarm,
-    receiver: Receiver,
-    /// Sockets that may have something to receive, each in turn.
-    ready: VecDeque<Arc<Port>>,
-    /// Sockets with something in their error queue.
-    erring: Vec<Arc<Port>>,
-    /// Sockets that may have room again.
-    writable: Vec<Arc<Port>>,
-    /// Sockets that hold something, to be tried again.
-    retries: Vec<Arc<Port>>,
-    /// The socket that something was received from last: a thread that looks again and again asks it alone.
-    hot: Option<Arc<Port>>,
-    /// Turns in a row that received from sockets known to be ready, and did not ask for the others.
-    unasked: u32,
-    /// Connections to drain in this turn.
-    touched: VecDeque<Arc<Cell>>,
-    /// How many have come in this turn, of whom nobody in `accept` was told yet.
-    admitted: usize,
-    /// Connections whose peer was silent for too long, unless their sockets say otherwise.
-    overdue: Vec<Arc<Cell>>,
-    /// What it has brought to look again and again before a sleep.
-    pub(crate) spin: Spin,
-    courtesy: Courtesy,
-}
-
-/// What the thread that takes the turns waits for.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) enum Wish {
-    /// Nothing of its own.
-    #[default]
-    Nothing,
-    /// A packet for this connection.
-    Packet(Handle),
-    /// Somebody new.
-    Arrival,
-    /// Data for any connection whose task waits for some.
-    #[cfg(all(feature = "tokio", target_os = "linux"))]
-    Data,
-}
-
 /// What a glance has found.
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Glance {
+pub(crate) enum HotPoll {
     Nothing,
     Something,
     /// What a task waits for, and how its connection wants to be waited for.
@@ -114,54 +62,46 @@ pub(crate) enum Glance {
 
 /// How a thread wants to wait in its turns.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct WaitOptions {
     /// When the wait ends; `None`: never.
     pub(crate) limit: Option<Time>,
     /// What it waits for.
-    pub(crate) wish: Wish,
+    pub(crate) target: WaitTarget,
     /// Until when it looks again and again before it sleeps.
     pub(crate) spin_until: Time,
     /// Whether it has slept.
     pub(crate) slept: bool,
 }
 
-impl Turns {
-    pub(crate) fn new(shard: Arc<Shard>, poll: Poll) -> io::Result<Self> {
-        Ok(Turns {
-            alarm: Alarm::new(&shard.registry)?,
-            shard,
-            poll,
-            events: Events::with_capacity(EVENTS_MAX),
-            receiver: Receiver::new(),
-            ready: VecDeque::new(),
-            erring: Vec::new(),
-            writable: Vec::new(),
-            retries: Vec::new(),
-            hot: None,
-            unasked: 0,
-            touched: VecDeque::new(),
-            admitted: 0,
-            overdue: Vec::new(),
-            spin: Spin::new(),
-            courtesy: Courtesy::default(),
-        })
+/// The event loop of a shard, as run by the holder of its driver lock.
+pub(crate) struct EventLoop<'a> {
+    shard: &'a Arc<Shard>,
+    state: &'a mut LoopState,
+}
+
+impl<'a> EventLoop<'a> {
+    pub(crate) fn new(shard: &'a Arc<Shard>, state: &'a mut LoopState) -> Self {
+        EventLoop { shard, state }
     }
 
-    /// Takes one turn; waits as `patience` says. The clock is read after the wait; again after every train that was
+    /// Takes one turn; waits as `options` says. The clock is read after the wait; again after every train that was
     /// received; and again before a connection is told that its peer was silent.
-    pub(crate) fn turn(&mut self, patience: &mut Patience) -> io::Result<Flow> {
-        if !self.ready.is_empty() && self.erring.is_empty() && self.unasked < UNASKED_MAX {
-            self.unasked += 1;
+    pub(crate) fn iterate(&mut self, options: &mut WaitOptions) -> io::Result<Flow> {
+        if !self.state.ready.is_empty()
+            && self.state.erring.is_empty()
+            && self.state.unasked < UNASKED_MAX
+        {
+            self.state.unasked += 1;
             let now = clock::now();
-            if self.receive(now, DATAGRAMS_PER_TURN, Wish::Nothing) > 0 {
+            if self.receive(now, DATAGRAMS_PER_ITERATION, WaitTarget::Nothing) > 0 {
                 return Ok(self.finish(now));
             }
         }
-        self.unasked = 0;
-        let received = self.wait(patience)?;
+        self.state.unasked = 0;
+        let received = self.wait(options)?;
         let now = clock::now();
         Ok(match received {
-            0 => self.serve(now, patience.wish),
+            0 => self.serve(now, options.target),
             _ => self.finish(now),
         })
     }
@@ -169,92 +109,91 @@ impl Turns {
     /// Receives from the socket that had something last, and asks for no events: of all that a wake-up costs, only what its data needs.
     /// A whole turn must follow before anybody sleeps.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn glance(&mut self) -> (Flow, Glance) {
-        let Some(hot) = self.hot.clone() else {
-            return (Flow::Continue, Glance::Nothing);
+    pub(crate) fn poll_hot(&mut self) -> (Flow, HotPoll) {
+        let Some(hot) = self.state.hot.clone() else {
+            return (Flow::Continue, HotPoll::Nothing);
         };
-        self.heat(&hot);
+        self.mark_ready(&hot);
         let now = clock::now();
-        if self.receive(now, DATAGRAMS_PER_TURN, Wish::Data) == 0 {
-            return (Flow::Continue, Glance::Nothing);
+        if self.receive(now, DATAGRAMS_PER_ITERATION, WaitTarget::Data) == 0 {
+            return (Flow::Continue, HotPoll::Nothing);
         }
-        self.shard.timers().awake();
-        let found = self.data().map_or(Glance::Something, Glance::Data);
+        self.shard.context.timers().awake();
+        let found = self.data().map_or(HotPoll::Something, HotPoll::Data);
         (self.finish(now), found)
     }
 
     /// Whether a task waits for data that has come in this turn, and how its connection wants to be waited for.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     fn data(&self) -> Option<BusyPoll> {
-        self.touched.iter().find_map(|cell| cell.data_for_task())
-    }
-
-    /// Whether the next turn has something to do that no socket will report: what the latest one left, or did not
-    /// ask for.
-    #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn has_more(&self) -> bool {
-        let is_full = self.events.iter().nth(EVENTS_MAX - 1).is_some();
-        let is_left = !self.ready.is_empty() || !self.erring.is_empty() || !self.touched.is_empty();
-        is_full || is_left || self.unasked > 0
+        self.state
+            .touched
+            .iter()
+            .find_map(|conn| conn.data_for_task())
     }
 
     /// All of a turn but its wait.
-    fn serve(&mut self, now: Time, wish: Wish) -> Flow {
+    fn serve(&mut self, now: Time, target: WaitTarget) -> Flow {
         self.sort_events();
-        self.receive(now, DATAGRAMS_PER_TURN, wish);
+        self.receive(now, DATAGRAMS_PER_ITERATION, target);
         self.finish(now)
     }
 
     /// All of a turn after it has received.
     fn finish(&mut self, now: Time) -> Flow {
-        let mut flow = self.obey();
+        let mut flow = self.run_commands();
         if self.fire(now) == Flow::Stop {
             flow = Flow::Stop;
         }
-        self.drain(now);
+        self.flush(now);
         self.announce();
         self.send(now);
         flow
     }
 
     /// Puts a socket on the list of those to receive from.
-    fn heat(&mut self, port: &Arc<Port>) {
-        if !port.is_ready.swap(true, Ordering::Relaxed) {
-            self.ready.push_back(port.clone());
+    fn mark_ready(&mut self, udp: &Arc<Udp>) {
+        if !udp.is_ready.swap(true, Ordering::Relaxed) {
+            self.state.ready.push_back(udp.clone());
         }
     }
 
     /// Puts the sockets that reported something on their lists.
     fn sort_events(&mut self) {
-        if self.events.is_empty() {
+        if self.state.events.is_empty() {
             return;
         }
         let state = self.shard.lock();
-        for event in self.events.iter().filter(|event| event.token() != WAKER) {
-            let Some(port) = state.port(event.token()) else {
+        for event in self
+            .state
+            .events
+            .iter()
+            .filter(|event| event.token() != WAKER)
+        {
+            let Some(udp) = state.udp(event.token()) else {
                 continue;
             };
-            let is_new = !port.is_ready.swap(true, Ordering::Relaxed);
+            let is_new = !udp.is_ready.swap(true, Ordering::Relaxed);
             if is_new {
-                self.ready.push_back(port.clone());
+                self.state.ready.push_back(udp.clone());
             }
             if event.is_writable() {
-                self.writable.push(port.clone());
+                self.state.writable.push(udp.clone());
             }
             if event.is_error() {
-                self.erring.push(port.clone());
+                self.state.erring.push(udp.clone());
             }
         }
     }
 
     /// Does what other threads asked for.
-    fn obey(&mut self) -> Flow {
+    fn run_commands(&mut self) -> Flow {
         let mut flow = Flow::Continue;
-        for command in self.shard.mailbox.take() {
+        for command in self.shard.context.mailbox.take() {
             match command {
                 Command::Review if self.shard.review() => flow = Flow::Stop,
                 Command::Review => {}
-                Command::Stray(stray) => self.take_over(&stray),
+                Command::ForwardedPacket(packet) => self.handle_forwarded(&packet),
                 #[cfg(test)]
                 Command::Panic => panic!("asked for by a test"),
             }
@@ -264,84 +203,91 @@ impl Turns {
 
     // --- step 2: receive ------------------------------------------------------------------------
 
-    /// Receives from each ready socket in turn, until all are empty, `most` datagrams have come, or the `wish` of
+    /// Receives from each ready socket in turn, until all are empty, `most` datagrams have come, or the `target` of
     /// who takes the turn; how many came.
-    fn receive(&mut self, now: Time, most: usize, wish: Wish) -> usize {
-        for port in std::mem::take(&mut self.erring) {
-            if self.receive_errors(&port, now) {
-                self.erring.push(port);
+    fn receive(&mut self, now: Time, most: usize, target: WaitTarget) -> usize {
+        for udp in std::mem::take(&mut self.state.erring) {
+            if self.receive_errors(&udp, now) {
+                self.state.erring.push(udp);
             }
         }
         let mut datagrams = 0;
         while datagrams < most {
-            let Some(port) = self.ready.pop_front() else {
+            let Some(udp) = self.state.ready.pop_front() else {
                 break;
             };
-            match port.receive(&mut self.receiver) {
-                Ok(train) => {
+            match udp.receive(&mut self.state.receiver) {
+                Ok(batch) => {
                     // What was received came before this moment, but perhaps after `now`, if the thread was stopped
                     // in between; told the earlier time, a connection would measure less than the round trip.
                     let now = clock::now().max(now);
-                    let came = self.deliver(&port, now, &train);
+                    let came = self.deliver(&udp, now, &batch);
                     datagrams += came;
-                    if self.hot.as_ref().is_none_or(|hot| !Arc::ptr_eq(hot, &port)) {
-                        self.hot = Some(port.clone());
+                    if self
+                        .state
+                        .hot
+                        .as_ref()
+                        .is_none_or(|hot| !Arc::ptr_eq(hot, &udp))
+                    {
+                        self.state.hot = Some(udp.clone());
                     }
-                    self.ready.push_back(port);
-                    if came < SHORT_TRAIN && self.is_granted(wish) {
+                    self.state.ready.push_back(udp);
+                    if came < SHORT_BATCH && self.is_granted(target) {
                         break;
                     }
                 }
                 Err(error) if is_passing(&error) => {
                     datagrams += 1;
-                    self.receive_errors(&port, now);
-                    self.ready.push_back(port);
+                    self.receive_errors(&udp, now);
+                    self.state.ready.push_back(udp);
                 }
-                Err(_) => port.is_ready.store(false, Ordering::Relaxed),
+                Err(_) => udp.is_ready.store(false, Ordering::Relaxed),
             }
         }
         datagrams
     }
 
     /// Whether what the thread that takes the turn waits for may have come.
-    fn is_granted(&self, wish: Wish) -> bool {
-        match wish {
-            Wish::Nothing => false,
-            Wish::Packet(handle) => self.touched.iter().any(|cell| cell.handle == handle),
-            Wish::Arrival => self.admitted > 0,
+    fn is_granted(&self, target: WaitTarget) -> bool {
+        match target {
+            WaitTarget::Nothing => false,
+            WaitTarget::Packet(handle) => {
+                self.state.touched.iter().any(|conn| conn.handle == handle)
+            }
+            WaitTarget::Arrival => self.state.admitted > 0,
             #[cfg(all(feature = "tokio", target_os = "linux"))]
-            Wish::Data => self.data().is_some(),
+            WaitTarget::Data => self.data().is_some(),
         }
     }
 
     /// Passes a train of datagrams on; how many there were.
-    fn deliver(&mut self, port: &Arc<Port>, now: Time, train: &Train) -> usize {
-        if train.len == 0 {
+    fn deliver(&mut self, udp: &Arc<Udp>, now: Time, batch: &RecvBatch) -> usize {
+        if batch.len == 0 {
             return 1;
         }
-        let shard = self.shard.clone();
+        let shard = self.shard;
         let mut state = shard.lock();
-        if train.truncated {
+        if batch.truncated {
             state.endpoint.on_truncated();
             return 1;
         }
         let now = state.now(now);
-        let mut routes = Routes::new(&shard, &mut state, port, now, train, &self.receiver);
-        self.admitted += routes.deliver(&mut self.touched);
-        self.relieve(&mut state, now);
-        train.len.div_ceil(train.stride.clamp(1, DATAGRAM_BYTES))
+        let mut routes = Routes::new(shard, &mut state, udp, now, batch, &self.state.receiver);
+        self.state.admitted += routes.deliver(&mut self.state.touched);
+        self.evict_stalled(&mut state, now);
+        batch.len.div_ceil(batch.stride.clamp(1, DATAGRAM_BYTES))
     }
 
     /// Gives connections up that stand still, if the endpoint's memory is used up.
-    fn relieve(&mut self, state: &mut ShardState, now: Time) {
+    fn evict_stalled(&mut self, state: &mut ShardState, now: Time) {
         while let Some(handle) = state.endpoint.poll_eviction() {
-            let Some(cell) = state.cell(handle) else {
+            let Some(conn) = state.conn(handle) else {
                 continue;
             };
-            let mut held = cell.lock();
-            if held.connection.evict() && Cell::touch(&mut held) {
-                tracing::warn!(peer = %cell.peer, ?now, "given up: the endpoint's memory is used up");
-                self.touched.push_back(cell.clone());
+            let mut held = conn.lock();
+            if held.connection().evict() && SharedConnection::touch(&mut held) {
+                tracing::warn!(peer = %conn.peer, ?now, "given up: the endpoint's memory is used up");
+                self.state.touched.push_back(conn.clone());
             }
         }
     }
@@ -351,22 +297,22 @@ impl Turns {
     /// Fires the deadlines that have come: the connections', then the shard's own.
     fn fire(&mut self, now: Time) -> Flow {
         loop {
-            let due = self.shard.timers().pop_due(now);
+            let due = self.shard.context.timers().pop_due(now);
             let Some(handle) = due else {
                 break;
             };
-            let cell = self.shard.lock().cell(handle).cloned();
-            match cell {
-                Some(cell) if cell.is_overdue(now) => self.overdue.push(cell),
-                Some(cell) => self.alarm(cell, now),
+            let conn = self.shard.lock().conn(handle).cloned();
+            match conn {
+                Some(conn) if conn.is_overdue(now) => self.state.overdue.push(conn),
+                Some(conn) => self.fire_one(conn, now),
                 None => {}
             }
         }
         self.fire_overdue(now, DATAGRAMS_BEFORE_TIMEOUT);
-        if !self.shard.timers().are_chores_due(now) {
+        if !self.shard.context.timers().is_housekeeping_due(now) {
             return Flow::Continue;
         }
-        self.retries.extend(self.shard.do_chores(now));
+        self.state.retries.extend(self.shard.run_housekeeping(now));
         if self.shard.review() {
             Flow::Stop
         } else {
@@ -378,32 +324,32 @@ impl Turns {
     /// datagrams of it: what came between the poll and now, or was too much for one turn, may be the answer
     /// that is missed.
     fn fire_overdue(&mut self, now: Time, most: usize) {
-        if self.overdue.is_empty() {
+        if self.state.overdue.is_empty() {
             return;
         }
         let now = clock::now().max(now);
         // The list's memory stays its own.
-        let mut overdue = std::mem::take(&mut self.overdue);
-        for cell in &overdue {
-            self.heat(&cell.port);
+        let mut overdue = std::mem::take(&mut self.state.overdue);
+        for conn in &overdue {
+            self.mark_ready(&conn.udp);
         }
-        self.receive(now, most, Wish::Nothing);
-        for cell in overdue.drain(..) {
-            self.alarm(cell, now);
+        self.receive(now, most, WaitTarget::Nothing);
+        for conn in overdue.drain(..) {
+            self.fire_one(conn, now);
         }
-        self.overdue = overdue;
+        self.state.overdue = overdue;
     }
 
-    fn alarm(&mut self, cell: Arc<Cell>, now: Time) {
-        if Cell::touch(&mut cell.fire(now)) {
-            self.touched.push_back(cell);
+    fn fire_one(&mut self, conn: Arc<SharedConnection>, now: Time) {
+        if SharedConnection::touch(&mut conn.fire(now)) {
+            self.state.touched.push_back(conn);
         }
     }
 }
 
 /// Whether an error of a receive is the news of one packet, with more to receive behind it.
 fn is_passing(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::Interrupted || is_news(error)
+    error.kind() == io::ErrorKind::Interrupted || is_packet_error(error)
 }
 
 #[cfg(test)]

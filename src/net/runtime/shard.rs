@@ -2,9 +2,12 @@
 //!
 //! Order of locks: shard, then one cell, then the leaves (timers, a port's queue, the pool of batches).
 
+pub(super) mod connection_ref;
+pub(super) mod group;
+pub(super) mod loop_state;
+
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,48 +16,44 @@ use aqueduct_proto::endpoint::{self, ConnectError, Handle, Listening};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Batch;
 
-use super::backlog::Backlog;
-use super::batches::Batches;
-use super::cell::{Cell, News, Owner};
-use super::crossing::{Crossing, Crossings};
-use super::deadlines::slot_index;
-use super::leader::Baton;
-use super::mailbox::{Command, Mailbox};
-use super::platform::{AtomicBool, Mutex, MutexGuard, Registry, Token};
-use super::port::Port;
-use super::ports::Ports;
-use super::siblings::Siblings;
-use super::socket::SocketOptions;
-use super::timers::Timers;
+use self::connection_ref::{ConnectionRef, OwnedConnection};
+use self::group::ShardGroup;
+use self::loop_state::LoopState;
+use super::accept_queue::AcceptQueue;
+use super::connection::flush::FlushOutcome;
+use super::connection::loopback::{LoopbackScheduler, LoopbackSchedulers};
+use super::connection::{ConnectionState, SharedConnection, Udp};
+use super::context::ShardContext;
+use super::context::mailbox::Command;
+use super::driver_lock::DriverLock;
+use super::sys::socket::SocketOptions;
+use super::sys::{Mutex, MutexGuard, Poll, Token, clock, lock};
+use super::timers::slot_index;
+use super::udp::pool::SocketPool;
 use super::waiters::Waiters;
-use super::{clock, lock};
 
 /// When it is tried again to send what was full.
 const RETRY: Duration = Duration::from_millis(1);
 
-/// The waker's token; sockets have others.
-pub(crate) const WAKER: Token = Token(0);
+/// The accept queue of a listener.
+pub(crate) type Backlog = AcceptQueue<OwnedConnection>;
 
 /// What one loop serves.
 #[derive(Debug)]
 pub(crate) struct Shard {
     state: Mutex<ShardState>,
-    timers: Mutex<Timers>,
-    pub(crate) mailbox: Mailbox,
+    pub(crate) context: Arc<ShardContext>,
     /// Who takes the turns.
-    pub(crate) baton: Baton,
-    pub(crate) registry: Registry,
-    pub(crate) batches: Batches,
+    pub(crate) driver_lock: DriverLock<LoopState>,
     /// Who serves the same address, if others do.
-    siblings: OnceLock<Siblings>,
+    group: OnceLock<ShardGroup>,
     /// Who waits until no connection is left.
     idle: Waiters,
-    ended: AtomicBool,
     /// The process that it serves: one that was forked off has its memory and its sockets, but nobody who serves them.
     process: u32,
     /// Waits of tasks since a look before one found something, if a runtime drives the shard.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(super) dry_looks: OnceLock<std::sync::atomic::AtomicU32>,
+    pub(super) empty_polls: OnceLock<std::sync::atomic::AtomicU32>,
 }
 
 /// What the shard's mutex guards.
@@ -64,13 +63,13 @@ pub(crate) struct ShardState {
     /// Where the endpoint writes its answers.
     pub(crate) reply: Batch,
     latest: Time,
-    cells: Vec<Option<Arc<Cell>>>,
+    connections: Vec<Option<Arc<SharedConnection>>>,
     live: usize,
-    ports: Ports,
+    sockets: SocketPool<SharedConnection>,
     /// Where streams to the same address of this machine meet.
-    crossings: Crossings,
+    schedulers: LoopbackSchedulers<SharedConnection>,
     /// Sockets that hold what they, or a queue below them, did not take, each once, and when to try it again, in that order.
-    retries: Vec<(Time, Arc<Port>)>,
+    retries: Vec<(Time, Arc<Udp>)>,
     pub(crate) backlog: Option<Arc<Backlog>>,
     /// Whether new connections can still come: somebody holds the endpoint, or it is the process's own.
     owned: bool,
@@ -79,33 +78,30 @@ pub(crate) struct ShardState {
 }
 
 impl Shard {
-    pub(crate) fn new(endpoint: endpoint::Endpoint, registry: Registry, mailbox: Mailbox) -> Self {
-        Shard {
+    pub(crate) fn new(endpoint: endpoint::Endpoint) -> io::Result<Self> {
+        let poll = Poll::new()?;
+        Ok(Shard {
             state: Mutex::new(ShardState {
                 endpoint,
                 reply: Batch::new(),
                 latest: Time::ZERO,
-                cells: Vec::new(),
+                connections: Vec::new(),
                 live: 0,
-                ports: Ports::default(),
-                crossings: Crossings::default(),
+                sockets: SocketPool::default(),
+                schedulers: LoopbackSchedulers::default(),
                 retries: Vec::new(),
                 backlog: None,
                 owned: true,
                 quiet_at: Time::ZERO,
             }),
-            timers: Mutex::default(),
-            mailbox,
-            baton: Baton::new(),
-            registry,
-            batches: Batches::default(),
-            siblings: OnceLock::new(),
+            context: Arc::new(ShardContext::new(poll.registry())?),
+            driver_lock: DriverLock::new(LoopState::new(poll)?),
+            group: OnceLock::new(),
             idle: Waiters::default(),
-            ended: AtomicBool::new(false),
             process: std::process::id(),
             #[cfg(all(feature = "tokio", target_os = "linux"))]
-            dry_looks: OnceLock::new(),
-        }
+            empty_polls: OnceLock::new(),
+        })
     }
 
     /// Whether this is another process, which was forked off: what it did here its parent's peers would hear.
@@ -117,152 +113,180 @@ impl Shard {
         lock(&self.state)
     }
 
-    pub(crate) fn timers(&self) -> MutexGuard<'_, Timers> {
-        lock(&self.timers)
-    }
-
-    /// Whether the loop has ended: nothing new can be served.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.ended.load(Ordering::Acquire)
-    }
-
     /// Opens a socket in this shard. For a stream of its own it may be one that served another.
-    pub(crate) fn open_port(&self, options: &SocketOptions) -> io::Result<Arc<Port>> {
+    pub(crate) fn open_socket(&self, options: &SocketOptions) -> io::Result<Arc<Udp>> {
         let mut state = self.lock();
-        if let Some(port) = state.ports.take_spare(options) {
-            return Ok(port);
+        if let Some(udp) = state.sockets.take_spare(options) {
+            return Ok(udp);
         }
-        let token = state.ports.reserve();
+        let token = state.sockets.reserve();
         drop(state);
         // The system calls happen without the lock.
-        let mut port = Port::open(&self.registry, token, options);
-        if port.is_err() && self.lock().ports.close_spares(&self.registry) {
+        let mut udp = Udp::open(&self.context.registry, token, options);
+        if udp.is_err() && self.lock().sockets.close_spares(&self.context.registry) {
             // There may be no descriptor left but theirs.
-            port = Port::open(&self.registry, token, options);
+            udp = Udp::open(&self.context.registry, token, options);
         }
-        let port = port.map(Arc::new);
-        self.lock().ports.settle(token, port.as_ref().ok());
-        port
+        let udp = udp.map(Arc::new);
+        self.lock().sockets.settle(token, udp.as_ref().ok());
+        udp
     }
 
-    /// Others serve its address, too; told once.
-    pub(super) fn meet(&self, siblings: Siblings) {
-        let _ = self.siblings.set(siblings);
+    /// Joins shards whose sockets share one address into a group.
+    pub(crate) fn form_group(shards: &[(Arc<Shard>, Arc<Udp>)]) {
+        let members = shards
+            .iter()
+            .map(|(shard, udp)| (Arc::downgrade(&shard.context), udp.clone()));
+        for ((shard, _), group) in shards
+            .iter()
+            .zip(ShardGroup::views(&members.collect::<Vec<_>>()))
+        {
+            // Each shard is new, so it has no group yet.
+            let _ = shard.group.set(group);
+        }
     }
 
     /// Who serves the same address, if others do.
-    pub(super) fn siblings(&self) -> Option<&Siblings> {
-        self.siblings.get()
+    pub(super) fn group(&self) -> Option<&ShardGroup> {
+        self.group.get()
     }
 
-    /// Begins a connection over `port`; its first packet leaves before this returns.
+    /// Begins a connection over `udp`; its first packet leaves before this returns.
     pub(crate) fn connect(
         self: &Arc<Self>,
-        port: &Arc<Port>,
+        udp: &Arc<Udp>,
         begin: impl FnOnce(&mut endpoint::Endpoint, Time) -> Result<(Handle, Connection), ConnectError>,
-    ) -> Result<Owner, ConnectError> {
+    ) -> Result<OwnedConnection, ConnectError> {
         let mut state = self.lock();
         let now = state.now(clock::now());
         let begun = match begin(&mut state.endpoint, now) {
             Ok(begun) => begun,
             Err(error) => {
-                self.abandon(state, port);
+                self.abandon(state, udp);
                 return Err(error);
             }
         };
         let remote = begun.1.remote();
-        let crossing = state.crossings.toward(remote, port.receive_buffer);
-        let cell = state.insert(self, port, begun, port.local, crossing);
-        let orphan = self.has_ended();
+        let scheduler = state.schedulers.toward(remote, udp.receive_buffer);
+        let conn = state.insert(self, udp, begun, udp.local, scheduler);
+        let conn = ConnectionRef::new(self, conn);
+        let orphan = self.context.has_ended();
         if orphan {
             // Nobody will take it out later.
-            state.remove(now, &cell, Farewell::Spent);
-            self.abandon(state, port);
-            cell.orphan();
+            state.remove(now, &conn, Farewell::Spent);
+            self.abandon(state, udp);
+            conn.orphan();
         } else {
             drop(state);
-            cell.with(|_, _| ());
+            conn.with(|_, _| ());
         }
-        Ok(Owner(cell))
+        Ok(OwnedConnection(conn))
     }
 
     /// Closes a port whose only connection could not begin.
-    fn abandon(&self, mut state: MutexGuard<'_, ShardState>, port: &Arc<Port>) {
-        if port.single {
-            state.ports.close(&self.registry, port.token);
+    fn abandon(&self, mut state: MutexGuard<'_, ShardState>, udp: &Arc<Udp>) {
+        if udp.single {
+            state.sockets.close(&self.context.registry, udp.token);
         }
     }
 
+    /// Flushes a connection, then any others that the loopback scheduler can now release.
+    ///
+    /// Starts no new batch after `quantum` bytes. In that case it returns true, and the connection
+    /// must be flushed again before the loop sleeps.
+    pub(crate) fn flush(
+        &self,
+        conn: &Arc<SharedConnection>,
+        state: MutexGuard<'_, ConnectionState>,
+        now: Time,
+        quantum: usize,
+    ) -> bool {
+        let outcome = conn.flush(state, now, quantum);
+        self.settle(conn, now, &outcome);
+        while let Some(next) = conn
+            .scheduler
+            .as_ref()
+            .and_then(|scheduler| scheduler.next())
+        {
+            let mut state = next.begin_quantum();
+            let now = state.now(now);
+            self.settle(&next, now, &next.flush(state, now, usize::MAX));
+        }
+        outcome.more
+    }
+
     /// Does what a drain found to be done outside the connection.
-    pub(crate) fn settle(self: &Arc<Self>, cell: &Arc<Cell>, now: Time, news: &News) {
-        let nothing = news.opened.is_none() && news.closed.is_none() && !news.is_held;
-        if nothing && news.stalled.is_none() {
+    fn settle(&self, conn: &Arc<SharedConnection>, now: Time, outcome: &FlushOutcome) {
+        let nothing = outcome.opened.is_none() && outcome.closed.is_none() && !outcome.is_held;
+        if nothing && outcome.stalled.is_none() {
             return;
         }
         let mut state = self.lock();
         let now = state.now(now);
-        if let Some(peer_cid) = news.opened {
-            state.endpoint.on_opened(cell.handle, peer_cid);
+        if let Some(peer_cid) = outcome.opened {
+            state.endpoint.on_opened(conn.handle, peer_cid);
         }
-        if let Some(since) = news.stalled {
-            state.endpoint.on_stalled(cell.handle, since);
+        if let Some(since) = outcome.stalled {
+            state.endpoint.on_stalled(conn.handle, since);
         }
-        if let Some(farewell) = news.closed {
-            self.timers().remove(cell.handle);
-            state.remove(now, cell, farewell);
-            if state.live == 0 && !state.owned && !cell.port.single {
+        if let Some(farewell) = outcome.closed {
+            self.context.timers().remove(conn.handle);
+            state.remove(now, conn, farewell);
+            if state.live == 0 && !state.owned && !conn.udp.single {
                 self.retire(&mut state);
             }
             if state.live == 0 && self.idle.any() {
                 self.idle.wake();
             }
         }
-        if news.is_held {
-            self.on_stall(&mut state, now, &cell.port);
+        if outcome.is_held {
+            self.on_stall(&mut state, now, &conn.udp);
         }
-        self.plan_chores(&state);
+        self.plan_housekeeping(&state);
     }
 
     /// Has the loop try again soon to send what a port holds. A full socket says when half of it is empty, which takes a slow device long;
     /// a packet of somebody else finds room much sooner.
-    pub(crate) fn on_stall(&self, state: &mut ShardState, now: Time, port: &Arc<Port>) {
-        if port.is_stalled() {
-            port.watch_writable(&self.registry);
+    pub(crate) fn on_stall(&self, state: &mut ShardState, now: Time, udp: &Arc<Udp>) {
+        if udp.is_stalled() {
+            udp.watch_writable(&self.context.registry);
         }
-        if !port.plan_retry(true) {
-            state.retries.push((now + RETRY, port.clone()));
+        if !udp.plan_retry(true) {
+            state.retries.push((now + RETRY, udp.clone()));
         }
     }
 
     /// Tells the timers when the shard itself must be looked at, and wakes the loop if it sleeps longer.
-    pub(crate) fn plan_chores(&self, state: &ShardState) {
-        let chores = [
+    pub(crate) fn plan_housekeeping(&self, state: &ShardState) {
+        let housekeeping = [
             state.endpoint.poll_timeout(),
-            state.ports.deadline(),
+            state.sockets.deadline(),
             state.retries.first().map(|(at, _)| *at),
         ];
-        let chores = chores.into_iter().flatten().min();
-        let hurry = self.timers().set_chores(chores);
+        let housekeeping = housekeeping.into_iter().flatten().min();
+        let hurry = self.context.timers().set_housekeeping(housekeeping);
         if hurry {
-            self.mailbox.wake();
+            self.context.mailbox.wake();
         }
     }
 
     /// Does the chores that are due; the sockets that hold what was not taken.
-    pub(crate) fn do_chores(&self, now: Time) -> Vec<Arc<Port>> {
+    pub(crate) fn run_housekeeping(&self, now: Time) -> Vec<Arc<Udp>> {
         let mut state = self.lock();
         let now = state.now(now);
         if state.endpoint.poll_timeout().is_some_and(|at| at <= now) {
             state.endpoint.handle_timeout(now);
         }
         let may_connect = state.owned;
-        state.ports.expire(now, &self.registry, may_connect);
+        state
+            .sockets
+            .expire(now, &self.context.registry, may_connect);
         let due = state.retries.partition_point(|(at, _)| *at <= now);
-        let retries: Vec<_> = state.retries.drain(..due).map(|(_, port)| port).collect();
-        for port in &retries {
-            port.plan_retry(false);
+        let retries: Vec<_> = state.retries.drain(..due).map(|(_, udp)| udp).collect();
+        for udp in &retries {
+            udp.plan_retry(false);
         }
-        self.plan_chores(&state);
+        self.plan_housekeeping(&state);
         retries
     }
 
@@ -270,9 +294,9 @@ impl Shard {
     pub(crate) fn disown(&self) {
         let mut state = self.lock();
         state.owned = false;
-        state.ports.close_spares(&self.registry);
+        state.sockets.close_spares(&self.context.registry);
         drop(state);
-        self.mailbox.send(Command::Review);
+        self.context.mailbox.send(Command::Review);
     }
 
     /// Closes the sockets at once if nobody needs them, and none of their last peers an answer: whoever binds their address next
@@ -280,10 +304,10 @@ impl Shard {
     pub(crate) fn close_unused(&self) {
         let mut state = self.lock();
         let now = state.now(clock::now());
-        let is_unused = state.live == 0 && self.siblings().is_none() && state.quiet_at <= now;
+        let is_unused = state.live == 0 && self.group().is_none() && state.quiet_at <= now;
         // What was said last, a reset perhaps, may wait for a full socket.
-        if is_unused && !state.ports.hold_any() {
-            state.ports.close_all(&self.registry);
+        if is_unused && !state.sockets.hold_any() {
+            state.sockets.close_all(&self.context.registry);
         }
     }
 
@@ -294,38 +318,38 @@ impl Shard {
             return false;
         }
         self.retire(&mut state);
-        self.plan_chores(&state);
-        state.ports.is_empty()
+        self.plan_housekeeping(&state);
+        state.sockets.is_empty()
     }
 
     /// Closes the sockets of a shard that has nothing left to serve: those of an address together.
     fn retire(&self, state: &mut ShardState) {
-        let at = match self.siblings() {
-            Some(siblings) => siblings.leave(state.quiet_at),
+        let at = match self.group() {
+            Some(group) => group.leave(state.quiet_at),
             None => Some(state.quiet_at),
         };
         if let Some(at) = at {
-            state.ports.retire_all(at);
+            state.sockets.retire_all(at);
         }
     }
 
     /// The loop has ended. Every connection that is left ends with it, and every waiter is told.
     pub(crate) fn end(&self) {
-        self.ended.store(true, Ordering::Release);
-        // The turns hold the shard, and the shard the turns: this parts them.
-        drop(self.baton.end());
+        self.context.end();
+        drop(self.driver_lock.end());
         let mut state = self.lock();
-        let cells: Vec<Arc<Cell>> = state.cells.drain(..).flatten().collect();
+        let connections: Vec<Arc<SharedConnection>> =
+            state.connections.drain(..).flatten().collect();
         state.live = 0;
-        state.ports.close_all(&self.registry);
-        if let Some(siblings) = self.siblings() {
-            siblings.leave(state.quiet_at);
+        state.sockets.close_all(&self.context.registry);
+        if let Some(group) = self.group() {
+            group.leave(state.quiet_at);
         }
         let backlog = state.backlog.take();
         self.idle.wake();
         drop(state);
-        for cell in &cells {
-            cell.orphan();
+        for conn in &connections {
+            conn.orphan();
         }
         if let Some(backlog) = backlog {
             backlog.end();
@@ -333,8 +357,13 @@ impl Shard {
     }
 
     /// The connections that are not over.
-    pub(crate) fn cells(&self) -> Vec<Arc<Cell>> {
-        self.lock().cells.iter().flatten().cloned().collect()
+    pub(crate) fn connections(self: &Arc<Self>) -> Vec<ConnectionRef> {
+        self.lock()
+            .connections
+            .iter()
+            .flatten()
+            .map(|conn| ConnectionRef::new(self, conn.clone()))
+            .collect()
     }
 
     /// Waits until no connection is left; false if `deadline` comes first.
@@ -353,7 +382,7 @@ impl Shard {
     /// Lets strangers open connections; false if there is a listener already.
     pub(crate) fn listen(&self, backlog: &Arc<Backlog>) -> bool {
         let mut state = self.lock();
-        if state.backlog.is_some() || self.has_ended() {
+        if state.backlog.is_some() || self.context.has_ended() {
             return false;
         }
         state.backlog = Some(backlog.clone());
@@ -378,12 +407,12 @@ impl Shard {
     }
 
     /// The process ends: its listener lets nobody in any more, and its streams end, whoever still holds them.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn leave(self: &Arc<Self>) {
         let backlog = self.lock().backlog.clone();
         if let Some(backlog) = backlog {
             self.unlisten(&backlog);
         }
-        self.cells().iter().for_each(|cell| cell.release());
+        self.connections().iter().for_each(|conn| conn.release());
     }
 
     /// There is room in the backlog again.
@@ -405,52 +434,58 @@ impl ShardState {
     }
 
     /// The connection with this handle, if it is not over.
-    pub(crate) fn cell(&self, handle: Handle) -> Option<&Arc<Cell>> {
-        let cell = self.cells.get(slot_index(handle))?.as_ref();
-        cell.filter(|cell| cell.handle == handle)
+    pub(crate) fn conn(&self, handle: Handle) -> Option<&Arc<SharedConnection>> {
+        let conn = self.connections.get(slot_index(handle))?.as_ref();
+        conn.filter(|conn| conn.handle == handle)
     }
 
     /// The socket whose events have this token.
-    pub(crate) fn port(&self, token: Token) -> Option<&Arc<Port>> {
-        self.ports.get(token)
+    pub(crate) fn udp(&self, token: Token) -> Option<&Arc<Udp>> {
+        self.sockets.get(token)
     }
 
     /// Puts a new connection on the table.
     pub(crate) fn insert(
         &mut self,
         shard: &Arc<Shard>,
-        port: &Arc<Port>,
+        udp: &Arc<Udp>,
         (handle, mut connection): (Handle, Connection),
         local: SocketAddr,
-        crossing: Option<Arc<Crossing>>,
-    ) -> Arc<Cell> {
-        connection.set_socket_buffer(port.receive_buffer);
-        let mut cell = Cell::new(shard.clone(), port.clone(), handle, connection, local);
-        cell.crossing = crossing;
-        let cell = Arc::new(cell);
+        scheduler: Option<Arc<LoopbackScheduler<SharedConnection>>>,
+    ) -> Arc<SharedConnection> {
+        connection.set_socket_buffer(udp.receive_buffer);
+        let mut conn = SharedConnection::new(
+            shard.context.clone(),
+            udp.clone(),
+            handle,
+            connection,
+            local,
+        );
+        conn.scheduler = scheduler;
+        let conn = Arc::new(conn);
         let index = slot_index(handle);
-        if index >= self.cells.len() {
-            self.cells.resize(index + 1, None);
+        if index >= self.connections.len() {
+            self.connections.resize(index + 1, None);
         }
-        self.cells[index] = Some(cell.clone());
+        self.connections[index] = Some(conn.clone());
         self.live += 1;
-        cell
+        conn
     }
 
-    fn remove(&mut self, now: Time, cell: &Arc<Cell>, farewell: Farewell) {
-        if self.cell(cell.handle).is_none() {
+    fn remove(&mut self, now: Time, conn: &SharedConnection, farewell: Farewell) {
+        if self.conn(conn.handle).is_none() {
             return;
         }
-        self.cells[slot_index(cell.handle)] = None;
+        self.connections[slot_index(conn.handle)] = None;
         self.live -= 1;
-        self.endpoint.remove(now, cell.handle, farewell);
+        self.endpoint.remove(now, conn.handle, farewell);
         let quiet_at = match farewell {
             Farewell::TimeWait(last) => now + last.three_pto,
             Farewell::Spent => now,
         };
         self.quiet_at = self.quiet_at.max(quiet_at);
-        if cell.port.single {
-            self.ports.retire(now, &cell.port, quiet_at);
+        if conn.udp.single {
+            self.sockets.retire(now, &conn.udp, quiet_at);
         }
     }
 }

@@ -1,6 +1,19 @@
 //! What the runtime stands on: the system's locks, threads and events. In the model (`tests/model`) they are those
 //! of a world in which a test chooses who goes on at each step, and the same runtime is compiled over them.
 
+pub(crate) mod clock;
+#[cfg(model)]
+#[path = "../../../tests/model/src/model.rs"]
+pub mod model;
+#[cfg(not(model))]
+mod slabs;
+pub(super) mod socket;
+#[cfg_attr(any(not(target_os = "linux"), model), path = "sys/no_timer_fd.rs")]
+pub(super) mod timer_fd;
+
+use std::io;
+use std::sync::PoisonError;
+
 #[cfg(not(model))]
 pub(super) use std::{
     sync::{
@@ -14,7 +27,7 @@ pub(super) use std::{
 pub(super) use mio::{Events, Interest, Poll, Registry, Token, Waker};
 
 #[cfg(model)]
-pub(super) use super::model::{
+pub(super) use model::{
     AtomicBool, AtomicU64, AtomicUsize, Builder, Condvar, Events, Interest, Mutex, MutexGuard,
     Poll, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard, ThreadId, Token, Waker, current_id,
 };
@@ -31,4 +44,23 @@ pub(super) fn current_id() -> ThreadId {
         static ID: ThreadId = std::thread::current().id();
     }
     ID.with(|id| *id)
+}
+
+/// Locks a mutex. Poison is passed over: a panic of one thread must not become one of another, and a
+/// loop that panicked is told to all waiters by its end.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// What an endpoint draws all its random numbers from.
+#[cfg(not(model))]
+pub(super) fn seed() -> io::Result<[u8; 32]> {
+    let mut seed = [0; 32];
+    getrandom::fill(&mut seed).map_err(io::Error::other)?;
+    Ok(seed)
+}
+
+#[cfg(model)]
+pub(super) fn seed() -> io::Result<[u8; 32]> {
+    Ok(model::seed())
 }

@@ -1,30 +1,19 @@
 //! The thread that takes the turns of one shard, unless a thread of the application does.
 
+pub(super) mod shards;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use aqueduct_proto::endpoint::Endpoint;
-
-use super::mailbox::Mailbox;
-use super::platform::{Builder, Poll, Waker};
-use super::shard::{Shard, WAKER};
-use super::turn::{Flow, Patience, Turns};
-
-/// A shard with everything but somebody who serves it.
-pub(crate) fn prepare(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
-    let poll = Poll::new()?;
-    let waker = Waker::new(poll.registry(), WAKER)?;
-    let registry = poll.registry().try_clone()?;
-    let shard = Arc::new(Shard::new(endpoint, registry, Mailbox::new(waker)));
-    shard.baton.begin(Turns::new(shard.clone(), poll)?);
-    Ok(shard)
-}
+use super::event_loop::{EventLoop, Flow, WaitOptions};
+use super::shard::Shard;
+use super::sys::Builder;
 
 /// Has a thread serve the shard from here on, `aqueduct-0`, `aqueduct-1` and so on, if none does.
 pub(crate) fn serve(shard: &Arc<Shard>) -> io::Result<()> {
     static NUMBER: AtomicUsize = AtomicUsize::new(0);
-    shard.baton.begin_background(|| {
+    shard.driver_lock.begin_background(|| {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let served = shard.clone();
         let thread = Builder::new().name(format!("aqueduct-{number}"));
@@ -68,9 +57,9 @@ fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
 fn run(shard: Arc<Shard>) {
     // Its drop tells every stream, also when a panic unwinds past it.
     let _ending = Ending(shard.clone());
-    while let Some(mut turns) = shard.baton.take_for_background() {
-        while !shard.baton.is_asked() {
-            match turns.turn(&mut Patience::default()) {
+    while let Some(mut loop_state) = shard.driver_lock.take_for_background() {
+        while !shard.driver_lock.is_asked() {
+            match EventLoop::new(&shard, &mut loop_state).iterate(&mut WaitOptions::default()) {
                 Ok(Flow::Continue) => {}
                 Ok(Flow::Stop) => return,
                 Err(error) => {
@@ -79,7 +68,7 @@ fn run(shard: Arc<Shard>) {
                 }
             }
         }
-        shard.baton.give_back(turns);
+        shard.driver_lock.give_back(loop_state);
     }
 }
 

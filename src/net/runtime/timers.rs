@@ -1,16 +1,19 @@
 //! When the loop of a shard has to look next, and whether it knows.
 
+mod deadlines;
+
+use self::deadlines::Deadlines;
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
 
-use super::deadlines::Deadlines;
+pub(super) use deadlines::slot_index;
 
 /// The deadlines, and until when the loop sleeps.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
     deadlines: Deadlines,
     /// When the shard itself has something to do.
-    chores: Option<Time>,
+    housekeeping: Option<Time>,
     /// Until when the loop sleeps; `Time::ZERO`: it is awake.
     asleep_until: Time,
 }
@@ -23,8 +26,8 @@ impl Timers {
     }
 
     /// Sets the shard's own deadline; true if the loop must be woken to know.
-    pub(super) fn set_chores(&mut self, at: Option<Time>) -> bool {
-        self.chores = at;
+    pub(super) fn set_housekeeping(&mut self, at: Option<Time>) -> bool {
+        self.housekeeping = at;
         at.is_some_and(|at| self.hurry(at))
     }
 
@@ -40,7 +43,7 @@ impl Timers {
 
     /// Says until when the loop will sleep now (`None`: until it is woken).
     pub(crate) fn sleep(&mut self) -> Option<Time> {
-        let next = [self.deadlines.earliest(), self.chores]
+        let next = [self.deadlines.earliest(), self.housekeeping]
             .into_iter()
             .flatten()
             .min();
@@ -54,8 +57,8 @@ impl Timers {
     }
 
     /// Whether the shard's own chores are due.
-    pub(crate) fn are_chores_due(&self, now: Time) -> bool {
-        self.chores.is_some_and(|at| at <= now)
+    pub(crate) fn is_housekeeping_due(&self, now: Time) -> bool {
+        self.housekeeping.is_some_and(|at| at <= now)
     }
 
     /// Whether `at` is before the loop wakes; asked once, as the loop is woken then.

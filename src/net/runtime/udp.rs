@@ -2,11 +2,13 @@
 //!
 //! Any thread may send. While the socket is full it is *stalled*: what was built stays here in order, no
 //! more is built, and the loop sends it when the socket says that it has room. A queue below it that is full,
-//! of a slow device, say, concerns only those who send by that way: they wait ([`jams`]), and the others go on.
+//! of a slow device, say, concerns only those who send by that way: they wait ([`retry_queue`]), and the others go on.
 
+pub(super) mod batches;
 mod gather;
-mod jams;
 mod offload;
+pub(super) mod pool;
+mod retry_queue;
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,21 +20,19 @@ use std::time::Duration;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Transmit};
 
-use self::jams::Jams;
-use super::cell::Cell;
-use super::lock;
-use super::platform::{
+use self::retry_queue::RetryQueue;
+use super::sys::socket::{IcmpReport, Receiver, RecvBatch, SendFailure, Socket, SocketOptions};
+use super::sys::{
     AtomicBool, AtomicU64, Interest, Mutex, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard,
-    Token,
+    Token, lock,
 };
-use super::socket::{IcmpReport, Receiver, SendFailure, Socket, SocketOptions, Train};
 
 /// Time between two tries to open another socket in the place of one whose address has gone.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 
 /// A UDP socket of a shard.
 #[derive(Debug)]
-pub(crate) struct Port {
+pub(crate) struct UdpIo<W> {
     pub(crate) token: Token,
     pub(crate) local: SocketAddr,
     /// Bytes of the socket's receive buffer, as the system counts them; 0 if it does not say.
@@ -48,8 +48,8 @@ pub(crate) struct Port {
     /// `None` once it is closed.
     socket: RwLock<Option<Socket>>,
     stalled: AtomicBool,
-    backlog: Mutex<Backlog>,
-    jams: Jams,
+    send_queue: Mutex<SendQueue<W>>,
+    retry_queue: RetryQueue<W>,
     /// Whether `without_offload` has any entry: spares its lock on the hot path.
     has_pauses: AtomicBool,
     without_offload: Mutex<VecDeque<(IpAddr, Time)>>,
@@ -62,13 +62,23 @@ pub(crate) struct Port {
 }
 
 /// What waits for a full socket.
-#[derive(Debug, Default)]
-struct Backlog {
+#[derive(Debug)]
+struct SendQueue<W> {
     unsent: VecDeque<Unsent>,
     /// Those who found it full.
-    starved: Vec<Arc<Cell>>,
+    starved: Vec<Arc<W>>,
     /// Those who had their turn, and filled it: they go on after the others, or somebody who always has more would leave them nothing.
-    sated: Vec<Arc<Cell>>,
+    sated: Vec<Arc<W>>,
+}
+
+impl<W> Default for SendQueue<W> {
+    fn default() -> Self {
+        SendQueue {
+            unsent: VecDeque::default(),
+            starved: Vec::default(),
+            sated: Vec::default(),
+        }
+    }
 }
 
 /// Datagrams that were built, and counted as sent, before they turned out to find no room.
@@ -86,8 +96,8 @@ pub(crate) enum Sent {
     All,
     /// The socket did not take all of it: the port keeps the rest.
     Stalled,
-    /// A queue below the socket did not take this: [`Port::hold`] it, or it is lost.
-    Jammed(Unsent),
+    /// A queue below the socket did not take this: [`UdpIo::hold`] it, or it is lost.
+    Congested(Unsent),
     /// The interface takes no datagrams of this size; `before` of them had left.
     TooLarge { before: usize },
     /// This host has no way to the peer, or no longer the socket's address; `before` of them had left. The
@@ -111,7 +121,7 @@ enum Hindrance {
     Away,
 }
 
-impl Port {
+impl<W> UdpIo<W> {
     /// Opens a socket and has its events go to `token`.
     pub(crate) fn open(
         registry: &Registry,
@@ -121,7 +131,7 @@ impl Port {
         let mut socket = Socket::open(options)?;
         let local = socket.local_addr()?;
         registry.register(&mut socket, token, Interest::READABLE)?;
-        Ok(Port {
+        Ok(UdpIo {
             token,
             local,
             receive_buffer: socket.receive_buffer(),
@@ -131,8 +141,8 @@ impl Port {
             reopened_at: Mutex::default(),
             socket: RwLock::new(Some(socket)),
             stalled: AtomicBool::new(false),
-            backlog: Mutex::default(),
-            jams: Jams::default(),
+            send_queue: Mutex::default(),
+            retry_queue: RetryQueue::default(),
             has_pauses: AtomicBool::new(false),
             without_offload: Mutex::default(),
             drops: AtomicU64::new(0),
@@ -158,12 +168,12 @@ impl Port {
             return;
         };
         // Those that wait for it hold it themselves.
-        let mut backlog = lock(&self.backlog);
-        let unsent = std::mem::take(&mut *backlog);
+        let mut send_queue = lock(&self.send_queue);
+        let unsent = std::mem::take(&mut *send_queue);
         self.stalled.store(false, Ordering::Release);
-        drop(backlog);
+        drop(send_queue);
         drop(unsent);
-        self.jams.clear();
+        self.retry_queue.clear();
         // Linux forgets a socket with its last descriptor.
         if cfg!(all(target_os = "linux", not(model))) {
             return;
@@ -257,14 +267,14 @@ impl Port {
         match stuck.why {
             Hindrance::TooLarge => Sent::TooLarge { before },
             Hindrance::Away => Sent::Away { before },
-            Hindrance::Congested => Sent::Jammed(rest()),
+            Hindrance::Congested => Sent::Congested(rest()),
             Hindrance::Full => {
-                let mut backlog = lock(&self.backlog);
+                let mut send_queue = lock(&self.send_queue);
                 if self.read_socket().is_none() {
                     // It was closed meanwhile, and nobody will try again.
                     return Sent::All;
                 }
-                backlog.unsent.push_back(rest());
+                send_queue.unsent.push_back(rest());
                 self.stalled.store(true, Ordering::Release);
                 Sent::Stalled
             }
@@ -286,34 +296,34 @@ impl Port {
 
     /// Whether anything waits here that a connection has sent.
     pub(crate) fn holds_any(&self) -> bool {
-        self.is_stalled() || self.is_jammed()
+        self.is_stalled() || self.is_congested()
     }
 
-    /// Has `cell` drained once the socket has room, after those who found it full if this one has filled it; false if
+    /// Has `waiter` drained once the socket has room, after those who found it full if this one has filled it; false if
     /// it has room already.
-    pub(crate) fn park(&self, cell: &Arc<Cell>, has_filled: bool) -> bool {
-        let mut backlog = lock(&self.backlog);
+    pub(crate) fn park(&self, waiter: &Arc<W>, has_filled: bool) -> bool {
+        let mut send_queue = lock(&self.send_queue);
         let stalled = self.is_stalled();
         if stalled {
             let row = match has_filled {
-                true => &mut backlog.sated,
-                false => &mut backlog.starved,
+                true => &mut send_queue.sated,
+                false => &mut send_queue.starved,
             };
-            row.push(cell.clone());
+            row.push(waiter.clone());
         }
         stalled
     }
 
     /// Sends what was kept. Once all of it has left: the connections that want to go on, in this order.
-    pub(crate) fn flush(&self, now: Time) -> Option<Vec<Arc<Cell>>> {
-        let mut backlog = lock(&self.backlog);
-        while let Some(mut unsent) = backlog.unsent.pop_front() {
+    pub(crate) fn flush(&self, now: Time) -> Option<Vec<Arc<W>>> {
+        let mut send_queue = lock(&self.send_queue);
+        while let Some(mut unsent) = send_queue.unsent.pop_front() {
             let sent = self.try_send(now, &unsent.to, &unsent.bytes, unsent.segment);
             let Err(stuck) = sent else { continue };
             unsent.bytes.drain(..stuck.at);
             match stuck.why {
                 Hindrance::Full => {
-                    backlog.unsent.push_front(unsent);
+                    send_queue.unsent.push_front(unsent);
                     return None;
                 }
                 Hindrance::Congested => self.hold(unsent, None),
@@ -321,27 +331,27 @@ impl Port {
                 Hindrance::TooLarge | Hindrance::Away => {}
             }
         }
-        let mut waiting = std::mem::take(&mut backlog.starved);
-        waiting.append(&mut backlog.sated);
+        let mut waiting = std::mem::take(&mut send_queue.starved);
+        waiting.append(&mut send_queue.sated);
         if !waiting.is_empty() {
             // They may have their last words to say.
-            self.jams.linger();
+            self.retry_queue.linger();
         }
         self.stalled.store(false, Ordering::Release);
         Some(waiting)
     }
 
     /// The socket is full again before these have had their turn: they wait on, before all others.
-    pub(crate) fn park_again(&self, mut waiting: Vec<Arc<Cell>>) {
-        let mut backlog = lock(&self.backlog);
-        waiting.append(&mut backlog.starved);
-        backlog.starved = waiting;
+    pub(crate) fn park_again(&self, mut waiting: Vec<Arc<W>>) {
+        let mut send_queue = lock(&self.send_queue);
+        waiting.append(&mut send_queue.starved);
+        send_queue.starved = waiting;
     }
 
     /// Asks for an event when the socket has room, while it is full. Whether it is full is looked up under
     /// the lock that guards it, so that of two threads that come here the last one is right.
     pub(crate) fn watch_writable(&self, registry: &Registry) {
-        let _backlog = lock(&self.backlog);
+        let _send_queue = lock(&self.send_queue);
         let interest = self.interest();
         let mut socket = self.write_socket();
         let Some(socket) = socket.as_mut() else {
@@ -362,12 +372,12 @@ impl Port {
     }
 
     /// Receives one train of datagrams; `WouldBlock` when there is none.
-    pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<Train> {
-        let train = self.with_socket(|socket| socket.receive(into))?;
-        if let Some(drops) = train.drops {
+    pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
+        let batch = self.with_socket(|socket| socket.receive(into))?;
+        if let Some(drops) = batch.drops {
             self.drops.store(drops.into(), Ordering::Relaxed);
         }
-        Ok(train)
+        Ok(batch)
     }
 
     /// Takes one ICMP error off the socket's queue.

@@ -4,17 +4,20 @@
 //! that also guards what they wait for.
 //!
 //! Where a thousand threads sleep, a wake-up walks past scores of them in the kernel's table, and to its end unless it asks for one
-//! thread and finds it. So a [`Call`] is for those alone who were not called yet, and for one where there is one.
+//! thread and finds it. So a [`Wakeup`] is for those alone who were not called yet, and for one where there is one.
+
+#[cfg(feature = "_tasks")]
+pub(super) mod tasks;
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use super::clock;
-use super::platform::{AtomicBool, AtomicUsize, Condvar, MutexGuard};
 #[cfg(feature = "_tasks")]
-use super::tasks::Tasks;
+use self::tasks::Tasks;
+use super::sys::{AtomicBool, AtomicUsize, Condvar, MutexGuard, clock};
 
 /// Threads and tasks that wait for one kind of event.
 #[derive(Debug, Default)]
@@ -104,8 +107,8 @@ impl Waiters {
     }
 
     /// Calls the threads that wait, and no task. Under the mutex.
-    pub(crate) fn call_threads(&self) -> Call<'_> {
-        Call {
+    pub(crate) fn call_threads(&self) -> Wakeup<'_> {
+        Wakeup {
             threads: self.take_uncalled(),
             #[cfg(feature = "_tasks")]
             tasks: None,
@@ -113,8 +116,8 @@ impl Waiters {
     }
 
     /// Calls everybody who waits. Under the mutex.
-    pub(crate) fn call(&self) -> Call<'_> {
-        Call {
+    pub(crate) fn call(&self) -> Wakeup<'_> {
+        Wakeup {
             threads: self.take_uncalled(),
             #[cfg(feature = "_tasks")]
             tasks: Some(&self.tasks),
@@ -140,13 +143,13 @@ impl Waiters {
 /// Who is to be woken once the mutex is let go: they need it at once.
 #[must_use]
 #[derive(Debug)]
-pub(crate) struct Call<'w> {
+pub(crate) struct Wakeup<'w> {
     threads: Option<&'w Waiters>,
     #[cfg(feature = "_tasks")]
     tasks: Option<&'w Tasks>,
 }
 
-impl Call<'_> {
+impl Wakeup<'_> {
     /// Wakes the tasks, and by its drop the threads.
     pub(crate) fn wake(self) {
         #[cfg(feature = "_tasks")]
@@ -156,13 +159,32 @@ impl Call<'_> {
     }
 }
 
-impl Drop for Call<'_> {
+impl Drop for Wakeup<'_> {
     /// Also if a waker has panicked: nobody calls these threads again.
     fn drop(&mut self) {
         if let Some(threads) = self.threads {
             threads.notify();
         }
     }
+}
+
+/// How long an operation may wait.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Limit {
+    Now,
+    After(Duration),
+    Never,
+}
+
+/// Why an operation did not end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Blocked {
+    /// The stream is not to block.
+    Nonblocking,
+    /// The time is over.
+    TimedOut,
+    /// The thread that serves the socket has ended.
+    LoopEnded,
 }
 
 #[cfg(test)]

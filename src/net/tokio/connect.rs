@@ -9,47 +9,45 @@ use aqueduct_proto::config::Config;
 use aqueduct_proto::time::Time;
 use tokio::net::ToSocketAddrs;
 
-use super::Stream;
 use crate::Stream as Blocking;
-use crate::connect::no_address;
+use crate::connect::{is_opened, no_address};
 use crate::error::{failed, of_blocked};
 use crate::race::{Race, Step};
-use crate::runtime::driver::Nap;
-use crate::runtime::{self, Owner, Seat, Side};
-use crate::stream::is_opened;
+use crate::runtime::tokio::Sleep;
+use crate::runtime::{self, OwnedConnection, Side, WakerSlot};
 
 /// A connection that is not open yet, and where the task waits for it.
 struct Attempt {
-    owner: Option<Owner>,
-    seat: Seat,
+    owner: Option<OwnedConnection>,
+    slot: WakerSlot,
 }
 
 impl Attempt {
-    fn new(owner: Owner) -> Self {
+    fn new(owner: OwnedConnection) -> Self {
         Attempt {
             owner: Some(owner),
-            seat: Seat::default(),
+            slot: WakerSlot::default(),
         }
     }
 
     fn poll(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(Owner(cell)) = &self.owner else {
+        let Some(OwnedConnection(conn)) = &self.owner else {
             return Poll::Pending;
         };
-        let opened = cell.poll_on(&[(Side::Write, &self.seat)], cx, is_opened);
+        let opened = conn.poll_on(&[(Side::Write, &self.slot)], cx, is_opened);
         opened.map(|opened| match opened {
-            Ok(opened) => opened.map_err(|reason| failed(cell.peer, reason)),
-            Err(blocked) => Err(of_blocked(cell.peer, blocked)),
+            Ok(opened) => opened.map_err(|reason| failed(conn.peer, reason)),
+            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
         })
     }
 
     fn leave(&self) {
-        if let Some(Owner(cell)) = &self.owner {
-            cell.leave(Side::Write, &self.seat);
+        if let Some(OwnedConnection(conn)) = &self.owner {
+            conn.leave(Side::Write, &self.slot);
         }
     }
 
-    fn into_owner(mut self) -> Option<Owner> {
+    fn into_owner(mut self) -> Option<OwnedConnection> {
         self.leave();
         self.owner.take()
     }
@@ -66,12 +64,12 @@ struct Runners<B> {
     race: Race,
     begin: B,
     attempts: Vec<Attempt>,
-    nap: Nap,
+    sleep: Sleep,
     last: Option<io::Error>,
 }
 
-impl<B: Fn(SocketAddr) -> io::Result<Owner>> Runners<B> {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Owner>> {
+impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Runners<B> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<OwnedConnection>> {
         loop {
             match self.race.step(runtime::now()) {
                 Step::Begin(addr) => match (self.begin)(addr) {
@@ -102,7 +100,7 @@ impl<B: Fn(SocketAddr) -> io::Result<Owner>> Runners<B> {
     /// Whether it is time for the next address. Without a descriptor for a timer nobody wakes the task then, but what has
     /// begun does.
     fn is_due(&mut self, until: Time, cx: &mut Context<'_>) -> bool {
-        matches!(self.nap.poll(until, cx), Poll::Ready(Ok(())))
+        matches!(self.sleep.poll(until, cx), Poll::Ready(Ok(())))
     }
 
     /// Takes the first attempt out that is open or has failed.
@@ -125,15 +123,15 @@ impl<B: Fn(SocketAddr) -> io::Result<Owner>> Runners<B> {
 pub(super) async fn open_first<A: ToSocketAddrs>(
     addr: A,
     config: &Config,
-    begin: impl Fn(SocketAddr) -> io::Result<Owner>,
-) -> io::Result<Stream> {
+    begin: impl Fn(SocketAddr) -> io::Result<OwnedConnection>,
+) -> io::Result<Blocking> {
     let mut runners = Runners {
         race: Race::new(tokio::net::lookup_host(addr).await?),
         begin,
         attempts: Vec::new(),
-        nap: Nap::default(),
+        sleep: Sleep::default(),
         last: None,
     };
     let owner = poll_fn(|cx| runners.poll(cx)).await?;
-    Ok(Stream::new(Blocking::from_owner(owner, config), false))
+    Ok(Blocking::from_owner(owner, config))
 }

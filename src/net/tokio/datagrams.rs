@@ -50,17 +50,17 @@ impl Stream {
     /// # Cancel safety
     /// No datagram is taken.
     pub async fn recv_datagram(&self, buf: &mut [u8]) -> io::Result<usize> {
-        let cell = self.cell();
-        let received = cell
+        let conn = self.conn();
+        let received = conn
             .wait_on([Side::Read], |state| {
-                match state.connection.recv_datagram() {
+                match state.connection().recv_datagram() {
                     Err(DatagramError::Blocked) => None,
                     outcome => Some(outcome),
                 }
             })
             .await;
         let data = received
-            .map_err(|blocked| of_blocked(cell.peer, blocked))?
+            .map_err(|blocked| of_blocked(conn.peer, blocked))?
             .map_err(|error| self.blocking().datagram_error(error))?;
         Ok(copy(&data, buf))
     }
@@ -71,13 +71,13 @@ impl Stream {
     /// `WouldBlock` if none has arrived; `NotConnected` when no more can come.
     pub fn try_recv_datagram(&self, buf: &mut [u8]) -> io::Result<usize> {
         let received = self
-            .cell()
-            .try_on(|state| match state.connection.recv_datagram() {
+            .conn()
+            .try_on(|state| match state.connection().recv_datagram() {
                 Err(DatagramError::Blocked) => None,
                 outcome => Some(outcome),
             });
         let data = received
-            .map_err(|blocked| of_blocked(self.cell().peer, blocked))?
+            .map_err(|blocked| of_blocked(self.conn().peer, blocked))?
             .map_err(|error| self.blocking().datagram_error(error))?;
         Ok(copy(&data, buf))
     }

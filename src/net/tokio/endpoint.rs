@@ -9,7 +9,7 @@ use tokio::net::ToSocketAddrs;
 
 use super::connect::open_first;
 use super::{Listener, Stream};
-use crate::runtime::driver;
+use crate::runtime;
 use crate::{Endpoint as Blocking, EndpointBuilder};
 
 /// A UDP socket that carries many connections: [`crate::Endpoint`] for tasks.
@@ -66,7 +66,7 @@ impl Endpoint {
         builder: EndpointBuilder,
     ) -> io::Result<Endpoint> {
         let addrs: Vec<SocketAddr> = tokio::net::lookup_host(addr).await?.collect();
-        let inner = builder.bind_served(&addrs[..], driver::start)?;
+        let inner = builder.bind_served(&addrs[..], runtime::tokio::start)?;
         Ok(Endpoint { inner })
     }
 
@@ -83,7 +83,8 @@ impl Endpoint {
     /// # Cancel safety
     /// As [`Stream::connect`].
     pub async fn connect<A: ToSocketAddrs>(&self, addr: A) -> io::Result<Stream> {
-        open_first(addr, self.inner.config(), |addr| self.inner.begin(addr)).await
+        let inner = open_first(addr, self.inner.config(), |addr| self.inner.begin(addr)).await?;
+        Ok(Stream::new(inner, false))
     }
 
     /// Lets others open connections.

@@ -10,9 +10,9 @@ use aqueduct_proto::config::Config;
 use tokio::net::ToSocketAddrs;
 use tokio::task::coop;
 
-use super::{Endpoint, Stream};
-use crate::runtime::{self, Seat};
-use crate::{EndpointBuilder, Listener as Blocking};
+use super::Stream;
+use crate::Listener as Blocking;
+use crate::runtime::{self, WakerSlot};
 
 /// A socket that takes connections: what `tokio::net::TcpListener` is over IP. All its streams share one UDP
 /// socket.
@@ -36,7 +36,7 @@ use crate::{EndpointBuilder, Listener as Blocking};
 pub struct Listener {
     inner: Blocking,
     /// Where the task of `poll_accept` waits.
-    seat: Seat,
+    slot: WakerSlot,
 }
 
 impl Listener {
@@ -65,8 +65,12 @@ impl Listener {
     /// # Cancel safety
     /// As [`Listener::bind`].
     pub async fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
-        let builder = EndpointBuilder::new().config(config.clone());
-        Endpoint::bind_with(addr, builder).await?.listen()
+        let addrs: Vec<SocketAddr> = tokio::net::lookup_host(addr).await?.collect();
+        Listener::from_std(Blocking::bind_served(
+            &addrs[..],
+            config,
+            runtime::tokio::start,
+        )?)
     }
 
     /// A listener for tasks out of one for threads. Who serves it does not change, nor does any other handle to
@@ -77,7 +81,7 @@ impl Listener {
     pub fn from_std(listener: Blocking) -> io::Result<Listener> {
         Ok(Listener {
             inner: listener,
-            seat: Seat::default(),
+            slot: WakerSlot::default(),
         })
     }
 
@@ -100,11 +104,11 @@ impl Listener {
     /// # Cancel safety
     /// No connection is lost: the next accept takes it.
     pub async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
-        let visit = Visit {
+        let registration = Registration {
             listener: self,
-            seat: Seat::default(),
+            slot: WakerSlot::default(),
         };
-        poll_fn(|cx| self.poll_accept_from(&visit.seat, cx)).await
+        poll_fn(|cx| self.poll_accept_from(&registration.slot, cx)).await
     }
 
     /// Polls for a connection. The latest task is woken.
@@ -112,16 +116,16 @@ impl Listener {
     /// # Errors
     /// As [`Listener::accept`].
     pub fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(Stream, SocketAddr)>> {
-        self.poll_accept_from(&self.seat, cx)
+        self.poll_accept_from(&self.slot, cx)
     }
 
     fn poll_accept_from(
         &self,
-        seat: &Seat,
+        slot: &WakerSlot,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<(Stream, SocketAddr)>> {
         let turn = ready!(coop::poll_proceed(cx));
-        let accepted = ready!(self.inner.poll_accept(seat, cx));
+        let accepted = ready!(self.inner.poll_accept(slot, cx));
         turn.made_progress();
         Poll::Ready(accepted.map(|(stream, peer)| (Stream::new(stream, true), peer)))
     }
@@ -152,14 +156,14 @@ impl Listener {
 }
 
 /// The seat of one future.
-struct Visit<'l> {
+struct Registration<'l> {
     listener: &'l Listener,
-    seat: Seat,
+    slot: WakerSlot,
 }
 
-impl Drop for Visit<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.listener.inner.leave(&self.seat);
+        self.listener.inner.leave(&self.slot);
     }
 }
 
@@ -173,7 +177,7 @@ impl TryFrom<Blocking> for Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        self.inner.leave(&self.seat);
+        self.inner.leave(&self.slot);
     }
 }
 
@@ -220,13 +224,13 @@ mod tests {
         let shard = listener.inner.shards().next().unwrap().clone();
         let accepting = tokio::spawn(async move { listener.accept().await });
         tokio::task::yield_now().await;
-        shard.mailbox.send(Command::Panic);
+        shard.context.mailbox.send(Command::Panic);
         for reader in reading {
             let (read, write) = reader.await.unwrap();
             assert!(is_loop_ended(&read) && is_loop_ended(&write));
         }
         assert!(is_loop_ended(&accepting.await.unwrap().unwrap_err()));
-        assert!(shard.has_ended());
+        assert!(shard.context.has_ended());
     }
 
     #[tokio::test]

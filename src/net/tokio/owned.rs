@@ -34,18 +34,6 @@ impl fmt::Display for ReuniteError {
 
 impl std::error::Error for ReuniteError {}
 
-pub(super) fn split(stream: Stream) -> (OwnedReadHalf, OwnedWriteHalf) {
-    let stream = Arc::new(stream);
-    let reader = OwnedReadHalf {
-        stream: stream.clone(),
-    };
-    let writer = OwnedWriteHalf {
-        stream,
-        ends_writing: true,
-    };
-    (reader, writer)
-}
-
 fn reunite(reader: OwnedReadHalf, writer: OwnedWriteHalf) -> Result<Stream, ReuniteError> {
     if !Arc::ptr_eq(&reader.stream, &writer.stream) {
         return Err(ReuniteError(reader, writer));
@@ -93,3 +81,19 @@ reading_half!(OwnedReadHalf);
 writing_half!(OwnedWriteHalf);
 any_half!(OwnedReadHalf);
 any_half!(OwnedWriteHalf);
+
+impl Stream {
+    /// Splits the stream into owned halves, which may go to different tasks. Dropping the write half ends the
+    /// writing side.
+    pub fn into_split(self) -> (OwnedReadHalf, OwnedWriteHalf) {
+        let stream = Arc::new(self);
+        let reader = OwnedReadHalf {
+            stream: stream.clone(),
+        };
+        let writer = OwnedWriteHalf {
+            stream,
+            ends_writing: true,
+        };
+        (reader, writer)
+    }
+}

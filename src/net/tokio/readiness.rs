@@ -1,63 +1,14 @@
 //! When a [`Stream`] is worth a try.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
-use aqueduct_proto::connection::Connection;
 use tokio::io::{Interest, Ready};
 use tokio::task::coop;
 
 use super::Stream;
 use crate::error::of_blocked;
-use crate::runtime::{CellState, Seat, Side};
-
-/// One direction, as the tasks of one stream wait for it.
-pub(super) struct Flank {
-    pub(super) seat: Seat,
-    /// Whether a try is worth it because the last one had an answer, as tokio keeps readiness until a try has none.
-    may_try: AtomicBool,
-    /// How far the direction had come when a try found it ready and yet not enough: until it has gone on, no other is worth it.
-    not_enough: AtomicU64,
-}
-
-impl Flank {
-    pub(super) fn new(may_try: bool) -> Self {
-        Flank {
-            seat: Seat::default(),
-            may_try: AtomicBool::new(may_try),
-            not_enough: AtomicU64::new(u64::MAX),
-        }
-    }
-
-    pub(super) fn note(&self, had_answer: bool) {
-        self.may_try.store(had_answer, Ordering::Relaxed);
-    }
-
-    fn may_try(&self) -> bool {
-        self.may_try.load(Ordering::Relaxed)
-    }
-
-    fn wants_more_than(&self, progress: u64) {
-        self.not_enough.store(progress, Ordering::Relaxed);
-        self.note(false);
-    }
-
-    /// Whether there may be more than the last try in vain has seen.
-    fn has_gone_on(&self, progress: u64) -> bool {
-        progress != self.not_enough.load(Ordering::Relaxed)
-    }
-
-    fn may_read(&self, connection: &Connection) -> bool {
-        let has_more = || self.has_gone_on(connection.arrived());
-        self.may_try() || connection.is_read_ended() || connection.is_readable() && has_more()
-    }
-
-    fn may_write(&self, connection: &Connection) -> bool {
-        let has_more = || self.has_gone_on(connection.write_limit());
-        self.may_try() || connection.is_ended() || connection.is_writable() && has_more()
-    }
-}
+use crate::runtime::{ConnectionState, Side, WakerSlot};
 
 impl Stream {
     /// Waits until the stream is ready in one of the ways asked for, as far as it is known: a try may still find
@@ -70,12 +21,12 @@ impl Stream {
     /// Nothing is taken. What is ready stays so.
     pub async fn ready(&self, interest: Interest) -> io::Result<Ready> {
         let ready = self
-            .cell()
+            .conn()
             .wait_on([Side::Read, Side::Write], |state| {
                 self.readiness(state, interest)
             })
             .await;
-        ready.map_err(|blocked| of_blocked(self.cell().peer, blocked))
+        ready.map_err(|blocked| of_blocked(self.conn().peer, blocked))
     }
 
     /// Waits until a read is worth trying.
@@ -105,7 +56,7 @@ impl Stream {
     /// # Errors
     /// As [`Stream::ready`].
     pub fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_ready((Side::Read, &self.read.seat), Interest::READABLE, cx)
+        self.poll_ready((Side::Read, &self.read.slot), Interest::READABLE, cx)
     }
 
     /// Polls for a write to be worth trying. The latest task of this and of `poll_write` is woken.
@@ -113,30 +64,30 @@ impl Stream {
     /// # Errors
     /// As [`Stream::ready`].
     pub fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_ready((Side::Write, &self.write.seat), Interest::WRITABLE, cx)
+        self.poll_ready((Side::Write, &self.write.slot), Interest::WRITABLE, cx)
     }
 
     fn poll_ready(
         &self,
-        seat: (Side, &Seat),
+        slot: (Side, &WakerSlot),
         interest: Interest,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         let ready = self
-            .cell()
-            .poll_on(&[seat], cx, |state| self.readiness(state, interest));
+            .conn()
+            .poll_on(&[slot], cx, |state| self.readiness(state, interest));
         ready.map(|ready| match ready {
             Ok(_) => Ok(()),
-            Err(blocked) => Err(of_blocked(self.cell().peer, blocked)),
+            Err(blocked) => Err(of_blocked(self.conn().peer, blocked)),
         })
     }
 
-    fn readiness(&self, state: &mut CellState, interest: Interest) -> Option<Ready> {
-        if interest.is_writable() && !self.write.may_write(&state.connection) {
+    fn readiness(&self, state: &mut ConnectionState, interest: Interest) -> Option<Ready> {
+        if interest.is_writable() && !self.write.may_write(state.connection()) {
             // Another handle may have used the room that this one was woken for.
-            state.connection.wait_for_room();
+            state.connection().wait_for_room();
         }
-        let connection = &state.connection;
+        let connection = state.connection();
         let signs = [
             (
                 Ready::READABLE,
@@ -170,9 +121,12 @@ impl Stream {
         interest: Interest,
         io: impl FnOnce() -> io::Result<R>,
     ) -> io::Result<R> {
-        let mut state = self.cell().lock();
+        let mut state = self.conn().lock();
         let is_ready = self.readiness(&mut state, interest).is_some();
-        let (arrived, limit) = (state.connection.arrived(), state.connection.write_limit());
+        let (arrived, limit) = (
+            state.connection().arrived(),
+            state.connection().write_limit(),
+        );
         drop(state);
         if !is_ready {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -185,7 +139,7 @@ impl Stream {
             }
             if interest.is_writable() {
                 // Memory comes back without anything being acknowledged.
-                let lacks_memory = self.cell().lock().connection.lacks_memory();
+                let lacks_memory = self.conn().lock().connection().lacks_memory();
                 self.write
                     .wants_more_than(if lacks_memory { u64::MAX } else { limit });
             }

@@ -247,11 +247,14 @@ pub struct WriteHalf<'s> {
     stream: &'s Stream,
 }
 
-pub(super) fn split(stream: &mut Stream) -> (ReadHalf<'_>, WriteHalf<'_>) {
-    (ReadHalf { stream }, WriteHalf { stream })
-}
-
 reading_half!(ReadHalf<'_>);
 writing_half!(WriteHalf<'_>);
 any_half!(ReadHalf<'_>);
 any_half!(WriteHalf<'_>);
+
+impl Stream {
+    /// Splits the stream into borrowed halves, one to read and one to write at the same time.
+    pub fn split(&mut self) -> (ReadHalf<'_>, WriteHalf<'_>) {
+        (ReadHalf { stream: self }, WriteHalf { stream: self })
+    }
+}

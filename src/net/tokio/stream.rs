@@ -15,13 +15,13 @@ use tokio::net::ToSocketAddrs;
 use tokio::task::coop;
 
 use super::connect::open_first;
-use super::owned::{self, OwnedReadHalf, OwnedWriteHalf};
-use super::readiness::Flank;
-use super::split::{self, ReadHalf, WriteHalf};
+use super::direction::Direction;
 use crate::Stream as Blocking;
-use crate::close::{CloseError, Closed, Delivered, delivery, drain_at_exit, how_it_ended};
+use crate::close::{CloseError, Closed, how_it_ended};
+use crate::delivery::{Delivered, delivery};
 use crate::error::{failed, invalid, of_blocked, of_read, of_write};
-use crate::runtime::{self, Blocked, Cell, Side, driver};
+use crate::exit::drain_at_exit;
+use crate::runtime::{self, Blocked, ConnectionRef, Side};
 use crate::stream::{begin, read_vectored, write_vectored};
 
 /// Bytes that [`Stream::try_read_buf`] takes at most in one call: they pass through memory of its own.
@@ -56,8 +56,8 @@ const TRY_READ_BUF_MAX: usize = 1 << 14;
 /// ```
 pub struct Stream {
     inner: Blocking,
-    pub(super) read: Flank,
-    pub(super) write: Flank,
+    pub(super) read: Direction,
+    pub(super) write: Direction,
 }
 
 impl Stream {
@@ -96,10 +96,11 @@ impl Stream {
         config: Arc<Config>,
     ) -> io::Result<Stream> {
         config.validate().map_err(invalid)?;
-        open_first(addr, &config, |addr| {
-            begin(&driver::common()?, addr, &config)
+        let inner = open_first(addr, &config, |addr| {
+            begin(&runtime::tokio::common()?, addr, &config)
         })
-        .await
+        .await?;
+        Ok(Stream::new(inner, false))
     }
 
     /// A stream for tasks out of one for threads. Who serves it does not change, nor does any other handle to it.
@@ -117,7 +118,7 @@ impl Stream {
     /// # Errors
     /// What the system says if no thread can be started.
     pub fn into_std(self) -> io::Result<Blocking> {
-        runtime::serve(&self.cell().shard)?;
+        runtime::serve(&self.conn().shard)?;
         self.inner.set_nonblocking(true)?;
         self.inner.try_clone()
     }
@@ -126,8 +127,8 @@ impl Stream {
     pub(super) fn new(inner: Blocking, accepted: bool) -> Stream {
         Stream {
             inner,
-            read: Flank::new(accepted),
-            write: Flank::new(true),
+            read: Direction::new(accepted),
+            write: Direction::new(true),
         }
     }
 
@@ -136,19 +137,8 @@ impl Stream {
         &self.inner
     }
 
-    pub(super) fn cell(&self) -> &Arc<Cell> {
-        self.inner.cell()
-    }
-
-    /// Splits the stream into borrowed halves, one to read and one to write at the same time.
-    pub fn split(&mut self) -> (ReadHalf<'_>, WriteHalf<'_>) {
-        split::split(self)
-    }
-
-    /// Splits the stream into owned halves, which may go to different tasks. Dropping the write half ends the
-    /// writing side.
-    pub fn into_split(self) -> (OwnedReadHalf, OwnedWriteHalf) {
-        owned::split(self)
+    pub(super) fn conn(&self) -> &ConnectionRef {
+        self.inner.conn()
     }
 
     // --- without waiting ----------------------------------------------------------------------------
@@ -210,10 +200,10 @@ impl Stream {
         mut read: impl FnMut(&mut Connection) -> Result<usize, ReadError>,
     ) -> io::Result<usize> {
         drain_at_exit();
-        let cell = self.cell();
-        let outcome = cell.try_on(|state| answer_of_read(read(&mut state.connection)));
+        let conn = self.conn();
+        let outcome = conn.try_on(|state| answer_of_read(read(state.connection())));
         self.read.note(outcome.is_ok());
-        of_reading(cell, outcome)
+        of_reading(conn, outcome)
     }
 
     fn try_writing(
@@ -221,10 +211,10 @@ impl Stream {
         mut write: impl FnMut(&mut Connection) -> Result<usize, WriteError>,
     ) -> io::Result<usize> {
         drain_at_exit();
-        let cell = self.cell();
-        let outcome = cell.try_on(|state| answer_of_write(write(&mut state.connection)));
+        let conn = self.conn();
+        let outcome = conn.try_on(|state| answer_of_write(write(state.connection())));
         self.write.note(outcome.is_ok());
-        of_writing(cell, outcome)
+        of_writing(conn, outcome)
     }
 
     // --- peeking ------------------------------------------------------------------------------------
@@ -240,13 +230,13 @@ impl Stream {
         drain_at_exit();
         // Who looks again and again at half of a message lets other tasks, and the timers, run.
         coop::consume_budget().await;
-        let cell = self.cell();
-        let outcome = cell
+        let conn = self.conn();
+        let outcome = conn
             .wait_on([Side::Read], |state| {
-                answer_of_read(state.connection.peek(buf))
+                answer_of_read(state.connection().peek(buf))
             })
             .await;
-        of_reading(cell, outcome)
+        of_reading(conn, outcome)
     }
 
     /// Polls for data to read without taking it; how much was put into `buf`, which is advanced by it.
@@ -274,14 +264,14 @@ impl Stream {
     /// # Cancel safety
     /// Nothing changes: delivery goes on.
     pub async fn wait_delivered(&self, what: Delivered) -> io::Result<()> {
-        let cell = self.cell();
-        let outcome = cell
+        let conn = self.conn();
+        let outcome = conn
             .wait_on([Side::Delivery], |state| delivery(state, what))
             .await;
         match outcome {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(reason)) => Err(failed(cell.peer, reason)),
-            Err(blocked) => Err(of_blocked(cell.peer, blocked)),
+            Ok(Err(reason)) => Err(failed(conn.peer, reason)),
+            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
         }
     }
 
@@ -293,12 +283,12 @@ impl Stream {
     /// # Cancel safety
     /// The stream is gone, as if it had been dropped: the rest is delivered in the background.
     pub async fn close(self) -> Result<Closed, CloseError> {
-        let cell = self.cell();
-        cell.with(|state, _| state.connection.shutdown_write());
-        let outcome = cell
+        let conn = self.conn();
+        conn.with(|state, _| state.connection().shutdown_write());
+        let outcome = conn
             .wait_on([Side::Delivery], |state| delivery(state, Delivered::Acked))
             .await;
-        how_it_ended(cell, outcome)
+        how_it_ended(conn, outcome)
     }
 
     // --- what the traits are made of ----------------------------------------------------------------
@@ -335,14 +325,14 @@ impl Stream {
     ) -> Poll<io::Result<usize>> {
         drain_at_exit();
         let turn = ready!(coop::poll_proceed(cx));
-        let cell = self.cell();
-        let polled = cell.poll_on(&[(Side::Read, &self.read.seat)], cx, |state| {
-            answer_of_read(read(&mut state.connection))
+        let conn = self.conn();
+        let polled = conn.poll_on(&[(Side::Read, &self.read.slot)], cx, |state| {
+            answer_of_read(read(state.connection()))
         });
         self.read.note(polled.is_ready());
         let outcome = ready!(polled);
         turn.made_progress();
-        Poll::Ready(of_reading(cell, outcome))
+        Poll::Ready(of_reading(conn, outcome))
     }
 
     /// Polls `write` until it has an answer.
@@ -353,14 +343,14 @@ impl Stream {
     ) -> Poll<io::Result<usize>> {
         drain_at_exit();
         let turn = ready!(coop::poll_proceed(cx));
-        let cell = self.cell();
-        let polled = cell.poll_on(&[(Side::Write, &self.write.seat)], cx, |state| {
-            answer_of_write(write(&mut state.connection))
+        let conn = self.conn();
+        let polled = conn.poll_on(&[(Side::Write, &self.write.slot)], cx, |state| {
+            answer_of_write(write(state.connection()))
         });
         self.write.note(polled.is_ready());
         let outcome = ready!(polled);
         turn.made_progress();
-        Poll::Ready(of_writing(cell, outcome))
+        Poll::Ready(of_writing(conn, outcome))
     }
 
     pub(super) fn poll_write_in(
@@ -397,22 +387,22 @@ fn answer_of_write(outcome: Result<usize, WriteError>) -> Option<Result<usize, W
 }
 
 fn of_reading(
-    cell: &Cell,
+    conn: &ConnectionRef,
     outcome: Result<Result<usize, ReadError>, Blocked>,
 ) -> io::Result<usize> {
     match outcome {
-        Ok(outcome) => outcome.map_err(|error| of_read(cell.peer, error)),
-        Err(blocked) => Err(of_blocked(cell.peer, blocked)),
+        Ok(outcome) => outcome.map_err(|error| of_read(conn.peer, error)),
+        Err(blocked) => Err(of_blocked(conn.peer, blocked)),
     }
 }
 
 fn of_writing(
-    cell: &Cell,
+    conn: &ConnectionRef,
     outcome: Result<Result<usize, WriteError>, Blocked>,
 ) -> io::Result<usize> {
     match outcome {
-        Ok(outcome) => outcome.map_err(|error| of_write(cell.peer, error)),
-        Err(blocked) => Err(of_blocked(cell.peer, blocked)),
+        Ok(outcome) => outcome.map_err(|error| of_write(conn.peer, error)),
+        Err(blocked) => Err(of_blocked(conn.peer, blocked)),
     }
 }
 
@@ -468,9 +458,9 @@ impl TryFrom<Blocking> for Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let cell = self.cell();
-        cell.leave(Side::Read, &self.read.seat);
-        cell.leave(Side::Write, &self.write.seat);
+        let conn = self.conn();
+        conn.leave(Side::Read, &self.read.slot);
+        conn.leave(Side::Write, &self.write.slot);
     }
 }
 

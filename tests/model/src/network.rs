@@ -12,7 +12,7 @@ use shuttle::rand::{Rng, thread_rng};
 use super::poll::{Interest, Registry, Token};
 use super::sync::{Mutex, held};
 use super::world::world;
-use crate::runtime::socket::{IcmpReport, SendFailure, SocketOptions, Train};
+use crate::runtime::sys::socket::{IcmpReport, RecvBatch, SendFailure, SocketOptions};
 
 /// What has arrived at a socket.
 #[derive(Debug, Default)]
@@ -105,14 +105,14 @@ impl Socket {
         Ok(64)
     }
 
-    pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<Train> {
+    pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
         let (from, datagram) = match self.inbox.lock().datagrams.pop_front() {
             Some(next) => next,
             None => return Err(io::ErrorKind::WouldBlock.into()),
         };
         into.0 = datagram;
         assert!(into.0.len() <= SLAB_BYTES, "a datagram of 64 KiB and more");
-        Ok(Train {
+        Ok(RecvBatch {
             meta: Meta {
                 from,
                 to_ip: None,

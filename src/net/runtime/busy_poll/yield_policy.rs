@@ -13,7 +13,7 @@ use std::time::Duration;
 use aqueduct_proto::time::Time;
 
 /// Looks in vain before a yield: by then a peer on another processor has mostly answered.
-const LOOKS_PER_YIELD: u32 = 16;
+const POLLS_PER_YIELD: u32 = 16;
 /// A yield that took longer has let somebody run: a system call alone does not take so long.
 const ALONE_MAX: Duration = Duration::from_micros(4);
 /// Who kept the processor for longer was not answering, but using up his time slice.
@@ -25,20 +25,20 @@ const RESTRAINT: u32 = 32;
 
 /// What the yields of a shard have found.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Courtesy {
+pub(crate) struct YieldPolicy {
     /// The latest one let somebody run.
     is_shared: bool,
     not_before: Time,
 }
 
-impl Courtesy {
+impl YieldPolicy {
     /// Whether to yield before this look of a wait; the first is number 1.
-    pub(super) fn is_due(&self, now: Time, look: u32) -> bool {
-        now >= self.not_before && (self.is_shared || look % LOOKS_PER_YIELD == 0)
+    pub(crate) fn is_due(&self, now: Time, attempt: u32) -> bool {
+        now >= self.not_before && (self.is_shared || attempt % POLLS_PER_YIELD == 0)
     }
 
     /// A thread has yielded at `left`, and went on at `back`.
-    pub(super) fn on_yield(&mut self, left: Time, back: Time) {
+    pub(crate) fn on_yield(&mut self, left: Time, back: Time) {
         let away = back - left;
         self.is_shared = ALONE_MAX < away && away <= ANSWER_MAX;
         if away > ANSWER_MAX {
@@ -53,14 +53,14 @@ mod tests {
 
     /// The first look before which it yields, after a yield of so many microseconds.
     fn first_after(micros: u64) -> Option<u32> {
-        let (mut courtesy, back) = (Courtesy::default(), Time::from_micros(micros));
-        courtesy.on_yield(Time::ZERO, back);
-        (1..1_000).find(|look| courtesy.is_due(back, *look))
+        let (mut yield_policy, back) = (YieldPolicy::default(), Time::from_micros(micros));
+        yield_policy.on_yield(Time::ZERO, back);
+        (1..1_000).find(|attempt| yield_policy.is_due(back, *attempt))
     }
 
     #[test]
     fn it_yields_late_when_alone_at_once_beside_a_peer_and_not_beside_who_computes() {
-        assert_eq!(first_after(1), Some(LOOKS_PER_YIELD));
+        assert_eq!(first_after(1), Some(POLLS_PER_YIELD));
         assert_eq!(first_after(20), Some(1));
         assert_eq!(first_after(3_000), None);
     }
@@ -68,10 +68,11 @@ mod tests {
     #[test]
     fn a_thread_that_computes_takes_little_of_the_time() {
         let (wait, slice) = (Duration::from_micros(50), Duration::from_millis(3));
-        let (mut courtesy, mut now, mut lost) = (Courtesy::default(), Time::ZERO, Duration::ZERO);
+        let (mut yield_policy, mut now, mut lost) =
+            (YieldPolicy::default(), Time::ZERO, Duration::ZERO);
         for _ in 0..1_000_000 {
-            if courtesy.is_due(now, LOOKS_PER_YIELD) {
-                courtesy.on_yield(now, now + slice);
+            if yield_policy.is_due(now, POLLS_PER_YIELD) {
+                yield_policy.on_yield(now, now + slice);
                 (now, lost) = (now + slice, lost + slice);
             }
             now += wait;

@@ -15,36 +15,34 @@ use std::sync::{Arc, Weak};
 
 use aqueduct_proto::connection::Crowd;
 
-use super::cell::Cell;
-use super::lock;
-use super::platform::{AtomicBool, AtomicU64, AtomicUsize, Mutex};
+use crate::runtime::sys::{AtomicBool, AtomicU64, AtomicUsize, Mutex, lock};
 
 /// The least that may be under way, bytes: what a single stream may have in flight at first.
 const ROOM_MIN: u64 = 256 << 10;
 
 /// New bytes after which a turn has no further batch, so that it has four: so much is worth a wake-up at the peer. What is
 /// sent again, or asks, is not counted.
-const BYTES_OF_A_TURN: u64 = 3 * BATCH + BATCH / 2;
+const QUANTUM_BYTES: u64 = 3 * BATCH + BATCH / 2;
 const BATCH: u64 = 64 << 10;
 /// Unsent bytes that never wait for others: a message does not stand behind flows.
 const MESSAGE_MAX: u64 = 4 << 10;
 
 /// What the streams to one address have under way, and who waits.
 #[derive(Debug)]
-pub(crate) struct Crossing {
+pub(crate) struct LoopbackScheduler<W> {
     /// Bytes that may be under way.
     room: u64,
     in_flight: AtomicU64,
-    waiting: Mutex<VecDeque<Weak<Cell>>>,
+    waiting: Mutex<VecDeque<Weak<W>>>,
     /// How many wait; spares the lock where nobody does.
     queued: AtomicUsize,
     /// One of the streams has found the peer to be near: it is no relay that holds packets back.
     is_near: AtomicBool,
 }
 
-impl Crossing {
+impl<W> LoopbackScheduler<W> {
     fn new(room: u64) -> Self {
-        Crossing {
+        LoopbackScheduler {
             room: room.max(ROOM_MIN),
             in_flight: AtomicU64::new(0),
             waiting: Mutex::default(),
@@ -63,14 +61,14 @@ impl Crossing {
     }
 
     /// Whether a stream with this much `traffic` may send its next batch. If not, it has its place in the queue.
-    pub(crate) fn admit(&self, cell: &Arc<Cell>, passage: &mut Passage, traffic: Traffic) -> Crowd {
+    pub(crate) fn admit(&self, waiter: &Arc<W>, quota: &mut SendQuota, traffic: Traffic) -> Crowd {
         let Traffic {
             in_flight,
             unsent,
             sent,
         } = traffic;
         self.note(
-            std::mem::replace(&mut passage.in_flight, in_flight),
+            std::mem::replace(&mut quota.in_flight, in_flight),
             in_flight,
         );
         if !self.is_crowded(in_flight) {
@@ -79,13 +77,13 @@ impl Crossing {
         if unsent <= MESSAGE_MAX {
             return Crowd::Pass;
         }
-        match passage.until.saturating_sub(sent) {
+        match quota.until.saturating_sub(sent) {
             0 => {}
             1..=BATCH => return Crowd::Last,
             _ => return Crowd::Turn,
         }
-        if !std::mem::replace(&mut passage.is_queued, true) {
-            lock(&self.waiting).push_back(Arc::downgrade(cell));
+        if !std::mem::replace(&mut quota.is_queued, true) {
+            lock(&self.waiting).push_back(Arc::downgrade(waiter));
             self.queued.fetch_add(1, Ordering::AcqRel);
         }
         Crowd::Wait
@@ -107,7 +105,7 @@ impl Crossing {
     }
 
     /// The stream whose turn it is, if there is room.
-    pub(crate) fn next(&self) -> Option<Arc<Cell>> {
+    pub(crate) fn next(&self) -> Option<Arc<W>> {
         while self.queued.load(Ordering::Acquire) > 0 {
             let mut waiting = lock(&self.waiting);
             if self.in_flight.load(Ordering::Acquire) >= self.room {
@@ -115,8 +113,8 @@ impl Crossing {
             }
             let first = waiting.pop_front()?;
             self.queued.fetch_sub(1, Ordering::AcqRel);
-            if let Some(cell) = first.upgrade() {
-                return Some(cell);
+            if let Some(waiter) = first.upgrade() {
+                return Some(waiter);
             }
         }
         None
@@ -134,7 +132,7 @@ pub(crate) struct Traffic {
 
 /// One stream at its crossing.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Passage {
+pub(crate) struct SendQuota {
     /// Bytes under way that the others know of.
     in_flight: u64,
     /// It waits for its turn.
@@ -143,26 +141,32 @@ pub(crate) struct Passage {
     until: u64,
 }
 
-impl Passage {
+impl SendQuota {
     /// It has waited long enough; `sent` bytes have left since it began.
-    pub(crate) fn begin_turn(&mut self, sent: u64) {
+    pub(crate) fn begin_quantum(&mut self, sent: u64) {
         self.is_queued = false;
-        self.until = sent.saturating_add(BYTES_OF_A_TURN);
+        self.until = sent.saturating_add(QUANTUM_BYTES);
     }
 }
 
 /// The crossings of a shard, by where they lead.
-#[derive(Debug, Default)]
-pub(crate) struct Crossings(HashMap<SocketAddr, Weak<Crossing>>);
+#[derive(Debug)]
+pub(crate) struct LoopbackSchedulers<W>(HashMap<SocketAddr, Weak<LoopbackScheduler<W>>>);
 
-impl Crossings {
+impl<W> Default for LoopbackSchedulers<W> {
+    fn default() -> Self {
+        LoopbackSchedulers(HashMap::new())
+    }
+}
+
+impl<W> LoopbackSchedulers<W> {
     /// The crossing to an address of this machine, whose socket has a buffer like `receive_buffer`, bytes. There is none to
     /// others: the network there has a say, and the congestion control listens.
     pub(crate) fn toward(
         &mut self,
         to: SocketAddr,
         receive_buffer: usize,
-    ) -> Option<Arc<Crossing>> {
+    ) -> Option<Arc<LoopbackScheduler<W>>> {
         if !to.ip().is_loopback() {
             return None;
         }
@@ -170,12 +174,12 @@ impl Crossings {
             return Some(known);
         }
         if self.0.len() == self.0.capacity() {
-            self.0.retain(|_, crossing| crossing.strong_count() > 0);
+            self.0.retain(|_, scheduler| scheduler.strong_count() > 0);
         }
         // The kernel charges for more than the payload.
         let room = u64::try_from(receive_buffer / 2).unwrap_or(u64::MAX);
-        let crossing = Arc::new(Crossing::new(room));
-        self.0.insert(to, Arc::downgrade(&crossing));
-        Some(crossing)
+        let scheduler = Arc::new(LoopbackScheduler::new(room));
+        self.0.insert(to, Arc::downgrade(&scheduler));
+        Some(scheduler)
     }
 }

@@ -1,7 +1,5 @@
 //! Where a cell's connection lies: ready for use, or packed while it is idle. Whoever looks at it unpacks it.
 
-use std::cell::{OnceCell, RefCell};
-use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use aqueduct_proto::connection::{Connection, Packed};
@@ -9,72 +7,65 @@ use aqueduct_proto::time::Time;
 
 /// Silence after which a connection is packed for the first time. Many are opened at once and then wait; what they hold
 /// together at the peak an allocator rarely gives back to the system.
-const FIRST_PATIENCE: Duration = Duration::from_millis(20);
+const FIRST_COMPACT_AFTER: Duration = Duration::from_millis(20);
 /// The same for one that has come back: a dialogue with pauses is not packed between its messages. Its buffers are given back
 /// at this time anyway, so it costs no wake-up.
-const PATIENCE: Duration = Duration::from_secs(1);
+const COMPACT_AFTER: Duration = Duration::from_secs(1);
 
 /// A connection in one of its two forms.
 #[derive(Debug)]
-pub(crate) struct Berth {
-    awake: OnceCell<Box<Connection>>,
-    packed: RefCell<Option<Packed>>,
+pub(crate) struct ConnectionSlot {
+    awake: Option<Box<Connection>>,
+    packed: Option<Packed>,
     /// When the silence began in which it was packed last.
     silence: Option<Time>,
 }
 
-impl Berth {
+impl ConnectionSlot {
     pub(super) fn new(connection: Connection) -> Self {
-        Berth {
+        ConnectionSlot {
             awake: Box::new(connection).into(),
-            packed: RefCell::new(None),
+            packed: None,
             silence: None,
         }
     }
 
     /// Packs the connection if it has been idle for long enough; otherwise says when that will be, if it is idle.
-    pub(crate) fn doze(&mut self, now: Time) -> Option<Time> {
-        let since = self.awake.get()?.idle_since()?;
+    pub(crate) fn compact(&mut self, now: Time) -> Option<Time> {
+        let since = self.awake.as_ref()?.idle_since()?;
         let has_come_back = self.silence.is_some_and(|before| before != since);
         let due = since
             + if has_come_back {
-                PATIENCE
+                COMPACT_AFTER
             } else {
-                FIRST_PATIENCE
+                FIRST_COMPACT_AFTER
             };
         if now < due {
             return Some(due);
         }
-        *self.packed.get_mut() = self.awake.take().map(|connection| connection.pack());
+        self.packed = self.awake.take().map(|connection| connection.pack());
         self.silence = Some(since);
         None
     }
 
     #[cfg(test)]
     pub(crate) fn is_packed(&self) -> bool {
-        self.awake.get().is_none()
+        self.awake.is_none()
     }
 
-    #[cold]
-    fn unpack(&self) -> Box<Connection> {
-        let packed = self.packed.take().expect("what is not awake is packed");
-        Box::new(packed.unpack())
+    /// Returns the connection, deserializing it first if it is packed.
+    #[inline]
+    pub(super) fn unpacked(&mut self) -> &mut Connection {
+        self.awake.get_or_insert_with(|| unpack(&mut self.packed))
     }
 }
 
-impl Deref for Berth {
-    type Target = Connection;
-
-    #[inline]
-    fn deref(&self) -> &Connection {
-        self.awake.get_or_init(|| self.unpack())
-    }
-}
-
-impl DerefMut for Berth {
-    #[inline]
-    fn deref_mut(&mut self) -> &mut Connection {
-        self.awake.get_or_init(|| self.unpack());
-        self.awake.get_mut().expect("it was unpacked just now")
-    }
+#[cold]
+fn unpack(packed: &mut Option<Packed>) -> Box<Connection> {
+    Box::new(
+        packed
+            .take()
+            .expect("a slot holds one of the two forms")
+            .unpack(),
+    )
 }

@@ -1,11 +1,13 @@
 //! How other threads reach a sleeping loop: a list of commands, and a wake-up that is asked for once.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
-use super::lock;
-use super::platform::{AtomicBool, Mutex, Waker};
-use super::siblings::Stray;
+use aqueduct_proto::connection::IcmpError;
+use aqueduct_proto::wire::Meta;
+
+use crate::runtime::sys::{AtomicBool, Mutex, Waker, lock};
 
 /// Packets that wait for another shard, and their bytes, beyond which more are dropped, as a full socket would drop them.
 const OFFERS_MAX: usize = 1_024;
@@ -19,15 +21,39 @@ pub(crate) enum Command {
     /// Look whether anything is left to serve: an owner has gone.
     Review,
     /// Take what came to a sibling's socket.
-    Stray(Stray),
+    ForwardedPacket(ForwardedPacket),
     /// End as if the loop had a bug.
     #[cfg(test)]
     Panic,
 }
 
+/// What came to another shard's socket.
+#[derive(Debug)]
+pub(crate) enum ForwardedPacket {
+    Datagram {
+        meta: Meta,
+        bytes: Box<[u8]>,
+    },
+    /// An ICMP error about a packet to this address, which it quotes.
+    Error {
+        to: SocketAddr,
+        error: IcmpError,
+        quoted: Box<[u8]>,
+    },
+}
+
+impl ForwardedPacket {
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            ForwardedPacket::Datagram { bytes, .. } => bytes.len(),
+            ForwardedPacket::Error { quoted, .. } => quoted.len(),
+        }
+    }
+}
+
 /// What waits for the loop, and how many bytes of it are packets.
 #[derive(Debug, Default)]
-struct Letters {
+struct Queue {
     commands: Vec<Command>,
     bytes: usize,
 }
@@ -35,7 +61,7 @@ struct Letters {
 /// The letters for one loop.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
-    letters: Mutex<Letters>,
+    queue: Mutex<Queue>,
     waker: Waker,
     /// Whether a wake-up is on its way that the loop has not seen.
     woken: AtomicBool,
@@ -44,7 +70,7 @@ pub(crate) struct Mailbox {
 impl Mailbox {
     pub(crate) fn new(waker: Waker) -> Self {
         Mailbox {
-            letters: Mutex::default(),
+            queue: Mutex::default(),
             waker,
             woken: AtomicBool::new(false),
         }
@@ -52,22 +78,22 @@ impl Mailbox {
 
     /// Leaves a command and wakes the loop.
     pub(crate) fn send(&self, command: Command) {
-        lock(&self.letters).commands.push(command);
+        lock(&self.queue).commands.push(command);
         self.wake();
     }
 
     /// Leaves what came to another shard's socket; it may be lost.
-    pub(super) fn offer(&self, stray: Stray, is_for_all: bool) {
+    pub(crate) fn offer(&self, packet: ForwardedPacket, is_for_all: bool) {
         let most = if is_for_all {
             QUESTIONS_MAX
         } else {
             OFFERS_MAX
         };
-        let mut letters = lock(&self.letters);
-        if letters.commands.len() < most && letters.bytes < OFFERED_BYTES_MAX {
-            letters.bytes += stray.len();
-            letters.commands.push(Command::Stray(stray));
-            drop(letters);
+        let mut queue = lock(&self.queue);
+        if queue.commands.len() < most && queue.bytes < OFFERED_BYTES_MAX {
+            queue.bytes += packet.len();
+            queue.commands.push(Command::ForwardedPacket(packet));
+            drop(queue);
             self.wake();
         }
     }
@@ -96,7 +122,7 @@ impl Mailbox {
         if !self.woken.swap(false, Ordering::AcqRel) {
             return Vec::new();
         }
-        std::mem::take(&mut *lock(&self.letters)).commands
+        std::mem::take(&mut *lock(&self.queue)).commands
     }
 }
 
@@ -117,13 +143,13 @@ mod tests {
     fn what_is_for_others_has_a_bound() {
         let poll = Poll::new().unwrap();
         let mailbox = Mailbox::new(mio::Waker::new(poll.registry(), Token(0)).unwrap());
-        let stray = |len| Stray::Error {
+        let packet = |len| ForwardedPacket::Error {
             to: "127.0.0.1:1".parse().unwrap(),
             error: IcmpError::PortUnreachable,
             quoted: vec![0; len].into(),
         };
         let kept = |len, is_for_all| {
-            (0..2_000).for_each(|_| mailbox.offer(stray(len), is_for_all));
+            (0..2_000).for_each(|_| mailbox.offer(packet(len), is_for_all));
             mailbox.take().len()
         };
         assert_eq!(kept(1, true), QUESTIONS_MAX);

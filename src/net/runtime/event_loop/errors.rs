@@ -6,38 +6,37 @@ use std::sync::Arc;
 use aqueduct_proto::connection::IcmpError;
 use aqueduct_proto::time::Time;
 
-use super::super::cell::Cell;
-use super::super::port::Port;
-use super::super::shard::Shard;
-use super::super::socket::IcmpReport;
-use super::Turns;
+use super::EventLoop;
+use crate::runtime::connection::{SharedConnection, Udp};
+use crate::runtime::shard::Shard;
+use crate::runtime::sys::socket::IcmpReport;
 
 /// Entries of a socket's error queue that are read at one time.
-const ERRORS_PER_TURN: usize = 16;
+const ERRORS_PER_ITERATION: usize = 16;
 
-impl Turns {
+impl EventLoop<'_> {
     /// Reads a socket's error queue and tells the connections whose packets it quotes; whether there may
     /// be more.
-    pub(super) fn receive_errors(&mut self, port: &Arc<Port>, now: Time) -> bool {
-        for _ in 0..ERRORS_PER_TURN {
-            let Some(report) = port.receive_error(&mut self.receiver) else {
+    pub(super) fn receive_errors(&mut self, udp: &Arc<Udp>, now: Time) -> bool {
+        for _ in 0..ERRORS_PER_ITERATION {
+            let Some(report) = udp.receive_error(&mut self.state.receiver) else {
                 return false;
             };
-            self.believe(port, now, &report);
+            self.handle_icmp(udp, now, &report);
         }
         true
     }
 
-    fn believe(&mut self, port: &Arc<Port>, now: Time, report: &IcmpReport) {
+    fn handle_icmp(&mut self, udp: &Arc<Udp>, now: Time, report: &IcmpReport) {
         let Some(error) = report.error else {
             return;
         };
-        let quoted = self.receiver.bytes(report.quoted);
-        match blame(&self.shard, port, now, (report.to, error, quoted)) {
-            Some(blamed) => self.touched.extend(blamed),
+        let quoted = self.state.receiver.bytes(report.quoted);
+        match route_icmp(self.shard, udp, now, (report.to, error, quoted)) {
+            Some(blamed) => self.state.touched.extend(blamed),
             None => {
-                if let Some(siblings) = self.shard.siblings() {
-                    siblings.pass_error(report.to, error, quoted);
+                if let Some(group) = self.shard.group() {
+                    group.pass_error(report.to, error, quoted);
                 }
             }
         }
@@ -45,20 +44,20 @@ impl Turns {
 }
 
 /// Tells the connection whose packet an ICMP error quotes; `None` if there is none, otherwise the connection if it is to be drained.
-pub(super) fn blame(
+pub(super) fn route_icmp(
     shard: &Shard,
-    port: &Arc<Port>,
+    udp: &Arc<Udp>,
     now: Time,
     (to, error, quoted): (SocketAddr, IcmpError, &[u8]),
-) -> Option<Option<Arc<Cell>>> {
+) -> Option<Option<Arc<SharedConnection>>> {
     let state = shard.lock();
     let quoted = state.endpoint.find_quoted(to, quoted)?;
-    let cell = state.cell(quoted.handle)?;
-    if !Arc::ptr_eq(&cell.port, port) {
+    let conn = state.conn(quoted.handle)?;
+    if !Arc::ptr_eq(&conn.udp, udp) {
         return Some(None);
     }
-    let mut held = cell.lock();
+    let mut held = conn.lock();
     let now = held.now(now);
-    held.connection.handle_icmp(now, error, quoted.number);
-    Some(Cell::touch(&mut held).then(|| cell.clone()))
+    held.connection().handle_icmp(now, error, quoted.number);
+    Some(SharedConnection::touch(&mut held).then(|| conn.clone()))
 }

@@ -4,36 +4,34 @@ use std::sync::Arc;
 
 use aqueduct_proto::time::Time;
 
-use super::super::cell::{Cell, CellState};
-use super::super::clock;
-use super::super::platform::MutexGuard;
-use super::super::port::Port;
-use super::Turns;
+use super::EventLoop;
+use crate::runtime::connection::{ConnectionState, SharedConnection, Udp};
+use crate::runtime::sys::{MutexGuard, clock};
 
 /// Bytes that one connection sends before the next one that wants to send has its turn: a batch, so that fairness
 /// breaks none up.
 pub(super) const QUANTUM: usize = 64 << 10;
 
-impl Turns {
+impl EventLoop<'_> {
     /// Sends what the touched connections want to send, and tells their waiters: each in its turn and in the mean
     /// [`QUANTUM`] of each, if there are several. What is left waits for the next turn, which comes without a sleep.
-    pub(super) fn drain(&mut self, now: Time) {
-        let quantum = if self.touched.len() > 1 {
+    pub(super) fn flush(&mut self, now: Time) {
+        let quantum = if self.state.touched.len() > 1 {
             QUANTUM
         } else {
             usize::MAX
         };
-        for _ in 0..self.touched.len() {
-            let Some(cell) = self.touched.pop_front() else {
+        for _ in 0..self.state.touched.len() {
+            let Some(conn) = self.state.touched.pop_front() else {
                 return;
             };
-            let mut state = cell.lock();
+            let mut state = conn.lock();
             if state.is_left_to_waiter() {
                 continue;
             }
             let now = state.now(now);
-            if cell.drain_some(state, now, quantum) {
-                self.touched.push_back(cell);
+            if self.shard.flush(&conn, state, now, quantum) {
+                self.state.touched.push_back(conn);
             }
         }
     }
@@ -41,7 +39,7 @@ impl Turns {
     /// Wakes who accepts. Not at each arrival: he would take the processor from the loop while it holds the shard, and
     /// sleep again for the request that lies next in the socket.
     pub(super) fn announce(&mut self) {
-        let admitted = std::mem::take(&mut self.admitted);
+        let admitted = std::mem::take(&mut self.state.admitted);
         if admitted == 0 {
             return;
         }
@@ -53,54 +51,59 @@ impl Turns {
 
     /// Sends what is left of the last turn: nobody may take the next one soon.
     pub(crate) fn leave(&mut self) {
-        while !self.touched.is_empty() {
-            self.drain(clock::now());
+        while !self.state.touched.is_empty() {
+            self.flush(clock::now());
         }
     }
 
     /// Sends what ports hold, because they or queues below them were full, and lets its connections go on.
     pub(super) fn send(&mut self, now: Time) {
-        for port in std::mem::take(&mut self.writable) {
-            self.flush(&port, now);
+        for udp in std::mem::take(&mut self.state.writable) {
+            self.flush_socket(&udp, now);
         }
-        for port in std::mem::take(&mut self.retries) {
-            let freed = if port.is_jammed() {
-                port.retry(now)
+        for udp in std::mem::take(&mut self.state.retries) {
+            let freed = if udp.is_congested() {
+                udp.retry(now)
             } else {
                 Vec::new()
             };
-            self.flush(&port, now);
-            for cell in freed {
-                self.go_on(&cell, cell.unjam(), now);
+            self.flush_socket(&udp, now);
+            for conn in freed {
+                self.go_on(&conn, conn.end_backpressure(), now);
             }
         }
     }
 
-    fn flush(&mut self, port: &Arc<Port>, now: Time) {
+    fn flush_socket(&mut self, udp: &Arc<Udp>, now: Time) {
         let mut waiting = None;
-        if port.is_stalled() {
-            waiting = port.flush(now);
-            port.watch_writable(&self.shard.registry);
+        if udp.is_stalled() {
+            waiting = udp.flush(now);
+            udp.watch_writable(&self.shard.context.registry);
         }
-        if port.holds_any() {
+        if udp.holds_any() {
             let mut state = self.shard.lock();
             let now = state.now(now);
-            self.shard.on_stall(&mut state, now, port);
-            self.shard.plan_chores(&state);
+            self.shard.on_stall(&mut state, now, udp);
+            self.shard.plan_housekeeping(&state);
         }
         let mut waiting = waiting.unwrap_or_default().into_iter();
-        while !port.is_stalled() {
-            let Some(cell) = waiting.next() else { return };
-            self.go_on(&cell, cell.unpark(), now);
+        while !udp.is_stalled() {
+            let Some(conn) = waiting.next() else { return };
+            self.go_on(&conn, conn.unpark(), now);
         }
-        port.park_again(waiting.collect());
+        udp.park_again(waiting.collect());
     }
 
     /// Sends a batch of what a connection had to keep back; the others that wait have their turns before it goes on.
-    fn go_on(&mut self, cell: &Arc<Cell>, mut state: MutexGuard<'_, CellState>, now: Time) {
+    fn go_on(
+        &mut self,
+        conn: &Arc<SharedConnection>,
+        mut state: MutexGuard<'_, ConnectionState>,
+        now: Time,
+    ) {
         let now = state.now(now);
-        if cell.drain_some(state, now, QUANTUM) {
-            self.touched.push_back(cell.clone());
+        if self.shard.flush(conn, state, now, QUANTUM) {
+            self.state.touched.push_back(conn.clone());
         }
     }
 }

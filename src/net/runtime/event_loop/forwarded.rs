@@ -1,30 +1,31 @@
 //! What came to the socket of another shard of the same address.
 
-use super::super::clock;
-use super::super::siblings::Stray;
-use super::errors::blame;
-use super::{Routes, Turns};
+use super::EventLoop;
+use super::errors::route_icmp;
+use super::routes::Routes;
+use crate::runtime::context::mailbox::ForwardedPacket;
+use crate::runtime::sys::clock;
 
-impl Turns {
+impl EventLoop<'_> {
     /// Takes what a sibling has passed on as if it had come to this shard's socket.
-    pub(super) fn take_over(&mut self, stray: &Stray) {
-        let shard = self.shard.clone();
-        let Some(siblings) = shard.siblings() else {
+    pub(super) fn handle_forwarded(&mut self, packet: &ForwardedPacket) {
+        let shard = self.shard;
+        let Some(group) = shard.group() else {
             return;
         };
-        let (port, now) = (&siblings.port, clock::now());
-        match stray {
-            Stray::Datagram { meta, bytes } => {
+        let (udp, now) = (&group.udp, clock::now());
+        match packet {
+            ForwardedPacket::Datagram { meta, bytes } => {
                 let mut state = shard.lock();
                 let now = state.now(now);
                 let datagram = (meta, &bytes[..]);
-                let mut routes = Routes::passed_on(&shard, &mut state, port, now, datagram);
-                self.admitted += routes.deliver(&mut self.touched);
-                self.relieve(&mut state, now);
+                let mut routes = Routes::passed_on(shard, &mut state, udp, now, datagram);
+                self.state.admitted += routes.deliver(&mut self.state.touched);
+                self.evict_stalled(&mut state, now);
             }
-            Stray::Error { to, error, quoted } => {
-                let blamed = blame(&shard, port, now, (*to, *error, quoted));
-                self.touched.extend(blamed.flatten());
+            ForwardedPacket::Error { to, error, quoted } => {
+                let blamed = route_icmp(shard, udp, now, (*to, *error, quoted));
+                self.state.touched.extend(blamed.flatten());
             }
         }
     }

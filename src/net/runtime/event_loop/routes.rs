@@ -8,18 +8,18 @@ use aqueduct_proto::endpoint::{Arrival, Handle, Listening, Route};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Meta, Packet, Slab, Succession, Transmit};
 
-use super::super::backlog::Backlog;
-use super::super::cell::{Cell, Owner};
-use super::super::port::{Port, Sent};
-use super::super::shard::{Shard, ShardState};
-use super::super::siblings::Siblings;
-use super::super::socket::{Receiver, Train};
+use crate::runtime::connection::{SharedConnection, Udp};
+use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
+use crate::runtime::shard::group::ShardGroup;
+use crate::runtime::shard::{Backlog, Shard, ShardState};
+use crate::runtime::sys::socket::{Receiver, RecvBatch};
+use crate::runtime::udp::Sent;
 
 /// The datagrams of one train on their way through the endpoint.
 pub(super) struct Routes<'a, 'd> {
     shard: &'a Arc<Shard>,
     state: &'a mut ShardState,
-    port: &'a Arc<Port>,
+    udp: &'a Arc<Udp>,
     meta: &'a Meta,
     now: Time,
     /// The datagrams that are still to go, each `stride` bytes but the last, and the one before them.
@@ -27,7 +27,7 @@ pub(super) struct Routes<'a, 'd> {
     stride: usize,
     latest: &'d [u8],
     /// Who may be meant, if others serve this address.
-    siblings: Option<&'a Siblings>,
+    group: Option<&'a ShardGroup>,
     /// Where the train lies, and its length.
     slab: Option<&'d Arc<Slab>>,
     len: usize,
@@ -38,23 +38,23 @@ impl<'a, 'd> Routes<'a, 'd> {
     pub(super) fn new(
         shard: &'a Arc<Shard>,
         state: &'a mut ShardState,
-        port: &'a Arc<Port>,
+        udp: &'a Arc<Udp>,
         now: Time,
-        train: &'a Train,
+        batch: &'a RecvBatch,
         receiver: &'d Receiver,
     ) -> Self {
         Routes {
             shard,
             state,
-            port,
-            meta: &train.meta,
+            udp,
+            meta: &batch.meta,
             now,
-            rest: receiver.bytes(train.len),
-            stride: train.stride.max(1),
+            rest: receiver.bytes(batch.len),
+            stride: batch.stride.max(1),
             latest: &[],
-            siblings: shard.siblings(),
+            group: shard.group(),
             slab: receiver.slab(),
-            len: train.len,
+            len: batch.len,
         }
     }
 
@@ -62,27 +62,27 @@ impl<'a, 'd> Routes<'a, 'd> {
     pub(super) fn passed_on(
         shard: &'a Arc<Shard>,
         state: &'a mut ShardState,
-        port: &'a Arc<Port>,
+        udp: &'a Arc<Udp>,
         now: Time,
         (meta, datagram): (&'a Meta, &'d [u8]),
     ) -> Self {
         Routes {
             shard,
             state,
-            port,
+            udp,
             meta,
             now,
             rest: datagram,
             stride: datagram.len().max(1),
             latest: &[],
-            siblings: None,
+            group: None,
             slab: None,
             len: datagram.len(),
         }
     }
 
     /// Passes each datagram on; the connections to drain are touched. How many new ones have come in.
-    pub(super) fn deliver(&mut self, touched: &mut VecDeque<Arc<Cell>>) -> usize {
+    pub(super) fn deliver(&mut self, touched: &mut VecDeque<Arc<SharedConnection>>) -> usize {
         let mut arrivals = 0;
         let mut next = self.next();
         while let Some((route, len)) = next {
@@ -108,8 +108,8 @@ impl<'a, 'd> Routes<'a, 'd> {
     fn next(&mut self) -> Option<(Route<'d>, usize)> {
         let datagram = loop {
             let datagram = self.take_datagram()?;
-            let siblings = self.siblings;
-            if !siblings.is_some_and(|it| it.pass_on(self.meta, datagram)) {
+            let group = self.group;
+            if !group.is_some_and(|it| it.pass_on(self.meta, datagram)) {
                 break datagram;
             }
         };
@@ -143,40 +143,47 @@ impl<'a, 'd> Routes<'a, 'd> {
         handle: Handle,
         first: &Packet<'d>,
         len: usize,
-        touched: &mut VecDeque<Arc<Cell>>,
+        touched: &mut VecDeque<Arc<SharedConnection>>,
     ) -> Option<(Route<'d>, usize)> {
-        let cell = self.state.cell(handle).cloned();
+        let conn = self.state.conn(handle).cloned();
         // A stream that owns its socket hears nothing that comes to another's.
-        let Some(cell) = cell.filter(|cell| Arc::ptr_eq(&cell.port, self.port)) else {
+        let Some(conn) = conn.filter(|conn| Arc::ptr_eq(&conn.udp, self.udp)) else {
             return self.next();
         };
-        let mut held = cell.lock();
+        let mut held = conn.lock();
         let now = held.now(self.now);
         if let Some(slab) = self.slab {
-            held.connection.begin_train(slab, self.len);
+            held.connection().begin_train(slab, self.len);
         }
-        held.connection.handle_packet(now, self.meta, first, len);
+        held.connection().handle_packet(now, self.meta, first, len);
         let other = loop {
             if let Some(packets) = self.take_succession() {
-                held.connection.handle_succession(now, self.meta, &packets);
+                held.connection()
+                    .handle_succession(now, self.meta, &packets);
             }
             let next = self.next();
             match &next {
                 Some((Route::Connection(same, packet), len)) if *same == handle => {
-                    held.connection.handle_packet(now, self.meta, packet, *len);
+                    held.connection()
+                        .handle_packet(now, self.meta, packet, *len);
                 }
                 _ => break next,
             }
         };
-        held.connection.end_train();
-        if Cell::touch(&mut held) {
-            touched.push_back(cell.clone());
+        held.connection().end_train();
+        if SharedConnection::touch(&mut held) {
+            touched.push_back(conn.clone());
         }
         other
     }
 
     /// Makes the connection that a third packet opens, and queues it for `accept`.
-    fn admit(&mut self, arrival: Arrival, packet: &Packet<'_>, len: usize) -> Option<Arc<Cell>> {
+    fn admit(
+        &mut self,
+        arrival: Arrival,
+        packet: &Packet<'_>,
+        len: usize,
+    ) -> Option<Arc<SharedConnection>> {
         let backlog = self.state.backlog.clone()?;
         if !backlog.has_room() {
             // Another shard has filled it.
@@ -187,21 +194,24 @@ impl<'a, 'd> Routes<'a, 'd> {
             .state
             .endpoint
             .accept(self.now, arrival, backlog.config.clone());
-        let local = reached_at(self.port.local, self.meta);
-        let cell = self
+        let local = reached_at(self.udp.local, self.meta);
+        let conn = self
             .state
-            .insert(self.shard, self.port, accepted, local, None);
-        let mut held = cell.lock();
+            .insert(self.shard, self.udp, accepted, local, None);
+        let mut held = conn.lock();
         let now = held.now(self.now);
-        held.connection.handle_packet(now, self.meta, packet, len);
-        held.connection.await_answer(now);
-        let is_new = Cell::touch(&mut held);
+        held.connection().handle_packet(now, self.meta, packet, len);
+        held.connection().await_answer(now);
+        let is_new = SharedConnection::touch(&mut held);
         drop(held);
-        backlog.push(Owner(cell.clone()));
+        backlog.push(OwnedConnection(ConnectionRef::new(
+            self.shard,
+            conn.clone(),
+        )));
         if !backlog.has_room() {
             self.fill(&backlog);
         }
-        is_new.then_some(cell)
+        is_new.then_some(conn)
     }
 
     /// Strangers wait until somebody accepts.
@@ -212,12 +222,12 @@ impl<'a, 'd> Routes<'a, 'd> {
 
     /// Sends what the endpoint answers to a stranger; what is full drops it, as the network might.
     fn answer(&mut self, to: &Transmit) {
-        if self.port.is_stalled() {
+        if self.udp.is_stalled() {
             return;
         }
-        if self.port.send(self.now, to, &self.state.reply) == Sent::Stalled {
-            self.shard.on_stall(self.state, self.now, self.port);
-            self.shard.plan_chores(self.state);
+        if self.udp.send(self.now, to, &self.state.reply) == Sent::Stalled {
+            self.shard.on_stall(self.state, self.now, self.udp);
+            self.shard.plan_housekeeping(self.state);
         }
     }
 }

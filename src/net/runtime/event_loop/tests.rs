@@ -11,25 +11,31 @@ use aqueduct_proto::congestion::{AckSample, Congested, Congestion, Controller};
 use aqueduct_proto::endpoint::{DropReason, Endpoint};
 use aqueduct_proto::time::Timer;
 
-use super::super::cell::{Blocked, CellState, Owner, Side};
-use super::super::mailbox::Mailbox;
-use super::super::{Backlog, Limit, SocketOptions};
-use super::drain::QUANTUM;
+use super::flush::QUANTUM;
 use super::*;
+use super::{DATAGRAMS_PER_ITERATION, EventLoop, WaitOptions};
+use crate::runtime::connection::{ConnectionState, SharedConnection, Side, Udp};
+use crate::runtime::driver_lock::WaitTarget;
+use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
+use crate::runtime::shard::loop_state::LoopState;
+use crate::runtime::shard::{Backlog, Shard};
+use crate::runtime::sys::clock;
+use crate::runtime::sys::socket::{Receiver, RecvBatch, SocketOptions};
+use crate::runtime::waiters::{Blocked, Limit};
 
 /// Takes what is there.
-fn at_once() -> Patience {
-    Patience {
+fn at_once() -> WaitOptions {
+    WaitOptions {
         limit: Some(Time::ZERO),
-        ..Patience::default()
+        ..WaitOptions::default()
     }
 }
 
 /// A shard without a thread.
 struct Host {
     shard: Arc<Shard>,
-    turns: Turns,
-    port: Arc<Port>,
+    loop_state: Box<LoopState>,
+    udp: Arc<Udp>,
 }
 
 impl Host {
@@ -38,20 +44,25 @@ impl Host {
     }
 
     fn with(seed: u8, config: EndpointConfig) -> Host {
-        let poll = Poll::new().unwrap();
-        let waker = mio::Waker::new(poll.registry(), WAKER).unwrap();
-        let registry = poll.registry().try_clone().unwrap();
         let endpoint = Endpoint::new(Arc::new(config), [seed; 32]);
-        let shard = Arc::new(Shard::new(endpoint, registry, Mailbox::new(waker)));
+        let shard = Arc::new(Shard::new(endpoint).unwrap());
         let options = SocketOptions::at("127.0.0.1:0".parse().unwrap(), 1 << 20);
-        let port = shard.open_port(&options).unwrap();
-        let turns = Turns::new(shard.clone(), poll).unwrap();
-        Host { shard, turns, port }
+        let udp = shard.open_socket(&options).unwrap();
+        let loop_state = shard.driver_lock.take_for_background().unwrap();
+        Host {
+            shard,
+            loop_state,
+            udp,
+        }
+    }
+
+    fn event_loop(&mut self) -> EventLoop<'_> {
+        EventLoop::new(&self.shard, &mut self.loop_state)
     }
 
     /// A turn that does not sleep.
-    fn turn(&mut self) {
-        self.turns.turn(&mut at_once()).unwrap();
+    fn iterate(&mut self) {
+        self.event_loop().iterate(&mut at_once()).unwrap();
     }
 }
 
@@ -59,19 +70,19 @@ impl Host {
 struct Rig {
     client: Host,
     server: Host,
-    cell: Arc<Cell>,
+    conn: ConnectionRef,
     backlog: Arc<Backlog>,
-    owners: Vec<Owner>,
+    owners: Vec<OwnedConnection>,
 }
 
 /// A connection between both: the client's side, and the server's.
-fn connect(client: &mut Host, server: &mut Host, backlog: &Backlog) -> [Owner; 2] {
-    let (to, config) = (server.port.local, backlog.config.clone());
+fn connect(client: &mut Host, server: &mut Host, backlog: &Backlog) -> [OwnedConnection; 2] {
+    let (to, config) = (server.udp.local, backlog.config.clone());
     let begin = |endpoint: &mut Endpoint, now| endpoint.connect(now, to, config);
-    let ours = client.shard.connect(&client.port, begin).unwrap();
+    let ours = client.shard.connect(&client.udp, begin).unwrap();
     loop {
-        client.turn();
-        server.turn();
+        client.iterate();
+        server.iterate();
         if let Ok((theirs, _)) = backlog.accept(Some(&server.shard), Limit::Now) {
             return [ours, theirs];
         }
@@ -95,29 +106,29 @@ impl Rig {
         let mut rig = Rig {
             client,
             server,
-            cell: owners[0].0.clone(),
+            conn: owners[0].0.clone(),
             backlog,
             owners: owners.into(),
         };
         while rig.in_flight() > 0 {
-            rig.client.turn();
-            rig.server.turn();
+            rig.client.iterate();
+            rig.server.iterate();
         }
         rig
     }
 
     /// One connection more; the client's side of it.
-    fn another(&mut self) -> Arc<Cell> {
+    fn another(&mut self) -> ConnectionRef {
         let owners = connect(&mut self.client, &mut self.server, &self.backlog);
-        let cell = owners[0].0.clone();
+        let conn = owners[0].0.clone();
         self.owners.extend(owners);
-        cell
+        conn
     }
 
     fn in_flight(&self) -> u64 {
-        self.cell
+        self.conn
             .lock()
-            .connection
+            .connection()
             .info(clock::now())
             .packets_in_flight
     }
@@ -126,39 +137,39 @@ impl Rig {
     /// `before` datagrams of nothing, and the client asked for the last time before it came. Returns how many
     /// packets were sent, and when the client wants to probe.
     fn answer_behind(&mut self, before: usize) -> (u64, Time) {
-        self.cell
-            .with(|state, _| state.connection.write(&[7; 2_200]).unwrap());
-        self.client.turns.wait(&mut at_once()).unwrap();
+        self.conn
+            .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
+        self.client.event_loop().wait(&mut at_once()).unwrap();
         let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
         for _ in 0..before {
-            stranger.send_to(&[0; 1], self.client.port.local).unwrap();
+            stranger.send_to(&[0; 1], self.client.udp.local).unwrap();
         }
         while !self.has_answered() {
-            self.server.turn();
+            self.server.iterate();
         }
-        let state = self.cell.lock();
+        let mut state = self.conn.lock();
         assert!(
-            state.connection.info(clock::now()).packets_in_flight >= 2,
+            state.connection().info(clock::now()).packets_in_flight >= 2,
             "unread"
         );
-        let due = state.connection.poll_timeout().unwrap();
+        let due = state.connection().poll_timeout().unwrap();
         assert_eq!(due.why, Timer::Probe);
         (
-            state.connection.info(clock::now()).packets_sent,
+            state.connection().info(clock::now()).packets_sent,
             due.at.next_millisecond(),
         )
     }
 
     /// Whether the server has received all that was written, and owes nothing.
     fn has_answered(&self) -> bool {
-        let cells = self.server.shard.cells();
-        let info = cells[0].lock().connection.info(clock::now());
+        let connections = self.server.shard.connections();
+        let info = connections[0].lock().connection().info(clock::now());
         info.bytes_received == 2_200
     }
 
     /// The answer was heard in time: everything arrived, and no probe was sent for it.
     fn assert_heard(&self, sent: u64) {
-        let info = self.cell.lock().connection.info(clock::now());
+        let info = self.conn.lock().connection().info(clock::now());
         let heard = info.packets_in_flight == 0 && info.packets_sent == sent;
         assert!(heard, "{info:?}");
     }
@@ -167,17 +178,17 @@ impl Rig {
 #[test]
 fn a_probe_timeout_fires_if_the_socket_holds_nothing() {
     let mut rig = Rig::new();
-    rig.cell
-        .with(|state, _| state.connection.write(&[7; 2_200]).unwrap());
-    let state = rig.cell.lock();
-    let due = state.connection.poll_timeout().unwrap();
-    let sent = state.connection.info(clock::now()).packets_sent;
+    rig.conn
+        .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
+    let mut state = rig.conn.lock();
+    let due = state.connection().poll_timeout().unwrap();
+    let sent = state.connection().info(clock::now()).packets_sent;
     drop(state);
     assert_eq!(due.why, Timer::Probe);
     rig.client
-        .turns
-        .serve(due.at.next_millisecond(), Wish::Nothing);
-    let info = rig.cell.lock().connection.info(clock::now());
+        .event_loop()
+        .serve(due.at.next_millisecond(), WaitTarget::Nothing);
+    let info = rig.conn.lock().connection().info(clock::now());
     assert_eq!(info.pto_count, 1);
     assert!(info.packets_sent > sent, "a probe has left");
 }
@@ -187,16 +198,16 @@ fn a_probe_timeout_fires_if_the_socket_holds_nothing() {
 fn an_answer_that_came_after_the_poll_is_read_before_a_timeout_fires() {
     let mut rig = Rig::new();
     let (sent, due) = rig.answer_behind(0);
-    rig.client.turns.serve(due, Wish::Nothing);
+    rig.client.event_loop().serve(due, WaitTarget::Nothing);
     rig.assert_heard(sent);
 }
 
 #[test]
 fn an_answer_behind_more_datagrams_than_a_turn_receives_is_read_before_a_timeout_fires() {
     let mut rig = Rig::new();
-    let (sent, due) = rig.answer_behind(3 * DATAGRAMS_PER_TURN);
-    rig.client.turns.wait(&mut at_once()).unwrap();
-    rig.client.turns.serve(due, Wish::Nothing);
+    let (sent, due) = rig.answer_behind(3 * DATAGRAMS_PER_ITERATION);
+    rig.client.event_loop().wait(&mut at_once()).unwrap();
+    rig.client.event_loop().serve(due, WaitTarget::Nothing);
     rig.assert_heard(sent);
 }
 
@@ -206,20 +217,20 @@ fn an_answer_behind_more_datagrams_than_a_turn_receives_is_read_before_a_timeout
 fn a_thread_that_was_stopped_measures_no_round_trip_shorter_than_the_true_one() {
     let mut rig = Rig::new();
     let shortest = |rig: &Rig| {
-        let info = rig.cell.lock().connection.info(clock::now());
+        let info = rig.conn.lock().connection().info(clock::now());
         info.min_rtt.unwrap()
     };
     let before = shortest(&rig);
     let stale = clock::now();
-    rig.cell
-        .with(|state, _| state.connection.write(&[7; 2_200]).unwrap());
+    rig.conn
+        .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
     let left = clock::now();
     while !rig.has_answered() {
-        rig.server.turn();
+        rig.server.iterate();
     }
     let took = clock::now() - left;
-    rig.client.turns.wait(&mut at_once()).unwrap();
-    rig.client.turns.serve(stale, Wish::Nothing);
+    rig.client.event_loop().wait(&mut at_once()).unwrap();
+    rig.client.event_loop().serve(stale, WaitTarget::Nothing);
     assert_eq!(rig.in_flight(), 0, "the answer was read");
     let after = shortest(&rig);
     assert!(after >= before.min(took), "{after:?} {before:?} {took:?}");
@@ -230,12 +241,12 @@ fn a_thread_that_was_stopped_measures_no_round_trip_shorter_than_the_true_one() 
 fn a_thread_that_writes_leaves_the_timeout_to_who_reads_the_socket() {
     let mut rig = Rig::new();
     let (sent, due) = rig.answer_behind(0);
-    rig.cell.drain(rig.cell.lock(), due);
+    rig.conn.flush(rig.conn.lock(), due);
     assert_eq!(
-        rig.cell.lock().connection.info(clock::now()).packets_sent,
+        rig.conn.lock().connection().info(clock::now()).packets_sent,
         sent
     );
-    rig.client.turns.serve(due, Wish::Nothing);
+    rig.client.event_loop().serve(due, WaitTarget::Nothing);
     rig.assert_heard(sent);
 }
 
@@ -243,19 +254,19 @@ fn a_thread_that_writes_leaves_the_timeout_to_who_reads_the_socket() {
 #[test]
 fn a_flood_stops_no_timeout() {
     let mut rig = Rig::new();
-    rig.cell
-        .with(|state, _| state.connection.write(&[7; 2_200]).unwrap());
-    let due = rig.cell.lock().connection.poll_timeout().unwrap();
+    rig.conn
+        .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
+    let due = rig.conn.lock().connection().poll_timeout().unwrap();
     let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
     for _ in 0..300 {
-        stranger.send_to(&[0; 1], rig.client.port.local).unwrap();
+        stranger.send_to(&[0; 1], rig.client.udp.local).unwrap();
     }
-    rig.client.turns.overdue.push(rig.cell.clone());
+    rig.client.loop_state.overdue.push(rig.conn.shared.clone());
     let due = due.at.next_millisecond();
-    rig.client.turns.fire_overdue(due, 200);
-    let info = rig.cell.lock().connection.info(clock::now());
+    rig.client.event_loop().fire_overdue(due, 200);
+    let info = rig.conn.lock().connection().info(clock::now());
     assert_eq!(info.pto_count, 1);
-    let left = rig.client.port.receive(&mut Receiver::new());
+    let left = rig.client.udp.receive(&mut Receiver::new());
     assert!(left.is_ok(), "no more was read than was allowed");
 }
 
@@ -265,32 +276,32 @@ fn a_writer_without_memory_has_a_time_to_try_again() {
     let memory = EndpointConfig::default().with_memory(1 << 20);
     let mut rig = Rig::from(Host::with(1, memory), Config::default());
     let others: Vec<_> = (0..20).map(|_| rig.another()).collect();
-    while let Some(due) = { rig.cell.lock().connection.poll_timeout() } {
+    while let Some(due) = { rig.conn.lock().connection().poll_timeout() } {
         let now = due.at.next_millisecond();
-        rig.cell.drain(rig.cell.fire(now), now);
+        rig.conn.flush(rig.conn.fire(now), now);
     }
-    let write = |cell: &Arc<Cell>| {
-        let attempt = |state: &mut CellState| state.connection.write(&[7; 64 << 10]).ok();
-        cell.block_on(Side::Write, |_| Limit::Now, attempt)
+    let write = |conn: &ConnectionRef| {
+        let attempt = |state: &mut ConnectionState| state.connection().write(&[7; 64 << 10]).ok();
+        conn.block_on(Side::Write, |_| Limit::Now, attempt)
     };
     for other in &others {
         while write(other).is_ok() {}
     }
-    assert_eq!(write(&rig.cell), Err(Blocked::Nonblocking));
-    assert!(rig.cell.lock().connection.lacks_memory());
-    let mut timers = rig.client.shard.timers();
+    assert_eq!(write(&rig.conn), Err(Blocked::Nonblocking));
+    assert!(rig.conn.lock().connection().lacks_memory());
+    let mut timers = rig.client.shard.context.timers();
     let due: Vec<_> = std::iter::from_fn(|| timers.pop_due(Time::MAX)).collect();
-    assert!(due.contains(&rig.cell.handle), "{due:?}");
+    assert!(due.contains(&rig.conn.handle), "{due:?}");
 }
 
 #[test]
 fn a_datagram_without_its_end_is_counted_and_not_looked_at() {
     let mut side = Host::new(1);
     let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
-    stranger.send_to(&[0; 100], side.port.local).unwrap();
-    let train = loop {
-        if let Ok(train) = side.port.receive(&mut side.turns.receiver) {
-            break train;
+    stranger.send_to(&[0; 100], side.udp.local).unwrap();
+    let batch = loop {
+        if let Ok(batch) = side.udp.receive(&mut side.loop_state.receiver) {
+            break batch;
         }
     };
     let dropped = |side: &Host| {
@@ -298,9 +309,9 @@ fn a_datagram_without_its_end_is_counted_and_not_looked_at() {
         [DropReason::Truncated, DropReason::Malformed].map(|reason| endpoint.dropped(reason))
     };
     for (truncated, counts) in [(true, [1, 0]), (false, [1, 1])] {
-        let port = side.port.clone();
-        let train = Train { truncated, ..train };
-        assert_eq!(side.turns.deliver(&port, clock::now(), &train), 1);
+        let udp = side.udp.clone();
+        let batch = RecvBatch { truncated, ..batch };
+        assert_eq!(side.event_loop().deliver(&udp, clock::now(), &batch), 1);
         assert_eq!(dropped(&side), counts);
     }
 }
@@ -329,20 +340,20 @@ fn connections_of_one_socket_send_by_turns() {
         .with_congestion(Congestion::custom(|_| Box::new(Wide)))
         .with_receive_window(1 << 20);
     let mut rig = Rig::with(config);
-    let cells = [rig.cell.clone(), rig.another(), rig.another()];
-    let sent = |cell: &Arc<Cell>| cell.lock().connection.info(clock::now()).bytes_sent;
-    for cell in &cells {
-        let mut state = cell.lock();
+    let connections = [rig.conn.clone(), rig.another(), rig.another()];
+    let sent = |conn: &ConnectionRef| conn.lock().connection().info(clock::now()).bytes_sent;
+    for conn in &connections {
+        let mut state = conn.lock();
         let data = vec![3; usize::try_from(LENGTH).unwrap()];
-        assert_eq!(state.connection.write(&data), Ok(data.len()));
-        Cell::touch(&mut state);
-        rig.client.turns.touched.push_back(cell.clone());
+        assert_eq!(state.connection().write(&data), Ok(data.len()));
+        SharedConnection::touch(&mut state);
+        rig.client.loop_state.touched.push_back(conn.shared.clone());
     }
     let quantum = u64::try_from(QUANTUM).unwrap();
     for turn in 0..2 {
-        rig.client.turns.drain(clock::now());
-        for cell in &cells {
-            let sent = sent(cell);
+        rig.client.event_loop().flush(clock::now());
+        for conn in &connections {
+            let sent = sent(conn);
             assert!(
                 sent > turn * 65_507 / 2 && sent <= (turn + 1) * quantum + 65_507,
                 "turn {turn}: {sent}"
@@ -350,16 +361,16 @@ fn connections_of_one_socket_send_by_turns() {
         }
     }
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    assert!(rig.client.turns.has_more(), "a runtime's task goes on");
+    assert!(rig.client.loop_state.has_more(), "a runtime's task goes on");
     // Nothing is forgotten, and nobody sleeps over it.
-    while cells
+    while connections
         .iter()
-        .any(|cell| !cell.lock().connection.is_all_acked())
+        .any(|conn| !conn.lock().connection().is_all_acked())
     {
-        rig.client.turn();
-        rig.server.turn();
+        rig.client.iterate();
+        rig.server.iterate();
     }
-    assert!(cells.iter().all(|cell| sent(cell) == LENGTH));
+    assert!(connections.iter().all(|conn| sent(conn) == LENGTH));
 }
 
 /// A runtime's reactor tells each event once: its task may not rest after a turn that asked one socket alone.
@@ -368,19 +379,22 @@ fn connections_of_one_socket_send_by_turns() {
 fn nobody_rests_before_all_sockets_were_asked() {
     let mut side = Host::new(1);
     let options = SocketOptions::at("127.0.0.1:0".parse().unwrap(), 1 << 20);
-    let other = side.shard.open_port(&options).unwrap();
+    let other = side.shard.open_socket(&options).unwrap();
     let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
-    for _ in 0..=DATAGRAMS_PER_TURN {
-        stranger.send_to(&[0; 1], side.port.local).unwrap();
+    for _ in 0..=DATAGRAMS_PER_ITERATION {
+        stranger.send_to(&[0; 1], side.udp.local).unwrap();
     }
-    side.turn();
-    assert!(side.turns.has_more(), "one datagram more is there");
+    side.iterate();
+    assert!(side.loop_state.has_more(), "one datagram more is there");
     stranger.send_to(&[0; 1], other.local).unwrap();
-    side.turn();
-    let is_empty = side.turns.ready.is_empty();
-    assert!(is_empty && side.turns.has_more(), "the other was not asked");
-    side.turn();
-    assert!(!side.turns.has_more());
+    side.iterate();
+    let is_empty = side.loop_state.ready.is_empty();
+    assert!(
+        is_empty && side.loop_state.has_more(),
+        "the other was not asked"
+    );
+    side.iterate();
+    assert!(!side.loop_state.has_more());
     let left = other.receive(&mut Receiver::new());
     assert!(left.is_err(), "the other was read");
 }
@@ -399,28 +413,31 @@ fn streams_to_one_address_of_this_machine_take_turns_and_lose_nothing() {
         .with_udp_payload_max(1_200)
         .with_receive_window(1 << 20);
     let mut rig = Rig::with(config);
-    let mut cells = vec![rig.cell.clone()];
-    cells.extend((1..STREAMS).map(|_| rig.another()));
-    for cell in &cells {
-        let written = cell.with(|state, _| state.connection.write(&[5; LENGTH]));
+    let mut connections = vec![rig.conn.clone()];
+    connections.extend((1..STREAMS).map(|_| rig.another()));
+    for conn in &connections {
+        let written = conn.with(|state, _| state.connection().write(&[5; LENGTH]));
         assert_eq!(written, Ok(LENGTH));
     }
-    let info = |cell: &Arc<Cell>| cell.lock().connection.info(clock::now());
-    let room = u64::try_from(rig.client.port.receive_buffer / 2).unwrap();
-    let mut late: Vec<_> = cells.iter().collect();
-    late.retain(|cell| info(cell).bytes_sent == 0);
+    let info = |conn: &ConnectionRef| conn.lock().connection().info(clock::now());
+    let room = u64::try_from(rig.client.udp.receive_buffer / 2).unwrap();
+    let mut late: Vec<_> = connections.iter().collect();
+    late.retain(|conn| info(conn).bytes_sent == 0);
     assert!(late.len() >= STREAMS / 2, "{} wait", late.len());
-    while cells
+    while connections
         .iter()
-        .any(|cell| !cell.lock().connection.is_all_acked())
+        .any(|conn| !conn.lock().connection().is_all_acked())
     {
-        let in_flight: u64 = cells.iter().map(|cell| info(cell).bytes_in_flight).sum();
+        let in_flight: u64 = connections
+            .iter()
+            .map(|conn| info(conn).bytes_in_flight)
+            .sum();
         assert!(in_flight <= room + TURN + PROBES, "{in_flight} in flight");
-        let sent: Vec<u64> = late.iter().map(|cell| info(cell).bytes_sent).collect();
+        let sent: Vec<u64> = late.iter().map(|conn| info(conn).bytes_sent).collect();
         let ahead = sent.iter().max().unwrap() - sent.iter().min().unwrap();
         assert!(ahead <= TURN, "{sent:?}");
-        rig.client.turn();
-        rig.server.turn();
+        rig.client.iterate();
+        rig.server.iterate();
     }
-    assert!(cells.iter().all(|cell| info(cell).packets_lost == 0));
+    assert!(connections.iter().all(|conn| info(conn).packets_lost == 0));
 }

@@ -4,18 +4,18 @@ use std::io;
 
 use aqueduct_proto::time::Time;
 
-use super::platform::Registry;
+use super::Registry;
 
 /// A timer that cannot be set.
 #[derive(Debug)]
-pub(super) struct Alarm;
+pub(crate) struct TimerFd;
 
-impl Alarm {
-    pub(super) fn new(_registry: &Registry) -> io::Result<Self> {
-        Ok(Alarm)
+impl TimerFd {
+    pub(crate) fn new(_registry: &Registry) -> io::Result<Self> {
+        Ok(TimerFd)
     }
 
-    pub(super) fn set(&mut self, _now: Time, _until: Time) -> bool {
+    pub(crate) fn set(&mut self, _now: Time, _until: Time) -> bool {
         false
     }
 }

@@ -1,7 +1,7 @@
 //! A UDP socket that never blocks, with the offloads that its platform has.
 //!
 //! The facade hides three things: batches (one call carries many datagrams where the kernel can), marks
-//! (ECN, the local address), and what a send error means. It keeps no queue: [`super::port`] does.
+//! (ECN, the local address), and what a send error means. It keeps no queue: `UdpIo` does.
 
 #[cfg(all(target_os = "linux", not(model)))]
 mod linux;
@@ -35,7 +35,7 @@ pub(crate) use super::model::{Receiver, Socket};
 
 /// Datagrams that arrived together from one peer: they fill the buffer, each `stride` bytes but the last.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Train {
+pub(crate) struct RecvBatch {
     pub(crate) meta: Meta,
     /// Bytes in the buffer.
     pub(crate) len: usize,
@@ -96,7 +96,7 @@ impl SendFailure {
         }
         match error.raw_os_error() {
             Some(code) if code == codes::EMSGSIZE => SendFailure::TooLarge,
-            _ if is_news(error) => SendFailure::Poisoned,
+            _ if is_packet_error(error) => SendFailure::Poisoned,
             Some(code) if code == codes::ENOBUFS => SendFailure::Congested,
             Some(code) if code == codes::EIO && batch => SendFailure::Offload,
             _ => SendFailure::Lost,
@@ -106,7 +106,7 @@ impl SendFailure {
 
 /// Whether the error of a call tells of an earlier packet, by ICMP, and nothing about the call: the socket
 /// goes on, and the same call may do better. Linux has more of these errors than `io::ErrorKind` has names.
-pub(super) fn is_news(error: &io::Error) -> bool {
+pub(crate) fn is_packet_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable};
     let kinds = [
         ConnectionRefused,

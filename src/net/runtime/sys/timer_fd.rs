@@ -11,9 +11,9 @@ use std::time::Duration;
 use aqueduct_proto::time::Time;
 use mio::unix::SourceFd;
 use nix::sys::time::TimeSpec;
-use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+use nix::sys::timerfd::{self, ClockId, Expiration, TimerFlags, TimerSetTimeFlags};
 
-use super::platform::{Interest, Registry, Token};
+use super::{Interest, Registry, Token};
 
 /// The token of the timer: no port has it.
 const TIMER: Token = Token(usize::MAX);
@@ -22,19 +22,19 @@ const FURTHEST: Duration = Duration::from_secs(86_400);
 
 /// The timer of one shard; who holds the turns sets it.
 #[derive(Debug)]
-pub(super) struct Alarm {
-    timer: TimerFd,
+pub(crate) struct TimerFd {
+    timer: timerfd::TimerFd,
     /// It rings then, or a moment later; in the past: it has rung, or is about to.
     at: Time,
 }
 
-impl Alarm {
-    pub(super) fn new(registry: &Registry) -> io::Result<Self> {
+impl TimerFd {
+    pub(crate) fn new(registry: &Registry) -> io::Result<Self> {
         let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
-        let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?;
+        let timer = timerfd::TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?;
         let fd = timer.as_fd().as_raw_fd();
         registry.register(&mut SourceFd(&fd), TIMER, Interest::READABLE)?;
-        Ok(Alarm {
+        Ok(TimerFd {
             timer,
             at: Time::ZERO,
         })
@@ -44,7 +44,7 @@ impl Alarm {
     /// were taken last.
     ///
     /// If it is set to ring before, it does, once, for nothing: deadlines mostly move back, and that costs no system call then.
-    pub(super) fn set(&mut self, now: Time, until: Time) -> bool {
+    pub(crate) fn set(&mut self, now: Time, until: Time) -> bool {
         if until <= now {
             return false;
         }
@@ -66,12 +66,12 @@ mod tests {
     use mio::{Events, Poll};
 
     use super::*;
-    use crate::runtime::clock;
+    use crate::runtime::sys::clock;
 
     #[test]
     fn it_rings_for_the_earliest_wish_never_before_and_again_for_the_next() {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
-        let mut alarm = Alarm::new(poll.registry()).unwrap();
+        let mut alarm = TimerFd::new(poll.registry()).unwrap();
         for _ in 0..3 {
             let now = clock::now();
             let soon = now + Duration::from_micros(300);

@@ -3,7 +3,7 @@
 //! All that a loop waits for meets in one descriptor: the sockets, the mailbox and, here, a timer are on one
 //! `epoll` instance, and that instance is itself something to poll. tokio's reactor watches it, and wakes the
 //! task when anything is on it. Between two polls nobody holds the turns: whoever looks for data may take one
-//! in passing ([`Shard::look`]), and a thread that blocks may lead as ever.
+//! in passing ([`Shard::attempt`]), and a thread that blocks may lead as ever.
 //!
 //! Invariant: whoever held the turns while something came, and whoever leaves deadlines behind, rings the
 //! mailbox, so that the task looks again.
@@ -24,28 +24,30 @@ use tokio::io::unix::AsyncFd;
 use tokio::runtime::{self, Handle};
 use tokio::task::yield_now;
 
-pub(crate) use super::nap::Nap;
-use super::platform::Mutex;
-use super::shard::Shard;
-use super::turn::{Flow, Glance, Patience, Turns};
-use super::vigil::Vigil;
-use super::{background, clock, lock};
 use aqueduct_proto::endpoint::Endpoint;
 use aqueduct_proto::time::Time;
 
+use crate::runtime::busy_poll::task_spin::TaskSpin;
+use crate::runtime::event_loop::{EventLoop, Flow, HotPoll, WaitOptions};
+use crate::runtime::shard::Shard;
+use crate::runtime::shard::loop_state::LoopState;
+use crate::runtime::sys::{Mutex, clock, lock, seed};
+use crate::runtime::thread;
+use crate::runtime::thread::shards;
+
 /// Turns that one poll of the task takes before it lets other tasks run.
-const TURNS_PER_POLL: usize = 4;
+const ITERATIONS_PER_POLL: usize = 4;
 /// Looks before a wait that found nothing, after which most are left out: where each answer is waited for, as in a
 /// ping-pong, a look costs a system call and never finds it.
-const DRY_LOOKS_MAX: u32 = 2;
+const EMPTY_POLLS_MAX: u32 = 2;
 /// Of those that are left out, every so many-th is taken all the same.
-const DRY_LOOKS_PAUSE: u32 = 32;
+const EMPTY_POLLS_PAUSE: u32 = 32;
 
 /// The shards that runtimes drive: of each runtime one of its own, and those of its endpoints.
-static DRIVEN: Mutex<Vec<(runtime::Id, Bond, Weak<Shard>)>> = Mutex::new(Vec::new());
+static DRIVEN: Mutex<Vec<(runtime::Id, ShardOwner, Weak<Shard>)>> = Mutex::new(Vec::new());
 
 /// Those of one runtime.
-pub(super) fn shards_of(id: runtime::Id) -> Vec<Arc<Shard>> {
+pub(crate) fn shards_of(id: runtime::Id) -> Vec<Arc<Shard>> {
     let driven = lock(&DRIVEN);
     let of_it = driven.iter().filter(|(of, ..)| *of == id);
     of_it.filter_map(|(.., shard)| shard.upgrade()).collect()
@@ -57,12 +59,12 @@ pub(super) fn shards_of(id: runtime::Id) -> Vec<Arc<Shard>> {
 /// If the runtime has no reactor (`enable_io`).
 pub(crate) fn start(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
     let Ok(handle) = Handle::try_current() else {
-        return super::start(endpoint);
+        return shards::start(endpoint);
     };
-    let (shard, driver) = prepare(endpoint, Bond::Endpoint)?;
+    let (shard, driver) = prepare(endpoint, ShardOwner::Endpoint)?;
     let mut driven = lock(&DRIVEN);
     driven.retain(|(.., shard)| is_driven(shard));
-    driven.push((handle.id(), Bond::Endpoint, Arc::downgrade(&shard)));
+    driven.push((handle.id(), ShardOwner::Endpoint, Arc::downgrade(&shard)));
     drop(driven);
     drop(handle.spawn(driver));
     Ok(shard)
@@ -75,18 +77,18 @@ pub(crate) fn start(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
 /// As [`start`].
 pub(crate) fn common() -> io::Result<Arc<Shard>> {
     let Ok(handle) = Handle::try_current() else {
-        return super::common();
+        return shards::common();
     };
     let id = handle.id();
     let mut known = lock(&DRIVEN);
     known.retain(|(.., shard)| is_driven(shard));
     let mut found = known.iter();
-    let found = found.find(|(of, bond, _)| (*of, *bond) == (id, Bond::Runtime));
+    let found = found.find(|(of, owner, _)| (*of, *owner) == (id, ShardOwner::Runtime));
     if let Some(shard) = found.and_then(|(.., shard)| shard.upgrade()) {
         return Ok(shard);
     }
-    let (shard, driver) = prepare(Endpoint::new(Arc::default(), super::seed()?), Bond::Runtime)?;
-    known.push((id, Bond::Runtime, Arc::downgrade(&shard)));
+    let (shard, driver) = prepare(Endpoint::new(Arc::default(), seed()?), ShardOwner::Runtime)?;
+    known.push((id, ShardOwner::Runtime, Arc::downgrade(&shard)));
     drop(known);
     drop(handle.spawn(driver));
     Ok(shard)
@@ -94,13 +96,13 @@ pub(crate) fn common() -> io::Result<Arc<Shard>> {
 
 fn is_driven(shard: &Weak<Shard>) -> bool {
     let shard = shard.upgrade();
-    shard.is_some_and(|it| it.baton.is_driven() && !it.has_ended())
+    shard.is_some_and(|it| it.driver_lock.is_driven() && !it.context.has_ended())
 }
 
 /// A shard, and the task that is to drive it.
-fn prepare(endpoint: Endpoint, bond: Bond) -> io::Result<(Arc<Shard>, Driver)> {
-    let shard = super::prepare(endpoint)?;
-    match Driver::new(&shard, bond) {
+fn prepare(endpoint: Endpoint, owner: ShardOwner) -> io::Result<(Arc<Shard>, Driver)> {
+    let shard = shards::prepare(endpoint)?;
+    match Driver::new(&shard, owner) {
         Ok(driver) => Ok((shard, driver)),
         Err(error) => {
             shard.end();
@@ -111,7 +113,7 @@ fn prepare(endpoint: Endpoint, bond: Bond) -> io::Result<(Arc<Shard>, Driver)> {
 
 /// Whose a shard is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Bond {
+enum ShardOwner {
     /// An endpoint's, which tells when it needs it no more.
     Endpoint,
     /// The runtime's: it needs it no more when it goes.
@@ -124,22 +126,22 @@ struct Driver {
     shard: Arc<Shard>,
     /// All that the loop waits for.
     epoll: AsyncFd<OwnedFd>,
-    bond: Bond,
+    owner: ShardOwner,
     /// A turn is due, whatever the reactor says.
-    due: Option<Look>,
+    due: Option<PollScope>,
     /// Whether to look again before a rest.
-    vigil: Vigil,
+    spin: TaskSpin,
 }
 
 /// How a task of the runtime looks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Look {
+enum PollScope {
     /// At everything.
     Whole,
     /// At what had something last; if that has nothing, at everything.
-    Glance,
+    HotFirst,
     /// At what had something last.
-    GlanceAlone,
+    HotOnly,
 }
 
 impl Driver {
@@ -147,20 +149,20 @@ impl Driver {
         deprecated,
         reason = "its successor is unsafe to call; an owned descriptor keeps what that one asks for"
     )]
-    fn new(shard: &Arc<Shard>, bond: Bond) -> io::Result<Self> {
+    fn new(shard: &Arc<Shard>, owner: ShardOwner) -> io::Result<Self> {
         let epoll = AsyncFd::with_interest(
-            shard.registry.as_fd().try_clone_to_owned()?,
+            shard.context.registry.as_fd().try_clone_to_owned()?,
             tokio::io::Interest::READABLE,
         )?;
         // Nobody else knows the shard yet.
-        let _ = shard.dry_looks.set(AtomicU32::new(0));
-        shard.baton.begin_task();
+        let _ = shard.empty_polls.set(AtomicU32::new(0));
+        shard.driver_lock.begin_task();
         Ok(Driver {
             shard: shard.clone(),
             epoll,
-            bond,
-            due: Some(Look::Whole),
-            vigil: Vigil::new(),
+            owner,
+            due: Some(PollScope::Whole),
+            spin: TaskSpin::new(),
         })
     }
 }
@@ -170,26 +172,26 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         loop {
-            let look = match self.due.take() {
-                Some(look) => look,
+            let scope = match self.due.take() {
+                Some(scope) => scope,
                 None => match self.epoll.poll_read_ready(cx) {
                     Poll::Pending => return Poll::Pending,
                     // The runtime shuts down: the drop of this task sees to the rest.
                     Poll::Ready(Err(_)) => return Poll::Ready(()),
                     Poll::Ready(Ok(mut ready)) => {
                         ready.clear_ready();
-                        Look::Glance
+                        PollScope::HotFirst
                     }
                 },
             };
-            let (advance, found) = self.shard.advance(look);
+            let (advance, found) = advance(&self.shard, scope);
             self.due = match advance {
                 Advance::Ended => return Poll::Ready(()),
-                Advance::GoesOn => Some(Look::Glance),
-                Advance::Rests => None,
+                Advance::Busy => Some(PollScope::HotFirst),
+                Advance::Idle => None,
             };
             if self.watches(found) && self.due.is_none() {
-                self.due = Some(Look::GlanceAlone);
+                self.due = Some(PollScope::HotOnly);
             }
             if self.due.is_some() {
                 // Once others were polled: a runtime of one thread polls the future of `block_on`, which may be who waits for the data,
@@ -203,28 +205,28 @@ impl Future for Driver {
 
 impl Driver {
     /// Takes note of what a look has found; whether to look again although there was nothing.
-    fn watches(&mut self, found: Glance) -> bool {
+    fn watches(&mut self, found: HotPoll) -> bool {
         let mode = match found {
-            Glance::Nothing => return self.vigil.goes_on(clock::now()),
-            Glance::Something => None,
-            Glance::Data(mode) => Some(mode),
+            HotPoll::Nothing => return self.spin.goes_on(clock::now()),
+            HotPoll::Something => None,
+            HotPoll::Data(mode) => Some(mode),
         };
-        self.vigil.on_arrival(clock::now(), mode);
+        self.spin.on_arrival(clock::now(), mode);
         false
     }
 }
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        if self.shard.has_ended() {
+        if self.shard.context.has_ended() {
             return;
         }
-        if self.bond == Bond::Runtime {
+        if self.owner == ShardOwner::Runtime {
             self.shard.disown();
         }
         if self.shard.review() {
             self.shard.end();
-        } else if let Err(error) = background::serve(&self.shard) {
+        } else if let Err(error) = thread::serve(&self.shard) {
             tracing::warn!(%error, "no thread could be started for the streams of a runtime that has gone");
             self.shard.end();
         }
@@ -235,102 +237,104 @@ impl Drop for Driver {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Advance {
     /// Nothing, before the reactor says so; or somebody else has the turns, and rings when he leaves them.
-    Rests,
+    Idle,
     /// Something to do now.
-    GoesOn,
+    Busy,
     /// The loop has ended, or a thread has taken over.
     Ended,
 }
 
-impl Shard {
-    /// Takes a turn if the shard is a runtime's and nobody holds the turns: what a socket holds then counts as here.
-    pub(crate) fn look(self: &Arc<Self>) {
-        if self.baton.is_driven() && self.advance(Look::Whole).0 == Advance::GoesOn {
-            self.mailbox.ring();
-        }
+/// Takes a turn if the shard is a runtime's and nobody holds the turns: what a socket holds then counts as here.
+pub(crate) fn poll_now(shard: &Arc<Shard>) {
+    if shard.driver_lock.is_driven() && advance(shard, PollScope::Whole).0 == Advance::Busy {
+        shard.context.mailbox.ring();
     }
+}
 
-    /// Whether who finds nothing should look before it waits: seldom while such looks find nothing.
-    pub(crate) fn is_look_due(&self) -> bool {
-        self.dry_looks.get().is_some_and(|dry_looks| {
-            let dry = dry_looks.load(Ordering::Relaxed);
-            dry < DRY_LOOKS_MAX || dry % DRY_LOOKS_PAUSE == 0
-        })
+/// Whether who finds nothing should look before it waits: seldom while such looks find nothing.
+pub(crate) fn is_poll_due(shard: &Shard) -> bool {
+    shard.empty_polls.get().is_some_and(|empty_polls| {
+        let dry = empty_polls.load(Ordering::Relaxed);
+        dry < EMPTY_POLLS_MAX || dry % EMPTY_POLLS_PAUSE == 0
+    })
+}
+
+/// Somebody found nothing and waits, or has looked and found what it waited for.
+pub(crate) fn on_poll(shard: &Shard, has_found: bool) {
+    if let Some(empty_polls) = shard.empty_polls.get() {
+        let dry = empty_polls.load(Ordering::Relaxed);
+        let dry = if has_found { 0 } else { dry.wrapping_add(1) };
+        empty_polls.store(dry, Ordering::Relaxed);
     }
+}
 
-    /// Somebody found nothing and waits, or has looked and found what it waited for.
-    pub(crate) fn on_look(&self, has_found: bool) {
-        if let Some(dry_looks) = self.dry_looks.get() {
-            let dry = dry_looks.load(Ordering::Relaxed);
-            let dry = if has_found { 0 } else { dry.wrapping_add(1) };
-            dry_looks.store(dry, Ordering::Relaxed);
-        }
-    }
-
-    /// Serves what there is to serve, without sleeping; what a glance has found, if that was asked for.
-    fn advance(self: &Arc<Self>, look: Look) -> (Advance, Glance) {
-        let Some(mut turns) = self.baton.take_for_driver() else {
-            let is_over = self.has_ended() || !self.baton.is_driven();
-            let advance = if is_over {
-                Advance::Ended
-            } else {
-                Advance::Rests
-            };
-            return (advance, Glance::Nothing);
-        };
-        let mut found = Glance::Nothing;
-        if look != Look::Whole {
-            let glanced = catch_unwind(AssertUnwindSafe(|| turns.glance()));
-            let Ok((Flow::Continue, glance)) = glanced else {
-                return (self.stop(turns), found);
-            };
-            found = glance;
-            let has_data = matches!(found, Glance::Data(_));
-            if has_data || (look == Look::GlanceAlone && found == Glance::Nothing) {
-                // Who waits for it comes first; the rest is done while the answer is on its way.
-                let was_missed = self.baton.give_back_by_driver(turns);
-                let goes_on = has_data || was_missed;
-                let advance = if goes_on {
-                    Advance::GoesOn
-                } else {
-                    Advance::Rests
-                };
-                return (advance, found);
-            }
-        }
-        (self.take_turns(turns), found)
-    }
-
-    fn take_turns(self: &Arc<Self>, mut turns: Box<Turns>) -> Advance {
-        for _ in 0..TURNS_PER_POLL {
-            // It neither sleeps nor looks twice: the reactor waits.
-            let mut passing = Patience {
-                limit: Some(Time::ZERO),
-                ..Patience::default()
-            };
-            let turned = catch_unwind(AssertUnwindSafe(|| turns.turn(&mut passing)));
-            if !matches!(turned, Ok(Ok(Flow::Continue))) {
-                return self.stop(turns);
-            }
-            if !turns.has_more() {
-                break;
-            }
-        }
-        let has_more = turns.has_more() || !turns.set_alarm();
-        let was_missed = self.baton.give_back_by_driver(turns);
-        if has_more || was_missed {
-            Advance::GoesOn
+/// Serves what there is to serve, without sleeping; what a glance has found, if that was asked for.
+fn advance(shard: &Arc<Shard>, scope: PollScope) -> (Advance, HotPoll) {
+    let Some(mut loop_state) = shard.driver_lock.take_for_driver() else {
+        let is_over = shard.context.has_ended() || !shard.driver_lock.is_driven();
+        let advance = if is_over {
+            Advance::Ended
         } else {
-            Advance::Rests
+            Advance::Idle
+        };
+        return (advance, HotPoll::Nothing);
+    };
+    let mut found = HotPoll::Nothing;
+    if scope != PollScope::Whole {
+        let glanced = catch_unwind(AssertUnwindSafe(|| {
+            EventLoop::new(shard, &mut loop_state).poll_hot()
+        }));
+        let Ok((Flow::Continue, poll_hot)) = glanced else {
+            return (stop(shard, loop_state), found);
+        };
+        found = poll_hot;
+        let has_data = matches!(found, HotPoll::Data(_));
+        if has_data || (scope == PollScope::HotOnly && found == HotPoll::Nothing) {
+            // Who waits for it comes first; the rest is done while the answer is on its way.
+            let was_missed = shard.driver_lock.give_back_by_driver(loop_state);
+            let goes_on = has_data || was_missed;
+            let advance = if goes_on {
+                Advance::Busy
+            } else {
+                Advance::Idle
+            };
+            return (advance, found);
         }
     }
+    (run_iterations(shard, loop_state), found)
+}
 
-    /// The loop cannot go on, or has nothing left to serve.
-    fn stop(&self, turns: Box<Turns>) -> Advance {
-        drop(turns);
-        self.end();
-        // For the task, if this is another's look into the sockets.
-        self.mailbox.wake();
-        Advance::Ended
+fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance {
+    for _ in 0..ITERATIONS_PER_POLL {
+        // It neither sleeps nor looks twice: the reactor waits.
+        let mut passing = WaitOptions {
+            limit: Some(Time::ZERO),
+            ..WaitOptions::default()
+        };
+        let turned = catch_unwind(AssertUnwindSafe(|| {
+            EventLoop::new(shard, &mut loop_state).iterate(&mut passing)
+        }));
+        if !matches!(turned, Ok(Ok(Flow::Continue))) {
+            return stop(shard, loop_state);
+        }
+        if !loop_state.has_more() {
+            break;
+        }
     }
+    let has_more = loop_state.has_more() || !EventLoop::new(shard, &mut loop_state).arm_timer();
+    let was_missed = shard.driver_lock.give_back_by_driver(loop_state);
+    if has_more || was_missed {
+        Advance::Busy
+    } else {
+        Advance::Idle
+    }
+}
+
+/// The loop cannot go on, or has nothing left to serve.
+fn stop(shard: &Shard, loop_state: Box<LoopState>) -> Advance {
+    drop(loop_state);
+    shard.end();
+    // For the task, if this is another's look into the sockets.
+    shard.context.mailbox.wake();
+    Advance::Ended
 }

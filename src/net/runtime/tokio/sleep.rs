@@ -1,4 +1,4 @@
-//! [`Nap`]: a task waits for a time, with a reactor alone: no timer of the runtime's is asked for.
+//! [`Sleep`]: a task waits for a time, with a reactor alone: no timer of the runtime's is asked for.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -12,18 +12,18 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 
-use super::clock;
+use crate::runtime::sys::clock;
 
 /// A timer is never set to nothing, which would stop it.
 const SOONEST: Duration = Duration::from_nanos(1);
 
 /// Waits until one time after another.
 #[derive(Debug, Default)]
-pub(crate) struct Nap {
+pub(crate) struct Sleep {
     timer: Option<(Time, AsyncFd<OwnedFd>)>,
 }
 
-impl Nap {
+impl Sleep {
     /// Whether `until` has come; the task is woken when it does. Outside of a runtime nobody wakes it.
     pub(crate) fn poll(&mut self, until: Time, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if until <= clock::now() {

@@ -2,8 +2,7 @@
 
 use aqueduct_proto::wire::Batch;
 
-use super::lock;
-use super::platform::Mutex;
+use crate::runtime::sys::{Mutex, lock};
 
 /// Buffers that are kept for later; more than that many threads at once allocate their own.
 const KEPT_MAX: usize = 4;

@@ -4,13 +4,13 @@ use std::io::IoSlice;
 
 use aqueduct_proto::wire::Transmit;
 
-use super::Port;
+use super::UdpIo;
 
 /// Slices of one datagram, its header among them; more are short, and cheaper to copy.
 const SLICES_MAX: usize = 8;
 
-impl Port {
-    /// Sends a header and its payload as one datagram. False if nothing has left, for whatever reason: [`Port::send`] knows what
+impl<W> UdpIo<W> {
+    /// Sends a header and its payload as one datagram. False if nothing has left, for whatever reason: [`UdpIo::send`] knows what
     /// to do about each.
     pub(crate) fn gather<'p>(
         &self,

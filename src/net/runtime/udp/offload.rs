@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use super::super::lock;
-use super::Port;
+use super::UdpIo;
+use crate::runtime::sys::lock;
 
 /// How long a path that refused an offloaded batch gets its datagrams one by one.
 pub(super) const OFFLOAD_PAUSE: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ static IS_OFF: LazyLock<bool> =
         }
     });
 
-impl Port {
+impl<W> UdpIo<W> {
     /// Whether this path gets no batches now.
     pub(super) fn is_paused(&self, now: Time, ip: IpAddr) -> bool {
         if *IS_OFF {

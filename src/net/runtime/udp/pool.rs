@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use super::platform::{Registry, Token};
-use super::port::Port;
-use super::socket::SocketOptions;
+use super::UdpIo;
+use crate::runtime::sys::socket::SocketOptions;
+use crate::runtime::sys::{Registry, Token};
 
 /// How long the address of a stream that is over belongs to nobody, at the least: the peer's program may still know the
 /// stream by it.
@@ -34,9 +34,9 @@ const DELAYS_MAX: u8 = 50;
 type Closing = (Time, usize, u8);
 
 /// All sockets of a shard; the one at index `i` has the token `i + 1`.
-#[derive(Debug, Default)]
-pub(crate) struct Ports {
-    open: Vec<Option<Arc<Port>>>,
+#[derive(Debug)]
+pub(crate) struct SocketPool<W> {
+    open: Vec<Option<Arc<UdpIo<W>>>>,
     free: Vec<usize>,
     /// Sockets whose last connection is over, and until when its peer may need an answer.
     closing: BinaryHeap<Reverse<Closing>>,
@@ -44,7 +44,18 @@ pub(crate) struct Ports {
     spare: VecDeque<(Time, usize)>,
 }
 
-impl Ports {
+impl<W> Default for SocketPool<W> {
+    fn default() -> Self {
+        SocketPool {
+            open: Vec::default(),
+            free: Vec::default(),
+            closing: BinaryHeap::default(),
+            spare: VecDeque::default(),
+        }
+    }
+}
+
+impl<W> SocketPool<W> {
     /// A token for a socket that is about to be opened.
     pub(crate) fn reserve(&mut self) -> Token {
         let index = self.free.pop().unwrap_or_else(|| {
@@ -55,24 +66,24 @@ impl Ports {
     }
 
     /// The socket that a token was reserved for is open, or could not be opened.
-    pub(crate) fn settle(&mut self, token: Token, port: Option<&Arc<Port>>) {
+    pub(crate) fn settle(&mut self, token: Token, udp: Option<&Arc<UdpIo<W>>>) {
         let index = token.0 - 1;
-        match port {
-            Some(port) => self.open[index] = Some(port.clone()),
+        match udp {
+            Some(udp) => self.open[index] = Some(udp.clone()),
             None => self.free.push(index),
         }
     }
 
     /// The socket whose events have this token.
-    pub(crate) fn get(&self, token: Token) -> Option<&Arc<Port>> {
+    pub(crate) fn get(&self, token: Token) -> Option<&Arc<UdpIo<W>>> {
         self.open.get(token.0.checked_sub(1)?)?.as_ref()
     }
 
     /// A socket that was opened for a stream like the one to come, the one that was used last.
-    pub(crate) fn take_spare(&mut self, options: &SocketOptions) -> Option<Arc<Port>> {
+    pub(crate) fn take_spare(&mut self, options: &SocketOptions) -> Option<Arc<UdpIo<W>>> {
         let suits = |(_, index): &(Time, usize)| {
-            let port = self.open[*index].as_ref();
-            port.is_some_and(|port| port.options == *options)
+            let udp = self.open[*index].as_ref();
+            udp.is_some_and(|udp| udp.options == *options)
         };
         let at = self.spare.iter().rposition(suits)?;
         let (_, index) = self.spare.remove(at)?;
@@ -80,9 +91,9 @@ impl Ports {
     }
 
     /// The only connection of this socket is over; until `quiet_at` its peer may need an answer.
-    pub(crate) fn retire(&mut self, now: Time, port: &Port, quiet_at: Time) {
+    pub(crate) fn retire(&mut self, now: Time, udp: &UdpIo<W>, quiet_at: Time) {
         let at = quiet_at.max(now + REST).next_millisecond();
-        self.closing.push(Reverse((at, port.token.0 - 1, 0)));
+        self.closing.push(Reverse((at, udp.token.0 - 1, 0)));
     }
 
     /// Plans the end of all sockets: no connection uses them, and none will.
@@ -93,7 +104,7 @@ impl Ports {
         }
     }
 
-    /// When [`Ports::expire`] has something to do.
+    /// When [`SocketPool::expire`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let closing = self.closing.peek().map(|Reverse((at, ..))| *at);
         let spare = self.spare.front().map(|(at, _)| *at);
@@ -113,11 +124,11 @@ impl Ports {
             let Some(Reverse((_, index, delays))) = self.closing.pop() else {
                 break;
             };
-            let port = self.open[index].as_ref();
-            if delays < DELAYS_MAX && port.is_some_and(|port| port.holds_any()) {
+            let udp = self.open[index].as_ref();
+            if delays < DELAYS_MAX && udp.is_some_and(|udp| udp.holds_any()) {
                 // What a stream said last, a reset perhaps, has not left yet.
                 self.closing.push(Reverse((now + REST, index, delays + 1)));
-            } else if may && port.is_some_and(|port| port.may_serve_again()) {
+            } else if may && udp.is_some_and(|udp| udp.may_serve_again()) {
                 self.spare.push_back((now + SPARE_LIFE, index));
             } else {
                 self.close_at(registry, index);
@@ -143,8 +154,8 @@ impl Ports {
     }
 
     fn close_at(&mut self, registry: &Registry, index: usize) {
-        if let Some(port) = self.open[index].take() {
-            port.close(registry);
+        if let Some(udp) = self.open[index].take() {
+            udp.close(registry);
             self.free.push(index);
         }
     }
@@ -160,7 +171,7 @@ impl Ports {
 
     /// Whether something waits for one that is full, or for a queue below it.
     pub(crate) fn hold_any(&self) -> bool {
-        self.open.iter().flatten().any(|port| port.holds_any())
+        self.open.iter().flatten().any(|udp| udp.holds_any())
     }
 
     /// Whether none is open.
@@ -186,7 +197,7 @@ mod tests {
     const NOW: Time = Time::from_millis(1_000);
 
     struct Rig {
-        ports: Ports,
+        sockets: SocketPool<()>,
         registry: Registry,
         options: SocketOptions,
         _peer: UdpSocket,
@@ -196,68 +207,71 @@ mod tests {
         fn new() -> Rig {
             let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
             Rig {
-                ports: Ports::default(),
+                sockets: SocketPool::default(),
                 registry: Poll::new().unwrap().registry().try_clone().unwrap(),
                 options: SocketOptions::toward(peer.local_addr().unwrap(), 1 << 16),
                 _peer: peer,
             }
         }
 
-        fn open(&mut self) -> Arc<Port> {
-            let token = self.ports.reserve();
-            let port = Arc::new(Port::open(&self.registry, token, &self.options).unwrap());
-            self.ports.settle(token, Some(&port));
-            port
+        fn open(&mut self) -> Arc<UdpIo<()>> {
+            let token = self.sockets.reserve();
+            let udp = Arc::new(UdpIo::open(&self.registry, token, &self.options).unwrap());
+            self.sockets.settle(token, Some(&udp));
+            udp
         }
     }
 
     #[test]
     fn a_socket_serves_the_next_stream_to_its_peer_after_a_rest() {
         let mut rig = Rig::new();
-        let port = rig.open();
-        rig.ports.retire(NOW, &port, NOW);
-        assert!(rig.ports.take_spare(&rig.options).is_none(), "it rests");
-        let rested = rig.ports.deadline().unwrap();
+        let udp = rig.open();
+        rig.sockets.retire(NOW, &udp, NOW);
+        assert!(rig.sockets.take_spare(&rig.options).is_none(), "it rests");
+        let rested = rig.sockets.deadline().unwrap();
         assert!(rested >= NOW + REST);
-        rig.ports.expire(rested, &rig.registry, true);
+        rig.sockets.expire(rested, &rig.registry, true);
         let elsewhere = SocketOptions {
             buffer: 1,
             ..rig.options
         };
-        assert!(rig.ports.take_spare(&elsewhere).is_none());
-        let again = rig.ports.take_spare(&rig.options).unwrap();
-        assert!(Arc::ptr_eq(&again, &port));
-        assert!(rig.ports.take_spare(&rig.options).is_none(), "it is in use");
+        assert!(rig.sockets.take_spare(&elsewhere).is_none());
+        let again = rig.sockets.take_spare(&rig.options).unwrap();
+        assert!(Arc::ptr_eq(&again, &udp));
+        assert!(
+            rig.sockets.take_spare(&rig.options).is_none(),
+            "it is in use"
+        );
         assert!(again.ttl().is_ok(), "it is open");
     }
 
     #[test]
     fn a_socket_that_nobody_wants_is_closed() {
         let mut rig = Rig::new();
-        let port = rig.open();
-        rig.ports.retire(NOW, &port, NOW);
-        rig.ports.expire(NOW + REST, &rig.registry, true);
-        let until = rig.ports.deadline().unwrap();
-        assert!(!rig.ports.is_empty());
-        rig.ports.expire(until, &rig.registry, true);
-        assert!(rig.ports.is_empty() && port.ttl().is_err());
+        let udp = rig.open();
+        rig.sockets.retire(NOW, &udp, NOW);
+        rig.sockets.expire(NOW + REST, &rig.registry, true);
+        let until = rig.sockets.deadline().unwrap();
+        assert!(!rig.sockets.is_empty());
+        rig.sockets.expire(until, &rig.registry, true);
+        assert!(rig.sockets.is_empty() && udp.ttl().is_err());
     }
 
     #[test]
     fn a_full_socket_gets_a_second_to_take_what_was_said_last() {
         let mut rig = Rig::new();
-        let port = rig.open();
-        port.fill();
-        rig.ports.retire(NOW, &port, NOW);
+        let udp = rig.open();
+        udp.fill();
+        rig.sockets.retire(NOW, &udp, NOW);
         let mut now = NOW;
         for _ in 0..DELAYS_MAX {
-            now = rig.ports.deadline().unwrap();
-            rig.ports.expire(now, &rig.registry, true);
-            assert!(port.ttl().is_ok(), "it is open");
+            now = rig.sockets.deadline().unwrap();
+            rig.sockets.expire(now, &rig.registry, true);
+            assert!(udp.ttl().is_ok(), "it is open");
         }
         assert_eq!(now, NOW + REST * u32::from(DELAYS_MAX));
-        rig.ports.expire(now + REST, &rig.registry, true);
-        assert!(rig.ports.is_empty() && port.ttl().is_err());
+        rig.sockets.expire(now + REST, &rig.registry, true);
+        assert!(rig.sockets.is_empty() && udp.ttl().is_err());
     }
 
     #[test]
@@ -265,15 +279,15 @@ mod tests {
         let mut rig = Rig::new();
         let altered = rig.open();
         altered.set_ttl(9).unwrap();
-        rig.ports.retire(NOW, &altered, NOW);
+        rig.sockets.retire(NOW, &altered, NOW);
         for _ in 0..2 * SPARES_MAX {
-            let port = rig.open();
-            rig.ports.retire(NOW, &port, NOW);
+            let udp = rig.open();
+            rig.sockets.retire(NOW, &udp, NOW);
         }
-        rig.ports.expire(NOW + REST, &rig.registry, true);
+        rig.sockets.expire(NOW + REST, &rig.registry, true);
         assert!(altered.ttl().is_err(), "it is closed");
-        assert_eq!(rig.ports.spare.len(), SPARES_MAX);
-        assert!(rig.ports.close_spares(&rig.registry));
-        assert!(rig.ports.is_empty());
+        assert_eq!(rig.sockets.spare.len(), SPARES_MAX);
+        assert!(rig.sockets.close_spares(&rig.registry));
+        assert!(rig.sockets.is_empty());
     }
 }

@@ -6,7 +6,7 @@ use super::*;
 
 /// A port, and a plain socket that it sends to.
 struct Rig {
-    port: Port,
+    udp: UdpIo<()>,
     peer: std::net::UdpSocket,
     poll: Poll,
 }
@@ -18,9 +18,9 @@ impl Rig {
         peer.set_read_timeout(Some(Duration::from_secs(10)))
             .unwrap();
         let options = SocketOptions::at("127.0.0.1:0".parse().unwrap(), 1 << 20);
-        let port = Port::open(poll.registry(), Token(1), &options).unwrap();
-        lock(&port.faults).extend(faults);
-        Rig { port, peer, poll }
+        let udp = UdpIo::open(poll.registry(), Token(1), &options).unwrap();
+        lock(&udp.faults).extend(faults);
+        Rig { udp, peer, poll }
     }
 
     /// Whether the socket took all of it.
@@ -44,7 +44,7 @@ impl Rig {
             from_ip: None,
             ecn: None,
         };
-        self.port.send(now, &to, &batch)
+        self.udp.send(now, &to, &batch)
     }
 
     /// The next datagrams: the number that fills each, and its length.
@@ -75,10 +75,10 @@ fn a_batch_that_the_path_refuses_leaves_at_once_one_by_one() {
     assert!(rig.is_silent());
 
     // For a minute no batch is tried on this path: a fault in store hits the first datagram alone.
-    lock(&rig.port.faults).push_back(SendFailure::Lost);
+    lock(&rig.udp.faults).push_back(SendFailure::Lost);
     assert!(rig.send(now + OFFLOAD_PAUSE - Duration::from_nanos(1), &[500, 500]));
     assert_eq!(rig.receive(1), [(1, 500)]);
-    lock(&rig.port.faults).push_back(SendFailure::Lost);
+    lock(&rig.udp.faults).push_back(SendFailure::Lost);
     assert!(rig.send(now + OFFLOAD_PAUSE, &[500, 500]));
     assert!(rig.is_silent(), "one batch again, and lost as one");
 }
@@ -92,15 +92,15 @@ fn a_full_socket_keeps_what_it_did_not_take_and_sends_it_in_order() {
         rig.send(now, &[100]),
         "one datagram is no batch: the fault counts as loss"
     );
-    lock(&rig.port.faults).extend([Full]);
+    lock(&rig.udp.faults).extend([Full]);
     assert!(!rig.send(now, &[700, 700, 50]));
-    assert!(rig.port.is_stalled());
+    assert!(rig.udp.is_stalled());
     assert!(rig.is_silent());
 
-    lock(&rig.port.faults).extend([Full]);
-    assert!(rig.port.flush(now).is_none());
-    assert!(rig.port.flush(now).unwrap().is_empty());
-    assert!(!rig.port.is_stalled());
+    lock(&rig.udp.faults).extend([Full]);
+    assert!(rig.udp.flush(now).is_none());
+    assert!(rig.udp.flush(now).unwrap().is_empty());
+    assert!(!rig.udp.is_stalled());
     assert_eq!(rig.receive(3), [(0, 700), (1, 700), (2, 50)]);
 }
 
@@ -113,9 +113,9 @@ fn a_batch_that_gets_stuck_half_way_goes_on_where_it_stopped() {
     assert!(rig.send(now, &[20]));
     assert_eq!(rig.receive(1), [(0, 20)]);
 
-    rig.port.pause_offload(now, "127.0.0.1".parse().unwrap());
-    lock(&rig.port.faults).extend([SendFailure::Lost, SendFailure::Congested]);
-    let Sent::Jammed(rest) = rig.try_send(now, &[300, 300, 7]) else {
+    rig.udp.pause_offload(now, "127.0.0.1".parse().unwrap());
+    lock(&rig.udp.faults).extend([SendFailure::Lost, SendFailure::Congested]);
+    let Sent::Congested(rest) = rig.try_send(now, &[300, 300, 7]) else {
         panic!("a queue is full");
     };
     assert_eq!(rest.bytes, [[1; 300].as_slice(), &[2; 7]].concat());
@@ -123,20 +123,20 @@ fn a_batch_that_gets_stuck_half_way_goes_on_where_it_stopped() {
         rig.is_silent(),
         "the first counts as lost, and is not sent again"
     );
-    assert!(!rig.port.is_stalled(), "others go on");
+    assert!(!rig.udp.is_stalled(), "others go on");
 }
 
 #[test]
 fn paths_without_offload_are_remembered_within_a_bound() {
     let rig = Rig::new(&[]);
     for last in 0..200 {
-        rig.port.pause_offload(Time::ZERO, [10, 0, 0, last].into());
+        rig.udp.pause_offload(Time::ZERO, [10, 0, 0, last].into());
     }
-    assert_eq!(lock(&rig.port.without_offload).len(), OFFLOAD_PATHS_MAX);
-    assert!(rig.port.is_paused(Time::ZERO, [10, 0, 0, 199].into()));
-    assert!(!rig.port.is_paused(Time::ZERO, [10, 0, 0, 0].into()));
+    assert_eq!(lock(&rig.udp.without_offload).len(), OFFLOAD_PATHS_MAX);
+    assert!(rig.udp.is_paused(Time::ZERO, [10, 0, 0, 199].into()));
+    assert!(!rig.udp.is_paused(Time::ZERO, [10, 0, 0, 0].into()));
     assert!(
-        !rig.port
+        !rig.udp
             .is_paused(Time::ZERO + OFFLOAD_PAUSE, [10, 0, 0, 199].into())
     );
 }
@@ -144,11 +144,11 @@ fn paths_without_offload_are_remembered_within_a_bound() {
 #[test]
 fn a_closed_port_loses_what_it_is_given() {
     let rig = Rig::new(&[]);
-    rig.port.close(rig.poll.registry());
+    rig.udp.close(rig.poll.registry());
     assert!(rig.send(Time::ZERO, &[100]));
-    assert!(!rig.port.is_stalled());
+    assert!(!rig.udp.is_stalled());
     assert_eq!(
-        rig.port.ttl().unwrap_err().kind(),
+        rig.udp.ttl().unwrap_err().kind(),
         io::ErrorKind::NotConnected
     );
 }
@@ -160,16 +160,16 @@ fn a_stall_between_flush_and_unwatch_is_not_forgotten() {
     let registry = rig.poll.registry().try_clone().unwrap();
     let now = Time::from_millis(1);
     assert!(!rig.send(now, &[100]));
-    rig.port.watch_writable(&registry);
+    rig.udp.watch_writable(&registry);
     // turn.rs, `Turns::send`: the socket has room again.
-    assert!(rig.port.flush(now).is_some());
+    assert!(rig.udp.flush(now).is_some());
     //   meanwhile another thread sends, meets a full socket, and asks for the event (cell.rs, `settle`)
-    lock(&rig.port.faults).push_back(SendFailure::Full);
+    lock(&rig.udp.faults).push_back(SendFailure::Full);
     assert!(!rig.send(now, &[100]));
-    rig.port.watch_writable(&registry);
+    rig.udp.watch_writable(&registry);
     // turn.rs, `Turns::send` goes on:
-    rig.port.watch_writable(&registry);
-    assert!(rig.port.is_stalled());
+    rig.udp.watch_writable(&registry);
+    assert!(rig.udp.is_stalled());
     let mut events = mio::Events::with_capacity(8);
     rig.poll
         .poll(&mut events, Some(Duration::from_secs(2)))
@@ -203,12 +203,12 @@ fn datagrams_that_are_too_large_are_told_after_the_second_refusal() {
         ecn: None,
     };
     for faults in [vec![TooLarge; 2], vec![Offload, TooLarge, TooLarge]] {
-        lock(&rig.port.faults).extend(faults);
-        let sent = rig.port.send(now, &to, &batch);
+        lock(&rig.udp.faults).extend(faults);
+        let sent = rig.udp.send(now, &to, &batch);
         assert_eq!(sent, Sent::TooLarge { before: 0 });
-        assert!(!rig.port.is_stalled() && rig.is_silent());
+        assert!(!rig.udp.is_stalled() && rig.is_silent());
         assert!(
-            lock(&rig.port.without_offload).is_empty(),
+            lock(&rig.udp.without_offload).is_empty(),
             "not the offload's fault"
         );
     }
@@ -221,15 +221,15 @@ fn a_way_that_is_gone_is_told_once_the_second_try_fails_too() {
     let now = Time::from_millis(1);
     assert!(rig.send(now, &[100]), "it was the news of another packet");
     assert_eq!(rig.receive(1), [(0, 100)]);
-    lock(&rig.port.faults).extend([Away, Away]);
+    lock(&rig.udp.faults).extend([Away, Away]);
     assert_eq!(rig.try_send(now, &[100]), Sent::Away { before: 0 });
     assert!(rig.is_silent());
-    assert!(!rig.port.is_stalled(), "nothing waits for it");
+    assert!(!rig.udp.is_stalled(), "nothing waits for it");
 
     // As a batch is refused in the same words, nothing is learned about batches.
-    lock(&rig.port.faults).extend([Offload, Away, Away]);
+    lock(&rig.udp.faults).extend([Offload, Away, Away]);
     assert_eq!(rig.try_send(now, &[100, 100]), Sent::Away { before: 0 });
-    assert!(!rig.port.is_paused(now, "127.0.0.1".parse().unwrap()));
+    assert!(!rig.udp.is_paused(now, "127.0.0.1".parse().unwrap()));
     assert!(rig.send(now, &[100, 100]));
     assert_eq!(rig.receive(2), [(0, 100), (1, 100)]);
 }
@@ -240,9 +240,9 @@ fn what_waits_for_a_full_socket_is_lost_when_the_way_is_gone() {
     let rig = Rig::new(&[Full]);
     let now = Time::from_millis(1);
     assert!(!rig.send(now, &[100]));
-    lock(&rig.port.faults).extend([Away, Away]);
-    assert!(rig.port.flush(now).unwrap().is_empty());
-    assert!(!rig.port.is_stalled());
+    lock(&rig.udp.faults).extend([Away, Away]);
+    assert!(rig.udp.flush(now).unwrap().is_empty());
+    assert!(!rig.udp.is_stalled());
     assert!(rig.is_silent());
 }
 
@@ -251,19 +251,19 @@ fn what_waits_for_a_full_socket_is_lost_when_the_way_is_gone() {
 fn a_socket_is_replaced_only_by_one_of_another_address() {
     let rig = Rig::new(&[]);
     let registry = rig.poll.registry();
-    assert!(!rig.port.reopen(Time::from_millis(1), registry));
+    assert!(!rig.udp.reopen(Time::from_millis(1), registry));
     let options = SocketOptions::toward(rig.peer.local_addr().unwrap(), 1 << 20);
-    let port = Port::open(registry, Token(2), &options).unwrap();
-    assert!(!port.reopen(Time::from_millis(1), registry));
-    assert!(!port.has_lost_address());
-    let local = port.with_socket(Socket::local_addr).unwrap();
-    assert_eq!(local, port.local, "the socket has stayed");
+    let udp = UdpIo::<()>::open(registry, Token(2), &options).unwrap();
+    assert!(!udp.reopen(Time::from_millis(1), registry));
+    assert!(!udp.has_lost_address());
+    let local = udp.with_socket(Socket::local_addr).unwrap();
+    assert_eq!(local, udp.local, "the socket has stayed");
 }
 
 #[test]
 fn another_socket_is_not_tried_more_often_than_each_tenth_of_a_second() {
     let rig = Rig::new(&[]);
-    let tries = (0..1_000).filter(|ms| rig.port.may_reopen(Time::from_millis(*ms)));
+    let tries = (0..1_000).filter(|ms| rig.udp.may_reopen(Time::from_millis(*ms)));
     assert_eq!(tries.count(), 10);
 }
 
@@ -271,8 +271,8 @@ fn another_socket_is_not_tried_more_often_than_each_tenth_of_a_second() {
 fn a_socket_that_closes_forgets_what_waits_for_it() {
     let rig = Rig::new(&[SendFailure::Full]);
     assert!(!rig.send(Time::from_millis(1), &[700]));
-    rig.port.close(rig.poll.registry());
-    assert!(lock(&rig.port.backlog).unsent.is_empty());
+    rig.udp.close(rig.poll.registry());
+    assert!(lock(&rig.udp.send_queue).unsent.is_empty());
 }
 
 #[cfg(target_os = "linux")]
@@ -284,8 +284,8 @@ fn a_datagram_is_gathered_whole_or_not_at_all() {
         from_ip: None,
         ecn: None,
     };
-    assert!(!rig.port.gather(&to, b"head", b"too many slices".chunks(1)));
-    assert!(rig.port.gather(&to, b"head", b"payload".chunks(1)));
+    assert!(!rig.udp.gather(&to, b"head", b"too many slices".chunks(1)));
+    assert!(rig.udp.gather(&to, b"head", b"payload".chunks(1)));
     let mut buf = [0; 32];
     let len = rig.peer.recv(&mut buf).unwrap();
     assert_eq!(&buf[..len], b"headpayload");

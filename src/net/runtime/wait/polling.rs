@@ -4,61 +4,63 @@
 
 #[cfg(feature = "tokio")]
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use super::cell::{Blocked, Cell, CellState, Side};
-use super::tasks::Seat;
+use crate::runtime::connection::{ConnectionState, Side};
+use crate::runtime::shard::connection_ref::ConnectionRef;
+use crate::runtime::tokio;
+use crate::runtime::waiters::Blocked;
+use crate::runtime::waiters::tasks::WakerSlot;
 
-impl Cell {
+impl ConnectionRef {
     /// Tries `attempt`; if it has no answer, perhaps once more after a look into the sockets; if it has none then,
     /// the task is woken when it may have one, from each of the seats.
     ///
-    /// As for [`Cell::block_on`], the attempt must not change anything if it has no answer.
+    /// As for [`ConnectionRef::block_on`], the attempt must not change anything if it has no answer.
     pub(crate) fn poll_on<T>(
-        self: &Arc<Self>,
-        seats: &[(Side, &Seat)],
+        &self,
+        slots: &[(Side, &WakerSlot)],
         cx: &mut Context<'_>,
-        mut attempt: impl FnMut(&mut CellState) -> Option<T>,
+        mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Poll<Result<T, Blocked>> {
-        let enter = |state: &mut CellState| {
-            state.doze();
-            for (side, seat) in seats {
-                self.waiters(*side).tasks.enter(seat, cx.waker());
+        let enter = |state: &mut ConnectionState| {
+            state.compact();
+            for (side, slot) in slots {
+                self.waiters(*side).tasks.enter(slot, cx.waker());
             }
         };
-        let looks = self.shard.is_look_due();
-        if looks {
+        let polls = tokio::is_poll_due(&self.shard);
+        if polls {
             if let Some(outcome) = self.try_here(&mut attempt, |_| ()) {
                 return Poll::Ready(outcome);
             }
-            self.shard.look();
+            tokio::poll_now(&self.shard);
         }
         let outcome = self.try_here(&mut attempt, enter);
-        if looks || outcome.is_none() {
-            self.shard.on_look(outcome.is_some());
+        if polls || outcome.is_none() {
+            tokio::on_poll(&self.shard, outcome.is_some());
         }
         outcome.map_or(Poll::Pending, Poll::Ready)
     }
 
     /// Tries `attempt` once, and if it has no answer, once more after a look into the sockets.
     pub(crate) fn try_on<T>(
-        self: &Arc<Self>,
-        mut attempt: impl FnMut(&mut CellState) -> Option<T>,
+        &self,
+        mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Result<T, Blocked> {
         if let Some(outcome) = self.try_here(&mut attempt, |_| ()) {
             return outcome;
         }
-        self.shard.look();
+        tokio::poll_now(&self.shard);
         let outcome = self.try_here(&mut attempt, |_| ());
         outcome.unwrap_or(Err(Blocked::Nonblocking))
     }
 
     /// Tries `attempt`; if it has no answer, does `or_else` before anybody else can change anything.
     fn try_here<T>(
-        self: &Arc<Self>,
-        attempt: &mut impl FnMut(&mut CellState) -> Option<T>,
-        or_else: impl FnOnce(&mut CellState),
+        &self,
+        attempt: &mut impl FnMut(&mut ConnectionState) -> Option<T>,
+        or_else: impl FnOnce(&mut ConnectionState),
     ) -> Option<Result<T, Blocked>> {
         let mut state = self.lock();
         if state.orphaned {
@@ -76,39 +78,42 @@ impl Cell {
     /// Waits until `attempt` has an answer. Dropped before, it has changed nothing.
     #[cfg(feature = "tokio")]
     pub(crate) async fn wait_on<T, const N: usize>(
-        self: &Arc<Self>,
+        &self,
         sides: [Side; N],
-        mut attempt: impl FnMut(&mut CellState) -> Option<T>,
+        mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Result<T, Blocked> {
-        let visit = Visit {
-            cell: self,
-            seats: sides.map(|side| (side, Seat::default())),
+        let registration = Registration {
+            conn: self,
+            slots: sides.map(|side| (side, WakerSlot::default())),
         };
         poll_fn(|cx| {
-            let seats = visit.seats.each_ref().map(|(side, seat)| (*side, seat));
-            self.poll_on(&seats, cx, &mut attempt)
+            let slots = registration
+                .slots
+                .each_ref()
+                .map(|(side, slot)| (*side, slot));
+            self.poll_on(&slots, cx, &mut attempt)
         })
         .await
     }
 
     /// Gives a seat back.
-    pub(crate) fn leave(&self, side: Side, seat: &Seat) {
-        self.waiters(side).tasks.leave(seat);
+    pub(crate) fn leave(&self, side: Side, slot: &WakerSlot) {
+        self.waiters(side).tasks.leave(slot);
     }
 }
 
 /// The seats of one future.
 #[cfg(feature = "tokio")]
-struct Visit<'c, const N: usize> {
-    cell: &'c Arc<Cell>,
-    seats: [(Side, Seat); N],
+struct Registration<'c, const N: usize> {
+    conn: &'c ConnectionRef,
+    slots: [(Side, WakerSlot); N],
 }
 
 #[cfg(feature = "tokio")]
-impl<const N: usize> Drop for Visit<'_, N> {
+impl<const N: usize> Drop for Registration<'_, N> {
     fn drop(&mut self) {
-        for (side, seat) in &self.seats {
-            self.cell.leave(*side, seat);
+        for (side, slot) in &self.slots {
+            self.conn.leave(*side, slot);
         }
     }
 }

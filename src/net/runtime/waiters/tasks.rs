@@ -1,24 +1,23 @@
 //! Tasks that wait: wakers, in the place of threads that sleep.
 //!
-//! Each task has a [`Seat`] of its own, so that the latest waker of one poll function replaces the earlier
+//! Each task has a [`WakerSlot`] of its own, so that the latest waker of one poll function replaces the earlier
 //! one, and futures that wait at the same time do not disturb each other.
 
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-use super::lock;
-use super::platform::{AtomicUsize, Mutex};
+use crate::runtime::sys::{AtomicUsize, Mutex, lock};
 
 /// The number of a seat that was never taken.
 const NONE: usize = usize::MAX;
 
 /// Where one task waits, at one [`Tasks`] only. Whoever owns it gives it back with [`Tasks::leave`].
 #[derive(Debug)]
-pub(crate) struct Seat(AtomicUsize);
+pub(crate) struct WakerSlot(AtomicUsize);
 
-impl Default for Seat {
+impl Default for WakerSlot {
     fn default() -> Self {
-        Seat(AtomicUsize::new(NONE))
+        WakerSlot(AtomicUsize::new(NONE))
     }
 }
 
@@ -41,13 +40,13 @@ struct Rows {
 
 impl Tasks {
     /// Has the task woken once, at the next [`Tasks::wake`].
-    pub(crate) fn enter(&self, seat: &Seat, waker: &Waker) {
+    pub(crate) fn enter(&self, slot: &WakerSlot, waker: &Waker) {
         let mut rows = lock(&self.rows);
         let rows = rows.get_or_insert_default();
-        let mut row = seat.0.load(Ordering::Relaxed);
+        let mut row = slot.0.load(Ordering::Relaxed);
         if row == NONE {
             row = rows.reserve();
-            seat.0.store(row, Ordering::Relaxed);
+            slot.0.store(row, Ordering::Relaxed);
         }
         match &mut rows.wakers[row] {
             Some(known) => known.clone_from(waker),
@@ -59,8 +58,8 @@ impl Tasks {
     }
 
     /// Gives a seat back; its task is woken no more.
-    pub(crate) fn leave(&self, seat: &Seat) {
-        let row = seat.0.swap(NONE, Ordering::Relaxed);
+    pub(crate) fn leave(&self, slot: &WakerSlot) {
+        let row = slot.0.swap(NONE, Ordering::Relaxed);
         if row == NONE {
             return;
         }
@@ -114,18 +113,18 @@ mod tests {
 
     /// A waker that counts.
     #[derive(Default)]
-    struct Bell(AtomicUsize);
+    struct Notifier(AtomicUsize);
 
-    impl Wake for Bell {
+    impl Wake for Notifier {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    impl Bell {
-        fn new() -> (Arc<Bell>, Waker) {
-            let bell = Arc::new(Bell::default());
-            (bell.clone(), bell.into())
+    impl Notifier {
+        fn new() -> (Arc<Notifier>, Waker) {
+            let notifier = Arc::new(Notifier::default());
+            (notifier.clone(), notifier.into())
         }
 
         fn rung(&self) -> usize {
@@ -136,33 +135,34 @@ mod tests {
     #[test]
     fn everybody_is_woken_once_and_the_latest_waker_of_a_seat_counts() {
         let tasks = Tasks::default();
-        let (seats, bells): (Vec<_>, Vec<_>) =
-            (0..3).map(|_| (Seat::default(), Bell::new())).unzip();
-        for (seat, (_, waker)) in seats.iter().zip(&bells) {
-            tasks.enter(seat, waker);
+        let (slots, bells): (Vec<_>, Vec<_>) = (0..3)
+            .map(|_| (WakerSlot::default(), Notifier::new()))
+            .unzip();
+        for (slot, (_, waker)) in slots.iter().zip(&bells) {
+            tasks.enter(slot, waker);
         }
-        let (late, late_waker) = Bell::new();
-        tasks.enter(&seats[1], &late_waker);
+        let (late, late_waker) = Notifier::new();
+        tasks.enter(&slots[1], &late_waker);
         tasks.wake();
         tasks.wake();
         assert!(!tasks.any());
-        let rung: Vec<_> = bells.iter().map(|(bell, _)| bell.rung()).collect();
+        let rung: Vec<_> = bells.iter().map(|(notifier, _)| notifier.rung()).collect();
         assert_eq!((rung, late.rung()), (vec![1, 0, 1], 1));
     }
 
     #[test]
     fn whoever_leaves_is_not_woken_and_leaves_room() {
         let tasks = Tasks::default();
-        let (bell, waker) = Bell::new();
+        let (notifier, waker) = Notifier::new();
         for _ in 0..1_000 {
-            let seat = Seat::default();
-            tasks.enter(&seat, &waker);
-            tasks.leave(&seat);
-            tasks.leave(&seat);
+            let slot = WakerSlot::default();
+            tasks.enter(&slot, &waker);
+            tasks.leave(&slot);
+            tasks.leave(&slot);
         }
         assert!(!tasks.any());
         tasks.wake();
-        assert_eq!(bell.rung(), 0);
+        assert_eq!(notifier.rung(), 0);
         assert_eq!(
             lock(&tasks.rows).as_ref().map(|rows| rows.wakers.len()),
             Some(1)

@@ -5,13 +5,13 @@ use super::*;
 impl Rig {
     /// Lets all deadlines of the client come; in the end it has none.
     fn wait_out(&mut self) {
-        while let Some(due) = { self.client.shard.timers().sleep() } {
-            self.client.turns.finish(due);
+        while let Some(due) = { self.client.shard.context.timers().sleep() } {
+            self.client.event_loop().finish(due);
         }
     }
 
     fn is_packed(&self) -> bool {
-        self.cell.lock().connection.is_packed()
+        self.conn.lock().slot.is_packed()
     }
 }
 
@@ -22,11 +22,11 @@ fn an_idle_connection_is_packed_has_no_deadline_and_wakes_for_a_packet() {
         rig.wait_out();
         assert!(rig.is_packed());
         let theirs = &rig.owners[1].0;
-        theirs.with(|state, _| state.connection.write(message).unwrap());
+        theirs.with(|state, _| state.connection().write(message).unwrap());
         let mut got = [0; 5];
-        while rig.cell.with(|state, _| state.connection.read(&mut got)) != Ok(5) {
-            rig.server.turn();
-            rig.client.turn();
+        while rig.conn.with(|state, _| state.connection().read(&mut got)) != Ok(5) {
+            rig.server.iterate();
+            rig.client.iterate();
         }
         assert_eq!(&got, message);
     }
@@ -36,11 +36,12 @@ fn an_idle_connection_is_packed_has_no_deadline_and_wakes_for_a_packet() {
 fn a_look_leaves_a_connection_packed() {
     let mut rig = Rig::new();
     rig.wait_out();
-    assert!(rig.cell.ask(|state| state.connection.is_open()));
+    assert!(rig.conn.ask(|state| state.connection().is_open()));
     assert!(rig.is_packed());
-    let is_delivered = |state: &mut CellState| state.connection.is_all_acked().then_some(());
+    let is_delivered =
+        |state: &mut ConnectionState| state.connection().is_all_acked().then_some(());
     assert_eq!(
-        rig.cell
+        rig.conn
             .block_on(Side::Delivery, |_| Limit::Now, is_delivered),
         Ok(())
     );

@@ -33,8 +33,8 @@ use rustix::net::sockopt::{
 use socket2::SockRef;
 
 use self::marking::Marking;
-use super::{IcmpReport, SocketOptions, Train, open_plain};
-use crate::runtime::slabs::Slabs;
+use super::{IcmpReport, RecvBatch, SocketOptions, open_plain};
+use crate::runtime::sys::slabs::Slabs;
 
 /// A UDP socket.
 #[derive(Debug)]
@@ -129,7 +129,7 @@ impl Socket {
     ///
     /// # Errors
     /// `WouldBlock` when there is none; any other says nothing about the socket's future.
-    pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<Train> {
+    pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
         let Receiver { slabs, control } = into;
         let mut slices = [IoSliceMut::new(slabs.space())];
         let message = recvmsg::<SockaddrStorage>(
@@ -143,7 +143,7 @@ impl Socket {
             .as_ref()
             .and_then(socket_addr)
             .ok_or(Errno::EAFNOSUPPORT)?;
-        let mut train = Train {
+        let mut train = RecvBatch {
             meta: Meta {
                 from,
                 to_ip: self.sole_ip,
@@ -225,7 +225,7 @@ impl Source for Socket {
     }
 }
 
-impl Train {
+impl RecvBatch {
     /// Takes in what a control message says.
     fn note(&mut self, note: &ControlMessageOwned) {
         match note {

@@ -11,8 +11,8 @@ use mio::{Interest, Registry, Token};
 use quinn_udp::{EcnCodepoint, RecvMeta, UdpSocketState};
 use socket2::SockRef;
 
-use super::{IcmpReport, SendFailure, SocketOptions, Train, open_plain};
-use crate::runtime::slabs::Slabs;
+use super::{IcmpReport, RecvBatch, SendFailure, SocketOptions, open_plain};
+use crate::runtime::sys::slabs::Slabs;
 
 /// A UDP socket.
 #[derive(Debug)]
@@ -87,7 +87,7 @@ impl Socket {
     ///
     /// # Errors
     /// `WouldBlock` when there is none; any other says nothing about the socket's future.
-    pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<Train> {
+    pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
         let mut metas = [RecvMeta::default()];
         let mut slices = [IoSliceMut::new(into.slabs.space())];
         let received = self
@@ -100,7 +100,7 @@ impl Socket {
         }
         received?;
         let [meta] = metas;
-        Ok(Train {
+        Ok(RecvBatch {
             meta: Meta {
                 from: meta.addr,
                 to_ip: meta.dst_ip,

@@ -32,7 +32,7 @@ macro_rules! contract {
             use super::super::$module::{Receiver, Socket};
             use super::*;
 
-            fn receive(socket: &Socket, into: &mut Receiver) -> Train {
+            fn receive(socket: &Socket, into: &mut Receiver) -> RecvBatch {
                 eventually(|| socket.receive(into).ok())
             }
 

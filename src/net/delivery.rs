@@ -1,0 +1,46 @@
+//! Determines whether the peer has received what was written.
+
+use std::time::Duration;
+
+use aqueduct_proto::error::CloseReason;
+
+use crate::runtime::{self, Blocked, ConnectionState, Limit, Side};
+
+/// What to wait for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Delivered {
+    /// The peer's host has it: everything written so far is acknowledged.
+    Acked,
+    /// The peer's application has it: everything written so far was read.
+    Read,
+}
+
+/// Waits for delivery, or for the failure that rules it out.
+pub(super) fn wait(
+    conn: &runtime::ConnectionRef,
+    what: Delivered,
+    timeout: Duration,
+) -> Result<Result<(), CloseReason>, Blocked> {
+    conn.block_on(
+        Side::Delivery,
+        |_| Limit::After(timeout),
+        |state| delivery(state, what),
+    )
+}
+
+/// Whether everything is delivered, or why it never will be.
+pub(super) fn delivery(
+    state: &mut ConnectionState,
+    what: Delivered,
+) -> Option<Result<(), CloseReason>> {
+    let done = match what {
+        Delivered::Acked => state.connection().is_all_acked(),
+        Delivered::Read => state.connection().is_all_read_by_peer(),
+    };
+    if done {
+        return Some(Ok(()));
+    }
+    // After an orderly end no report can come of what the peer's application reads.
+    let ended = state.connection().is_over().then_some(CloseReason::Ended);
+    state.failure.clone().or(ended).map(Err)
+}

@@ -1,0 +1,49 @@
+//! The part of a shard that its connections, and other shards, may use.
+
+pub(super) mod mailbox;
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use self::mailbox::Mailbox;
+use super::sys::{AtomicBool, Mutex, MutexGuard, Registry, Token, Waker, lock};
+use super::timers::Timers;
+use super::udp::batches::Batches;
+
+/// The waker's token; sockets have others.
+pub(crate) const WAKER: Token = Token(0);
+
+/// A shard's timers, mailbox and buffers. Their locks come last in the lock order.
+#[derive(Debug)]
+pub(crate) struct ShardContext {
+    timers: Mutex<Timers>,
+    pub(crate) mailbox: Mailbox,
+    pub(crate) registry: Registry,
+    pub(crate) batches: Batches,
+    ended: AtomicBool,
+}
+
+impl ShardContext {
+    pub(crate) fn new(registry: &Registry) -> io::Result<Self> {
+        Ok(ShardContext {
+            timers: Mutex::default(),
+            mailbox: Mailbox::new(Waker::new(registry, WAKER)?),
+            registry: registry.try_clone()?,
+            batches: Batches::default(),
+            ended: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn timers(&self) -> MutexGuard<'_, Timers> {
+        lock(&self.timers)
+    }
+
+    /// Whether the loop has ended: nothing new can be served.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.ended.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn end(&self) {
+        self.ended.store(true, Ordering::Release);
+    }
+}

@@ -1,0 +1,91 @@
+//! Handles to a connection and its shard.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use aqueduct_proto::connection::Linger;
+use aqueduct_proto::error::ResetCode;
+use aqueduct_proto::time::Time;
+
+use super::Shard;
+use crate::runtime::connection::{ConnectionState, SharedConnection};
+use crate::runtime::sys::{MutexGuard, clock};
+
+/// A connection with the shard that serves it. Modifying a connection requires both.
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectionRef {
+    pub(crate) shard: Arc<Shard>,
+    pub(crate) shared: Arc<SharedConnection>,
+}
+
+impl ConnectionRef {
+    pub(crate) fn new(shard: &Arc<Shard>, shared: Arc<SharedConnection>) -> Self {
+        ConnectionRef {
+            shard: shard.clone(),
+            shared,
+        }
+    }
+
+    /// Flushes the connection completely and releases its lock.
+    pub(crate) fn flush(&self, state: MutexGuard<'_, ConnectionState>, now: Time) {
+        self.shard.flush(&self.shared, state, now, usize::MAX);
+    }
+
+    /// Changes the connection and drains it.
+    pub(crate) fn with<T>(&self, act: impl FnOnce(&mut ConnectionState, Time) -> T) -> T {
+        let mut state = self.lock();
+        let now = state.now(clock::now());
+        let answer = act(&mut state, now);
+        self.flush(state, now);
+        answer
+    }
+
+    /// Nobody uses the connection any more: it ends in order, or as its options say.
+    pub(crate) fn release(&self) {
+        if self.shard.is_inherited() || self.lock().orphaned {
+            return;
+        }
+        self.with(|state, now| {
+            let linger = state.options.linger.map_or(Linger::Background, Linger::For);
+            state.connection().release(now, linger);
+        });
+    }
+
+    /// Lets go of the connection after a call of the application that has its answer, and drains it if there is a reason.
+    pub(crate) fn conclude(&self, mut state: MutexGuard<'_, ConnectionState>) {
+        if state.touched || !state.connection().is_quiet() {
+            let now = state.now(clock::now());
+            state.connection().await_answer(now);
+            self.flush(state, now);
+        } else {
+            state.compact();
+        }
+    }
+}
+
+impl Deref for ConnectionRef {
+    type Target = SharedConnection;
+
+    fn deref(&self) -> &SharedConnection {
+        &self.shared
+    }
+}
+
+/// Holds a connection for the application. When it is dropped nobody can use the connection any more:
+/// it delivers what was written, and closes.
+#[derive(Debug)]
+pub(crate) struct OwnedConnection(pub(crate) ConnectionRef);
+
+impl OwnedConnection {
+    /// Ends the connection with a reset, as nobody will ever look at it.
+    pub(crate) fn reject(self) {
+        self.0
+            .with(|state, _| state.connection().abort(ResetCode::ABORTED));
+    }
+}
+
+impl Drop for OwnedConnection {
+    fn drop(&mut self) {
+        self.0.release();
+    }
+}

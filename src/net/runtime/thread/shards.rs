@@ -1,0 +1,73 @@
+//! Starts shards and keeps the list of those in this process.
+
+use std::io;
+use std::sync::{Arc, Weak};
+
+use aqueduct_proto::config::EndpointConfig;
+use aqueduct_proto::endpoint::Endpoint;
+
+use crate::runtime::shard::Shard;
+use crate::runtime::sys::{Mutex, lock, seed};
+
+/// All shards of the process, for [`shards`].
+#[cfg(not(model))]
+static SHARDS: Mutex<Vec<Weak<Shard>>> = Mutex::new(Vec::new());
+/// The shard of the streams that own their socket.
+#[cfg(not(model))]
+static COMMON: Mutex<Option<Arc<Shard>>> = Mutex::new(None);
+#[cfg(model)]
+shuttle::lazy_static! {
+    static ref SHARDS: Mutex<Vec<Weak<Shard>>> = Mutex::new(Vec::new());
+    static ref COMMON: Mutex<Option<Arc<Shard>>> = Mutex::new(None);
+}
+
+/// What serves one address, or several of them together, in the core.
+pub(crate) fn endpoints(config: &Arc<EndpointConfig>) -> io::Result<Vec<Endpoint>> {
+    Ok(match config.shards() {
+        1 => vec![Endpoint::new(config.clone(), seed()?)],
+        _ => Endpoint::several(config.clone(), seed()?),
+    })
+}
+
+/// Starts a shard of its own for an endpoint.
+pub(crate) fn start(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
+    let shard = prepare(endpoint)?;
+    super::serve(&shard).inspect_err(|_| shard.end())?;
+    Ok(shard)
+}
+
+/// A shard that nobody serves yet.
+pub(crate) fn prepare(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
+    let shard = Arc::new(Shard::new(endpoint)?);
+    let mut shards = lock(&SHARDS);
+    shards.retain(|shard| shard.strong_count() > 0);
+    shards.push(Arc::downgrade(&shard));
+    Ok(shard)
+}
+
+/// No stream of its own socket will come any more in this run of the model.
+#[cfg(model)]
+pub(crate) fn disown_common() {
+    if let Some(shard) = lock(&COMMON).take() {
+        shard.disown();
+    }
+}
+
+/// The shard of all streams that own their socket; it starts with the first one.
+pub(crate) fn common() -> io::Result<Arc<Shard>> {
+    let mut common = lock(&COMMON);
+    let is_served = |shard: &&Arc<Shard>| !shard.context.has_ended() && !shard.is_inherited();
+    if let Some(shard) = common.as_ref().filter(is_served) {
+        return Ok(shard.clone());
+    }
+    let shard = start(Endpoint::new(Arc::default(), seed()?))?;
+    *common = Some(shard.clone());
+    Ok(shard)
+}
+
+/// The shards of the process that serve anything.
+pub(crate) fn shards() -> Vec<Arc<Shard>> {
+    let shards = lock(&SHARDS);
+    let live = shards.iter().filter_map(Weak::upgrade);
+    live.filter(|shard| !shard.is_inherited()).collect()
+}

@@ -1,0 +1,154 @@
+//! Blocks a thread until an operation can complete.
+
+use std::sync::Arc;
+
+use aqueduct_proto::time::Time;
+
+use super::Waiting;
+use crate::runtime::accept_queue::QueueState;
+use crate::runtime::connection::{ConnectionState, Options, Side};
+use crate::runtime::driver_lock::WaitTarget;
+use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
+use crate::runtime::shard::{Backlog, Shard};
+use crate::runtime::sys::{MutexGuard, clock, current_id};
+use crate::runtime::tokio::BlockingDriver;
+use crate::runtime::waiters::{Blocked, Limit};
+
+impl ConnectionRef {
+    /// Tries `attempt` until it has an answer, sleeping between the tries.
+    ///
+    /// `timeout` reads the limit from the options; the attempt must not change anything if it has none.
+    pub(crate) fn block_on<T>(
+        &self,
+        side: Side,
+        limit: impl Fn(&Options) -> Limit,
+        mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
+    ) -> Result<T, Blocked> {
+        // Before the lock, so that they go after it: who leaves the turns locks what he has served.
+        let mut waiting: Option<Waiting> = None;
+        let mut fallback: Option<BlockingDriver> = None;
+        let mut state = self.lock();
+        let mut deadline = None;
+        loop {
+            if state.orphaned {
+                return Err(Blocked::LoopEnded);
+            }
+            if let Some(answer) = attempt(&mut state) {
+                self.conclude(state);
+                return Ok(answer);
+            }
+            if state.touched {
+                let now = state.now(clock::now());
+                self.flush(state, now);
+                state = self.lock();
+                continue;
+            }
+            self.remember_to_try_again(&mut state);
+            let until = match limit(&state.options) {
+                Limit::Now => return Err(Blocked::Nonblocking),
+                Limit::Never => None,
+                Limit::After(wait) => Some(*deadline.get_or_insert_with(|| clock::now() + wait)),
+            };
+            let waiting = waiting.get_or_insert_with(|| {
+                let busy_poll = state.connection().config().busy_poll();
+                Waiting::enter(&self.shard, WaitTarget::Packet(self.handle), busy_poll)
+            });
+            let fallback = fallback.get_or_insert_with(BlockingDriver::new);
+            let wake = fallback.limit(until);
+            let (again, in_time) = self.wait_as(waiting, side, state, wake);
+            state = again;
+            if !in_time && wake == until {
+                return Err(Blocked::TimedOut);
+            }
+            if fallback.is_needed() {
+                drop(state);
+                fallback.serve();
+                state = self.lock();
+            }
+        }
+    }
+
+    /// Waits for anything to happen: leads, asks to, or sleeps. False once `until` has passed.
+    fn wait_as<'s>(
+        &'s self,
+        waiting: &mut Waiting,
+        side: Side,
+        mut state: MutexGuard<'s, ConnectionState>,
+        until: Option<Time>,
+    ) -> (MutexGuard<'s, ConnectionState>, bool) {
+        if waiting.is_follower() {
+            state.compact();
+            return self.waiters(side).wait(state, until);
+        }
+        if until.is_some_and(|until| until <= clock::now()) {
+            return (state, false);
+        }
+        // From here on whoever changes the connection wakes the poll, not only the waiters.
+        state.driver = Some(current_id());
+        drop(state);
+        waiting.drive(until);
+        let mut state = self.lock();
+        state.driver = None;
+        (state, true)
+    }
+}
+
+impl Backlog {
+    /// Takes the connection that has waited longest; true if there was no room before. Who waits may take the turns of `shard`, if one
+    /// alone brings connections.
+    pub(crate) fn accept(
+        &self,
+        shard: Option<&Arc<Shard>>,
+        limit: Limit,
+    ) -> Result<(OwnedConnection, bool), Blocked> {
+        // Before the lock, so that it goes after it: who leaves the turns locks what he has served.
+        let mut waiting: Option<Waiting> = None;
+        let mut state = self.lock();
+        let limit = if state.nonblocking { Limit::Now } else { limit };
+        let deadline = match limit {
+            Limit::After(wait) => Some(clock::now() + wait),
+            Limit::Now | Limit::Never => None,
+        };
+        loop {
+            if let Some(outcome) = self.pop(&mut state) {
+                return outcome;
+            }
+            if limit == Limit::Now {
+                return Err(Blocked::Nonblocking);
+            }
+            if let (None, Some(shard)) = (&waiting, shard) {
+                waiting = Some(Waiting::enter(
+                    shard,
+                    WaitTarget::Arrival,
+                    self.config.busy_poll(),
+                ));
+            }
+            let (again, in_time) = match &mut waiting {
+                Some(waiting) => self.wait_as(waiting, state, deadline),
+                None => self.acceptors.wait(state, deadline),
+            };
+            state = again;
+            if !in_time {
+                return Err(Blocked::TimedOut);
+            }
+        }
+    }
+
+    /// Waits for a connection: leads, asks to, or sleeps. False once `until` has passed.
+    fn wait_as<'s>(
+        &'s self,
+        waiting: &mut Waiting,
+        state: MutexGuard<'s, QueueState<OwnedConnection>>,
+        until: Option<Time>,
+    ) -> (MutexGuard<'s, QueueState<OwnedConnection>>, bool) {
+        if waiting.is_follower() {
+            return self.acceptors.wait(state, until);
+        }
+        if until.is_some_and(|until| until <= clock::now()) {
+            return (state, false);
+        }
+        drop(state);
+        waiting.drive(until);
+        (self.lock(), true)
+    }
+}

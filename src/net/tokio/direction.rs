@@ -1,0 +1,54 @@
+//! The waker slot and cached readiness of one direction of a stream.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use aqueduct_proto::connection::Connection;
+
+use crate::runtime::WakerSlot;
+
+/// One direction, as the tasks of one stream wait for it.
+pub(super) struct Direction {
+    pub(super) slot: WakerSlot,
+    /// Whether a try is worth it because the last one had an answer, as tokio keeps readiness until a try has none.
+    pub(super) may_try: AtomicBool,
+    /// How far the direction had come when a try found it ready and yet not enough: until it has gone on, no other is worth it.
+    pub(super) not_enough: AtomicU64,
+}
+
+impl Direction {
+    pub(super) fn new(may_try: bool) -> Self {
+        Direction {
+            slot: WakerSlot::default(),
+            may_try: AtomicBool::new(may_try),
+            not_enough: AtomicU64::new(u64::MAX),
+        }
+    }
+
+    pub(super) fn note(&self, had_answer: bool) {
+        self.may_try.store(had_answer, Ordering::Relaxed);
+    }
+
+    pub(super) fn may_try(&self) -> bool {
+        self.may_try.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn wants_more_than(&self, progress: u64) {
+        self.not_enough.store(progress, Ordering::Relaxed);
+        self.note(false);
+    }
+
+    /// Whether there may be more than the last try in vain has seen.
+    pub(super) fn has_gone_on(&self, progress: u64) -> bool {
+        progress != self.not_enough.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn may_read(&self, connection: &Connection) -> bool {
+        let has_more = || self.has_gone_on(connection.arrived());
+        self.may_try() || connection.is_read_ended() || connection.is_readable() && has_more()
+    }
+
+    pub(super) fn may_write(&self, connection: &Connection) -> bool {
+        let has_more = || self.has_gone_on(connection.write_limit());
+        self.may_try() || connection.is_ended() || connection.is_writable() && has_more()
+    }
+}
