@@ -21,9 +21,11 @@
     reason = "the errors are openraft's, and their size is its choice"
 )]
 
+#[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod answer;
 mod client;
 mod clock;
+#[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod command;
 mod disk;
 mod events;
@@ -31,6 +33,7 @@ pub mod fence;
 mod files;
 mod hearing;
 mod lease;
+#[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod limits;
 mod machine;
 mod node;
@@ -39,8 +42,12 @@ mod protocol;
 mod purge;
 mod recipe;
 mod service;
+#[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod session;
+mod shared;
+#[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod snapshot;
+#[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod state;
 mod transfer;
 

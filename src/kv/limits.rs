@@ -140,3 +140,6 @@ impl Limits {
         fits.then_some(()).ok_or(Refusal::TxnLength)
     }
 }
+
+/// What an engine may leave in a snapshot, in bytes: a position and a membership of hundreds of nodes are far less.
+pub(super) const ENGINE_BYTES_MAX: usize = 1 << 20;

@@ -13,7 +13,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::command::{Request, Together};
 use super::machine::KvTypes;
 use super::protocol::{Outcome, WriteOutcome, Written};
-use super::service::write_failed;
+use openraft::BasicNode;
+use openraft::error::ChangeMembershipError;
 
 /// So long an entry holds up the next one. openraft writes to its disk and listens to the others in turn: of two at once each takes as
 /// long as both. One that is not agreed on for want of a majority holds up nobody for ever.
@@ -141,4 +142,25 @@ fn gather(
         gathered.push(next);
     }
     (gathered, None)
+}
+
+/// What came of a write that this node began while it led. Also one whose entry was taken back may be done: another node may still
+/// have it, and lead next.
+pub(super) fn write_failed<T>(
+    error: &RaftError<u64, ClientWriteError<u64, BasicNode>>,
+) -> Outcome<T> {
+    match error {
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
+            let leader = forward.leader_node.as_ref();
+            Outcome::Superseded(leader.map(|leader| leader.addr.clone()))
+        }
+        // The change before is not over: to be asked again.
+        RaftError::APIError(ClientWriteError::ChangeMembershipError(
+            error @ ChangeMembershipError::InProgress(_),
+        )) => Outcome::Failed(error.to_string()),
+        RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
+            Outcome::Invalid(error.to_string())
+        }
+        RaftError::Fatal(error) => Outcome::Failed(error.to_string()),
+    }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft::LogId;
 
-use super::node::NodeShared;
+use super::shared::NodeShared;
 
 /// Snapshots' worth of entries that are kept for followers that are behind, at most: whoever is slower than that for good holds up
 /// nobody's disk.

@@ -11,8 +11,7 @@ use aqueduct_raft::{RaftService, ReadError};
 use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcClient, Service};
 use aqueduct_rpc::msg::{Codec, Postcard, Status, code};
 use bytes::Bytes;
-use openraft::BasicNode;
-use openraft::error::{ChangeMembershipError, CheckIsLeaderError, ClientWriteError, RaftError};
+use openraft::error::{CheckIsLeaderError, RaftError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -21,11 +20,11 @@ use super::answer::Answer;
 use super::clock::{NotHeld, Renewal, Tenancy};
 use super::command::Request;
 use super::machine::{KvStore, KvTypes};
-use super::node::{Leader, NodeShared};
 use super::protocol::{
     LEADER, MEMBERS, Outcome, READ, READ_INDEX, RENEW, REQUEST_BYTES_MAX, Renew, STATUS, WATCH,
     WRITE, WriteOutcome, Written,
 };
+use super::shared::{Leader, NodeShared};
 
 /// How long a node waits for itself or the leader, if its caller does not say how long he does.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -165,27 +164,6 @@ fn renewed(store: &KvStore, tenancy: Tenancy, renewal: Result<Renewal, NotHeld>)
         // It has come about meanwhile, or this node has just begun to lead, or does no more: to be asked again.
         _ if store.may_renew(tenancy) => Outcome::NotLeader(None),
         _ => Outcome::Done(false),
-    }
-}
-
-/// What came of a write that this node began while it led. Also one whose entry was taken back may be done: another node may still
-/// have it, and lead next.
-pub(super) fn write_failed<T>(
-    error: &RaftError<u64, ClientWriteError<u64, BasicNode>>,
-) -> Outcome<T> {
-    match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-            let leader = forward.leader_node.as_ref();
-            Outcome::Superseded(leader.map(|leader| leader.addr.clone()))
-        }
-        // The change before is not over: to be asked again.
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(
-            error @ ChangeMembershipError::InProgress(_),
-        )) => Outcome::Failed(error.to_string()),
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
-            Outcome::Invalid(error.to_string())
-        }
-        RaftError::Fatal(error) => Outcome::Failed(error.to_string()),
     }
 }
 

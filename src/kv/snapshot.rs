@@ -19,6 +19,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::answer::{Answer, Versioned};
+use super::limits::ENGINE_BYTES_MAX;
 use super::limits::Limits;
 use super::state::{Position, StateMachine};
 
@@ -35,8 +36,6 @@ const RESULT: u8 = 6;
 
 /// Bytes of the checksum that ends a snapshot.
 pub(super) const CRC_BYTES: u64 = 4;
-/// What an engine may leave in a snapshot, in bytes: a position and a membership of hundreds of nodes are far less.
-pub(super) const ENGINE_BYTES_MAX: usize = 1 << 20;
 /// What postcard adds to keys, values and numbers of an item, in bytes; generous.
 const ITEM_OVERHEAD: usize = 4 << 10;
 

@@ -11,9 +11,9 @@ use bytes::Bytes;
 
 use super::answer::{Answer, Change, OpAnswer, Refusal, Versioned};
 use super::command::{Cmd, Expect, Op, Request, Txn};
+use super::limits::ENGINE_BYTES_MAX;
 use super::limits::Limits;
 use super::session::{Seen, Sessions};
-use super::snapshot::ENGINE_BYTES_MAX;
 pub(super) use store::Store;
 use store::Write;
 

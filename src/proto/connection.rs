@@ -15,31 +15,22 @@
 //! transmits waiting. **C2, monotone time**: `now` never decreases, and is the time of arrival.
 //! **C3, determinism**: the same configuration, seed and inputs give the same bytes.
 
-mod acks;
-mod alarms;
+mod ack;
 mod application;
-mod autotune;
-mod budget;
+mod close;
 mod crowd;
 mod datagrams;
-mod ending;
 mod event;
 mod handshake;
 mod idle;
-mod imm;
 mod inbound;
-mod info;
 mod lifecycle;
-mod limits;
 mod mtu;
-mod opening;
 mod outbound;
 mod packed;
 mod path;
-mod questions;
 mod random;
-mod silence;
-mod stall;
+mod stats;
 mod timers;
 mod trace;
 
@@ -57,36 +48,37 @@ use crate::stream::{Assembler, RecvCredit, SendBuffer, SendCredit};
 use crate::time::{Deadline, Time, Timer};
 use crate::wire::{ConnectionId, Ecn, Offset, PacketNumber, TruncatedNumber, Window};
 
-use acks::Acks;
-use autotune::WindowTuner;
-use budget::Account;
+use ack::Acks;
+use ack::imm::Imm;
 use datagrams::Datagrams;
 use event::Pending;
+use handshake::open::Rendezvous;
 use handshake::{Handshake, SynSent};
 use idle::Idle;
-use imm::Imm;
-use info::Counters;
 use lifecycle::{FinOrder, RecvHalf, SendHalf};
-use limits::Limits;
+use memory::autotune::WindowTuner;
+use memory::budget::Account;
+use memory::stall::Standing;
 use mtu::Mtu;
-use opening::Rendezvous;
 use path::Path;
+use path::silence::Silence;
 use random::Random;
-use silence::Silence;
-use stall::Standing;
+use stats::info::Counters;
+use stats::limits::Limits;
 use timers::Timers;
 
+pub use self::lifecycle::TcpState;
 pub use application::{ReadError, WriteError};
-pub(crate) use autotune::SMALL_WINDOW;
-pub use budget::Budget;
+pub use close::Linger;
 pub use crowd::Crowd;
 pub use datagrams::DatagramError;
-pub use ending::Linger;
 pub use event::{Event, Farewell, LastAck};
-#[doc(hidden)]
-pub use info::Load;
-pub use info::{Info, TcpState};
+pub(crate) use memory::autotune::SMALL_WINDOW;
+pub use memory::budget::Budget;
 pub use packed::Packed;
+pub use stats::info::Info;
+#[doc(hidden)]
+pub use stats::info::Load;
 
 /// Bytes of the base header: a packet's size without its payload, ACK block and options.
 const HEADER_BYTES: usize = 32;

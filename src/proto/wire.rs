@@ -40,6 +40,7 @@ mod handshake;
 pub mod integrity;
 mod layout;
 mod packet;
+mod reader;
 mod seq;
 mod slab;
 mod steering;
@@ -50,9 +51,11 @@ mod transmit;
 
 pub use ack::{AckBlock, AckFields, AckRanges, EcnCounts, InvalidAck};
 pub use builder::PacketBuilder;
-pub use decode::{DecodeError, ForeignSyn, Glance, decode, glance, quoted};
+pub use decode::{Glance, decode, glance, quoted};
 pub use handshake::{Opening, Options};
-pub use packet::{Body, Data, Flags, Kind, Packet, PathMessage, ProbeKind, VERSION};
+pub use layout::Kind;
+pub use packet::{Body, Data, Flags, Packet, PathMessage, ProbeKind, VERSION};
+pub use reader::{DecodeError, ForeignSyn};
 pub use seq::{
     ConnectionId, Offset, PacketNumber, TruncatedNumber, Window, len_u64, low_u32, range_len,
 };

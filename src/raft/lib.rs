@@ -29,6 +29,7 @@ mod net;
 mod profile;
 mod reads;
 mod server;
+mod settings;
 mod wire;
 
 #[doc(hidden)]

@@ -6,8 +6,8 @@
 //! refused before anything is said.
 
 mod alike;
-mod append;
 mod budget;
+mod client;
 mod commit;
 mod connection;
 mod health;
@@ -28,11 +28,10 @@ use openraft::{BasicNode, Raft, RaftNetworkFactory, RaftTypeConfig};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 
 use self::alike::service;
-pub(super) use self::append::is_torn;
+pub use self::client::RaftPeer;
 use self::connection::Target;
 pub use self::health::{ClassHealth, PeerHealth};
 use self::peer::Peer;
-pub use self::peer::RaftPeer;
 use self::quorum::Quorum;
 use super::wire::{Head, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
@@ -41,6 +40,8 @@ use aqueduct_rpc::msg::{
     ClientConfig, Codec, CodecError, Hello, NAME_BYTES_MAX, Postcard, ServerConfig,
 };
 use aqueduct_rpc::task_clock::TaskClock;
+
+use super::settings::Settings;
 
 /// The first pause between attempts to reach a peer.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -61,22 +62,6 @@ impl NodeAddr for BasicNode {
     fn addr(&self) -> Cow<'_, str> {
         Cow::Borrowed(&self.addr)
     }
-}
-
-/// How a net behaves.
-#[derive(Clone, Debug)]
-pub(super) struct Settings {
-    pub(super) group: u64,
-    pub(super) append_bytes_max: usize,
-    pub(super) request_bytes_max: usize,
-    pub(super) connect_timeout: Duration,
-    pub(super) snapshot_idle: Duration,
-    pub(super) snapshot_install: Duration,
-    election_max: Duration,
-    pub(super) pause_max: Duration,
-    seed: u64,
-    /// What all nodes must have alike.
-    alike: String,
 }
 
 /// Prepares a [`RaftNet`].

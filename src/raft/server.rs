@@ -19,7 +19,8 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::elections::would_vote;
-use super::net::{Settings, is_torn};
+use super::settings::Settings;
+use super::wire::is_torn;
 use super::wire::{
     APPEND, Fault, FaultKind, Head, INSTALL_CHUNK, PRE_VOTE, SNAPSHOT, VOTE, answer, wire_version,
 };

@@ -8,6 +8,8 @@
 
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 use bytes::{Buf, BufMut, Bytes};
+use openraft::RaftTypeConfig;
+use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -199,6 +201,25 @@ impl End {
         to.put_u64(self.bytes);
         bytes
     }
+}
+
+/// Whether these entries cannot be those of a leader's log that follow the one before them. openraft 0.9 reads the log for a follower
+/// while it changes: entries may have been purged meanwhile, or, where this node leads no more, replaced by a later leader's. It sends what it
+/// finds; a peer that took it would have another log than everybody else, for ever.
+pub(crate) fn is_torn<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool {
+    let mut before = rpc.prev_log_id.as_ref();
+    for entry in &rpc.entries {
+        let id = entry.get_log_id();
+        let follows = id.index == before.map_or(0, |before| before.index + 1);
+        if !follows || before > Some(id) {
+            return true;
+        }
+        before = Some(id);
+    }
+    // No leader has entries of one after him.
+    let leader = rpc.vote.leader_id();
+    let leader = CommittedLeaderId::new(leader.term, leader.voted_for().unwrap_or_default());
+    !rpc.entries.is_empty() && before.is_some_and(|last| last.leader_id > leader)
 }
 
 #[cfg(test)]

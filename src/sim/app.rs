@@ -7,7 +7,7 @@ use aqueduct_proto::error::{CloseReason, ResetCode};
 use aqueduct_proto::time::Time;
 
 use super::Rng;
-use super::host::Seat;
+use super::app_state::Seat;
 use super::ledger::Ledger;
 
 /// An application at one end of a connection: a state machine that is woken when something may have changed.

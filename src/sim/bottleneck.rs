@@ -19,7 +19,7 @@ use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Ecn;
 
 use super::Sim;
-use super::link::Parcel;
+use super::parcel::Parcel;
 
 pub use meter::QueueMeter;
 

@@ -8,8 +8,9 @@ use aqueduct_proto::connection::{Connection, Info};
 use aqueduct_proto::endpoint::{ConnectError, Handle, Listening};
 
 use super::app::{App, Io};
+use super::app_state::{Report, Seat};
 use super::check::Tap;
-use super::host::{ListenerState, Occupied, Report, Seat};
+use super::host::{ListenerState, Occupied};
 use super::random::Rng;
 use super::{ConnectionKey, HostId, Sim};
 

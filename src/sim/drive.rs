@@ -12,8 +12,8 @@ use aqueduct_proto::wire::{self, Ecn, Kind, Meta, Packet, Transmit};
 
 use super::app::Io;
 use super::host::Process;
-use super::link::Parcel;
 use super::network::Happening;
+use super::parcel::Parcel;
 use super::trace::Step;
 use super::{HostId, Sim};
 

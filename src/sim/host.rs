@@ -8,12 +8,12 @@ use std::time::Duration;
 use aqueduct_proto::config::{Config, EndpointConfig};
 use aqueduct_proto::connection::Connection;
 use aqueduct_proto::endpoint::{Endpoint, Handle, Listening};
-use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
 
+use super::app_state::Seat;
 use super::check::Tap;
-use super::link::Parcel;
+use super::parcel::Parcel;
 use super::random::{fnv1a, mix};
 use super::{App, HostId, Rng, Sim};
 
@@ -187,26 +187,6 @@ impl Host {
     }
 }
 
-/// What is known of one end of a connection; it stays known when the connection is over.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Report {
-    /// Where it runs.
-    pub host: HostId,
-    /// When the handshake was done here.
-    pub opened_at: Option<Time>,
-    /// Bytes that `write` took.
-    pub written: u64,
-    /// Bytes that were read.
-    pub read: u64,
-    /// When the end of the peer's stream was read.
-    pub end_at: Option<Time>,
-    /// The error that the application was told.
-    pub failure: Option<CloseReason>,
-    /// When the connection was over: nothing more to send or to receive.
-    pub closed_at: Option<Time>,
-}
-
 /// One end of a connection: the core, its application, and what the simulator knows.
 pub(super) struct Occupied {
     pub(super) handle: Handle,
@@ -223,43 +203,6 @@ pub(super) struct Occupied {
     pub(super) wake: Option<Time>,
     /// Whether the endpoint no longer knows it.
     pub(super) is_removed: bool,
-}
-
-/// What an application's calls change beside the connection.
-#[derive(Debug)]
-pub(super) struct Seat {
-    pub(super) report: Report,
-    pub(super) flow: usize,
-    pub(super) peer_flow: Option<usize>,
-    pub(super) wake_wanted: Option<Time>,
-    pub(super) is_read_shut: bool,
-    pub(super) is_released: bool,
-    pub(super) is_aborted: bool,
-    pub(super) rng: Rng,
-}
-
-impl Seat {
-    pub(super) fn new(host: HostId, flow: usize, rng: Rng) -> Self {
-        let report = Report {
-            host,
-            opened_at: None,
-            written: 0,
-            read: 0,
-            end_at: None,
-            failure: None,
-            closed_at: None,
-        };
-        Seat {
-            report,
-            flow,
-            peer_flow: None,
-            wake_wanted: None,
-            is_read_shut: false,
-            is_released: false,
-            is_aborted: false,
-            rng,
-        }
-    }
 }
 
 #[cfg(test)]

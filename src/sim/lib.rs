@@ -42,6 +42,7 @@
 //! variable `AQUEDUCT_SEED` where it is set, so that the line that a failing run prints runs that seed alone.
 
 mod app;
+mod app_state;
 pub mod apps;
 mod bottleneck;
 mod check;
@@ -53,6 +54,7 @@ mod host;
 mod ledger;
 mod link;
 mod network;
+mod parcel;
 mod queue;
 mod random;
 pub mod script;
@@ -67,9 +69,9 @@ use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Batch;
 
 pub use app::{App, Io};
+pub use app_state::Report;
 pub use bottleneck::{Bottleneck, BottleneckId, BottleneckStats, QueueMeter};
 pub use fault::{Corruption, EcnFault, Fate, Loss, Passing};
-pub use host::Report;
 pub use link::{Link, LinkStats, Reorder};
 pub use random::Rng;
 pub use trace::{Described, Trace};

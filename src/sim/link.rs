@@ -14,6 +14,7 @@ use aqueduct_proto::wire::Ecn;
 
 use self::backlog::Backlog;
 use super::fault::{Corruption, EcnFault, Loss, LossState};
+use super::parcel::Parcel;
 use super::{BottleneckId, Rng};
 
 pub use stats::LinkStats;
@@ -214,15 +215,6 @@ impl Link {
         let bit_nanos = u128::try_from(bytes).expect("a length") * 8_000_000_000;
         Duration::from_nanos(u64::try_from(bit_nanos / u128::from(rate)).unwrap_or(u64::MAX))
     }
-}
-
-/// A datagram on its way.
-#[derive(Clone, Debug)]
-pub(super) struct Parcel {
-    pub(super) from: std::net::SocketAddr,
-    pub(super) to: std::net::SocketAddr,
-    pub(super) bytes: Vec<u8>,
-    pub(super) ecn: Option<Ecn>,
 }
 
 /// What a link does with a datagram that entered.

@@ -10,7 +10,8 @@ use aqueduct_proto::wire::Transmit;
 
 use super::bottleneck::{Admission, BottleneckState};
 use super::fault::{Fate, Passing};
-use super::link::{Leaving, LinkState, Parcel};
+use super::link::{Leaving, LinkState};
+use super::parcel::Parcel;
 use super::queue::Queue;
 use super::trace::Step;
 use super::{HostId, Link, Sim, Trace};

@@ -7,8 +7,9 @@ use std::time::Duration;
 use openraft::{BasicNode, ChangeMembers};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::KvService;
 use super::reads::stopped;
-use super::{KvService, write_failed};
+use crate::proposer::write_failed;
 use crate::protocol::{Members, Outcome};
 use crate::purge::answers;
 

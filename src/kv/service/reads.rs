@@ -9,11 +9,11 @@ use bytes::Bytes;
 
 use super::{KvService, decode, read_failed};
 use crate::events::Watched;
-use crate::node::Leader;
 use crate::protocol::{
     Consistency, Found, Outcome, Query, RANGE_BYTES_MAX, RANGE_RECORDS_MAX, READ_INDEX, Read,
     WATCH_MS_MAX, Watch,
 };
+use crate::shared::Leader;
 
 /// How long a leader has to say what a read has to wait for, before it is asked again or another one, at least.
 const LEADER_PATIENCE_MIN: Duration = Duration::from_millis(500);

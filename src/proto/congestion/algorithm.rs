@@ -68,8 +68,10 @@ impl Algorithm {
 impl Controller for Algorithm {
     fn on_ack(&mut self, sample: &AckSample) {
         if let Algorithm::Auto(auto) = self {
-            if let Some(chosen) = auto.decide(sample) {
-                *self = chosen;
+            match Auto::prefers_bbr(sample) {
+                Some(true) => *self = Algorithm::Bbr(Box::new(Bbr::new(auto.setup))),
+                Some(false) => *self = Algorithm::Cubic(auto.cubic.clone()),
+                None => {}
             }
         }
         each!(self, controller => controller.on_ack(sample));

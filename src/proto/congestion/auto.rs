@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AckSample, Algorithm, Bbr, Cubic, Setup};
+use super::{AckSample, Cubic, Setup};
 
 /// The round trip from which on BBR is chosen.
 const BBR_RTT_MIN: Duration = Duration::from_millis(2);
@@ -28,20 +28,16 @@ impl Auto {
         }
     }
 
-    /// The algorithm for the path that the acknowledgement shows; `None` if it measured no round trip.
-    pub(super) fn decide(&self, sample: &AckSample) -> Option<Algorithm> {
-        // A machine that is busy answers late now and then: of the handshake and of this answer the shorter counts.
-        Some(if sample.rtt?.min(sample.min_rtt) < BBR_RTT_MIN {
-            Algorithm::Cubic(self.cubic.clone())
-        } else {
-            Algorithm::Bbr(Box::new(Bbr::new(self.setup)))
-        })
+    /// Returns whether the path calls for BBR, or `None` if `sample` has no RTT.
+    pub(super) fn prefers_bbr(sample: &AckSample) -> Option<bool> {
+        Some(sample.rtt?.min(sample.min_rtt) >= BBR_RTT_MIN)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::congestion::Algorithm;
     use crate::congestion::{Congestion, Controller, RateSample, initial_window};
 
     fn first_ack(algorithm: &mut Algorithm, rtt: Option<Duration>) {

@@ -7,6 +7,8 @@
 //! ```
 //! `connect` has succeeded from Proving on; until the peer is heard every packet carries the cookie.
 
+pub(super) mod open;
+
 use std::time::Duration;
 
 use super::ActiveOpen;

@@ -20,7 +20,7 @@ mod succession;
 
 use std::sync::Arc;
 
-use super::acks::{Arrived, Standing};
+use super::ack::{Arrived, Standing};
 use super::path::{Came, PathAction};
 use super::{Connection, Phase};
 use crate::connection::lifecycle::FinOrder;

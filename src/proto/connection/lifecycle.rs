@@ -10,7 +10,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::info::TcpState;
 use crate::error::PeerFault;
 use crate::wire::Offset;
 
@@ -171,6 +170,31 @@ pub(super) fn tcp_state(send: SendHalf, recv: RecvHalf, order: FinOrder) -> TcpS
             FinOrder::TheirsFirst | FinOrder::None => TcpState::Closed,
         },
     }
+}
+
+/// The RFC 9293 s3.3.2 state that a connection's two halves amount to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
+pub enum TcpState {
+    /// SYNs are sent, nothing was heard.
+    SynSent,
+    /// The handshake's last packet is under way.
+    SynReceived,
+    /// Both directions are open.
+    Established,
+    /// This side has finished; its FIN is not acknowledged.
+    FinWait1,
+    /// This side has finished, and the peer knows.
+    FinWait2,
+    /// The peer has finished, this side has not.
+    CloseWait,
+    /// Both have finished, this side first; its FIN is not acknowledged.
+    Closing,
+    /// Both have finished, the peer first; this side's FIN is not acknowledged.
+    LastAck,
+    /// Both have finished, this side first.
+    TimeWait,
+    /// Over.
+    Closed,
 }
 
 #[cfg(test)]

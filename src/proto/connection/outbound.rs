@@ -8,9 +8,8 @@
 //! acknowledgement rides along; recovery hears of each packet once.
 
 mod alone;
-mod asking;
+mod coalesce;
 mod data;
-mod gather;
 mod plan;
 pub(super) mod succession;
 
@@ -275,7 +274,7 @@ impl Connection {
         let with_ack = self.put_ack(now, &mut packet, DATAGRAM_MIN / 2, true);
         self.put_cookie(&mut packet);
         if self.silence.is_asking() {
-            packet.pad_to(super::silence::QUESTION_BYTES);
+            packet.pad_to(super::path::silence::QUESTION_BYTES);
         }
         let len = packet.finish();
         batch.push(len);

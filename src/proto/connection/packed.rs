@@ -8,10 +8,10 @@
 
 use std::sync::Arc;
 
-use super::budget::Account;
 use super::event::Pending;
 use super::handshake::Handshake;
-use super::opening::Rendezvous;
+use super::handshake::open::Rendezvous;
+use super::memory::budget::Account;
 use super::{Connection, Phase};
 use crate::config::Config;
 use crate::time::Time;

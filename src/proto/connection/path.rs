@@ -5,6 +5,7 @@
 //! only once it has answered a challenge **and** the old path has failed to answer a probe.
 
 mod local;
+pub(super) mod silence;
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

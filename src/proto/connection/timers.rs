@@ -2,6 +2,8 @@
 //!
 //! There are about a dozen kinds, so a linear scan is cheaper than any queue, and prints well.
 
+pub(super) mod expiry;
+
 use serde::{Deserialize, Serialize};
 
 use crate::time::{Deadline, Time, Timer};

@@ -10,8 +10,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use super::detection::of_path;
 use super::ecn::EcnReport;
-use super::report::{AckOfUnsent, Contents, Outcome};
+use super::report::{AckOfUnsent, Outcome};
 use super::rtt::INITIAL_RTT;
 use super::sent_packets::{Resolved, Snapshot};
 use super::{Recovery, detection::NewlyLost};
@@ -245,13 +246,5 @@ impl NewlyAcked {
         if self.newest.is_none_or(|(newest, _)| number > newest) {
             self.newest = Some((number, packet.sent));
         }
-    }
-}
-
-/// What a probe of an earlier path found says nothing of the present one.
-pub(super) fn of_path(contents: Contents, is_present: bool) -> Contents {
-    Contents {
-        mtu_probe: contents.mtu_probe.filter(|_| is_present),
-        ..contents
     }
 }

@@ -1,9 +1,9 @@
 //! A packet is lost, or a deadline comes: what follows for the flight, the controller and the stream.
 
 use super::Recovery;
-use super::acknowledgement::of_path;
 use super::episode::Episode;
 use super::loss::{self, Verdict};
+use super::report::Contents;
 use super::report::Outcome;
 use super::sent_packets::{Oldest, Resolved};
 use crate::congestion::{Cause, Congested, Controller, LostPacket};
@@ -243,5 +243,13 @@ impl Recovery {
             self.lost_run.pass_over(left_out);
         }
         self.lost_run.on_lost(packet) > self.pto() * PERSISTENT_TIMEOUTS
+    }
+}
+
+/// What a probe of an earlier path found says nothing of the present one.
+pub(super) fn of_path(contents: Contents, is_present: bool) -> Contents {
+    Contents {
+        mtu_probe: contents.mtu_probe.filter(|_| is_present),
+        ..contents
     }
 }

@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::decode::Reader;
 use super::layout::{ACK_LEN, DELAY_UNIT, RANGE_LEN, ack_flag};
+use super::reader::Reader;
 use super::{DecodeError, Ecn, Offset, PacketNumber, TruncatedNumber, Window};
 use crate::limits::ACK_RANGES_DECODE_MAX;
 

@@ -11,8 +11,8 @@
 
 use std::time::Duration;
 
-use super::decode::Reader;
 use super::layout::option;
+use super::reader::Reader;
 use super::{ConnectionId, DecodeError, Window};
 use crate::limits::COOKIE_BYTES_MAX;
 

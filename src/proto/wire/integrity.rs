@@ -12,8 +12,8 @@
     clippy::as_conversions
 )]
 
-use super::decode::Reader;
 use super::layout::{BASE_LEN, at};
+use super::reader::Reader;
 
 /// The checksum that belongs into bytes 4..8 of `datagram` (whatever stands there now).
 ///

@@ -1,7 +1,5 @@
 //! Where things stand on the wire, for the decoder and the builder alike (docs/WIRE.md, "Base header").
 
-use super::Kind;
-
 /// Bytes of the base header.
 pub(super) const BASE_LEN: usize = 32;
 /// Length of the base header in the units of `header_words`.
@@ -72,6 +70,31 @@ pub(super) mod purpose {
     pub(in crate::wire) const MTU: u16 = 1;
     pub(in crate::wire) const CHALLENGE: u16 = 0;
     pub(in crate::wire) const RESPONSE: u16 = 1;
+}
+
+/// The type of a packet (docs/WIRE.md, "Types").
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
+pub enum Kind {
+    /// Opens a connection.
+    Syn,
+    /// Answers a SYN.
+    SynAck,
+    /// Bytes of the stream.
+    Data,
+    /// An acknowledgement alone.
+    Ack,
+    /// An unreliable datagram.
+    Dgram,
+    /// Aborts a connection.
+    Rst,
+    /// Asks for an acknowledgement.
+    Probe,
+    /// Challenge or response of a path.
+    Path,
+    /// "I have no such connection."
+    Unknown,
+    /// The versions that somebody speaks.
+    Versions,
 }
 
 impl Kind {

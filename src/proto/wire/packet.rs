@@ -2,36 +2,12 @@
 //!
 //! [`decode`](super::decode) makes it, [`PacketBuilder`](super::PacketBuilder) writes its like.
 
+use super::layout::Kind;
 use super::{AckBlock, ConnectionId, Offset, Opening, Options, TruncatedNumber};
 use crate::error::ResetCode;
 
 /// The version of the protocol that this crate speaks.
 pub const VERSION: u8 = 1;
-
-/// The type of a packet (docs/WIRE.md, "Types").
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
-pub enum Kind {
-    /// Opens a connection.
-    Syn,
-    /// Answers a SYN.
-    SynAck,
-    /// Bytes of the stream.
-    Data,
-    /// An acknowledgement alone.
-    Ack,
-    /// An unreliable datagram.
-    Dgram,
-    /// Aborts a connection.
-    Rst,
-    /// Asks for an acknowledgement.
-    Probe,
-    /// Challenge or response of a path.
-    Path,
-    /// "I have no such connection."
-    Unknown,
-    /// The versions that somebody speaks.
-    Versions,
-}
 
 /// The flag bits of the base header that a sender of any kind chooses; ACK and EXT follow from content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -3,6 +3,11 @@
 //! Each type has only the arithmetic that means something for it, and all of it saturates: no peer can
 //! make a number wrap. This is the one file where a number changes its width with `as`.
 
+#![expect(
+    clippy::as_conversions,
+    reason = "the one place that changes the width of a number"
+)]
+
 use std::fmt;
 use std::num::NonZeroU64;
 use std::ops::Range;

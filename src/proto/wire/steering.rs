@@ -1,6 +1,6 @@
 //! [`steering_byte`]: for which of several sockets on one address a datagram is.
 
-use super::packet::Kind;
+use super::layout::Kind;
 
 /// The byte of a datagram that names its receiver's shard, modulo their number: the first one of the receiver's connection id. A SYN
 /// has none; the second byte of its sender's id stands for it (the first names the sender's own shard), or the last byte of a rendezvous

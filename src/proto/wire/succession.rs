@@ -19,8 +19,9 @@
     clippy::as_conversions
 )]
 
-use super::decode::{Base, Reader};
+use super::decode::Base;
 use super::layout::{BASE_LEN, BASE_WORDS, flag};
+use super::reader::Reader;
 use super::{Kind, Offset, TruncatedNumber, VERSION, integrity};
 
 /// A packet of data without a flag, an acknowledgement or an option: it says nothing but what it carries.

@@ -10,17 +10,11 @@
 //!   control                                   [== committed 7 ==]
 //! ```
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
-use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::{LogId, RaftLogId, RaftTypeConfig, Vote};
-
-use super::lock;
-use super::peer::{Class, Peer};
-use crate::wire::APPEND;
 
 /// An answer as old as this is none any more: openraft counts it as a sign of life.
 const FRESH: Duration = Duration::from_millis(20);
@@ -60,39 +54,6 @@ impl<C: RaftTypeConfig> Confirmed<C> {
         }
         self.committed.clone_from(&rpc.leader_commit);
         true
-    }
-}
-
-/// What a peer is still to hear of commits: one message is on its way at a time, and only the latest follows.
-#[derive(Debug, Default)]
-pub(super) struct Commits {
-    next: Option<Bytes>,
-    is_telling: bool,
-}
-
-impl Peer {
-    /// Tells the peer, some time soon. If it does not get there, the next heartbeat says the same.
-    pub(super) fn tell<C: RaftTypeConfig>(self: &Arc<Self>, body: Bytes, patience: Duration) {
-        let mut commits = lock(&self.commits);
-        commits.next = Some(body);
-        if !std::mem::replace(&mut commits.is_telling, true) {
-            tokio::spawn(self.clone().tell_all::<C>(patience));
-        }
-    }
-
-    async fn tell_all<C: RaftTypeConfig>(self: Arc<Self>, patience: Duration) {
-        while let Some(body) = self.next_commit() {
-            // Whoever does not answer is judged by his heartbeats.
-            let told = self.call(Class::Control, APPEND, body, patience).await;
-            let _: Result<AppendEntriesResponse<C::NodeId>, _> = told;
-        }
-    }
-
-    fn next_commit(&self) -> Option<Bytes> {
-        let mut commits = lock(&self.commits);
-        let next = commits.next.take();
-        commits.is_telling = next.is_some();
-        next
     }
 }
 

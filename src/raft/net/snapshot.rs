@@ -13,7 +13,7 @@ use openraft::{NodeId, RaftTypeConfig, Snapshot, StorageError, StorageIOError, V
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt};
 use tokio::time::timeout;
 
-use super::peer::{broken, was_heard};
+use super::peer::was_heard;
 use super::verdict::Failure;
 use crate::wire::{End, Head, SNAPSHOT};
 
@@ -167,4 +167,12 @@ async fn read_piece(
     (&mut piece[..4]).put_u32(u32::try_from(len).expect("a piece is short"));
     end.add(&piece[4..]);
     Ok((len > 0).then(|| piece.into()))
+}
+
+/// A stream that ended before it should.
+pub(super) fn broken(error: &io::Error) -> Failure {
+    match error.kind() {
+        io::ErrorKind::TimedOut => Failure::Late { heard: false },
+        _ => Failure::Broken(error.to_string()),
+    }
 }

@@ -153,3 +153,21 @@ impl RpcError {
         !self.maybe_executed()
     }
 }
+
+/// What a caller hears whose request could not be read: nothing was executed.
+pub(super) fn body_refused(error: &RpcError) -> Status {
+    let code = match error {
+        RpcError::TooLarge { .. } => code::TOO_LARGE,
+        _ => code::MALFORMED,
+    };
+    Status::refused(code, error.to_string())
+}
+
+/// What a call is refused with that nobody waits for any more. Its caller knows already.
+pub(super) fn outlived() -> Status {
+    Status::refused(code::OVERLOADED, "no handler was free in time")
+}
+
+pub(super) fn unknown_method(method: u16) -> Status {
+    Status::refused(code::UNKNOWN_METHOD, format!("no method {method}"))
+}

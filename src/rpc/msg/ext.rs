@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::frame::FrameError;
+use super::frame_error::FrameError;
 
 /// Bytes of all extensions of a frame.
 pub const EXT_BYTES_MAX: usize = 8 << 10;

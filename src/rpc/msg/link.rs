@@ -186,7 +186,7 @@ impl Link {
                 handler.on_oneway(self, method, ext, body);
             }
             (Act::Request(request, _), None) => {
-                let status = super::server::unknown_method(request.method);
+                let status = super::error::unknown_method(request.method);
                 self.with(|core, _| core.refuse_unread(request.id, &status));
             }
             (Act::Oneway(..), None) => {}

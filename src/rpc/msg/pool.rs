@@ -20,23 +20,11 @@ use super::backoff::Backoff;
 use super::client::{CallOptions, ClientConfig, RpcClient};
 use super::error::RpcError;
 use super::hello::Hello;
+use super::roster::Class;
 use super::roster::{
     Choice, Member, PoolConfig, PoolState, Remedy, Roster, of_all_attempts, remedy,
 };
 use crate::discovery::Resolve;
-
-/// What a call is like, as far as others should not wait for it. Any number will do; these are usual.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Class(pub u8);
-
-impl Class {
-    /// Small, and urgent: heartbeats, votes, look-ups.
-    pub const CONTROL: Class = Class(0);
-    /// The usual.
-    pub const NORMAL: Class = Class(1);
-    /// Long: files, snapshots.
-    pub const BULK: Class = Class(2);
-}
 
 type Connect = Box<dyn Fn(Class) -> io::Result<Stream> + Send + Sync>;
 

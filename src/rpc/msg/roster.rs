@@ -19,7 +19,6 @@ use super::backoff::Backoff;
 use super::client::ClientConfig;
 use super::error::{RpcError, code};
 use super::ext::IdemKey;
-use super::pool::Class;
 use super::session::CALLS_MAX;
 
 /// Nobody tells when a call ends: so often those look who wait for a connection of another class to become idle.
@@ -476,6 +475,19 @@ pub(super) fn of_all_attempts(maybe_executed: bool, last: RpcError) -> RpcError 
 /// Whether a failure to connect may pass by itself.
 fn may_pass(error: &RpcError) -> bool {
     !matches!(error, RpcError::WrongPeer(_) | RpcError::Protocol(_))
+}
+
+/// What a call is like, as far as others should not wait for it. Any number will do; these are usual.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Class(pub u8);
+
+impl Class {
+    /// Small, and urgent: heartbeats, votes, look-ups.
+    pub const CONTROL: Class = Class(0);
+    /// The usual.
+    pub const NORMAL: Class = Class(1);
+    /// Long: files, snapshots.
+    pub const BULK: Class = Class(2);
 }
 
 #[cfg(test)]

@@ -13,7 +13,8 @@ use bytes::Bytes;
 
 use super::body::{BodyReader, BodyWriter};
 use super::client::pings;
-use super::error::{RpcError, Status, code};
+use super::error::{Status, code};
+use super::error::{body_refused, outlived};
 use super::ext::Ext;
 use super::guests::Guests;
 use super::hello::Hello;
@@ -411,22 +412,4 @@ impl Shared {
             writer.finish();
         }
     }
-}
-
-/// What a caller hears whose request could not be read: nothing was executed.
-pub(super) fn body_refused(error: &RpcError) -> Status {
-    let code = match error {
-        RpcError::TooLarge { .. } => code::TOO_LARGE,
-        _ => code::MALFORMED,
-    };
-    Status::refused(code, error.to_string())
-}
-
-/// What a call is refused with that nobody waits for any more. Its caller knows already.
-pub(super) fn outlived() -> Status {
-    Status::refused(code::OVERLOADED, "no handler was free in time")
-}
-
-pub(super) fn unknown_method(method: u16) -> Status {
-    Status::refused(code::UNKNOWN_METHOD, format!("no method {method}"))
 }

@@ -35,10 +35,8 @@ mod client;
 mod driver;
 mod gate;
 mod link;
-mod panics;
 mod pool;
 mod server;
-mod signal;
 
 pub use body::{BodyReader, BodyWriter};
 pub use client::RpcClient;

@@ -11,7 +11,7 @@
 )]
 
 use super::NUMBER_MAX;
-use crate::connection::acks::Arrived;
+use crate::connection::ack::Arrived;
 use crate::connection::{Connection, Phase};
 use crate::time::Time;
 use crate::wire::{self, Meta, PacketNumber, Succession, len_u64};

@@ -169,7 +169,7 @@ fn one_packet_quoted_four_times_at_once_does_not_end_the_connection() {
 #[test]
 fn a_peer_cannot_stretch_our_timers_by_its_acknowledgement_delay() {
     let mut pair = Pair::open(Config::default());
-    let terms = crate::connection::opening::PeerTerms {
+    let terms = crate::connection::handshake::open::PeerTerms {
         cid: cid(22),
         first: PacketNumber::new(9_000),
         window: Window::new(1),

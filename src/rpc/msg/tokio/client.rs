@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::body::{BodyReader, BodyWriter};
+use super::driver;
 use super::link::{Link, Owner};
 use crate::msg::calls::STALL;
 use crate::msg::client::{CallOptions, ClientConfig, check};
@@ -123,7 +124,7 @@ impl RpcClient {
     ) -> Result<Self, RpcError> {
         check(&hello)?;
         let begin = |now: Time| config.session(now, hello);
-        let link = Link::start((io, probe), begin, None, STALL);
+        let link = driver::spawn(Link::new(probe, begin, None), io, STALL);
         let owner = Arc::new(Owner(link));
         owner.0.greeted().await?;
         Ok(RpcClient { owner, config })

@@ -21,6 +21,17 @@ const WRITE_BYTES: usize = 128 << 10;
 /// Rounds without giving other tasks a turn: of the smallest frames one has 4,096, which take some milliseconds.
 const ROUNDS_MAX: usize = 2;
 
+/// Spawns the task that drives `link`. It fails the connection if `io` accepts no data for `stall`.
+pub(super) fn spawn(
+    link: Link,
+    io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    stall: Duration,
+) -> Arc<Link> {
+    let link = Arc::new(link);
+    tokio::spawn(Driver::new(link.clone(), io, stall));
+    link
+}
+
 /// What runs a session on a stream.
 pub(super) struct Driver<S> {
     link: Arc<Link>,

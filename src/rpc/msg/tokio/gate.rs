@@ -1,8 +1,10 @@
 //! [`Gate`]: handlers as tasks, up to a bound, fair to all connections, with a bounded queue before them.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::panics::unpanicked;
+use futures_util::FutureExt;
+
 use crate::msg::fair::Fair;
 
 /// What a task does.
@@ -88,7 +90,9 @@ impl<J: Job> Place<J> {
         let mut job = Some(first);
         while let Some(current) = job {
             // A panic ends the job and nothing else; the hook has told of it.
-            let _ = unpanicked(Box::pin(current.run())).await;
+            let _ = AssertUnwindSafe(Box::pin(current.run()))
+                .catch_unwind()
+                .await;
             job = self.next();
         }
     }

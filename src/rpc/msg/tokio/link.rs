@@ -9,26 +9,24 @@ use std::time::Duration;
 use aqueduct_net::Stream;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::CancellationToken;
 
-use super::driver::Driver;
-use super::signal::Cancel;
 use crate::detect::Evidence;
-use crate::msg::calls::{Act, Calls};
+use crate::msg::calls::{Act, Calls, Signal};
 use crate::msg::error::RpcError;
+use crate::msg::error::unknown_method;
 use crate::msg::ext::Ext;
 use crate::msg::health::Health;
-use crate::msg::server::unknown_method;
 use crate::msg::session::{Request, Session};
 use crate::task_clock::TaskClock;
 
 /// A session that tasks wait for.
-pub(super) type Core = Calls<Cancel>;
+pub(super) type Core = Calls<CancellationToken>;
 
 /// Who serves the calls of the other side. It is called within the runtime.
 pub(super) trait Handler: Send + Sync + 'static {
     /// A call came; `cancelled` is raised when nobody waits for its answer any more.
-    fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: Cancel);
+    fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: CancellationToken);
     /// A one-way message came.
     fn on_oneway(&self, link: &Arc<Link>, method: u16, ext: Ext, body: Bytes);
 }
@@ -98,17 +96,12 @@ fn take(waiters: &mut BTreeMap<u64, Waker>, is_due: impl Fn(&u64) -> bool, due: 
 }
 
 impl Link {
-    /// Starts the task of a session in this runtime. `probe` is a handle of the same stream, for questions. The other side may take
-    /// nothing for as long as `stall`.
-    pub(super) fn start(
-        (io, probe): (
-            impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-            Option<Stream>,
-        ),
+    /// Creates the shared state of a connection. Nothing is sent until a driver runs.
+    pub(super) fn new(
+        probe: Option<Stream>,
         begin: impl FnOnce(Time) -> Session,
         handler: Option<Arc<dyn Handler>>,
-        stall: Duration,
-    ) -> Arc<Self> {
+    ) -> Self {
         let clock = TaskClock::start();
         let state = State {
             core: Core::new(begin(clock.now())),
@@ -116,13 +109,11 @@ impl Link {
             waiters: Waiters::default(),
             probe,
         };
-        let link = Arc::new(Link {
+        Link {
             state: Mutex::new(state),
             clock,
             handler,
-        });
-        tokio::spawn(Driver::new(link.clone(), io, stall));
-        link
+        }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
@@ -170,7 +161,7 @@ impl Link {
         }
     }
 
-    fn run(self: &Arc<Self>, act: Act<Cancel>) {
+    fn run(self: &Arc<Self>, act: Act<CancellationToken>) {
         match (act, &self.handler) {
             (Act::Done(done, result), _) => done(result),
             (Act::Timed(timed, rtt), _) => timed(rtt),
@@ -287,5 +278,11 @@ impl std::fmt::Debug for Link {
         f.debug_struct("Link")
             .field("stream", &state.probe)
             .finish_non_exhaustive()
+    }
+}
+
+impl Signal for CancellationToken {
+    fn raise(&self) {
+        self.cancel();
     }
 }

@@ -20,7 +20,8 @@ use crate::msg::backoff::Backoff;
 use crate::msg::client::{CallOptions, ClientConfig};
 use crate::msg::error::RpcError;
 use crate::msg::hello::Hello;
-use crate::msg::pool::{Class, seed};
+use crate::msg::pool::seed;
+use crate::msg::roster::Class;
 use crate::msg::roster::{
     Choice, Member, PoolConfig, PoolState, Remedy, Roster, of_all_attempts, remedy,
 };

@@ -14,21 +14,24 @@ use std::time::Duration;
 use aqueduct_net::tokio::{Listener, Stream};
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::CancellationToken;
 
 use super::body::{BodyReader, BodyWriter};
 use super::gate::{self, Gate};
 use super::link::{Handler, Link};
-use super::panics::unpanicked;
-use super::signal::Cancel;
+use crate::msg::error::outlived;
 use crate::msg::error::{Status, code};
 use crate::msg::ext::Ext;
 use crate::msg::flow::CHUNK_BYTES;
 use crate::msg::guests::Guests;
 use crate::msg::hello::{Hello, NAME_BYTES_MAX};
-use crate::msg::server::{ServerConfig, outlived};
+use crate::msg::server::ServerConfig;
 use crate::msg::session::Request;
 use service::{AnyService, Whole};
+
+use super::driver;
 pub use service::{CallCx, Reply, Service};
 
 /// Serves calls over as many streams as there are. Dropping it closes them.
@@ -169,7 +172,11 @@ impl RpcServer {
                 let begin = |now: Time| self.config.session(now, hello, leaves);
                 let handler = Arc::new(Front(self.shared.clone(), number));
                 let stall = self.config.body_timeout;
-                Ok(Link::start((io, probe), begin, Some(handler), stall))
+                Ok(driver::spawn(
+                    Link::new(probe, begin, Some(handler)),
+                    io,
+                    stall,
+                ))
             })
     }
 
@@ -228,7 +235,7 @@ impl fmt::Debug for RpcServer {
 struct Front(Arc<Shared>, u64);
 
 impl Handler for Front {
-    fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: Cancel) {
+    fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: CancellationToken) {
         self.run(link, Task::Call(request, cancelled));
     }
 
@@ -258,7 +265,7 @@ struct Job {
 }
 
 enum Task {
-    Call(Request, Cancel),
+    Call(Request, CancellationToken),
     Oneway(u16, Ext, Bytes),
 }
 
@@ -269,7 +276,12 @@ impl gate::Job for Job {
                 self.shared.answer(&self.link, request, cancelled).await;
             }
             Task::Oneway(method, ext, body) => {
-                let cx = context(&self.link, (method, ext), None, Cancel::default());
+                let cx = context(
+                    &self.link,
+                    (method, ext),
+                    None,
+                    CancellationToken::default(),
+                );
                 self.shared.service.notify(cx, body).await;
             }
         }
@@ -291,7 +303,7 @@ fn context(
     link: &Link,
     (method, ext): (u16, Ext),
     deadline: Option<Time>,
-    cancelled: Cancel,
+    cancelled: CancellationToken,
 ) -> CallCx {
     CallCx {
         method,
@@ -305,9 +317,9 @@ fn context(
 
 impl Shared {
     /// Runs the handler of a call and sends its answer.
-    async fn answer(&self, link: &Arc<Link>, request: Request, cancelled: Cancel) {
+    async fn answer(&self, link: &Arc<Link>, request: Request, cancelled: CancellationToken) {
         let id = request.id;
-        if cancelled.is_raised() {
+        if cancelled.is_cancelled() {
             // It has waited for a handler for longer than anybody waits for it.
             return link.with(|core, _| core.refuse_unread(id, &outlived()));
         }
@@ -323,7 +335,11 @@ impl Shared {
         let panicked = |()| Err(Status::new(code::PANICKED, "the handler panicked"));
         let begun = catch_unwind(AssertUnwindSafe(|| self.service.call(cx, body)));
         let reply = match begun {
-            Ok(call) => unpanicked(call).await.unwrap_or_else(panicked),
+            Ok(call) => AssertUnwindSafe(call)
+                .catch_unwind()
+                .await
+                .map_err(drop)
+                .unwrap_or_else(panicked),
             Err(_) => panicked(()),
         };
         match reply {
@@ -335,7 +351,7 @@ impl Shared {
             Ok(Reply::Stream(body)) => {
                 // Whoever does not wait any more must not be outlived by a body that never says anything.
                 let sent = pin!(copy(self.writer(link, id), body));
-                first(sent, pin!(cancelled.raised())).await;
+                first(sent, pin!(cancelled.cancelled())).await;
             }
             Err(status) => link.with(|core, _| core.refuse(id, &status)),
         }

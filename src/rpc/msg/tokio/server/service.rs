@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::io::AsyncRead;
+use tokio_util::sync::CancellationToken;
 
 use crate::msg::error::Status;
+use crate::msg::error::body_refused;
 use crate::msg::ext::Ext;
 use crate::msg::hello::Hello;
-use crate::msg::server::body_refused;
 use crate::msg::tokio::body::BodyReader;
-use crate::msg::tokio::panics::Boxed;
-use crate::msg::tokio::signal::Cancel;
 use crate::task_clock::TaskClock;
 
 /// What a handler knows of a call beside its body.
@@ -28,13 +28,13 @@ pub struct CallCx {
     pub peer: Hello,
     pub(super) clock: TaskClock,
     pub(super) deadline: Option<Time>,
-    pub(super) cancelled: Cancel,
+    pub(super) cancelled: CancellationToken,
 }
 
 impl CallCx {
     /// Whether nobody waits for the answer any more: the caller has cancelled, his time is over, or he is gone.
     pub fn is_cancelled(&self) -> bool {
-        self.cancelled.is_raised()
+        self.cancelled.is_cancelled()
     }
 
     /// Waits until nobody waits for the answer any more. For a message that nobody answers: for ever.
@@ -42,7 +42,7 @@ impl CallCx {
     /// # Cancel safety
     /// Nothing is lost: whoever waits again hears it again.
     pub async fn cancelled(&self) {
-        self.cancelled.raised().await;
+        self.cancelled.cancelled().await;
     }
 
     /// Time that the caller has left; `None`: all there is.
@@ -136,16 +136,16 @@ where
 
 /// A service whatever its type.
 pub(super) trait AnyService: Send + Sync {
-    fn call(&self, cx: CallCx, body: BodyReader) -> Boxed<'_, Result<Reply, Status>>;
-    fn notify(&self, cx: CallCx, body: Bytes) -> Boxed<'_, ()>;
+    fn call(&self, cx: CallCx, body: BodyReader) -> BoxFuture<'_, Result<Reply, Status>>;
+    fn notify(&self, cx: CallCx, body: Bytes) -> BoxFuture<'_, ()>;
 }
 
 impl<S: Service> AnyService for S {
-    fn call(&self, cx: CallCx, body: BodyReader) -> Boxed<'_, Result<Reply, Status>> {
+    fn call(&self, cx: CallCx, body: BodyReader) -> BoxFuture<'_, Result<Reply, Status>> {
         Box::pin(Service::call(self, cx, body))
     }
 
-    fn notify(&self, cx: CallCx, body: Bytes) -> Boxed<'_, ()> {
+    fn notify(&self, cx: CallCx, body: Bytes) -> BoxFuture<'_, ()> {
         Box::pin(Service::notify(self, cx, body))
     }
 }

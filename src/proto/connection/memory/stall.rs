@@ -11,7 +11,7 @@
 //!                   |- a step ------------------------------------>|   moves: watched anew from here
 //! ```
 
-use super::{Budget, Connection, Phase};
+use crate::connection::{Budget, Connection, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::stream::RecvCredit;
 use crate::time::Time;
@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::autotune::SMALL_WINDOW;
-use super::budget::Account;
+use crate::connection::memory::autotune::SMALL_WINDOW;
+use crate::connection::memory::budget::Account;
 
 /// Not a byte for so long is standing still.
 const STILL: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ struct Progress {
 
 /// Whether a connection that holds memory moves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) enum Standing {
+pub(in crate::connection) enum Standing {
     /// It holds nothing, or nobody has looked.
     Moves,
     /// It held memory when it was looked at.
@@ -54,7 +54,7 @@ pub(super) enum Standing {
 
 /// How far a connection had come, and how far it must come to count as moving.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Watch {
+pub(in crate::connection) struct Watch {
     /// No step was made since.
     since: Time,
     /// The present window began then, with so much done.
@@ -68,12 +68,12 @@ pub(super) struct Watch {
 
 impl Standing {
     /// Whether somebody is to look again, even if nothing happens.
-    pub(super) fn is_watched(self) -> bool {
+    pub(in crate::connection) fn is_watched(self) -> bool {
         matches!(self, Standing::Watched(watch) if !watch.is_told)
     }
 
     /// Whether somebody is to look again once something has moved.
-    pub(super) fn is_told(self) -> bool {
+    pub(in crate::connection) fn is_told(self) -> bool {
         matches!(self, Standing::Watched(watch) if watch.is_told)
     }
 
@@ -144,7 +144,7 @@ impl Connection {
     }
 
     /// Looks whether data stands still: if so, the endpoint is told.
-    pub(super) fn look_at_progress(&mut self, now: Time) {
+    pub(in crate::connection) fn look_at_progress(&mut self, now: Time) {
         let progress = self.progress();
         if let Some(since) = self.standing.look(now, progress) {
             self.pending.stalled = Some(since);
@@ -152,7 +152,7 @@ impl Connection {
     }
 
     /// Something was taken: whether it is enough, a look in a second tells.
-    pub(super) fn look_again(&mut self, now: Time) {
+    pub(in crate::connection) fn look_again(&mut self, now: Time) {
         if self.standing.is_told() {
             self.arm_rest(now);
         }

@@ -18,7 +18,7 @@ use crate::time::Time;
 
 /// How long each limit held the sender back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Spent {
+pub(in crate::connection) struct Spent {
     /// All of the sender's life: the rest beyond the following was spent sending, or waiting for the socket
     /// or for the proof of a new address.
     pub total: Duration,
@@ -34,7 +34,7 @@ pub(super) struct Spent {
 
 /// The account of one sender.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Limits {
+pub(in crate::connection) struct Limits {
     /// From when on the present limit holds; `None` before the beginning and after the end.
     since: Option<Time>,
     /// `None` while nothing holds the sender back.
@@ -44,7 +44,7 @@ pub(super) struct Limits {
 
 impl Limits {
     /// From now on `limit` holds the sender back; the first call begins its life.
-    pub(super) fn note(&mut self, now: Time, limit: Option<Limit>) {
+    pub(in crate::connection) fn note(&mut self, now: Time, limit: Option<Limit>) {
         if self.since.is_some() && self.limit == limit {
             return;
         }
@@ -54,18 +54,18 @@ impl Limits {
     }
 
     /// The sender has done all that it had to do.
-    pub(super) fn end(&mut self, now: Time) {
+    pub(in crate::connection) fn end(&mut self, now: Time) {
         self.spent = self.spent(now);
         self.since = None;
     }
 
     /// What holds the sender back at present.
-    pub(super) fn current(&self) -> Option<Limit> {
+    pub(in crate::connection) fn current(&self) -> Option<Limit> {
         self.limit.filter(|_| self.since.is_some())
     }
 
     /// Where the time went until now.
-    pub(super) fn spent(&self, now: Time) -> Spent {
+    pub(in crate::connection) fn spent(&self, now: Time) -> Spent {
         let mut spent = self.spent;
         let Some(since) = self.since else {
             return spent;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::handshake::Handshake;
-use super::idle::Verdict;
-use super::{Connection, Phase};
+use crate::connection::handshake::Handshake;
+use crate::connection::idle::Verdict;
+use crate::connection::{Connection, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::limits::BACKOFF_MAX;
 use crate::recovery::Outcome;
@@ -95,7 +95,7 @@ impl Connection {
             Handshake::SynSent(syn) => (syn.attempts, now - syn.started),
             Handshake::Proving { .. } => {
                 return self.fail(CloseReason::TimedOut {
-                    after: super::handshake::PROVING_MAX,
+                    after: crate::connection::handshake::PROVING_MAX,
                 });
             }
             Handshake::Done => return,
@@ -135,7 +135,7 @@ impl Connection {
     }
 
     /// Whether the user timer is needed.
-    pub(super) fn is_awaiting_delivery(&self) -> bool {
+    pub(in crate::connection) fn is_awaiting_delivery(&self) -> bool {
         self.waiting_since().is_some()
     }
 
@@ -158,7 +158,7 @@ impl Connection {
     }
 
     /// Gives back the memory that holds nothing.
-    pub(super) fn shrink(&mut self) {
+    pub(in crate::connection) fn shrink(&mut self) {
         self.send.shrink();
         self.assembler.shrink();
         self.recovery.rest();
@@ -191,7 +191,7 @@ impl Connection {
     // --- setting them -------------------------------------------------------------------------------
 
     /// Sets the timers that watch for silence, unless they run.
-    pub(super) fn arm_silence(&mut self, now: Time) {
+    pub(in crate::connection) fn arm_silence(&mut self, now: Time) {
         if let Some(after) = self.idle.idle_timeout {
             self.timers.set_if_stopped(Timer::Idle, now + after);
         }
@@ -202,19 +202,19 @@ impl Connection {
     }
 
     /// Sets the timer that gives memory back, unless it runs.
-    pub(super) fn arm_rest(&mut self, now: Time) {
+    pub(in crate::connection) fn arm_rest(&mut self, now: Time) {
         self.timers.set_if_stopped(Timer::Rest, now + REST);
     }
 
     /// Sets the user timer, unless it runs, for what waits for the peer since then.
-    pub(super) fn arm_user_timer(&mut self, since: Time) {
+    pub(in crate::connection) fn arm_user_timer(&mut self, since: Time) {
         if let Some(after) = self.idle.user_timeout {
             self.timers.set_if_stopped(Timer::User, since + after);
         }
     }
 
     /// Sets the zero-window timer, unless it runs: probe timeouts that double (RFC 9293 s3.8.6.1).
-    pub(super) fn arm_zero_window(&mut self, now: Time) {
+    pub(in crate::connection) fn arm_zero_window(&mut self, now: Time) {
         let wait = self
             .recovery
             .pto()
@@ -224,7 +224,7 @@ impl Connection {
     }
 
     /// Sets the path timer as the path has it, or stops it.
-    pub(super) fn arm_path(&mut self) {
+    pub(in crate::connection) fn arm_path(&mut self) {
         match self.path.deadline() {
             Some(at) => self.timers.set(Timer::Path, at),
             None => self.timers.stop(Timer::Path),

@@ -36,7 +36,7 @@ const LOST_MAX: u64 = 1_000;
 
 /// What is sent, as far as the decision cares.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Leaving {
+pub(in crate::connection) struct Leaving {
     /// FIN, the end of a turn, or the probe of a timeout.
     pub must: bool,
     /// Packets sent since the connection began, this one aside.
@@ -58,7 +58,7 @@ pub(super) struct Leaving {
 
 /// Decides for each packet, and counts lost acknowledgements.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Imm {
+pub(in crate::connection) struct Imm {
     /// Packets since the last one that asked.
     since: u32,
     acks: AckLoss,
@@ -74,7 +74,7 @@ struct AckLoss {
 
 impl Imm {
     /// Whether the packet asks for an acknowledgement at once.
-    pub(super) fn wants(&mut self, packet: Leaving) -> bool {
+    pub(in crate::connection) fn wants(&mut self, packet: Leaving) -> bool {
         // A packet with nothing before it in flight begins a flight.
         self.since = match packet.is_first {
             true => 1,
@@ -93,7 +93,7 @@ impl Imm {
     }
 
     /// How many packets may follow that do not ask, each like this one, in the midst of a flight.
-    pub(super) fn silent(&self, packet: &Leaving) -> u64 {
+    pub(in crate::connection) fn silent(&self, packet: &Leaving) -> u64 {
         if packet.sent < EAGER_PACKETS {
             return 0;
         }
@@ -102,7 +102,7 @@ impl Imm {
     }
 
     /// So many of them have left.
-    pub(super) fn on_silent(&mut self, packets: u64) {
+    pub(in crate::connection) fn on_silent(&mut self, packets: u64) {
         let packets = u32::try_from(packets).unwrap_or(u32::MAX);
         self.since = self.since.saturating_add(packets);
     }
@@ -126,7 +126,7 @@ impl Imm {
     }
 
     /// An ACK packet arrived with this number; whether it is the newest.
-    pub(super) fn on_ack_number(&mut self, number: u64) -> bool {
+    pub(in crate::connection) fn on_ack_number(&mut self, number: u64) -> bool {
         self.acks.on_arrived(number)
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Connection;
+use crate::connection::Connection;
 use crate::config::Config;
 use crate::time::Time;
 use crate::wire::Offset;
@@ -63,7 +63,7 @@ const SMALL_SEND_BUFFER: usize = 64 << 10;
 
 /// The receive window of one connection.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct WindowTuner {
+pub(in crate::connection) struct WindowTuner {
     initial: u64,
     max: u64,
     /// The window's bound on a short path, where the socket's buffer holds all that is in flight.
@@ -87,7 +87,7 @@ pub(super) struct WindowTuner {
 
 /// What a round's end is judged by.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Round {
+pub(in crate::connection) struct Round {
     /// The time.
     pub now: Time,
     /// The round trip, if it is known.
@@ -118,7 +118,7 @@ impl Round {
 
 /// What a round's end leads to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Tuned {
+pub(in crate::connection) struct Tuned {
     /// The window from now on.
     pub window: u64,
     /// The round trip is to be measured.
@@ -127,7 +127,7 @@ pub(super) struct Tuned {
 
 impl WindowTuner {
     /// Windows as the configuration has them.
-    pub(super) fn new(now: Time, config: &Config) -> Self {
+    pub(in crate::connection) fn new(now: Time, config: &Config) -> Self {
         WindowTuner {
             initial: u64::from(config.receive_window()),
             max: u64::from(config.receive_window_max()),
@@ -146,23 +146,23 @@ impl WindowTuner {
 
     /// The socket's receive buffer has this many bytes. Half of them count, as the kernel charges for more than
     /// the payload, and other connections may share the socket.
-    pub(super) fn set_socket_buffer(&mut self, bytes: u64) {
+    pub(in crate::connection) fn set_socket_buffer(&mut self, bytes: u64) {
         self.short_max = bytes / 2;
     }
 
     /// A round trip was measured, with so much received.
-    pub(super) fn on_sample(&mut self, now: Time, received: Offset) {
+    pub(in crate::connection) fn on_sample(&mut self, now: Time, received: Offset) {
         self.sampled_at = Some(now);
         self.received_at = received;
     }
 
     /// Whether a round is over: the only question that is asked for every packet.
-    pub(super) fn is_due(&self, now: Time) -> bool {
+    pub(in crate::connection) fn is_due(&self, now: Time) -> bool {
         now >= self.due_at
     }
 
     /// A round is over.
-    pub(super) fn on_round(&mut self, round: Round) -> Tuned {
+    pub(in crate::connection) fn on_round(&mut self, round: Round) -> Tuned {
         let least = if round.is_local() {
             LOCAL_ROUND
         } else {
@@ -246,14 +246,14 @@ impl WindowTuner {
     }
 
     /// The window that a connection falls back to when it rests.
-    pub(super) fn initial(&self) -> u64 {
+    pub(in crate::connection) fn initial(&self) -> u64 {
         self.initial
     }
 }
 
 impl Connection {
     /// Whether the peer is on this machine, or as near as that.
-    pub(super) fn is_local(&self) -> bool {
+    pub(in crate::connection) fn is_local(&self) -> bool {
         self.is_loopback() || self.is_near()
     }
 
@@ -277,7 +277,7 @@ impl Connection {
     }
 
     /// Looks at the receive window, once a round trip.
-    pub(super) fn tune_receive(&mut self, now: Time) {
+    pub(in crate::connection) fn tune_receive(&mut self, now: Time) {
         if !self.tuner.is_due(now) {
             return;
         }
@@ -299,7 +299,7 @@ impl Connection {
     }
 
     /// Looks at the send buffer: the congestion window may have changed.
-    pub(super) fn tune_send(&mut self) {
+    pub(in crate::connection) fn tune_send(&mut self) {
         if self.account.is_tight() {
             return self.narrow_send();
         }
@@ -320,13 +320,13 @@ impl Connection {
     }
 
     /// Memory is short: the send buffer takes little more.
-    pub(super) fn narrow_send(&mut self) {
+    pub(in crate::connection) fn narrow_send(&mut self) {
         let small = self.config.send_buffer().min(SMALL_SEND_BUFFER);
         self.send.set_capacity(small);
     }
 
     /// Quiet for long enough: the next burst begins as the first one did. What was promised stays promised.
-    pub(super) fn rest_windows(&mut self) {
+    pub(in crate::connection) fn rest_windows(&mut self) {
         self.recv_credit.set_window(self.tuner.initial());
         if self.send.snd_una() == self.send.end() {
             self.send.set_capacity(self.config.send_buffer());

@@ -5,6 +5,8 @@
 //! empty. Numbers below the replay floor are forgotten, and never new again.
 
 mod dialogue;
+pub(super) mod imm;
+pub(super) mod request;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Connection;
+use crate::connection::Connection;
 use crate::limits::DATAGRAM_MIN;
 use crate::time::{Time, Timer};
 use crate::wire::{Data, Flags};
@@ -32,11 +32,11 @@ const PACKETS_MIN: u32 = 16;
 const SILENCE_LONG: Duration = Duration::from_millis(1_500);
 /// Bytes of the question: three times as many hold a datagram for an address that has not proved itself, and each
 /// byte more makes the gap longer on a slow line.
-pub(super) const QUESTION_BYTES: usize = DATAGRAM_MIN / 2;
+pub(in crate::connection) const QUESTION_BYTES: usize = DATAGRAM_MIN / 2;
 
 /// What is known of the flow of data towards this side.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Silence {
+pub(in crate::connection) struct Silence {
     /// Data came, or the window opened for it.
     since: Time,
     /// The furthest end of what the peer's application wrote, or of a turn.
@@ -49,7 +49,7 @@ pub(super) struct Silence {
 
 impl Silence {
     /// Before the first byte.
-    pub(super) fn new(now: Time) -> Self {
+    pub(in crate::connection) fn new(now: Time) -> Self {
         Silence {
             since: now,
             pushed: Offset::ZERO,
@@ -59,14 +59,14 @@ impl Silence {
     }
 
     /// Whether a PROBE that leaves now is to be padded, so that the answer may carry data.
-    pub(super) fn is_asking(&self) -> bool {
+    pub(in crate::connection) fn is_asking(&self) -> bool {
         self.is_asking
     }
 }
 
 impl Connection {
     /// Data that was not received before has come.
-    pub(super) fn note_flow(&mut self, now: Time, data: &Data<'_>, flags: Flags) {
+    pub(in crate::connection) fn note_flow(&mut self, now: Time, data: &Data<'_>, flags: Flags) {
         if flags.push || flags.fin {
             let end = data.offset.plus(len_u64(data.payload.len()));
             self.silence.pushed = self.silence.pushed.max(end);
@@ -75,7 +75,7 @@ impl Connection {
     }
 
     /// So many packets of data that was not received before have come.
-    pub(super) fn note_packets(&mut self, now: Time, count: u32) {
+    pub(in crate::connection) fn note_packets(&mut self, now: Time, count: u32) {
         let before = self.silence.packets;
         self.silence.packets = before.saturating_add(count);
         self.silence.is_asking = false;
@@ -87,7 +87,7 @@ impl Connection {
     }
 
     /// From now on more data should come within a round trip, if the peer has any.
-    pub(super) fn expect_data(&mut self, now: Time) {
+    pub(in crate::connection) fn expect_data(&mut self, now: Time) {
         self.silence.since = now;
         if !self.is_data_due() {
             self.timers.stop(Timer::Silence);
@@ -97,7 +97,7 @@ impl Connection {
     }
 
     /// The peer has been silent since the timer was set, or has it?
-    pub(super) fn fire_silence(&mut self, now: Time) {
+    pub(in crate::connection) fn fire_silence(&mut self, now: Time) {
         if !self.is_data_due() {
             return;
         }
@@ -133,7 +133,7 @@ impl Connection {
 
     /// Whether our window may keep the peer from sending more: below a quarter it is told anew as soon as the application
     /// reads, and a sender does not use crumbs (RFC 9293 s3.8.6.2).
-    pub(super) fn is_peer_shut_out(&self) -> bool {
+    pub(in crate::connection) fn is_peer_shut_out(&self) -> bool {
         let room = self.recv_credit.edge().since(self.assembler.highest());
         room < self.recv_credit.window() / 4
     }

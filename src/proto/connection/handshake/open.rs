@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::acks::Acks;
-use super::handshake::{Handshake, PROVING_MAX, SynSent};
-use super::mtu::Mtu;
-use super::{ActiveOpen, Connection, Peer, Phase};
+use crate::connection::ack::Acks;
+use crate::connection::handshake::{Handshake, PROVING_MAX, SynSent};
+use crate::connection::mtu::Mtu;
+use crate::connection::{ActiveOpen, Connection, Peer, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::limits::DATAGRAM_MIN;
 use crate::stream::SendCredit;
@@ -22,7 +22,7 @@ const ACK_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// A simultaneous open: both sides call, none listens.
 #[derive(Debug)]
-pub(super) struct Rendezvous {
+pub(in crate::connection) struct Rendezvous {
     pub token: u64,
     pub incarnation: u64,
     /// The clock of a SYN of the peer that our SYNACK must echo.
@@ -33,7 +33,7 @@ pub(super) struct Rendezvous {
 
 impl Rendezvous {
     /// The rendezvous of an opening that has a token.
-    pub(super) fn of(open: &ActiveOpen) -> Option<Box<Self>> {
+    pub(in crate::connection) fn of(open: &ActiveOpen) -> Option<Box<Self>> {
         (open.service != 0).then(|| {
             Box::new(Rendezvous {
                 token: open.service,
@@ -47,7 +47,7 @@ impl Rendezvous {
 
 /// What a side has learnt of the other once the handshake is done.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PeerTerms {
+pub(in crate::connection) struct PeerTerms {
     pub cid: ConnectionId,
     pub first: PacketNumber,
     pub window: Window,
@@ -80,7 +80,7 @@ impl PeerTerms {
 
 impl Connection {
     /// The SYN being sent, while nothing was heard.
-    pub(super) fn syn_sent(&mut self) -> Option<&mut SynSent> {
+    pub(in crate::connection) fn syn_sent(&mut self) -> Option<&mut SynSent> {
         match &mut self.handshake {
             Handshake::SynSent(syn) => Some(syn),
             Handshake::Proving { .. } | Handshake::Done => None,
@@ -89,7 +89,12 @@ impl Connection {
 
     /// A SYNACK: the first that echoes a SYN of ours opens the connection; later ones of the same peer
     /// are answered by an acknowledgement, any other by nothing.
-    pub(super) fn on_syn_ack(&mut self, now: Time, packet: &Packet<'_>, opening: &Opening) {
+    pub(in crate::connection) fn on_syn_ack(
+        &mut self,
+        now: Time,
+        packet: &Packet<'_>,
+        opening: &Opening,
+    ) {
         let Some(syn) = self.syn_sent() else {
             if self.peer_cid() == Some(opening.cid) {
                 self.acks.owe_now();
@@ -116,7 +121,7 @@ impl Connection {
     }
 
     /// A SYN: only a rendezvous answers one, while it opens and ever after, for its SYNACK may be lost.
-    pub(super) fn on_syn(&mut self, packet: &Packet<'_>, opening: &Opening) {
+    pub(in crate::connection) fn on_syn(&mut self, packet: &Packet<'_>, opening: &Opening) {
         let small = usize::from(opening.max_datagram) < DATAGRAM_MIN;
         let strange = self.peer.is_some_and(|peer| peer.cid != opening.cid);
         let Some(rendezvous) = &mut self.rendezvous else {
@@ -136,7 +141,7 @@ impl Connection {
     }
 
     /// A numbered packet opens a rendezvous whose peer is known from its SYN: it has our SYNACK.
-    pub(super) fn open_by_numbered(&mut self, now: Time) {
+    pub(in crate::connection) fn open_by_numbered(&mut self, now: Time) {
         let terms = self
             .rendezvous
             .as_ref()
@@ -149,7 +154,7 @@ impl Connection {
     }
 
     /// VERSIONS: the peer speaks none of ours. Believed only for the SYN that was sent.
-    pub(super) fn on_versions(&mut self, packet: &Packet<'_>, versions: &[u8]) {
+    pub(in crate::connection) fn on_versions(&mut self, packet: &Packet<'_>, versions: &[u8]) {
         let about_our_syn = packet.pn == self.local_first.truncate();
         if self.syn_sent().is_some() && about_our_syn && !versions.contains(&VERSION) {
             self.fail(CloseReason::Version);
@@ -157,7 +162,7 @@ impl Connection {
     }
 
     /// The peer is known: packets may flow.
-    pub(super) fn establish(&mut self, now: Time, terms: PeerTerms) {
+    pub(in crate::connection) fn establish(&mut self, now: Time, terms: PeerTerms) {
         self.phase = Phase::Open;
         self.peer = Some(Peer {
             cid: terms.cid,
@@ -195,7 +200,7 @@ impl Connection {
     }
 
     /// Anything but a SYNACK came from the peer: it knows us, the cookie has done its work.
-    pub(super) fn on_peer_heard(&mut self, now: Time) {
+    pub(in crate::connection) fn on_peer_heard(&mut self, now: Time) {
         if matches!(self.handshake, Handshake::Proving { .. }) {
             self.handshake = Handshake::Done;
             self.timers.stop(Timer::Connect);
@@ -218,7 +223,7 @@ impl Connection {
     }
 
     /// The options of our SYN or SYNACK.
-    pub(super) fn opening_options(&self, incarnation: u64) -> Options<'static> {
+    pub(in crate::connection) fn opening_options(&self, incarnation: u64) -> Options<'static> {
         let delay = self.config.max_ack_delay();
         Options {
             max_ack_delay: (delay != USUAL_ACK_DELAY).then_some(delay),
@@ -231,7 +236,7 @@ impl Connection {
     }
 
     /// The fixed part of our SYN or SYNACK.
-    pub(super) fn opening(&self, clock: u32, service: u64) -> Opening {
+    pub(in crate::connection) fn opening(&self, clock: u32, service: u64) -> Opening {
         Opening {
             cid: self.local_cid,
             max_datagram: self.config.udp_payload_max(),

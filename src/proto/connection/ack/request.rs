@@ -1,11 +1,11 @@
 //! Whether a packet asks for its acknowledgement at once: what is known of it here, for `imm.rs` to decide.
 
-use crate::connection::imm::Leaving;
+use crate::connection::ack::imm::Leaving;
 use crate::connection::{Connection, Crowd};
 
 impl Connection {
     /// Whether the packet asks for an acknowledgement at once. `ends`: the stream, or a turn.
-    pub(super) fn wants_imm(&mut self, ends: bool, is_last_of_batch: bool) -> bool {
+    pub(in crate::connection) fn wants_imm(&mut self, ends: bool, is_last_of_batch: bool) -> bool {
         let is_gathering = is_last_of_batch && self.gathers();
         let leaving = Leaving {
             must: ends || self.is_probing_timeout(),
@@ -18,7 +18,7 @@ impl Connection {
     }
 
     /// A packet in the midst of many.
-    pub(super) fn midst(&self) -> Leaving {
+    pub(in crate::connection) fn midst(&self) -> Leaving {
         Leaving {
             must: false,
             sent: self.recovery.next_number().since(self.local_first),
@@ -32,7 +32,7 @@ impl Connection {
     }
 
     /// Whether cwnd or window will hold back the packet after this one.
-    pub(super) fn is_last_admitted(&self) -> bool {
+    pub(in crate::connection) fn is_last_admitted(&self) -> bool {
         let window = self.send_credit.limit().since(self.send.snd_nxt());
         let cwnd = self.recovery.burst_room();
         let mss = self.mss();

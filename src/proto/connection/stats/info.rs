@@ -5,32 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::connection::lifecycle::TcpState;
 use crate::recovery::EcnState;
-
-/// The RFC 9293 s3.3.2 state that a connection's two halves amount to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
-pub enum TcpState {
-    /// SYNs are sent, nothing was heard.
-    SynSent,
-    /// The handshake's last packet is under way.
-    SynReceived,
-    /// Both directions are open.
-    Established,
-    /// This side has finished; its FIN is not acknowledged.
-    FinWait1,
-    /// This side has finished, and the peer knows.
-    FinWait2,
-    /// The peer has finished, this side has not.
-    CloseWait,
-    /// Both have finished, this side first; its FIN is not acknowledged.
-    Closing,
-    /// Both have finished, the peer first; this side's FIN is not acknowledged.
-    LastAck,
-    /// Both have finished, this side first.
-    TimeWait,
-    /// Over.
-    Closed,
-}
 
 impl fmt::Display for TcpState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -40,7 +16,7 @@ impl fmt::Display for TcpState {
 
 impl TcpState {
     /// The name in RFC 9293.
-    pub(super) fn name(self) -> &'static str {
+    pub(in crate::connection) fn name(self) -> &'static str {
         match self {
             TcpState::SynSent => "SYN-SENT",
             TcpState::SynReceived => "SYN-RECEIVED",
@@ -180,7 +156,7 @@ pub struct Load {
 
 /// The counters that a connection keeps itself.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Counters {
+pub(in crate::connection) struct Counters {
     pub bytes_retransmitted: u64,
     pub packets_retransmitted: u64,
     pub packets_duplicate: u64,

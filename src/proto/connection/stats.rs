@@ -1,11 +1,15 @@
 //! What can be asked of a connection. Nothing changes by it.
 
+pub(super) mod info;
+pub(super) mod limits;
+
 use std::net::SocketAddr;
 
 use super::handshake::Handshake;
-use super::info::Load;
-use super::info::{Info, TcpState};
+use super::lifecycle::TcpState;
 use super::lifecycle::{self, SendHalf};
+use super::stats::info::Info;
+use super::stats::info::Load;
 use super::{Connection, Phase};
 use crate::config::Config;
 use crate::error::ResetCode;

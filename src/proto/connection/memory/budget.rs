@@ -92,7 +92,7 @@ impl Budget {
 
 /// What one connection holds of its endpoint's budget: never less than its memory, after [`Account::settle`].
 #[derive(Debug, Default)]
-pub(super) struct Account {
+pub(in crate::connection) struct Account {
     /// `None`: a connection without an endpoint, which takes what it likes.
     budget: Option<Arc<Budget>>,
     held: usize,
@@ -100,7 +100,7 @@ pub(super) struct Account {
 
 impl Account {
     /// An empty account with this budget.
-    pub(super) fn with(budget: Arc<Budget>) -> Self {
+    pub(in crate::connection) fn with(budget: Arc<Budget>) -> Self {
         Account {
             budget: Some(budget),
             held: 0,
@@ -108,12 +108,12 @@ impl Account {
     }
 
     /// Whether windows are to stay small.
-    pub(super) fn is_tight(&self) -> bool {
+    pub(in crate::connection) fn is_tight(&self) -> bool {
         self.budget.as_ref().is_some_and(|budget| budget.is_tight())
     }
 
     /// Whether the connection may hold `memory` bytes. If so, they are taken.
-    pub(super) fn admits(&mut self, memory: usize) -> bool {
+    pub(in crate::connection) fn admits(&mut self, memory: usize) -> bool {
         let Some(budget) = &self.budget else {
             return true;
         };
@@ -129,19 +129,19 @@ impl Account {
     }
 
     /// The connection holds `memory` bytes now: takes what is missing, gives back what is much too much.
-    pub(super) fn settle(&mut self, memory: usize) {
+    pub(in crate::connection) fn settle(&mut self, memory: usize) {
         if memory > self.held || self.held - memory > SLACK_MAX {
             self.set(memory.next_multiple_of(STEP));
         }
     }
 
     /// As [`Account::settle`], but gives back all that is not needed: the connection rests.
-    pub(super) fn rest(&mut self, memory: usize) {
+    pub(in crate::connection) fn rest(&mut self, memory: usize) {
         self.set(memory);
     }
 
     /// A slab whose slices the application may keep: it counts until the last of them is gone.
-    pub(super) fn lend(&self, slab: Arc<Slab>) -> Bytes {
+    pub(in crate::connection) fn lend(&self, slab: Arc<Slab>) -> Bytes {
         if let Some(budget) = &self.budget {
             budget.take(SLAB_BYTES);
         }

@@ -18,12 +18,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::error::{PayloadTooLarge, RPCError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::{CommittedLeaderId, LogId, RPCTypes, RaftLogId, RaftTypeConfig, Vote};
+use openraft::{LogId, RPCTypes, RaftLogId, RaftTypeConfig, Vote};
 
-use super::lock;
-use super::peer::{Class, Outcome, Peer, RaftFailure, RaftPeer, network, unreachable};
-use super::verdict::Failure;
+use super::{Outcome, RaftFailure, RaftPeer, network, unreachable};
+use crate::net::lock;
+use crate::net::peer::{Class, Peer};
+use crate::net::verdict::Failure;
 use crate::wire::APPEND;
+use crate::wire::is_torn;
 
 /// An append that takes longer is given up: a megabyte has come through at 150 kbit/s by then.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -31,25 +33,6 @@ const PATIENCE: Duration = Duration::from_secs(60);
 type Answered<C> =
     Result<AppendEntriesResponse<<C as RaftTypeConfig>::NodeId>, (Failure, Option<u64>)>;
 type Call<C> = Pin<Box<dyn Future<Output = Answered<C>> + Send>>;
-
-/// Whether these entries cannot be those of a leader's log that follow the one before them. openraft 0.9 reads the log for a follower
-/// while it changes: entries may have been purged meanwhile, or, where this node leads no more, replaced by a later leader's. It sends what it
-/// finds; a peer that took it would have another log than everybody else, for ever.
-pub(crate) fn is_torn<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool {
-    let mut before = rpc.prev_log_id.as_ref();
-    for entry in &rpc.entries {
-        let id = entry.get_log_id();
-        let follows = id.index == before.map_or(0, |before| before.index + 1);
-        if !follows || before > Some(id) {
-            return true;
-        }
-        before = Some(id);
-    }
-    // No leader has entries of one after him.
-    let leader = rpc.vote.leader_id();
-    let leader = CommittedLeaderId::new(leader.term, leader.voted_for().unwrap_or_default());
-    !rpc.entries.is_empty() && before.is_some_and(|last| last.leader_id > leader)
-}
 
 /// Entries on their way to a peer.
 pub(super) struct Underway<C: RaftTypeConfig> {

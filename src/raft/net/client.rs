@@ -1,0 +1,324 @@
+//! Implements openraft's `RaftNetwork` for one peer.
+
+mod append;
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use aqueduct_rpc::msg;
+use aqueduct_rpc::msg::CodecError;
+use bytes::Bytes;
+use openraft::error::{
+    Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed,
+    SnapshotMismatch, StreamingError, Timeout, Unreachable,
+};
+use openraft::network::{Backoff, RPCOption};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    SnapshotResponse, VoteRequest, VoteResponse,
+};
+use openraft::{
+    AnyError, OptionalSend, RPCTypes, RaftNetwork, RaftTypeConfig, Snapshot, SnapshotSegmentId,
+    Vote,
+};
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
+
+use self::append::Underway;
+use super::commit::Confirmed;
+use super::peer::{Class, Peer};
+use super::snapshot::{self, Sending, Stopped};
+use super::verdict::{Answer, Failure, Verdict};
+use super::{NodeAddr, PAUSE_MIN, Shared};
+use crate::wire::{APPEND, Fault, FaultKind, INSTALL_CHUNK, VOTE};
+
+/// Calls to one node: openraft's `RaftNetwork`. Costs nothing to make; the connections belong to the [`RaftNet`](super::RaftNet).
+pub struct RaftPeer<C: RaftTypeConfig> {
+    shared: Arc<Shared<C>>,
+    target: C::NodeId,
+    peer: Arc<Peer>,
+    /// Never locked: a mutex lets what only one task uses be shared, as openraft asks.
+    progress: Mutex<Progress<C>>,
+}
+
+/// How far one stream of entries has come.
+struct Progress<C: RaftTypeConfig> {
+    /// The entries on their way.
+    underway: Option<Underway<C>>,
+    confirmed: Option<Confirmed<C>>,
+}
+
+type Outcome<C, T, E> =
+    Result<T, RPCError<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node, E>>;
+
+type RaftFailure<C> = RaftError<<C as RaftTypeConfig>::NodeId>;
+
+type InstallFailure<C> = RaftError<<C as RaftTypeConfig>::NodeId, InstallSnapshotError>;
+
+impl<C: RaftTypeConfig> RaftPeer<C> {
+    pub(super) fn new(shared: Arc<Shared<C>>, target: C::NodeId, peer: Arc<Peer>) -> Self {
+        RaftPeer {
+            shared,
+            target,
+            peer,
+            progress: Mutex::new(Progress {
+                underway: None,
+                confirmed: None,
+            }),
+        }
+    }
+
+    /// Calls, and says what openraft is to be told if it fails.
+    async fn call<T: DeserializeOwned, E: std::error::Error>(
+        &self,
+        (class, action): (Class, RPCTypes),
+        method: u16,
+        body: Result<Bytes, CodecError>,
+        patience: Duration,
+    ) -> Outcome<C, T, E> {
+        let body = body.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
+        let called = self.peer.call(class, method, body, patience).await;
+        called.map_err(|failed| self.failed((class, action), failed, patience))
+    }
+
+    /// What openraft is told of a failed call.
+    fn failed<E: std::error::Error>(
+        &self,
+        (class, action): (Class, RPCTypes),
+        (failure, number): (Failure, Option<u64>),
+        patience: Duration,
+    ) -> RPCError<C::NodeId, C::Node, E> {
+        let verdict = self.peer.connection(class).on_failure(&failure, number);
+        self.told(action, &failure, verdict, patience)
+    }
+
+    fn told<E: std::error::Error>(
+        &self,
+        action: RPCTypes,
+        failure: &Failure,
+        verdict: Verdict,
+        patience: Duration,
+    ) -> RPCError<C::NodeId, C::Node, E> {
+        tracing::debug!(target = %self.target, ?action, %failure, ?verdict, "a call failed");
+        match verdict.answer {
+            Answer::Unreachable => RPCError::Unreachable(unreachable(failure)),
+            Answer::Network => RPCError::Network(network(failure)),
+            Answer::Timeout => RPCError::Timeout(self.timeout(action, patience)),
+        }
+    }
+
+    fn progress(&mut self) -> &mut Progress<C> {
+        let progress = self.progress.get_mut();
+        progress.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Remembers what the peer has, if it said so.
+    fn note_answer(
+        &mut self,
+        answer: &Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>>,
+        asked: Confirmed<C>,
+        patience: Duration,
+    ) {
+        let confirmed = match answer {
+            Ok(AppendEntriesResponse::Success) => asked.said(self.peer.clock.now(), patience),
+            _ => None,
+        };
+        self.progress().confirmed = confirmed;
+    }
+
+    fn timeout(&self, action: RPCTypes, timeout: Duration) -> Timeout<C::NodeId> {
+        Timeout {
+            action,
+            id: self.shared.id.clone(),
+            target: self.target.clone(),
+            timeout,
+        }
+    }
+
+    async fn send_snapshot(
+        &self,
+        vote: Vote<C::NodeId>,
+        snapshot: Snapshot<C>,
+        idle: Duration,
+    ) -> Result<SnapshotResponse<C::NodeId>, Stopped<C::NodeId>>
+    where
+        C::SnapshotData: AsyncRead + AsyncSeek + Unpin,
+    {
+        let connection = self.peer.connection(Class::Snapshot);
+        let patience = self.shared.settings.connect_timeout;
+        let opened = connection.client(patience).await;
+        let (client, number) = opened.map_err(|failure| Stopped::Call(failure, None))?;
+        let sending = Sending {
+            head: self.shared.head(),
+            idle,
+            install: self.shared.settings.snapshot_install,
+        };
+        let sent = snapshot::send::<C>(&client, sending, vote, snapshot).await;
+        let answer = sent.map_err(|stopped| match stopped {
+            Stopped::Call(failure, _) => Stopped::Call(failure, Some(number)),
+            stopped => stopped,
+        })?;
+        self.peer
+            .read(Class::Snapshot, number, answer)
+            .map_err(|(failure, number)| Stopped::Call(failure, number))
+    }
+
+    fn streaming_error(
+        &self,
+        stopped: Stopped<C::NodeId>,
+        idle: Duration,
+    ) -> StreamingError<C, Fatal<C::NodeId>> {
+        let (failure, number) = match stopped {
+            Stopped::Storage(error) => return StreamingError::StorageError(*error),
+            Stopped::Call(failure, number) => (failure, number),
+        };
+        let connection = self.peer.connection(Class::Snapshot);
+        let verdict = connection.on_failure(&failure, number);
+        tracing::debug!(target = %self.target, %failure, ?verdict, "a snapshot was not sent");
+        match verdict.answer {
+            _ if matches!(failure, Failure::Late { .. }) => {
+                StreamingError::Timeout(self.timeout(RPCTypes::InstallSnapshot, idle))
+            }
+            Answer::Unreachable => StreamingError::Unreachable(unreachable(&failure)),
+            Answer::Network | Answer::Timeout => StreamingError::Network(network(&failure)),
+        }
+    }
+}
+
+impl<C: RaftTypeConfig> fmt::Debug for RaftPeer<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RaftPeer")
+            .field("target", &self.target)
+            .field("addr", &self.peer.addr)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<C> RaftNetwork<C> for RaftPeer<C>
+where
+    C: RaftTypeConfig,
+    C::Node: NodeAddr,
+    C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
+{
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<C>,
+        option: RPCOption,
+    ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
+        if !self.shared.may_speak() {
+            return Err(RPCError::Unreachable(unreachable(&Failure::Silent)));
+        }
+        let (patience, now) = (option.soft_ttl(), self.peer.clock.now());
+        if !rpc.entries.is_empty() {
+            let asked = Confirmed::by(&rpc, now);
+            let answer = self.append(rpc, patience).await;
+            self.note_answer(&answer, asked, patience);
+            return answer;
+        }
+        let body = self.shared.head().request(&rpc);
+        let confirmed = &mut self.progress().confirmed;
+        let is_answered = confirmed.as_mut().is_some_and(|it| it.answers(&rpc, now));
+        if let (Ok(body), true) = (&body, is_answered) {
+            self.peer.tell::<C>(body.clone(), patience);
+            return Ok(AppendEntriesResponse::Success);
+        }
+        let kind = (Class::Control, RPCTypes::AppendEntries);
+        let answer = self.call(kind, APPEND, body, patience).await;
+        self.note_answer(&answer, Confirmed::by(&rpc, now), patience);
+        answer
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<C::NodeId>,
+        option: RPCOption,
+    ) -> Outcome<C, VoteResponse<C::NodeId>, RaftFailure<C>> {
+        let body = self.shared.head().request(&rpc);
+        let body = body.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
+        let patience = option.soft_ttl();
+        let asked = self.peer.ask(VOTE, body, patience).await;
+        asked.map_err(|(failure, verdict)| self.told(RPCTypes::Vote, &failure, verdict, patience))
+    }
+
+    /// openraft's own way to send a snapshot, piece by piece; [`RaftNetwork::full_snapshot`] here does not use it.
+    async fn install_snapshot(
+        &mut self,
+        rpc: InstallSnapshotRequest<C>,
+        option: RPCOption,
+    ) -> Outcome<C, InstallSnapshotResponse<C::NodeId>, InstallFailure<C>> {
+        let body = self.shared.head().request(&rpc);
+        let called = self
+            .peer
+            .call(
+                Class::Snapshot,
+                INSTALL_CHUNK,
+                body.map_err(|error| RPCError::Unreachable(unreachable(&error)))?,
+                option.soft_ttl(),
+            )
+            .await;
+        let (failure, number) = match called {
+            Ok(response) => return Ok(response),
+            Err(failed) => failed,
+        };
+        let connection = self.peer.connection(Class::Snapshot);
+        let verdict = connection.on_failure(&failure, number);
+        if matches!(
+            &failure,
+            Failure::Fault(Fault {
+                kind: FaultKind::SnapshotMismatch,
+                ..
+            })
+        ) {
+            let segment = |offset| SnapshotSegmentId {
+                id: rpc.meta.snapshot_id.clone(),
+                offset,
+            };
+            let mismatch = SnapshotMismatch {
+                expect: segment(0),
+                got: segment(rpc.offset),
+            };
+            let error = RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch));
+            let error = RemoteError::new(self.target.clone(), error);
+            return Err(RPCError::RemoteError(error));
+        }
+        Err(match verdict.answer {
+            Answer::Unreachable => RPCError::Unreachable(unreachable(&failure)),
+            Answer::Network => RPCError::Network(network(&failure)),
+            Answer::Timeout => {
+                RPCError::Timeout(self.timeout(RPCTypes::InstallSnapshot, option.soft_ttl()))
+            }
+        })
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote<C::NodeId>,
+        snapshot: Snapshot<C>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<C::NodeId>, StreamingError<C, Fatal<C::NodeId>>> {
+        let idle = self.shared.settings.snapshot_idle.max(option.soft_ttl());
+        let sending = self.send_snapshot(vote, snapshot, idle);
+        tokio::select! {
+            biased;
+            // What is dropped with the other branch tells the receiver, who throws away what he has.
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            sent = sending => sent.map_err(|stopped| self.streaming_error(stopped, idle)),
+        }
+    }
+
+    fn backoff(&self) -> Backoff {
+        let mut pauses =
+            msg::Backoff::new(PAUSE_MIN, self.shared.settings.pause_max, self.peer.seed);
+        Backoff::new(std::iter::repeat_with(move || pauses.next_pause()))
+    }
+}
+
+fn unreachable(why: &impl ToString) -> Unreachable {
+    Unreachable::new(&AnyError::error(why.to_string()))
+}
+
+fn network(why: &impl ToString) -> NetworkError {
+    NetworkError::new(&AnyError::error(why.to_string()))
+}

@@ -1,0 +1,19 @@
+//! The settings that the client and server sides of a Raft network share.
+
+use std::time::Duration;
+
+/// How a net behaves.
+#[derive(Clone, Debug)]
+pub(super) struct Settings {
+    pub(super) group: u64,
+    pub(super) append_bytes_max: usize,
+    pub(super) request_bytes_max: usize,
+    pub(super) connect_timeout: Duration,
+    pub(super) snapshot_idle: Duration,
+    pub(super) snapshot_install: Duration,
+    pub(super) election_max: Duration,
+    pub(super) pause_max: Duration,
+    pub(super) seed: u64,
+    /// What all nodes must have alike.
+    pub(super) alike: String,
+}

@@ -1,0 +1,12 @@
+//! A datagram in transit.
+
+use aqueduct_proto::wire::Ecn;
+
+/// A datagram on its way.
+#[derive(Clone, Debug)]
+pub(super) struct Parcel {
+    pub(super) from: std::net::SocketAddr,
+    pub(super) to: std::net::SocketAddr,
+    pub(super) bytes: Vec<u8>,
+    pub(super) ecn: Option<Ecn>,
+}
