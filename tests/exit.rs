@@ -1,9 +1,6 @@
 //! The end of a process, from its main thread. There is no test harness here, as it would put other threads
 //! between `main` and what is tested: this binary is the parent, and, run again, each of the children.
 
-#[path = "support/mod.rs"]
-mod support;
-
 use std::env;
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -39,7 +36,7 @@ fn main() {
         return child(&role);
     }
     for role in ROLES {
-        support::wait::watched(move || everything_arrives_from_a_child_that(role));
+        aqueduct_testkit::wait::watched(move || everything_arrives_from_a_child_that(role));
         println!("test row_21_everything_arrives_from_a_process_that {role} ... ok");
     }
     let passed = ROLES.len();

@@ -8,13 +8,10 @@ use std::net::Ipv4Addr;
 use std::thread;
 
 use aqueduct::{Endpoint, EndpointConfig, Stream};
+use aqueduct_testkit::wait;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
 use wait::eventually;
-
-#[path = "support/wait.rs"]
-#[allow(dead_code, reason = "this test needs only a part")]
-mod wait;
 
 #[global_allocator]
 static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;

@@ -484,7 +484,7 @@ fn an_endpoint_calls_the_other_family_if_its_socket_can() {
     let error = ipv4.connect((Ipv6Addr::LOCALHOST, 7_000)).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidInput, "{error}");
     let Ok(both) = Endpoint::bind((Ipv6Addr::UNSPECIFIED, 0)) else {
-        return;
+        return aqueduct_testkit::skip("IPv6 is unavailable");
     };
     let error = both.connect(nobody).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{error}");
@@ -498,7 +498,7 @@ fn an_endpoint_calls_the_other_family_if_its_socket_can() {
 #[test]
 fn ipv6_carries_streams_and_an_open_listener_takes_both_families() {
     let Ok(listener) = Listener::bind((Ipv6Addr::UNSPECIFIED, 0)) else {
-        return;
+        return aqueduct_testkit::skip("IPv6 is unavailable");
     };
     let port = listener.local_addr().unwrap().port();
     for address in [

@@ -1,16 +1,13 @@
 //! Streams and listeners in an event loop of one thread, on mio.
 #![cfg(target_os = "linux")]
 
-#[path = "support/mod.rs"]
-mod support;
-
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, UdpSocket};
 
 use aqueduct::mio::{Listener, Stream};
+use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
 use mio::{Events, Interest, Poll, Token};
-use support::wait::{assert_bytes, bytes, watched};
 
 const LISTENER: Token = Token(0);
 /// Clients of the crowd.
@@ -186,7 +183,7 @@ trait Arrived {
 
 impl Arrived for Stream {
     fn inner_has(&self, len: usize) {
-        support::wait::eventually("bytes arrive", || {
+        aqueduct_testkit::wait::eventually("bytes arrive", || {
             self.peek(&mut [0; 8]).is_ok_and(|seen| seen == len)
         });
     }

@@ -6,14 +6,11 @@
     reason = "a test ends where something unexpected happens"
 )]
 
-#[path = "support/mod.rs"]
-mod support;
-
 use std::sync::Arc;
 
 use aqueduct::tokio::{Endpoint, Listener, Stream};
-use support::memory::{growth_kib, held};
-use support::wait::{assert_bytes, bytes};
+use aqueduct_testkit::memory::{growth_kib, held};
+use aqueduct_testkit::wait::{assert_bytes, bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Builder;
 use tokio::sync::Semaphore;

@@ -5,9 +5,9 @@ use std::net::ToSocketAddrs;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use aqueduct_testkit::random::Random;
 use clap::Args;
 
-use crate::dice::Dice;
 use crate::interrupt::Interrupt;
 use crate::round_trips::{RoundTrips, milliseconds};
 use crate::transport::{self, Stream};
@@ -85,7 +85,7 @@ fn converse(
         if number > 1 && woken.recv_timeout(options.interval).is_ok() {
             return Ok(());
         }
-        Dice::new(number, 0).fill(&mut message);
+        Random::stream(number, 0).fill(&mut message);
         let time = round_trip(stream, &message, &mut answer)?;
         round_trips.add(time);
         println!(

@@ -16,9 +16,6 @@ mod client;
 mod round_trips;
 mod server;
 
-#[path = "../support/dice.rs"]
-#[allow(dead_code, reason = "each example uses its own part")]
-mod dice;
 #[path = "../support/interrupt.rs"]
 mod interrupt;
 #[path = "../support/transport.rs"]

@@ -8,14 +8,14 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::relay::{Counts, Cuts, Impairments, Relay};
 use clap::Args;
 
 use crate::failure::Failure;
 use crate::inbox::Inbox;
 use crate::interrupt::Interrupt;
 use crate::receive::Receiver;
-use crate::relay::dice::Dice;
-use crate::relay::{Counts, Impairments, Relay};
 use crate::report::{Arrival, Stopwatch, Terminal};
 use crate::send::{Sender, Source};
 use crate::transport::{Listener, Repairs};
@@ -98,7 +98,7 @@ pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), Failur
     let address = listener.local_addr().map_err(setup)?;
     let relay = options
         .impairments()
-        .map(|impairments| Relay::start(address, impairments));
+        .map(|impairments| Relay::spawn(address, impairments, Cuts::default()));
     let relay = relay.transpose().map_err(setup)?;
     let receiver = Receiver {
         inbox: Inbox::open(into, false)?,
@@ -159,7 +159,7 @@ fn transfer(
 }
 
 fn make_random_file(path: &Path, options: &Options, interrupt: &Interrupt) -> io::Result<()> {
-    let mut dice = Dice::new(options.seed, u64::MAX);
+    let mut dice = Random::stream(options.seed, u64::MAX);
     let mut file = File::create(path)?;
     let mut buffer = vec![0; 1 << 20];
     let mut left = options.size;

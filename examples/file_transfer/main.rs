@@ -36,8 +36,6 @@ mod send;
 
 #[path = "../support/interrupt.rs"]
 mod interrupt;
-#[path = "../support/relay.rs"]
-mod relay;
 #[path = "../support/transport.rs"]
 mod transport;
 #[path = "../support/units.rs"]

@@ -25,6 +25,7 @@ mod handshake;
 mod idle;
 mod inbound;
 mod lifecycle;
+mod memory;
 mod mtu;
 mod outbound;
 mod packed;
@@ -307,7 +308,7 @@ impl Connection {
         connection.recv_credit = RecvCredit::new(open.promised_window.get());
         connection.establish(
             now,
-            opening::PeerTerms {
+            handshake::open::PeerTerms {
                 cid: open.peer_cid,
                 first: open.peer_first,
                 window: open.window,

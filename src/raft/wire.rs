@@ -8,6 +8,7 @@
 
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 use bytes::{Buf, BufMut, Bytes};
+use openraft::RaftLogId;
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, NodeId};

@@ -337,7 +337,7 @@ impl Sim {
     /// The process of a host dies: its connections are gone without a word.
     pub(super) fn forget_connections(&mut self, host: HostId) {
         let now = self.now;
-        let here = |seat: &super::host::Seat| seat.report.host == host;
+        let here = |seat: &super::app_state::Seat| seat.report.host == host;
         for occupied in self.connections.iter_mut().filter(|it| here(&it.seat)) {
             if occupied.connection.take().is_some() && !occupied.is_removed {
                 occupied.seat.report.closed_at = Some(now);

@@ -13,11 +13,11 @@ use aqueduct::wire::{
     AckFields, Body, ConnectionId, Kind, Offset, PacketBuilder, PacketNumber, Window, decode,
     integrity,
 };
+use aqueduct_testkit::memory::{growth_kib, held};
+use aqueduct_testkit::random::Random;
 
 use crate::alone;
 use crate::attacker::{Attacker, Server, syn};
-use crate::support::memory::{growth_kib, held};
-use crate::support::random::Random;
 
 const WINDOW: u32 = 1 << 20;
 

@@ -7,8 +7,6 @@ mod attacker;
 mod core;
 mod memory;
 mod sockets;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

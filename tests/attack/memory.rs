@@ -8,10 +8,10 @@ use aqueduct::connection::{ReadError, WriteError};
 use aqueduct::endpoint::DropReason;
 use aqueduct::error::{CloseReason, ResetCode};
 use aqueduct::wire::{AckFields, Body, ConnectionId, Offset, PacketNumber, decode};
+use aqueduct_testkit::memory::{growth_kib, held};
 
 use crate::alone;
 use crate::attacker::{Attacker, Server, syn};
-use crate::support::memory::{growth_kib, held};
 
 const WINDOW: u32 = 1 << 20;
 /// The endpoint's budget in these tests, bytes.

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use aqueduct::wire::{ConnectionId, Kind, PacketBuilder, PacketNumber};
 use aqueduct::{Endpoint, EndpointConfig, Listener, Stream};
+use aqueduct_testkit::memory::{growth_kib, held};
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, watched};
 
 use crate::alone;
 use crate::attacker::syn;
-use crate::support::memory::{growth_kib, held};
-use crate::support::random::Random;
-use crate::support::wait::{assert_bytes, bytes, eventually, watched};
 
 /// Echoes whatever comes, over `connections` connections.
 fn echo(listener: Listener, connections: usize) -> thread::JoinHandle<()> {

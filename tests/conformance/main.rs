@@ -8,8 +8,6 @@
     reason = "a test ends where something unexpected happens"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
 mod tasks;
 mod threads;
 

@@ -5,14 +5,14 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use aqueduct::tokio::{Listener, Stream};
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Builder;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::support::random::Random;
-use crate::support::wait::{assert_bytes, bytes, watched};
 use crate::{BASIC, RACERS, ROUNDS, TRIES, Tally};
 
 const SHORT: Duration = Duration::from_millis(1);

@@ -6,9 +6,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use aqueduct::{Listener, Stream};
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
 
-use crate::support::random::Random;
-use crate::support::wait::{assert_bytes, bytes, watched};
 use crate::{BASIC, RACERS, ROUNDS, TRIES, Tally};
 
 const SHORT: Duration = Duration::from_millis(1);

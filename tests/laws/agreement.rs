@@ -2,6 +2,7 @@
 
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::Loss;
+use aqueduct_testkit::cases;
 
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 use crate::twin::{Pair, beside};
@@ -22,7 +23,7 @@ fn compare(choice: &Congestion, tolerance: &Tolerance) {
         ("every 500th", Loss::EveryNth(500)),
     ];
     for (name, loss) in patterns {
-        for (rate, rtt) in [(20, 20), (50, 100)] {
+        for (rate, rtt) in cases([(20, 20), (50, 100)]) {
             let (congestion, log) = beside(choice.clone());
             let mut lab = Lab::new(7, drop_tail(mbit(rate), ms(rtt), 1.0));
             lab.start(FlowPlan::new(congestion, ms(rtt)).loss(loss.clone()));

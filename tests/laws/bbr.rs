@@ -5,6 +5,7 @@ use std::time::Duration;
 use aqueduct::config::Config;
 use aqueduct::congestion::{Bbr, Congestion};
 use aqueduct::sim::{Bottleneck, Loss};
+use aqueduct_testkit::cases;
 
 use crate::support::{Endless, FlowPlan, Lab, config, drop_tail, jain, mbit, ms, secs};
 use crate::twin::reference_cubic;
@@ -84,7 +85,7 @@ fn steady(congestion: &Congestion) -> Vec<(Outcome, Duration)> {
         let got = alone(&mut lab, FlowPlan::new(congestion.clone(), ms(rtt)));
         (got, ms(rtt) / 2)
     };
-    STEADY.into_iter().map(outcome).collect()
+    cases(STEADY).map(outcome).collect()
 }
 
 /// One hundredth is the margin of the pacing, two are for looking at the empty path.
@@ -106,9 +107,9 @@ fn a_steady_flow_fills_its_path_and_leaves_the_queue_short() {
 
 #[test]
 fn losses_of_one_percent_cost_little_more_than_themselves() {
-    for path in [(100, 30), (100, 40), (100, 100), (20, 200)] {
+    for path in cases([(100, 30), (100, 40), (100, 100), (20, 200)]) {
         let whole = with_loss(Congestion::Bbr, path, 0.0).goodput;
-        for loss in [0.001_f64, 0.005, 0.01] {
+        for loss in cases([0.001_f64, 0.005, 0.01]) {
             let share = with_loss(Congestion::Bbr, path, loss).goodput / whole;
             assert!(share >= 0.97 * (1.0 - loss), "{path:?} {loss}: {share}");
         }
@@ -119,12 +120,12 @@ fn losses_of_one_percent_cost_little_more_than_themselves() {
 /// the N rounds of a cycle. (At 2 % and more its probes end before they have probed, of which this knows nothing.)
 /// Where many rounds fall by much, they fall by less than the model says: a round's rate is the largest of many
 /// samples, and so above their mean. So 30 ms and 1 % give 1.22 times the model: no law here, but a figure that is
-/// not met, in tests/scripts/OPEN.md.
+/// not met, in docs/LIMITS.md.
 #[test]
 fn the_draft_to_the_letter_falls_by_the_loss_rate_in_every_round() {
-    for (rtt, rounds) in [(30, 62.0_f64), (100, 25.0), (200, 12.0)] {
+    for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
         let whole = with_loss(by_the_draft(), (100, rtt), 0.0).goodput;
-        for loss in [0.001_f64, 0.005, 0.01] {
+        for loss in cases([0.001_f64, 0.005, 0.01]) {
             let model = (1.0 - (1.0 - loss).powf(rounds)) / (rounds * loss);
             let share = with_loss(by_the_draft(), (100, rtt), loss).goodput / whole;
             println!("share {share:.3}, model {model:.3}");
@@ -140,12 +141,12 @@ fn the_draft_to_the_letter_falls_by_the_loss_rate_in_every_round() {
 
 #[test]
 fn lossy_paths_carry_what_they_must() {
-    for (path, loss, least) in [
+    for (path, loss, least) in cases([
         ((100, 40), 0.001, 90.0),
         ((100, 40), 0.01, 88.0),
         ((100, 40), 0.05, 50.0),
         ((20, 200), 0.01, 16.0),
-    ] {
+    ]) {
         let got = with_loss(Congestion::Bbr, path, loss);
         assert!(got.goodput >= least, "{path:?} {loss}: {got:?}");
     }
@@ -154,7 +155,7 @@ fn lossy_paths_carry_what_they_must() {
 /// From the first packet on, as one sees it who transfers over such a path; acknowledgements are lost, too.
 #[test]
 fn a_path_that_loses_one_packet_in_twenty_is_found_at_once() {
-    for seed in 44..50 {
+    for seed in cases(44..50) {
         let mut lab = Lab::new(seed, drop_tail(mbit(100), ms(40), 1.0));
         let plan = FlowPlan::new(Congestion::Bbr, ms(40))
             .loss(Loss::random(0.05))
@@ -168,7 +169,7 @@ fn a_path_that_loses_one_packet_in_twenty_is_found_at_once() {
 #[test]
 fn what_the_configuration_tolerates_costs_only_itself() {
     // What is lost in fact, and the most that may be set, with which the figures over emulated paths are measured.
-    for tolerance in [50, 150] {
+    for tolerance in cases([50, 150]) {
         let mut lab = Lab::new(33, drop_tail(mbit(100), ms(40), 1.0));
         let plan = FlowPlan::new(Congestion::Bbr, ms(40)).loss(Loss::random(0.05));
         let config = config(Congestion::Bbr).with_loss_tolerance(tolerance);
@@ -199,7 +200,7 @@ fn a_deep_queue_stays_short() {
 
 #[test]
 fn flows_of_equal_round_trips_are_fair() {
-    for (n, per_flow) in [(2, 10), (4, 5), (16, 4)] {
+    for (n, per_flow) in cases([(2, 10), (4, 5), (16, 4)]) {
         let mut lab = Lab::new(35, drop_tail(mbit(n * per_flow), ms(40), 1.0));
         for _ in 0..n {
             lab.start(FlowPlan::new(Congestion::Bbr, ms(40)));
@@ -218,7 +219,7 @@ fn flows_of_equal_round_trips_are_fair() {
 
 #[test]
 fn flows_of_unequal_round_trips_both_get_a_share() {
-    for seed in [36, 37] {
+    for seed in cases([36, 37]) {
         let mut lab = Lab::new(seed, drop_tail(mbit(40), ms(40), 1.0));
         lab.start(FlowPlan::new(Congestion::Bbr, ms(20)));
         lab.start(FlowPlan::new(Congestion::Bbr, ms(80)));
@@ -233,8 +234,8 @@ fn flows_of_unequal_round_trips_both_get_a_share() {
 
 #[test]
 fn bbr_and_cubic_live_beside_each_other() {
-    for bdps in [0.5, 1.0, 2.0, 4.0] {
-        for (seed, is_first) in [(38, true), (39, false), (40, true), (41, false)] {
+    for bdps in cases([0.5, 1.0, 2.0, 4.0]) {
+        for (seed, is_first) in cases([(38, true), (39, false), (40, true), (41, false)]) {
             let mut lab = Lab::new(seed, drop_tail(mbit(50), ms(40), bdps));
             let mut flows = [Congestion::Bbr, reference_cubic()];
             if !is_first {
@@ -283,7 +284,7 @@ fn a_path_that_changes_tenfold_is_full_again_after_ten_seconds() {
 /// The queue stays as deep as it was: two seconds of the new rate. A flow that does not notice keeps it full.
 #[test]
 fn a_path_that_becomes_slow_behind_a_deep_queue_is_believed() {
-    for (from, to, rtt) in [(100, 10, ms(40)), (50, 5, ms(100))] {
+    for (from, to, rtt) in cases([(100, 10, ms(40)), (50, 5, ms(100))]) {
         let mut lab = Lab::new(40, drop_tail(mbit(from), rtt, 5.0));
         lab.start(FlowPlan::new(Congestion::Bbr, rtt));
         lab.run_for(secs(15));
@@ -306,11 +307,11 @@ fn a_path_that_becomes_slow_behind_a_deep_queue_is_believed() {
 #[test]
 fn very_long_and_very_short_round_trips_are_filled() {
     let micros = Duration::from_micros;
-    for (rtt, rate, times) in [
+    for (rtt, rate, times) in cases([
         (secs(1), 20, (secs(30), secs(120))),
         (micros(50), 1_000, (ms(500), ms(500))),
         (micros(10), 1_000, (ms(500), ms(500))),
-    ] {
+    ]) {
         let mut lab = Lab::new(41, drop_tail(mbit(rate), rtt.max(ms(1)), 1.0));
         println!("{rate} Mbit/s, {rtt:?}:");
         let plan = FlowPlan::new(Congestion::Bbr, rtt);
@@ -322,7 +323,7 @@ fn very_long_and_very_short_round_trips_are_filled() {
 /// A policer has no queue: what it drops is all that it says.
 #[test]
 fn a_policer_is_obeyed_and_used() {
-    for bucket in [50_000, 250_000] {
+    for bucket in cases([50_000, 250_000]) {
         let bottleneck = Bottleneck::new()
             .rate_bits(mbit(100))
             .queue_bytes(500_000)
@@ -364,7 +365,7 @@ fn a_host_that_cannot_send_for_a_while_measures_no_shorter_round_trip() {
 /// lsquic #233: where 30 % were lost, BBR carried less than CUBIC.
 #[test]
 fn where_much_is_lost_bbr_carries_no_less_than_cubic() {
-    for loss in [0.2, 0.3] {
+    for loss in cases([0.2, 0.3]) {
         let [bbr, cubic] = [Congestion::Bbr, Congestion::Cubic]
             .map(|congestion| with_loss(congestion, (10, 100), loss).goodput);
         assert!(bbr >= cubic, "{loss}: {bbr} and {cubic} Mbit/s");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use aqueduct::congestion::Congestion;
+use aqueduct_testkit::cases;
 
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 use crate::twin::{reference_cubic, reference_reno};
@@ -34,7 +35,7 @@ type Path = (u64, Duration, f64);
 
 #[test]
 fn new_reno_and_the_reference_are_equals() {
-    for (n, path) in [(1, (20, ms(40), 1.0)), (4, (40, ms(40), 1.0))] {
+    for (n, path) in cases([(1, (20, ms(40), 1.0)), (4, (40, ms(40), 1.0))]) {
         let share = share(&Congestion::NewReno, &reference_reno(), n, path);
         assert!((0.8..=1.25).contains(&share), "{share}");
     }
@@ -42,7 +43,7 @@ fn new_reno_and_the_reference_are_equals() {
 
 #[test]
 fn cubic_and_the_reference_are_equals() {
-    for (n, path) in [(1, (20, ms(40), 1.0)), (4, (40, ms(40), 1.0))] {
+    for (n, path) in cases([(1, (20, ms(40), 1.0)), (4, (40, ms(40), 1.0))]) {
         let share = share(&Congestion::Cubic, &reference_cubic(), n, path);
         assert!((0.8..=1.25).contains(&share), "{share}");
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Fate, Loss};
 use aqueduct::wire::Kind;
+use aqueduct_testkit::cases;
 
 use crate::journal::{Entry, What, journal};
 use crate::response::Trial;
@@ -92,11 +93,11 @@ fn two_losses(rtt: Duration, first: u64, second: u64, time: Duration) -> Vec<Ent
 
 #[test]
 fn after_one_loss_the_window_follows_the_curve() {
-    for (rtt, first, second, time) in [
+    for (rtt, first, second, time) in cases([
         (ms(100), 600, 100_000, secs(40)),
         (ms(100), 2_000, 400_000, secs(60)),
         (ms(50), 1_000, 400_000, secs(60)),
-    ] {
+    ]) {
         let entries = two_losses(rtt, first, second, time);
         let reduced: Vec<_> = (0..entries.len())
             .filter(|&at| entries[at].what == What::Congestion)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use aqueduct::congestion::Congestion;
+use aqueduct_testkit::cases;
 
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 
@@ -28,11 +29,11 @@ type Path = (u64, Duration);
 /// In a machine room a packet overtakes many others, and the time that it takes to do so is a good part of the round trip.
 #[test]
 fn packets_that_overtake_others_cost_no_rate() {
-    for (path, disorder) in [
+    for (path, disorder) in cases([
         ((mbit(100), ms(1)), Duration::from_micros(300)),
         ((mbit(50), ms(40)), ms(4)),
         ((mbit(50), ms(40)), ms(10)),
-    ] {
+    ]) {
         for congestion in [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr] {
             let used = used(congestion, path, disorder, secs(5));
             assert!(used >= 0.9, "{used}");

@@ -1,6 +1,7 @@
 //! Equal flows get equal shares of a bottleneck.
 
 use aqueduct::congestion::Congestion;
+use aqueduct_testkit::cases;
 
 use crate::support::{FlowPlan, Lab, drop_tail, jain, mbit, ms, secs};
 
@@ -26,7 +27,7 @@ fn index(seed: u64, congestion: &Congestion, n: u64, per_flow: u64) -> f64 {
 
 #[test]
 fn cubic_flows_are_fair() {
-    for (n, per_flow) in [(2, 10), (4, 5), (16, 4)] {
+    for (n, per_flow) in cases([(2, 10), (4, 5), (16, 4)]) {
         let index = index(12, &Congestion::Cubic, n, per_flow);
         assert!(index >= 0.95, "{n} flows: {index}");
     }
@@ -37,7 +38,7 @@ fn cubic_flows_are_fair() {
 fn a_round_trip_four_times_as_long_leaves_a_share() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
         let mut lab = Lab::new(13, drop_tail(mbit(20), ms(80), 1.0));
-        for rtt in [ms(20), ms(80)] {
+        for rtt in cases([ms(20), ms(80)]) {
             lab.start(FlowPlan::new(congestion.clone(), rtt));
         }
         lab.run_for(secs(60));
@@ -52,7 +53,7 @@ fn a_round_trip_four_times_as_long_leaves_a_share() {
 
 #[test]
 fn new_reno_flows_are_fair() {
-    for (n, per_flow) in [(2, 10), (4, 5), (16, 4)] {
+    for (n, per_flow) in cases([(2, 10), (4, 5), (16, 4)]) {
         let index = index(11, &Congestion::NewReno, n, per_flow);
         assert!(index >= 0.95, "{n} flows: {index}");
     }

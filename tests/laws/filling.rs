@@ -2,14 +2,15 @@
 //! and round trip on.
 
 use aqueduct::congestion::Congestion;
+use aqueduct_testkit::cases;
 
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 
 #[test]
 fn after_three_seconds_a_path_without_random_loss_is_full() {
     for congestion in [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr] {
-        for (rate, rtt) in [(10, 10), (10, 40), (10, 200), (100, 10), (100, 40)] {
-            for bdps in [1.0, 5.0] {
+        for (rate, rtt) in cases([(10, 10), (10, 40), (10, 200), (100, 10), (100, 40)]) {
+            for bdps in cases([1.0, 5.0]) {
                 let mut lab = Lab::new(35, drop_tail(mbit(rate), ms(rtt), bdps));
                 lab.start(FlowPlan::new(congestion.clone(), ms(rtt)));
                 lab.run_for(secs(3));

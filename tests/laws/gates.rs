@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss};
+use aqueduct_testkit::cases;
 
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 
@@ -22,8 +23,8 @@ fn used(lab: &mut Lab, congestion: Congestion, rtt: Duration, rate: u64) -> f64 
 
 #[test]
 fn a_policer_is_used_after_ten_seconds() {
-    for bucket in [50_000, 250_000] {
-        for seed in 71..75 {
+    for bucket in cases([50_000, 250_000]) {
+        for seed in cases(71..75) {
             let bottleneck = Bottleneck::new()
                 .rate_bits(mbit(100))
                 .queue_bytes(500_000)
@@ -39,7 +40,7 @@ fn a_policer_is_used_after_ten_seconds() {
 #[test]
 fn what_a_link_gathers_is_not_lost_to_those_that_answer_losses() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
-        for burst in [4, 10, 20] {
+        for burst in cases([4, 10, 20]) {
             let link = drop_tail(mbit(50), ms(40), 2.0).bursts_every(ms(burst));
             let mut lab = Lab::new(76, link);
             let used = used(&mut lab, congestion.clone(), ms(40), mbit(50));
@@ -54,7 +55,7 @@ fn what_a_link_gathers_is_not_lost_to_those_that_answer_losses() {
 
 #[test]
 fn a_link_that_aggregates_is_used_after_ten_seconds() {
-    for burst in [4, 10, 20] {
+    for burst in cases([4, 10, 20]) {
         let link = drop_tail(mbit(50), ms(40), 2.0).bursts_every(ms(burst));
         let used = used(&mut Lab::new(75, link), Congestion::Auto, ms(40), mbit(50));
         assert!(used >= 0.9, "bursts every {burst} ms: {used}");
@@ -64,7 +65,7 @@ fn a_link_that_aggregates_is_used_after_ten_seconds() {
 /// A round trip of one second: ten seconds are nine of them, in which ten packets double to the 520 that 5 Mbit/s hold.
 #[test]
 fn a_round_trip_of_a_second_is_used_after_ten_seconds() {
-    for seed in 76..79 {
+    for seed in cases(76..79) {
         let link = drop_tail(mbit(5), secs(1), 1.0);
         let used = used(
             &mut Lab::new(seed, link),
@@ -90,7 +91,7 @@ fn a_round_trip_of_fifty_microseconds_is_used() {
 #[test]
 fn a_rate_that_changes_tenfold_is_used_after_ten_seconds() {
     for (from, to) in [(10, 100), (100, 10)] {
-        for seed in 80..84 {
+        for seed in cases(80..84) {
             let mut lab = Lab::new(seed, drop_tail(mbit(from), ms(40), 1.0));
             lab.start(FlowPlan::new(Congestion::Auto, ms(40)));
             // Where in its cycle it is is another with each seed.
@@ -110,14 +111,14 @@ fn a_rate_that_changes_tenfold_is_used_after_ten_seconds() {
 
 #[test]
 fn its_queue_is_no_longer_than_cubics() {
-    for (rate, rtt, bdps) in [
+    for (rate, rtt, bdps) in cases([
         (100, 40, 0.5),
         (100, 40, 1.0),
         (100, 40, 5.0),
         (20, 200, 1.0),
         (10, 10, 4.0),
         (2, 100, 2.0),
-    ] {
+    ]) {
         let p95 = |congestion: Congestion| {
             let mut lab = Lab::new(84, drop_tail(mbit(rate), ms(rtt), bdps));
             lab.start(FlowPlan::new(congestion, ms(rtt)));
@@ -138,8 +139,8 @@ fn its_queue_is_no_longer_than_cubics() {
 /// threshold (2 %) its probes end early, so that ours is held to the model from below: no less than it, less a tenth.
 #[test]
 fn losses_of_two_and_five_percent_cost_no_more_than_the_model_says() {
-    for (rtt, rounds) in [(30, 62.0_f64), (100, 25.0), (200, 12.0)] {
-        for loss in [0.02_f64, 0.05] {
+    for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
+        for loss in cases([0.02_f64, 0.05]) {
             let mut lab = Lab::new(85, drop_tail(mbit(100), ms(rtt), 1.0));
             let flow = lab.start(FlowPlan::new(Congestion::Auto, ms(rtt)).loss(Loss::random(loss)));
             lab.run_for(secs(10));

@@ -2,6 +2,7 @@
 
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::Loss;
+use aqueduct_testkit::cases;
 
 use crate::response::Trial;
 use crate::support::ms;
@@ -19,8 +20,8 @@ fn law(p: f64) -> f64 {
 
 /// Measures with one packet lost of every `every`, in one pattern or the other.
 fn hold(every: u64, packets: u64) {
-    for rtt in [10, 50, 200] {
-        for loss in [Loss::EveryNth(every), Loss::random(1.0 / every as f64)] {
+    for rtt in cases([10, 50, 200]) {
+        for loss in cases([Loss::EveryNth(every), Loss::random(1.0 / every as f64)]) {
             let trial = |congestion| Trial {
                 congestion,
                 loss: loss.clone(),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Link, Sim};
+use aqueduct_testkit::cases;
 
 use crate::support::{Endless, Sink, config, ms};
 
@@ -43,7 +44,7 @@ fn acked_by_round(congestion: &Congestion, rtt: Duration, rounds: u32) -> Vec<u6
 #[test]
 fn after_n_round_trips_all_of_n_windows_is_acknowledged() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
-        for rtt in [ms(50), ms(100), ms(200)] {
+        for rtt in cases([ms(50), ms(100), ms(200)]) {
             let acked = acked_by_round(&congestion, rtt, 10);
             println!("{congestion:?}, {rtt:?}: {acked:?} packets");
             for (n, &acked) in (1..).zip(&acked) {

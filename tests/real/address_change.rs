@@ -8,10 +8,10 @@ use std::time::Duration;
 use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
 use aqueduct::{Listener, Stream};
+use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip};
 
 use crate::alone;
-use crate::support::relay::{Impairment, Relay};
-use crate::support::wait::{assert_bytes, bytes, each_ip};
 
 /// Bytes of a transfer, and how often the port changes under it.
 const BYTES: usize = 32 << 20;
@@ -23,8 +23,12 @@ fn an_upload_survives_new_ports_without_a_lost_byte() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
-        let relay = Relay::start(listener.local_addr().expect("bound"), Impairment::default());
-        let mut client = Stream::connect(relay.addr()).expect("the relay leads to a listener");
+        let relay = Relay::start(
+            listener.local_addr().expect("bound"),
+            Impairments::default(),
+        );
+        let mut client =
+            Stream::connect(relay.local_addr()).expect("the relay leads to a listener");
         let (mut server, peer) = listener.accept().expect("a connection");
         let reader = thread::spawn(move || {
             let mut got = Vec::new();
@@ -54,8 +58,12 @@ fn a_server_follows_its_client_to_every_new_port() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
-        let relay = Relay::start(listener.local_addr().expect("bound"), Impairment::default());
-        let mut client = Stream::connect(relay.addr()).expect("the relay leads to a listener");
+        let relay = Relay::start(
+            listener.local_addr().expect("bound"),
+            Impairments::default(),
+        );
+        let mut client =
+            Stream::connect(relay.local_addr()).expect("the relay leads to a listener");
         let (mut server, _) = listener.accept().expect("a connection");
         let sender = thread::spawn(move || {
             let data = bytes(4, BYTES);
@@ -90,8 +98,12 @@ fn a_download_survives_new_ports_of_a_client_that_only_reads() {
         ] {
             let config = Config::default().with_congestion(congestion.clone());
             let listener = Listener::bind_with(addr, &config).expect("a free port");
-            let relay = Relay::start(listener.local_addr().expect("bound"), Impairment::default());
-            let mut client = Stream::connect(relay.addr()).expect("the relay leads to a listener");
+            let relay = Relay::start(
+                listener.local_addr().expect("bound"),
+                Impairments::default(),
+            );
+            let mut client =
+                Stream::connect(relay.local_addr()).expect("the relay leads to a listener");
             let (mut server, _) = listener.accept().expect("a connection");
             let sender = thread::spawn(move || {
                 server.write_all(&bytes(5, BYTES)).expect("open");

@@ -11,10 +11,10 @@ use aqueduct::msg::{
 };
 use aqueduct::time::Time;
 use aqueduct::{Listener, Stream};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use bytes::Bytes;
 
 use crate::alone;
-use crate::support::wait::{assert_bytes, bytes, each_ip, eventually};
 
 const ECHO: u16 = 1;
 const MIRROR: u16 = 2;

@@ -16,10 +16,10 @@ use aqueduct::msg::{
 };
 use aqueduct::time::Time;
 use aqueduct::{Endpoint, Listener, Stream};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use bytes::Bytes;
 
 use crate::alone;
-use crate::support::wait::{assert_bytes, bytes, each_ip, eventually};
 
 use bench::{Bench, ECHO, PANIC, STREAM, SUM, WAIT, connect, serve};
 

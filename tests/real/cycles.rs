@@ -7,10 +7,11 @@ use std::thread;
 
 use aqueduct::config::EndpointConfig;
 use aqueduct::{Endpoint, Listener, Stream};
+use aqueduct_testkit::memory::{growth_kib, held};
+use aqueduct_testkit::tier;
+use aqueduct_testkit::wait::watched;
 
 use crate::alone;
-use crate::support::memory::{growth_kib, held};
-use crate::support::wait::watched;
 
 /// Cycles through one port; another number with the environment variable `AQUEDUCT_CYCLES`.
 const CYCLES: usize = 100_000;
@@ -20,7 +21,9 @@ const BYTES_A_CYCLE: u64 = 300;
 const SLACK_KIB: u64 = 16 << 10;
 
 fn cycles() -> usize {
-    env::var("AQUEDUCT_CYCLES").map_or(CYCLES, |text| text.parse().expect("a number of cycles"))
+    env::var("AQUEDUCT_CYCLES").map_or(tier(10_000, CYCLES), |text| {
+        text.parse().expect("a number of cycles")
+    })
 }
 
 /// One byte each way over every connection that comes, until one says stop.
@@ -73,7 +76,7 @@ fn connecting_and_closing_through_one_port_leaves_nothing_behind() {
         grown < SLACK_KIB + entries,
         "{grown} KiB more after {total} cycles"
     );
-    let same = |now: crate::support::memory::Held| {
+    let same = |now: aqueduct_testkit::memory::Held| {
         before.is_none_or(|before| now.descriptors <= before.descriptors)
     };
     assert!(
@@ -102,7 +105,7 @@ fn streams_with_a_socket_of_their_own_give_it_back() {
             now.zip(before)
                 .is_none_or(|(now, before)| now.descriptors < before.descriptors + 100)
         };
-        crate::support::wait::eventually("the sockets are closed", few);
+        aqueduct_testkit::wait::eventually("the sockets are closed", few);
         cycle(connect, 255);
         server.join().expect("every connection was served");
     });

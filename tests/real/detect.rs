@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use aqueduct::detect::{HeartbeatsConfig, Monitor, PeerEvent, Verdict};
 use aqueduct::{Listener, Stream};
+use aqueduct_testkit::wait::each_ip;
 
 use crate::alone;
-use crate::support::wait::each_ip;
 
 /// Set for the child: where it is to listen.
 const LISTEN: &str = "AQUEDUCT_TEST_BEATS_AT";

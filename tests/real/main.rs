@@ -18,8 +18,6 @@ mod process;
 mod relayed;
 #[cfg(target_os = "linux")]
 mod shards;
-#[path = "../support/mod.rs"]
-mod support;
 mod trace;
 
 /// Held by the test that runs.

@@ -10,9 +10,10 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use aqueduct::{Listener, Stream};
+use aqueduct_testkit::skip;
+use aqueduct_testkit::wait::{assert_bytes, byte_at, bytes, each_ip, eventually};
 
 use crate::alone;
-use crate::support::wait::{assert_bytes, byte_at, bytes, each_ip, eventually};
 
 /// What the child is to do, and where.
 const ROLE: &str = "AQUEDUCT_TEST_PATH_ROLE";
@@ -170,12 +171,14 @@ impl Link {
                 Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
                 Err(error) => error,
             };
-            println!("SKIPPED: no network namespace can be made here ({complaint})");
+            skip(format_args!(
+                "no network namespace can be made here ({complaint})"
+            ));
             return None;
         }
         let pair = format!("link add v netns {a} type veth peer name v netns {b}");
         if !run("ip", &pair).is_ok_and(|output| output.status.success()) {
-            println!("SKIPPED: no virtual Ethernet devices can be made here");
+            skip("no virtual Ethernet devices can be made here");
             return None;
         }
         for (host, name) in [(1, &a), (2, &b)] {
@@ -297,7 +300,7 @@ fn search(link: &Link, to: &str, finds: &[Path], between: impl FnOnce(&Link)) ->
 /// can be made slow.
 pub(crate) fn download(link: &Link, from: &str, between: impl FnOnce(&Link)) -> bool {
     if !link.slow_down(1) {
-        println!("SKIPPED: no rate can be set here");
+        skip("no rate can be set here");
         return false;
     }
     let (mut writer, mut writer_said) = link.spawn(1, "gives", from, &[]);

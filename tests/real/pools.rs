@@ -11,10 +11,10 @@ use aqueduct::msg::{
     CallCx, CallOptions, Class, Hello, Pool, PoolConfig, RpcError, RpcServer, ServerConfig,
 };
 use aqueduct::{Config, Listener};
+use aqueduct_testkit::wait::{each_ip, eventually};
 use bytes::Bytes;
 
 use crate::alone;
-use crate::support::wait::{each_ip, eventually};
 
 const A: Class = Class::NORMAL;
 

@@ -9,9 +9,9 @@ use std::thread;
 use std::time::Duration;
 
 use aqueduct::{Listener, Stream, drain};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 
 use crate::alone;
-use crate::support::wait::{assert_bytes, bytes, each_ip, eventually};
 
 /// What the child is to do, and the address it needs for that.
 const ROLE: &str = "AQUEDUCT_TEST_ROLE";

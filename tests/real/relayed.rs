@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig};
 use aqueduct::{Endpoint, Listener, Stream};
+use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, watched};
 
 use crate::alone;
-use crate::support::relay::{Impairment, Relay};
-use crate::support::wait::{assert_bytes, bytes, each_ip, eventually, watched};
 
 const LOOPBACK: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
@@ -22,7 +22,7 @@ fn two_hundred_connections_at_once_survive_a_lossy_relay() {
         const CONNECTIONS: u64 = 200;
         const BYTES: usize = 20_000;
         let listener = Listener::bind(LOOPBACK).expect("a free port");
-        let impairment = Impairment {
+        let impairment = Impairments {
             loss: 0.03,
             duplicate: 0.02,
             reorder: 0.05,
@@ -30,7 +30,7 @@ fn two_hundred_connections_at_once_survive_a_lossy_relay() {
             seed: 7,
         };
         let relay = Relay::start(listener.local_addr().expect("bound"), impairment);
-        let to = relay.addr();
+        let to = relay.local_addr();
         let server = thread::spawn(move || {
             let echoes: Vec<_> = listener
                 .incoming()
@@ -55,7 +55,7 @@ fn two_hundred_connections_at_once_survive_a_lossy_relay() {
         }
         let echoed = server.join().expect("no panic");
         assert_eq!(echoed, CONNECTIONS * BYTES as u64);
-        let (carried, lost) = relay.counts();
+        let (carried, lost) = (relay.counts().passed, relay.counts().lost);
         println!("{CONNECTIONS} connections, {carried} datagrams carried, {lost} lost on purpose");
         assert!(lost > 0, "the relay was no good: it lost nothing");
     });
@@ -88,7 +88,7 @@ fn a_megabyte_passes_a_bad_network_in_both_families() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
-        let impairment = Impairment {
+        let impairment = Impairments {
             loss: 0.02,
             duplicate: 0.05,
             reorder: 0.1,
@@ -96,7 +96,8 @@ fn a_megabyte_passes_a_bad_network_in_both_families() {
             seed: 11,
         };
         let relay = Relay::start(listener.local_addr().expect("bound"), impairment);
-        let mut client = Stream::connect(relay.addr()).expect("the relay leads to a listener");
+        let mut client =
+            Stream::connect(relay.local_addr()).expect("the relay leads to a listener");
         let (mut server, _) = listener.accept().expect("a connection");
         let sender = thread::spawn(move || client.write_all(&bytes(1, 1 << 20)));
         let mut got = Vec::new();
@@ -113,13 +114,13 @@ fn a_stream_dropped_with_a_megabyte_unsent_arrives() {
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         // Loss makes it take many round trips, all of them after the drop.
-        let impairment = Impairment {
+        let impairment = Impairments {
             loss: 0.02,
             seed: 13,
-            ..Impairment::default()
+            ..Impairments::default()
         };
         let relay = Relay::start(listener.local_addr().expect("bound"), impairment);
-        let client = Stream::connect(relay.addr()).expect("the relay leads to a listener");
+        let client = Stream::connect(relay.local_addr()).expect("the relay leads to a listener");
         let (mut server, _) = listener.accept().expect("a connection");
         let data = bytes(2, 1 << 20);
         client.set_nonblocking(true).expect("open");

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use aqueduct::config::EndpointConfig;
 use aqueduct::{Endpoint, Stream};
+use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, watched};
 
 use crate::alone;
 use crate::process::spawn_reader;
-use crate::support::wait::{assert_bytes, bytes, eventually, watched};
 
 const LEN: usize = 300_000;
 

@@ -4,6 +4,7 @@
 use aqueduct::config::Config;
 use aqueduct::connection::Linger;
 use aqueduct::sim::{ConnectionKey, Io, Link, Rng, Sim, seed};
+use aqueduct_testkit::tier;
 
 use crate::{ms, secs};
 
@@ -106,7 +107,7 @@ fn orders(len: u32) -> impl Iterator<Item = u32> {
 
 #[test]
 fn every_race_of_short_lists_of_calls_ends() {
-    let mut races = 0;
+    let (mut races, step) = (0, tier(23, 1));
     for len in [1, 2, 3] {
         for ours in words(len) {
             for theirs in words(len) {
@@ -119,14 +120,16 @@ fn every_race_of_short_lists_of_calls_ends() {
                         _ => &[0, 13],
                     };
                     for gap in gaps {
-                        race(&ours, &theirs, order, ms(*gap));
+                        if len < 3 || races % step == 0 {
+                            race(&ours, &theirs, order, ms(*gap));
+                        }
                         races += 1;
                     }
                 }
             }
         }
     }
-    println!("{races} races");
+    println!("{races} races; one in {step} of the longest was run");
     assert_eq!(races, 25 * 2 * 2 + 400 * 6 * 2 + 6_400 * 20);
 }
 
@@ -136,7 +139,7 @@ const ONE_IN: usize = 5;
 #[test]
 fn races_of_four_plain_calls_end() {
     let wants_all = std::env::var("AQUEDUCT_RACES").is_ok_and(|which| which == "all");
-    let step = if wants_all { 1 } else { ONE_IN };
+    let step = if wants_all { 1 } else { tier(101, ONE_IN) };
     let seed = seed(4);
     let mut rng = Rng::new(seed, "races");
     let (mut words, orders) = (words(4), orders(4).collect::<Vec<_>>());

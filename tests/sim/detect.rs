@@ -9,6 +9,7 @@ use aqueduct::detect::{Beat, Evidence, Heartbeats, HeartbeatsConfig, PeerEvent, 
 use aqueduct::error::CloseReason;
 use aqueduct::sim::{App, HostId, Io, Link, Loss, Sim, seeds};
 use aqueduct::time::Time;
+use aqueduct_testkit::tier;
 
 const BEAT: Duration = Duration::from_millis(100);
 const PEER: u8 = 0;
@@ -157,7 +158,7 @@ fn is_down(event: &PeerEvent<u8>) -> bool {
 
 #[test]
 fn d3_an_hour_of_loss_and_jitter_gives_no_false_alarm() {
-    for seed in seeds(0, 2) {
+    for seed in seeds(0, tier(1, 2)) {
         println!("seed {seed}");
         let mut watched = Watched::new(seed, rough());
         watched.run(3_600);

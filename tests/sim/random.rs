@@ -10,6 +10,7 @@ use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{
     Bottleneck, BottleneckId, ConnectionKey, EcnFault, HostId, Link, Loss, Reorder, Rng, Sim, seeds,
 };
+use aqueduct_testkit::tier;
 
 use crate::{ms, secs};
 
@@ -526,7 +527,7 @@ fn random_scenarios_lose_nothing_and_stall_never() {
     let wanted = std::env::var("AQUEDUCT_SCENARIOS")
         .ok()
         .and_then(|count| count.parse().ok());
-    let all: Vec<u64> = seeds(1, wanted.unwrap_or(SCENARIOS)).collect();
+    let all: Vec<u64> = seeds(1, wanted.unwrap_or(tier(250, SCENARIOS))).collect();
     let threads = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
     let threads = threads.min(THREADS_MAX) as usize;
     let mut total = Tally::default();

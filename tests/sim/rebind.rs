@@ -10,6 +10,7 @@ use aqueduct::error::CloseReason;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Fate, Link};
 use aqueduct::wire::Body;
+use aqueduct_testkit::tier;
 
 use crate::{Pair, ms, secs};
 
@@ -218,7 +219,7 @@ fn a_new_port_costs_at_most_two_round_trips() {
     for congestion in algorithms() {
         for upload in [true, false] {
             let mut worst = 0.0;
-            for step in 0..50 {
+            for step in 0..tier(4, 50) {
                 let mut pair = Pair::new(step, path());
                 let time = ms(1_500) + ms(7) * u32::try_from(step).expect("few");
                 let config = Config::default().with_congestion(congestion.clone());
@@ -238,7 +239,7 @@ fn a_new_port_costs_at_most_two_round_trips_where_the_window_is_the_limit() {
         for upload in [true, false] {
             for window in [16 << 10, 64 << 10, 256 << 10] {
                 let mut worst = 0.0;
-                for step in 0..10 {
+                for step in 0..tier(2, 10) {
                     let mut pair = Pair::new(step, Link::new().delay(ms(25)));
                     let time = ms(1_500) + ms(17) * u32::try_from(step).expect("few");
                     let config = Config::default()
@@ -262,7 +263,7 @@ fn a_new_port_costs_at_most_two_round_trips_where_the_window_is_the_limit() {
 #[test]
 fn a_new_address_costs_a_download_two_round_trips_and_a_probe_timeout() {
     for congestion in algorithms() {
-        for step in 0..10 {
+        for step in 0..tier(2, 10) {
             let mut pair = Pair::new(step, path());
             let time = ms(1_500) + ms(37) * u32::try_from(step).expect("few");
             let config = Config::default().with_congestion(congestion.clone());

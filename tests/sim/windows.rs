@@ -9,6 +9,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::error::{CloseReason, ResetCode};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Fate, Io, Link, Loss, Reorder, Rng, Sim, content, seeds};
+use aqueduct_testkit::tier;
 
 use crate::{Pair, ms, secs};
 
@@ -189,7 +190,7 @@ fn after_a_rest_nothing_is_held_and_the_link_is_filled_again() {
 #[test]
 fn no_edge_moves_back_whatever_the_reader_does() {
     let mut widest = 0;
-    for seed in seeds(1, 24) {
+    for seed in seeds(1, tier(4, 24)) {
         let mut pace = Rng::new(seed, "pace");
         let link = Link::new()
             .rate_bits(50_000_000)

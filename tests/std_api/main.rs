@@ -11,5 +11,3 @@
 
 mod kernel;
 mod ours;
-#[path = "../support/mod.rs"]
-mod support;

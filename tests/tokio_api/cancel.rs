@@ -7,11 +7,11 @@ use std::time::Duration;
 use aqueduct::config::Config;
 use aqueduct::tokio::{Listener, Stream};
 use aqueduct::{Delivered, TcpState};
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::wait::{assert_bytes, bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::yield_now;
 
-use crate::support::random::Random;
-use crate::support::wait::{assert_bytes, bytes};
 use crate::{in_each_flavor, pair, within_polls};
 
 /// More than the buffers of both sides hold, so that both have to wait.

@@ -2,10 +2,10 @@
 
 use std::io::ErrorKind;
 
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::wait::{assert_bytes, bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::random::Random;
-use crate::support::wait::{assert_bytes, bytes};
 use crate::{in_each_flavor, pair, within_polls};
 
 #[test]

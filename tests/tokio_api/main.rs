@@ -12,17 +12,14 @@ mod datagrams;
 mod mixed;
 mod readiness;
 mod runtimes;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
 
 use aqueduct::tokio::{Listener, Stream};
+use aqueduct_testkit::wait::watched;
 use tokio::runtime::{Builder, Runtime};
-
-use support::wait::watched;
 
 /// A runtime that runs tasks on the thread that blocks, or on two workers.
 #[derive(Clone, Copy, Debug)]

@@ -5,9 +5,9 @@ use std::sync::mpsc;
 use std::thread;
 
 use aqueduct::tokio::{Listener, Stream};
+use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::wait::{assert_bytes, bytes, watched};
 use crate::{FLAVORS, in_each_flavor, pair};
 
 #[test]

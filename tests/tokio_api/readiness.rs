@@ -195,12 +195,12 @@ fn several_buffers_leave_in_one_write() {
 #[test]
 fn a_try_finds_what_the_socket_holds_without_the_runtime() {
     // With one thread, nothing but the tries themselves can receive.
-    crate::support::wait::watched(|| {
+    aqueduct_testkit::wait::watched(|| {
         let runtime = crate::FLAVORS[0].build();
         let (client, server) = runtime.block_on(pair());
         client.try_write(b"in passing").unwrap();
         let mut buf = [0; 16];
-        crate::support::wait::eventually("ten bytes", || {
+        aqueduct_testkit::wait::eventually("ten bytes", || {
             server.try_read(&mut buf).is_ok_and(|len| len == 10)
         });
         assert_eq!(&buf[..10], b"in passing");

@@ -8,10 +8,10 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
 use aqueduct::tokio::{Listener, Stream};
+use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 
-use crate::support::wait::{assert_bytes, bytes, watched};
 use crate::{FLAVORS, pair};
 
 #[test]

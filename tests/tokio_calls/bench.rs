@@ -7,11 +7,10 @@ use std::task::{Context, Poll};
 
 use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
 use aqueduct::msg::{Codec, CodecError, Hello, Postcard, ServerConfig, Status, code};
+use aqueduct_testkit::wait::bytes;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::{Notify, Semaphore, mpsc};
-
-use crate::support::wait::bytes;
 
 pub(crate) const ECHO: u16 = 1;
 pub(crate) const SUM: u16 = 2;

@@ -10,12 +10,12 @@ use aqueduct::msg::{
     CallOptions, Class, ClientConfig, Hello, PoolConfig, RpcError, ServerConfig, Status, code,
 };
 use aqueduct::tokio::Stream;
+use aqueduct_testkit::wait::{assert_bytes, bytes};
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf, duplex};
 use tokio::time::Instant;
 
 use crate::bench::{Bench, ECHO, STREAM, WAIT};
-use crate::support::wait::{assert_bytes, bytes};
 
 const PIPE: usize = 64 << 10;
 

@@ -10,5 +10,3 @@ mod endings;
 mod pipes;
 mod pools;
 mod streams;
-#[path = "../support/mod.rs"]
-mod support;

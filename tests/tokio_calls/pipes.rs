@@ -9,13 +9,13 @@ use aqueduct::msg::{
     CALLS_MAX, CallOptions, ClientConfig, Hello, Json, Mismatch, NAME_BYTES_MAX, Postcard,
     RpcError, ServerConfig, code,
 };
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::wait::{assert_bytes, bytes};
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::Instant;
 
 use crate::bench::{Bench, ECHO, LONG, LONG_BYTES, PANIC, SILENT, STREAM, SUM, WAIT};
-use crate::support::random::Random;
-use crate::support::wait::{assert_bytes, bytes};
 
 /// What a pipe holds in each direction.
 const PIPE: usize = 64 << 10;

@@ -9,12 +9,12 @@ use aqueduct::msg::{
     self, CallCx, CallOptions, Class, ClientConfig, Hello, RpcError, RpcServer, ServerConfig,
 };
 use aqueduct::tokio::{Endpoint, Listener};
+use aqueduct_testkit::wait::{assert_bytes, bytes, watched};
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Builder;
 
 use crate::bench::{Bench, ECHO, STREAM, WAIT};
-use crate::support::wait::{assert_bytes, bytes, watched};
 
 /// A server that serves in this runtime, and where.
 async fn serve() -> (Bench, SocketAddr) {

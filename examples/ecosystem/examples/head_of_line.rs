@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use aqueduct_testkit::relay::{Cuts, Impairments, Relay};
 use aqueduct::tokio::{Endpoint, Listener, Stream};
 use aqueduct_ecosystem::{Error, pattern};
 use bytes::Bytes;
@@ -20,15 +21,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-#[path = "../../support/relay.rs"]
-#[allow(
-    dead_code,
-    clippy::disallowed_methods,
-    reason = "programs use different parts of it, and it reads the clock"
-)]
-mod relay;
 
-use relay::{Impairments, Relay};
 
 /// Requests of a run, all there at its beginning.
 const REQUESTS: usize = 64;
@@ -101,7 +94,7 @@ async fn run(version: Version, connections: usize, loss: f64, seed: u64) -> Resu
         seed,
         ..Impairments::default()
     };
-    let relay = Relay::start(listener.local_addr()?, impairments)?;
+    let relay = Relay::spawn(listener.local_addr()?, impairments, Cuts::default())?;
     let server = tokio::spawn(serve(listener, version));
     // All connections share one UDP socket.
     let endpoint = Endpoint::bind("127.0.0.1:0").await?;

@@ -1,7 +1,5 @@
 //! The programs through a relay, without loss and with 5 % of it. (G2 is the example `head_of_line`.)
 
-#[path = "../../../tests/support/mod.rs"]
-mod support;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -9,9 +7,9 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct::tokio::Listener;
 use aqueduct_ecosystem::{Error, grpc, http, rpc, tls, tls_blocking, websocket};
-use support::relay::{Impairment, Relay};
 use tokio::runtime::Runtime;
 
 /// No program takes longer: it hangs.
@@ -22,10 +20,10 @@ const LOSSES: [f64; 2] = [0.0, 0.05];
 
 /// A relay towards `server` that loses this part of all packets.
 fn relay(server: SocketAddr, loss: f64) -> Relay {
-    let impairment = Impairment {
+    let impairment = Impairments {
         loss,
         seed: 42,
-        ..Impairment::default()
+        ..Impairments::default()
     };
     Relay::start(server, impairment)
 }
@@ -42,7 +40,7 @@ where
             let listener = Listener::bind("127.0.0.1:0").await.expect("a socket");
             let server = listener.local_addr().expect("an address");
             let relay = relay(server, loss);
-            let (serve, call) = program(listener, relay.addr());
+            let (serve, call) = program(listener, relay.local_addr());
             let server = tokio::spawn(serve);
             let called = tokio::time::timeout(WATCHDOG, call).await;
             called
@@ -100,7 +98,7 @@ fn g1_rustls_without_tokio_encrypts_there_and_back() {
         let identity = tls::Identity::new().expect("a certificate");
         let certificate = identity.certificate.clone();
         let (said, heard) = mpsc::channel();
-        let addr = relay.addr();
+        let addr = relay.local_addr();
         thread::spawn(move || tls_blocking::serve(&listener, &identity));
         thread::spawn(move || said.send(tls_blocking::call(addr, certificate)));
         let called = heard.recv_timeout(WATCHDOG).expect("the client hangs");

@@ -1,6 +1,7 @@
 //! The state machine against a twin that is as simple as can be: lists, searched from the front, and a copy of everything before
 //! each command, to go back to.
 
+use aqueduct_testkit::random::Random;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -9,27 +10,6 @@ use super::*;
 
 /// A client, the least number it may repeat, and the answers that are kept.
 type Session = (u128, u64, Vec<(u64, Answer)>);
-
-/// Chance with a seed: SplitMix64.
-pub(super) struct Random(u64);
-
-impl Random {
-    pub(super) fn new(seed: u64) -> Self {
-        Random(seed)
-    }
-
-    pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    pub(super) fn below(&mut self, end: usize) -> usize {
-        usize::try_from(self.next() >> 33).expect("31 bits") % end
-    }
-}
 
 #[derive(Clone)]
 struct Model {

@@ -1,7 +1,8 @@
 //! Many clients at one key, their commands in any order, some twice (K2, K3).
 
+use aqueduct_testkit::random::Random;
+
 use super::*;
-use crate::tests::model::Random;
 
 /// The commands of clients 1, 2, ... in some order, each up to three times.
 fn shuffled(random: &mut Random, commands: impl Iterator<Item = Cmd>) -> Vec<Request> {

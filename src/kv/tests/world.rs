@@ -4,10 +4,10 @@
 //! Consensus itself is taken as given: there is one log, and only who really leads appends to it, in the term of now.
 
 use aqueduct_proto::time::Time;
+use aqueduct_testkit::random::Random;
 
 use crate::fence::FencedStore;
 use crate::tests::leases::queue;
-use crate::tests::model::Random;
 
 use super::*;
 

@@ -1,6 +1,5 @@
 //! Bounds on memory: the endpoint's budget, buffer auto-tuning and eviction of stalled data.
 
 pub(super) mod autotune;
-pub(super) mod stall;
 pub(super) mod budget;
-
+pub(super) mod stall;

@@ -351,7 +351,7 @@ impl Connection {
     }
 
     /// Whether what is built now answers an expired probe timeout, be it with old bytes or with new ones.
-    fn is_probing_timeout(&self) -> bool {
+    pub(super) fn is_probing_timeout(&self) -> bool {
         self.wants.probes > 0
     }
 

@@ -5,6 +5,8 @@ mod handshake;
 mod leaving;
 mod pair;
 
+use aqueduct_testkit::random::Random;
+
 use super::*;
 use crate::connection::LastAck;
 use crate::wire::{
@@ -30,29 +32,6 @@ fn meta(from: SocketAddr) -> Meta {
         from,
         to_ip: None,
         ecn: None,
-    }
-}
-
-/// A cheap generator whose seed is written beside its use.
-struct Chance(u64);
-
-impl Chance {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, end: u64) -> usize {
-        usize::try_from(self.next() % end).expect("small")
-    }
-
-    fn fill(&mut self, bytes: &mut [u8]) {
-        for chunk in bytes.chunks_mut(8) {
-            chunk.copy_from_slice(&self.next().to_be_bytes()[..chunk.len()]);
-        }
     }
 }
 

@@ -9,7 +9,7 @@
 
 use super::Recovery;
 use super::report::{Limit, Outcome};
-use super::{RttEstimator, acknowledgement::of_path};
+use super::{RttEstimator, detection::of_path};
 use crate::time::Time;
 
 impl Recovery {

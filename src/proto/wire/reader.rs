@@ -1,7 +1,6 @@
 //! Bounds-checked reading of a datagram, and the errors that decoding can return.
 
-use super::layout::purpose;
-use super::{ConnectionId, Kind, TruncatedNumber};
+use super::{ConnectionId, TruncatedNumber};
 
 /// Why a datagram is not a packet of this protocol; it is dropped without an answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, thiserror::Error)]

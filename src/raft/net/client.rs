@@ -195,6 +195,10 @@ impl<C: RaftTypeConfig> fmt::Debug for RaftPeer<C> {
     }
 }
 
+#[allow(
+    deprecated,
+    reason = "in a build with `generic-snapshot-data` openraft does not ask for `install_snapshot` any more"
+)]
 impl<C> RaftNetwork<C> for RaftPeer<C>
 where
     C: RaftTypeConfig,

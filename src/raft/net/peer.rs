@@ -8,7 +8,6 @@ use aqueduct_rpc::msg::CallOptions;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
-use openraft::Snapshot;
 use serde::de::DeserializeOwned;
 
 use super::budget::Budget;
@@ -35,14 +34,14 @@ pub(super) enum Class {
 /// The connections to one node.
 #[derive(Debug)]
 pub(super) struct Peer {
-    addr: String,
+    pub(super) addr: String,
     /// In the order of [`Class`].
     connections: [Arc<Connection>; 3],
     pub(super) budget: Mutex<Budget>,
     pub(super) commits: Mutex<Commits>,
     faults: AtomicU64,
     pub(super) clock: TaskClock,
-    seed: u64,
+    pub(super) seed: u64,
 }
 
 impl Peer {
@@ -157,11 +156,6 @@ impl Peer {
         }
     }
 }
-
-#[allow(
-    deprecated,
-    reason = "in a build with `generic-snapshot-data` openraft does not ask for `install_snapshot` any more"
-)]
 
 /// Whether anything came from the peer within this time, an acknowledgement at least.
 pub(super) fn was_heard(client: &RpcClient, within: Duration) -> bool {

@@ -12,35 +12,14 @@ mod windows;
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
+use aqueduct_testkit::random::Random;
 use bytes::Bytes;
 
 use super::*;
 
-/// Numbers that follow from a seed.
-struct Dice(u64);
-
-impl Dice {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.next() % u64::try_from(bound).expect("small")).expect("small")
-    }
-}
-
 /// Bytes in which every misplacement shows.
 fn pattern(seed: u64, len: usize) -> Bytes {
-    let mut dice = Dice(seed);
-    let mut bytes: Vec<u8> = Vec::with_capacity(len + 8);
-    while bytes.len() < len {
-        bytes.extend_from_slice(&dice.next().to_be_bytes());
-    }
-    bytes.truncate(len);
-    bytes.into()
+    Random::quiet(seed).bytes(len).into()
 }
 
 /// Two sessions and the bytes between them.

@@ -13,13 +13,13 @@ use aqueduct_kv::{
     ClientConfig, Consistency, Expect, KvClient, KvError, KvNode, Limits, NodeConfig, WriteOnce,
 };
 use aqueduct_raft::RaftProfile;
+use aqueduct_testkit::random::Random;
 use bytes::Bytes;
 use tempfile::TempDir;
 
 use crate::history::Recorder;
 use crate::judges::is_linearizable;
 use crate::register::{Call, Reply};
-use crate::support::random::Random;
 
 pub(crate) const CLUSTER: u128 = 0xA9;
 /// No step takes longer; nothing is asserted about how long it takes.

@@ -1,9 +1,11 @@
 //! The judges, judged: histories made by hand, and many made by chance.
 
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::tier;
+
 use crate::history::{History, Recorder, Timed};
 use crate::judges::is_linearizable;
 use crate::register::{Call, Operation, Register, Reply};
-use crate::support::random::Random;
 
 /// `(called, returned, call, reply)`; returned 0: open.
 fn history(operations: &[(u64, u64, Call, Option<Reply>)]) -> History {
@@ -233,7 +235,7 @@ fn made(random: &mut Random, clients: usize, operations: usize) -> History {
 
 #[test]
 fn what_an_atomic_register_does_is_linearizable() {
-    for seed in 0..300 {
+    for seed in 0..tier(30, 300) {
         let mut random = Random::new(seed);
         let clients = 2 + random.below(4);
         let history = made(&mut random, clients, 30);

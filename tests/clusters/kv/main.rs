@@ -20,12 +20,9 @@ mod learner;
 mod members;
 mod processes;
 mod register;
-mod relay;
 mod scripted;
 mod sim;
 mod store;
-#[path = "../../support/mod.rs"]
-mod support;
 
 use aqueduct_raft::PeerIdentity;
 

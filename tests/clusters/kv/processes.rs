@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aqueduct_kv::{ClientConfig, Consistency, Expect, KvClient};
+use aqueduct_testkit::relay::Cuts;
+use aqueduct_testkit::tier;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -21,7 +23,6 @@ use self::nodes::Processes;
 use crate::cluster::{CLUSTER, PATIENCE, work};
 use crate::history::Recorder;
 use crate::judges::is_linearizable;
-use crate::relay::Cuts;
 
 const ROUNDS: &str = "KV_ROUNDS";
 const SOAK: &str = "KV_SOAK";
@@ -86,7 +87,7 @@ fn r5_r6_all_are_killed_at_once_and_then_one_after_the_other() {
 fn r8_r10_r20_five_go_on_when_links_of_the_leader_fail_and_it_catches_up() {
     run(async {
         let cuts = Cuts::default();
-        let processes = Processes::behind_relays(5, &cuts).await;
+        let processes = Processes::behind_relays(5, &cuts);
         let mut load = Load::begin(&processes).await;
         for fault in ["mute", "deaf", "behind a bridge"] {
             println!("the leader is {fault}");
@@ -182,7 +183,7 @@ fn r11_a_stopped_leader_that_goes_on_answers_nothing_stale() {
 fn r7_a_leader_that_is_cut_off_is_replaced_and_what_was_acknowledged_stays() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let cuts = Cuts::default();
-        let processes = Processes::behind_relays(3, &cuts).await;
+        let processes = Processes::behind_relays(3, &cuts);
         let client = processes.client().await;
         let (recorder, ends) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
         let working = work(processes.client().await, recorder.clone(), ends.clone(), 7);
@@ -238,7 +239,7 @@ async fn overwrite(client: KvClient, ends: Arc<AtomicBool>) -> usize {
 #[test]
 #[cfg(target_os = "linux")]
 fn r22_memory_stays_flat_under_load() {
-    let seconds = env::var(SOAK).map_or(10, |seconds| seconds.parse().unwrap());
+    let seconds = env::var(SOAK).map_or(tier(4, 10), |seconds| seconds.parse().unwrap());
     tokio::runtime::Runtime::new()
         .unwrap()
         .block_on(async move {

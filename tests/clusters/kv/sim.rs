@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use aqueduct_testkit::tier;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -220,7 +221,7 @@ fn seeds(count: u64) -> Range<u64> {
 /// R3, R5, R16, R18, R19, R20, K8 under whatever comes.
 #[test]
 fn r19_r20_seeds_of_all_faults_are_safe_and_then_live() {
-    for seed in seeds(SEEDS) {
+    for seed in seeds(tier(4, SEEDS)) {
         match virtually(run(seed, nodes_of(seed), Broken::Nothing)) {
             Ok(report) => println!("{report:?}"),
             Err(what) => panic!("CLUSTER_SEED={seed}: {what}"),

@@ -5,13 +5,13 @@ use std::path::Path;
 
 use aqueduct_kv::{Answer, Cmd, KvStore, KvTypes, Limits, Request, StoreError};
 use aqueduct_raft::RedbLog;
+use aqueduct_testkit::random::Random;
 use openraft::storage::RaftStateMachine;
 use openraft::testing::{StoreBuilder, Suite, log_id};
 use openraft::{BasicNode, Entry, EntryPayload, Membership, RaftSnapshotBuilder, StorageError};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 
-use crate::support::random::Random;
 use crate::{block_on, identity};
 
 struct InFolder;

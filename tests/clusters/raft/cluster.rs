@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aqueduct_raft::ReadBatcher;
+use aqueduct_testkit::random::Random;
 use openraft::{BasicNode, RaftMetrics, ServerState};
 
 use crate::block_on;
 use crate::faulty_disk::FaultyDisk;
 use crate::node::{Cuts, Node, PATIENCE};
-use crate::support::random::Random;
 
 /// Starts nodes 1 to `count`, and makes them a cluster.
 pub(crate) async fn cluster(count: u64, cuts: &Cuts) -> Vec<Node> {

@@ -1,13 +1,13 @@
 //! R14: what the log does when the disk fails. Nothing that was acknowledged may be lost, and what is damaged is not taken for whole.
 
 use aqueduct_raft::{LogConfig, OpenError, Place, RedbLog};
+use aqueduct_testkit::random::Random;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::log_id;
 use openraft::{RaftLogReader, StorageError, Vote};
 
 use crate::faulty_disk::{Faults, FaultyDisk};
 use crate::store::{assert_entries, content, entry};
-use crate::support::random::Random;
 use crate::{Types, block_on, identity};
 
 fn open(disk: &FaultyDisk) -> Result<RedbLog<Types>, OpenError> {

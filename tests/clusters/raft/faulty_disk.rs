@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use redb::StorageBackend;
 
-use crate::support::random::Random;
+use aqueduct_testkit::random::Random;
 
 /// What one write of the hardware keeps whole.
 const SECTOR: usize = 512;

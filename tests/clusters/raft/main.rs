@@ -22,8 +22,6 @@ mod network;
 mod node;
 mod snapshots;
 mod store;
-#[path = "../../support/mod.rs"]
-mod support;
 
 use std::io::Cursor;
 

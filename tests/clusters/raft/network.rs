@@ -10,6 +10,7 @@ use aqueduct::msg::tokio::{CallCx, RpcClient, RpcServer};
 use aqueduct::msg::{ClientConfig, Codec, Hello, Postcard, RpcError, ServerConfig, Status};
 use aqueduct::tokio::{Endpoint, Listener};
 use aqueduct_raft::{APPEND, PeerIdentity, RaftNet, RaftPeer, RaftProfile, wire_version};
+use aqueduct_testkit::relay::{Impairments, Relay};
 use bytes::Bytes;
 use openraft::error::{RPCError, RaftError};
 use openraft::network::RPCOption;
@@ -19,7 +20,6 @@ use openraft::{BasicNode, Entry, EntryPayload, RaftNetwork, RaftNetworkFactory, 
 
 use crate::faulty_disk::FaultyDisk;
 use crate::node::{Cuts, Node};
-use crate::support::relay::{Impairment, Relay};
 use crate::{Types, block_on, identity};
 
 type Failed = RPCError<u64, BasicNode, RaftError<u64>>;
@@ -166,8 +166,8 @@ fn r21_a_black_hole_is_unreachable_and_calls_go_on_three_heartbeats_after_its_en
         let net = RaftNet::<Types>::builder(endpoint, identity(1)).profile(&profile);
         let net = net.build().unwrap();
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
-        let relay = Relay::start(node.addr, Impairment::default());
-        let mut peer = peer_at(&net, relay.addr()).await;
+        let relay = Relay::start(node.addr, Impairments::default());
+        let mut peer = peer_at(&net, relay.local_addr()).await;
         vote(&mut peer).await.unwrap();
         relay.cut(true);
         let begun = net.peer_health(&2).unwrap().control.opened;
@@ -196,7 +196,7 @@ fn r16_doubled_reordered_and_damaged_packets_do_no_harm() {
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
         let relay = Relay::start(
             node.addr,
-            Impairment {
+            Impairments {
                 loss: 0.05,
                 duplicate: 0.1,
                 reorder: 0.1,
@@ -204,7 +204,7 @@ fn r16_doubled_reordered_and_damaged_packets_do_no_harm() {
                 seed: 16,
             },
         );
-        let mut peer = peer_at(&net, relay.addr()).await;
+        let mut peer = peer_at(&net, relay.local_addr()).await;
         let mut done = 0;
         for _ in 0..200 {
             done += usize::from(vote(&mut peer).await.is_ok());

@@ -4,9 +4,10 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use aqueduct_testkit::wait::{each_ip, loopbacks, watched};
+
 use super::super::BlackHole;
 use super::{KERNEL, TcpListener, TcpStream, kind};
-use crate::support::wait::{each_ip, loopbacks, watched};
 
 /// An address where nobody listens: a port that was ours a moment ago.
 fn closed_port(addr: SocketAddr) -> SocketAddr {
@@ -217,6 +218,6 @@ fn a_failed_connect_leaves_no_socket_behind() {
             now.zip(before)
                 .is_none_or(|(now, before)| now < before + rounds / 2)
         };
-        crate::support::wait::eventually("the sockets are closed", || few(count()));
+        aqueduct_testkit::wait::eventually("the sockets are closed", || few(count()));
     });
 }

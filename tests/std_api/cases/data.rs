@@ -5,8 +5,9 @@ use std::net::Shutdown;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
+
 use super::{KERNEL, TcpListener, TcpStream, kind, pair};
-use crate::support::wait::{assert_bytes, bytes, each_ip, eventually};
 
 #[test]
 fn row_19_an_idle_stream_takes_writes_and_has_nothing_to_read() {

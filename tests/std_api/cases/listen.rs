@@ -5,9 +5,10 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, watched};
+
 use super::super::listen_for_two;
 use super::{TcpListener, TcpStream, kind, pair_with};
-use crate::support::wait::{assert_bytes, bytes, each_ip, eventually, watched};
 
 /// Long enough for an answer on a busy machine, short enough to wait for none.
 const PATIENCE: Duration = Duration::from_secs(1);

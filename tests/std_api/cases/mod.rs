@@ -45,5 +45,5 @@ fn kind<T: std::fmt::Debug>(result: io::Result<T>) -> io::ErrorKind {
 /// Waits until a reset (or another end) has arrived: `peer_addr` then knows no peer, and consumes no error.
 #[track_caller]
 fn await_reset(stream: &TcpStream) {
-    crate::support::wait::eventually("the reset arrives", || stream.peer_addr().is_err());
+    aqueduct_testkit::wait::eventually("the reset arrives", || stream.peer_addr().is_err());
 }

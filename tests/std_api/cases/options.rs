@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use aqueduct_testkit::wait::each_ip;
+
 use super::super::{linger, set_linger};
 use super::{TcpListener, pair};
-use crate::support::wait::each_ip;
 
 #[test]
 fn nodelay_starts_false_and_is_kept() {

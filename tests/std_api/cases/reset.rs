@@ -3,9 +3,10 @@
 use std::io::{ErrorKind, Read, Write};
 use std::time::Duration;
 
+use aqueduct_testkit::wait::each_ip;
+
 use super::super::set_linger;
 use super::{TcpListener, TcpStream, await_reset, kind, pair};
-use crate::support::wait::each_ip;
 
 /// A pair whose accepted end is closed with unread data: the other end gets a reset.
 fn reset_pair(addr: std::net::SocketAddr) -> TcpStream {

@@ -5,8 +5,9 @@ use std::net::Shutdown;
 use std::sync::mpsc;
 use std::thread;
 
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip};
+
 use super::{KERNEL, await_reset, kind, pair};
-use crate::support::wait::{assert_bytes, bytes, each_ip};
 
 #[test]
 fn row_07_shutdown_of_reading_answers_the_end_at_once() {

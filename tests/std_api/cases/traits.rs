@@ -4,8 +4,9 @@ use std::fmt::Debug;
 use std::io::{Read, Write};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
+use aqueduct_testkit::wait::each_ip;
+
 use super::{TcpListener, TcpStream, pair};
-use crate::support::wait::each_ip;
 
 fn is_thread_safe<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe + Debug + 'static>() {}
 fn reads_and_writes<T: Read + Write>() {}

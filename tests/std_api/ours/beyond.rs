@@ -12,11 +12,11 @@ use aqueduct::config::{Config, ConfigError, EndpointConfig, Keepalive};
 use aqueduct::connection::TcpState;
 use aqueduct::endpoint::DropReason;
 use aqueduct::{CloseError, Delivered, Endpoint, Listener, Stream, StreamError, drain};
+use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, watched};
 use bytes::Bytes;
 
 use super::BlackHole;
-use crate::support::relay::{Impairment, Relay};
-use crate::support::wait::{assert_bytes, bytes, each_ip, eventually, watched};
 
 const LONG: Duration = Duration::from_secs(30);
 
@@ -30,8 +30,11 @@ fn pair(addr: SocketAddr) -> (Stream, Stream) {
 /// A pair whose packets pass a relay that can be cut.
 fn pair_behind_a_relay(addr: SocketAddr) -> (Stream, Stream, Relay) {
     let listener = Listener::bind(addr).expect("a free port");
-    let relay = Relay::start(listener.local_addr().expect("bound"), Impairment::default());
-    let client = Stream::connect(relay.addr()).expect("the relay leads to a listener");
+    let relay = Relay::start(
+        listener.local_addr().expect("bound"),
+        Impairments::default(),
+    );
+    let client = Stream::connect(relay.local_addr()).expect("the relay leads to a listener");
     let (server, _) = listener.accept().expect("a connection");
     (client, server, relay)
 }
@@ -149,7 +152,10 @@ fn row_14_a_peer_that_acknowledges_nothing_times_out() {
             .expect_err("nothing was acknowledged");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         let text = text_of(&error);
-        assert!(text.contains(&relay.addr().to_string()), "whom: {text}");
+        assert!(
+            text.contains(&relay.local_addr().to_string()),
+            "whom: {text}"
+        );
         assert!(text.contains("user timeout"), "what: {text}");
         assert_eq!(
             client.write(b"x").expect_err("over").kind(),
@@ -281,7 +287,7 @@ fn a_cut_that_heals_costs_nothing_but_time() {
         client
             .write_all(&bytes(1, 100_000))
             .expect("the send buffer takes it");
-        eventually("something was lost", || relay.counts().1 > 2);
+        eventually("something was lost", || relay.counts().lost > 2);
         relay.cut(false);
         drop(client);
         let mut got = Vec::new();

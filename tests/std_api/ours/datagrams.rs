@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use aqueduct::config::Config;
 use aqueduct::{Listener, Stream};
-
-use crate::support::wait::{assert_bytes, bytes, each_ip, eventually};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 
 fn pair(addr: SocketAddr, config: &Config) -> (Stream, Stream) {
     let listener = Listener::bind(addr).expect("a free port");

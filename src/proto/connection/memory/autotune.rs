@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::connection::Connection;
 use crate::config::Config;
+use crate::connection::Connection;
 use crate::time::Time;
 use crate::wire::Offset;
 

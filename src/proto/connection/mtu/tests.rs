@@ -1,5 +1,6 @@
 //! The machine alone, as a value: paths that carry so much and lose so many.
 
+use aqueduct_testkit::random::Random;
 use proptest::prelude::*;
 
 use super::*;
@@ -30,29 +31,13 @@ fn at(secs: u64) -> Time {
     Time::from_millis(1_000 * secs)
 }
 
-/// Numbers from a seed (splitmix64).
-struct Chance(u64);
-
-impl Chance {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn happens(&mut self, percent: u64) -> bool {
-        self.next() % 100 < percent
-    }
-}
-
 /// What the network does to a probe.
 struct Path {
     carries: u16,
     /// What the own interface takes.
     local: u16,
     loss: u64,
-    chance: Chance,
+    chance: Random,
 }
 
 /// What a search did.
@@ -72,7 +57,7 @@ impl Path {
             carries,
             local: u16::MAX,
             loss: 0,
-            chance: Chance(1),
+            chance: Random::quiet(1),
         }
     }
 
@@ -88,7 +73,7 @@ impl Path {
                 assert!(!mtu.on_refused_here(now, size));
             } else {
                 search.sent.push(size);
-                if size > self.carries || self.chance.happens(self.loss) {
+                if size > self.carries || self.chance.next() % 100 < self.loss {
                     mtu.on_probe_lost(now, size);
                 } else {
                     assert!(mtu.on_probe_acked(size));
@@ -229,7 +214,7 @@ proptest! {
     ) {
         let mut mtu = mtu_to(V4, 65_487);
         let mut path = Path::of(carries);
-        (path.loss, path.chance) = (loss, Chance(seed));
+        (path.loss, path.chance) = (loss, Random::quiet(seed));
         let mut looks = 0;
         while carries - mtu.size() >= PRECISION {
             path.search(&mut mtu, at(looks * 600));

@@ -18,7 +18,7 @@ const CROWD: u64 = 256 << 10;
 
 impl Connection {
     /// Whether new data waits for more of it.
-    pub(super) fn gathers(&self) -> bool {
+    pub(in crate::connection) fn gathers(&self) -> bool {
         let snd_nxt = self.send.snd_nxt();
         let unsent = self.send.end().since(snd_nxt);
         // Most packets have more than a batch behind them: they need not know how much exactly that is.

@@ -8,7 +8,7 @@ use super::*;
 fn no_forged_cookie_opens_a_connection() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let mut chance = Chance(31);
+    let mut chance = Random::new(31);
     let answer = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
     let mut cookie = [0; 112];
     for round in 0..100_000 {
@@ -18,7 +18,7 @@ fn no_forged_cookie_opens_a_connection() {
                 let forged = &mut cookie[..answer.cookie.len()];
                 forged.copy_from_slice(&answer.cookie);
                 for _ in 0..=round % 4 {
-                    let bit = chance.below(answer.cookie.len() as u64 * 8);
+                    let bit = chance.below(answer.cookie.len() * 8);
                     forged[bit / 8] ^= 1 << (bit % 8);
                 }
                 if *forged == answer.cookie[..] {
@@ -195,7 +195,7 @@ fn reflectors_and_crowds_are_never_answered() {
 /// no first datagram, random or nearly right, draws more bytes than it has.
 #[test]
 fn nothing_is_amplified() {
-    let mut chance = Chance(17);
+    let mut chance = Random::new(17);
     let mut worst = 0.0_f64;
     let mut replies = 0;
     let canonical: Vec<Vec<u8>> = answers(id(6))
@@ -210,14 +210,14 @@ fn nothing_is_amplified() {
     for listening in [Listening::No, Listening::Yes] {
         let mut host = Host::new(listening);
         for round in 0..100_000_u64 {
-            let mut packet = canonical[chance.below(canonical.len() as u64)].clone();
+            let mut packet = canonical[chance.below(canonical.len())].clone();
             match round % 3 {
                 0 => {
                     packet.resize(chance.below(400), 0);
                     chance.fill(&mut packet);
                 }
                 1 => {
-                    let at = chance.below(packet.len() as u64);
+                    let at = chance.below(packet.len());
                     packet[at] = chance.next() as u8;
                 }
                 _ => {}

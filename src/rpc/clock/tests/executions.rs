@@ -1,6 +1,8 @@
 //! Executions of a few processes that send each other messages, and what happened before what in them, found the naive way:
 //! by walking back along every edge.
 
+use aqueduct_testkit::random::Random;
+
 /// One event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Event {
@@ -129,14 +131,11 @@ pub(super) fn every_execution(processes: usize, events: usize, check: &mut impl 
 
 /// A long execution, by a seed.
 pub(super) fn random_execution(seed: u64, processes: usize, events: usize) -> Execution {
-    let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
+    let mut random = Random::new(seed);
     let mut execution = Execution::new(processes);
     for _ in 0..events {
         let choices = execution.choices();
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        let at = usize::try_from(state >> 33).expect("31 bits") % choices.len();
+        let at = random.below(choices.len());
         execution.happen(choices[at]);
     }
     execution

@@ -177,7 +177,7 @@ proptest! {
 }
 
 /// A frame whose every field is drawn, some of them absurd.
-fn random_frame(dice: &mut Dice) -> Vec<u8> {
+fn random_frame(dice: &mut Random) -> Vec<u8> {
     let len = match dice.below(8) {
         0 => dice.below(70_000),
         1 => 0,
@@ -212,7 +212,7 @@ fn random_frame(dice: &mut Dice) -> Vec<u8> {
 /// A million frames, most of them nonsense, to sessions that are open: nothing panics, and nothing grows.
 #[test]
 fn m1_a_million_random_frames_cost_neither_a_panic_nor_memory() {
-    let mut dice = Dice(11);
+    let mut dice = Random::new(11);
     let mut frames = 0;
     let mut sessions = 0;
     while frames < 1_000_000 {

@@ -148,7 +148,7 @@ impl Store {
 fn m6_a_storm_of_repetitions_has_each_effect_once_across_restarts() {
     for seed in 0..20 {
         println!("seed {seed}");
-        let mut dice = Dice(seed);
+        let mut dice = Random::new(seed);
         let mut store = Store::default();
         let clients = 5_u128;
         (0..clients).for_each(|client| assert!(store.table.open(client)));

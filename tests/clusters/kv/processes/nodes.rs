@@ -10,11 +10,10 @@ use std::time::Duration;
 use aqueduct::tokio::Endpoint;
 use aqueduct_kv::{ClientConfig, KvClient, KvNode, NodeConfig};
 use aqueduct_raft::RaftProfile;
+use aqueduct_testkit::relay::{Cuts, Impairments, Relay};
 use tempfile::TempDir;
-use tokio::task::JoinSet;
 
 use crate::cluster::{CLUSTER, PATIENCE};
-use crate::relay::{Cuts, relay};
 
 /// What a child is to be: its number, its folder, where it listens, and the addresses by which all are known.
 const NODE: &str = "AQUEDUCT_TEST_NODE";
@@ -60,29 +59,29 @@ pub(super) struct Processes {
     /// By what they are known.
     pub(super) addresses: Vec<String>,
     pub(super) nodes: Vec<Child>,
-    relays: JoinSet<()>,
+    relays: Vec<Relay>,
 }
 
 impl Processes {
     pub(super) fn start(count: usize) -> Self {
         let listen = free_addresses(count);
         let addresses = listen.iter().map(SocketAddr::to_string).collect();
-        Processes::launch_all(listen, addresses, JoinSet::new())
+        Processes::launch_all(listen, addresses, Vec::new())
     }
 
     /// Nodes that hear each other, and their clients, only by relays.
-    pub(super) async fn behind_relays(count: usize, cuts: &Cuts) -> Self {
+    pub(super) fn behind_relays(count: usize, cuts: &Cuts) -> Self {
         let listen = free_addresses(count);
-        let (mut addresses, mut relays) = (Vec::new(), JoinSet::new());
+        let (mut addresses, mut relays) = (Vec::new(), Vec::new());
         for node in &listen {
-            let front = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
-            addresses.push(front.local_addr().unwrap().to_string());
-            relays.spawn(relay(front, *node, cuts.clone()));
+            let relay = Relay::spawn(*node, Impairments::default(), cuts.clone()).unwrap();
+            addresses.push(relay.local_addr().to_string());
+            relays.push(relay);
         }
         Processes::launch_all(listen, addresses, relays)
     }
 
-    fn launch_all(listen: Vec<SocketAddr>, addresses: Vec<String>, relays: JoinSet<()>) -> Self {
+    fn launch_all(listen: Vec<SocketAddr>, addresses: Vec<String>, relays: Vec<Relay>) -> Self {
         let all = 0..listen.len();
         let mut processes = Processes {
             folders: tempfile::tempdir().unwrap(),
@@ -201,6 +200,6 @@ impl Drop for Processes {
             let _ = node.kill();
             let _ = node.wait();
         }
-        self.relays.abort_all();
+        self.relays.clear();
     }
 }

@@ -10,6 +10,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use aqueduct_testkit::random::Random;
 use openraft::{AsyncRuntime, TokioRuntime};
 use rand::RngCore;
 use tokio::task::unconstrained;
@@ -20,7 +21,7 @@ thread_local! {
     /// The node whose task runs.
     static CURRENT: RefCell<Option<Life>> = const { RefCell::new(None) };
     /// Where openraft's chance stands.
-    static CHANCE: Cell<u64> = const { Cell::new(0) };
+    static CHANCE: Cell<Random> = const { Cell::new(Random::quiet(0)) };
 }
 
 /// A handle: clones are the same life. It lasts as long as the disk has power.
@@ -117,7 +118,7 @@ pub(crate) struct Chance;
 
 impl Chance {
     pub(crate) fn begin(seed: u64) {
-        CHANCE.set(seed);
+        CHANCE.set(Random::quiet(seed));
     }
 }
 
@@ -127,12 +128,10 @@ impl RngCore for Chance {
     }
 
     fn next_u64(&mut self) -> u64 {
-        let state = CHANCE.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
-        CHANCE.set(state);
-        let mut mixed = state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        let mut random = CHANCE.get();
+        let number = random.next();
+        CHANCE.set(random);
+        number
     }
 
     fn fill_bytes(&mut self, bytes: &mut [u8]) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use aqueduct_testkit::tier;
 use openraft::{BasicNode, ChangeMembers, RaftMetrics};
 use tokio::time::{sleep, timeout};
 
@@ -81,7 +82,7 @@ async fn fail_and_shuffle(world: &World, changes: &mut usize) -> Result<usize, S
 #[test]
 fn r12_histories_are_linearizable_while_voters_change_under_all_faults() {
     let mut changes = 0;
-    for seed in seeds(8) {
+    for seed in seeds(tier(2, 8)) {
         let faults = async |world: &World| fail_and_shuffle(world, &mut changes).await;
         match virtually(run_under(faults, seed, NODES, Broken::Nothing)) {
             Ok(report) => println!("{report:?}, {changes} changes so far"),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use aqueduct::time::Time;
 use aqueduct_raft::{Electorate, QuorumGuard, would_vote};
+use aqueduct_testkit::random::Random;
 use openraft::error::{
     Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
     Unreachable,
@@ -23,7 +24,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::machine::{Types, close, content, fill};
 use super::world::{Node, World, profile};
-use crate::support::random::Random;
 
 /// Between attempts to reach a node that does not answer.
 const PAUSE: Duration = Duration::from_millis(50);

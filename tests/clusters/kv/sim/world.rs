@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_raft::{LogConfig, QuorumGuard, RaftProfile, ReadBatcher, RedbLog, elections};
+use aqueduct_testkit::random::Random;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{BasicNode, Config, Raft, ServerState, SnapshotPolicy};
 use tempfile::TempDir;
@@ -18,7 +19,6 @@ use super::net::{Net, Weather, Wires, may_speak};
 use super::rules::Rules;
 use crate::faulty_disk::{Faults, FaultyDisk};
 use crate::identity;
-use crate::support::random::Random;
 
 /// Entries after which a node builds a snapshot, and entries that it keeps behind it.
 const SNAPSHOT_AFTER: u64 = 60;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use aqueduct_testkit::relay::{Impairments, Relay};
 use openraft::error::RPCError;
 use openraft::raft::AppendEntriesResponse;
 use openraft::testing::log_id;
 
 use super::{TTL, append, fake, hello_of, is_heartbeat, large, net, peer_at, success, unreachable};
-use crate::support::relay::{Impairment, Relay};
 use crate::{block_on, identity};
 
 /// An entry that takes longer than openraft gives it gets there all the same, once, while heartbeats go beside it.
@@ -84,8 +84,8 @@ fn a_peer_whose_disk_stalls_keeps_its_connections_as_long_as_it_is_there() {
     block_on(async {
         let net = net(identity(1)).await;
         let addr = fake(hello_of(2).await, |_, _| std::future::pending());
-        let relay = Relay::start(addr.await, Impairment::default());
-        let mut peer = peer_at(&net, relay.addr()).await;
+        let relay = Relay::start(addr.await, Impairments::default());
+        let mut peer = peer_at(&net, relay.local_addr()).await;
         for _ in 0..2 {
             let late = append(&mut peer, large(), TTL * 2).await;
             assert!(matches!(late, Err(RPCError::Timeout(_))), "{late:?}");

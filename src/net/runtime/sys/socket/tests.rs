@@ -94,7 +94,7 @@ macro_rules! contract {
                     ..loopback()
                 };
                 let Ok(a) = Socket::open(&options) else {
-                    return;
+                    return aqueduct_testkit::skip("IPv6 is unavailable");
                 };
                 let mut receiver = Receiver::new();
                 let marked = Transmit {
@@ -136,6 +136,7 @@ macro_rules! contract {
                         ..loopback()
                     };
                     let Ok(b) = Socket::open(&options) else {
+                        aqueduct_testkit::skip("this address family is unavailable");
                         continue;
                     };
                     let address = b.local_addr().unwrap();

@@ -206,7 +206,7 @@ fn at_the_base_there_is_nothing_to_doubt() {
 /// A sender with a window of some packets on a path that loses packets and acknowledgements by chance.
 struct Flow {
     mtu: Mtu,
-    chance: Chance,
+    chance: Random,
     loss: u64,
     carries: u16,
     next: u64,
@@ -218,7 +218,7 @@ impl Flow {
     fn new(seed: u64, loss: u64) -> Self {
         Flow {
             mtu: found(),
-            chance: Chance(seed),
+            chance: Random::quiet(seed),
             loss,
             carries: SIZE,
             next: 0,
@@ -228,7 +228,7 @@ impl Flow {
     }
 
     fn arrives(&mut self, size: u16) -> bool {
-        size <= self.carries && !self.chance.happens(self.loss)
+        size <= self.carries && self.chance.next() % 100 >= self.loss
     }
 
     /// Sends packets of these sizes; what is acknowledged of them: the newest number, the largest size.

@@ -4,17 +4,25 @@ use std::fs;
 
 /// What is counted.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Held {
+pub struct Held {
     /// Resident memory, KiB.
-    pub(crate) resident_kib: u64,
+    pub resident_kib: u64,
     /// Open file descriptors.
-    pub(crate) descriptors: usize,
+    pub descriptors: usize,
     /// Threads.
-    pub(crate) threads: usize,
+    pub threads: usize,
 }
 
 /// What the process holds now; `None` where the system does not tell.
-pub(crate) fn held() -> Option<Held> {
+pub fn held() -> Option<Held> {
+    let held = read_proc();
+    if held.is_none() {
+        crate::skip("memory use cannot be read from /proc");
+    }
+    held
+}
+
+fn read_proc() -> Option<Held> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
     Some(Held {
@@ -25,7 +33,7 @@ pub(crate) fn held() -> Option<Held> {
 }
 
 /// Growth of resident memory since `before`, KiB; 0 where the system does not tell.
-pub(crate) fn growth_kib(before: Option<Held>) -> u64 {
+pub fn growth_kib(before: Option<Held>) -> u64 {
     let now = held();
     now.zip(before).map_or(0, |(now, before)| {
         now.resident_kib.saturating_sub(before.resident_kib)

@@ -1,8 +1,12 @@
 //! What the relay promises.
 
-use std::net::UdpSocket as StdSocket;
+use std::net::{Ipv4Addr, UdpSocket as StdSocket};
+use std::time::Duration;
 
+use super::faults::{Fate, flip};
+use super::worker::now;
 use super::*;
+use crate::random::Random;
 
 fn socket() -> StdSocket {
     let socket = StdSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -21,7 +25,7 @@ fn receive(socket: &StdSocket) -> (Vec<u8>, SocketAddr) {
 #[test]
 fn a_relay_without_faults_passes_both_ways_and_keeps_clients_apart() {
     let target = socket();
-    let relay = Relay::start(target.local_addr().unwrap(), Impairments::default()).unwrap();
+    let relay = Relay::start(target.local_addr().unwrap(), Impairments::default());
     let clients = [socket(), socket()];
     for (client, name) in clients.iter().zip([b"one", b"two"]) {
         client.send_to(name, relay.local_addr()).unwrap();
@@ -42,7 +46,7 @@ fn a_certain_fault_happens_to_every_datagram() {
         corrupt: 1.0,
         ..Impairments::default()
     };
-    let relay = Relay::start(target.local_addr().unwrap(), impairments).unwrap();
+    let relay = Relay::start(target.local_addr().unwrap(), impairments);
     let client = socket();
     client.send_to(&[0; 64], relay.local_addr()).unwrap();
     let (first, second) = (receive(&target).0, receive(&target).0);
@@ -60,7 +64,7 @@ fn a_delayed_datagram_is_held_for_that_time() {
         delay,
         ..Impairments::default()
     };
-    let relay = Relay::start(target.local_addr().unwrap(), impairments).unwrap();
+    let relay = Relay::start(target.local_addr().unwrap(), impairments);
     let begin = now();
     socket().send_to(b"late", relay.local_addr()).unwrap();
     assert_eq!(receive(&target).0, b"late");
@@ -78,12 +82,12 @@ fn the_dice_repeat_with_the_seed_and_one_setting_does_not_move_the_others() {
         loss: 0.05,
         duplicate: 0.5,
         corrupt: 0.5,
-        ..lossy.clone()
+        ..lossy
     };
     let fates = |impairments: &Impairments| {
-        let mut dice = Dice::new(impairments.seed, 0);
+        let mut random = Random::stream(impairments.seed, 0);
         (0..20_000)
-            .map(|_| Fate::throw(&mut dice, impairments))
+            .map(|_| Fate::draw(&mut random, impairments))
             .collect::<Vec<_>>()
     };
     assert_eq!(fates(&lossy), fates(&lossy));

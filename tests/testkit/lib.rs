@@ -1,0 +1,9 @@
+//! Helpers that the tests, examples and benchmarks of aqueduct share.
+
+pub mod memory;
+pub mod random;
+pub mod relay;
+mod tiers;
+pub mod wait;
+
+pub use tiers::{cases, skip, tier};

@@ -1,0 +1,38 @@
+//! The quick and full test tiers, and tests that a machine cannot run.
+
+use std::env;
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::panic::Location;
+
+fn is_set(variable: &str) -> bool {
+    match env::var(variable).unwrap_or_default().as_str() {
+        "" | "0" => false,
+        "1" => true,
+        other => panic!("{variable} must be 0 or 1, not {other:?}"),
+    }
+}
+
+/// Returns `full` if `AQUEDUCT_FULL=1`, otherwise `quick`.
+pub fn tier<T>(quick: T, full: T) -> T {
+    if is_set("AQUEDUCT_FULL") { full } else { quick }
+}
+
+/// Yields every case of a sweep in the full tier, and only the first in the quick tier.
+pub fn cases<T>(all: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    all.into_iter().take(tier(1, usize::MAX))
+}
+
+/// Reports that this machine cannot run a check.
+///
+/// # Panics
+/// If `AQUEDUCT_REQUIRE_ALL=1`, as in CI.
+#[track_caller]
+pub fn skip(reason: impl Display) {
+    assert!(
+        !is_set("AQUEDUCT_REQUIRE_ALL"),
+        "AQUEDUCT_REQUIRE_ALL=1, but {reason}"
+    );
+    // The test harness would hide the output of `eprintln!`.
+    let _ = writeln!(io::stderr(), "SKIPPED at {}: {reason}", Location::caller());
+}
