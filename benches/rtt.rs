@@ -1,34 +1,23 @@
-//! Round trips and connections over loopback between two processes: aqueduct, kernel TCP, bare UDP.
+//! Round-trip time between two processes over loopback, for aqueduct and kernel TCP.
 //!
-//! `cargo bench --bench rtt` prints the p50 and p99 of a ping-pong of 64 B and 1 KiB, and how many
-//! connections a second can be made, used for one byte each way, and closed, one after the other.
-//! `-- --quick` makes a short run. How it is measured stands in `support/mod.rs`.
-//!
-//! Compare figures of one placement only: `-- --placement two` gives each process a processor,
-//! `--placement one` lets them share one. Without it the system chooses, for each carrier anew.
+//! `cargo bench --bench rtt` runs a criterion group. `-- --compare` instead prints p50, p99 and the
+//! connection rate, with bare UDP as a baseline. Results depend heavily on whether the processes
+//! share a CPU, which `--placement` fixes.
 
 use std::io;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use clap::Parser;
-
-use bare_udp::BareUdp;
-use support::carrier::{Carriers, exit, serve_as};
-use support::latency::{Connects, RoundTrips, print_connects, print_round_trips};
-use support::peer::Peer;
-use support::placement::Placement;
-use support::transport::{Aqueduct, Kernel};
-
-#[allow(dead_code, reason = "each benchmark uses one of its servers")]
-#[path = "support/bare_udp.rs"]
-mod bare_udp;
-#[allow(dead_code, reason = "each benchmark uses its own part")]
-mod support;
+use aqueduct_benchkit::harness::{self, Benchmark, Server};
+use aqueduct_benchkit::latency::{Connects, RoundTrips, print_connects, print_round_trips};
+#[cfg(target_os = "linux")]
+use aqueduct_benchkit::{bare_udp::Baseline, carrier::Carrier};
+use criterion::{BenchmarkId, Criterion, SamplingMode};
 
 const MESSAGES: [(&str, usize); 2] = [("64 B", 64), ("1 KiB", 1 << 10)];
 
-#[derive(Parser)]
-struct Arguments {
+#[derive(clap::Args)]
+struct Sizes {
     /// Runs of each kind
     #[arg(long, default_value_t = 7)]
     rounds: u64,
@@ -38,41 +27,46 @@ struct Arguments {
     /// Connections in a run
     #[arg(long, default_value_t = 2_000)]
     connections: u64,
-    /// A short run: one round of 500 messages and 100 connections
-    #[arg(long)]
-    quick: bool,
-    /// The same, for `cargo test --benches`
-    #[arg(long)]
-    test: bool,
-    /// Given by `cargo bench`
-    #[arg(long, hide = true)]
-    bench: bool,
-    /// Which processors the two processes run on
-    #[arg(long, value_enum, default_value_t)]
-    placement: Placement,
-    /// Be the server
-    #[arg(long, hide = true)]
-    peer: Option<String>,
-}
-
-/// The first is what the others are compared with.
-fn carriers() -> Carriers {
-    vec![
-        Box::new(Kernel),
-        Box::new(Aqueduct),
-        Box::new(BareUdp::PingPong),
-    ]
 }
 
 fn main() -> ExitCode {
-    let mut arguments = Arguments::parse();
-    if arguments.quick || arguments.test || !arguments.bench {
-        (arguments.rounds, arguments.messages, arguments.connections) = (1, 500, 100);
+    harness::main::<Sizes>()
+}
+
+impl Benchmark for Sizes {
+    const QUICK: Self = Sizes {
+        rounds: 1,
+        messages: 500,
+        connections: 100,
+    };
+
+    #[cfg(target_os = "linux")]
+    fn baseline() -> Option<Box<dyn Carrier>> {
+        Some(Box::new(Baseline::PingPong))
     }
-    exit(match &arguments.peer {
-        Some(role) => serve_as(role, &carriers()),
-        None => measure(&arguments),
-    })
+
+    fn criterion(servers: &[Server]) {
+        let mut criterion = Criterion::default().sample_size(20).configure_from_args();
+        let mut group = criterion.benchmark_group("rtt");
+        group.sampling_mode(SamplingMode::Flat);
+        for (name, size) in MESSAGES {
+            for (carrier, peer) in servers {
+                let round_trips = |count| {
+                    let times = carrier.ping_pong(peer.address(), size, count);
+                    Duration::from_nanos(times.expect("the round trips succeed").iter().sum())
+                };
+                group.bench_function(BenchmarkId::new(carrier.name(), name), |b| {
+                    b.iter_custom(round_trips)
+                });
+            }
+        }
+        group.finish();
+        criterion.final_summary();
+    }
+
+    fn compare(&self, servers: &[Server]) -> io::Result<()> {
+        measure(self, servers)
+    }
 }
 
 /// The figures of one carrier.
@@ -82,26 +76,24 @@ struct Figures {
     connects: Connects,
 }
 
-fn measure(arguments: &Arguments) -> io::Result<()> {
-    arguments.placement.enter()?;
+fn measure(sizes: &Sizes, servers: &[Server]) -> io::Result<()> {
     println!(
         "{} rounds of {} messages and {} connections over loopback, two processes",
-        arguments.rounds, arguments.messages, arguments.connections
+        sizes.rounds, sizes.messages, sizes.connections
     );
     let mut measured = Vec::new();
-    for carrier in carriers() {
-        let peer = Peer::start(arguments.placement, carrier.name(), &[])?;
+    for (carrier, peer) in servers {
         measured.push((carrier, peer, Figures::default()));
     }
-    for round in 1..=arguments.rounds {
+    for round in 1..=sizes.rounds {
         println!("round {round}");
         for (carrier, peer, figures) in &mut measured {
             for ((_, size), round_trips) in MESSAGES.iter().zip(&mut figures.round_trips) {
-                round_trips.measure(&**carrier, peer, *size, arguments.messages)?;
+                round_trips.measure(carrier.as_ref(), peer, *size, sizes.messages)?;
             }
             figures
                 .connects
-                .measure(&**carrier, peer, arguments.connections)?;
+                .measure(carrier.as_ref(), peer, sizes.connections)?;
         }
     }
     let groups: Vec<_> = MESSAGES

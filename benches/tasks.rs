@@ -5,13 +5,6 @@
 //! tasks a runtime of one thread on each, or of `--workers` threads. Rounds are interleaved, so that what else the machine does hits all alike.
 //! `-- --check` fails unless bulk is at least 0.8 of the blocking face, and the round trip at most kernel TCP's.
 
-#[path = "support/placement.rs"]
-#[allow(
-    dead_code,
-    reason = "the other benchmarks have their ends in two processes"
-)]
-mod placement;
-
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
 use std::thread;
@@ -21,7 +14,7 @@ use clap::Parser;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::{Builder, Runtime};
 
-use placement::Placement;
+use aqueduct_benchkit::placement::Placement;
 
 /// Bytes of one write or read of a bulk transfer.
 const PIECE: usize = 64 << 10;

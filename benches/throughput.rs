@@ -1,73 +1,70 @@
-//! Bulk throughput over loopback between two processes: aqueduct, kernel TCP and bare UDP.
+//! Bulk throughput between two processes over loopback, for aqueduct and kernel TCP.
 //!
-//! `cargo bench --bench throughput` prints medians with their spread, ratios, and processor time per
-//! gigabyte, for writes of 1 KiB, 64 KiB and 1 MiB. `-- --quick` makes a short run. How it is
-//! measured stands in `support/mod.rs`, what bare UDP does in `support/bare_udp.rs`.
+//! `cargo bench --bench throughput` runs a criterion group. `-- --compare` instead prints medians,
+//! ratios and CPU time per gigabyte, with bare UDP as a baseline.
 
 use std::io;
 use std::process::ExitCode;
 
-use clap::Parser;
+use aqueduct_benchkit::harness::{self, Benchmark, Server};
+use aqueduct_benchkit::now;
+use aqueduct_benchkit::statistics::{
+    Samples, megabytes, micros, nanos, per_second, print_table, ratio,
+};
+#[cfg(target_os = "linux")]
+use aqueduct_benchkit::{bare_udp::Baseline, carrier::Carrier};
+use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput};
 
-use bare_udp::BareUdp;
-use support::carrier::{Carriers, exit, serve_as};
-use support::now;
-use support::peer::Peer;
-use support::placement::Placement;
-use support::statistics::{Samples, megabytes, micros, nanos, per_second, print_table, ratio};
-use support::transport::{Aqueduct, Kernel};
-
-#[allow(dead_code, reason = "each benchmark uses one of its servers")]
-#[path = "support/bare_udp.rs"]
-mod bare_udp;
-#[allow(dead_code, reason = "each benchmark uses its own part")]
-mod support;
-
+/// The bytes of one criterion iteration. All iterations of a sample share one connection.
+const ITERATION_BYTES: u64 = 4 << 20;
 const WRITES: [(&str, usize); 3] = [("1 KiB", 1 << 10), ("64 KiB", 64 << 10), ("1 MiB", 1 << 20)];
 
-#[derive(Parser)]
-struct Arguments {
+#[derive(clap::Args)]
+struct Sizes {
     /// Transfers of each kind
     #[arg(long, default_value_t = 5)]
     rounds: u64,
     /// MiB in a transfer
     #[arg(long, default_value_t = 512)]
     mib: u64,
-    /// A short run: one round of 16 MiB
-    #[arg(long)]
-    quick: bool,
-    /// The same, for `cargo test --benches`
-    #[arg(long)]
-    test: bool,
-    /// Given by `cargo bench`
-    #[arg(long, hide = true)]
-    bench: bool,
-    /// Which processors the two processes run on
-    #[arg(long, value_enum, default_value_t)]
-    placement: Placement,
-    /// Be the server
-    #[arg(long, hide = true)]
-    peer: Option<String>,
-}
-
-/// The first is what the others are compared with.
-fn carriers() -> Carriers {
-    vec![
-        Box::new(Kernel),
-        Box::new(Aqueduct),
-        Box::new(BareUdp::Bulk),
-    ]
 }
 
 fn main() -> ExitCode {
-    let mut arguments = Arguments::parse();
-    if arguments.quick || arguments.test || !arguments.bench {
-        (arguments.rounds, arguments.mib) = (1, 16);
+    harness::main::<Sizes>()
+}
+
+impl Benchmark for Sizes {
+    const QUICK: Self = Sizes { rounds: 1, mib: 16 };
+
+    #[cfg(target_os = "linux")]
+    fn baseline() -> Option<Box<dyn Carrier>> {
+        Some(Box::new(Baseline::Bulk))
     }
-    exit(match &arguments.peer {
-        Some(role) => serve_as(role, &carriers()),
-        None => measure(&arguments),
-    })
+
+    fn criterion(servers: &[Server]) {
+        let mut criterion = Criterion::default().sample_size(20).configure_from_args();
+        let mut group = criterion.benchmark_group("throughput");
+        group
+            .sampling_mode(SamplingMode::Flat)
+            .throughput(Throughput::Bytes(ITERATION_BYTES));
+        for (name, write) in WRITES {
+            for (carrier, peer) in servers {
+                let transfer = |count| {
+                    let bulk = carrier.bulk(peer.address(), count, write, count * ITERATION_BYTES);
+                    bulk.expect("the transfer succeeds").elapsed
+                };
+                group.bench_function(BenchmarkId::new(carrier.name(), name), |b| {
+                    b.iter_custom(transfer)
+                });
+            }
+        }
+        group.finish();
+        criterion.final_summary();
+    }
+
+    fn compare(&self, servers: &[Server]) -> io::Result<()> {
+        measure(self, servers)
+    }
 }
 
 /// The figures of one carrier and one size of writes.
@@ -78,24 +75,18 @@ struct Figures {
     processor: Samples,
 }
 
-fn measure(arguments: &Arguments) -> io::Result<()> {
-    arguments.placement.enter()?;
-    let total = arguments.mib << 20;
+fn measure(sizes: &Sizes, servers: &[Server]) -> io::Result<()> {
+    let total = sizes.mib << 20;
     println!(
         "{} rounds of {} MiB over loopback, two processes, every byte compared",
-        arguments.rounds, arguments.mib
+        sizes.rounds, sizes.mib
     );
-    let carriers = carriers();
-    let peers: Vec<_> = carriers
-        .iter()
-        .map(|carrier| Peer::start(arguments.placement, carrier.name(), &[]))
-        .collect::<Result<_, _>>()?;
-    let mut figures = vec![Figures::default(); WRITES.len() * carriers.len()];
+    let mut figures = vec![Figures::default(); WRITES.len() * servers.len()];
     let begin = now();
-    for round in 1..=arguments.rounds {
+    for round in 1..=sizes.rounds {
         let kinds = WRITES
             .iter()
-            .flat_map(|write| carriers.iter().zip(&peers).map(move |c| (write, c)));
+            .flat_map(|write| servers.iter().map(move |c| (write, c)));
         for (figure, ((name, write), (carrier, peer))) in figures.iter_mut().zip(kinds) {
             // Never 0, which a server of bare UDP begins with.
             let number = nanos(begin.elapsed());
@@ -113,14 +104,14 @@ fn measure(arguments: &Arguments) -> io::Result<()> {
                 .add(nanos(bulk.processor) * 1_000 / (bulk.arrived / 1_000_000).max(1));
         }
     }
-    print(&carriers, &figures);
+    print(servers, &figures);
     Ok(())
 }
 
-fn print(carriers: &Carriers, figures: &[Figures]) {
+fn print(servers: &[Server], figures: &[Figures]) {
     let mut rows = Vec::new();
-    for ((name, _), figures) in WRITES.iter().zip(figures.chunks(carriers.len())) {
-        for (carrier, figure) in carriers.iter().zip(figures) {
+    for ((name, _), figures) in WRITES.iter().zip(figures.chunks(servers.len())) {
+        for ((carrier, _), figure) in servers.iter().zip(figures) {
             rows.push(vec![
                 format!("{}, writes of {name}", carrier.name()),
                 figure.rates.show(megabytes),
@@ -130,7 +121,7 @@ fn print(carriers: &Carriers, figures: &[Figures]) {
             ]);
         }
     }
-    let compared = format!("of {}", carriers[0].name());
+    let compared = format!("of {}", servers[0].0.name());
     let head = [
         "bulk",
         "MB/s, median (range)",

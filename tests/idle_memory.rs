@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::thread;
 
 use aqueduct::{Endpoint, EndpointConfig, Stream};
-use aqueduct_testkit::wait;
+use aqueduct_testkit::{tier, wait};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
 use wait::eventually;
@@ -16,7 +16,6 @@ use wait::eventually;
 #[global_allocator]
 static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-const CONNECTIONS: usize = 100_000;
 /// Bytes of one side of an idle connection, with its share of all tables, traces compiled in.
 const BYTES_MAX: usize = 1_536;
 
@@ -44,6 +43,8 @@ fn answer(mut server: &Stream) {
 
 #[test]
 fn a_hundred_thousand_idle_connections_cost_little() {
+    // An eighth fills the hash tables to the same degree.
+    let connections: usize = tier(12_500, 100_000);
     let server = Endpoint::builder()
         .endpoint_config(EndpointConfig::default())
         .bind((Ipv4Addr::LOCALHOST, 0))
@@ -53,25 +54,25 @@ fn a_hundred_thousand_idle_connections_cost_little() {
     let client = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let region = Region::new(COUNTED);
     let serving = thread::spawn(move || {
-        let accepted = (0..CONNECTIONS).map(|_| listener.accept().expect("a client").0);
+        let accepted = (0..connections).map(|_| listener.accept().expect("a client").0);
         accepted.inspect(answer).collect::<Vec<_>>()
     });
-    let mut clients = Vec::with_capacity(CONNECTIONS);
-    for number in 0..CONNECTIONS {
+    let mut clients = Vec::with_capacity(connections);
+    for number in 0..connections {
         clients.push(client.connect(address).expect("a listener"));
         ask(&clients[number], number);
     }
     let servers = serving.join().expect("no panic");
-    let busy = live(&region) / (2 * CONNECTIONS);
+    let busy = live(&region) / (2 * connections);
     eventually("they give back what they do not need", || {
-        live(&region) / (2 * CONNECTIONS) <= BYTES_MAX
+        live(&region) / (2 * connections) <= BYTES_MAX
     });
     println!(
         "{busy} bytes a side after the last byte, {} at rest",
-        live(&region) / (2 * CONNECTIONS)
+        live(&region) / (2 * connections)
     );
     // They are as good as new.
-    let some = || (0..CONNECTIONS).step_by(997);
+    let some = || (0..connections).step_by(997);
     thread::scope(|scope| {
         scope.spawn(|| some().for_each(|number| answer(&servers[number])));
         some().for_each(|number| ask(&clients[number], number));

@@ -1,28 +1,36 @@
 //! UDP with nothing on top: the ceiling for what stands on it.
 //!
-//! Bulk: datagrams that carry their connection and offset, sent in batches by GSO and received by
-//! GRO where the kernel has them. The server answers now and then with its count, and the client keeps
-//! at most [`WINDOW`] bytes unanswered: without that the kernel would drop most of them. What is lost
-//! all the same is not sent again, and does not count.
+//! Bulk: datagrams that carry their connection and offset (and a CRC-32 over all of it if asked to), 44
+//! in a system call by GSO, received by GRO. Without the copy the payload is gathered from where it
+//! stands, and compared where it arrives; with it there is one more copy on each side, as any transport
+//! makes whose `write` and `read` are those of a stream. The server answers now and then with its count,
+//! and the client keeps at most [`WINDOW`] bytes unanswered: without that the kernel would drop most of
+//! them. What is lost all the same is not sent again, and does not count.
 //!
-//! Ping-pong: one datagram each way, by plain blocking calls.
+//! Ping-pong: one datagram each way. Both sides block in their calls, or never sleep.
 
-use std::io::{self, IoSliceMut};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
+use nix::sys::socket::sockopt::UdpGroSegment;
+use nix::sys::socket::{
+    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, sendmsg, setsockopt,
+};
+use nix::time::{ClockId, clock_gettime};
 
-use crate::support::carrier::Carrier;
-use crate::support::pattern::Pattern;
-use crate::support::statistics::nanos;
-use crate::support::works::{Bulk, Idle};
-use crate::support::{cpu, now, peer};
+use crate::carrier::Carrier;
+use crate::pattern::Pattern;
+use crate::statistics::nanos;
+use crate::works::{Bulk, round_trips, wide, wrong};
+use crate::{now, peer};
 
 /// The UDP payload that fits an Ethernet frame with room for tunnels.
 const DATAGRAM: usize = 1_452;
-/// Connection and offset.
-const HEADER: usize = 16;
+/// Connection and offset, then the CRC of those and the data, or zero.
+const HEADER: usize = 20;
+const CRC_AT: usize = 16;
 /// Datagrams in one system call: as many as GSO takes bytes.
 const BATCH: usize = 44;
 /// Bytes without an answer, at most; well below the receive buffer.
@@ -31,111 +39,187 @@ const WINDOW: u64 = 1 << 20;
 const ANSWER_EVERY: u64 = 256 << 10;
 /// Set in the connection's number of a datagram that wants an answer at once.
 const ANSWER_NOW: u64 = 1 << 63;
-/// Asked of the kernel for both directions.
-const SOCKET_BUFFER: usize = 4 << 20;
 /// After this time without an answer, what is on its way is lost.
-const PATIENCE: Duration = Duration::from_millis(200);
+const LOSS_TIMEOUT: Duration = Duration::from_millis(200);
+/// The buffer size requested for both directions.
+const SOCKET_BUFFER: usize = 4 << 20;
 /// Room for one batch as GRO delivers it.
 const RECEIVE: usize = 65_536;
 
-/// Bare UDP, with the server for one of its two works.
-pub(crate) enum BareUdp {
+/// Bare UDP, in one of its modes.
+#[derive(Clone, Copy, Default)]
+pub struct BareUdp {
+    /// A CRC-32 over each datagram.
+    pub crc: bool,
+    /// One more copy on each side.
+    pub copy: bool,
+    /// A batch is one datagram, as aqueduct's are on loopback.
+    pub whole: bool,
+    /// Never sleep.
+    pub spin: bool,
+}
+
+/// Bare UDP on loopback, with the server for one workload.
+pub enum Baseline {
+    /// Serves bulk transfers.
     Bulk,
+    /// Echoes each datagram.
     PingPong,
 }
 
-impl Carrier for BareUdp {
-    fn name(&self) -> &'static str {
-        "bare UDP"
-    }
-
-    fn serve(&self) -> io::Result<()> {
-        match self {
-            BareUdp::Bulk => serve_bulk(),
-            BareUdp::PingPong => serve_ping_pong(),
-        }
-    }
-
-    fn bulk(&self, server: SocketAddr, number: u64, write: usize, total: u64) -> io::Result<Bulk> {
-        bulk(server, number, write, total)
-    }
-
-    fn ping_pong(&self, server: SocketAddr, size: usize, count: u64) -> io::Result<Vec<u64>> {
-        ping_pong(server, size, count)
-    }
-
-    fn connects(&self, _: SocketAddr, _: u64) -> io::Result<Option<Duration>> {
-        Ok(None)
-    }
-
-    fn idle(&self, _: SocketAddr, _: u64, _: Duration) -> io::Result<Option<Idle>> {
-        Ok(None)
-    }
-}
-
-struct Socket {
-    socket: UdpSocket,
-    state: UdpSocketState,
-}
-
-impl Socket {
+impl Baseline {
     fn bind() -> io::Result<Socket> {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         let options = socket2::SockRef::from(&socket);
         options.set_recv_buffer_size(SOCKET_BUFFER)?;
         options.set_send_buffer_size(SOCKET_BUFFER)?;
-        let state = UdpSocketState::new((&socket).into())?;
-        // Both sides wait in the system call, as blocking streams do.
-        socket.set_nonblocking(false)?;
-        Ok(Socket { socket, state })
+        Socket::new(socket, false)
+    }
+}
+
+impl Carrier for Baseline {
+    fn name(&self) -> &'static str {
+        "bare UDP"
+    }
+
+    fn serve(&self) -> io::Result<()> {
+        let socket = Baseline::bind()?;
+        peer::announce(socket.0.local_addr()?)?;
+        match self {
+            Baseline::Bulk => serve_bulk(BareUdp::default(), &socket),
+            Baseline::PingPong => serve_ping_pong(&socket),
+        }
+    }
+
+    fn bulk(&self, server: SocketAddr, number: u64, write: usize, total: u64) -> io::Result<Bulk> {
+        let socket = Baseline::bind()?.connect(server)?;
+        let mode = BareUdp {
+            copy: true,
+            ..BareUdp::default()
+        };
+        Ok(send_bulk(mode, socket, number, write, |sent| sent < total)?.0)
+    }
+
+    fn ping_pong(&self, server: SocketAddr, size: usize, count: u64) -> io::Result<Vec<u64>> {
+        let socket = Baseline::bind()?.connect(server)?;
+        socket.0.set_read_timeout(Some(Duration::from_secs(5)))?;
+        round_trips(size, count, |message, answer| {
+            socket.exchange(message, answer)
+        })
+    }
+
+    fn connects(&self, _: SocketAddr, _: u64) -> io::Result<Option<Duration>> {
+        Ok(None)
+    }
+}
+
+/// Returns the CPU time of this process. The server asks too often to read it from `/proc`.
+fn cpu_time() -> io::Result<Duration> {
+    Ok(clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID)?.into())
+}
+
+/// A socket whose receives wait in the system call, or spin.
+pub struct Socket(UdpSocket);
+
+impl Socket {
+    /// Enables GRO on `socket`. With `spin`, receives busy-poll instead of blocking.
+    pub fn new(socket: UdpSocket, spin: bool) -> io::Result<Socket> {
+        setsockopt(&socket, UdpGroSegment, &true)?;
+        socket.set_nonblocking(spin)?;
+        Ok(Socket(socket))
+    }
+
+    /// Makes this a client of `server`.
+    pub fn connect(self, server: SocketAddr) -> io::Result<Socket> {
+        self.0.connect(server)?;
+        self.0.set_read_timeout(Some(LOSS_TIMEOUT))?;
+        Ok(self)
+    }
+
+    /// Sends `message` and fills `answer` with the response. A lost datagram is an error.
+    pub fn exchange(&self, message: &[u8], answer: &mut [u8]) -> io::Result<()> {
+        self.0.send(message)?;
+        let begin = now();
+        loop {
+            match self.0.recv(answer) {
+                Ok(length) if length == answer.len() => return Ok(()),
+                Ok(_) => return Err(wrong("the response is truncated")),
+                Err(error)
+                    if error.kind() == io::ErrorKind::WouldBlock
+                        && begin.elapsed() < LOSS_TIMEOUT => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Receives one batch; returns its sender, its bytes and the size of its datagrams.
     fn receive(&self, buffer: &mut [u8]) -> io::Result<(SocketAddr, usize, usize)> {
-        let mut meta = [RecvMeta::default()];
-        self.state.recv(
-            (&self.socket).into(),
-            &mut [IoSliceMut::new(buffer)],
-            &mut meta,
-        )?;
-        let [
-            RecvMeta {
-                addr, len, stride, ..
-            },
-        ] = meta;
-        Ok((addr, len, stride))
+        let begin = now();
+        loop {
+            match self.receive_once(buffer) {
+                Err(error)
+                    if error.kind() == io::ErrorKind::WouldBlock
+                        && begin.elapsed() < LOSS_TIMEOUT => {}
+                outcome => return outcome,
+            }
+        }
     }
 
-    fn send(&self, destination: SocketAddr, contents: &[u8], segment: usize) -> io::Result<()> {
-        let segment_size = (contents.len() > segment).then_some(segment);
-        let transmit = Transmit {
-            destination,
-            ecn: None,
-            contents,
-            segment_size,
-            src_ip: None,
-        };
-        self.state.try_send((&self.socket).into(), &transmit)
+    fn receive_once(&self, buffer: &mut [u8]) -> io::Result<(SocketAddr, usize, usize)> {
+        let mut into = [IoSliceMut::new(buffer)];
+        let mut notes = nix::cmsg_space!(i32);
+        let fd = self.0.as_raw_fd();
+        let got = recvmsg::<SockaddrIn>(fd, &mut into, Some(&mut notes), MsgFlags::empty())?;
+        let stride = got.cmsgs()?.find_map(|note| match note {
+            ControlMessageOwned::UdpGroSegments(stride) => usize::try_from(stride).ok(),
+            _ => None,
+        });
+        let from = got.address.map_or_else(
+            || (Ipv4Addr::UNSPECIFIED, 0).into(),
+            |from| SocketAddr::from((from.ip(), from.port())),
+        );
+        Ok((from, got.bytes, stride.unwrap_or(got.bytes).max(1)))
     }
+
+    /// Sends what the slices hold together as datagrams of `size` bytes.
+    fn send(&self, slices: &[IoSlice<'_>], size: usize) -> io::Result<()> {
+        let size = u16::try_from(size).expect("a datagram is small");
+        let notes = [ControlMessage::UdpGsoSegments(&size)];
+        let fd = self.0.as_raw_fd();
+        loop {
+            match sendmsg::<()>(fd, slices, &notes, MsgFlags::empty(), None) {
+                Err(nix::errno::Errno::EAGAIN) => {}
+                outcome => return Ok(outcome.map(drop)?),
+            }
+        }
+    }
+}
+
+/// The checksum of a datagram whose own field is zero.
+fn checksum(head: &[u8], data: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(head);
+    hasher.update(data);
+    hasher.finalize()
 }
 
 /// Serves the bulk work for ever: answers with `[connection, bytes so far, wrong so far,
 /// processor time in nanoseconds]`.
-///
-/// # Errors
-///
-/// The socket's error.
-fn serve_bulk() -> io::Result<()> {
-    let socket = Socket::bind()?;
-    peer::announce(socket.socket.local_addr()?)?;
+pub fn serve_bulk(mode: BareUdp, socket: &Socket) -> io::Result<()> {
     let pattern = Pattern::new();
     let mut buffer = vec![0; RECEIVE];
+    let mut copied = vec![0; RECEIVE];
     let [mut current, mut bytes, mut wrong, mut answered] = [0; 4];
     loop {
-        let (client, length, stride) = socket.receive(&mut buffer)?;
+        let (client, length, stride) = match socket.receive(&mut buffer) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
+            outcome => outcome?,
+        };
         let mut wanted = false;
-        for datagram in buffer[..length].chunks(stride.max(1)) {
-            let Some((connection, offset, data)) = parse(datagram) else {
+        let mut place = 0;
+        for datagram in buffer[..length].chunks(stride) {
+            let Some((connection, offset, mut data)) = parse(mode, datagram) else {
+                wrong += 1;
                 continue;
             };
             wanted |= connection & ANSWER_NOW != 0;
@@ -143,26 +227,34 @@ fn serve_bulk() -> io::Result<()> {
             if connection != current {
                 [current, bytes, wrong, answered] = [connection, 0, 0, 0];
             }
-            bytes += u64::try_from(data.len()).unwrap_or(0);
+            if mode.copy {
+                let to = place..place + data.len();
+                copied[to.clone()].copy_from_slice(data);
+                place = to.end;
+                data = &copied[to];
+            }
+            bytes += wide(data.len());
             wrong += u64::from(!pattern.matches(connection, offset, data));
         }
         if wanted || bytes - answered >= ANSWER_EVERY {
             answered = bytes;
-            let answer = [current, bytes, wrong, nanos(cpu::time())].map(u64::to_be_bytes);
-            let answer = answer.concat();
-            socket.send(client, &answer, answer.len())?;
+            let answer = [current, bytes, wrong, nanos(cpu_time()?)];
+            let answer = answer.map(u64::to_be_bytes).concat();
+            socket.0.send_to(&answer, client)?;
         }
     }
 }
 
-fn parse(datagram: &[u8]) -> Option<(u64, u64, &[u8])> {
-    let (connection, rest) = datagram.split_first_chunk()?;
-    let (offset, data) = rest.split_first_chunk()?;
-    Some((
-        u64::from_be_bytes(*connection),
-        u64::from_be_bytes(*offset),
-        data,
-    ))
+fn parse(mode: BareUdp, datagram: &[u8]) -> Option<(u64, u64, &[u8])> {
+    let (head, data) = datagram.split_at_checked(HEADER)?;
+    let (connection, rest) = head.split_first_chunk()?;
+    let (offset, crc) = rest.split_first_chunk()?;
+    let crc = u32::from_be_bytes(crc.try_into().ok()?);
+    if mode.crc && crc != checksum(&head[..CRC_AT], data) {
+        return None;
+    }
+    let [connection, offset] = [connection, offset].map(|bytes| u64::from_be_bytes(*bytes));
+    Some((connection, offset, data))
 }
 
 /// What the server answered last.
@@ -173,29 +265,43 @@ struct Answer {
     processor: Duration,
 }
 
-/// Sends `total` bytes, `write` bytes in one system call, or as many as GSO takes. A write that is
-/// no larger than a datagram is one datagram.
-///
-/// # Errors
-///
-/// The socket's error, or that a datagram arrived changed.
-fn bulk(server: SocketAddr, connection: u64, write: usize, total: u64) -> io::Result<Bulk> {
-    let mut client = Client::new(server, connection)?;
-    let data = write.min(DATAGRAM - HEADER);
-    let (segment, per_call) = (data + HEADER, (write / data).clamp(1, BATCH));
-    let (begin, processor) = (now(), cpu::time());
+struct Client {
+    mode: BareUdp,
+    socket: Socket,
+    connection: u64,
+    pattern: Pattern,
+    /// Space of the headers, or of whole datagrams.
+    space: Vec<u8>,
+    heard: Option<Answer>,
+    /// Bytes that were given up.
+    lost: u64,
+}
+
+/// Sends batches of up to `write` bytes while `wants_more(bytes sent)`. Also returns the bytes sent.
+pub fn send_bulk(
+    mode: BareUdp,
+    socket: Socket,
+    connection: u64,
+    write: usize,
+    wants_more: impl Fn(u64) -> bool,
+) -> io::Result<(Bulk, u64)> {
+    let mut client = Client {
+        mode,
+        socket,
+        connection,
+        pattern: Pattern::new(),
+        space: Vec::new(),
+        heard: None,
+        lost: 0,
+    };
+    let (begin, processor) = (now(), cpu_time()?);
     let mut first = None;
-    let mut batch = Vec::new();
     let mut offset = 0;
-    while offset < total {
-        batch.clear();
-        for _ in 0..per_call {
-            let next = offset + u64::try_from(data).unwrap_or(0);
-            // The first answer tells where the server's processor time began, the last ends it.
-            client.append(&mut batch, offset, data, offset == 0 || next >= total);
-            offset = next;
-        }
-        client.socket.send(server, &batch, segment)?;
+    let mut goes_on = true;
+    while goes_on {
+        goes_on = wants_more(offset);
+        // The first answer tells where the server's processor time began, the last ends it.
+        offset = client.send(offset, write, offset == 0 || !goes_on)?;
         client.hear(offset, WINDOW)?;
         first = first.or(client.heard.map(|answer| answer.processor));
     }
@@ -203,48 +309,57 @@ fn bulk(server: SocketAddr, connection: u64, write: usize, total: u64) -> io::Re
     let elapsed = begin.elapsed();
     let last = client.heard.unwrap_or_default();
     if last.wrong > 0 {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "a datagram arrived changed",
-        ));
+        return Err(wrong("a datagram arrived changed"));
     }
     let theirs = last.processor.saturating_sub(first.unwrap_or_default());
-    let processor = cpu::time().saturating_sub(processor) + theirs;
-    Ok(Bulk {
-        arrived: last.bytes,
-        elapsed,
-        processor,
-    })
-}
-
-struct Client {
-    socket: Socket,
-    connection: u64,
-    pattern: Pattern,
-    heard: Option<Answer>,
-    /// Bytes that were given up.
-    lost: u64,
+    let processor = cpu_time()? - processor + theirs;
+    Ok((
+        Bulk {
+            arrived: last.bytes,
+            elapsed,
+            processor,
+        },
+        offset,
+    ))
 }
 
 impl Client {
-    fn new(server: SocketAddr, connection: u64) -> io::Result<Client> {
-        let socket = Socket::bind()?;
-        socket.socket.connect(server)?;
-        socket.socket.set_read_timeout(Some(PATIENCE))?;
-        Ok(Client {
-            socket,
-            connection,
-            pattern: Pattern::new(),
-            heard: None,
-            lost: 0,
-        })
-    }
-
-    fn append(&self, batch: &mut Vec<u8>, offset: u64, data: usize, answer_now: bool) {
+    /// Sends one batch from `offset` on; where the next begins.
+    fn send(&mut self, offset: u64, write: usize, answer_now: bool) -> io::Result<u64> {
+        self.space.clear();
         let flag = if answer_now { ANSWER_NOW } else { 0 };
-        batch.extend((self.connection | flag).to_be_bytes());
-        batch.extend(offset.to_be_bytes());
-        batch.extend(self.pattern.slice(self.connection, offset, data));
+        let mut end = offset;
+        let joined = if self.mode.whole { BATCH } else { 1 };
+        let payload = write.min(joined * DATAGRAM - HEADER);
+        let (size, count) = (payload + HEADER, (write / payload).min(BATCH / joined));
+        for _ in 0..count {
+            let data = self.pattern.slice(self.connection, end, payload);
+            let mut head = [0; HEADER];
+            head[..8].copy_from_slice(&(self.connection | flag).to_be_bytes());
+            head[8..CRC_AT].copy_from_slice(&end.to_be_bytes());
+            if self.mode.crc {
+                let crc = checksum(&head[..CRC_AT], data);
+                head[CRC_AT..].copy_from_slice(&crc.to_be_bytes());
+            }
+            self.space.extend(head);
+            if self.mode.copy {
+                self.space.extend(data);
+            }
+            end += wide(payload);
+        }
+        if self.mode.copy {
+            self.socket.send(&[IoSlice::new(&self.space)], size)?;
+        } else {
+            let mut slices = [IoSlice::new(&[]); 2 * BATCH];
+            let mut from = offset;
+            for (pair, head) in slices.chunks_mut(2).zip(self.space.chunks(HEADER)) {
+                pair[0] = IoSlice::new(head);
+                pair[1] = IoSlice::new(self.pattern.slice(self.connection, from, payload));
+                from += wide(payload);
+            }
+            self.socket.send(&slices, size)?;
+        }
+        Ok(end)
     }
 
     /// Waits until no more than `window` of the `sent` bytes are without an answer.
@@ -282,48 +397,13 @@ impl Client {
 }
 
 /// Serves the ping-pong work for ever: sends every datagram back.
-///
-/// # Errors
-///
-/// The socket's error.
-fn serve_ping_pong() -> io::Result<()> {
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-    peer::announce(socket.local_addr()?)?;
+pub fn serve_ping_pong(socket: &Socket) -> io::Result<()> {
     let mut buffer = vec![0; RECEIVE];
     loop {
-        let (length, client) = socket.recv_from(&mut buffer)?;
-        socket.send_to(&buffer[..length], client)?;
-    }
-}
-
-/// As the ping-pong of streams; a datagram that is lost ends it with an error.
-///
-/// # Errors
-///
-/// The socket's error, or that something else came back.
-fn ping_pong(server: SocketAddr, size: usize, count: u64) -> io::Result<Vec<u64>> {
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-    socket.connect(server)?;
-    socket.set_read_timeout(Some(Duration::from_secs(5)))?;
-    let pattern = Pattern::new();
-    let mut answer = vec![0; size];
-    let mut times = Vec::new();
-    for number in 0..count + count / 10 {
-        let message = pattern.slice(number, 0, size);
-        let begin = now();
-        socket.send(message)?;
-        let length = socket.recv(&mut answer)?;
-        let time = begin.elapsed();
-        if answer[..length] != *message {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "something else came back",
-            ));
-        }
-        if number >= count / 10 {
-            times.push(nanos(time));
+        match socket.0.recv_from(&mut buffer) {
+            Ok((length, client)) => drop(socket.0.send_to(&buffer[..length], client)?),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
         }
     }
-    times.sort_unstable();
-    Ok(times)
 }

@@ -2,14 +2,13 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use super::transport::Transport;
-use super::works::{self, Bulk, Idle};
+use super::works::{self, Bulk};
 
 /// The works of one carrier; what it cannot do at all is `None`.
-pub(crate) trait Carrier {
+pub trait Carrier {
     /// What tables call it.
     fn name(&self) -> &'static str;
     /// Is the server, for ever.
@@ -20,8 +19,6 @@ pub(crate) trait Carrier {
     fn ping_pong(&self, server: SocketAddr, size: usize, count: u64) -> io::Result<Vec<u64>>;
     /// See [`works::connects`].
     fn connects(&self, server: SocketAddr, count: u64) -> io::Result<Option<Duration>>;
-    /// See [`works::idle`].
-    fn idle(&self, server: SocketAddr, count: u64, time: Duration) -> io::Result<Option<Idle>>;
 }
 
 impl<T: Transport> Carrier for T {
@@ -43,35 +40,5 @@ impl<T: Transport> Carrier for T {
 
     fn connects(&self, server: SocketAddr, count: u64) -> io::Result<Option<Duration>> {
         works::connects(self, server, count).map(Some)
-    }
-
-    fn idle(&self, server: SocketAddr, count: u64, time: Duration) -> io::Result<Option<Idle>> {
-        works::idle(self, server, count, time).map(Some)
-    }
-}
-
-/// All that a benchmark compares.
-pub(crate) type Carriers = Vec<Box<dyn Carrier>>;
-
-/// Is the server of the carrier called `role`.
-///
-/// # Errors
-///
-/// The server's error, or that there is no such carrier.
-pub(crate) fn serve_as(role: &str, carriers: &Carriers) -> io::Result<()> {
-    match carriers.iter().find(|carrier| carrier.name() == role) {
-        Some(carrier) => carrier.serve(),
-        None => Err(io::Error::other(format!("there is no {role} to serve"))),
-    }
-}
-
-/// The end of a benchmark.
-pub(crate) fn exit(result: io::Result<()>) -> ExitCode {
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("error: {error}");
-            ExitCode::FAILURE
-        }
     }
 }

@@ -8,7 +8,7 @@ use super::statistics::{Samples, micros, per_second, percentile, print_table, ra
 
 /// The round trips of one carrier and one size of messages, nanoseconds.
 #[derive(Clone, Default)]
-pub(crate) struct RoundTrips {
+pub struct RoundTrips {
     p50: Samples,
     p99: Samples,
 }
@@ -19,7 +19,7 @@ impl RoundTrips {
     /// # Errors
     ///
     /// The carrier's error.
-    pub(crate) fn measure(
+    pub fn measure(
         &mut self,
         carrier: &dyn Carrier,
         peer: &Peer,
@@ -42,7 +42,7 @@ impl RoundTrips {
 
 /// The connections a second of one carrier; none if it has no connections.
 #[derive(Clone, Default)]
-pub(crate) struct Connects(Option<Samples>);
+pub struct Connects(Option<Samples>);
 
 impl Connects {
     /// Makes `count` connections in sequence.
@@ -50,12 +50,7 @@ impl Connects {
     /// # Errors
     ///
     /// The carrier's error.
-    pub(crate) fn measure(
-        &mut self,
-        carrier: &dyn Carrier,
-        peer: &Peer,
-        count: u64,
-    ) -> io::Result<()> {
+    pub fn measure(&mut self, carrier: &dyn Carrier, peer: &Peer, count: u64) -> io::Result<()> {
         if let Some(elapsed) = carrier.connects(peer.address(), count)? {
             let rate = per_second(count, elapsed);
             println!("{}: {rate} connections a second", carrier.name());
@@ -66,7 +61,7 @@ impl Connects {
 }
 
 /// Prints round trips; the first of each group is what the others are compared with.
-pub(crate) fn print_round_trips(groups: &[(String, Vec<(&str, &RoundTrips)>)]) {
+pub fn print_round_trips(groups: &[(String, Vec<(&str, &RoundTrips)>)]) {
     let mut rows = Vec::new();
     let mut first_name = "";
     for (size, group) in groups {
@@ -94,7 +89,7 @@ pub(crate) fn print_round_trips(groups: &[(String, Vec<(&str, &RoundTrips)>)]) {
 }
 
 /// Prints connections a second; the first is what the others are compared with.
-pub(crate) fn print_connects(carriers: &[(&str, &Connects)]) {
+pub fn print_connects(carriers: &[(&str, &Connects)]) {
     let measured: Vec<_> = carriers
         .iter()
         .filter_map(|(name, connects)| Some((name, connects.0.as_ref()?)))

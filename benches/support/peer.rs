@@ -1,56 +1,88 @@
 //! The other process: this program again, as a server.
 
-use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
 use std::process::{Child, Stdio, exit};
+use std::sync::mpsc;
 use std::thread;
+use std::time::Duration;
 
 use super::placement::Placement;
 
 /// A running server; dropping it ends it.
-pub(crate) struct Peer {
-    child: Child,
+pub struct Peer {
+    _child: Running,
     address: SocketAddr,
 }
 
 impl Peer {
-    /// Starts this program with `--peer ROLE` and `more` arguments, and waits until it says where it listens.
+    /// Starts this program with `--peer ROLE`, and waits until it says where it listens.
     ///
     /// # Errors
     ///
     /// The system's error, or that the program said something else.
-    pub(crate) fn start(placement: Placement, role: &str, more: &[&OsStr]) -> io::Result<Peer> {
-        let mut child = placement
+    pub fn start(placement: Placement, role: &str) -> io::Result<Peer> {
+        let child = placement
             .server(&std::env::current_exe()?)
             .args(["--peer", role])
-            .args(more)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let mut line = String::new();
-        if let Some(stdout) = child.stdout.take() {
-            BufReader::new(stdout).read_line(&mut line)?;
-        }
+        let mut child = Running(child);
+        let line = child.first_line(Duration::from_secs(30))?;
         let address = line.trim().parse().map_err(|_| {
             io::Error::other(format!(
                 "the server {role} did not say where it listens: {line:?}"
             ))
         })?;
-        Ok(Peer { child, address })
+        Ok(Peer {
+            _child: child,
+            address,
+        })
     }
 
     /// Where it listens.
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         self.address
     }
 }
 
-impl Drop for Peer {
+/// A process; dropping it ends it.
+pub struct Running(pub Child);
+
+impl Running {
+    /// Returns the first line of its piped output, or fails after `timeout`.
+    pub fn first_line(&mut self, timeout: Duration) -> io::Result<String> {
+        let Some(output) = self.0.stdout.take() else {
+            return Err(io::Error::other("the process has no output"));
+        };
+        let (sender, receiver) = mpsc::channel();
+        thread::spawn(move || {
+            let mut output = BufReader::new(output);
+            let mut line = String::new();
+            let read = output.read_line(&mut line).map(|_| line);
+            // Who waited may have gone; what else the process prints must not block it.
+            let _ = sender.send(read);
+            let _ = output.read_to_end(&mut Vec::new());
+        });
+        match receiver.recv_timeout(timeout) {
+            Ok(line) => match line? {
+                line if line.is_empty() => Err(io::Error::other("it ended with an error")),
+                line => Ok(line),
+            },
+            Err(_) => Err(io::Error::other(format!(
+                "no end within {} s",
+                timeout.as_secs()
+            ))),
+        }
+    }
+}
+
+impl Drop for Running {
     fn drop(&mut self) {
         // It has ended, or it ends now; there is nothing to do about an error.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
@@ -59,7 +91,7 @@ impl Drop for Peer {
 /// # Errors
 ///
 /// The system's error.
-pub(crate) fn announce(address: SocketAddr) -> io::Result<()> {
+pub fn announce(address: SocketAddr) -> io::Result<()> {
     println!("{address}");
     io::stdout().flush()?;
     thread::spawn(|| {

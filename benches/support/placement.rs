@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 /// Where the processes run.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, clap::ValueEnum)]
-pub(crate) enum Placement {
+pub enum Placement {
     /// Wherever the system puts them.
     #[default]
     Free,
@@ -26,7 +26,7 @@ impl Placement {
     /// # Errors
     ///
     /// That `taskset` is missing, or did not obey.
-    pub(crate) fn enter(self) -> io::Result<()> {
+    pub fn enter(self) -> io::Result<()> {
         if self == Placement::Free {
             return Ok(());
         }
@@ -41,7 +41,7 @@ impl Placement {
     /// # Errors
     ///
     /// As [`Placement::enter`].
-    pub(crate) fn enter_thread(self, is_server: bool) -> io::Result<()> {
+    pub fn enter_thread(self, is_server: bool) -> io::Result<()> {
         if self == Placement::Free {
             return Ok(());
         }
@@ -56,7 +56,7 @@ impl Placement {
     }
 
     /// The command that starts `program` as the server; it inherits the place of the client.
-    pub(crate) fn server(self, program: &Path) -> Command {
+    pub fn server(self, program: &Path) -> Command {
         if self != Placement::Two {
             return Command::new(program);
         }

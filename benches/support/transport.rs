@@ -1,10 +1,10 @@
-//! The reliable streams that are compared, behind one face.
+//! A common interface to the stream transports that are compared.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 
 /// A way to carry a stream of bytes between two processes.
-pub(crate) trait Transport {
+pub trait Transport {
     /// Waits for clients.
     type Listener;
     /// One connection.
@@ -23,7 +23,7 @@ pub(crate) trait Transport {
 }
 
 /// TCP as the kernel has it.
-pub(crate) struct Kernel;
+pub struct Kernel;
 
 impl Transport for Kernel {
     type Listener = TcpListener;
@@ -57,7 +57,7 @@ impl Transport for Kernel {
 }
 
 /// Aqueduct, each connection of a client with a UDP socket of its own, as `Stream::connect` makes it.
-pub(crate) struct Aqueduct;
+pub struct Aqueduct;
 
 impl Transport for Aqueduct {
     type Listener = aqueduct::Listener;
@@ -87,49 +87,5 @@ impl Transport for Aqueduct {
 
     fn finish(&self, stream: &mut aqueduct::Stream) -> io::Result<()> {
         stream.shutdown(Shutdown::Write)
-    }
-}
-
-/// Aqueduct, all connections of a client on one UDP socket.
-pub(crate) struct SharedSocket(aqueduct::Endpoint);
-
-impl SharedSocket {
-    /// A client with a free port of the loopback address.
-    ///
-    /// # Errors
-    ///
-    /// The system's error.
-    pub(crate) fn new() -> io::Result<SharedSocket> {
-        Ok(SharedSocket(aqueduct::Endpoint::bind((
-            Ipv4Addr::LOCALHOST,
-            0,
-        ))?))
-    }
-}
-
-impl Transport for SharedSocket {
-    type Listener = aqueduct::Listener;
-    type Stream = aqueduct::Stream;
-
-    fn name(&self) -> &'static str {
-        "aqueduct, shared socket"
-    }
-
-    fn listen(&self) -> io::Result<(aqueduct::Listener, SocketAddr)> {
-        Aqueduct.listen()
-    }
-
-    fn accept(&self, listener: &aqueduct::Listener) -> io::Result<aqueduct::Stream> {
-        Aqueduct.accept(listener)
-    }
-
-    fn connect(&self, server: SocketAddr) -> io::Result<aqueduct::Stream> {
-        let stream = self.0.connect(server)?;
-        stream.set_nodelay(true)?;
-        Ok(stream)
-    }
-
-    fn finish(&self, stream: &mut aqueduct::Stream) -> io::Result<()> {
-        Aqueduct.finish(stream)
     }
 }

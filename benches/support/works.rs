@@ -14,8 +14,6 @@ use super::{cpu, now, peer};
 const BULK: u8 = b'b';
 const PING_PONG: u8 = b'p';
 const CONNECT: u8 = b'c';
-const IDLE: u8 = b'i';
-const REPORT: u8 = b'r';
 
 /// Bytes that the server reads at once in the bulk work.
 const READ: usize = 256 << 10;
@@ -23,13 +21,13 @@ const READ: usize = 256 << 10;
 const MESSAGE_MAX: usize = 64 << 10;
 
 /// What a bulk transfer took.
-pub(crate) struct Bulk {
+pub struct Bulk {
     /// Bytes that arrived: all of them, but for bare UDP.
-    pub(crate) arrived: u64,
+    pub arrived: u64,
     /// From the first byte until the server's word that all are there and right.
-    pub(crate) elapsed: Duration,
+    pub elapsed: Duration,
     /// Processor time of both processes.
-    pub(crate) processor: Duration,
+    pub processor: Duration,
 }
 
 /// Serves clients for ever.
@@ -37,49 +35,36 @@ pub(crate) struct Bulk {
 /// # Errors
 ///
 /// The listener's error. A connection that fails is reported and left.
-pub(crate) fn serve<T: Transport>(transport: &T) -> io::Result<()> {
+pub fn serve<T: Transport>(transport: &T) -> io::Result<()> {
     let (listener, address) = transport.listen()?;
     peer::announce(address)?;
     let pattern = Pattern::new();
     let mut buffer = vec![0; READ];
-    let mut idle = Vec::new();
     loop {
         let mut stream = transport.accept(&listener)?;
-        match serve_one(&mut stream, &pattern, &mut buffer) {
-            Ok(IDLE) => idle.push(stream),
-            Ok(_) => {}
-            Err(error) => eprintln!("the server: {error}"),
+        if let Err(error) = serve_one(&mut stream, &pattern, &mut buffer) {
+            eprintln!("server error: {error}");
         }
     }
 }
 
-/// Returns which work it was.
 fn serve_one(
     stream: &mut (impl Read + Write),
     pattern: &Pattern,
     buffer: &mut [u8],
-) -> io::Result<u8> {
+) -> io::Result<()> {
     let mut work = [0];
     stream.read_exact(&mut work)?;
     match work {
         [BULK] => serve_bulk(stream, pattern, buffer)?,
         [PING_PONG] => serve_ping_pong(stream, buffer)?,
-        [IDLE] => stream.write_all(&work)?,
-        [REPORT] => {
-            let report = [cpu::memory(), nanos(cpu::time())]
-                .map(u64::to_be_bytes)
-                .concat();
-            stream.write_all(&report)?;
-            wait_for_close(stream)?;
-        }
         [CONNECT] => {
             stream.write_all(&work)?;
             wait_for_close(stream)?;
         }
         _ => return Err(wrong("a client asked for no work that there is")),
     }
-    let [work] = work;
-    Ok(work)
+    Ok(())
 }
 
 /// The client closes first, so that nothing is reset under it.
@@ -133,7 +118,7 @@ fn serve_ping_pong(stream: &mut (impl Read + Write), buffer: &mut [u8]) -> io::R
 /// # Errors
 ///
 /// The stream's error, or that something else arrived.
-pub(crate) fn bulk<T: Transport>(
+pub fn bulk<T: Transport>(
     transport: &T,
     server: SocketAddr,
     connection: u64,
@@ -175,24 +160,37 @@ pub(crate) fn bulk<T: Transport>(
 /// # Errors
 ///
 /// The stream's error, or that something else came back.
-pub(crate) fn ping_pong<T: Transport>(
+pub fn ping_pong<T: Transport>(
     transport: &T,
     server: SocketAddr,
     size: usize,
     count: u64,
 ) -> io::Result<Vec<u64>> {
-    let pattern = Pattern::new();
     let mut stream = transport.connect(server)?;
     let mut request = vec![PING_PONG];
     request.extend(wide(size).to_be_bytes());
     stream.write_all(&request)?;
+    let times = round_trips(size, count, |message, answer| {
+        stream.write_all(message)?;
+        stream.read_exact(answer)
+    })?;
+    transport.finish(&mut stream)?;
+    Ok(times)
+}
+
+/// Times `count` calls of `exchange` after a warm-up, and returns the sorted nanoseconds.
+pub(super) fn round_trips(
+    size: usize,
+    count: u64,
+    mut exchange: impl FnMut(&[u8], &mut [u8]) -> io::Result<()>,
+) -> io::Result<Vec<u64>> {
+    let pattern = Pattern::new();
     let mut answer = vec![0; size];
     let mut times = Vec::new();
     for number in 0..count + count / 10 {
         let message = pattern.slice(number, 0, size);
         let begin = now();
-        stream.write_all(message)?;
-        stream.read_exact(&mut answer)?;
+        exchange(message, &mut answer)?;
         let time = begin.elapsed();
         if message != answer {
             return Err(wrong("what came back is not what was sent"));
@@ -201,7 +199,6 @@ pub(crate) fn ping_pong<T: Transport>(
             times.push(nanos(time));
         }
     }
-    transport.finish(&mut stream)?;
     times.sort_unstable();
     Ok(times)
 }
@@ -211,7 +208,7 @@ pub(crate) fn ping_pong<T: Transport>(
 /// # Errors
 ///
 /// The stream's error, or that something else came back.
-pub(crate) fn connects<T: Transport>(
+pub fn connects<T: Transport>(
     transport: &T,
     server: SocketAddr,
     count: u64,
@@ -229,85 +226,16 @@ pub(crate) fn connects<T: Transport>(
     Ok(begin.elapsed())
 }
 
-/// What idle connections cost, in both processes together.
-pub(crate) struct Idle {
-    /// Memory of one connection, bytes: at the client, at the server.
-    pub(crate) memory: [u64; 2],
-    /// Processor time while nothing happened.
-    pub(crate) processor: Duration,
-}
-
-/// Opens `count` connections, of which each carries one byte each way, and then leaves all of them
-/// alone for `time`.
-///
-/// # Errors
-///
-/// The stream's error.
-pub(crate) fn idle<T: Transport>(
-    transport: &T,
-    server: SocketAddr,
-    count: u64,
-    time: Duration,
-) -> io::Result<Idle> {
-    // The first connection brings what all of them share into memory.
-    report(transport, server)?;
-    let (ours, theirs) = (cpu::memory(), report(transport, server)?.memory);
-    let mut held = Vec::new();
-    for _ in 0..count {
-        let mut stream = transport.connect(server)?;
-        stream.write_all(&[IDLE])?;
-        stream.read_exact(&mut [0])?;
-        held.push(stream);
-    }
-    let grown = [
-        cpu::memory().saturating_sub(ours),
-        report(transport, server)?.memory.saturating_sub(theirs),
-    ];
-    // What is left of the work before, such as late acknowledgements, is not idleness.
-    pause(Duration::from_secs(1));
-    let before = (cpu::time(), report(transport, server)?.processor);
-    pause(time);
-    let after = (cpu::time(), report(transport, server)?.processor);
-    let processor = (after.0.saturating_sub(before.0)) + (after.1.saturating_sub(before.1));
-    Ok(Idle {
-        memory: grown.map(|bytes| bytes / count.max(1)),
-        processor,
-    })
-}
-
-/// What the server says of itself.
-struct Report {
-    memory: u64,
-    processor: Duration,
-}
-
-fn report<T: Transport>(transport: &T, server: SocketAddr) -> io::Result<Report> {
-    let mut stream = transport.connect(server)?;
-    stream.write_all(&[REPORT])?;
-    Ok(Report {
-        memory: read_number(&mut stream)?,
-        processor: Duration::from_nanos(read_number(&mut stream)?),
-    })
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "to be idle for a time is the work"
-)]
-fn pause(time: Duration) {
-    std::thread::sleep(time);
-}
-
 fn read_number(stream: &mut impl Read) -> io::Result<u64> {
     let mut bytes = [0; 8];
     stream.read_exact(&mut bytes)?;
     Ok(u64::from_be_bytes(bytes))
 }
 
-fn wide(length: usize) -> u64 {
+pub(super) fn wide(length: usize) -> u64 {
     u64::try_from(length).expect("a length in memory is no more than 64 bits")
 }
 
-fn wrong(what: &str) -> io::Error {
+pub(super) fn wrong(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }

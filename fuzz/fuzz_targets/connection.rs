@@ -104,7 +104,10 @@ fuzz_target!(|input: Input| {
     for op in &input.ops {
         driver.apply(op);
         driver.drain();
-        assert!(driver.connection.memory() <= driver.memory_max, "memory beyond the buffers");
+        assert!(
+            driver.connection.memory() <= driver.memory_max,
+            "memory beyond the buffers"
+        );
     }
     // Left alone it comes to rest: nothing more to wait for, or its timers far apart.
     for _ in 0..200 {
@@ -141,7 +144,12 @@ impl Driver {
             + 2 * window
             + 4 * CHUNK_BYTES
             + 2 * DATAGRAM_BYTES_QUEUED_MAX;
-        Driver { now, connection, batch: Batch::new(), memory_max }
+        Driver {
+            now,
+            connection,
+            batch: Batch::new(),
+            memory_max,
+        }
     }
 
     fn apply(&mut self, op: &Op) {
@@ -193,8 +201,13 @@ impl Driver {
 
     fn receive(&mut self, from: u8, bytes: &[u8]) {
         if let Ok(packet) = wire::decode(bytes) {
-            let meta = Meta { from: address(from), to_ip: None, ecn: None };
-            self.connection.handle_packet(self.now, &meta, &packet, bytes.len());
+            let meta = Meta {
+                from: address(from),
+                to_ip: None,
+                ecn: None,
+            };
+            self.connection
+                .handle_packet(self.now, &meta, &packet, bytes.len());
         }
     }
 
@@ -207,7 +220,11 @@ impl Driver {
             row.extend_from_slice(&before);
         }
         if let Some(packets) = Succession::after(first, &row) {
-            let meta = Meta { from: address(from), to_ip: None, ecn: None };
+            let meta = Meta {
+                from: address(from),
+                to_ip: None,
+                ecn: None,
+            };
             self.connection.handle_succession(self.now, &meta, &packets);
         }
     }
@@ -273,11 +290,19 @@ impl Packet {
         let number = TruncatedNumber::new(low(PEER_FIRST, self.number));
         let mut packet = PacketBuilder::new(&mut bytes, kind, dcid, number);
         let is_data = kind == Kind::Data;
-        packet.flags(Flags { fin: self.fin && is_data, imm: self.imm, ..Flags::default() });
+        packet.flags(Flags {
+            fin: self.fin && is_data,
+            imm: self.imm,
+            ..Flags::default()
+        });
         match kind {
             Kind::Syn | Kind::SynAck => packet.opening(&opening(self)),
             _ => {
-                packet.aux(if kind == Kind::Probe || kind == Kind::Path { self.aux % 2 } else { self.aux });
+                packet.aux(if kind == Kind::Probe || kind == Kind::Path {
+                    self.aux % 2
+                } else {
+                    self.aux
+                });
                 packet.offset(u64::from(self.offset));
             }
         }
@@ -288,10 +313,16 @@ impl Packet {
             _ => {}
         }
         if self.cookie && (numbered || kind == Kind::SynAck) {
-            packet.options(&Options { cookie: Some(&[9; 16]), ..Options::default() });
+            packet.options(&Options {
+                cookie: Some(&[9; 16]),
+                ..Options::default()
+            });
         }
         if is_data || kind == Kind::Dgram {
-            packet.payload(&vec![self.offset.to_le_bytes()[0]; usize::from(self.len).min(60_000)]);
+            packet.payload(&vec![
+                self.offset.to_le_bytes()[0];
+                usize::from(self.len).min(60_000)
+            ]);
         }
         let len = packet.finish();
         bytes.truncate(len);
@@ -301,7 +332,14 @@ impl Packet {
 
 impl Ack {
     fn nothing() -> Self {
-        Ack { ranges: Vec::new(), largest: 0, offset: 0, window: 65_536, unread: 0, delay: 0 }
+        Ack {
+            ranges: Vec::new(),
+            largest: 0,
+            offset: 0,
+            window: 65_536,
+            unread: 0,
+            delay: 0,
+        }
     }
 
     fn write(&self, packet: &mut PacketBuilder<'_>) {
@@ -318,7 +356,10 @@ impl Ack {
         for (len, gap) in self.ranges.iter().chain(&[(0, 0)]).take(40) {
             let start = high.saturating_sub(u64::from(*len)).max(1);
             ranges.push(PacketNumber::new(start)..=PacketNumber::new(high));
-            let Some(next) = start.checked_sub(u64::from(*gap) + 2).filter(|next| *next > 0) else {
+            let Some(next) = start
+                .checked_sub(u64::from(*gap) + 2)
+                .filter(|next| *next > 0)
+            else {
                 break;
             };
             high = next;

@@ -79,7 +79,12 @@ fuzz_target!(|input: Input| {
     }
     let config = |window: u16| Config::default().with_receive_window(u32::from(window).max(4_096));
     sim.listen(server, config(input.windows[0]), || |_: &mut Io<'_>| {});
-    let key = sim.connect(client, server, config(input.windows[1]), |_: &mut Io<'_>| {});
+    let key = sim.connect(
+        client,
+        server,
+        config(input.windows[1]),
+        |_: &mut Io<'_>| {},
+    );
     for act in &input.acts {
         let peer = sim.accepted(server).first().copied();
         match *act {
@@ -123,18 +128,18 @@ fn perform(sim: &mut Sim, key: ConnectionKey, peer: Option<ConnectionKey>, act: 
             let bytes: Vec<u8> = (0..len).map(|n| (n ^ (n >> 8)).to_le_bytes()[0]).collect();
             let _ = io.write(&bytes);
         }),
-        Act::Read { client, len } => {
-            (client, &move |io| drop(io.read(&mut vec![0; usize::from(len)])))
-        }
+        Act::Read { client, len } => (client, &move |io| {
+            drop(io.read(&mut vec![0; usize::from(len)]))
+        }),
         Act::ShutdownWrite { client } => (client, &|io| io.shutdown_write()),
         Act::ShutdownRead { client } => (client, &|io| io.shutdown_read()),
         Act::Close { client } => (client, &|io| io.close()),
         Act::Linger { client, millis } => (client, &move |io| {
             io.release(Linger::For(Duration::from_millis(u64::from(millis))));
         }),
-        Act::Abort { client, code } => {
-            (client, &move |io| io.abort(ResetCode::from_application(code)))
-        }
+        Act::Abort { client, code } => (client, &move |io| {
+            io.abort(ResetCode::from_application(code))
+        }),
         _ => return,
     };
     if let Some(key) = of(who) {

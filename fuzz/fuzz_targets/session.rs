@@ -19,13 +19,22 @@ enum Op {
     Bytes(Vec<u8>),
     /// A frame whose form is right.
     Frame(Form),
-    Call { len: u32, timeout: Option<u8> },
+    Call {
+        len: u32,
+        timeout: Option<u8>,
+    },
     Stream,
     Cancel(u8),
-    Respond { id: u8, len: u32 },
+    Respond {
+        id: u8,
+        len: u32,
+    },
     RespondInPieces(u8),
     Refuse(u8),
-    Push { id: u8, len: u16 },
+    Push {
+        id: u8,
+        len: u16,
+    },
     End(u8),
     Notify(u16),
     Ping,
@@ -55,7 +64,11 @@ struct Input {
 }
 
 fuzz_target!(|input: Input| {
-    let role = if input.accepts { Role::Acceptor } else { Role::Connector };
+    let role = if input.accepts {
+        Role::Acceptor
+    } else {
+        Role::Connector
+    };
     let mut side = Side::new(role);
     if input.greets {
         side.greet();
@@ -190,7 +203,11 @@ impl Side {
         assert!(self.session.calls() <= CALLS_MAX && self.session.served() <= CALLS_MAX);
         let frame = HEAD_BYTES + 2 + EXT_BYTES_MAX + FRAME_BYTES_MIN as usize;
         assert!(self.session.held() <= frame + self.pushed);
-        assert!(self.session.poll_timeout().is_none_or(|at| at > self.now || !self.is_over));
+        assert!(
+            self.session
+                .poll_timeout()
+                .is_none_or(|at| at > self.now || !self.is_over)
+        );
     }
 }
 

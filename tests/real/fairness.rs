@@ -6,7 +6,7 @@ use std::thread;
 use aqueduct::{Endpoint, Listener, Stream};
 
 use super::alone;
-use super::aqueduct_testkit::wait::{byte_at, watched};
+use aqueduct_testkit::wait::{byte_at, watched};
 
 /// Streams that nobody reads at the other end.
 const SLOW: usize = 4;

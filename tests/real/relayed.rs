@@ -23,6 +23,7 @@ fn two_hundred_connections_at_once_survive_a_lossy_relay() {
         const BYTES: usize = 20_000;
         let listener = Listener::bind(LOOPBACK).expect("a free port");
         let impairment = Impairments {
+            delay: Duration::ZERO,
             loss: 0.03,
             duplicate: 0.02,
             reorder: 0.05,
@@ -89,6 +90,7 @@ fn a_megabyte_passes_a_bad_network_in_both_families() {
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
         let impairment = Impairments {
+            delay: Duration::ZERO,
             loss: 0.02,
             duplicate: 0.05,
             reorder: 0.1,

@@ -1,8 +1,8 @@
-//! Aqueduct beside kernel TCP on emulated paths: goodput, delay, repeated packets, fairness, times.
+//! Compares aqueduct with kernel TCP on emulated paths: goodput, delay, retransmission and fairness.
 //!
-//! `path run matrix shares sizes figures --out RESULTS.jsonl` measures (it needs root and the link emulator, named by
-//! the environment variable `LINKEM`), and goes on where an earlier run stopped; `path report RESULTS.jsonl DIR`
-//! writes the table and the pictures. `path flows` and `path sized` are the clients of one measurement.
+//! `path run PLAN --out RESULTS.jsonl` measures, and resumes an interrupted run. It needs root, and
+//! uses `benches/linkem` unless `LINKEM` names another program. `path report RESULTS.jsonl DIR`
+//! writes tables and plots. `path flows` and `path sized` are the clients of one measurement.
 
 mod client;
 mod content;

@@ -4,7 +4,6 @@
 use std::env;
 use std::fmt;
 use std::io;
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use serde::{Deserialize, Serialize};
@@ -86,7 +85,7 @@ impl Path {
     /// Runs this program's client on the path, with `arguments`; its line of JSON, and what the link saw.
     pub(crate) fn run(&self, arguments: &[String], limit: u64) -> io::Result<(String, Link)> {
         let program = env::current_exe()?;
-        let output = Command::new(emulator())
+        let output = emulator()
             .args(self.options())
             .args(["--json", "--limit", &limit.to_string()])
             .args(KERNEL.iter().flat_map(|setting| ["--sysctl", setting]))
@@ -103,8 +102,8 @@ impl Path {
             .output()
             .map_err(|error| {
                 io::Error::other(format!(
-                    "{} does not start ({error}): set LINKEM to the link emulator",
-                    emulator().display()
+                    "{:?} does not start ({error}): set LINKEM to the link emulator",
+                    emulator().get_program()
                 ))
             })?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -148,6 +147,20 @@ impl Path {
     }
 }
 
-fn emulator() -> PathBuf {
-    env::var_os("LINKEM").map_or_else(|| PathBuf::from("linkem"), PathBuf::from)
+/// Returns the command that `LINKEM` names, or else one that builds and runs `benches/linkem`.
+fn emulator() -> Command {
+    if let Some(program) = env::var_os("LINKEM") {
+        return Command::new(program);
+    }
+    let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../linkem/Cargo.toml");
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args([
+        "run",
+        "--quiet",
+        "--release",
+        "--manifest-path",
+        manifest,
+        "--",
+    ]);
+    cargo
 }

@@ -1,9 +1,9 @@
 //! Measurements in a file of JSON lines: a run that was interrupted goes on where it stopped.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 
+use aqueduct_benchkit::records;
 use serde::{Deserialize, Serialize};
 
 use crate::client::Flow;
@@ -33,15 +33,7 @@ pub(crate) struct Results {
 
 impl Results {
     pub(crate) fn open(file: PathBuf) -> io::Result<Self> {
-        let text = match fs::read_to_string(&file) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(error),
-        };
-        let all = text
-            .lines()
-            .map(serde_json::from_str)
-            .collect::<std::result::Result<_, _>>()?;
+        let all = records::load(&file)?;
         Ok(Results { file, all })
     }
 
@@ -59,13 +51,7 @@ impl Results {
     }
 
     pub(crate) fn add(&mut self, result: Result) -> io::Result<()> {
-        let mut line = serde_json::to_string(&result)?;
-        line.push('\n');
-        let mut file = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&self.file)?;
-        file.write_all(line.as_bytes())?;
+        records::append(&self.file, &result)?;
         self.all.push(result);
         Ok(())
     }

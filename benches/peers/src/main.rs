@@ -26,16 +26,13 @@ mod scenarios;
 mod stream;
 mod system;
 
-#[allow(dead_code, reason = "each benchmark uses its own part")]
-#[path = "../../support/pattern.rs"]
-mod pattern;
-
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use aqueduct_benchkit::pattern;
 use clap::{Parser, ValueEnum};
 
 use place::Placement;

@@ -15,7 +15,7 @@ use ::aqueduct::congestion::Congestion;
 use ::aqueduct::{BusyPoll, Config};
 
 use crate::scenarios::{Scenario, Streams, Works};
-use bare_udp::BareUdp;
+use aqueduct_benchkit::bare_udp::BareUdp;
 
 pub(crate) use quic::make_certificate;
 

@@ -1,9 +1,9 @@
 //! Measurements in a file of JSON lines: a run that was interrupted goes on where it stopped.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 
+use aqueduct_benchkit::records;
 use serde::{Deserialize, Serialize};
 
 use crate::scenarios::{Figures, Scenario};
@@ -32,15 +32,7 @@ impl Results {
     ///
     /// That of the file, or that it holds something else.
     pub(crate) fn open(file: PathBuf) -> io::Result<Results> {
-        let text = match fs::read_to_string(&file) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(error),
-        };
-        let all = text
-            .lines()
-            .map(serde_json::from_str)
-            .collect::<Result<_, _>>()?;
+        let all = records::load(&file)?;
         Ok(Results { file, all })
     }
 
@@ -55,13 +47,7 @@ impl Results {
     ///
     /// That of the file.
     pub(crate) fn add(&mut self, outcome: Outcome) -> io::Result<()> {
-        let mut line = serde_json::to_string(&outcome)?;
-        line.push('\n');
-        let mut file = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&self.file)?;
-        file.write_all(line.as_bytes())?;
+        records::append(&self.file, &outcome)?;
         self.all.push(outcome);
         Ok(())
     }

@@ -1,11 +1,11 @@
 //! Measures what is not measured yet: rounds interleaved, two fresh processes for each measurement.
 
 use std::env;
-use std::io::{self, BufRead, BufReader, Read};
-use std::process::{Child, Command};
-use std::sync::mpsc;
-use std::thread;
+use std::io;
+use std::process::Command;
 use std::time::Duration;
+
+use aqueduct_benchkit::peer::Running;
 
 use crate::Options;
 use crate::peers::{self, VARIANTS, Variant};
@@ -122,45 +122,6 @@ impl Bench<'_> {
             command.arg(format!("--at={at}"));
         }
         Ok(command)
-    }
-}
-
-/// A process; dropping it ends it.
-struct Running(Child);
-
-impl Running {
-    /// The first line that it prints; an error if that takes too long.
-    fn first_line(&mut self, patience: Duration) -> io::Result<String> {
-        let Some(output) = self.0.stdout.take() else {
-            return Err(io::Error::other("the process has no output"));
-        };
-        let (sender, receiver) = mpsc::channel();
-        thread::spawn(move || {
-            let mut output = BufReader::new(output);
-            let mut line = String::new();
-            let read = output.read_line(&mut line).map(|_| line);
-            // Who waited may have gone; what else the process prints must not block it.
-            let _ = sender.send(read);
-            let _ = output.read_to_end(&mut Vec::new());
-        });
-        match receiver.recv_timeout(patience) {
-            Ok(line) => match line? {
-                line if line.is_empty() => Err(io::Error::other("it ended with an error")),
-                line => Ok(line),
-            },
-            Err(_) => Err(io::Error::other(format!(
-                "no end within {} s",
-                patience.as_secs()
-            ))),
-        }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It has ended, or it ends now; there is nothing to do about an error.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

@@ -8,9 +8,9 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use aqueduct_testkit::relay::{Cuts, Impairments, Relay};
 use aqueduct::tokio::{Endpoint, Listener, Stream};
 use aqueduct_ecosystem::{Error, pattern};
+use aqueduct_testkit::relay::{Cuts, Impairments, Relay};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Empty, Full};
@@ -20,8 +20,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-
-
 
 /// Requests of a run, all there at its beginning.
 const REQUESTS: usize = 64;
@@ -45,7 +43,9 @@ type Times = Vec<Duration>;
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    println!("| loss | HTTP/1.1, 1 connection | HTTP/1.1, {SEVERAL} | HTTP/2, 1 connection | HTTP/2, {SEVERAL} |");
+    println!(
+        "| loss | HTTP/1.1, 1 connection | HTTP/1.1, {SEVERAL} | HTTP/2, 1 connection | HTTP/2, {SEVERAL} |"
+    );
     println!("|---|---|---|---|---|");
     for loss in [0.0, 0.02] {
         let mut cells = Vec::new();

@@ -1,15 +1,14 @@
 //! The programs through a relay, without loss and with 5 % of it. (G2 is the example `head_of_line`.)
 
-
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct::tokio::Listener;
 use aqueduct_ecosystem::{Error, grpc, http, rpc, tls, tls_blocking, websocket};
+use aqueduct_testkit::relay::{Impairments, Relay};
 use tokio::runtime::Runtime;
 
 /// No program takes longer: it hangs.

@@ -1,7 +1,6 @@
 //! The state machine against a twin that is as simple as can be: lists, searched from the front, and a copy of everything before
 //! each command, to go back to.
 
-use aqueduct_testkit::random::Random;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;

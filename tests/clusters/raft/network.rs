@@ -197,6 +197,7 @@ fn r16_doubled_reordered_and_damaged_packets_do_no_harm() {
         let relay = Relay::start(
             node.addr,
             Impairments {
+                delay: Duration::ZERO,
                 loss: 0.05,
                 duplicate: 0.1,
                 reorder: 0.1,

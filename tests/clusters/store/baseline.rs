@@ -10,7 +10,7 @@ use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, copy_buf};
 
 use crate::Outcome;
-use crate::support::now;
+use aqueduct_benchkit::now;
 
 /// The ports of who throws away what comes, and of who writes it to a file.
 const DROPS: u16 = 17_346;

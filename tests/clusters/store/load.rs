@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use crate::Outcome;
 use crate::carrier::Carrier;
 use crate::node::WRITE;
-use crate::support::now;
-use crate::support::statistics::{nanos, per_second, percentile};
+use aqueduct_benchkit::now;
+use aqueduct_benchkit::statistics::{nanos, per_second, percentile};
 
 /// How many writes are done a second, and the median time of one, nanoseconds.
 pub(crate) async fn measure(

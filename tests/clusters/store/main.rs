@@ -13,9 +13,6 @@ mod load;
 mod node;
 mod reads;
 mod snapshot;
-#[path = "../../../benches/support/mod.rs"]
-#[allow(dead_code, reason = "each benchmark uses what it needs")]
-mod support;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -23,11 +20,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aqueduct_benchkit::statistics::{Samples, micros, print_table, ratio};
 use aqueduct_kv::KvTypes;
 use aqueduct_raft::RaftProfile;
 use clap::Parser;
 use openraft::{BasicNode, Raft, ServerState};
-use support::statistics::{Samples, micros, print_table, ratio};
 
 use carrier::Carrier;
 use load::measure;

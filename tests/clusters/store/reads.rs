@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 use crate::Outcome;
 use crate::carrier::Carrier;
 use crate::load::call;
-use crate::support::now;
-use crate::support::statistics::{Samples, per_second, print_table, ratio};
+use aqueduct_benchkit::now;
+use aqueduct_benchkit::statistics::{Samples, per_second, print_table, ratio};
 
 /// The method: a [`Confirmation`]; whether the read may be answered.
 pub(crate) const READ: u16 = 4;

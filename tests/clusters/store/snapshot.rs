@@ -21,8 +21,8 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::Outcome;
 use crate::baseline::{self, bare, from_file};
 use crate::carrier::CLUSTER;
-use crate::support::now;
-use crate::support::statistics::{megabytes, micros, nanos, per_second, percentile};
+use aqueduct_benchkit::now;
+use aqueduct_benchkit::statistics::{megabytes, micros, nanos, per_second, percentile};
 
 /// Bytes of a value of the state.
 const VALUE: usize = 256 << 10;

@@ -1,0 +1,556 @@
+//! The model of one direction of a link. No I/O and no clock of its own: time is passed in, in nanoseconds.
+//!
+//! A packet goes through, in this order:
+//!   blackout -> bottleneck (bounded drop-tail queue, then serialisation at `rate`) -> loss -> corruption
+//!   -> delay + jitter (order kept) -> reorder (some packets held back) -> duplicate.
+//! A lost packet has used link time, as a packet corrupted on a real wire has.
+
+use std::collections::BinaryHeap;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Config {
+    /// Bits per second; 0 is unlimited (then there is no queue either).
+    pub rate: u64,
+    /// One-way delay after the bottleneck.
+    pub delay_ns: u64,
+    /// Uniform extra delay in 0..=jitter; order is kept.
+    pub jitter_ns: u64,
+    /// Fraction of packets lost.
+    pub loss: f64,
+    /// Mean length of a loss burst in packets (1 is independent loss).
+    pub burst: f64,
+    /// Queue limit in bytes, with the packet in transmission.
+    pub queue: u64,
+    /// Fraction of packets held back by `reorder_ns`, so that later ones overtake them.
+    pub reorder: f64,
+    pub reorder_ns: u64,
+    /// Fraction of packets delivered twice.
+    pub duplicate: f64,
+    /// Fraction of packets with two 16-bit words of payload exchanged: wrong data, right Internet checksum.
+    pub corrupt: f64,
+    /// (start, end) since the link's start: everything that enters is dropped.
+    pub blackouts: Vec<(u64, u64)>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Config {
+            rate: 0,
+            delay_ns: 0,
+            jitter_ns: 0,
+            loss: 0.0,
+            burst: 1.0,
+            queue: u64::MAX,
+            reorder: 0.0,
+            reorder_ns: 5_000_000,
+            duplicate: 0.0,
+            corrupt: 0.0,
+            blackouts: vec![],
+        }
+    }
+}
+
+/// xorshift64*: small, seeded, the same on every machine.
+pub struct Rng(u64);
+impl Rng {
+    pub fn new(seed: u64) -> Rng {
+        // splitmix64 of the seed, so that near seeds give unlike streams; never zero.
+        let mut z = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+        Rng((z ^ (z >> 31)) | 1)
+    }
+    pub fn next(&mut self) -> u64 {
+        self.0 ^= self.0 >> 12;
+        self.0 ^= self.0 << 25;
+        self.0 ^= self.0 >> 27;
+        self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
+    }
+    /// 0.0 <= x < 1.0
+    pub fn unit(&mut self) -> f64 {
+        (self.next() >> 11) as f64 / (1u64 << 53) as f64
+    }
+}
+
+/// Log-spaced histogram: 16 steps per doubling, about 4 % wide. No growth with time.
+pub struct Hist {
+    n: Vec<u64>,
+    pub count: u64,
+    pub max: u64,
+}
+impl Default for Hist {
+    fn default() -> Self {
+        Hist {
+            n: vec![0; 64 * 16],
+            count: 0,
+            max: 0,
+        }
+    }
+}
+impl Hist {
+    fn slot(v: u64) -> usize {
+        if v < 16 {
+            return v as usize;
+        }
+        let e = 63 - v.leading_zeros() as usize;
+        (e - 3) * 16 + ((v >> (e - 4)) & 15) as usize
+    }
+    fn low(i: usize) -> u64 {
+        if i < 16 {
+            return i as u64;
+        }
+        let e = i / 16 + 3;
+        (1u64 << e) + ((i as u64 & 15) << (e - 4))
+    }
+    pub fn add(&mut self, v: u64) {
+        self.n[Self::slot(v)] += 1;
+        self.count += 1;
+        self.max = self.max.max(v);
+    }
+    pub fn pct(&self, p: f64) -> u64 {
+        let want = ((self.count as f64 * p).ceil() as u64).max(1);
+        let mut s = 0;
+        for (i, c) in self.n.iter().enumerate() {
+            s += c;
+            if s >= want && self.count > 0 {
+                return Self::low(i);
+            }
+        }
+        0
+    }
+}
+
+#[derive(Default)]
+pub struct Stats {
+    pub in_pkts: u64,
+    pub in_bytes: u64,
+    pub out_pkts: u64,
+    pub out_bytes: u64,
+    pub drop_queue: u64,
+    pub drop_loss: u64,
+    pub drop_blackout: u64,
+    pub reordered: u64,
+    pub duplicated: u64,
+    pub corrupted: u64,
+    /// Waiting time in the bottleneck queue, ns.
+    pub queue_delay: Hist,
+    /// How much later than planned a packet was handed over, ns.
+    pub late: Hist,
+}
+
+struct Held {
+    at: u64,
+    seq: u64,
+    data: Vec<u8>,
+}
+impl PartialEq for Held {
+    fn eq(&self, o: &Self) -> bool {
+        self.cmp(o).is_eq()
+    }
+}
+impl Eq for Held {}
+impl PartialOrd for Held {
+    fn partial_cmp(&self, o: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(o))
+    }
+}
+impl Ord for Held {
+    // The heap gives the greatest first; we want the earliest.
+    fn cmp(&self, o: &Self) -> std::cmp::Ordering {
+        (o.at, o.seq).cmp(&(self.at, self.seq))
+    }
+}
+
+pub struct Link {
+    pub cfg: Config,
+    pub stats: Stats,
+    rng: Rng,
+    start: u64,
+    busy_until: u64,
+    last_at: u64,
+    seq: u64,
+    bad: bool,
+    held: BinaryHeap<Held>,
+    spare: Vec<Vec<u8>>,
+}
+
+impl Link {
+    pub fn new(cfg: Config, seed: u64, start: u64) -> Link {
+        Link {
+            cfg,
+            stats: Stats::default(),
+            rng: Rng::new(seed),
+            start,
+            busy_until: 0,
+            last_at: 0,
+            seq: 0,
+            bad: false,
+            held: BinaryHeap::new(),
+            spare: vec![],
+        }
+    }
+
+    /// Bytes in the bottleneck (queue and packet in transmission) at `now`.
+    pub fn backlog(&self, now: u64) -> u64 {
+        if self.cfg.rate == 0 {
+            return 0;
+        }
+        (self.busy_until.saturating_sub(now) as u128 * self.cfg.rate as u128 / 8_000_000_000) as u64
+    }
+
+    /// Gilbert model: mean loss `loss`, mean burst `burst`. One random number for each packet in every case,
+    /// so that the fate of packet n depends on the seed and n only.
+    fn lost(&mut self) -> bool {
+        let x = self.rng.unit();
+        let (p, b) = (self.cfg.loss, self.cfg.burst);
+        if p <= 0.0 {
+            return false;
+        }
+        if b <= 1.0 || p >= 1.0 {
+            return x < p;
+        }
+        self.bad = if self.bad {
+            x >= 1.0 / b
+        } else {
+            x < p / (b * (1.0 - p))
+        };
+        self.bad
+    }
+
+    /// A packet enters at `now`.
+    pub fn enter(&mut self, now: u64, pkt: &[u8]) {
+        let len = pkt.len() as u64;
+        self.stats.in_pkts += 1;
+        self.stats.in_bytes += len;
+        // All random numbers are drawn first: what happens to packet n does not shift the stream for packet n+1.
+        // Only TCP and UDP take part: the kernel's own chatter (IPv6 neighbours, multicast) comes at its own times and
+        // must not shift the stream either.
+        let (mut lost, mut jit, mut ro, mut dup, mut cor, mut w) = (false, 0.0, 1.0, 1.0, 1.0, 0);
+        if matches!(transport(pkt), Some((_, 6 | 17))) {
+            lost = self.lost();
+            (jit, ro, dup, cor) = (
+                self.rng.unit(),
+                self.rng.unit(),
+                self.rng.unit(),
+                self.rng.unit(),
+            );
+            w = self.rng.next();
+        }
+
+        let t = now - self.start;
+        if self.cfg.blackouts.iter().any(|&(a, b)| t >= a && t < b) {
+            self.stats.drop_blackout += 1;
+            return;
+        }
+        let mut at = now;
+        if self.cfg.rate > 0 {
+            if self.backlog(now) + len > self.cfg.queue {
+                self.stats.drop_queue += 1;
+                return;
+            }
+            let begin = self.busy_until.max(now);
+            self.stats.queue_delay.add(begin - now);
+            self.busy_until = begin + (len as u128 * 8_000_000_000 / self.cfg.rate as u128) as u64;
+            at = self.busy_until;
+        }
+        if lost {
+            self.stats.drop_loss += 1;
+            return;
+        }
+        let mut data = self.spare.pop().unwrap_or_default();
+        data.clear();
+        data.extend_from_slice(pkt);
+        if cor < self.cfg.corrupt && swap_words(&mut data, w) {
+            self.stats.corrupted += 1;
+        }
+        at += self.cfg.delay_ns + (jit * self.cfg.jitter_ns as f64) as u64;
+        if ro < self.cfg.reorder {
+            at += self.cfg.reorder_ns;
+            self.stats.reordered += 1;
+        } else {
+            at = at.max(self.last_at);
+            self.last_at = at;
+        }
+        if dup < self.cfg.duplicate {
+            self.stats.duplicated += 1;
+            let mut d = self.spare.pop().unwrap_or_default();
+            d.clear();
+            d.extend_from_slice(&data);
+            self.push(at, data);
+            self.push(at, d);
+        } else {
+            self.push(at, data);
+        }
+    }
+
+    fn push(&mut self, at: u64, data: Vec<u8>) {
+        self.seq += 1;
+        self.held.push(Held {
+            at,
+            seq: self.seq,
+            data,
+        });
+    }
+
+    /// When the next packet is due.
+    pub fn next_due(&self) -> Option<u64> {
+        self.held.peek().map(|h| h.at)
+    }
+
+    /// Hands over every packet that is due at `now`.
+    pub fn deliver(&mut self, now: u64, mut out: impl FnMut(&[u8])) {
+        while let Some(h) = self.held.peek() {
+            if h.at > now {
+                break;
+            }
+            let h = self.held.pop().unwrap();
+            self.stats.late.add(now - h.at);
+            self.stats.out_pkts += 1;
+            self.stats.out_bytes += h.data.len() as u64;
+            out(&h.data);
+            if self.spare.len() < 4096 {
+                self.spare.push(h.data);
+            }
+        }
+    }
+
+    pub fn in_flight(&self) -> usize {
+        self.held.len()
+    }
+}
+
+/// Where the transport header begins, and the protocol number. IPv6 extension headers are not looked into.
+fn transport(p: &[u8]) -> Option<(usize, u8)> {
+    match p.first()? >> 4 {
+        4 if p.len() >= 20 => Some(((p[0] & 15) as usize * 4, p[9])),
+        6 if p.len() >= 40 => Some((40, p[6])),
+        _ => None,
+    }
+}
+
+/// Exchanges two unlike 16-bit words of a UDP or TCP payload: the Internet checksum stays right.
+fn swap_words(p: &mut [u8], w: u64) -> bool {
+    let Some((ip, proto)) = transport(p) else {
+        return false;
+    };
+    let at = match proto {
+        17 => ip + 8,
+        6 if p.len() > ip + 12 => ip + (p[ip + 12] >> 4) as usize * 4,
+        _ => return false,
+    };
+    let words = p.len().saturating_sub(at) / 2;
+    if words < 2 {
+        return false;
+    }
+    let a = w as usize % words;
+    // The first word, from a random place on, that differs from word a.
+    for k in 0..words {
+        let b = ((w >> 32) as usize + k) % words;
+        let (i, j) = (at + 2 * a, at + 2 * b);
+        if p[i..i + 2] != p[j..j + 2] {
+            p.swap(i, j);
+            p.swap(i + 1, j + 1);
+            return true;
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    const MS: u64 = 1_000_000;
+
+    fn udp(n: usize) -> Vec<u8> {
+        let mut v: Vec<u8> = (0..n).map(|i| (i * 7) as u8).collect();
+        v[0] = 0x45;
+        v[9] = 17;
+        v
+    }
+
+    fn run(cfg: Config, seed: u64, pkts: usize, gap: u64) -> (Link, Vec<(u64, u32)>) {
+        let mut l = Link::new(cfg, seed, 0);
+        let mut out = vec![];
+        for i in 0..pkts {
+            let mut p = udp(1500);
+            p[28..32].copy_from_slice(&(i as u32).to_le_bytes());
+            l.enter(i as u64 * gap, &p);
+        }
+        while let Some(t) = l.next_due() {
+            l.deliver(t, |p| {
+                out.push((t, u32::from_le_bytes(p[28..32].try_into().unwrap())))
+            });
+        }
+        (l, out)
+    }
+
+    #[test]
+    fn serialises_at_the_rate_and_adds_the_delay() {
+        // 1500 bytes at 12 Mbit/s take 1 ms.
+        let (_, out) = run(
+            Config {
+                rate: 12_000_000,
+                delay_ns: 20 * MS,
+                ..Default::default()
+            },
+            1,
+            10,
+            0,
+        );
+        let want: Vec<u64> = (1..=10).map(|i| i * MS + 20 * MS).collect();
+        assert_eq!(out.iter().map(|x| x.0).collect::<Vec<_>>(), want);
+    }
+
+    #[test]
+    fn drop_tail_at_the_byte_limit() {
+        let (l, out) = run(
+            Config {
+                rate: 12_000_000,
+                queue: 15_000,
+                ..Default::default()
+            },
+            1,
+            30,
+            0,
+        );
+        assert_eq!((out.len(), l.stats.drop_queue), (10, 20));
+        assert_eq!(out.last().unwrap().1, 9);
+    }
+
+    #[test]
+    fn no_rate_means_no_queue() {
+        let (l, out) = run(
+            Config {
+                delay_ns: MS,
+                queue: 1,
+                ..Default::default()
+            },
+            1,
+            30,
+            0,
+        );
+        assert_eq!((out.len(), l.stats.drop_queue), (30, 0));
+        assert!(out.iter().all(|x| x.0 == MS));
+    }
+
+    #[test]
+    fn loss_is_near_its_mean_and_repeats_with_the_seed() {
+        for burst in [1.0, 4.0] {
+            let c = Config {
+                loss: 0.02,
+                burst,
+                ..Default::default()
+            };
+            let (l, a) = run(c.clone(), 7, 200_000, 1);
+            let p = l.stats.drop_loss as f64 / 200_000.0;
+            assert!((p - 0.02).abs() < 0.003, "{burst}: {p}");
+            assert_eq!(a, run(c.clone(), 7, 200_000, 1).1);
+            assert_ne!(a, run(c, 8, 200_000, 1).1);
+        }
+    }
+
+    #[test]
+    fn bursts_have_their_mean_length() {
+        let (_, out) = run(
+            Config {
+                loss: 0.02,
+                burst: 4.0,
+                ..Default::default()
+            },
+            3,
+            400_000,
+            1,
+        );
+        let gaps: Vec<u32> = out
+            .windows(2)
+            .map(|w| w[1].1 - w[0].1 - 1)
+            .filter(|g| *g > 0)
+            .collect();
+        let mean = gaps.iter().sum::<u32>() as f64 / gaps.len() as f64;
+        assert!((mean - 4.0).abs() < 0.3, "{mean}");
+    }
+
+    #[test]
+    fn jitter_keeps_order_and_stays_in_its_bounds() {
+        let (_, out) = run(
+            Config {
+                delay_ns: 10 * MS,
+                jitter_ns: 5 * MS,
+                ..Default::default()
+            },
+            1,
+            1000,
+            MS / 10,
+        );
+        assert!(out.windows(2).all(|w| w[0].1 < w[1].1));
+        assert!(out.iter().all(|(t, i)| {
+            let d = t - *i as u64 * MS / 10;
+            (10 * MS..=15 * MS).contains(&d)
+        }));
+    }
+
+    #[test]
+    fn reorder_and_duplicate() {
+        let c = Config {
+            delay_ns: MS,
+            reorder: 0.1,
+            reorder_ns: MS,
+            duplicate: 0.1,
+            ..Default::default()
+        };
+        let (l, out) = run(c, 1, 10_000, MS / 10);
+        assert!(out.windows(2).any(|w| w[0].1 > w[1].1));
+        assert!((l.stats.reordered as f64 - 1000.0).abs() < 150.0);
+        assert!((l.stats.duplicated as f64 - 1000.0).abs() < 150.0);
+        assert_eq!(out.len() as u64, 10_000 + l.stats.duplicated);
+    }
+
+    #[test]
+    fn corruption_keeps_the_internet_checksum() {
+        let sum = |p: &[u8]| {
+            let mut s: u64 = p
+                .chunks(2)
+                .map(|c| u16::from_be_bytes([c[0], c[1]]) as u64)
+                .sum();
+            while s > 0xffff {
+                s = (s & 0xffff) + (s >> 16);
+            }
+            s
+        };
+        let a = udp(200);
+        let mut r = Rng::new(1);
+        for _ in 0..1000 {
+            let mut b = a.clone();
+            assert!(swap_words(&mut b, r.next()));
+            assert_ne!(a, b);
+            assert_eq!(a[..28], b[..28]);
+            assert_eq!(sum(&a), sum(&b));
+        }
+        assert!(!swap_words(&mut udp(30), 1));
+    }
+
+    #[test]
+    fn blackout_drops_all() {
+        let (l, out) = run(
+            Config {
+                blackouts: vec![(10 * MS, 20 * MS)],
+                ..Default::default()
+            },
+            1,
+            30,
+            MS,
+        );
+        assert_eq!((l.stats.drop_blackout, out.len()), (10, 20));
+    }
+
+    #[test]
+    fn histogram_percentiles() {
+        let mut h = Hist::default();
+        for i in 1..=1000 {
+            h.add(i * 1000);
+        }
+        assert!((h.pct(0.5) as f64 / 500_000.0 - 1.0).abs() < 0.07);
+        assert!((h.pct(0.99) as f64 / 990_000.0 - 1.0).abs() < 0.07);
+        assert_eq!(h.max, 1_000_000);
+    }
+}

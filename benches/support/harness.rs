@@ -1,0 +1,107 @@
+//! The command line and servers of the `throughput` and `rtt` benchmarks.
+//!
+//! By default they run criterion groups. The comparison flags select a second mode, which
+//! interleaves rounds of all transports so that a noisy machine affects each equally.
+
+use std::error::Error;
+use std::process::ExitCode;
+use std::{env, io};
+
+use clap::error::ErrorKind;
+use clap::{Args, Parser};
+
+use crate::carrier::Carrier;
+use crate::peer::Peer;
+use crate::placement::Placement;
+use crate::transport::{Aqueduct, Kernel};
+
+/// A transport and its running server.
+pub type Server = (Box<dyn Carrier>, Peer);
+
+/// A benchmark over real sockets. The fields of the implementing type are its own flags.
+pub trait Benchmark: Args {
+    /// The values of the flags under `--quick`.
+    const QUICK: Self;
+
+    /// Returns the transport without reliability that the comparison includes, if any.
+    fn baseline() -> Option<Box<dyn Carrier>> {
+        None
+    }
+
+    /// Runs the criterion groups.
+    fn criterion(servers: &[Server]);
+
+    /// Runs interleaved rounds and prints tables of ratios to the first transport.
+    fn compare(&self, servers: &[Server]) -> io::Result<()>;
+}
+
+#[derive(Parser)]
+#[command(
+    after_help = "These flags print a comparison table. Without them, or with a filter or a \
+    flag of criterion's\nsuch as --save-baseline NAME, the benchmark runs under criterion."
+)]
+struct Arguments<B: Args> {
+    /// Compare with kernel TCP and bare UDP in interleaved rounds
+    #[arg(long)]
+    compare: bool,
+    #[command(flatten)]
+    benchmark: B,
+    /// Run one short round
+    #[arg(long)]
+    quick: bool,
+    /// Same as --quick, for `cargo test --benches`
+    #[arg(long)]
+    test: bool,
+    /// Which CPUs the two processes run on
+    #[arg(long, value_enum, default_value_t)]
+    placement: Placement,
+    /// Passed by `cargo bench`
+    #[arg(long, hide = true)]
+    bench: bool,
+    /// Run as the server of this transport
+    #[arg(long, hide = true)]
+    peer: Option<String>,
+}
+
+/// Runs a benchmark in the mode that the command line selects.
+pub fn main<B: Benchmark>() -> ExitCode {
+    if let Err(error) = run::<B>() {
+        eprintln!("error: {error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+fn run<B: Benchmark>() -> Result<(), Box<dyn Error>> {
+    let mut carriers: Vec<Box<dyn Carrier>> = vec![Box::new(Kernel), Box::new(Aqueduct)];
+    let arguments = match Arguments::<B>::try_parse() {
+        Ok(arguments) if env::args_os().skip(1).ne(["--bench"]) => arguments,
+        Err(error) if error.kind() != ErrorKind::UnknownArgument => error.exit(),
+        _ => {
+            B::criterion(&start(carriers, Placement::Free)?);
+            return Ok(());
+        }
+    };
+    carriers.extend(B::baseline());
+    if let Some(name) = arguments.peer {
+        let carrier = carriers.iter().find(|carrier| carrier.name() == name);
+        return Ok(carrier
+            .ok_or(format!("no transport is named {name:?}"))?
+            .serve()?);
+    }
+    let is_quick = arguments.quick || arguments.test || !arguments.bench;
+    let benchmark = if is_quick {
+        B::QUICK
+    } else {
+        arguments.benchmark
+    };
+    Ok(benchmark.compare(&start(carriers, arguments.placement)?)?)
+}
+
+fn start(carriers: Vec<Box<dyn Carrier>>, placement: Placement) -> io::Result<Vec<Server>> {
+    placement.enter()?;
+    let start = |carrier: Box<dyn Carrier>| {
+        Peer::start(placement, carrier.name()).map(|peer| (carrier, peer))
+    };
+    carriers.into_iter().map(start).collect()
+}
