@@ -148,3 +148,7 @@ pub use aqueduct_sim as sim;
 #[cfg(all(doctest, feature = "runtime"))]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+#[cfg(all(doctest, feature = "sim", feature = "tokio"))]
+#[doc = include_str!("../docs/GUIDE.md")]
+struct Guide;

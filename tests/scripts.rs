@@ -66,11 +66,11 @@ fn names_of_tests_are_told_from_names_of_none() {
     assert!(!is_test("masks::every_mask") && !is_test("nowhere::at_all") && !is_test("masks"));
 }
 
-/// Both pages name only tests that exist.
+/// The index names only tests that exist.
 #[test]
 fn every_test_that_is_named_exists() {
     let mut named = 0;
-    for page in ["README.md", "OPEN.md"] {
+let page = "README.md";
         let text = std::fs::read_to_string(folder().join(page)).expect("a page");
         let rows = text.lines().filter(|line| line.starts_with("| "));
         let quoted = rows.flat_map(|row| row.split('`').skip(1).step_by(2));
@@ -78,7 +78,6 @@ fn every_test_that_is_named_exists() {
             assert!(is_test(name), "{page}: {name} does not exist");
             named += 1;
         }
-    }
     assert!(named > 40, "only {named} names were found");
 }
 

@@ -1,7 +1,7 @@
 //! Messages and calls over a stream: requests and answers with deadlines, cancelling, streaming, and errors that say whether a call
 //! may have been executed.
 //!
-//! The machine is [`Session`], without I/O, one for each stream; docs/LAYERS.md has the frames. [`RpcClient`] and
+//! The machine is [`Session`], without I/O, one for each stream; docs/RPC.md has the frames. [`RpcClient`] and
 //! [`RpcServer`] drive it with threads, [`Pool`] holds several connections, so that what is urgent does not wait behind what is long.
 //!
 //! | question | answer |

@@ -1,4 +1,4 @@
-//! Calls over real sockets and threads (docs/LAYERS.md).
+//! Calls over real sockets and threads (docs/RPC.md).
 
 mod bench;
 

@@ -1,4 +1,4 @@
-//! Calls over simulated networks (docs/LAYERS.md): what is urgent does not wait behind what is long, and who gives up is heard.
+//! Calls over simulated networks (docs/RPC.md): what is urgent does not wait behind what is long, and who gives up is heard.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

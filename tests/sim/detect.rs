@@ -1,4 +1,4 @@
-//! Failure detection over simulated networks (docs/LAYERS.md): heartbeats as datagrams, each host watching the other.
+//! Failure detection over simulated networks (docs/RPC.md): heartbeats as datagrams, each host watching the other.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-/// Bytes of one body that may be under way or unread, unless its reader asks for more; docs/LAYERS.md.
+/// Bytes of one body that may be under way or unread, unless its reader asks for more; docs/RPC.md.
 pub const BODY_WINDOW: u64 = 1 << 20;
 /// The same of all bodies of one direction of a connection.
 pub const CONNECTION_WINDOW: u64 = 8 << 20;

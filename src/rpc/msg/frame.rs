@@ -1,4 +1,4 @@
-//! Frames: what stands on the stream (docs/LAYERS.md, "Frames"). Bytes to [`Frame`] and back; every bound is checked before
+//! Frames: what stands on the stream (docs/RPC.md, "Frames"). Bytes to [`Frame`] and back; every bound is checked before
 //! memory is taken.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

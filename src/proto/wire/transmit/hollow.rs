@@ -5,7 +5,7 @@
 //!   send buffer            | piece        | piece         |
 //! ```
 //! Only a datagram that is a batch by itself is left hollow, as on loopback. For many small ones the kernel's walk over two
-//! slices each costs what the copy does (docs/PERFORMANCE.md).
+//! slices each costs what the copy does (docs/BENCHMARKS.md).
 
 use std::ops::Range;
 

@@ -10,7 +10,7 @@ fn whole(bytes: &[u8]) -> Result<Option<Frame>, FrameError> {
     parser.next()
 }
 
-/// The layout of docs/LAYERS.md, byte by byte.
+/// The layout of docs/RPC.md, byte by byte.
 #[test]
 fn golden_bytes() {
     let mut frame = Frame::new(Kind::Request, 0x0102_0304_0506_0708).with_payload("body".into());

@@ -1,4 +1,4 @@
-//! What a peer that means harm can take: memory, turns, the clock. Each bound of docs/LAYERS.md that the peer pushes against.
+//! What a peer that means harm can take: memory, turns, the clock. Each bound of docs/RPC.md that the peer pushes against.
 
 use std::sync::Arc;
 
