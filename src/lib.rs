@@ -1,5 +1,101 @@
 //! A reliable byte stream over UDP, usable in place of `TcpStream`.
 //!
+//! Handshake, retransmission, flow control and congestion control run in your process. The API
+//! follows `std::net`, so porting a program changes one import at each end:
+//!
+//! ```
+//! use aqueduct::{Listener as TcpListener, Stream as TcpStream};
+//! use std::io::{Read, Write};
+//!
+//! # fn main() -> std::io::Result<()> {
+//! let listener = TcpListener::bind("127.0.0.1:0")?;
+//! let mut stream = TcpStream::connect(listener.local_addr()?)?;
+//! let (mut peer, _) = listener.accept()?;
+//!
+//! stream.write_all(b"over the valley")?;
+//! stream.shutdown(std::net::Shutdown::Write)?;
+//!
+//! let mut arrived = String::new();
+//! peer.read_to_string(&mut arrived)?;
+//! assert_eq!(arrived, "over the valley");
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Beyond `std`, [`Stream::info`] returns statistics, and [`Stream::wait_delivered`] and
+//! [`Stream::close`] confirm delivery:
+//!
+//! ```
+//! use aqueduct::{Delivered, Listener, Stream};
+//! use std::io::{Read, Write};
+//! use std::time::Duration;
+//!
+//! # fn main() -> std::io::Result<()> {
+//! # let listener = Listener::bind("127.0.0.1:0")?;
+//! let mut stream = Stream::connect(listener.local_addr()?)?;
+//! # let (mut peer, _) = listener.accept()?;
+//! stream.write_all(b"important")?;
+//! # let mut buf = [0; 9];
+//! # peer.read_exact(&mut buf)?;
+//! stream.wait_delivered(Delivered::Read, Duration::from_secs(5))?;
+//! assert_eq!(stream.info().bytes_acked, 9);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! An [`Endpoint`] carries many incoming and outgoing connections on one UDP socket:
+//!
+//! ```
+//! use aqueduct::Endpoint;
+//!
+//! # fn main() -> std::io::Result<()> {
+//! let here = Endpoint::bind("127.0.0.1:0")?;
+//! let there = Endpoint::bind("127.0.0.1:0")?;
+//! let listener = there.listen()?;
+//! let streams = (0..3)
+//!     .map(|_| here.connect(there.local_addr()?))
+//!     .collect::<Result<Vec<_>, _>>()?;
+//! for stream in &streams {
+//!     assert_eq!(stream.local_addr()?, here.local_addr()?);
+//!     listener.accept()?;
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Before you deploy
+//!
+//! * The stream is **not encrypted or authenticated**.
+//! * **Delivery stops when the process ends.** See [`drain`].
+//! * `docs/GUIDE.md` covers deployment, and `docs/SEMANTICS.md` lists the differences from TCP.
+//!
+//! # Application API
+//!
+//! Applications use the types at the crate root, [`config`], [`error`] and these features:
+//!
+//! | Feature | Adds |
+//! |---|---|
+//! | `runtime` (default) | [`Stream`], [`Listener`] and [`Endpoint`] |
+//! | `tokio` | `aqueduct::tokio`, which follows `tokio::net` |
+//! | `futures` | The `futures-io` traits for those streams |
+//! | `axum`, `hyper`, `tonic` | Adapters for these libraries, in `aqueduct::tokio` |
+//! | `mio` | `aqueduct::mio`, which follows `mio::net` (Linux) |
+//! | `sim` | `aqueduct::sim`, a deterministic network simulator |
+//! | `trace` | qlog traces, enabled by `Config::with_trace_dir` |
+//! | `rpc` | `aqueduct::{msg, detect, clock, discovery}`: RPC, failure detection, logical clocks |
+//! | `raft` | `aqueduct::raft`, a log store and network for openraft (Rust 1.90) |
+//! | `kv` | `aqueduct::kv`, a replicated key-value store (Rust 1.90) |
+//!
+//! # Protocol internals
+//!
+//! The sans-I/O core is public for custom drivers, controllers and fuzzers: [`connection`],
+//! [`endpoint`], [`wire`], [`stream`], [`recovery`], [`congestion`], [`range_set`], [`limits`] and
+//! [`time`]. Most applications do not need these modules.
+
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
+//! A reliable byte stream over UDP, usable in place of `TcpStream`.
+//!
 //! An aqueduct carries a steady stream over uneven ground; this one carries it over datagrams that are
 //! lost, doubled and reordered. What TCP does in the kernel is a library here: three-way handshake,
 //! sequence numbers and checksums, retransmission on timers, flow control, congestion control, TIME_WAIT,

@@ -12,7 +12,7 @@ face=${1:-aqueduct}
 work=target/tokio-suite
 crate=$work/$face
 
-# Files and tests that cannot apply, each with its reason; docs/SEMANTICS.md, "Tasks", names the difference.
+# Files and tests that cannot apply, each with its reason; docs/SEMANTICS.md, "Async", names the difference.
 left_out=(
     "tcp_socket.rs|TcpSocket sets options of a raw descriptor before it connects or listens"
 )

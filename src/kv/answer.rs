@@ -3,23 +3,23 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A value, and when it came to be. Revisions are indices of the log, and greater ones are later; commands
-/// about different keys may share one.
+/// A value with its revisions. A revision is a log index, which commands on different keys may
+/// share.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Versioned {
     /// The value.
     pub value: Bytes,
-    /// Since when there has been a record at the key without a break. Whoever holds a lock has this as fencing token.
+    /// The revision at which the key was last created. For a lock, this is the fencing token.
     pub create_rev: u64,
     /// When it was last written.
     pub mod_rev: u64,
-    /// The lease that it ends with.
+    /// The lease whose end deletes the record.
     pub lease: Option<u64>,
-    /// It was written once for ever.
+    /// The key is write-once and cannot be changed.
     pub is_final: bool,
 }
 
-/// What the state machine answers.
+/// The response to a command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Answer {
@@ -35,12 +35,12 @@ pub enum Answer {
         /// There was one before.
         existed: bool,
     },
-    /// What is there is not what was expected: nothing was done.
+    /// The condition did not hold, and nothing changed.
     NotExpected {
-        /// What is there.
+        /// The current record.
         current: Option<Versioned>,
     },
-    /// Somebody was earlier: nothing was done.
+    /// The key already exists and is unchanged.
     Already(Versioned),
     /// What a transaction did.
     Txn {
@@ -53,7 +53,7 @@ pub enum Answer {
     },
     /// The lease exists.
     Granted {
-        /// Its number.
+        /// The lease ID.
         id: u64,
     },
     /// The lease does not exist, or the revocation was void.
@@ -68,7 +68,7 @@ pub enum Answer {
         /// It was closed by this command.
         ended: bool,
     },
-    /// Nothing was done.
+    /// The command was rejected, and nothing changed.
     Refused(Refusal),
 }
 
@@ -104,7 +104,7 @@ pub enum OpAnswer {
         /// There was one before.
         existed: bool,
     },
-    /// What was there when its turn came.
+    /// The record as this operation saw it.
     Got(Option<Versioned>),
 }
 
@@ -117,26 +117,26 @@ impl OpAnswer {
     }
 }
 
-/// Why nothing was done.
+/// The reason why a command was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The session was never opened, or is gone. Whether the command was executed in it before cannot be told any more.
+    /// The session does not exist. An earlier copy of the command may have been applied.
     #[error("the session is not open, or not any more")]
     SessionExpired,
-    /// The client had said that it has the answer of this command.
+    /// This is a late duplicate: the client has already acknowledged the response.
     #[error("the answer of this command was acknowledged before")]
     Stale,
-    /// The session keeps as many answers as it may: the client acknowledges too little.
+    /// The session has too many unacknowledged responses.
     #[error("the session keeps too many answers that were not acknowledged")]
     SessionFull,
-    /// All sessions together keep as much as they may.
+    /// The cached responses of all sessions have reached their limit.
     #[error("all sessions together keep too many answers that were not acknowledged")]
     ResultsFull,
-    /// There are as many sessions as there may be.
+    /// The session limit is reached.
     #[error("too many sessions")]
     Sessions,
-    /// 0 is no number of a session.
+    /// The session ID is 0.
     #[error("a session cannot have the number 0")]
     SessionNumber,
     /// A key has at least one byte, and not more than [`key_bytes`](super::Limits::key_bytes).
@@ -148,22 +148,22 @@ pub enum Refusal {
     /// A transaction with too many comparisons or operations, or too many bytes.
     #[error("the transaction is too long")]
     TxnLength,
-    /// What a transaction reads is too much for an answer.
+    /// The transaction's response would be too large.
     #[error("the transaction reads too many bytes")]
     AnswerLength,
     /// The store is full.
     #[error("the store is full")]
     StoreFull,
-    /// The record was written once for ever.
+    /// The key is write-once and cannot be changed.
     #[error("the record was written once for ever")]
     Final,
     /// There is no such lease, or not any more.
     #[error("there is no such lease, or not any more")]
     NoLease,
-    /// There are as many leases as there may be.
+    /// The lease limit is reached.
     #[error("too many leases")]
     Leases,
-    /// The lease has as many records as it may have.
+    /// The lease has reached its key limit.
     #[error("the lease has too many records")]
     LeaseFull,
     /// The time is not between [`lease_ttl_min_ms`](super::Limits::lease_ttl_min_ms) and
@@ -172,38 +172,38 @@ pub enum Refusal {
     Ttl,
 }
 
-/// What a command changed, for whoever keeps a copy of the state (on disk) or tells others of it (watchers).
+/// A change to the state, for persistence and watches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Change {
-    /// A record is so now, or gone.
+    /// A key was written or deleted.
     Record {
-        /// Where.
+        /// The key.
         key: Bytes,
-        /// What is there.
+        /// The new record, or `None` after a deletion.
         record: Option<Versioned>,
     },
-    /// A lease lives so long without being renewed, or is gone.
+    /// A lease was granted or ended.
     Lease {
-        /// Which.
+        /// The lease ID.
         id: u64,
-        /// In milliseconds.
+        /// The TTL in milliseconds, or `None` if the lease ended.
         ttl_ms: Option<u64>,
     },
-    /// A session has acknowledged all answers below this (they are gone), or is gone with all that it kept.
+    /// A session was opened, acknowledged responses or ended.
     Session {
-        /// Which.
+        /// The session ID.
         client: u128,
-        /// In sequence numbers.
+        /// Responses below this sequence number are discarded. `None` if the session ended.
         ack_below: Option<u64>,
     },
     /// A session keeps an answer.
     Result {
-        /// Which session.
+        /// The session ID.
         client: u128,
-        /// To which command.
+        /// The command's sequence number.
         seq: u64,
-        /// The answer.
+        /// The response for the client.
         answer: Answer,
     },
 }

@@ -28,25 +28,24 @@ use places::Places;
 /// How often a session says that it is in use: it lives for [`SESSION_TTL`](super::SESSION_TTL).
 const SESSION_BEAT: Duration = Duration::from_secs(15);
 
-/// How a client asks.
+/// Settings for a [`KvClient`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ClientConfig {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: u128,
-    /// How long a call goes on trying before it is given up. 10 s.
+    /// The total timeout of a call, including retries. Default 10 s.
     pub timeout: Duration,
-    /// How long one node has for an answer. 1 s. Where any node can answer the first ones have less, down to a quarter; where only the
-    /// leader can, another one is asked as soon as there is another. A linearizable read at a follower takes up to three round
-    /// trips between the nodes: this should be four of them at least.
+    /// The timeout of one attempt. Default 1 s. Early attempts that any node can serve get as
+    /// little as a quarter. It should be at least four RTTs between nodes.
     pub attempt: Duration,
-    /// The address of the node that is asked first for reads and watches: one that is near, or has less to do. Without one it is the node that
-    /// led last. Linearizable reads are so at any node, which asks the leader how far it must have come.
+    /// The node to try first for reads and watches. The default is the last known leader. Every
+    /// node can serve linearizable reads.
     pub near: Option<String>,
 }
 
 impl ClientConfig {
-    /// For this cluster.
+    /// Returns the default settings for a cluster.
     pub fn new(cluster: u128) -> Self {
         ClientConfig {
             cluster,
@@ -57,57 +56,57 @@ impl ClientConfig {
     }
 }
 
-/// Why a call has no result.
+/// The reason why a call failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KvError {
-    /// No node could answer in time. Nothing was done.
+    /// No node could serve the call in time. It was not applied.
     #[error("no answer in {tried} tries: {why}")]
     Unavailable {
-        /// How many times somebody was asked.
+        /// The number of attempts.
         tried: u32,
-        /// What the last one said that answered, or why none did.
+        /// The last error.
         why: String,
     },
-    /// Nobody could say in time whether it was done: it was, or will be, or never.
+    /// The call timed out, and may have been or may still be applied.
     #[error("nobody answered in time: whether it was done is not known")]
     Unknown,
-    /// The session is gone. Whether a command that was repeated in it was done is not known; connect again.
+    /// The session has expired, and the outcome of a retried command is unknown. Connect again.
     #[error("the session has expired")]
     SessionExpired,
     /// The state machine refused it.
     #[error(transparent)]
     Refused(Refusal),
-    /// The node does not remember events so far back: read, and watch from there.
+    /// The node no longer has events that old. Read the current state and watch from its revision.
     #[error("the events that were asked for are forgotten")]
     Compacted,
     /// The lease is lost, and what was bound to it.
     #[error("the lease is lost")]
     NotHeld,
-    /// The cluster refuses it: why.
+    /// The cluster rejected the request for this reason.
     #[error("refused: {0}")]
     Invalid(String),
-    /// A node answered what it cannot.
+    /// A node sent an invalid response.
     #[error("an answer that makes no sense")]
     Nonsense,
 }
 
-/// What [`KvClient::write_once`] came to.
+/// The result of [`KvClient::write_once`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WriteOnce {
-    /// It is written, at this revision, for ever.
+    /// The key was created at this revision.
     Written(u64),
-    /// Somebody was earlier.
+    /// The key already exists and is unchanged.
     Already(Versioned),
 }
 
-/// A session with a cluster. A handle: clones share it; when the last one is dropped the session ends by itself, after a minute.
+/// A client session with a cluster. Each write is applied at most once, across retries and
+/// failovers.
 ///
-/// Each write is done once, however often nodes fail while it is asked for; whether it was done is said by its result alone.
+/// Clones share the session, which expires a minute after the last one is dropped.
 ///
 /// # Cancel safety
-///
-/// A write whose future is dropped may be done or not, once. Reads have no effect.
+/// A cancelled write is applied once or not at all.
 #[derive(Clone, Debug)]
 pub struct KvClient {
     shared: Arc<ClientShared>,
@@ -135,13 +134,13 @@ impl Drop for ClientShared {
 }
 
 impl KvClient {
-    /// Opens a session with a cluster of which these nodes are, by their addresses.
+    /// Opens a session, given the addresses of some nodes.
     ///
     /// # Errors
-    /// [`KvError::Unavailable`], [`KvError::Unknown`], [`KvError::Refused`].
+    /// [`KvError::Unavailable`], [`KvError::Unknown`] or [`KvError::Refused`].
     ///
     /// # Cancel safety
-    /// A session that was opened already runs out by itself.
+    /// A session that was already opened expires by itself.
     pub async fn connect(seeds: Vec<String>, config: ClientConfig) -> Result<Self, KvError> {
         let this = KvClient::without_session(seeds, config)?;
         let client = this.shared.client;
@@ -154,11 +153,11 @@ impl KvClient {
         Ok(this)
     }
 
-    /// A client that only reads and watches, also where there is no majority to open a session. What it writes is refused as
+    /// Creates a read-only client, which needs no majority. Writes fail with
     /// [`KvError::SessionExpired`].
     ///
     /// # Errors
-    /// [`KvError::Nonsense`] if the system gives no random number.
+    /// [`KvError::Nonsense`] if the system's random generator fails.
     pub fn without_session(seeds: Vec<String>, config: ClientConfig) -> Result<Self, KvError> {
         let client = random().ok_or(KvError::Nonsense)?;
         let attempt = config.attempt;
@@ -173,13 +172,13 @@ impl KvClient {
         Ok(KvClient { shared })
     }
 
-    /// Writes a value. Its revision.
+    /// Writes a value and returns its revision.
     ///
     /// # Errors
-    /// [`KvError`], as for all that follow.
+    /// See [`KvError`].
     ///
     /// # Cancel safety
-    /// It may be written or not, once.
+    /// A cancelled write is applied once or not at all.
     pub async fn put(
         &self,
         key: impl Into<Bytes>,
@@ -194,7 +193,7 @@ impl KvClient {
         .await
     }
 
-    /// Deletes a record. Whether there was one.
+    /// Deletes a key and returns whether it existed.
     ///
     /// # Cancel safety
     /// As [`KvClient::put`].
@@ -205,7 +204,8 @@ impl KvClient {
         }
     }
 
-    /// Writes (`Some`) or deletes (`None`) if what is there is as expected: its revision, or what is there instead.
+    /// Writes (`Some`) or deletes (`None`) a key if the condition holds. Returns the new revision,
+    /// or else the current record.
     ///
     /// # Cancel safety
     /// As [`KvClient::put`].
@@ -229,7 +229,7 @@ impl KvClient {
         }
     }
 
-    /// Writes where nothing is, for ever.
+    /// Creates a key that can never be changed or deleted.
     ///
     /// # Cancel safety
     /// As [`KvClient::put`].
@@ -246,10 +246,10 @@ impl KvClient {
         }
     }
 
-    /// Does one of two lists of operations: [`Answer::Txn`].
+    /// Applies a transaction atomically and returns [`Answer::Txn`].
     ///
     /// # Cancel safety
-    /// All of it may be done or nothing, once.
+    /// As [`KvClient::put`].
     pub async fn txn(&self, txn: Txn) -> Result<Answer, KvError> {
         match self.execute(Cmd::Txn(txn)).await? {
             answer @ Answer::Txn { .. } => Ok(answer),
@@ -257,10 +257,10 @@ impl KvClient {
         }
     }
 
-    /// Does any command of this session, once.
+    /// Executes any command in this session.
     ///
     /// # Cancel safety
-    /// It may be done or not, once.
+    /// As [`KvClient::put`].
     pub async fn execute(&self, cmd: Cmd) -> Result<Answer, KvError> {
         let place = self.shared.places.take().await;
         let request = Request {
@@ -278,10 +278,10 @@ impl KvClient {
         }
     }
 
-    /// The record at a key.
+    /// Reads a key.
     ///
     /// # Cancel safety
-    /// Nothing has changed.
+    /// This method is cancel safe.
     pub async fn get(
         &self,
         key: impl Into<Bytes>,
@@ -291,10 +291,10 @@ impl KvClient {
         Ok(found.records.into_iter().next().map(|(_, record)| record))
     }
 
-    /// The record at a key, and how old the answer may be.
+    /// Reads a key, along with the log index that the result reflects.
     ///
     /// # Cancel safety
-    /// Nothing has changed.
+    /// This method is cancel safe.
     pub async fn find(
         &self,
         key: impl Into<Bytes>,
@@ -304,10 +304,10 @@ impl KvClient {
         self.read(Read { consistency, query }).await
     }
 
-    /// Records whose keys begin with `prefix`, behind the key `after`: as many as one answer holds.
+    /// Reads one page of the keys that start with `prefix`, starting after `after`.
     ///
     /// # Cancel safety
-    /// Nothing has changed.
+    /// This method is cancel safe.
     pub async fn range(
         &self,
         prefix: impl Into<Bytes>,
@@ -321,19 +321,21 @@ impl KvClient {
         self.read(Read { consistency, query }).await
     }
 
-    /// The last entry of the log that this session knows of, by its answers, reads and watches: what [`Consistency::Sequential`] takes.
+    /// Returns the latest log index that this session has seen, for [`Consistency::Sequential`].
     pub fn token(&self) -> u64 {
         self.shared.seen.load(Ordering::Relaxed)
     }
 
-    /// What happened to keys with this prefix after a revision; waits up to some seconds if nothing has. Goes on at what it returns:
-    /// no event is lost, none comes twice.
+    /// Returns the changes under a prefix after a revision, waiting a few seconds if there are
+    /// none.
+    ///
+    /// Continue from the returned revision to see every event once.
     ///
     /// # Errors
-    /// [`KvError::Compacted`].
+    /// [`KvError::Compacted`] if the events are no longer available.
     ///
     /// # Cancel safety
-    /// No event is lost: whoever asks again from the same revision gets them.
+    /// Calling again with the same revision loses no events.
     pub async fn watch(
         &self,
         prefix: impl Into<Bytes>,

@@ -22,12 +22,12 @@ use super::answer::Change;
 use super::command::Cmd;
 use super::state::StateMachine;
 
-/// How long a session lives of which nothing is heard.
+/// The silence after which a session expires.
 pub const SESSION_TTL: Duration = Duration::from_secs(60);
 /// When to propose an end again that has not come about: far longer than a commit takes, far shorter than anyone would miss.
 const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 
-/// What runs out if nothing is heard of it.
+/// Something that expires unless it is renewed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Tenancy {
     /// The lease of this number.
@@ -36,14 +36,14 @@ pub enum Tenancy {
     Session(u128),
 }
 
-/// A renewal that is not yet one: somebody must still confirm that this node leads.
+/// A renewal that awaits confirmation of leadership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Renewal {
     tenancy: Tenancy,
     term: u64,
 }
 
-/// It cannot be renewed here: it is gone, or about to go, or this node does not lead (any more).
+/// The error of renewing something that has expired, or of renewing on a non-leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("not held, or not by this leader")]
 pub struct NotHeld;
@@ -91,8 +91,8 @@ impl LeaseClock {
         LeaseClock::default()
     }
 
-    /// This node leads since now, in this term: all that there is has its full time. What entries of the log still bring that are
-    /// not applied yet, [`on_change`](Self::on_change) tells.
+    /// Starts tracking as the leader of a term, and restarts every TTL. Report later entries with
+    /// [`on_change`](Self::on_change).
     pub fn lead(&mut self, now: Time, term: u64, state: &StateMachine) {
         self.follow();
         self.term = Some(term);
@@ -104,7 +104,7 @@ impl LeaseClock {
         }
     }
 
-    /// This node does not lead (any more): it knows no deadline.
+    /// Discards all deadlines on losing leadership.
     pub fn follow(&mut self) {
         *self = LeaseClock::default();
     }
@@ -136,12 +136,10 @@ impl LeaseClock {
         }
     }
 
-    /// Somebody wants to renew: to be confirmed by [`renew`](Self::renew), once a majority has said, *after this call*, that this
-    /// node leads.
+    /// Starts a renewal. Complete it with [`renew`](Self::renew) after confirming leadership.
     ///
     /// # Errors
-    ///
-    /// It cannot be renewed here.
+    /// If it has expired or this node is not the leader.
     pub fn begin_renewal(&self, tenancy: Tenancy) -> Result<Renewal, NotHeld> {
         let term = self.term.ok_or(NotHeld)?;
         let entry = self.entries.get(&tenancy).ok_or(NotHeld)?;
@@ -149,11 +147,10 @@ impl LeaseClock {
         (!entry.is_over).then_some(renewal).ok_or(NotHeld)
     }
 
-    /// A majority has confirmed that this node leads: the full time from now on, which is returned.
+    /// Completes a renewal and returns the TTL.
     ///
     /// # Errors
-    ///
-    /// It has run out meanwhile, or this node leads in another term.
+    /// If it has expired or the term has changed.
     pub fn renew(&mut self, now: Time, renewal: Renewal) -> Result<Duration, NotHeld> {
         if self.begin_renewal(renewal.tenancy)? != renewal {
             return Err(NotHeld);
@@ -164,8 +161,8 @@ impl LeaseClock {
         Ok(ttl)
     }
 
-    /// The end of something that has run out, to be proposed; `None` if there is nothing (more) at this time. What does not come
-    /// about is proposed again after a second.
+    /// Returns the next expiry command to propose. One that is not applied is returned again after
+    /// 1 s.
     pub fn poll_expired(&mut self, now: Time) -> Option<Cmd> {
         let term = self.term?;
         let (at, tenancy) = self.due.first().copied()?;

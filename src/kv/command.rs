@@ -7,19 +7,19 @@ use serde::{Deserialize, Serialize};
 
 use super::answer::Versioned;
 
-/// A command, and the place it has in its client's session.
+/// A command with its position in a client's session.
 ///
-/// A session makes repetitions harmless: whoever sends the same `(client, seq)` again gets the answer of the first time. Commands
-/// that are harmless by themselves (those of sessions, and revocations) need none, and have `client` 0.
+/// A retry with the same `(client, seq)` gets the original response. Idempotent commands need no
+/// session and use `client` 0.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Request {
     /// The session: a random number that its client opened, not 0. 0: none.
     pub client: u128,
     /// The number of the command in the session, ascending, from 1. Commands may arrive in any order.
     pub seq: u64,
-    /// The client has the answers of all commands below: they need not be kept.
+    /// The client has received all responses below this number, so the server can discard them.
     pub ack_below: u64,
-    /// What is to be done.
+    /// The command.
     pub cmd: Cmd,
 }
 
@@ -35,56 +35,55 @@ impl Request {
     }
 }
 
-/// What the log can ask of the state machine.
+/// A command of the state machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Cmd {
     /// Writes a value, whatever was there.
     Put {
-        /// Where.
+        /// The key.
         key: Bytes,
-        /// What.
+        /// The new value.
         value: Bytes,
-        /// The record ends with this lease.
+        /// The lease whose end deletes the record.
         lease: Option<u64>,
     },
     /// Deletes a record, if it is there.
     Delete {
-        /// Which.
+        /// The key.
         key: Bytes,
     },
-    /// Writes or deletes, if what is there is as expected.
+    /// Writes or deletes a key if a condition holds (compare-and-swap).
     Cas {
-        /// Where.
+        /// The key.
         key: Bytes,
-        /// What must be there.
+        /// The condition on the current record.
         expect: Expect,
         /// What to write; `None` deletes.
         value: Option<Bytes>,
-        /// The record ends with this lease.
+        /// The lease whose end deletes the record.
         lease: Option<u64>,
     },
-    /// Writes where nothing is, for ever: nobody changes or deletes it afterwards.
+    /// Creates a key that can never be changed or deleted.
     WriteOnce {
-        /// Where.
+        /// The key.
         key: Bytes,
-        /// What.
+        /// The new value.
         value: Bytes,
     },
-    /// Several comparisons, and one of two lists of operations: all of the list, or nothing.
+    /// A transaction, which evaluates comparisons and then applies one of two branches atomically.
     Txn(Txn),
-    /// A new lease. Its number is the revision of this command, so that no number is ever used again: a revocation that was meant
-    /// for one lease cannot end another.
+    /// Creates a lease. Its ID is this command's revision, so IDs are never reused.
     LeaseGrant {
         /// How long it lives without being renewed, in milliseconds.
         ttl_ms: u64,
     },
     /// Ends a lease and deletes its records.
     LeaseRevoke {
-        /// Which.
+        /// The lease ID.
         id: u64,
-        /// In the name of the leader of this term, whose clock says that the lease has run out. If the log has it in another
-        /// term, it is void: the deadline was another leader's. `None`: in the name of whoever holds the lease.
+        /// For an expiry, the term of the leader that observed it; the command has no effect in
+        /// another term. `None` for a revocation by the holder.
         term: Option<u64>,
     },
     /// Opens a session. One that is open stays as it is.
@@ -92,22 +91,22 @@ pub enum Cmd {
         /// A random number, never used before.
         client: u128,
     },
-    /// Its client has no use for it any more.
+    /// Closes a session.
     SessionClose {
-        /// Which.
+        /// The session ID.
         client: u128,
     },
-    /// The leader of this term has not heard of the session for too long. Void in another term.
+    /// Expires a silent session. It has no effect in another term.
     SessionExpire {
-        /// Which.
+        /// The session ID.
         client: u128,
-        /// The term of the leader that says so.
+        /// The term of the leader that observed the expiry.
         term: u64,
     },
 }
 
 impl Cmd {
-    /// Whether the command changes the same, done once or twice, and so goes without a session.
+    /// Returns whether the command is idempotent, and so needs no session.
     pub fn is_harmless_twice(&self) -> bool {
         matches!(
             self,
@@ -191,21 +190,21 @@ impl Cmd {
     }
 }
 
-/// What must be at a key for a command to do anything.
+/// A condition on a key's current record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Expect {
-    /// Nothing.
+    /// The key does not exist.
     Absent,
-    /// Something.
+    /// The key exists.
     Exists,
-    /// What was last written at this revision.
+    /// The key was last written at this revision.
     Rev(u64),
-    /// This value.
+    /// The key has this value.
     Value(Bytes),
 }
 
 impl Expect {
-    /// Whether this is what is there.
+    /// Returns whether the record satisfies the condition.
     pub fn holds(&self, current: Option<&Versioned>) -> bool {
         match self {
             Expect::Absent => current.is_none(),
@@ -223,23 +222,23 @@ impl Expect {
     }
 }
 
-/// Comparisons, and what is done if all of them hold, or else.
+/// A transaction, which evaluates comparisons and then applies one of two branches atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Txn {
-    /// All must hold.
+    /// The comparisons.
     pub cmp: Vec<Compare>,
-    /// Done in this order if they do.
+    /// The operations to apply if all comparisons hold.
     pub then: Vec<Op>,
-    /// Done in this order if one does not.
+    /// The operations to apply otherwise.
     pub els: Vec<Op>,
 }
 
 /// One comparison of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Compare {
-    /// Where.
+    /// The key.
     pub key: Bytes,
-    /// What must be there.
+    /// The condition on the current record.
     pub expect: Expect,
 }
 
@@ -249,21 +248,21 @@ pub struct Compare {
 pub enum Op {
     /// Writes a value.
     Put {
-        /// Where.
+        /// The key.
         key: Bytes,
-        /// What.
+        /// The new value.
         value: Bytes,
-        /// The record ends with this lease.
+        /// The lease whose end deletes the record.
         lease: Option<u64>,
     },
     /// Deletes a record, if it is there.
     Delete {
-        /// Which.
+        /// The key.
         key: Bytes,
     },
     /// Reads a record.
     Get {
-        /// Which.
+        /// The key.
         key: Bytes,
     },
 }

@@ -51,8 +51,7 @@ const CACHE_BYTES: usize = 16 << 20;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// What is in the file cannot be. The state is no more than what log and snapshot make of it: with the file deleted the node
-    /// starts from its snapshot, and applies its log again.
+    /// The state file is corrupt. Delete it, and the node rebuilds it from its snapshot and log.
     #[error(
         "the state is damaged ({what}): delete `state.redb` while the node is down, and it is made again of snapshot and log"
     )]
@@ -60,25 +59,25 @@ pub enum StoreError {
         /// What is wrong with it.
         what: String,
     },
-    /// Another process has the file open, or another node of this one.
+    /// The file is already open.
     #[error("the state is open already: does another node use this folder?")]
     InUse,
     /// The file is that of another node, or of another cluster.
     #[error("the state belongs to another node or another cluster")]
     Foreign,
-    /// The state was made with other bounds.
+    /// The state was created with different limits.
     #[error("the state was made with other limits: {found:?}")]
     Limits {
-        /// Those.
+        /// The stored limits.
         found: Box<Limits>,
     },
-    /// The disk, or the operating system.
+    /// An I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The database.
+    /// A database error.
     #[error("the database of the state")]
     Database(#[source] Box<redb::Error>),
-    /// The snapshot that is newer than the state.
+    /// A snapshot newer than the state could not be loaded.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
 }

@@ -17,28 +17,28 @@ const BYTES_MAX: usize = 16 << 20;
 /// Bytes of one answer; one event always, however long.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// A record was written, or is gone.
+/// A key was written or deleted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event {
     /// The revision of the command that did it.
     pub rev: u64,
-    /// Where.
+    /// The key.
     pub key: Bytes,
-    /// What is there now.
+    /// The new record, or `None` after a deletion.
     pub record: Option<Versioned>,
 }
 
-/// What a watcher gets.
+/// The response to a watch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Watched {
     /// All events after the revision that was asked for, up to and with this one; perhaps none.
     Events {
         /// In the order of their revisions.
         events: Vec<Event>,
-        /// Where to go on.
+        /// The revision to continue from.
         upto: u64,
     },
-    /// The node does not remember so far back: read, and go on from the revision that this was read at.
+    /// The node no longer has events that old. Read the current state and watch from its revision.
     Compacted,
 }
 

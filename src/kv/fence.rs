@@ -1,14 +1,14 @@
-//! Fencing: a resource that a lock protects knows by itself who comes too late.
+//! Fencing tokens, which protect a resource from stale lock holders.
 //!
-//! A holder that is paused does not notice that its lease has ended. No lease can help against that; the resource can: every holder
-//! has a *token*, later holders have greater ones, and the resource refuses tokens smaller than what it has seen.
+//! A paused holder does not notice that its lease has expired. Each holder therefore has an
+//! increasing token, and the resource rejects tokens below the highest that it has seen.
 //!
 //! ```text
 //!   A: token 33 ----- paused -------------------> write(33)  refused
 //!   B:                      token 34 -> write(34) taken
 //! ```
 
-/// The greatest token that a resource has seen. It belongs where the resource is, and lasts as long as the resource does.
+/// The highest token that a resource has seen. Store it with the resource, and as durably.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_kv as kv; }
@@ -24,13 +24,13 @@ pub struct Gate {
     highest: u64,
 }
 
-/// Somebody with a greater token was here: the lock is lost.
+/// The error for a stale token, whose lock has been lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("token {token} comes after token {highest}: the lock is lost")]
 pub struct Fenced {
-    /// What came.
+    /// The rejected token.
     pub token: u64,
-    /// The greatest that came before.
+    /// The highest token seen.
     pub highest: u64,
 }
 
@@ -40,11 +40,10 @@ impl Gate {
         Gate { highest }
     }
 
-    /// Lets a token through, and from then on no smaller one.
+    /// Accepts a token, and rejects lower ones from then on.
     ///
     /// # Errors
-    ///
-    /// A greater one was here.
+    /// If a higher token has been seen.
     pub fn check(&mut self, token: u64) -> Result<(), Fenced> {
         let highest = self.highest;
         if token < highest {
@@ -78,23 +77,22 @@ pub struct FencedStore<S> {
 }
 
 impl<S> FencedStore<S> {
-    /// A resource that nobody has touched yet.
+    /// Wraps a resource that has seen no token.
     pub fn new(store: S) -> Self {
         let gate = Gate::default();
         FencedStore { gate, store }
     }
 
-    /// The resource, for the holder of this token.
+    /// Grants access to the holder of `token`.
     ///
     /// # Errors
-    ///
-    /// Somebody with a greater one was here.
+    /// If a higher token has been seen.
     pub fn check(&mut self, token: u64) -> Result<&mut S, Fenced> {
         self.gate.check(token)?;
         Ok(&mut self.store)
     }
 
-    /// The resource, to look at.
+    /// Returns the resource for reading, without a token.
     pub fn inner(&self) -> &S {
         &self.store
     }

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-/// What a holder knows of its lease, by its own clock alone.
+/// A holder's conservative view of its lease.
 ///
-/// The leader counts from when it confirms a renewal, the holder from when it *sent* what was confirmed, and it counts only nine
-/// tenths: so it stops before the leader does, whatever the network did in between, as long as both clocks run at the same rate to
-/// 5 % each.
+/// It counts 90% of the TTL from when the request was *sent*, so it expires before the leader's
+/// deadline if each clock drifts by at most 5%.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
@@ -40,14 +39,14 @@ impl LeaseView {
         }
     }
 
-    /// A renewal that was sent at `sent_at` is confirmed. One that is heard of after the lease was to be taken for lost changes
-    /// nothing: whoever asked in between was told that it is lost.
+    /// Records a confirmed renewal that was sent at `sent_at`. It cannot revive a lease that has
+    /// expired locally.
     pub fn on_renewed(&mut self, now: Time, sent_at: Time) {
         self.is_over |= now >= self.lost_at();
         self.sent_at = self.sent_at.max(sent_at);
     }
 
-    /// Somebody who must know says that it is gone.
+    /// Records that the cluster reported the lease lost.
     pub fn on_lost(&mut self) {
         self.is_over = true;
     }
@@ -57,12 +56,12 @@ impl LeaseView {
         !self.is_over && now < self.lost_at()
     }
 
-    /// When it is to be taken for lost, unless it is renewed: nine tenths of its time after the last renewal was sent.
+    /// Returns when the lease expires locally unless it is renewed.
     pub fn lost_at(&self) -> Time {
         self.sent_at + self.ttl * 9 / 10
     }
 
-    /// When to send the next renewal: three tenths of its time after the last one that was answered was sent. Two may be lost.
+    /// Returns when to renew: 30% of the TTL after the last confirmed request was sent.
     pub fn renew_at(&self) -> Time {
         self.sent_at + self.ttl * 3 / 10
     }

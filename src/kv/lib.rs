@@ -1,4 +1,7 @@
-//! A replicated key-value store: every node executes the same log, and so has the same state.
+//! A replicated key-value store on Raft.
+//!
+//! Run a [`KvNode`] on each server and connect with a [`KvClient`]. `docs/KV.md` has a quick start
+//! and the guarantees.
 //!
 //! ```text
 //!   Request --> log --> StateMachine --> Applied { answer, changes }      the same on every node
@@ -6,15 +9,12 @@
 //!                            +--> snapshot <--> file
 //! ```
 //!
-//! [`StateMachine`] is a value without clock, chance or I/O: records with revisions, write-once registers, transactions, leases, and
-//! sessions in which each command is executed exactly once. `docs/KV.md` says what each command promises.
+//! [`StateMachine`] deterministically applies writes, transactions, leases and sessions.
+//! [`KvStore`] persists it for openraft, next to a [`RedbLog`](aqueduct_raft::RedbLog).
 //!
-//! What needs a clock stands beside it: [`LeaseClock`] is the leader's, [`LeaseView`] the holder's. [`Mutex`] makes locks and elections of the commands,
-//! [`fence`] protects what they protect from holders that come too late.
-//!
-//! [`KvStore`] keeps the state on disk, and is what openraft asks of a state machine; the log is a [`RedbLog`](aqueduct_raft::RedbLog).
-//!
-//! Invariant: what a command does follows from the state, the command, and its place in the log.
+//! Time stays outside the state machine: [`LeaseClock`] tracks deadlines on the leader, and
+//! [`LeaseView`] on the holder. [`Mutex`] builds locks and elections from commands, and [`fence`]
+//! rejects stale holders.
 
 #![expect(
     clippy::result_large_err,

@@ -10,9 +10,10 @@ use super::command::{Cmd, Op, Txn};
 /// What a record costs beside its key and value, in bytes: many empty records are not free either.
 pub(super) const RECORD_OVERHEAD: usize = 64;
 
-/// Bounds on what a client may send, and on what the store keeps. Part of the replicated state: with different bounds the same
-/// command would be taken here and refused there, so all nodes of a cluster have the same ones, and a snapshot of others is refused.
-/// Whatever they say, a request has 4 MiB at most.
+/// Limits on requests and stored data, with their defaults.
+///
+/// They affect which commands succeed, so all nodes must use the same ones. A request is never
+/// larger than 4 MiB.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_kv as kv; }
@@ -36,10 +37,10 @@ pub struct Limits {
     pub store_bytes: usize,
     /// Sessions. 4,096.
     pub sessions: usize,
-    /// Answers that a session keeps because its client has not acknowledged them. 256. Beyond it commands are refused; that is kept
-    /// too, and a session that has twice as many answers ends.
+    /// Unacknowledged responses per session. 256. Further commands are refused, and the session
+    /// ends at twice this number.
     pub session_results: usize,
-    /// Bytes of those; the answer that goes beyond is kept, the next command is refused. 1 MiB.
+    /// Bytes of unacknowledged responses per session, above which commands are refused. 1 MiB.
     pub session_bytes: usize,
     /// Bytes of the answers of all sessions, in the same way. 256 MiB.
     pub results_bytes: usize,
@@ -74,12 +75,11 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Whether a command is within those bounds that need no knowledge of the state. The state machine asks it too; a node that
-    /// asks before it proposes spares the log what would be refused.
+    /// Checks the limits that do not depend on the state, so that a node can reject a command
+    /// before proposing it.
     ///
     /// # Errors
-    ///
-    /// Which bound it exceeds.
+    /// The limit that was exceeded.
     pub fn check(&self, cmd: &Cmd) -> Result<(), Refusal> {
         match cmd {
             Cmd::Put { key, value, .. } | Cmd::WriteOnce { key, value } => {

@@ -36,7 +36,8 @@ const EXPIRED_MAX: usize = 512;
 const NO_DEADLINE: Duration = Duration::from_secs(60);
 
 openraft::declare_raft_types!(
-    /// The store as openraft knows it: an entry has some requests, and gives as many answers; a snapshot is a file.
+    /// The store's openraft type configuration. An entry is a batch of requests, and a snapshot is
+    /// a file.
     pub KvTypes:
         D = Vec<Request>,
         R = Vec<Answer>,
@@ -45,18 +46,10 @@ openraft::declare_raft_types!(
         SnapshotData = SnapshotFile
 );
 
-/// The state of a node: in memory, to be read; in a file of redb, to be there again after a start; in a snapshot, for others and for
-/// a log that has been purged.
+/// A node's state machine for openraft, held in memory and persisted with redb. Clones share it.
 ///
-/// A handle: clones are the same store. openraft applies the log to it; everybody else reads.
-///
-/// | after | the state is |
-/// |---|---|
-/// | a crash | as at the last snapshot or later; openraft applies the log again from there |
-/// | a crash while a snapshot is built, or received | as before it: a snapshot counts when it is on the disk whole |
-/// | a crash while one is installed | that of the snapshot |
-/// | a damaged snapshot came | as before; the sender is told, and builds another |
-/// | its own snapshot is damaged | as before; the next one that is wanted is built anew |
+/// After a crash, the state is that of the last complete snapshot or later, and openraft replays
+/// the log from there. A corrupt snapshot never changes the state; its owner builds a new one.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_raft as raft}; }
@@ -109,20 +102,20 @@ impl KvStore {
         &self.shared.limits
     }
 
-    /// Looks at the state as it is now. Nothing is applied meanwhile: be quick.
+    /// Runs a closure on the current state. It blocks the application of entries, so keep it brief.
     pub fn read<T>(&self, look: impl FnOnce(&StateMachine) -> T) -> T {
         look(&self.shared.current().state)
     }
 
-    /// The index of the last entry that is in the state: how old what is read here may be.
+    /// Returns the index of the last applied entry.
     pub fn applied_index(&self) -> u64 {
         *self.shared.applied.borrow()
     }
 
-    /// Waits until the state contains the entry of this index.
+    /// Waits until the entry at this index is applied.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn wait_applied(&self, index: u64) {
         let mut applied = self.shared.applied.subscribe();
         let done = applied.wait_for(|applied| *applied >= index).await;

@@ -39,26 +39,26 @@ const PROPOSAL_MAX: Duration = Duration::from_secs(1);
 /// Leases that run out within so long of each other end in one entry of the log: each may end late, and none early.
 const ENDS_TOGETHER: Duration = Duration::from_millis(50);
 
-/// How a node runs.
+/// Settings for a [`KvNode`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeConfig {
-    /// Its number: never that of another node of this cluster, before or later.
+    /// The node ID. It must never be reused within the cluster.
     pub id: u64,
-    /// The cluster's: chosen once, at random.
+    /// The cluster ID. Choose it once, at random.
     pub cluster: u128,
-    /// Where its log, its state and its snapshots are.
+    /// The data directory.
     pub folder: PathBuf,
-    /// Its times. [`RaftProfile::lan`] by default.
+    /// The timeouts. The default is [`RaftProfile::lan`].
     pub profile: RaftProfile,
-    /// The bounds of the store: the same on all nodes, for ever. Nodes with different ones do not talk.
+    /// The store's limits, which must be equal on all nodes and cannot change.
     pub limits: Limits,
     /// Entries after which a snapshot is built. 10,000.
     pub snapshot_after: u64,
 }
 
 impl NodeConfig {
-    /// The node of this number, of this cluster, with its data in this folder.
+    /// Returns the default settings for a cluster ID, node ID and data directory.
     pub fn new(cluster: u128, id: u64, folder: impl Into<PathBuf>) -> Self {
         NodeConfig {
             id,
@@ -71,7 +71,7 @@ impl NodeConfig {
     }
 }
 
-/// Why a node does not start, or does not do what it was asked.
+/// An error from starting or operating a node.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
@@ -92,10 +92,10 @@ pub enum NodeError {
         /// The last that the log does not have any more.
         purged: u64,
     },
-    /// Its number has no encoding.
+    /// The node's identity could not be encoded.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// The network or the disk.
+    /// An I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),
     /// Raft does not start, or has stopped.
@@ -132,24 +132,25 @@ pub struct KvNode {
 }
 
 impl KvNode {
-    /// Starts a node at this endpoint.
+    /// Starts a node on an endpoint.
     ///
     /// # Errors
-    /// [`NodeError`]; with one, nothing runs.
+    /// See [`NodeError`].
     ///
     /// # Cancel safety
-    /// Nothing runs; the next start takes up what is in the folder.
+    /// Cancelling leaves nothing running, and the directory can be used again.
     pub async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<Self, NodeError> {
         started(endpoint, config).await
     }
 
-    /// Makes these nodes a cluster: for one node, once. Where it was done before, nothing is.
+    /// Creates a cluster of these nodes. Call it on one node. It has no effect on an existing
+    /// cluster.
     ///
     /// # Errors
     /// [`NodeError::Raft`].
     ///
     /// # Cancel safety
-    /// It may be done or not; to do it again does no harm.
+    /// It is safe to call again.
     pub async fn initialize(&self, nodes: BTreeMap<u64, String>) -> Result<(), NodeError> {
         let nodes = nodes.into_iter();
         let nodes: BTreeMap<_, _> = nodes.map(|(id, addr)| (id, BasicNode { addr })).collect();
@@ -159,28 +160,28 @@ impl KvNode {
         }
     }
 
-    /// Its state, to be read without asking anybody.
+    /// Returns the local state, which may be stale.
     pub fn store(&self) -> &KvStore {
         &self.shared.store
     }
 
-    /// Its Raft.
+    /// Returns the openraft handle.
     pub fn raft(&self) -> &Raft<KvTypes> {
         &self.shared.raft
     }
 
-    /// What it says of itself.
+    /// Returns the node's status.
     pub fn status(&self) -> NodeStatus {
         self.shared.status()
     }
 
-    /// Ends it: what was acknowledged is on the disk.
+    /// Stops the node. Acknowledged writes are durable.
     ///
     /// # Errors
     /// [`NodeError::Raft`] if Raft had failed.
     ///
     /// # Cancel safety
-    /// The node ends as one that was dropped: without waiting for its Raft.
+    /// Cancelling drops the node without waiting for Raft.
     pub async fn shutdown(self) -> Result<(), NodeError> {
         let ended = self.shared.raft.shutdown().await;
         ended.map_err(raft)

@@ -57,15 +57,14 @@ pub(super) struct Written {
     pub(super) answer: Answer,
 }
 
-/// How fresh what is read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Consistency {
-    /// All that was written before the read began, by anybody. Any node answers, after a majority has confirmed the leader.
+    /// Sees every write that completed before the read began. Needs a majority.
     Linearizable,
-    /// All that this session has seen or done: the token is the last entry of the log that it knows of
-    /// ([`KvClient::token`](super::KvClient::token)). Any node answers as soon as it has applied that.
+    /// Sees at least the given log index, usually [`KvClient::token`](super::KvClient::token).
     Sequential(u64),
-    /// What the node that is asked has applied: at once, also where there is no majority.
+    /// Reads the contacted node's state, which may be stale. Needs no majority.
     Eventual,
 }
 
@@ -86,14 +85,14 @@ pub(super) enum Query {
     },
 }
 
-/// What was read, and how old it may be.
+/// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Found {
     /// The index of the last entry of the log that the node had applied.
     pub applied_index: u64,
     /// The records, in the order of their keys.
     pub records: Vec<(Bytes, Versioned)>,
-    /// There are more behind the last one.
+    /// Whether more records follow.
     pub has_more: bool,
 }
 
@@ -122,16 +121,16 @@ pub(super) enum Members {
     RemoveLearner { id: u64 },
 }
 
-/// What a node says of itself.
+/// A node's view of itself and the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// Its number.
+    /// The lease ID.
     pub id: u64,
     /// `Follower`, `Candidate`, `Leader`, `Learner` or `Shutdown`, in openraft's words.
     pub state: String,
     /// Its term.
     pub term: u64,
-    /// Who leads, as far as it knows.
+    /// The leader, if known.
     pub leader: Option<u64>,
     /// The last entry of its log.
     pub last_log_index: Option<u64>,
@@ -139,11 +138,11 @@ pub struct NodeStatus {
     pub applied_index: u64,
     /// The last entry of its snapshot.
     pub snapshot_index: Option<u64>,
-    /// Who votes.
+    /// The IDs of the voters.
     pub voters: Vec<u64>,
     /// Number and address of every node, learners too.
     pub nodes: Vec<(u64, String)>,
-    /// Whether it leads and reaches a majority, or does not lead. Not where its Raft has stopped.
+    /// False on a leader without a majority, and on a node whose Raft has stopped.
     pub has_quorum: bool,
     /// How many records there are.
     pub records: u64,

@@ -18,7 +18,7 @@ use super::command::{Cmd, Compare, Expect, Op, Txn};
 /// Digits of a lease's number at the end of a key.
 const LEASE_DIGITS: usize = 16;
 
-/// A lock by its name, and somebody who wants it.
+/// Builds the commands of one contender for a named lock.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_kv as kv; }
@@ -40,22 +40,22 @@ pub struct Mutex {
     lease: u64,
 }
 
-/// Whose turn it is.
+/// A contender's position in a lock's queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Turn {
-    /// One's own: it is held.
+    /// It holds the lock.
     Held {
-        /// For the [`Gate`](super::fence::Gate) of what it protects.
+        /// The fencing token, for a [`Gate`](super::fence::Gate).
         token: u64,
     },
-    /// Somebody else's: watch this key until its record is gone, then look again.
+    /// It must wait. Watch the key until it is deleted, then check again.
     Behind {
-        /// Of the one before.
+        /// The predecessor's key.
         key: Bytes,
-        /// What he calls himself.
+        /// The predecessor's name.
         owner: Bytes,
     },
-    /// Nobody's any more: the place has gone with the lease.
+    /// Its entry was deleted with its lease.
     Lost,
 }
 
@@ -81,17 +81,17 @@ impl Mutex {
         }
     }
 
-    /// What the keys of all those begin with who want it.
+    /// Returns the key prefix of all contenders.
     pub fn queue(&self) -> &Bytes {
         &self.queue
     }
 
-    /// Where the record of this one is.
+    /// Returns this contender's key.
     pub fn key(&self) -> &Bytes {
         &self.key
     }
 
-    /// To take a place in the queue. Done twice it is the same place.
+    /// Returns the idempotent command that joins the queue.
     pub fn acquire(&self) -> Cmd {
         Cmd::Cas {
             key: self.key.clone(),
@@ -101,7 +101,8 @@ impl Mutex {
         }
     }
 
-    /// The place that the answer to [`acquire`](Self::acquire) gives; `None` if it was refused.
+    /// Extracts the queue position from the response to [`acquire`](Self::acquire), unless it was
+    /// refused.
     pub fn place(&self, answer: &Answer) -> Option<u64> {
         match answer {
             Answer::Written { rev } => Some(*rev),
@@ -112,7 +113,8 @@ impl Mutex {
         }
     }
 
-    /// Whose turn it is, by the records of the whole queue as they were at the revision `place` or later.
+    /// Determines this contender's position from the whole queue, read at revision `place` or
+    /// later.
     pub fn turn(&self, place: u64, queue: &[(Bytes, Versioned)]) -> Turn {
         // A lock whose name begins with this one's has longer keys.
         let members = queue
@@ -133,7 +135,7 @@ impl Mutex {
         }
     }
 
-    /// To release what is held with this token. Does nothing if somebody else has it by now.
+    /// Returns the command that releases the lock if this token still holds it.
     pub fn release(&self, token: u64) -> Cmd {
         Cmd::Cas {
             key: self.key.clone(),
@@ -143,7 +145,7 @@ impl Mutex {
         }
     }
 
-    /// Holds as long as this token does, in the same store: a transaction with it is fenced without a gate.
+    /// Returns a comparison that holds while this token has the lock.
     pub fn proof(&self, token: u64) -> Compare {
         Compare {
             key: self.key.clone(),

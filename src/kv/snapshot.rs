@@ -39,29 +39,29 @@ pub(super) const CRC_BYTES: u64 = 4;
 /// What postcard adds to keys, values and numbers of an item, in bytes; generous.
 const ITEM_OVERHEAD: usize = 4 << 10;
 
-/// Why a snapshot was not taken. Nothing was changed.
+/// An error from reading a snapshot. The state is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// It could not be read.
+    /// An I/O error.
     #[error("the snapshot cannot be read")]
     Io(#[from] io::Error),
-    /// It ends before its end.
+    /// The snapshot is truncated.
     #[error("the snapshot ends after {at} bytes, in its midst")]
     Truncated {
-        /// Bytes that were there.
+        /// Its length in bytes.
         at: u64,
     },
-    /// It is something else.
+    /// The file is not a snapshot.
     #[error("this is no snapshot")]
     NotASnapshot,
     /// It was written by another version.
     #[error("the snapshot has version {found}, this program reads {VERSION}")]
     Version {
-        /// Which.
+        /// The file's format version.
         found: u16,
     },
-    /// It says what no state says.
+    /// The snapshot contains an invalid item.
     #[error("the snapshot is damaged at byte {at}: {what}")]
     Damaged {
         /// Where the item begins.
@@ -69,23 +69,23 @@ pub enum SnapshotError {
         /// What is wrong there.
         what: &'static str,
     },
-    /// Something in it was changed after it was written.
+    /// The checksum does not match.
     #[error("the snapshot is damaged: checksum {found:08x}, not {expected:08x}")]
     Checksum {
-        /// Of its content.
+        /// The computed checksum.
         found: u32,
-        /// What it says.
+        /// The stored checksum.
         expected: u32,
     },
     /// Its cluster has other bounds than this node.
     #[error("the snapshot is of a cluster with other limits: {found:?}")]
     Limits {
-        /// Those.
+        /// The stored limits.
         found: Box<Limits>,
     },
 }
 
-/// Writes a snapshot of a state, in many small pieces: a file wants a `BufWriter`. How many bytes it has.
+/// Writes a snapshot and returns its size. Wrap a file in a `BufWriter`.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_kv as kv; }
@@ -119,9 +119,10 @@ pub fn write_snapshot(state: &StateMachine, out: &mut impl Write) -> io::Result<
     writer.finish()
 }
 
-/// Writes a snapshot piece by piece: all leases, all records, all sessions each followed by its answers, each in ascending order.
+/// Writes a snapshot incrementally, for state that is not in a [`StateMachine`].
 ///
-/// For whoever has the state elsewhere than in a [`StateMachine`], on disk say.
+/// Write all leases, all records, and then each session followed by its responses, each in
+/// ascending order.
 #[derive(Debug)]
 pub struct SnapshotWriter<'w, W> {
     out: &'w mut W,
@@ -158,27 +159,27 @@ impl<'w, W: Write> SnapshotWriter<'w, W> {
         Ok(writer)
     }
 
-    /// A lease.
+    /// Writes a lease.
     pub fn lease(&mut self, id: u64, ttl_ms: u64) -> io::Result<()> {
         self.item(LEASE, &(id, ttl_ms))
     }
 
-    /// A record.
+    /// Writes a record.
     pub fn record(&mut self, key: &Bytes, record: &Versioned) -> io::Result<()> {
         self.item(RECORD, &(key, record))
     }
 
-    /// A session.
+    /// Writes a session.
     pub fn session(&mut self, client: u128, ack_below: u64) -> io::Result<()> {
         self.item(SESSION, &(client, ack_below))
     }
 
-    /// An answer that the last session keeps.
+    /// Writes a cached response of the last session.
     pub fn result(&mut self, seq: u64, answer: &Answer) -> io::Result<()> {
         self.item(RESULT, &(seq, answer))
     }
 
-    /// Ends the snapshot. How many bytes it has.
+    /// Completes the snapshot and returns its size in bytes.
     pub fn finish(mut self) -> io::Result<u64> {
         self.put(&[END])?;
         let items = self.items;
@@ -205,12 +206,10 @@ impl<'w, W: Write> SnapshotWriter<'w, W> {
     }
 }
 
-/// Reads a snapshot: the state as it was.
+/// Reads a snapshot. Invalid input causes neither a panic nor memory use beyond the limits.
 ///
 /// # Errors
-///
-/// Why it is none, or not a whole one, or one of a cluster with other bounds. Whatever the bytes are, this neither panics nor takes
-/// more memory than the bounds allow.
+/// If it is invalid or incomplete, or has different limits.
 pub fn read_snapshot(
     input: &mut impl Read,
     limits: &Limits,
@@ -236,11 +235,10 @@ pub fn read_snapshot(
     }
 }
 
-/// What stands first in a snapshot: how far in the log it is, and what the engine left. The rest is not looked at.
+/// Reads only a snapshot's log position and engine metadata.
 ///
 /// # Errors
-///
-/// As [`read_snapshot`], as far as that goes.
+/// As [`read_snapshot`].
 pub fn read_snapshot_head(
     input: &mut impl Read,
     limits: &Limits,

@@ -17,7 +17,7 @@ use super::session::{Seen, Sessions};
 pub(super) use store::Store;
 use store::Write;
 
-/// Where a command stands in the log.
+/// The position of a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Position {
     /// The index: the revision of the command.
@@ -26,12 +26,12 @@ pub struct Position {
     pub term: u64,
 }
 
-/// What came of a command.
+/// The result of applying a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Applied {
-    /// What its client is told.
+    /// The response for the client.
     pub answer: Answer,
-    /// What is different now. Empty if nothing is.
+    /// The changes to the state.
     pub changes: Vec<Change>,
 }
 
@@ -75,22 +75,20 @@ impl StateMachine {
         }
     }
 
-    /// Executes the only command of an entry. Entries of the log that carry none (a leader's first, a membership) are told to
-    /// [`skip`](Self::skip).
+    /// Applies an entry with one command. Use [`skip`](Self::skip) for entries with none.
     ///
     /// # Panics
-    ///
-    /// If the entry does not come after the last one: an engine that does this has lost its place.
+    /// If the entry does not follow the last one applied.
     pub fn apply(&mut self, at: Position, request: &Request) -> Applied {
         self.skip(at);
         self.execute_request(request)
     }
 
-    /// Executes the commands of an entry, one after the other. They have the revision in common, so whoever makes the entry must
-    /// not put together what a revision tells apart: two commands about the same key, or two that have to do with leases.
+    /// Applies the commands of one entry in order.
+    ///
+    /// They share a revision, so no two may touch the same key or both involve leases.
     ///
     /// # Panics
-    ///
     /// As [`apply`](Self::apply).
     pub fn apply_all(&mut self, at: Position, requests: &[Request]) -> Vec<Applied> {
         self.skip(at);
@@ -141,7 +139,7 @@ impl StateMachine {
         self.store.record(key)
     }
 
-    /// Records whose keys begin with `prefix`, in the order of their keys; behind the key `after`, if there is one.
+    /// Returns the records whose keys start with `prefix`, in key order, starting after `after`.
     pub fn range<'a>(
         &'a self,
         prefix: &'a [u8],
@@ -160,7 +158,7 @@ impl StateMachine {
         self.store.len()
     }
 
-    /// What they cost, in bytes, as [`Limits::store_bytes`] counts.
+    /// Returns the size of all records, as counted for [`Limits::store_bytes`].
     pub fn bytes(&self) -> usize {
         self.store.bytes()
     }
@@ -195,16 +193,15 @@ impl StateMachine {
         self.sessions.len()
     }
 
-    /// What [`set_engine`](Self::set_engine) left.
+    /// Returns the data stored by [`set_engine`](Self::set_engine).
     pub fn engine(&self) -> &Bytes {
         &self.engine
     }
 
-    /// Leaves something for the engine that drives the log, at most 1 MiB; snapshots carry it.
+    /// Stores opaque metadata of the consensus engine, which snapshots include.
     ///
     /// # Panics
-    ///
-    /// If it is longer: no snapshot with it could be read.
+    /// If it exceeds 1 MiB.
     pub fn set_engine(&mut self, engine: Bytes) {
         assert!(
             engine.len() <= ENGINE_BYTES_MAX,

@@ -11,7 +11,7 @@ use super::delivery::{Delivered, wait};
 use super::error::{StreamError, failed, of_blocked};
 use crate::runtime::{self, Blocked};
 
-/// A stream that was closed with everything delivered.
+/// The result of a successful [`Stream::close`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Closed {
@@ -21,14 +21,14 @@ pub struct Closed {
     pub read_by_peer: bool,
 }
 
-/// Why [`Stream::close`] cannot say that everything was delivered.
+/// The reason why [`Stream::close`] could not confirm delivery.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CloseError {
-    /// The time was over first. Delivery goes on in the background.
+    /// The timeout expired. Delivery continues in the background.
     #[error("peer {peer} has acknowledged {acked} of {written} bytes in time")]
     TimedOut {
-        /// The peer.
+        /// The peer's address.
         peer: SocketAddr,
         /// Bytes acknowledged.
         acked: u64,
@@ -38,9 +38,9 @@ pub enum CloseError {
     /// The connection failed; what was not acknowledged may be lost.
     #[error("peer {peer} {reason}")]
     Failed {
-        /// The peer.
+        /// The peer's address.
         peer: SocketAddr,
-        /// What happened.
+        /// The cause of the failure.
         reason: CloseReason,
     },
 }
@@ -56,13 +56,13 @@ impl From<CloseError> for io::Error {
 }
 
 impl Stream {
-    /// Waits until everything written so far is delivered, for at most `timeout`. The peer may hold the acknowledgement
-    /// of a short message back for its `max_ack_delay`, to send it with an answer.
+    /// Waits until all data written so far is delivered.
+    ///
+    /// The peer may delay the acknowledgement of a short message by its `max_ack_delay`.
     ///
     /// # Errors
-    /// `TimedOut` if it is not; the connection's own error, without taking it, if it failed first;
-    /// `NotConnected` if both sides have finished and the peer had not reported everything as read: it
-    /// has everything, but will report no more.
+    /// `TimedOut` after `timeout`, or the connection's error, which is not consumed. `NotConnected`
+    /// if the connection closed normally before the peer reported reading everything.
     pub fn wait_delivered(&self, what: Delivered, timeout: Duration) -> io::Result<()> {
         let conn = self.conn();
         match wait(conn, what, timeout) {
@@ -73,12 +73,10 @@ impl Stream {
         }
     }
 
-    /// Shuts the writing side down, waits for at most `timeout` until everything is acknowledged, and
-    /// lets the stream go.
+    /// Shuts down writing and waits up to `timeout` until all data is acknowledged.
     ///
     /// # Errors
-    /// See [`CloseError`]. Whatever it says, this handle is gone; after `TimedOut` the rest is delivered
-    /// in the background as if the stream had been dropped.
+    /// See [`CloseError`]. After a timeout, delivery continues in the background.
     pub fn close(self, timeout: Duration) -> Result<Closed, CloseError> {
         let conn = self.conn();
         conn.with(|state, _| state.connection().shutdown_write());

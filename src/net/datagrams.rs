@@ -9,12 +9,11 @@ use super::error::{StreamError, of_blocked};
 use crate::runtime::Side;
 
 impl Stream {
-    /// Sends a datagram beside the stream: it arrives once and whole, or not at all, and in no order with the stream or with
-    /// other datagrams.
+    /// Sends an unreliable datagram. It arrives whole or not at all, at most once, and in any
+    /// order.
     ///
-    /// It is subject to congestion control, but not to the peer's window, and nothing waits for it. It never blocks: where
-    /// datagrams come faster than the path takes them, the oldest that wait are dropped
-    /// ([`Info::datagrams_unsent`](aqueduct_proto::Info::datagrams_unsent)).
+    /// Congestion control applies, but flow control does not. This never blocks: a full queue drops
+    /// its oldest datagram ([`Info::datagrams_unsent`](aqueduct_proto::Info::datagrams_unsent)).
     ///
     /// ```
     /// # use aqueduct_net as aqueduct;
@@ -32,22 +31,22 @@ impl Stream {
     /// ```
     ///
     /// # Errors
-    /// `InvalidInput` if it is longer than [`Stream::datagram_len_max`]; `Unsupported` if the peer takes none; `NotConnected`
-    /// after a shutdown of writing or when the connection is over.
+    /// `InvalidInput` above [`Stream::datagram_len_max`], `Unsupported` if the peer accepts no
+    /// datagrams, and `NotConnected` after a write shutdown or close.
     pub fn send_datagram(&self, data: &[u8]) -> io::Result<()> {
         let conn = self.conn();
         let sent = conn.with(|state, _| state.connection().send_datagram(data));
         sent.map_err(|error| self.datagram_error(error))
     }
 
-    /// Waits for a datagram and copies it into `buf`; how many bytes. What does not fit is cut off, as from a UDP socket.
+    /// Receives a datagram and returns the number of bytes copied. Excess bytes are discarded.
     ///
-    /// The read timeout and `set_nonblocking` hold for it as for a read. Datagrams that nobody takes are dropped, the oldest
-    /// first ([`Info::datagrams_unread`](aqueduct_proto::Info::datagrams_unread)).
+    /// A full queue drops its oldest datagram
+    /// ([`Info::datagrams_unread`](aqueduct_proto::Info::datagrams_unread)).
     ///
     /// # Errors
-    /// `NotConnected` when no more can come: the peer has shut its writing down, or the connection is over. (Why it failed, the
-    /// stream says.) `WouldBlock` (Windows: `TimedOut`) as for a read.
+    /// `NotConnected` if the peer has shut down writing or the connection is closed. The read
+    /// timeout and non-blocking mode apply as for a read.
     pub fn recv_datagram(&self, buf: &mut [u8]) -> io::Result<usize> {
         let conn = self.conn();
         let received = conn.block_on(
@@ -64,10 +63,10 @@ impl Stream {
         Ok(copy(&data, buf))
     }
 
-    /// As [`Stream::recv_datagram`], but never waits.
+    /// Like [`Stream::recv_datagram`], but does not wait.
     ///
     /// # Errors
-    /// `WouldBlock` if none has arrived; `NotConnected` when no more can come.
+    /// `WouldBlock` if none is queued, or `NotConnected` if no more can arrive.
     pub fn try_recv_datagram(&self, buf: &mut [u8]) -> io::Result<usize> {
         let received = self
             .conn()
@@ -76,10 +75,11 @@ impl Stream {
         Ok(copy(&data, buf))
     }
 
-    /// The longest datagram that can be sent now, bytes: what a packet has room for. It may change with the path, but is never
-    /// below 1,168 unless the peer takes less. It grows as the stream finds out what the path carries, and a datagram that is refused
-    /// although the peer would take it has that looked for: try again some round trips later. `None` if the peer takes none, or the
-    /// connection is over.
+    /// Returns the size of the largest datagram that can be sent now.
+    ///
+    /// It follows the path MTU, and is at least 1,168 bytes unless the peer accepts less. Trying to
+    /// send a larger one starts MTU discovery, so a retry may succeed a few RTTs later. Returns
+    /// `None` if the peer accepts no datagrams or the connection is closed.
     pub fn datagram_len_max(&self) -> Option<usize> {
         self.conn()
             .ask(|state| state.connection().datagram_len_max())

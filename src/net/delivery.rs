@@ -6,12 +6,12 @@ use aqueduct_proto::error::CloseReason;
 
 use crate::runtime::{self, Blocked, ConnectionState, Limit, Side};
 
-/// What to wait for.
+/// The stage of delivery that `wait_delivered` waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Delivered {
-    /// The peer's host has it: everything written so far is acknowledged.
+    /// The peer's transport has acknowledged the data.
     Acked,
-    /// The peer's application has it: everything written so far was read.
+    /// The peer's application has read the data.
     Read,
 }
 

@@ -18,11 +18,10 @@ use super::stream::{as_the_kernel_tells, connect_error, this_host_if_unspecified
 use super::{Listener, Stream};
 use crate::runtime::{self, OwnedConnection};
 
-/// A UDP socket for any number of connections in both directions, served by one thread, or by several with a socket for each
-/// ([`EndpointBuilder::shards`]).
+/// A UDP socket that carries any number of incoming and outgoing connections.
 ///
-/// Clones are handles to the same endpoint. Dropping the last one lets its streams live on; the socket
-/// closes when they are over.
+/// Clones refer to the same endpoint. Its streams outlive it, and the socket closes after the last
+/// one. [`EndpointBuilder::shards`] spreads the work over several threads.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -46,26 +45,26 @@ pub struct Endpoint {
     config: Arc<Config>,
 }
 
-/// What [`Endpoint::close`] found when it was over.
+/// The result of [`Endpoint::close`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Report {
-    /// Connections that were over in time, however they ended.
+    /// Connections that closed or failed before the timeout.
     pub finished: usize,
-    /// Connections that were not over in time, and were reset.
+    /// Connections that were reset at the timeout.
     pub aborted: usize,
 }
 
 impl Endpoint {
-    /// Binds a UDP socket. Port 0 lets the system choose.
+    /// Binds to the given address. Port 0 selects a free port.
     ///
     /// # Errors
-    /// `AddrInUse` if somebody has the port; no address is ever reused silently.
+    /// `AddrInUse` if the port is taken.
     pub fn bind<A: ToSocketAddrs>(addr: A) -> io::Result<Endpoint> {
         EndpointBuilder::new().bind(addr)
     }
 
-    /// An endpoint with other settings than the defaults.
+    /// Returns a builder for an endpoint with custom settings.
     pub fn builder() -> EndpointBuilder {
         EndpointBuilder::new()
     }
@@ -98,12 +97,14 @@ impl Endpoint {
         &self.config
     }
 
-    /// Opens a stream with a peer that does the same at the same time, both with `token`, not 0. Neither
-    /// needs to listen. Exactly one stream results. Of several addresses the first that this socket reaches is called: the peer
-    /// knows of no other.
+    /// Performs a simultaneous open with a peer that calls this method with the same nonzero
+    /// `token`.
+    ///
+    /// Neither side needs a listener, and one stream results. Only the first address of this
+    /// socket's family is tried.
     ///
     /// # Errors
-    /// As [`Stream::connect`]; `InvalidInput` for a token that is 0 or in use here.
+    /// As [`Stream::connect`], or `InvalidInput` if the token is zero or in use.
     pub fn connect_rendezvous<A: ToSocketAddrs>(&self, addr: A, token: u64) -> io::Result<Stream> {
         drain_at_exit();
         // The peer's packets come to the shard that its last byte names (`wire::steering_byte`).
@@ -123,24 +124,26 @@ impl Endpoint {
         Stream::opened(owner, &self.config)
     }
 
-    /// Lets others open connections.
+    /// Starts accepting incoming connections.
     ///
     /// # Errors
-    /// `AddrInUse` if the endpoint has a listener.
+    /// `AddrInUse` if the endpoint already has a listener.
     pub fn listen(&self) -> io::Result<Listener> {
         Listener::new(self.binding.clone(), self.config.clone())
     }
 
-    /// The address of its socket.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// None today; kept as an `io::Result` as everywhere in `std::net`.
+    /// Never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.binding.local())
     }
 
-    /// How many datagrams its sockets have received that went nowhere for this reason: noise, strangers, attacks. What the
-    /// system itself dropped because nobody read in time, [`Info::socket_drops`](aqueduct_proto::Info::socket_drops) counts.
+    /// Returns how many received datagrams were dropped for `reason`.
+    ///
+    /// [`Info::socket_drops`](aqueduct_proto::Info::socket_drops) counts those that the kernel
+    /// dropped.
     ///
     /// ```
     /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*}; }
@@ -160,7 +163,7 @@ impl Endpoint {
             .sum()
     }
 
-    /// Waits until no connection is left, for at most `timeout`; whether that is so.
+    /// Waits until the endpoint has no connections. Returns false on timeout.
     pub fn wait_idle(&self, timeout: Duration) -> bool {
         self.wait_until_idle(runtime::now() + timeout)
     }
@@ -180,7 +183,7 @@ impl Endpoint {
         false
     }
 
-    /// Waits for at most `timeout` until all connections are over, then resets the others.
+    /// Waits up to `timeout` for all connections to close, then resets the rest.
     pub fn close(self, timeout: Duration) -> Report {
         let connections = || -> Vec<_> {
             self.binding
@@ -219,25 +222,27 @@ pub struct EndpointBuilder {
 }
 
 impl EndpointBuilder {
-    /// The defaults.
+    /// Returns the default settings.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How the socket and what all connections share behave.
+    /// Sets the configuration of the socket and its shared resources.
     pub fn endpoint_config(mut self, config: EndpointConfig) -> Self {
         self.endpoint = config;
         self
     }
 
-    /// How each connection behaves.
+    /// Sets the configuration of each connection.
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
     }
 
-    /// How many threads (or tasks of a runtime) serve the endpoint: [`EndpointConfig::with_shards`]. A program that binds the address later
-    /// fails as ever, unless it is the same user's and asks to join (`SO_REUSEPORT`).
+    /// Sets the number of event loops. See [`EndpointConfig::with_shards`].
+    ///
+    /// With more than one, another process of the same user can bind the address with
+    /// `SO_REUSEPORT`.
     ///
     /// ```
     /// # use aqueduct_net as aqueduct;
@@ -260,12 +265,11 @@ impl EndpointBuilder {
         self
     }
 
-    /// Binds a UDP socket and starts the thread that serves it.
+    /// Binds the endpoint and starts its background threads.
     ///
     /// # Errors
-    /// `InvalidInput` if a value of a configuration is out of its range, with the
-    /// [`ConfigError`](aqueduct_proto::config::ConfigError) as its source; `AddrInUse` if somebody has the port;
-    /// what the system says about the address.
+    /// `InvalidInput` with a [`ConfigError`](aqueduct_proto::config::ConfigError) for an invalid
+    /// configuration, or the system's error, such as `AddrInUse`.
     pub fn bind<A: ToSocketAddrs>(self, addr: A) -> io::Result<Endpoint> {
         self.bind_served(addr, runtime::start)
     }

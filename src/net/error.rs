@@ -9,7 +9,7 @@ use aqueduct_proto::error::CloseReason;
 
 use crate::runtime::Blocked;
 
-/// Why an operation on a stream failed: the source of the `io::Error` that it returned.
+/// The details of a stream's `io::Error`, available through `get_ref`.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -27,30 +27,30 @@ use crate::runtime::Blocked;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StreamError {
-    /// The connection could not be opened, or ended before its time.
+    /// The connection could not be opened, or failed later.
     #[error("peer {peer} {reason}")]
     Failed {
-        /// The peer.
+        /// The peer's address.
         peer: SocketAddr,
-        /// What happened.
+        /// The cause of the failure.
         reason: CloseReason,
     },
-    /// A write after the end: this side shut its writing down, or the connection is over.
+    /// A write followed a shutdown or the end of the connection.
     #[error("the stream to {peer} takes no more data: it was shut down, or has ended")]
     WriteClosed {
-        /// The peer.
+        /// The peer's address.
         peer: SocketAddr,
     },
-    /// The connection is over: there is no peer any more.
+    /// The connection is closed.
     #[error("the stream to {peer} is not connected any more")]
     NotConnected {
-        /// The peer that it had.
+        /// The peer's address.
         peer: SocketAddr,
     },
-    /// What was written was not delivered in the given time.
+    /// Delivery was not confirmed before the timeout.
     #[error("peer {peer} has not confirmed everything in time; it may still do so")]
     Undelivered {
-        /// The peer.
+        /// The peer's address.
         peer: SocketAddr,
     },
 }

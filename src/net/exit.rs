@@ -11,19 +11,13 @@ use crate::runtime;
 /// How long the end of the process waits at most, unless [`set_exit_drain`] says otherwise.
 const EXIT_DRAIN_MILLIS: u64 = 2_000;
 
-/// Waits, for at most `timeout`, until no living connection has unacknowledged data; false if time ran out.
+/// Waits until no live connection in the process has unacknowledged data. Returns false on timeout.
 ///
-/// `true` does not mean that everything arrived: connections that failed are not counted. Of one stream
-/// [`Stream::close`](crate::Stream::close) says that.
+/// Failed connections are ignored, so use [`Stream::close`](crate::Stream::close) to confirm
+/// delivery.
 ///
-/// A kernel goes on sending for a process that has ended; nobody does for this crate. A program gets a
-/// short drain of all its streams by itself ([`set_exit_drain`]) if all of this holds:
-///
-/// * Its main thread has bound, connected, accepted, read, written or shut something down, if only once.
-///   A program whose main thread never touches a stream must call this function.
-/// * Its `main` returns, or calls `std::process::exit`. Before an `abort`, the end by a signal, or an exit
-///   from another thread, call this function.
-/// * The platform runs thread-local destructors at exit: Linux does.
+/// Call this before the process ends. It runs automatically ([`set_exit_drain`]) only on Linux with
+/// glibc, when the main thread has used a stream or listener and then exits normally.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -44,8 +38,8 @@ pub fn drain(timeout: Duration) -> bool {
 
 static EXIT_DRAIN: AtomicU64 = AtomicU64::new(EXIT_DRAIN_MILLIS);
 
-/// Sets how long the end of the process may wait for what is not acknowledged, in whole milliseconds; zero: not at all. 2 s
-/// by default.
+/// Sets how long process exit waits for unacknowledged data. The default is 2 s, and zero disables
+/// the wait.
 pub fn set_exit_drain(timeout: Duration) {
     let millis = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
     EXIT_DRAIN.store(millis, Ordering::Relaxed);

@@ -2,6 +2,8 @@
 //!
 //! Applications depend on the `aqueduct` crate, which re-exports these types.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 mod binding;
 mod close;
 mod connect;

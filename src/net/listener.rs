@@ -20,10 +20,9 @@ use crate::runtime::Shard;
 use crate::runtime::WakerSlot;
 use crate::runtime::{self, Backlog, Limit};
 
-/// A socket that takes connections: what `std::net::TcpListener` is over IP. All its streams share one
-/// UDP socket.
+/// A server socket, like `std::net::TcpListener`. All its streams share one UDP socket.
 ///
-/// Dropping the last handle resets the connections that nobody accepted; accepted ones live on.
+/// Dropping the last handle resets pending connections. Accepted streams continue.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -49,19 +48,18 @@ struct Listening {
 }
 
 impl Listener {
-    /// Binds a UDP socket and listens on it. Port 0 lets the system choose.
+    /// Binds to the given address. Port 0 selects a free port.
     ///
     /// # Errors
-    /// `AddrInUse` if somebody has the port; no address is ever reused silently.
+    /// `AddrInUse` if the port is taken.
     pub fn bind<A: ToSocketAddrs>(addr: A) -> io::Result<Listener> {
         Listener::bind_with(addr, &Config::default())
     }
 
-    /// As [`Listener::bind`], with a configuration for the connections to come.
+    /// Like [`Listener::bind`], with a configuration for accepted streams.
     ///
     /// # Errors
-    /// As [`Listener::bind`]; `InvalidInput` if a value of the configuration is out of its range, with the
-    /// [`ConfigError`](aqueduct_proto::config::ConfigError) as its source.
+    /// As [`Listener::bind`], or `InvalidInput` for an invalid configuration.
     pub fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
         Listener::bind_served(addr, config, runtime::start)
     }
@@ -96,10 +94,11 @@ impl Listener {
         })
     }
 
-    /// Takes the connection that has waited longest; waits for one if there is none.
+    /// Waits for an incoming connection.
     ///
     /// # Errors
-    /// `WouldBlock` if the listener is non-blocking and there is none.
+    /// `WouldBlock` in non-blocking mode if there is none, or an error if the event loop has
+    /// stopped. A peer cannot cause an error.
     pub fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         drain_at_exit();
         let Listening {
@@ -162,60 +161,59 @@ impl Listener {
         self.listening.binding.shards()
     }
 
-    /// The connections to come, without end.
+    /// Returns an endless iterator over incoming connections.
     pub fn incoming(&self) -> Incoming<'_> {
         Incoming { listener: self }
     }
 
-    /// The address that it listens at.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// None today; the signature is that of `std::net::TcpListener`.
+    /// Never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.listening.binding.local())
     }
 
-    /// Another handle to the same listener.
+    /// Creates another handle to the same listener.
     ///
     /// # Errors
-    /// None today; the signature is that of `std::net::TcpListener`.
+    /// Never fails.
     pub fn try_clone(&self) -> io::Result<Listener> {
         Ok(Listener {
             listening: self.listening.clone(),
         })
     }
 
-    /// Makes `accept` fail with `WouldBlock` rather than wait. Accepted streams block at first all the
-    /// same.
+    /// Makes `accept` return `WouldBlock` instead of waiting. Accepted streams do not inherit this.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn set_nonblocking(&self, nonblocking: bool) -> io::Result<()> {
         self.listening.backlog.set_nonblocking(nonblocking);
         Ok(())
     }
 
-    /// Sets the time to live (IPv6: hop limit) of what leaves, for all streams of this listener.
+    /// Sets the IP time-to-live (IPv6 hop limit) for all streams that share the UDP socket.
     ///
     /// # Errors
-    /// What the system says about the number.
+    /// If the system rejects the value.
     pub fn set_ttl(&self, ttl: u32) -> io::Result<()> {
         let mut shards = self.listening.binding.shards.iter();
         shards.try_for_each(|bound| bound.udp.set_ttl(ttl))
     }
 
-    /// The time to live (IPv6: hop limit) of what leaves.
+    /// Returns the IP time-to-live (IPv6 hop limit).
     ///
     /// # Errors
-    /// What the system says.
+    /// If the system cannot read the option.
     pub fn ttl(&self) -> io::Result<u32> {
         self.listening.binding.shards[0].udp.ttl()
     }
 
-    /// The error that is pending: never any, as no error of one peer is one of the listener.
+    /// Always returns `None`, because a peer's error never affects the listener.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
         Ok(None)
     }

@@ -1,8 +1,8 @@
-//! The same streams for an event loop: names and semantics of `mio::net::TcpStream` and `TcpListener`, on Linux.
+//! Non-blocking streams and listeners that follow `mio::net`, on Linux.
 //!
-//! A stream over UDP has no descriptor of its own. What is registered here in its place are two that only say when a
-//! read or a write is worth trying; a thread of this crate sets them. As with mio everywhere, an event comes once:
-//! go on until `WouldBlock` before you wait for the next.
+//! A stream registers two descriptors that a background thread signals when it may be readable or
+//! writable. Events are edge-triggered: repeat an operation until `WouldBlock` before waiting
+//! again.
 //!
 //! ```
 //! # use aqueduct_net as aqueduct;

@@ -11,9 +11,9 @@ use super::error::{failed, invalid};
 use super::stream::zero_timeout;
 
 impl Stream {
-    /// Sets how long a read may wait; `None`: for ever. Clones share it.
+    /// Sets the read timeout of this stream and its clones. `None` waits indefinitely.
     ///
-    /// A read that takes longer fails with `WouldBlock` on Unix and `TimedOut` on Windows, as with TCP.
+    /// As with TCP, a read that times out returns `WouldBlock` on Unix and `TimedOut` on Windows.
     ///
     /// # Errors
     /// `InvalidInput` for zero.
@@ -22,15 +22,15 @@ impl Stream {
         Ok(())
     }
 
-    /// How long a read may wait.
+    /// Returns the read timeout.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn read_timeout(&self) -> io::Result<Option<Duration>> {
         Ok(self.conn().lock().options.read_timeout)
     }
 
-    /// Sets how long a write may wait for room; `None`: for ever. Clones share it.
+    /// Sets the write timeout of this stream and its clones. `None` waits indefinitely.
     ///
     /// # Errors
     /// `InvalidInput` for zero.
@@ -39,97 +39,96 @@ impl Stream {
         Ok(())
     }
 
-    /// How long a write may wait.
+    /// Returns the write timeout.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn write_timeout(&self) -> io::Result<Option<Duration>> {
         Ok(self.conn().lock().options.write_timeout)
     }
 
-    /// Makes reads and writes fail with `WouldBlock` rather than wait.
+    /// Makes reads and writes return `WouldBlock` instead of waiting.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn set_nonblocking(&self, nonblocking: bool) -> io::Result<()> {
         self.conn().lock().options.nonblocking = nonblocking;
         Ok(())
     }
 
-    /// Remembers the wish that each write leave at once. It is stored for compatibility alone: there is no
-    /// Nagle algorithm here, and every write leaves at once either way, as far as the window allows.
+    /// Stores the value of `nodelay`. It has no effect, because there is no Nagle algorithm.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
         self.conn().lock().options.nodelay = nodelay;
         Ok(())
     }
 
-    /// What [`Stream::set_nodelay`] set; at first what [`Config::with_nodelay`] says, by default `false`.
+    /// Returns the stored value of `nodelay`.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn nodelay(&self) -> io::Result<bool> {
         Ok(self.conn().lock().options.nodelay)
     }
 
-    /// Sets how long delivery may go on after the last handle is dropped: then the connection is reset,
-    /// with zero at once. `None`: until delivered, or the user timeout. A drop never blocks.
+    /// Limits how long delivery continues after the stream is dropped. Dropping never blocks.
+    ///
+    /// The connection is reset when the time expires, or immediately if it is zero. With `None`,
+    /// only the user timeout applies.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn set_linger(&self, linger: Option<Duration>) -> io::Result<()> {
         self.conn().lock().options.linger = linger;
         Ok(())
     }
 
-    /// What [`Stream::set_linger`] set.
+    /// Returns the value set by [`Stream::set_linger`].
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn linger(&self) -> io::Result<Option<Duration>> {
         Ok(self.conn().lock().options.linger)
     }
 
-    /// Sets the time to live (IPv6: hop limit) of what leaves. It belongs to the UDP socket, and so to
-    /// all streams that share it: those of one listener or endpoint (of several shards: of the same one).
+    /// Sets the IP time-to-live (IPv6 hop limit) for all streams that share the UDP socket.
     ///
     /// # Errors
-    /// What the system says about the number.
+    /// If the system rejects the value.
     pub fn set_ttl(&self, ttl: u32) -> io::Result<()> {
         self.conn().udp.set_ttl(ttl)
     }
 
-    /// The time to live (IPv6: hop limit) of what leaves.
+    /// Returns the IP time-to-live (IPv6 hop limit).
     ///
     /// # Errors
-    /// What the system says.
+    /// If the system cannot read the option.
     pub fn ttl(&self) -> io::Result<u32> {
         self.conn().udp.ttl()
     }
 
-    /// The error that is pending, if any, as `SO_ERROR`: taking it reports it.
+    /// Returns and clears the pending error, like `SO_ERROR`.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
         let conn = self.conn();
         let reason = conn.ask(|state| state.connection().take_error());
         Ok(reason.map(|reason| failed(conn.peer, reason)))
     }
 
-    /// Why the connection failed, if it did. Unlike [`Stream::take_error`] this takes nothing: the next read or write still
-    /// reports it.
+    /// Returns why the connection failed, if it has. The next read or write still reports the
+    /// error.
     pub fn failure(&self) -> Option<CloseReason> {
         self.conn().lock().failure.clone()
     }
 
-    /// Has a silent peer asked whether it is still there; `None`: not.
+    /// Enables keep-alive probes, or disables them with `None`.
     ///
     /// # Errors
-    /// `InvalidInput` unless both times are 1 ms to 365 days and the count is at least 1, as in
-    /// [`Config::with_keepalive`].
+    /// `InvalidInput` unless both durations are 1 ms to 365 days and the count is at least 1.
     pub fn set_keepalive(&self, keepalive: Option<Keepalive>) -> io::Result<()> {
         let config = Config::default().with_keepalive(keepalive);
         config.validate().map_err(invalid)?;
@@ -138,11 +137,11 @@ impl Stream {
         Ok(())
     }
 
-    /// Sets how long written data may stay unacknowledged before the connection fails (RFC 5482);
-    /// `None`: for ever.
+    /// Sets how long data may go unacknowledged before the connection fails (RFC 5482). `None`
+    /// disables the timeout.
     ///
     /// # Errors
-    /// `InvalidInput` unless it is 1 ms to 365 days, as in [`Config::with_user_timeout`].
+    /// `InvalidInput` unless it is 1 ms to 365 days.
     pub fn set_user_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         let config = Config::default().with_user_timeout(timeout);
         config.validate().map_err(invalid)?;

@@ -17,13 +17,13 @@ use super::error::{StreamError, failed, of_blocked, of_read, of_write};
 use super::exit::drain_at_exit;
 use crate::runtime::{self, ConnectionRef, Limit, OwnedConnection, Shard, Side, SocketOptions};
 
-/// A reliable stream of bytes in both directions, over UDP: what `std::net::TcpStream` is over IP.
+/// A reliable byte stream over UDP, like `std::net::TcpStream`.
 ///
-/// `Ok(0)` from a read is the end of the stream; or, as with TCP, a connection that has failed, whose error another call has
-/// been told: [`Stream::failure`] still knows it.
+/// As with TCP, a failure is reported once, and later reads return `Ok(0)`. [`Stream::failure`]
+/// distinguishes that from the end of the stream.
 ///
-/// A handle is a reference. When the last one is dropped, what was written is still delivered in the
-/// background, then the connection closes. The process must live that long: see [`drain`](crate::drain).
+/// Dropping the last handle delivers written data in the background and then closes the connection.
+/// The process must keep running until then; see [`drain`](crate::drain).
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -53,17 +53,18 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Opens a stream over a UDP socket of its own, to the first address that answers.
+    /// Connects from a new UDP socket.
     ///
-    /// A name is resolved anew each time. Several addresses are tried in the manner of RFC 8305: both families in turns, the next one
-    /// a quarter of a second after the one before, or as soon as one fails, and those that lose are given up.
+    /// Several addresses are raced as in RFC 8305: families alternate, and the next attempt starts
+    /// after 250 ms or a failure.
     ///
     /// # Errors
-    /// The error of the address that failed last: `ConnectionRefused` if nobody listens there, `TimedOut` if nobody
-    /// answers within the connect timeout (20 s by default), `InvalidInput` for port 0, a multicast or broadcast address, and
-    /// the ports of services from which forged requests are reflected (DNS 53, LDAP 389, memcached 11211 and others). An
-    /// [`Endpoint`](crate::Endpoint) reaches those, with
-    /// [`EndpointConfig::with_allow_reflector_ports`](aqueduct_proto::config::EndpointConfig::with_allow_reflector_ports).
+    /// Returns the error of the last attempt:
+    ///
+    /// * `ConnectionRefused` if the address has no listener.
+    /// * `TimedOut` after the connect timeout, which is 20 s by default.
+    /// * `InvalidInput` for port 0, multicast and broadcast addresses, and ports used in reflection
+    ///   attacks; see [`EndpointConfig::with_allow_reflector_ports`].
     pub fn connect<A: ToSocketAddrs>(addr: A) -> io::Result<Stream> {
         Stream::connect_with(addr, &Config::default())
     }
@@ -113,10 +114,10 @@ impl Stream {
         &self.owner.0
     }
 
-    /// The address of the peer, as it was when the stream was opened.
+    /// Returns the address that the peer had when the stream was opened.
     ///
     /// # Errors
-    /// `NotConnected` once the connection was reset or failed.
+    /// `NotConnected` if the connection has failed.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         let peer = self.conn().peer;
         if self.conn().ask(|state| state.has_failed()) {
@@ -125,21 +126,21 @@ impl Stream {
         Ok(peer)
     }
 
-    /// The address of this side.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// None today; the signature is that of `std::net::TcpStream`.
+    /// Never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.conn().local)
     }
 
-    /// Shuts one direction or both down. Doing it again does nothing.
+    /// Shuts down reading, writing or both. Repeating it has no effect.
     ///
-    /// After `Write` the peer reads the end of the stream, once it has read everything before. After
-    /// `Read` this side reads what has arrived, then the end; what comes later is thrown away.
+    /// After `Write`, the peer reads all data and then the end of the stream. After `Read`, queued
+    /// data stays readable and later data is discarded.
     ///
     /// # Errors
-    /// `NotConnected` once the connection was reset or failed.
+    /// `NotConnected` if the connection has failed.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         drain_at_exit();
         let conn = self.conn();
@@ -162,58 +163,58 @@ impl Stream {
         Ok(())
     }
 
-    /// Another handle to the same stream: position, options and errors are shared.
+    /// Creates another handle that shares this stream's data, options and errors.
     ///
     /// # Errors
-    /// None today; the signature is that of `std::net::TcpStream`.
+    /// Never fails.
     pub fn try_clone(&self) -> io::Result<Stream> {
         Ok(Stream {
             owner: self.owner.clone(),
         })
     }
 
-    /// Reads without taking: the next read sees the same bytes again.
+    /// Copies received data into `buf` without consuming it.
     ///
     /// # Errors
-    /// As a read.
+    /// The same as for a read.
     pub fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
         self.read_with(|connection| connection.peek(buf))
     }
 
-    /// Reads at most `max` bytes into a buffer of their own; empty at the end of the stream.
+    /// Reads up to `max` bytes. The result is empty at the end of the stream.
     ///
-    /// Pieces of 8 KiB and more are handed out where they were received, as on loopback, where datagrams are large: one
-    /// call returns one piece. Smaller ones are copied together, at most 64 KiB of them, into memory of just their
-    /// length. A piece keeps the 64 KiB into which it was received, which count as memory of the endpoint until its
-    /// last piece is dropped; while that memory is short everything is copied.
+    /// A segment of 8 KiB or more is returned without copying. It pins a 64 KiB receive buffer,
+    /// which counts against the endpoint's memory budget. Smaller segments are copied together, up
+    /// to 64 KiB, and so is everything under memory pressure.
     ///
     /// # Errors
-    /// As a read.
+    /// The same as for a read.
     pub fn read_bytes(&self, max: usize) -> io::Result<Bytes> {
         self.read_with(|connection| connection.read_bytes(max))
     }
 
-    /// Writes from a shared buffer; how many bytes of it were taken.
+    /// Queues data from a shared buffer and returns the number of bytes accepted.
     ///
-    /// What was taken is not copied (but for slices below 2 KiB): the buffer stays in use until all of it is
-    /// acknowledged, or the stream is gone. It counts as memory of the endpoint so long; memory around the slice
-    /// that the buffer keeps alive is not known here, and does not.
+    /// From 2 KiB, the data is not copied but held until it is acknowledged. Only the slice counts
+    /// against the memory budget, even if it keeps a larger allocation alive.
     ///
     /// # Errors
-    /// As a write.
+    /// The same as for a write.
     pub fn write_bytes(&self, data: Bytes) -> io::Result<usize> {
         self.write_with(|connection| connection.write_bytes(&data))
     }
 
-    /// Ends the stream at once: what is on its way is lost, the peer reads a reset. `code` is for its
-    /// eyes ([`Info::reset_code`]); codes below 256 are the protocol's and are sent as 0.
+    /// Resets the connection and discards undelivered data.
+    ///
+    /// The peer sees `code` in [`Info::reset_code`]. Codes below 256 are reserved and are sent as
+    /// 0.
     pub fn abort(&self, code: u16) {
         let code = ResetCode::from_application(code);
         self.conn().with(|state, _| state.connection().abort(code));
         self.conn().wake_all();
     }
 
-    /// A snapshot of what the connection knows, like `TCP_INFO`.
+    /// Returns the connection's statistics, like `TCP_INFO`.
     pub fn info(&self) -> Info {
         let mut info = self.conn().ask(|state| {
             let now = state.now(runtime::now());

@@ -1,6 +1,6 @@
-//! The same streams for tasks: names and semantics of `tokio::net::TcpStream` and `TcpListener`.
+//! Async streams and listeners that follow `tokio::net`.
 //!
-//! A program that says `use tokio::net::{TcpListener, TcpStream}` runs over aqueduct when that line becomes:
+//! To port a program, replace `use tokio::net::{TcpListener, TcpStream}` as follows:
 //!
 //! ```
 //! # use aqueduct_net as aqueduct;
@@ -28,21 +28,18 @@
 //! # }
 //! ```
 //!
-//! # Who does the work
+//! # Runtime
 //!
-//! What is opened within a runtime is served by a task of that runtime, on its reactor: no thread is started
-//! (on Linux; elsewhere a thread of this crate does it). A write sends on the spot. As with all tasks, the
-//! runtime has to run: while a runtime with one thread is kept busy, or nobody is in its `block_on`, nothing is
-//! acknowledged or sent again.
+//! On Linux, a task of the current runtime drives the connections that were opened in it. While
+//! that task cannot run, nothing is acknowledged or retransmitted. Writes are sent by the calling
+//! task.
 //!
-//! When the runtime is dropped, a thread takes over: streams that live on, in another runtime or in none, go on
-//! as if nothing had happened, and what was written is still delivered. What is opened outside of any runtime
-//! has such a thread from the start, so the types work with every executor.
+//! A background thread takes over when the runtime is dropped. One also drives connections on other
+//! systems, and those opened outside a runtime, so these types work with any executor.
 //!
 //! # Cancel safety
-//!
-//! Every `async` method says what becomes of it when its future is dropped. In short: nothing is ever lost or
-//! doubled by that; what was not reported as read, written or accepted has not been.
+//! Each async method documents its cancel safety. Cancelling never loses or duplicates data or
+//! accepted connections.
 
 #[cfg(feature = "axum")]
 mod axum;

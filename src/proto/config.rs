@@ -1,8 +1,7 @@
-//! What a user may set: per connection ([`Config`]) and per UDP socket ([`EndpointConfig`]).
+//! Settings for a connection ([`Config`]) and for a UDP socket ([`EndpointConfig`]).
 //!
-//! Every value has a default that suits most programs. `with_*` methods take the configuration and give
-//! it back changed, the methods without a prefix read it. Values are checked in one place, [`Config::validate`]
-//! and [`EndpointConfig::validate`], which everything that takes a configuration calls for the user.
+//! The defaults suit most programs. Each setting has a `with_*` method and a getter. Functions that
+//! take a configuration validate it, and fail with `InvalidInput` if a value is out of range.
 
 mod busy_poll;
 mod endpoint;
@@ -19,7 +18,7 @@ use crate::limits::{BURST_SEGMENTS, DATAGRAM_MAX_V4, DATAGRAM_MIN};
 #[cfg(feature = "trace")]
 use crate::trace::Traces;
 
-/// A value of a configuration is outside its range; the text says which, and what is allowed.
+/// A configuration value that is out of range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{name} is out of range: it must be {range}")]
 pub struct ConfigError {
@@ -28,7 +27,7 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// The name of the value, as its getter is called.
+    /// Returns the name of the setting, which is also the name of its getter.
     pub fn name(&self) -> &'static str {
         self.name
     }
@@ -65,7 +64,7 @@ fn is_timeout(duration: Duration) -> bool {
     (TIMEOUT_MIN..=TIMEOUT_MAX).contains(&duration)
 }
 
-/// How one connection behaves.
+/// Settings for one connection.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -133,15 +132,15 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The defaults.
+    /// Returns the default settings.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Whether every value is in its range.
+    /// Checks that every value is in range.
     ///
     /// # Errors
-    /// The first value that is not.
+    /// Returns the first value that is not.
     pub fn validate(&self) -> Result<(), ConfigError> {
         const TIMEOUT: &str = "1 ms ..= 365 days";
         const BUFFER: &str = "2400 bytes ..= 1 GiB";
@@ -209,7 +208,9 @@ impl Config {
         )
     }
 
-    /// How long `connect` tries; then it fails with `TimedOut`. Default 20 s; 1 ms to 365 days.
+    /// Sets how long `connect` tries before failing with `TimedOut`.
+    ///
+    /// The default is 20 s, and the range is 1 ms to 365 days.
     #[must_use]
     pub fn with_connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
@@ -221,9 +222,10 @@ impl Config {
         self.connect_timeout
     }
 
-    /// How long the peer may leave data unacknowledged (or keep its window closed without a sign of life)
-    /// before the connection ends with `TimedOut` (RFC 5482); `None` waits for ever. Default 60 s; 1 ms to
-    /// 365 days.
+    /// Sets how long data or window probes may go unacknowledged before the connection fails with
+    /// `TimedOut` (RFC 5482). `None` disables the timeout.
+    ///
+    /// The default is 60 s, and the range is 1 ms to 365 days.
     #[must_use]
     pub fn with_user_timeout(mut self, timeout: Option<Duration>) -> Self {
         self.user_timeout = timeout;
@@ -235,9 +237,10 @@ impl Config {
         self.user_timeout
     }
 
-    /// How long nothing may be heard from the peer, even while this side sends, before the connection ends with
-    /// `TimedOut`; the lower value of the two sides holds. Answered keep-alive probes keep a quiet connection open. Default
-    /// `None`: for ever. 1 ms to 4,294,967,295 ms (the width of its field).
+    /// Sets how long the peer may be silent before the connection fails with `TimedOut`.
+    ///
+    /// The lower value of the two sides applies. Responses to keep-alive probes count as traffic.
+    /// The default is `None`, and the range is 1 ms to `u32::MAX` ms.
     #[must_use]
     pub fn with_idle_timeout(mut self, timeout: Option<Duration>) -> Self {
         self.idle_timeout = timeout;
@@ -249,8 +252,9 @@ impl Config {
         self.idle_timeout
     }
 
-    /// Probes that find out whether a silent peer is there (RFC 1122 s4.2.3.6). Default `None`: off. Both times
-    /// are 1 ms to 365 days, the count is at least 1.
+    /// Enables keep-alive probes (RFC 1122 s4.2.3.6), which are off by default.
+    ///
+    /// Both durations must be 1 ms to 365 days, and the count at least 1.
     #[must_use]
     pub fn with_keepalive(mut self, keepalive: Option<Keepalive>) -> Self {
         self.keepalive = keepalive;
@@ -262,9 +266,11 @@ impl Config {
         self.keepalive
     }
 
-    /// Fixes how many bytes `write` takes before it blocks: those not yet sent and those not yet acknowledged, at
-    /// most this many a round trip. As `SO_SNDBUF` does, it turns tuning off; [`Config::with_send_buffer_max`] after
-    /// it turns tuning on again, from here on. Default: 1 MiB to begin with, tuned; 2,400 bytes to 1 GiB.
+    /// Sets a fixed send buffer size in bytes, like `SO_SNDBUF`.
+    ///
+    /// The buffer holds unsent and unacknowledged data, so it limits the bytes per RTT. Call
+    /// [`Config::with_send_buffer_max`] afterwards to auto-tune upward from this size. The default
+    /// is 1 MiB with auto-tuning, and the range is 2,400 bytes to 1 GiB.
     #[must_use]
     pub fn with_send_buffer(mut self, bytes: usize) -> Self {
         self.send_buffer = bytes;
@@ -272,14 +278,16 @@ impl Config {
         self
     }
 
-    /// The send buffer that a connection begins with, bytes. See [`Config::with_send_buffer`].
+    /// Returns the initial send buffer size in bytes.
     pub fn send_buffer(&self) -> usize {
         self.send_buffer
     }
 
-    /// How far the send buffer may grow, bytes: it follows twice the congestion window, so that neither the path
-    /// nor the writer waits for the other; on this machine, and below 250 µs of round trip, not beyond 1 MiB. Memory
-    /// is used only for what is written. Default 32 MiB; [`Config::send_buffer`] to 1 GiB.
+    /// Sets the size in bytes to which the send buffer may grow.
+    ///
+    /// The buffer follows twice the congestion window, but stops at 1 MiB on loopback and below 250
+    /// µs RTT. Only queued data uses memory. The default is 32 MiB, and the range is
+    /// [`Config::send_buffer`] to 1 GiB.
     #[must_use]
     pub fn with_send_buffer_max(mut self, bytes: usize) -> Self {
         self.send_buffer_max = bytes;
@@ -291,9 +299,10 @@ impl Config {
         self.send_buffer_max
     }
 
-    /// Fixes the receive window: bytes that the peer may send beyond what the application has read. As `SO_RCVBUF`
-    /// does, it turns tuning off; [`Config::with_receive_window_max`] after it turns tuning on again, from here on.
-    /// Default: 256 KiB to begin with, tuned; 2,400 bytes to 1 GiB.
+    /// Sets a fixed receive window in bytes, like `SO_RCVBUF`.
+    ///
+    /// Call [`Config::with_receive_window_max`] afterwards to auto-tune upward from this size. The
+    /// default is 256 KiB with auto-tuning, and the range is 2,400 bytes to 1 GiB.
     #[must_use]
     pub fn with_receive_window(mut self, bytes: u32) -> Self {
         self.receive_window = bytes;
@@ -301,13 +310,15 @@ impl Config {
         self
     }
 
-    /// The receive window that a connection begins with, bytes. See [`Config::with_receive_window`].
+    /// Returns the initial receive window in bytes.
     pub fn receive_window(&self) -> u32 {
         self.receive_window
     }
 
-    /// How far the receive window may grow, bytes: it does while the application reads as fast as data comes.
-    /// Memory is used only for what has arrived. Default 32 MiB; [`Config::receive_window`] to 1 GiB.
+    /// Sets the size in bytes to which the receive window may grow while the application keeps up.
+    ///
+    /// Only received data uses memory. The default is 32 MiB, and the range is
+    /// [`Config::receive_window`] to 1 GiB.
     #[must_use]
     pub fn with_receive_window_max(mut self, bytes: u32) -> Self {
         self.receive_window_max = bytes;
@@ -319,8 +330,9 @@ impl Config {
         self.receive_window_max
     }
 
-    /// The longest that this side delays an acknowledgement; the peer is told. Default 8 ms; 0 to 499 ms
-    /// (RFC 9293 s3.8.6.3 wants less than half a second).
+    /// Sets the longest delay of an acknowledgement, which is announced to the peer.
+    ///
+    /// The default is 8 ms, and the range is 0 to 499 ms (RFC 9293 s3.8.6.3).
     #[must_use]
     pub fn with_max_ack_delay(mut self, delay: Duration) -> Self {
         self.max_ack_delay = delay;
@@ -332,8 +344,9 @@ impl Config {
         self.max_ack_delay
     }
 
-    /// The largest UDP payload, bytes, headers of this protocol included, that this side accepts; the peer is told. Default 65,487, the
-    /// most that fits an IPv6 packet; 1,200 to 65,507.
+    /// Sets the largest UDP payload in bytes that the peer may send, including aqueduct's headers.
+    ///
+    /// The default is 65,487, and the range is 1,200 to 65,507.
     #[must_use]
     pub fn with_udp_payload_max(mut self, bytes: u16) -> Self {
         self.udp_payload_max = bytes;
@@ -345,8 +358,9 @@ impl Config {
         self.udp_payload_max
     }
 
-    /// The largest datagram of the application (payload, bytes) that this side accepts beside the stream; the peer is told.
-    /// 0: none. Default 65,455; 0 to 65,475.
+    /// Sets the largest unreliable datagram in bytes that the peer may send. Zero disables them.
+    ///
+    /// The default is 65,455, and the maximum is 65,475.
     #[must_use]
     pub fn with_datagram_max(mut self, bytes: u16) -> Self {
         self.datagram_max = bytes;
@@ -358,8 +372,9 @@ impl Config {
         self.datagram_max
     }
 
-    /// What `nodelay` of a new stream says. It is stored for compatibility alone: there is no Nagle algorithm
-    /// here, and every write leaves at once either way, as far as the window allows. Default `false`, as in std.
+    /// Sets the initial result of `nodelay`, which is `false` as in `std`.
+    ///
+    /// The value has no effect, because aqueduct has no Nagle algorithm.
     #[must_use]
     pub fn with_nodelay(mut self, nodelay: bool) -> Self {
         self.nodelay = nodelay;
@@ -371,8 +386,9 @@ impl Config {
         self.nodelay
     }
 
-    /// Whether dropping a stream with unread data resets the connection at once, as kernel TCP does, even if the
-    /// peer then loses our last bytes. Otherwise the reset waits until they are acknowledged. Default `false`.
+    /// Sets whether dropping a stream with unread data resets it immediately, as TCP does.
+    ///
+    /// By default the reset waits until all written data is acknowledged.
     #[must_use]
     pub fn with_abort_on_unread(mut self, abort: bool) -> Self {
         self.abort_on_unread = abort;
@@ -384,7 +400,7 @@ impl Config {
         self.abort_on_unread
     }
 
-    /// The congestion control. Default [`Congestion::default`].
+    /// Selects the congestion controller. The default is [`Congestion::Auto`].
     #[must_use]
     pub fn with_congestion(mut self, congestion: Congestion) -> Self {
         self.congestion = congestion;
@@ -396,8 +412,10 @@ impl Config {
         &self.congestion
     }
 
-    /// Thousandths of the packets whose loss BBR takes for noise of the path and not for congestion: for paths
-    /// that lose at random, and are not shared with others. Default 0; at most 150.
+    /// Sets the loss rate, in thousandths, that BBR treats as random instead of as congestion.
+    ///
+    /// Use this on lossy paths that other traffic does not share. The default is 0, and the maximum
+    /// is 150.
     #[must_use]
     pub fn with_loss_tolerance(mut self, thousandths: u16) -> Self {
         self.loss_tolerance = thousandths;
@@ -409,13 +427,12 @@ impl Config {
         self.loss_tolerance
     }
 
-    /// Datagrams that leave back to back at most where the path is paced. Default 44, which are a whole batch for
-    /// segmentation offload (8 below 100 Mbit/s, and more where they are small; and more after a thread woke up late: what 16
-    /// milliseconds are worth, 256 KiB at most); 2 to 44.
+    /// Limits how many datagrams a paced connection sends back to back, from 2 to 44.
     ///
-    /// A router that limits a rate may have room for fewer, and drop the tail of every burst. Less than the default
-    /// holds for everything that data sends: also at the beginning, after a pause, and when a thread wakes up late,
-    /// which then costs rate. Round trips below 250 microseconds are not paced, and probes of a timeout do not ask.
+    /// The default of 44 fills one GSO batch. It adapts: 8 below 100 Mbit/s, more for small
+    /// datagrams, and up to 16 ms of data or 256 KiB after a late wakeup. A lower value is a strict
+    /// limit, which helps with rate limiters that drop the tail of each burst but can cost
+    /// throughput. It does not apply to probes or below 250 µs RTT.
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;
@@ -437,8 +454,9 @@ impl Config {
         self.max_burst_segments
     }
 
-    /// Writes what each connection does to a file of its own in this directory, as qlog: `docs/TRACES.md`. Short for
-    /// [`Config::with_traces`] with [`Traces::in_dir`].
+    /// Writes a qlog trace of each connection to its own file in `dir`; see `docs/TRACES.md`.
+    ///
+    /// This is short for [`Config::with_traces`] with [`Traces::in_dir`].
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;
@@ -453,7 +471,7 @@ impl Config {
         self.with_traces(Traces::in_dir(dir))
     }
 
-    /// Where connections write what they do. Default: nowhere.
+    /// Sets where traces are written. Tracing is off by default.
     #[cfg(feature = "trace")]
     #[must_use]
     pub fn with_traces(mut self, traces: Traces) -> Self {
@@ -467,8 +485,8 @@ impl Config {
         self.traces.as_ref()
     }
 
-    /// Whether a thread that waits in a call looks again and again before it sleeps. Default
-    /// [`BusyPoll::Adaptive`]. Only sockets know it; the simulator has no threads.
+    /// Sets whether a blocked call busy-polls before sleeping. The default is
+    /// [`BusyPoll::Adaptive`]. The simulator ignores it.
     #[must_use]
     pub fn with_busy_poll(mut self, busy_poll: BusyPoll) -> Self {
         self.busy_poll = busy_poll;

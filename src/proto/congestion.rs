@@ -1,8 +1,8 @@
-//! How many bytes may be in flight, and how fast they leave: the algorithms, and what they are told.
+//! Congestion controllers, and the trait for writing your own.
 //!
-//! A [`Controller`] is told of every packet sent, acknowledged and lost, and asked for its window and its
-//! pacing rate. It holds no clock, no packet and no timer: [`recovery`](crate::recovery) owns those. All
-//! figures are bytes of datagrams, bytes a second, and instants.
+//! A [`Controller`] is notified of sent, acknowledged and lost packets, and supplies a window and a
+//! pacing rate. [`recovery`](crate::recovery) owns the packet records and timers. Sizes are in
+//! bytes including headers, and rates in bytes per second.
 //!
 //! ```text
 //!   packets sent, acknowledged, lost      AckSample, LostPacket, Congested

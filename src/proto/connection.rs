@@ -1,4 +1,4 @@
-//! One connection: no clock, no socket, no thread, no lock.
+//! Protocol internals: the sans-I/O state machine of one connection.
 //!
 //! ```text
 //!            handle_packet, handle_timeout, handle_icmp          write, read, shutdown, ...
@@ -10,10 +10,9 @@
 //!    outbound: poll_transmit          poll_event            poll_timeout
 //! ```
 //!
-//! **C1, drain rule**: inputs that share one `now` may be batched; before time moves on, poll transmit,
-//! event and timeout, in that order, until each has nothing more. Only a full socket may leave
-//! transmits waiting. **C2, monotone time**: `now` never decreases, and is the time of arrival.
-//! **C3, determinism**: the same configuration, seed and inputs give the same bytes.
+//! A driver must keep the contracts of `docs/ARCHITECTURE.md`. In particular, it polls transmits,
+//! events and the timeout after the inputs of each instant (C1), and never lets `now` decrease
+//! (C2). The output then depends only on the configuration, seed and inputs (C3).
 
 mod ack;
 mod application;

@@ -1,8 +1,8 @@
-//! One UDP socket's worth of connections, without the socket: routes datagrams, answers strangers, opens,
-//! remembers who left. Owns no [`Connection`]: it hands them out.
+//! Protocol internals: packet routing, handshakes and TIME_WAIT for one UDP socket.
 //!
-//! A datagram is looked at in the order of cost: length, version and type; connection id; checksum; the
-//! rest. What belongs to no connection ends in one of these:
+//! The endpoint creates each [`Connection`] and hands it to the driver. It checks a datagram in
+//! order of cost: header, connection ID, checksum, then the rest. A datagram without a connection
+//! is handled as follows:
 //!
 //! ```text
 //! SYN                        -> SYNACK with a cookie; nothing is kept
@@ -13,7 +13,7 @@
 //! everything else            -> nowhere
 //! ```
 //!
-//! Invariant: strangers cost no memory. Every table is bounded, and gives back what it no longer needs.
+//! Unknown peers cost no memory. Every table is bounded and shrinks when it empties.
 
 #![cfg_attr(
     not(test),

@@ -1,6 +1,6 @@
-//! Why a connection ended: the one thing that several modules must agree on.
+//! The reasons why a connection can fail.
 //!
-//! Errors of a single operation live beside the function that returns them.
+//! Errors of a single operation are defined next to that operation.
 
 use std::io;
 use std::time::Duration;
@@ -14,34 +14,34 @@ pub struct ResetCode(u16);
 impl ResetCode {
     /// The application aborted, or closed with a linger time of 0.
     pub const ABORTED: ResetCode = ResetCode(0);
-    /// Nobody listens here.
+    /// There is no listener.
     pub const REFUSED: ResetCode = ResetCode(1);
     /// Closed while received data was unread.
     pub const UNREAD: ResetCode = ResetCode(2);
-    /// The peer broke this protocol.
+    /// The peer violated the protocol.
     pub const PROTOCOL: ResetCode = ResetCode(3);
-    /// A critical option is unknown, or the peer takes no datagrams of 1,200 bytes.
+    /// A critical option is unknown, or the datagram limit is below 1,200 bytes.
     pub const UNSUPPORTED: ResetCode = ResetCode(4);
-    /// Over a limit.
+    /// A resource limit was exceeded.
     pub const RESOURCES: ResetCode = ResetCode(5);
-    /// The user timeout of the peer ran out.
+    /// The user timeout of the RST's sender expired.
     pub const TIMED_OUT: ResetCode = ResetCode(6);
     /// A plain SYN reached a secure listener.
     pub const MODE: ResetCode = ResetCode(7);
     /// The first code that belongs to applications.
     pub const APPLICATION: u16 = 256;
 
-    /// The code with this number.
+    /// Creates a code from its number.
     pub const fn new(code: u16) -> Self {
         ResetCode(code)
     }
 
-    /// The number.
+    /// Returns the number of the code.
     pub const fn get(self) -> u16 {
         self.0
     }
 
-    /// The code that an application may send: its own, or `ABORTED` for one that is the protocol's.
+    /// Returns `code` if applications may use it, and otherwise `ABORTED`.
     pub const fn from_application(code: u16) -> Self {
         if code >= Self::APPLICATION {
             ResetCode(code)
@@ -51,11 +51,11 @@ impl ResetCode {
     }
 }
 
-/// How a peer broke the protocol.
+/// A protocol violation by the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PeerFault {
-    /// It acknowledged packets that were never sent, more often than a stray packet explains.
+    /// It repeatedly acknowledged packets that were never sent.
     #[error("it acknowledged packets that were never sent")]
     AcknowledgedUnsent,
     /// It sent two different final sizes, or data beyond the final size.
@@ -67,16 +67,16 @@ pub enum PeerFault {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CloseReason {
-    /// Nobody listens at the address, said by the peer or by its host.
+    /// The peer or its host reported that the address has no listener.
     #[error("refused the connection: nobody listens there")]
     Refused,
-    /// The peer speaks no version, or lacks a feature, that this side needs.
+    /// The peer lacks a required feature.
     #[error("does not support this connection (reset code {})", .0.get())]
     Unsupported(ResetCode),
-    /// The peer speaks none of our versions of the protocol.
+    /// The peers have no protocol version in common.
     #[error("speaks none of the protocol versions that this side speaks")]
     Version,
-    /// No answer while connecting.
+    /// The connect timeout expired.
     #[error(
         "did not answer {attempts} SYNs in {after:?}; is the address right, and UDP let through?"
     )]
@@ -107,29 +107,29 @@ pub enum CloseReason {
     /// The peer reset the connection.
     #[error("reset the connection (code {})", .0.get())]
     Reset(ResetCode),
-    /// The peer had finished sending, and has now closed its reading side too.
+    /// The peer has closed both directions.
     #[error("has closed the connection and reads no more")]
     ReadSideGone,
-    /// Both sides have finished in order: the peer's host has everything, but no report of what its
-    /// application reads can come any more.
+    /// The connection closed normally, so the peer will no longer report what its application
+    /// reads.
     #[error("has closed its side too, and will not say what its application read")]
     Ended,
-    /// The peer no longer knows the connection: it restarted.
+    /// The peer has no state for the connection, usually because it restarted.
     #[error("no longer knows this connection: it was restarted, or gave it up")]
     Forgotten,
-    /// The peer's host says that its port is closed: its process is gone.
+    /// The peer's host reported the port closed, usually because the process exited.
     #[error("is gone: its host reports the port closed")]
     Gone,
-    /// The peer broke the protocol; this side reset the connection.
+    /// The peer violated the protocol.
     #[error("broke the protocol: {0}")]
     Protocol(#[from] PeerFault),
     /// This side aborted.
     #[error("was left: this side aborted the connection (code {})", .0.get())]
     Aborted(ResetCode),
-    /// This side was over a limit.
+    /// A resource limit was exceeded.
     #[error("was dropped: this side is over a limit ({0})")]
     Resources(&'static str),
-    /// The thread that serves the socket has ended.
+    /// The event loop of the socket has stopped.
     #[error("cannot be reached: the thread that serves this socket has ended")]
     LoopEnded,
 }

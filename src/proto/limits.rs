@@ -1,4 +1,4 @@
-//! Every bound of the crate, with its reason (docs/ARCHITECTURE.md, "Limits").
+//! Protocol internals: fixed limits and their reasons. See also `docs/LIMITS.md`.
 
 use std::time::Duration;
 

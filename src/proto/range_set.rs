@@ -1,9 +1,8 @@
-//! Disjoint ranges of `u64`, sorted, none empty, none touching another.
+//! Protocol internals: a sorted set of disjoint `u64` ranges.
 //!
-//! Acknowledged packets, lost bytes and received bytes are all sets of numbers that come almost in order,
-//! so almost every change happens at the upper end, which costs a comparison. Elsewhere a binary
-//! search finds the place, and a change moves at most half of the ranges by one. The set knows no bound:
-//! who fills it from the network asks [`RangeSet::len`] and [`RangeSet::touches`] first.
+//! Changes at the upper end take constant time. Others need a binary search and shift at most half
+//! of the ranges. The set is unbounded, so check [`RangeSet::len`] and [`RangeSet::touches`] before
+//! inserting peer input.
 
 use std::collections::VecDeque;
 use std::iter::once;

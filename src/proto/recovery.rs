@@ -1,5 +1,7 @@
-//! Which packets arrived, which are lost, and when the next one may leave: knows packets and byte
-//! counts, never the stream's contents (RFC 9002; docs/ARCHITECTURE.md, "Walk 2: a loss").
+//! Protocol internals: loss detection, RTT estimation and pacing (RFC 9002).
+//!
+//! This module tracks packets and sizes, not stream contents. `docs/ARCHITECTURE.md` follows a lost
+//! packet through it.
 
 mod acknowledgement;
 mod admission;

@@ -1,8 +1,7 @@
-//! The byte stream of one connection: what is to be sent, what has arrived, and how much may.
+//! Protocol internals: buffering, reassembly and flow control.
 //!
-//! [`SendBuffer`] and [`Assembler`] hold the bytes, [`SendCredit`] and [`RecvCredit`] the right edges up
-//! to which bytes may be sent. None of them knows packets, time or loss detection: they are told which
-//! ranges were acknowledged or lost. The end of the stream (FIN) is not theirs either.
+//! [`SendBuffer`] and [`Assembler`] hold the data, and [`SendCredit`] and [`RecvCredit`] track the
+//! windows. They work on byte ranges, and know nothing of packets, time or FIN.
 
 mod assembler;
 mod credit;

@@ -1,7 +1,6 @@
-//! Time as the core sees it: nanoseconds on a monotonic clock that somebody else reads.
+//! Monotonic time in nanoseconds, as the state machines use it.
 //!
-//! Nothing below the runtime reads a clock. Every input carries `now`, so the same core runs on real
-//! time, in the simulator, and in a unit test that writes its own instants.
+//! Every input carries `now`, so the same code runs in real and virtual time.
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};

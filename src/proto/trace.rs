@@ -1,4 +1,4 @@
-//! Why is this transfer as fast as it is? What a connection did, event by event, for people to look at.
+//! Event traces of connections in qlog format.
 //!
 //! ```text
 //!   recovery, connection      note events in a Log, as values            the core: no file, no clock
@@ -10,15 +10,11 @@
 //!   Writer                    qlog 0.3 in JSON-SEQ                       any io::Write
 //! ```
 //!
-//! A trace is qlog, version 0.3 (draft-ietf-quic-qlog-main-schema, draft-ietf-quic-qlog-quic-events), as a sequence
-//! of JSON texts (RFC 7464): qvis opens it, and `cargo run --example plot` draws it. What it says, and what it costs,
-//! is in `docs/TRACES.md`.
+//! Open a trace in qvis, or draw it with the `plot` example. `docs/TRACES.md` describes the events
+//! and their cost.
 //!
-//! Most events are found by comparison: what a connection is like after an input is compared with what was told last.
-//! So tracing changes nothing of what it looks at, and the core knows little of it.
-//!
-//! Invariant: with the feature `trace` off a [`Log`] has no size, and to note something in it is no code.
-//! Invariant: the packets of a connection are the same with and without a trace.
+//! Most events come from comparing the connection's state before and after an input, so tracing
+//! never changes the packets sent. Without the `trace` feature, a [`Log`] is zero-sized.
 
 #[cfg(feature = "trace")]
 mod destination;

@@ -1,6 +1,6 @@
-//! The format: bytes to [`Packet`] and back. docs/WIRE.md is its specification.
+//! Protocol internals: encoding and decoding of a [`Packet`], as specified in `docs/WIRE.md`.
 //!
-//! One datagram is one packet:
+//! Each datagram holds one packet:
 //!
 //! ```text
 //!  0        1       2             4          8       16    20             21        22    24       32
@@ -12,8 +12,8 @@
 //!  +-----------------------------------------------------------------------------------------------+
 //! ```
 //!
-//! Invariant: [`decode`] accepts every byte string without a panic, and what it returns is usable as it
-//! is; only an ACK block's packet numbers wait for [`AckBlock::expand`], which needs to know what was sent.
+//! [`decode`] never panics and returns validated packets. Only the packet numbers of an ACK block
+//! are checked later, by [`AckBlock::expand`].
 //!
 //! ```
 //! # use aqueduct_proto as aqueduct;

@@ -22,9 +22,10 @@ use tokio::time::{sleep, timeout};
 
 use self::view::{Times, View};
 
-/// Those whom a node asks whether they would vote for it: [`RaftNet`](super::RaftNet) reaches them.
+/// A transport for pre-vote requests, such as [`RaftNet`](super::RaftNet).
 pub trait Electorate<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
-    /// What a node answers to [`would_vote`]; `None` if it cannot be asked. The caller waits no longer than he wants.
+    /// Returns a node's result of [`would_vote`], or `None` if it is unreachable. The caller
+    /// applies a timeout.
     fn ask(
         &self,
         target: C::NodeId,
@@ -33,17 +34,17 @@ pub trait Electorate<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Option<VoteResponse<C::NodeId>>> + Send;
 }
 
-/// What this node would answer to a request for its vote. It is not bound by that, and nothing changes.
+/// Answers a pre-vote request without changing any state.
 ///
-/// It would vote for who has all that it has, once no leader was heard for `election_timeout_max`, and nobody stood for
-/// `election_timeout_min`. A leader whom a quorum has answered within that time votes for nobody, and nobody votes for another in his own
-/// turn, unless the other goes before him.
+/// The vote is granted if the candidate's log is up to date, and this node has heard no leader for
+/// `election_timeout_max` and no candidate for `election_timeout_min`. A leader with a quorum
+/// refuses. So does a node in its own election slot, unless the candidate's slot is earlier.
 ///
 /// # Errors
-/// openraft's, once it has stopped.
+/// If Raft has stopped.
 ///
 /// # Cancel safety
-/// It only asks; dropped, it has changed nothing.
+/// This function is cancel safe.
 pub async fn would_vote<C: RaftTypeConfig>(
     raft: &Raft<C>,
     request: &VoteRequest<C::NodeId>,
@@ -53,17 +54,21 @@ pub async fn would_vote<C: RaftTypeConfig>(
     Ok(VoteResponse::new(&view.vote, view.last_log, grants))
 }
 
-/// For how long this node has heard nobody who leads or stands; for a leader, how long ago a quorum answered it.
+/// Returns the time since a leader or candidate was heard or, on a leader, since a quorum
+/// responded.
 ///
 /// # Errors
-/// openraft's, once it has stopped.
+/// If Raft has stopped.
+///
+/// # Cancel safety
+/// This function is cancel safe.
 pub async fn quiet_for<C: RaftTypeConfig>(raft: &Raft<C>) -> Result<Duration, Fatal<C::NodeId>> {
     Ok(View::of(raft).await?.quiet_for())
 }
 
-/// Has this node stand for election in openraft's stead, until its Raft stops. For a task of its own, on every node of the cluster.
+/// Replaces openraft's election timer with staggered pre-votes, until Raft stops.
 ///
-/// `seed` makes the chance in its pauses; each node has another.
+/// Spawn it on every node, each with a different `seed` for its backoff.
 ///
 /// ```no_run
 /// # mod aqueduct { pub use aqueduct_raft as raft; }
@@ -78,7 +83,7 @@ pub async fn quiet_for<C: RaftTypeConfig>(raft: &Raft<C>) -> Result<Duration, Fa
 /// ```
 ///
 /// # Cancel safety
-/// From then on openraft holds its own elections.
+/// Cancelling re-enables openraft's own elections.
 pub async fn elections<C: RaftTypeConfig>(
     raft: Raft<C>,
     electorate: impl Electorate<C>,

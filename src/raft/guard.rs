@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-/// Decides whether a leader may speak. Told the time and when a quorum last answered; does nothing by itself.
+/// A sans-I/O rule that periodically silences a leader without a quorum, so that others can elect
+/// one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QuorumGuard {
     /// Without an answer of a quorum for longer than this the leader doubts.
@@ -36,7 +37,7 @@ enum Phase {
 }
 
 impl QuorumGuard {
-    /// A guard for nodes whose longest election timeout, which is also the lease of followers, is this.
+    /// Creates a guard for the given maximum election timeout.
     pub fn new(election_max: Duration) -> Self {
         QuorumGuard {
             patience: election_max * 2,
@@ -45,8 +46,10 @@ impl QuorumGuard {
         }
     }
 
-    /// Whether the leader may speak at `now`, if a quorum answered `since_quorum` ago; `None` if it is no leader. For one
-    /// whom none has answered yet it is the time since it began to lead, or since there are other voters. `now` does not go back.
+    /// Returns whether this node may send at `now`, which must not decrease.
+    ///
+    /// `since_quorum` is the time since a quorum last responded or, if none has, since the
+    /// leadership or membership began. It is `None` on a non-leader.
     ///
     /// ```
     /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_raft as raft}; }
@@ -78,7 +81,7 @@ impl QuorumGuard {
         !matches!(self.phase, Phase::Silent { .. })
     }
 
-    /// Whether a quorum answers, as far as the last question showed: without one neither writes nor reads should be tried.
+    /// Returns whether there was a quorum at the last check.
     pub fn has_quorum(&self) -> bool {
         self.phase == Phase::Trusted
     }

@@ -4,7 +4,7 @@ use aqueduct_rpc::msg::{Codec, CodecError, NAME_BYTES_MAX, Postcard};
 use bytes::Bytes;
 use serde::Serialize;
 
-/// A node of a cluster, as files and connections name it.
+/// The cluster and node that a file or connection belongs to.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_raft as raft, aqueduct_rpc::*}; }

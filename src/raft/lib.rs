@@ -1,20 +1,15 @@
-//! Raft between nodes that talk over aqueduct: what [openraft](https://docs.rs/openraft/0.9) asks of its user, but the state machine.
+//! A log store and a network for [openraft](https://docs.rs/openraft/0.9) 0.9. You supply the state
+//! machine.
 //!
-//! openraft is the consensus; this module gives it a place to write and somebody to talk to, for any type configuration:
+//! * [`RedbLog`] stores the log and vote, with checksums.
+//! * [`RaftNet`] calls other nodes, and [`RaftService`] and [`RaftServer`] respond.
+//! * [`RaftProfile`] sets the timeouts.
+//! * [`elections`] adds pre-vote, and [`QuorumGuard`] silences a leader without a quorum.
+//! * [`ReadBatcher`] batches linearizable reads.
+//! * [`PeerIdentity`] ties files and connections to one cluster and node.
 //!
-//! | part | is |
-//! |---|---|
-//! | [`RedbLog`] | the log, the vote and the committed index on disk, in one file of redb: group commit, checksums, and a refusal to start on damage |
-//! | [`RaftNet`] | the network: three connections to each peer over one UDP socket, deadlines, snapshots as streams, and the truth about failures |
-//! | [`RaftService`], [`RaftServer`] | the other side of that |
-//! | [`RaftProfile`] | the times, for a machine room, a long path, or what was measured |
-//! | [`QuorumGuard`] | a leader that no quorum answers falls silent, so that others can elect one (in [`RaftNet`] already) |
-//! | [`elections`] | a node stands in its turn, and where the others would have it: pre-vote for openraft 0.9 |
-//! | [`ReadBatcher`] | linearizable reads that ask the quorum together |
-//! | [`PeerIdentity`] | the cluster and the node that a file, or a connection, belongs to |
-//!
-//! The crate never enables openraft's features `generic-snapshot-data` and `single-term-leader`, which change it for a whole build;
-//! it works in a build whose user does. openraft's `singlethreaded` is not supported: a log is written by a thread.
+//! openraft's `generic-snapshot-data` and `single-term-leader` features are supported but not
+//! enabled. `singlethreaded` is not supported. See `docs/RAFT.md`.
 
 #![expect(
     clippy::result_large_err,

@@ -43,10 +43,10 @@ use self::writer::{Done, Job, Times, Watcher, Writer};
 use super::PeerIdentity;
 use aqueduct_rpc::msg::{Codec, Postcard};
 
-/// How a log writes.
+/// Settings for a [`RedbLog`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogConfig {
-    /// Whether a thread writes, so that the node goes on meanwhile. Default true; false, for simulations, writes within the call.
+    /// Whether a background thread writes. The default is true; false suits simulations.
     pub thread: bool,
 }
 
@@ -119,8 +119,8 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         )
     }
 
-    /// Opens the log that a backend of redb's holds, or begins one there. With a second backend over the same bytes, damage that redb
-    /// finds is looked up in them, so that the error names the entry.
+    /// Opens or creates a log on a redb backend. A second backend over the same data lets a
+    /// corruption error name the entry.
     ///
     /// # Errors
     /// As [`RedbLog::open`].
@@ -192,13 +192,13 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         self.purge(applied).await
     }
 
-    /// How long the slowest of a hundred durable commits took, of the newest 256; `None` before the first. For
+    /// Returns the p99 latency of the last 256 durable commits, for
     /// [`RaftProfile::from_measured`](super::RaftProfile::from_measured).
     pub fn commit_p99(&self) -> Option<Duration> {
         self.shared.times.p99()
     }
 
-    /// Why nothing is written any more; `None` while all is well.
+    /// Returns the error that stopped the log, if any.
     pub fn failure(&self) -> Option<String> {
         self.lock().failed.clone()
     }

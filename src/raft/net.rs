@@ -82,14 +82,14 @@ impl<C: RaftTypeConfig> fmt::Debug for RaftNetBuilder<C> {
 }
 
 impl<C: RaftTypeConfig> RaftNetBuilder<C> {
-    /// The group that this Raft is, of several that share the nodes. Default 0.
+    /// Sets the group ID, for nodes that run several Raft groups. The default is 0.
     pub fn group(mut self, group: u64) -> Self {
         self.settings.group = group;
         self
     }
 
-    /// The cluster's times: the quorum guard needs its longest election timeout, and a peer that is not reached is tried again after each
-    /// heartbeat, or 200 ms. Default [`RaftProfile::lan`].
+    /// Sets the timeouts for the quorum guard and reconnection. The default is
+    /// [`RaftProfile::lan`].
     pub fn profile(mut self, profile: &RaftProfile) -> Self {
         self.settings.election_max = profile.election_max;
         self.settings.pause_max = pause_max(profile);
@@ -108,37 +108,37 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         self
     }
 
-    /// For a connection to be opened, with looking its name up. Default 5 s.
+    /// Sets the timeout for resolving and connecting. The default is 5 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.settings.connect_timeout = timeout;
         self
     }
 
-    /// How long a snapshot may stand still, and how long it may take to be installed once it is there. Default 10 s, 60 s.
+    /// Sets how long a snapshot transfer may stall, and its installation may take. The defaults are
+    /// 10 s and 60 s.
     pub fn snapshot_timeouts(mut self, idle: Duration, install: Duration) -> Self {
         self.settings.snapshot_idle = idle;
         self.settings.snapshot_install = install;
         self
     }
 
-    /// What all nodes must have alike beside the version of their messages, in words for people, at most 58 bytes. This node says nothing to one
-    /// that names something else. By default nothing is named, and that goes with anything.
+    /// Sets a description, up to 58 bytes, of settings that all nodes must share. A peer with
+    /// another one is refused. The empty default matches any.
     pub fn alike(mut self, settings: impl Into<String>) -> Self {
         self.settings.alike = settings.into();
         self
     }
 
-    /// Where the chance in the pauses between attempts comes from, and this node's incarnation: for simulations. By default the
-    /// operating system is asked.
+    /// Seeds the backoff jitter and the incarnation, for simulations. By default they are random.
     pub fn seed(mut self, seed: u64) -> Self {
         self.settings.seed = seed;
         self
     }
 
-    /// The net.
+    /// Builds the network.
     ///
     /// # Errors
-    /// [`CodecError`] if the identity names no node id of this type configuration, or what is to be alike is too long.
+    /// [`CodecError`] if the identity's node ID is invalid or the `alike` text is too long.
     ///
     /// # Panics
     /// Outside of a runtime whose time is stopped.
@@ -236,7 +236,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         }
     }
 
-    /// What this node says of itself when it is connected to. Whoever serves other calls on the same listener says the same.
+    /// Returns this node's HELLO. A custom server on the same listener must use it.
     pub fn hello(&self) -> Hello {
         self.shared.hello()
     }
@@ -264,8 +264,8 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         RaftServer::start(listener, self.hello(), config, self.service(raft))
     }
 
-    /// Whether a quorum answers this node, or it does not lead: with `false` writes and reads should be refused at once, for they would
-    /// be in vain, and keep others from electing a leader.
+    /// Returns false on a leader that has lost its quorum, which should reject reads and writes at
+    /// once.
     pub fn has_quorum(&self) -> bool {
         self.shared.may_speak();
         lock(&self.shared.guard).has_quorum()
@@ -276,7 +276,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         lock(&self.shared.peers).get(id).map(|peer| peer.health())
     }
 
-    /// Closes the connections to a node that has left the cluster, once the calls under way are over.
+    /// Closes the connections to a removed node after their current calls finish.
     pub fn forget(&self, id: &C::NodeId) {
         lock(&self.shared.peers).remove(id);
     }

@@ -11,11 +11,11 @@ const FSYNC: Duration = Duration::from_millis(10);
 /// The least time for a snapshot to be installed.
 const INSTALL_MIN: Duration = Duration::from_secs(10);
 
-/// The times of a cluster. All nodes of it should have the same.
+/// The timeouts of a cluster, which all nodes should share.
 ///
-/// openraft 0.9 gives an `AppendEntries` one heartbeat interval, so an interval shorter than a round trip and an `fsync` replicates
-/// nothing. A follower asks for votes when it has heard nothing for `election_max` and a random time between `election_min` and
-/// `election_max` more, and looks at that every 1.5 intervals.
+/// The heartbeat interval is also the deadline of `AppendEntries`, so it must exceed one RTT plus
+/// an `fsync`. By default, openraft starts an election after `election_max` plus a random time
+/// between `election_min` and `election_max`, checked every 1.5 heartbeats.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_raft as raft; }
@@ -32,40 +32,41 @@ const INSTALL_MIN: Duration = Duration::from_secs(10);
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct RaftProfile {
-    /// Between two heartbeats, and for an `AppendEntries`.
+    /// The heartbeat interval and `AppendEntries` deadline.
     pub heartbeat: Duration,
-    /// The least random part of a follower's patience.
+    /// The minimum election timeout.
     pub election_min: Duration,
-    /// The most of it; also the lease, in which a follower votes for nobody else.
+    /// The maximum election timeout, which is also the leader lease.
     pub election_max: Duration,
-    /// For a snapshot to be installed, once it is there.
+    /// The timeout for installing a received snapshot.
     pub install: Duration,
     /// Entries in one `AppendEntries`, at most. More than fit the byte budget are never sent.
     pub payload_entries: u64,
 }
 
 impl RaftProfile {
-    /// One machine room: 50 ms, 150 to 300 ms. With [`elections`](super::elections) a leader that dies is replaced 300 to 350 ms
-    /// after its last heartbeat.
+    /// Returns a profile for one data center: 50 ms heartbeats and 150 to 300 ms election timeouts.
     pub fn lan() -> Self {
         RaftProfile::with_heartbeat(HEARTBEAT_MIN, 3, 6)
     }
 
-    /// One quiet machine room with quick disks: 20 ms, 60 to 100 ms. What delays a node by a tenth of a second costs an election.
+    /// Returns a profile with 20 ms heartbeats and 60 to 100 ms election timeouts. A 100 ms stall
+    /// causes an election.
     pub fn fast() -> Self {
         let heartbeat = Duration::from_millis(20);
         RaftProfile::with_heartbeat(heartbeat, 3, 5)
     }
 
-    /// A path of this round trip, and a disk of 10 ms.
+    /// Returns a profile for the given RTT and a 10 ms disk.
     pub fn wan(rtt: Duration) -> Self {
         RaftProfile::from_measured(rtt, FSYNC)
     }
 
-    /// A path and a disk as they were measured: the 99th percentiles of the round trip
-    /// ([`ClassHealth::rtt`](super::ClassHealth::rtt) is close to its middle) and of a commit
-    /// ([`RedbLog::commit_p99`](super::RedbLog::commit_p99)). The heartbeat is two round trips and a commit, elections five to ten
-    /// heartbeats.
+    /// Returns a profile for the measured p99 of the RTT and of a commit.
+    ///
+    /// See [`ClassHealth::rtt`](super::ClassHealth::rtt), which is a mean, and
+    /// [`RedbLog::commit_p99`](super::RedbLog::commit_p99). The heartbeat is two RTTs plus a
+    /// commit, and the election timeout is 5 to 10 heartbeats.
     pub fn from_measured(rtt_p99: Duration, fsync_p99: Duration) -> Self {
         let heartbeat = (rtt_p99 * 2 + fsync_p99).max(HEARTBEAT_MIN);
         RaftProfile::with_heartbeat(heartbeat, 5, 10)

@@ -37,14 +37,14 @@ impl<C: RaftTypeConfig> ReadBatcher<C> {
         }
     }
 
-    /// The log id that has to be applied before a read that began before this call may be answered; a quorum has confirmed since then
-    /// that this node leads.
+    /// Confirms leadership with a quorum, and returns the log ID that must be applied before
+    /// answering a read.
     ///
     /// # Errors
     /// [`ReadError`].
     ///
     /// # Cancel safety
-    /// Nothing is lost; the others get their answer.
+    /// Cancelling does not affect other readers.
     pub async fn read_log_id(&self) -> Confirmed<C> {
         let raft = self.raft.clone();
         let confirm = move || {

@@ -28,9 +28,9 @@ use super::wire::{
 /// Requests of more than 64 KiB that are held at once; others wait, and hold little more than that.
 const LONG_MAX: usize = 16;
 
-/// Answers what other nodes ask of this node's Raft, in one group or several. A handle: clones answer for the same groups.
+/// The RPC service that passes requests to one or more local Raft groups. Clones share the groups.
 ///
-/// A program with calls of its own on the same listener makes a service that hands over what this one takes:
+/// To serve your own methods on the same listener, delegate to it:
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_raft as raft, aqueduct_rpc::*}; }
@@ -78,13 +78,14 @@ impl<C: RaftTypeConfig> RaftService<C> {
         method >> 8 == 1
     }
 
-    /// Answers for another group, too; its own net has that group ([`RaftNetBuilder::group`](super::RaftNetBuilder::group)).
+    /// Serves another group, whose network was built with
+    /// [`RaftNetBuilder::group`](super::RaftNetBuilder::group).
     pub fn add_group(&self, group: u64, raft: Raft<C>) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         groups.insert(group, raft);
     }
 
-    /// Answers no more for a group.
+    /// Stops serving a group.
     pub fn remove_group(&self, group: u64) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         groups.remove(&group);

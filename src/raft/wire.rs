@@ -15,7 +15,7 @@ use openraft::{CommittedLeaderId, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// `AppendEntries`: entries, or a heartbeat, or the question of a read.
+/// The method for `AppendEntries`, including heartbeats and leadership checks.
 pub const APPEND: u16 = 0x0101;
 /// `RequestVote`.
 pub const VOTE: u16 = 0x0102;
@@ -47,7 +47,7 @@ pub fn wire_version<N: NodeId>() -> u16 {
     WIRE_0_9 | if is_single { WIRE_SINGLE_TERM } else { 0 }
 }
 
-/// Why the other side has no response. Travels as a number and a text, never as an error type of openraft's: those change.
+/// The kind of a peer's error. Its encoding is independent of openraft's error types.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum FaultKind {
@@ -63,7 +63,7 @@ pub enum FaultKind {
     SnapshotMismatch,
     /// A snapshot arrived damaged or cut off.
     SnapshotBroken,
-    /// One of a later version.
+    /// A kind that this version does not know.
     Other(u8),
 }
 
@@ -97,9 +97,9 @@ impl FaultKind {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the peer answers {kind:?}: {text}")]
 pub struct Fault {
-    /// What kind.
+    /// The kind of error.
     pub kind: FaultKind,
-    /// For people.
+    /// A human-readable message.
     pub text: String,
 }
 

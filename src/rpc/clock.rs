@@ -1,4 +1,4 @@
-//! Logical clocks: which event came first, where no clock on the wall can say.
+//! Logical clocks, which order events without synchronized time.
 //!
 //! ```text
 //!   process A   a1 ----------- a2 (send) --------------------- a3
@@ -8,13 +8,13 @@
 //!   a1 happened before b3: there is a way from one to the other.  a3 and b1 are concurrent: there is none.
 //! ```
 //!
-//! * [`Lamport`] is one number. What happened before has the smaller stamp; the reverse does not hold. With the
-//!   process's name as tie-break ([`Stamp`]) all events stand in one order that everybody agrees on.
-//! * [`VectorClock`] is a number for each process. One is smaller than another **if and only if** its event happened before,
-//!   and `partial_cmp` answers `None` for concurrent events: nobody knew of the other. [`OwnClock`] is that of this process.
+//! * [`Lamport`] is one counter. An event that happened before another has a smaller value, but not
+//!   conversely. [`Stamp`] adds the process name for a total order.
+//! * [`VectorClock`] has a counter per process. One is smaller exactly when its event happened
+//!   before, and concurrent events are unordered. [`OwnClock`] is the thread-safe clock of this
+//!   process.
 //!
-//! Both trust those whose stamps they merge: a process that lies about its stamp moves everybody's forward. What is
-//! absurd is refused ([`STAMP_MAX`], [`ENTRIES_MAX`]) and changes nothing.
+//! Both trust their peers, within [`STAMP_MAX`] and [`ENTRIES_MAX`].
 
 mod lamport;
 mod own;

@@ -1,21 +1,17 @@
-//! Is the other side alive? Deadlines, suspicion that grows, pings, heartbeats.
+//! Failure detectors, pings and heartbeats.
 //!
-//! No one can know: a peer that is silent may be dead, stopped, cut off, or slow, and so may this process. What can be had is
-//! a suspicion that comes soon when the peer is dead and seldom when it is not.
+//! A silent peer may be dead, paused or unreachable. These types turn silence into a timely
+//! suspicion with few false alarms.
 //!
-//! | part | what it does |
-//! |---|---|
-//! | [`Deadline`] | silence for a fixed time is death |
-//! | [`PhiAccrual`] | silence is measured against the intervals seen before (Hayashibara 2004): on a steady path it is noticed sooner |
-//! | [`Pinger`] | asks, when nothing else is heard |
-//! | [`Heartbeats`] | watches many nodes that send by themselves, each with its *incarnation*, so that a restart shows |
-//! | [`Monitor`] | drives [`Heartbeats`] over streams, on one thread; heartbeats travel as [`Beat`], a datagram, so that a lost byte of the stream never looks like a dead peer |
+//! * [`Deadline`] uses a fixed timeout.
+//! * [`PhiAccrual`] adapts to past heartbeat intervals (Hayashibara 2004).
+//! * [`Pinger`] pings a peer that is otherwise silent.
+//! * [`Heartbeats`] tracks many nodes and detects restarts.
+//! * [`Monitor`] drives [`Heartbeats`] on a thread, and `detect::tokio::Monitor` in a task. Each
+//!   [`Beat`] is a datagram, so stream loss cannot delay it.
 //!
-//! With the feature `tokio`, `detect::tokio::Monitor` is a task instead of a thread.
-//!
-//! All but the last are told the time and do nothing by themselves. Everything that comes from a peer counts as a sign of
-//! life, not its heartbeats alone. A process that was itself stopped must not take the silence of that time for the death of
-//! all others: whoever is asked much later than he had wanted ([`PauseGuard`]) shifts what he heard by as much.
+//! All but the monitors are sans-I/O. Any packet counts as a sign of life, and [`PauseGuard`]
+//! discounts time during which this process was paused.
 
 mod beat;
 mod detector;

@@ -1,13 +1,13 @@
-//! Where a service is: a question that is asked again each time that somebody connects.
+//! Name resolution that is repeated for every connection.
 //!
-//! Whatever can be given to `connect` is a [`Resolve`]: an address, several, `"name:port"`, `("name", port)`. A program with a registry of
-//! its own implements the trait. What comes of it is tried in the manner of RFC 8305
-//! ([`Stream::connect`](aqueduct_net::Stream::connect)).
+//! Addresses, `"name:port"` and `("name", port)` implement [`Resolve`]. Implement it yourself to
+//! use a service registry. The results are raced as in
+//! [`Stream::connect`](aqueduct_net::Stream::connect).
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 
-/// Says where a service is now.
+/// A source of a service's current addresses.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -28,10 +28,10 @@ use std::net::{SocketAddr, ToSocketAddrs};
 /// # Ok::<(), std::io::Error>(())
 /// ```
 pub trait Resolve: Send + Sync {
-    /// The addresses, those first that are to be tried first. It may block.
+    /// Returns the addresses in order of preference.
     ///
     /// # Errors
-    /// If they cannot be had now; whoever asks tries again later.
+    /// If the lookup fails. The caller retries later.
     fn resolve(&self) -> io::Result<Vec<SocketAddr>>;
 }
 
@@ -41,7 +41,7 @@ impl<A: ToSocketAddrs + Send + Sync + ?Sized> Resolve for A {
     }
 }
 
-/// The same for tasks.
+/// Async name resolution.
 #[cfg(feature = "tokio")]
 pub mod tokio {
     use std::io;
@@ -49,7 +49,7 @@ pub mod tokio {
 
     use tokio::net::{ToSocketAddrs, lookup_host};
 
-    /// Says where a service is now: [`crate::discovery::Resolve`] for tasks.
+    /// The async form of [`crate::discovery::Resolve`].
     ///
     /// ```
     /// # use aqueduct_rpc as aqueduct;

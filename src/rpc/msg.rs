@@ -1,16 +1,14 @@
-//! Messages and calls over a stream: requests and answers with deadlines, cancelling, streaming, and errors that say whether a call
-//! may have been executed.
+//! RPC over a stream, with deadlines, cancellation and streaming bodies.
 //!
-//! The machine is [`Session`], without I/O, one for each stream; docs/RPC.md has the frames. [`RpcClient`] and
-//! [`RpcServer`] drive it with threads, [`Pool`] holds several connections, so that what is urgent does not wait behind what is long.
+//! * [`RpcClient`] and [`RpcServer`] are the blocking API. With the `tokio` feature, `msg::tokio`
+//!   has the async one.
+//! * [`Pool`] reconnects, and keeps urgent calls apart from bulk transfers.
+//! * [`Hello`] identifies each side. A wrong peer is refused before any call runs.
+//! * [`RpcError::maybe_executed`] says whether a retry could duplicate an effect. An [`IdemKey`]
+//!   and a [`DedupTable`] make every retry safe.
+//! * [`Session`] is the sans-I/O state machine beneath them.
 //!
-//! | question | answer |
-//! |---|---|
-//! | may the call have been executed? | [`RpcError::maybe_executed`]: `false` is certain |
-//! | may it be repeated? | if not executed, yes; else with an [`IdemKey`] and a [`DedupTable`] at the server, which gives each effect once |
-//! | who is there? | [`Hello`]: cluster, node, incarnation, version; the wrong one is refused before anything runs |
-//! | what if the server is slow? | its windows shut: a body that is not read holds up no other, and no small call |
-//! | what if the caller goes away? | the handler hears it ([`CallCx::is_cancelled`]) |
+//! `docs/RPC.md` describes the behavior and the frame format.
 
 mod backoff;
 mod body;

@@ -10,10 +10,10 @@ use super::Rng;
 use super::app_state::Seat;
 use super::ledger::Ledger;
 
-/// An application at one end of a connection: a state machine that is woken when something may have changed.
+/// An application on one end of a simulated connection. Closures implement this trait.
 ///
-/// A closure is one too. It is woken once when the connection is made (on the connecting side before it is
-/// open), then after every event of the connection, and when a time that it asked for has come.
+/// It is woken when the connection is created (on a client, before the handshake), after each
+/// connection event, and at the time it requested.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_sim as sim}; }
@@ -39,7 +39,7 @@ use super::ledger::Ledger;
 /// assert!(sim.run_until(Duration::from_secs(5), |sim| sim.report(hello).written == 5));
 /// ```
 pub trait App {
-    /// Something may have changed.
+    /// Runs the application until it would block.
     fn on_wake(&mut self, io: &mut Io<'_>);
 }
 
@@ -49,10 +49,9 @@ impl<F: FnMut(&mut Io<'_>)> App for F {
     }
 }
 
-/// One end of a connection, as its application sees it.
+/// An application's handle to its connection.
 ///
-/// Everything that is written and read goes through the simulator's book: a byte that is not the next one that
-/// the peer wrote ends the simulation at once.
+/// The simulator panics if a read returns anything but the next bytes that the peer wrote.
 pub struct Io<'s> {
     pub(super) now: Time,
     /// What the host's clock shows: what the connection is told.
@@ -78,15 +77,15 @@ impl Io<'_> {
         self.now
     }
 
-    /// This application's own random numbers.
+    /// Returns this application's seeded random generator.
     pub fn rng(&mut self) -> &mut Rng {
         &mut self.seat.rng
     }
 
-    /// Takes bytes to send; how many.
+    /// Queues data and returns the number of bytes accepted.
     ///
     /// # Errors
-    /// As [`Connection::write`].
+    /// See [`Connection::write`].
     pub fn write(&mut self, data: &[u8]) -> Result<usize, WriteError> {
         let result = self.connection.write(data);
         match &result {
@@ -140,10 +139,10 @@ impl Io<'_> {
         result
     }
 
-    /// Sends a datagram beside the stream.
+    /// Sends an unreliable datagram.
     ///
     /// # Errors
-    /// As [`Connection::send_datagram`].
+    /// See [`Connection::send_datagram`].
     pub fn send_datagram(&mut self, data: &[u8]) -> Result<(), DatagramError> {
         self.connection.send_datagram(data)
     }
@@ -156,24 +155,24 @@ impl Io<'_> {
         self.connection.recv_datagram()
     }
 
-    /// No more will be written: FIN follows.
+    /// Sends FIN after the queued data.
     pub fn shutdown_write(&mut self) {
         self.finish();
         self.connection.shutdown_write();
     }
 
-    /// No more will be read.
+    /// Discards data that arrives from now on.
     pub fn shutdown_read(&mut self) {
         self.seat.is_read_shut = true;
         self.connection.shutdown_read();
     }
 
-    /// The application leaves; what it wrote is delivered in the background.
+    /// Drops the stream. Written data is delivered in the background.
     pub fn close(&mut self) {
         self.release(Linger::Background);
     }
 
-    /// The application leaves.
+    /// Drops the stream with the given linger behavior.
     pub fn release(&mut self, linger: Linger) {
         self.finish();
         if linger != Linger::Background {
@@ -199,7 +198,7 @@ impl Io<'_> {
         error
     }
 
-    /// Wakes the application at this time, instead of one that it asked for before.
+    /// Requests a wakeup at the given time, replacing any earlier request.
     pub fn wake_at(&mut self, at: Time) {
         self.seat.wake_wanted = Some(at);
     }
@@ -214,17 +213,18 @@ impl Io<'_> {
         self.connection.is_open()
     }
 
-    /// Whether the application has left.
+    /// Returns whether the application has dropped the stream.
     pub fn is_released(&self) -> bool {
         self.seat.is_released
     }
 
-    /// Numbers about the connection.
+    /// Returns the connection's statistics, like `TCP_INFO`.
     pub fn info(&self) -> Info {
         self.connection.info(self.clock)
     }
 
-    /// The connection itself, for questions and settings; reading or writing here goes past the book.
+    /// Returns the underlying connection. Reads and writes through it bypass the simulator's
+    /// checks.
     pub fn connection(&mut self) -> &mut Connection {
         self.connection
     }

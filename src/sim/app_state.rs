@@ -5,23 +5,23 @@ use aqueduct_proto::time::Time;
 
 use super::{HostId, Rng};
 
-/// What is known of one end of a connection; it stays known when the connection is over.
+/// The history of one end of a connection, which remains available after it closes.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Report {
-    /// Where it runs.
+    /// The host of this end.
     pub host: HostId,
     /// When the handshake was done here.
     pub opened_at: Option<Time>,
-    /// Bytes that `write` took.
+    /// Bytes accepted by `write`.
     pub written: u64,
     /// Bytes that were read.
     pub read: u64,
     /// When the end of the peer's stream was read.
     pub end_at: Option<Time>,
-    /// The error that the application was told.
+    /// The error reported to the application.
     pub failure: Option<CloseReason>,
-    /// When the connection was over: nothing more to send or to receive.
+    /// When the connection closed.
     pub closed_at: Option<Time>,
 }
 

@@ -1,5 +1,4 @@
-//! Applications that tests need again and again. Their content comes from [`content`]: what
-//! arrives in the wrong place is seen twice, by the simulator's book and by the application.
+//! Ready-made applications that send and verify data from [`content`].
 
 use std::time::Duration;
 
@@ -15,21 +14,21 @@ const CHUNK: usize = 16 << 10;
 /// What a [`Transfer`] does once it has written all that it has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ending {
-    /// Shuts its writing down, reads to the end of the peer's stream, leaves.
+    /// Shuts down writing, reads to the end, and drops the stream.
     Shutdown,
-    /// Reads to the end of the peer's stream first, then shuts its writing down and leaves.
+    /// Reads to the end, then shuts down writing and drops the stream.
     AfterPeer,
-    /// Leaves at once; what it wrote is delivered in the background.
+    /// Drops the stream. Written data is delivered in the background.
     Drop,
-    /// Leaves at once, with this much time for what it wrote.
+    /// Drops the stream with this linger time.
     Linger(Duration),
     /// Resets the connection.
     Abort(ResetCode),
-    /// Stays, and reads what comes.
+    /// Keeps the stream open and keeps reading.
     Stay,
 }
 
-/// Writes a number of bytes, reads whatever comes, and ends as it is told: the sender and the receiver of most tests.
+/// An application that writes a fixed amount of data and reads everything it receives.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_sim as sim; }
@@ -95,42 +94,42 @@ impl Transfer {
         Transfer::send(0).ending(Ending::AfterPeer)
     }
 
-    /// Writes the content of this stream of [`content`]; 0 unless told.
+    /// Selects the [`content`] stream to send. The default is 0.
     #[must_use]
     pub fn label(mut self, label: u64) -> Self {
         self.label = label;
         self
     }
 
-    /// Insists that the peer sends the content of this stream.
+    /// Asserts that the peer sends the [`content`] stream with this label.
     #[must_use]
     pub fn expecting(mut self, label: u64) -> Self {
         self.expected = Some(label);
         self
     }
 
-    /// Writes at most so many bytes in one call (up to 16 KiB).
+    /// Limits the size of each write, up to 16 KiB.
     #[must_use]
     pub fn writes_of(mut self, bytes: usize) -> Self {
         self.write_max = bytes.clamp(1, CHUNK);
         self
     }
 
-    /// Makes one such call in each of these times.
+    /// Makes one write per interval.
     #[must_use]
     pub fn writes_every(mut self, time: Duration) -> Self {
         self.write_every = time;
         self
     }
 
-    /// Reads at most so many bytes in one call (up to 16 KiB).
+    /// Limits the size of each read, up to 16 KiB.
     #[must_use]
     pub fn reads_of(mut self, bytes: usize) -> Self {
         self.read_max = bytes.clamp(1, CHUNK);
         self
     }
 
-    /// Makes one such call in each of these times: a slow reader.
+    /// Makes one read per interval, to simulate a slow reader.
     #[must_use]
     pub fn reads_every(mut self, time: Duration) -> Self {
         self.read_every = time;
@@ -144,7 +143,7 @@ impl Transfer {
         self
     }
 
-    /// How it ends.
+    /// Sets what happens after the last write.
     #[must_use]
     pub fn ending(mut self, ending: Ending) -> Self {
         self.ending = ending;
@@ -307,7 +306,7 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// So many requests of so many bytes, each answered by so many bytes.
+    /// Creates a client with the given request count, request size and response size.
     pub fn new(count: u32, request_bytes: usize, response_bytes: usize) -> Self {
         Requests {
             left: count,
@@ -360,7 +359,7 @@ impl App for Requests {
     }
 }
 
-/// Answers requests: for each so many bytes read, so many bytes written.
+/// A server that sends a fixed-size response to each fixed-size request.
 #[derive(Clone, Debug)]
 pub struct Responder {
     request: usize,
@@ -371,7 +370,7 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// Answers each request of so many bytes with so many bytes.
+    /// Creates a server with the given request and response sizes in bytes.
     pub fn new(request_bytes: usize, response_bytes: usize) -> Self {
         let (request, response) = (request_bytes.max(1), response_bytes.max(1));
         Responder {

@@ -23,11 +23,11 @@ use super::parcel::Parcel;
 
 pub use meter::QueueMeter;
 
-/// Names a bottleneck of one simulation.
+/// The identifier of a bottleneck.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct BottleneckId(pub(super) usize);
 
-/// What lies at the narrowest place of several paths. A new one has no bound.
+/// A queue and rate limit that several links can share.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_sim as sim}; }
@@ -67,28 +67,27 @@ struct Policer {
 }
 
 impl Bottleneck {
-    /// No rate, no bound, no marks.
+    /// Creates a bottleneck without limits or marking.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Bits a second that leave the queue.
+    /// Sets the rate in bits per second.
     #[must_use]
     pub fn rate_bits(mut self, bits_per_second: u64) -> Self {
         self.rate_bits = Some(bits_per_second.max(1));
         self
     }
 
-    /// Bytes that may wait, the datagram that is being sent included as a whole; what comes on top is dropped
-    /// (drop-tail). An empty queue takes any datagram.
+    /// Sets the size of the drop-tail queue, including the datagram being sent. An empty queue
+    /// accepts a datagram of any size.
     #[must_use]
     pub fn queue_bytes(mut self, bytes: u64) -> Self {
         self.queue_bytes = Some(bytes);
         self
     }
 
-    /// A datagram that joins more than so many waiting bytes is marked (ECN CE), if its sender says that it
-    /// understands marks.
+    /// Sets CE on ECN-capable datagrams that arrive when more than this many bytes are queued.
     #[must_use]
     pub fn mark_above(mut self, bytes: u64) -> Self {
         self.mark_above = Some(bytes);
@@ -105,14 +104,14 @@ impl Bottleneck {
         self
     }
 
-    /// No policer any more.
+    /// Removes the policer.
     #[must_use]
     pub fn without_policer(mut self) -> Self {
         self.policer = None;
         self
     }
 
-    /// What was sent leaves only at multiples of this time, all at once: frames that a Wi-Fi sender aggregates.
+    /// Releases datagrams in bursts at this interval, like Wi-Fi frame aggregation.
     #[must_use]
     pub fn bursts_every(mut self, time: Duration) -> Self {
         self.burst_every = time;
@@ -132,14 +131,14 @@ fn time_of(bytes: u64, rate: u64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// What became of the datagrams that came to a bottleneck.
+/// The datagram counters of a bottleneck.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BottleneckStats {
     /// Datagrams that came.
     pub entered: u64,
     /// Datagrams that were sent on.
     pub passed: u64,
-    /// Their bytes.
+    /// Bytes that were forwarded.
     pub passed_bytes: u64,
     /// Dropped because the queue was full.
     pub overflowed: u64,
@@ -329,14 +328,14 @@ fn length(bytes: usize) -> u64 {
 }
 
 impl Sim {
-    /// Adds a bottleneck; links lead through it that say so: [`Link::through`](super::Link::through).
+    /// Adds a bottleneck for use with [`Link::through`](super::Link::through).
     pub fn add_bottleneck(&mut self, bottleneck: Bottleneck) -> BottleneckId {
         let state = BottleneckState::new(self.now, bottleneck);
         self.network.bottlenecks.push(state);
         BottleneckId(self.network.bottlenecks.len() - 1)
     }
 
-    /// Changes a bottleneck: another rate holds for the datagram that is being sent, too.
+    /// Modifies a bottleneck. A new rate also applies to the datagram being sent.
     pub fn change_bottleneck(
         &mut self,
         id: BottleneckId,
@@ -350,7 +349,7 @@ impl Sim {
         }
     }
 
-    /// What became of the datagrams that came to a bottleneck.
+    /// Returns the counters of a bottleneck.
     pub fn bottleneck_stats(&self, id: BottleneckId) -> BottleneckStats {
         self.network.bottlenecks[id.0].stats
     }
@@ -361,7 +360,7 @@ impl Sim {
         self.network.bottlenecks[id.0].meter.at(self.now)
     }
 
-    /// Begins another window of time for [`Sim::queue_meter`].
+    /// Starts a new measurement period for [`Sim::queue_meter`].
     pub fn reset_queue_meter(&mut self, id: BottleneckId) {
         let state = &mut self.network.bottlenecks[id.0];
         state.meter = QueueMeter::new(self.now);

@@ -15,7 +15,7 @@ use super::random::Rng;
 use super::{ConnectionKey, HostId, Sim};
 
 impl Sim {
-    /// Listens on a host: every connection that comes gets an application from `make`.
+    /// Listens on a host, and calls `make` to create the application of each incoming connection.
     pub fn listen<A: App + 'static>(
         &mut self,
         host: HostId,
@@ -55,10 +55,10 @@ impl Sim {
             .expect("the address of a host")
     }
 
-    /// Opens a connection to an address, where perhaps nobody is.
+    /// Connects to an address, which need not belong to a host.
     ///
     /// # Errors
-    /// As [`Endpoint::connect`](aqueduct_proto::endpoint::Endpoint::connect).
+    /// See [`Endpoint::connect`](aqueduct_proto::endpoint::Endpoint::connect).
     pub fn connect_to(
         &mut self,
         from: HostId,
@@ -133,7 +133,7 @@ impl Sim {
         key
     }
 
-    /// Acts as the application of a connection, between two events; `None` if the connection is no more.
+    /// Runs a closure as the connection's application. Returns `None` if the connection is gone.
     pub fn with<R>(&mut self, key: ConnectionKey, act: impl FnOnce(&mut Io<'_>) -> R) -> Option<R> {
         let result = self.act(key.0, act);
         self.drain(key.0);
@@ -141,18 +141,18 @@ impl Sim {
         result
     }
 
-    /// What is known of one end of a connection.
+    /// Returns the history of one end of a connection.
     pub fn report(&self, key: ConnectionKey) -> &Report {
         &self.connections[key.0].seat.report
     }
 
-    /// Numbers about a connection; `None` once it is no more.
+    /// Returns a connection's statistics, or `None` if it is gone.
     pub fn info(&self, key: ConnectionKey) -> Option<Info> {
         self.connection(key)
             .map(|connection| connection.info(self.clock(self.report(key).host)))
     }
 
-    /// The core of a connection; `None` once it is no more.
+    /// Returns a connection's state machine, or `None` if it is gone.
     pub fn connection(&self, key: ConnectionKey) -> Option<&Connection> {
         self.connections[key.0].connection.as_ref()
     }
@@ -186,13 +186,14 @@ impl Sim {
         self.connections[key.0].seat.report.closed_at.is_some()
     }
 
-    /// Whether the application at this end has left the connection, or died with its process.
+    /// Returns whether the application has dropped the stream or its process was killed.
     pub fn has_left(&self, key: ConnectionKey) -> bool {
         let occupied = &self.connections[key.0];
         occupied.seat.is_released || occupied.app.is_none()
     }
 
-    /// Whether all bytes that one end wrote were read at the other, and its end, if it finished, was seen.
+    /// Returns whether the peer has read everything that this end wrote, including any end of
+    /// stream.
     pub fn is_delivered(&self, key: ConnectionKey) -> bool {
         let flow = self.ledger.flow(self.connections[key.0].seat.flow);
         flow.read == flow.written && (flow.is_end_seen || !flow.is_finished)
@@ -203,7 +204,7 @@ impl Sim {
         self.ledger.flows().iter().map(|flow| flow.read).sum()
     }
 
-    /// How many connections a host's endpoint knows, and how many it remembers in TIME_WAIT.
+    /// Returns the numbers of live connections and TIME_WAIT entries of a host.
     pub fn endpoint_len(&self, host: HostId) -> (usize, usize) {
         let endpoint = &self.hosts[host.0].endpoint;
         (endpoint.len(), endpoint.time_wait_len())

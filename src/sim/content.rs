@@ -1,5 +1,5 @@
-//! Test content: byte `offset` of the stream `label` is a function of both, so that any byte that is
-//! lost, doubled, moved or taken from another stream shows.
+//! Test data that is a function of a stream label and an offset, so that lost, duplicated and
+//! misplaced bytes are detected.
 
 use super::random::mix;
 

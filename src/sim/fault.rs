@@ -8,14 +8,15 @@ use aqueduct_proto::wire::{self, Ecn, Packet};
 
 use super::{HostId, Rng};
 
-/// Which datagrams a link loses.
+/// The loss model of a link.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Loss {
     /// None.
     None,
     /// Each with the same probability (Bernoulli).
     Random(f64),
-    /// Loss in bursts (Gilbert-Elliott): a link that is now good, now bad, and looks at every datagram.
+    /// Gilbert-Elliott burst loss. The link may switch between a good and a bad state before each
+    /// datagram.
     Bursts {
         /// Probability that a good link turns bad before a datagram.
         to_bad: f64,
@@ -26,7 +27,7 @@ pub enum Loss {
         /// Probability of loss while bad.
         loss_in_bad: f64,
     },
-    /// Those with these numbers, counted from 0 for each direction.
+    /// The datagrams with these indexes, counted from 0 in each direction.
     Numbered(Vec<u64>),
     /// Every datagram whose number, counted from 1, divides by this.
     EveryNth(u64),
@@ -38,7 +39,7 @@ impl Loss {
         Loss::Random(probability)
     }
 
-    /// Bursts of this mean length (datagrams), in which all is lost, so that `mean` of all is lost.
+    /// Loses the fraction `mean` of all datagrams, in bursts of the given mean length.
     pub fn bursts(mean: f64, length: f64) -> Self {
         let to_good = 1.0 / length.max(1.0);
         let to_bad = to_good * mean / (1.0 - mean).max(f64::EPSILON);
@@ -50,7 +51,7 @@ impl Loss {
         }
     }
 
-    /// The share of datagrams that is lost in the long run; `None` for those that name datagrams.
+    /// Returns the long-run loss rate, or `None` for an explicit list.
     pub fn mean(&self) -> Option<f64> {
         match *self {
             Loss::None => Some(0.0),
@@ -104,7 +105,7 @@ impl LossState {
     }
 }
 
-/// A kind of damage.
+/// A way of corrupting a datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Corruption {
     /// So many bits are flipped (the same one perhaps twice).
@@ -120,7 +121,7 @@ pub enum Corruption {
 }
 
 impl Corruption {
-    /// One of all kinds; flipped bits are the most frequent.
+    /// Picks a random kind of corruption, most often bit flips.
     pub fn random(rng: &mut Rng) -> Self {
         match rng.below(10) {
             0 => Corruption::Truncate,
@@ -157,7 +158,7 @@ impl Corruption {
     }
 }
 
-/// What a broken box does with the ECN field of datagrams whose sender set it (RFC 9000 s13.4.2 lists such boxes).
+/// A way in which a middlebox mishandles ECN-capable datagrams (RFC 9000 s13.4.2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EcnFault {
     /// Nothing.
@@ -175,11 +176,11 @@ pub enum EcnFault {
 /// A datagram that passes a filter.
 #[derive(Clone, Copy, Debug)]
 pub struct Passing<'d> {
-    /// Now.
+    /// The current virtual time.
     pub now: Time,
-    /// Who sent it.
+    /// The sending host.
     pub sender: HostId,
-    /// Whom it is for.
+    /// The receiving host.
     pub receiver: HostId,
     /// The sender's address.
     pub from: SocketAddr,
@@ -203,19 +204,19 @@ impl<'d> Passing<'d> {
 /// What a filter does with a datagram.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// It goes on.
+    /// Forwards it.
     Pass,
-    /// It is gone.
+    /// Drops it.
     Drop,
-    /// It goes on, and so many further copies with it.
+    /// Forwards it with this many extra copies.
     Copies(u32),
-    /// It goes on after this time.
+    /// Forwards it after a delay.
     Delay(Duration),
-    /// This goes on in its place.
+    /// Forwards these bytes instead.
     Replace(Vec<u8>),
-    /// It goes on with this ECN field.
+    /// Forwards it with this ECN field.
     Remark(Option<Ecn>),
-    /// It goes on, and these go to the same address with it, as if from the same sender.
+    /// Forwards it and these additional datagrams, with the same source and destination.
     Inject(Vec<Vec<u8>>),
 }
 

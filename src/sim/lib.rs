@@ -1,15 +1,12 @@
-//! Networks that exist only in memory: virtual time, seeded links, every fault, the real protocol core.
+//! A deterministic network simulator that runs the real protocol in virtual time.
 //!
-//! A [`Sim`] has hosts, each with an [`Endpoint`](aqueduct_proto::endpoint::Endpoint) as a real socket has one; links between them, each
-//! direction with its rate, queue, delay, loss and other faults; and applications on the connections. Time is a
-//! number that jumps from one event to the next, so an hour of idleness costs nothing, and a run depends on its
-//! seed alone: the same seed gives the same datagrams at the same nanoseconds on every machine.
+//! A [`Sim`] has hosts, [`Link`]s between them, and an [`App`] on each end of a connection. Use the
+//! ready-made [`apps`], or implement [`App`] to test your own protocol; `docs/GUIDE.md` has an
+//! example. Time jumps from event to event, and a seed reproduces a run exactly on any machine.
 //!
-//! After every event the simulator checks what must always hold: that readers get exactly the bytes that were
-//! written, in order, and an end of stream only after all of them; that nothing is sent beyond the peer's
-//! window, beyond the congestion window or to an address that proved nothing; that no packet number comes
-//! twice; that something outstanding always has a deadline. A broken rule panics with the seed and the way to
-//! run it again.
+//! After each event the simulator checks that data arrives intact and in order, that senders
+//! respect all windows and amplification limits, that packet numbers are unique, and that
+//! outstanding data has a timer. A violation panics with the seed.
 //!
 //! ```
 //! # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_sim as sim}; }
@@ -38,8 +35,8 @@
 //!
 //! # Replaying a failure
 //!
-//! A test takes its seed from [`seed`], or a range of them from [`seeds`]. Both answer with the environment
-//! variable `AQUEDUCT_SEED` where it is set, so that the line that a failing run prints runs that seed alone.
+//! Take seeds from [`seed`] or [`seeds`]. Setting the environment variable `AQUEDUCT_SEED` then
+//! runs only that seed.
 
 mod app;
 mod app_state;
@@ -83,15 +80,15 @@ use network::{Happening, Network};
 /// Events at one instant that no run needs: one that has more never ends.
 const EVENTS_AT_ONCE_MAX: u64 = 4_000_000;
 
-/// Names a host of one simulation.
+/// The identifier of a simulated host.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct HostId(usize);
 
-/// Names one end of a connection of one simulation, also after its end.
+/// The identifier of one end of a connection. It stays valid after the connection closes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnectionKey(usize);
 
-/// A network in memory; see the [module](self).
+/// A simulated network. See the [module documentation](self).
 pub struct Sim {
     seed: u64,
     now: Time,
@@ -110,7 +107,7 @@ pub struct Sim {
 }
 
 impl Sim {
-    /// A network without hosts. All that is random in it follows from `seed`.
+    /// Creates an empty network whose randomness derives from `seed`.
     pub fn new(seed: u64) -> Self {
         Sim {
             seed,
@@ -148,7 +145,7 @@ impl Sim {
         &self.network.trace
     }
 
-    /// The record, to say how much of it is kept.
+    /// Returns the datagram record, to change how much it keeps.
     pub fn trace_mut(&mut self) -> &mut Trace {
         &mut self.network.trace
     }
@@ -176,9 +173,9 @@ impl Sim {
         self.hosts[host.0].address
     }
 
-    /// Links two hosts; both directions are alike, each with its own randomness.
+    /// Links two hosts with the same settings and independent randomness in both directions.
     ///
-    /// A link that was there before is replaced: what is on its way still arrives.
+    /// This replaces any existing link. Datagrams in transit still arrive.
     pub fn link(&mut self, a: HostId, b: HostId, link: Link) {
         self.link_one_way(a, b, link.clone());
         self.link_one_way(b, a, link);
@@ -189,28 +186,28 @@ impl Sim {
         self.network.set_link(from, to, link);
     }
 
-    /// Changes the link of one direction, as its owner would: what is on its way still arrives.
+    /// Modifies the link in one direction. Datagrams in transit still arrive.
     ///
     /// # Panics
-    /// If no link leads there.
+    /// If there is no such link.
     pub fn change_link(&mut self, from: HostId, to: HostId, change: impl FnOnce(Link) -> Link) {
         let route = self.route(from, to);
         let state = &mut self.network.links[route];
         state.set(change(state.link.clone()));
     }
 
-    /// What became of the datagrams of one direction.
+    /// Returns the counters of the link in one direction.
     ///
     /// # Panics
-    /// If no link leads there.
+    /// If there is no such link.
     pub fn link_stats(&self, from: HostId, to: HostId) -> LinkStats {
         self.network.links[self.route(from, to)].stats
     }
 
-    /// Lets `decide` rule over every datagram of one direction, before its link sees it.
+    /// Passes every datagram in one direction to `decide` before it enters the link.
     ///
     /// # Panics
-    /// If no link leads there.
+    /// If there is no such link.
     pub fn filter(
         &mut self,
         from: HostId,
@@ -221,10 +218,10 @@ impl Sim {
         self.network.filter(link, Box::new(decide));
     }
 
-    /// Takes the filters of one direction away.
+    /// Removes the filters in one direction.
     ///
     /// # Panics
-    /// If no link leads there.
+    /// If there is no such link.
     pub fn unfilter(&mut self, from: HostId, to: HostId) {
         let link = self.route(from, to);
         self.network.unfilter(link);
@@ -238,7 +235,7 @@ impl Sim {
 
     // --- faults ---------------------------------------------------------------------------------
 
-    /// Cuts both directions between two hosts; what is on its way still arrives.
+    /// Drops all new datagrams between two hosts. Those in transit still arrive.
     pub fn partition(&mut self, a: HostId, b: HostId) {
         self.partition_one_way(a, b);
         self.partition_one_way(b, a);
@@ -258,7 +255,7 @@ impl Sim {
         }
     }
 
-    /// Gives a host another port, as a NAT does that forgot it; what is sent to the old one is lost.
+    /// Moves a host to a new port, like a NAT rebinding. Datagrams to the old port are lost.
     pub fn rebind(&mut self, host: HostId) {
         let state = &mut self.hosts[host.0];
         state.rebinds += 1;
@@ -281,19 +278,19 @@ impl Sim {
         self.network.queue.push(until, Happening::Resume { host });
     }
 
-    /// Bytes that the socket of a paused process holds before it drops datagrams; 8 MiB unless told.
+    /// Sets how many bytes the socket of a paused host can queue. The default is 8 MiB.
     pub fn set_socket_buffer(&mut self, host: HostId, bytes: usize) {
         self.hosts[host.0].inbox_bytes_max = bytes;
     }
 
-    /// The largest datagram that a host's interface takes: 1,472 bytes unless told, as over Ethernet. What is
-    /// larger is refused when it is sent, as by `EMSGSIZE`; links have limits of their own
-    /// ([`Link::mtu`]), of which nobody is told.
+    /// Sets the largest UDP payload that a host can send. The default is 1,472 bytes.
+    ///
+    /// Larger datagrams fail as with `EMSGSIZE`. In contrast, [`Link::mtu`] drops them silently.
     pub fn set_interface_mtu(&mut self, host: HostId, bytes: usize) {
         self.hosts[host.0].interface_mtu = bytes;
     }
 
-    /// Lets a host's socket take no datagrams to send for a while, as a full one does.
+    /// Makes a host's socket reject sends for a while, as if it were full.
     pub fn refuse_sends(&mut self, host: HostId, time: Duration) {
         let until = self.now + time;
         self.hosts[host.0].sends_refused_until = until;
@@ -312,14 +309,14 @@ impl Sim {
         self.hosts[host.0].process = Process::Dead;
     }
 
-    /// A datagram comes to `to` as if from `from`, now, past all links.
+    /// Delivers a datagram to `to` immediately, with the source address `from`.
     pub fn inject(&mut self, from: SocketAddr, to: HostId, datagram: &[u8]) {
         self.arrive(to, from, None, datagram);
     }
 
     // --- time -----------------------------------------------------------------------------------
 
-    /// Does something at a time; at once if the time is past.
+    /// Schedules an action for a given time. A past time means now.
     pub fn at(&mut self, at: Time, action: impl FnOnce(&mut Sim) + 'static) {
         let at = at.max(self.now);
         self.network
@@ -327,7 +324,7 @@ impl Sim {
             .push(at, Happening::Action(Box::new(action)));
     }
 
-    /// Does something after a while.
+    /// Schedules an action after a delay.
     pub fn after(&mut self, time: Duration, action: impl FnOnce(&mut Sim) + 'static) {
         self.at(self.now + time, action);
     }
@@ -352,14 +349,14 @@ impl Sim {
         true
     }
 
-    /// Lets time pass, and handles all that happens in it.
+    /// Advances virtual time and handles all events in that period.
     pub fn run_for(&mut self, time: Duration) {
         let end = self.now + time;
         self.run_until(time, |_| false);
         self.now = end;
     }
 
-    /// Runs until `is_done` says so after an event, for at most `limit`; whether it was done.
+    /// Runs until `is_done` returns true after an event. Returns false if `limit` passes first.
     pub fn run_until(&mut self, limit: Duration, mut is_done: impl FnMut(&Sim) -> bool) -> bool {
         let end = self.now + limit;
         while !is_done(self) {
@@ -374,15 +371,15 @@ impl Sim {
         true
     }
 
-    /// Runs until nothing is left to happen, for at most `limit`; whether it came to that.
+    /// Runs until no event remains. Returns false if `limit` passes first.
     pub fn run_to_end(&mut self, limit: Duration) -> bool {
         self.run_until(limit, |sim| sim.network.queue.len() == 0)
     }
 
-    /// Ends the run with a panic that says what is wrong, the last datagrams, and how to run it again.
+    /// Fails the run with a message, the latest datagrams and the seed.
     ///
     /// # Panics
-    /// Always: that is its purpose.
+    /// Always.
     pub fn fail(&self, what: &str) -> ! {
         let (trace, connections) = (&self.network.trace, self.describe_connections());
         panic!("{what}\nat {:?}, after\n{trace}\n{connections}", self.now);
@@ -439,18 +436,18 @@ impl fmt::Debug for Sim {
     }
 }
 
-/// The seed of a test: `AQUEDUCT_SEED` where it is set, `default` elsewhere.
+/// Returns `AQUEDUCT_SEED` if it is set, and otherwise `default`.
 ///
 /// # Panics
-/// If the variable is set, but not to a number.
+/// If the variable is not a number.
 pub fn seed(default: u64) -> u64 {
     seed_of_environment().unwrap_or(default)
 }
 
-/// The seeds of a test that runs many: `AQUEDUCT_SEED` alone where it is set, `first` and those after it elsewhere.
+/// Yields only `AQUEDUCT_SEED` if it is set, and otherwise consecutive seeds from `first`.
 ///
 /// # Panics
-/// If the variable is set, but not to a number.
+/// If the variable is not a number.
 pub fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
     let (first, count) = seed_of_environment().map_or((first, count), |seed| (seed, 1));
     first..first.saturating_add(count)

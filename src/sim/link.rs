@@ -19,7 +19,7 @@ use super::{BottleneckId, Rng};
 
 pub use stats::LinkStats;
 
-/// How one direction of a path treats datagrams. A new one is perfect: it adds nothing, not even time.
+/// The rate, delay and faults of one direction of a path.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_sim as sim; }
@@ -69,7 +69,7 @@ impl Default for Link {
 }
 
 impl Link {
-    /// A perfect link: no delay, no bound of rate, no fault.
+    /// Creates a link with no delay, rate limit or faults.
     pub fn new() -> Self {
         Link {
             rate_bits: None,
@@ -91,64 +91,64 @@ impl Link {
         }
     }
 
-    /// Bits a second; a datagram that comes while others are sent waits in the queue.
+    /// Sets the rate in bits per second.
     #[must_use]
     pub fn rate_bits(mut self, bits_per_second: u64) -> Self {
         self.rate_bits = Some(bits_per_second.max(1));
         self
     }
 
-    /// Bytes that may wait for their turn, the datagram that is being sent included; what comes on top is
-    /// dropped (drop-tail). An idle link takes any datagram.
+    /// Sets the size of the drop-tail queue, including the datagram being sent. An empty queue
+    /// accepts a datagram of any size.
     #[must_use]
     pub fn queue_bytes(mut self, bytes: u64) -> Self {
         self.queue_bytes = bytes;
         self
     }
 
-    /// The way itself: time from leaving the queue to arriving.
+    /// Sets the one-way propagation delay.
     #[must_use]
     pub fn delay(mut self, delay: Duration) -> Self {
         self.delay = delay;
         self
     }
 
-    /// Additional delay, each datagram its own, evenly from 0 to `jitter`; the order is kept.
+    /// Adds a uniformly random delay of up to `jitter`, preserving order.
     #[must_use]
     pub fn jitter(mut self, jitter: Duration) -> Self {
         (self.jitter, self.jitter_reorders) = (jitter, false);
         self
     }
 
-    /// As [`Link::jitter`], but a datagram with a short delay overtakes one with a long delay.
+    /// Like [`Link::jitter`], but may reorder datagrams.
     #[must_use]
     pub fn reordering_jitter(mut self, jitter: Duration) -> Self {
         (self.jitter, self.jitter_reorders) = (jitter, true);
         self
     }
 
-    /// With this probability a datagram falls behind later ones.
+    /// Reorders datagrams with the given probability.
     #[must_use]
     pub fn reorder(mut self, probability: f64, by: Reorder) -> Self {
         (self.reorder, self.reorder_by) = (probability, by);
         self
     }
 
-    /// Which datagrams are lost.
+    /// Sets the loss model.
     #[must_use]
     pub fn loss(mut self, loss: Loss) -> Self {
         self.loss = loss;
         self
     }
 
-    /// With this probability a datagram arrives more than once: 1 to `copies_max` further times.
+    /// Adds 1 to `copies_max` copies of a datagram with the given probability.
     #[must_use]
     pub fn duplicate(mut self, probability: f64, copies_max: u32) -> Self {
         (self.duplicate, self.copies_max) = (probability, copies_max.max(1));
         self
     }
 
-    /// With this probability a datagram is damaged: bits flipped, cut, extended, emptied, halves swapped.
+    /// Applies a random [`Corruption`] with the given probability.
     #[must_use]
     pub fn corrupt(mut self, probability: f64) -> Self {
         self.corrupt = probability;
@@ -162,36 +162,35 @@ impl Link {
         self
     }
 
-    /// Larger datagrams vanish without a word (UDP payload bytes).
+    /// Silently drops datagrams whose UDP payload is larger than this.
     #[must_use]
     pub fn mtu(mut self, bytes: usize) -> Self {
         self.mtu = bytes;
         self
     }
 
-    /// With this probability a datagram is marked (ECN CE), if its sender says that it understands marks.
+    /// Sets CE on ECN-capable datagrams with the given probability.
     #[must_use]
     pub fn mark(mut self, probability: f64) -> Self {
         self.mark = probability;
         self
     }
 
-    /// What a broken box does with the ECN field.
+    /// Simulates a middlebox that mishandles the ECN field.
     #[must_use]
     pub fn ecn(mut self, fault: EcnFault) -> Self {
         self.ecn = fault;
         self
     }
 
-    /// The link leads through a bottleneck, behind its own queue and rate; several links may lead through one.
+    /// Routes the link's output through a bottleneck, which other links may share.
     #[must_use]
     pub fn through(mut self, bottleneck: BottleneckId) -> Self {
         self.bottleneck = Some(bottleneck);
         self
     }
 
-    /// The same rate, queue, bottleneck, delay, jitter in order, and MTU; nothing is lost, copied, damaged, marked
-    /// or reordered any more.
+    /// Removes loss, duplication, corruption, marking and reordering, and keeps the other settings.
     #[must_use]
     pub fn without_faults(self) -> Self {
         Link {

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-/// A generator of pseudo-random numbers (xoshiro256**), the same on every machine.
-///
-/// Not for secrets: whoever knows the seed knows every number.
+/// A portable pseudo-random generator (xoshiro256**). It is not cryptographically secure.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_sim as sim; }
@@ -79,12 +77,12 @@ impl Rng {
         Duration::from_nanos(self.below(nanos.saturating_add(1)))
     }
 
-    /// A time between two events that come at random with this mean distance (exponential).
+    /// Returns an exponentially distributed duration with the given mean.
     pub fn exponential(&mut self, mean: Duration) -> Duration {
         mean.mul_f64(-(1.0 - self.unit()).ln())
     }
 
-    /// One of these.
+    /// Returns a random element.
     pub fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
         choices[self.index(choices.len())].clone()
     }

@@ -1,10 +1,8 @@
-//! Scripts: a conversation with one endpoint as text, in the manner of packetdrill.
+//! Packet-level test scripts, in the style of packetdrill.
 //!
-//! A script plays the peer. Each line is a time and what happens then: a packet that the peer sends (`<`), a
-//! packet that the endpoint must send (`>`), a call of the application, or a question. The endpoint under
-//! test is the real one, driven as a runtime drives it; time is virtual, so a script of an hour takes
-//! microseconds. Every packet that the endpoint sends must be expected (or be of a kind that the script
-//! ignores): one more, one less, or one at another time fails the script.
+//! A script acts as the peer of one real endpoint, in virtual time. Each line injects a packet
+//! (`<`), expects a packet (`>`), makes an application call or checks state. An unexpected, missing
+//! or mistimed packet fails the script.
 //!
 //! ```
 //! # mod aqueduct { pub use aqueduct_sim as sim; }
@@ -57,7 +55,7 @@
 //! | word | meaning |
 //! |---|---|
 //! | `F` `I` `H` `X` | flags FIN, IMM, PSH, RETX; `-F` for none (expected packets) |
-//! | `pn N` | packet number (injected: the next one unless said; `pn echo`: that of the SYN, for a RST that refuses) |
+//! | `pn N` | packet number (injected: the next one by default; `pn echo`: that of the SYN, for a RST that refuses) |
 //! | `ack 0-3,5` | an ACK block for these numbers; `ack none`, `ack all` (injected: all seen), `ack every` (injected: up to the newest, also what was left out) |
 //! | `up N` | all bytes below are received (kept from packet to packet) |
 //! | `cr N` | credit: bytes below may be sent (kept; 65,536 at first) |
@@ -68,8 +66,8 @@
 //! | `code N` `highest N` | of RST |
 //! | `size N` | bytes of the datagram (injected: padded to it) |
 //! | `tracked N` | the oldest packet that the sender still tracks |
-//! | `nonce N` | of PATH (injected PR: the last challenge's unless said) |
-//! | `from A`, `to A` | address of the peer: `a` unless said; `a2` another port, `b` another host |
+//! | `nonce N` | of PATH (injected PR: the last challenge's by default) |
+//! | `from A`, `to A` | address of the peer: `a` by default; `a2` another port, `b` another host |
 //! | `conn N` | the connection: the script's first is 1, each has ids of its own |
 //! | `cid wrong` | for a connection that does not exist |
 //! | `content N` | payload of another stream than the right one |
@@ -82,7 +80,7 @@
 //! | verb | meaning |
 //! |---|---|
 //! | `config NAME VALUE` | before the endpoint is used: `receive_window`, `send_buffer`, `user_timeout`, `connect_timeout`, `idle_timeout`, `keepalive IDLE INTERVAL COUNT`, `max_ack_delay`, `max_datagram`, `nodelay`, `abort_on_unread`, `time_wait`, `backlog` |
-//! | `listen`, `unlisten`, `backlog full` | whether strangers may connect |
+//! | `listen`, `unlisten`, `backlog full` | whether incoming connections are accepted |
 //! | `connect`, `rendezvous TOKEN` | opens a connection to address `a` |
 //! | `write N`, `write N = M` | writes the next N bytes of content; M or `blocked`, `closed`, or an error's kind |
 //! | `read N`, `read = M` | reads exactly N bytes and checks them; or `eof`, `blocked`, or an error's kind |
@@ -144,10 +142,10 @@ pub struct Report {
     pub emitted: usize,
 }
 
-/// Plays a script.
+/// Runs a script.
 ///
 /// # Errors
-/// The first line that is no line of a script, or that the endpoint does not agree with.
+/// Returns the first line that is invalid or does not match the endpoint's behavior.
 pub fn run(script: &str) -> Result<Report, Failure> {
     let mut player = play::Player::new();
     for (index, text) in script.lines().enumerate() {

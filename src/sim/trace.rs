@@ -62,7 +62,7 @@ impl Trace {
         self.count
     }
 
-    /// How many of the latest datagrams [`fmt::Display`] shows (40 unless told; `usize::MAX`: all).
+    /// Sets how many recent datagrams [`fmt::Display`] shows. The default is 40.
     pub fn keep(&mut self, records: usize) {
         self.keep = records;
     }
@@ -179,7 +179,7 @@ fn long(bytes: &[u8], at: usize) -> u64 {
         .map_or(0, |word| u64::from_be_bytes(*word))
 }
 
-/// A datagram as a line of text: what its header says, or that it has none.
+/// Displays a datagram's header on one line.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_sim as sim; }

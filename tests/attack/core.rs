@@ -1,4 +1,4 @@
-//! Attacks on the machines without I/O; the numbers are those of docs/ARCHITECTURE.md, "Attacks".
+//! Attacks on the machines without I/O; the numbers are those of docs/LIMITS.md.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

@@ -16,9 +16,9 @@ use crate::lease::LeaseView;
 use crate::protocol::{Consistency, Renew};
 use crate::recipe::{Mutex as Recipe, Turn};
 
-/// A lease that is renewed as long as this value lives. Dropped, it runs out.
+/// A lease that is renewed until it is dropped.
 ///
-/// **It can be lost at any time**: ask [`Lease::is_held`] before acting on it, and let what is protected check the token.
+/// **It can be lost at any time.** Check [`Lease::is_held`] before acting, and use fencing tokens.
 #[derive(Debug)]
 pub struct Lease {
     id: u64,
@@ -62,13 +62,13 @@ impl KvClient {
         })
     }
 
-    /// Acquires the lock of this name; waits as long as it takes for all who wanted it before.
+    /// Acquires a named lock, waiting in first-come order.
     ///
     /// # Errors
-    /// [`KvError`]; [`KvError::NotHeld`] if the lease is lost while waiting.
+    /// [`KvError::NotHeld`] if the lease is lost while waiting, or another [`KvError`].
     ///
     /// # Cancel safety
-    /// If the future is dropped, the lock is not acquired, or let go when its lease runs out.
+    /// After cancelling, the queue entry or lock is released when its lease expires.
     pub async fn lock(&self, name: &str, ttl: Duration) -> Result<LockGuard, KvError> {
         let lease = self.lease(ttl).await?;
         let owner = format!("{:032x}", self.shared.client);
@@ -76,7 +76,7 @@ impl KvClient {
         self.acquire(recipe, lease).await
     }
 
-    /// Becomes the leader of this group, as `me`, when whoever leads does not any more.
+    /// Waits to become the leader of a group, under the name `me`.
     ///
     /// # Errors
     /// As [`KvClient::lock`].
@@ -157,7 +157,7 @@ impl KvClient {
 }
 
 impl Lease {
-    /// Its number: to bind records to it.
+    /// Returns the lease ID, for attaching keys.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -168,23 +168,23 @@ impl Lease {
         view.is_held(boot())
     }
 
-    /// Waits until it is lost.
+    /// Waits until the lease is lost.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn lost(&self) {
         let mut is_lost = self.is_lost.clone();
         // The sender ends when the lease is lost, or with this value.
         let _ = is_lost.wait_for(|is_lost| *is_lost).await;
     }
 
-    /// Ends it now, with all that is bound to it.
+    /// Revokes the lease and deletes its keys.
     ///
     /// # Errors
-    /// [`KvError`]; it runs out by itself then.
+    /// After an error, the lease expires by itself.
     ///
     /// # Cancel safety
-    /// It ends now, or runs out by itself.
+    /// After cancelling, the lease expires by itself.
     pub async fn revoke(self) -> Result<(), KvError> {
         self.task.abort();
         let revoke = Request::without_session(Cmd::LeaseRevoke {
@@ -235,7 +235,7 @@ impl LockGuard {
         self.token
     }
 
-    /// The lease that it hangs on.
+    /// Returns the lock's lease.
     pub fn lease(&self) -> &Lease {
         &self.lease
     }
@@ -245,18 +245,18 @@ impl LockGuard {
         self.lease.is_held()
     }
 
-    /// The lock as commands: for transactions that are done only while it is held.
+    /// Returns the lock's command builder, for guarded transactions.
     pub fn recipe(&self) -> &Recipe {
         &self.recipe
     }
 
-    /// Lets it go.
+    /// Releases the lock.
     ///
     /// # Errors
-    /// [`KvError`]; it goes with its lease then.
+    /// After an error, it is released when its lease expires.
     ///
     /// # Cancel safety
-    /// It goes now, or with its lease.
+    /// After cancelling, it is released when its lease expires.
     pub async fn release(self) -> Result<(), KvError> {
         let release = self.recipe.release(self.token);
         self.lease.client.execute(release).await?;

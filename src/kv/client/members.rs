@@ -5,44 +5,43 @@ use super::{KvClient, KvError};
 use crate::protocol::{MEMBERS, Members, NodeStatus, STATUS};
 
 impl KvClient {
-    /// Learns the addresses of all members, so as to find the cluster when the nodes that it was told of have been replaced.
-    /// A client with a session does so every 15 s.
+    /// Refreshes the member addresses. A client with a session does this every 15 s.
     ///
     /// # Errors
     /// [`KvError::Unavailable`].
     ///
     /// # Cancel safety
-    /// It knows whom it knew.
+    /// This method is cancel safe.
     pub async fn sync_members(&self) -> Result<(), KvError> {
         self.shared.nodes.sync_members().await
     }
 
-    /// What the node at this address says of itself, without asking others.
+    /// Returns the status of the node at an address.
     ///
     /// # Cancel safety
-    /// Nothing has changed.
+    /// This method is cancel safe.
     pub async fn status(&self, address: &str) -> Result<NodeStatus, KvError> {
         self.shared.nodes.ask_only(address, STATUS).await
     }
 
-    /// Adds a node that gets the log, but does not vote. It catches up by itself, and [`KvClient::status`] says how far it is: let it
-    /// vote when it is there. One that was added under another address moves to this one.
+    /// Adds a non-voting node, or changes a learner's address. [`KvClient::status`] shows when it
+    /// has caught up.
     ///
     /// # Errors
-    /// [`KvError::Invalid`] if the cluster cannot take it, or it votes under another address.
+    /// [`KvError::Invalid`] if a limit is exceeded or the node is a voter at another address.
     ///
     /// # Cancel safety
-    /// It may be done or not; to ask again does no harm.
+    /// It may have been applied, and is safe to repeat.
     pub async fn add_learner(&self, id: u64, addr: &str) -> Result<(), KvError> {
         let addr = addr.to_owned();
         self.change_members(Members::AddLearner { id, addr }).await
     }
 
-    /// Makes these nodes, all of them learners or voters, those that vote. Voters that are not named leave; learners stay.
+    /// Sets the voters, which must already be members. Unlisted voters leave, and learners stay.
     ///
     /// # Errors
-    /// [`KvError::Invalid`] if one of them is not in the cluster, or there is none, or most of them are silent; or if the leader
-    /// is to leave, and the other voters that answer are no majority without it.
+    /// [`KvError::Invalid`] if the set is empty, has an unknown node or is mostly unreachable, or
+    /// if it removes a leader that the reachable voters need for a majority.
     ///
     /// # Cancel safety
     /// As [`KvClient::add_learner`].
@@ -50,10 +49,10 @@ impl KvClient {
         self.change_members(Members::Change { voters }).await
     }
 
-    /// Has a node leave that does not vote. One that is not in the cluster is no error.
+    /// Removes a non-voting node. An unknown node is ignored.
     ///
     /// # Errors
-    /// [`KvError::Invalid`] if it votes.
+    /// [`KvError::Invalid`] if it is a voter.
     ///
     /// # Cancel safety
     /// As [`KvClient::add_learner`].

@@ -18,10 +18,10 @@ use crate::state::StateMachine;
 use crate::transfer::is_whole;
 
 impl KvStore {
-    /// Opens the store in this folder, or creates it.
+    /// Opens or creates the store in a directory.
     ///
     /// # Errors
-    /// [`StoreError`]: what is there is another node's, or damaged.
+    /// [`StoreError`] if the data is corrupt or belongs to another node.
     pub fn open(
         folder: impl AsRef<Path>,
         owner: &PeerIdentity,
@@ -34,7 +34,8 @@ impl KvStore {
         KvStore::on(disk, folder, owner, limits)
     }
 
-    /// As [`KvStore::open`], with the state on any storage of redb's: a simulated disk, say. The folder is for snapshots, and nobody else's.
+    /// Like [`KvStore::open`], with the state on a custom redb backend. The directory holds only
+    /// this store's snapshots.
     ///
     /// # Errors
     /// As [`KvStore::open`].

@@ -13,9 +13,9 @@ use super::Stream;
 use super::notifier::{Sign, Signs, Tone};
 use crate::Listener as Blocking;
 
-/// A listener whose readiness a `mio::Poll` tells: what `mio::net::TcpListener` is over IP.
+/// A non-blocking listener, like `mio::net::TcpListener`.
 ///
-/// Register it for `READABLE`, and accept until `WouldBlock`: see the [module](super).
+/// Register it for `READABLE`, and accept until `WouldBlock`. See the [module](super).
 pub struct Listener {
     inner: Blocking,
     sign: Sign,
@@ -24,18 +24,18 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds a UDP socket and listens on it. Port 0 lets the system choose.
+    /// Binds to the given address. Port 0 selects a free port.
     ///
     /// # Errors
-    /// `AddrInUse` if somebody has the port; no address is ever reused silently.
+    /// `AddrInUse` if the port is taken.
     pub fn bind(addr: SocketAddr) -> io::Result<Listener> {
         Listener::from_std(Blocking::bind(addr)?)
     }
 
-    /// A listener for events out of one for threads. Any other handle to it stays as it is.
+    /// Converts from the blocking type. Other handles are unaffected.
     ///
     /// # Errors
-    /// What the system says if it has no descriptors left.
+    /// If the process is out of file descriptors.
     pub fn from_std(listener: Blocking) -> io::Result<Listener> {
         Ok(Listener {
             inner: listener,
@@ -44,10 +44,11 @@ impl Listener {
         })
     }
 
-    /// Takes the connection that has waited longest.
+    /// Accepts the oldest pending connection.
     ///
     /// # Errors
-    /// `WouldBlock` if there is none; what the system says if it has no descriptors left: the connection waits on.
+    /// `WouldBlock` if there is none. If the process is out of file descriptors, the connection
+    /// stays queued.
     pub fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         let ready = self.next().take();
         self.sign.quiet();
@@ -73,18 +74,18 @@ impl Listener {
         self.next.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The address that it listens at.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// None today; the signature is that of `mio::net::TcpListener`.
+    /// Never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.inner.local_addr()
     }
 
-    /// The error that is pending: never any, as no error of one peer is one of the listener.
+    /// Always returns `None`, because a peer's error never affects the listener.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
         self.inner.take_error()
     }

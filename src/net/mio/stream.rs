@@ -18,9 +18,9 @@ use crate::error::{StreamError, of_blocked, of_read, of_write};
 use crate::runtime::{self, Blocked, ConnectionRef, ConnectionState, Side};
 use crate::stream::{begin, read_vectored, write_vectored};
 
-/// A stream whose readiness a `mio::Poll` tells: what `mio::net::TcpStream` is over IP.
+/// A non-blocking stream, like `mio::net::TcpStream`.
 ///
-/// Register it, wait for events, and read or write until `WouldBlock`: see the [module](super).
+/// Register it, and read or write until `WouldBlock` after each event. See the [module](super).
 pub struct Stream {
     inner: Blocking,
     read: Sign,
@@ -28,11 +28,13 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Begins a connection over a UDP socket of its own, and does not wait. It is open once it is writable and
-    /// [`Stream::peer_addr`] has an answer; [`Stream::take_error`] says why it will never be.
+    /// Starts connecting from a new UDP socket.
+    ///
+    /// When the stream becomes writable, [`Stream::take_error`] reports a failure, and
+    /// [`Stream::peer_addr`] succeeds if it is connected.
     ///
     /// # Errors
-    /// What the system says about the address.
+    /// If the address is invalid or no socket can be opened.
     pub fn connect(addr: SocketAddr) -> io::Result<Stream> {
         let config = Arc::new(Config::default());
         let owner = begin(&runtime::common()?, addr, &config)?;
@@ -52,10 +54,10 @@ impl Stream {
         Ok(stream)
     }
 
-    /// A stream for events out of one for threads. Any other handle to it stays as it is.
+    /// Converts from the blocking type. Other handles are unaffected.
     ///
     /// # Errors
-    /// What the system says if it has no descriptors left.
+    /// If the process is out of file descriptors.
     pub fn from_std(stream: Blocking) -> io::Result<Stream> {
         Ok(Stream::with_signs(stream, Signs::new()?))
     }
@@ -80,10 +82,10 @@ impl Stream {
         self.inner.peer_addr()
     }
 
-    /// The address of this side.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// None today; the signature is that of `mio::net::TcpStream`.
+    /// Never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.inner.local_addr()
     }
@@ -96,55 +98,55 @@ impl Stream {
         self.inner.shutdown(how)
     }
 
-    /// Remembers the wish that each write leave at once, which it does either way.
+    /// Stores the value of `nodelay`. It has no effect, because there is no Nagle algorithm.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
         self.inner.set_nodelay(nodelay)
     }
 
-    /// What [`Stream::set_nodelay`] set.
+    /// Returns the stored value of `nodelay`.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn nodelay(&self) -> io::Result<bool> {
         self.inner.nodelay()
     }
 
-    /// Sets the time to live (IPv6: hop limit) of what leaves ([`crate::Stream::set_ttl`]).
+    /// Sets the IP time-to-live (IPv6 hop limit) for all streams that share the UDP socket.
     ///
     /// # Errors
-    /// What the system says about the number.
+    /// If the system rejects the value.
     pub fn set_ttl(&self, ttl: u32) -> io::Result<()> {
         self.inner.set_ttl(ttl)
     }
 
-    /// The time to live (IPv6: hop limit) of what leaves.
+    /// Returns the IP time-to-live (IPv6 hop limit).
     ///
     /// # Errors
-    /// What the system says.
+    /// If the system cannot read the option.
     pub fn ttl(&self) -> io::Result<u32> {
         self.inner.ttl()
     }
 
-    /// The error that is pending, if any, as `SO_ERROR`: taking it reports it.
+    /// Returns and clears the pending error, like `SO_ERROR`.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
         self.inner.take_error()
     }
 
-    /// A snapshot of what the connection knows, like `TCP_INFO`.
+    /// Returns the connection's statistics, like `TCP_INFO`.
     pub fn info(&self) -> Info {
         self.inner.info()
     }
 
-    /// Reads without taking: the next read sees the same bytes again.
+    /// Copies available data without consuming it or waiting.
     ///
     /// # Errors
-    /// As a read; `WouldBlock` if nothing is there.
+    /// `WouldBlock` if there is none, or the connection's error.
     pub fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
         self.reading(|connection| connection.peek(buf))
     }

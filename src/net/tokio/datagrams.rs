@@ -11,7 +11,7 @@ use crate::error::of_blocked;
 use crate::runtime::Side;
 
 impl Stream {
-    /// Sends a datagram beside the stream, without waiting: [`crate::Stream::send_datagram`].
+    /// Sends an unreliable datagram without waiting. See [`crate::Stream::send_datagram`].
     ///
     /// ```
     /// # use aqueduct_net as aqueduct;
@@ -32,23 +32,21 @@ impl Stream {
     /// ```
     ///
     /// # Errors
-    /// `InvalidInput` if it is longer than [`Stream::datagram_len_max`]; `Unsupported` if the peer takes none; `NotConnected`
-    /// after a shutdown of writing or when the connection is over.
+    /// `InvalidInput` above [`Stream::datagram_len_max`], `Unsupported` if the peer accepts no
+    /// datagrams, and `NotConnected` after a write shutdown or close.
     pub fn send_datagram(&self, data: &[u8]) -> io::Result<()> {
         self.blocking().send_datagram(data)
     }
 
-    /// Waits for a datagram and copies it into `buf`; how many bytes. What does not fit is cut off, as from a UDP socket.
+    /// Receives a datagram and returns the number of bytes copied. Excess bytes are discarded.
     ///
-    /// Any number of tasks may wait; each datagram goes to one of them. Datagrams that nobody takes are dropped, the oldest first
-    /// ([`Info::datagrams_unread`](aqueduct_proto::Info::datagrams_unread)).
+    /// Each datagram goes to one waiting task. A full queue drops its oldest datagram.
     ///
     /// # Errors
-    /// `NotConnected` when no more can come: the peer has shut its writing down, or the connection is over. (Why it failed, the
-    /// stream says.)
+    /// `NotConnected` if the peer has shut down writing or the connection is closed.
     ///
     /// # Cancel safety
-    /// No datagram is taken.
+    /// Cancelling loses no datagram.
     pub async fn recv_datagram(&self, buf: &mut [u8]) -> io::Result<usize> {
         let conn = self.conn();
         let received = conn
@@ -65,10 +63,10 @@ impl Stream {
         Ok(copy(&data, buf))
     }
 
-    /// As [`Stream::recv_datagram`], without waiting.
+    /// Like [`Stream::recv_datagram`], but does not wait.
     ///
     /// # Errors
-    /// `WouldBlock` if none has arrived; `NotConnected` when no more can come.
+    /// `WouldBlock` if none is queued, or `NotConnected` if no more can arrive.
     pub fn try_recv_datagram(&self, buf: &mut [u8]) -> io::Result<usize> {
         let received = self
             .conn()
@@ -82,12 +80,13 @@ impl Stream {
         Ok(copy(&data, buf))
     }
 
-    /// The longest datagram that can be sent now, bytes: [`crate::Stream::datagram_len_max`].
+    /// Returns the current datagram size limit. See [`crate::Stream::datagram_len_max`].
     pub fn datagram_len_max(&self) -> Option<usize> {
         self.blocking().datagram_len_max()
     }
 
-    /// Why the connection failed, without taking the error: [`crate::Stream::failure`].
+    /// Returns why the connection failed, if it has. The next read or write still reports the
+    /// error.
     pub fn failure(&self) -> Option<CloseReason> {
         self.blocking().failure()
     }

@@ -12,7 +12,7 @@ use super::{Listener, Stream};
 use crate::runtime;
 use crate::{Endpoint as Blocking, EndpointBuilder};
 
-/// A UDP socket that carries many connections: [`crate::Endpoint`] for tasks.
+/// A UDP socket that carries many connections. This is the async form of [`crate::Endpoint`].
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -37,16 +37,16 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Binds a UDP socket. Port 0 lets the system choose.
+    /// Binds to the given address. Port 0 selects a free port.
     ///
     /// # Errors
-    /// `AddrInUse` if somebody has the port; no address is ever reused silently.
+    /// `AddrInUse` if the port is taken.
     ///
     /// # Panics
-    /// In a runtime without a reactor: build it with `enable_io` or `enable_all`.
+    /// If the runtime was built without `enable_io` or `enable_all`.
     ///
     /// # Cancel safety
-    /// Nothing stays bound.
+    /// Cancelling leaves no socket bound.
     pub async fn bind<A: ToSocketAddrs>(addr: A) -> io::Result<Endpoint> {
         Endpoint::bind_with(addr, EndpointBuilder::new()).await
     }
@@ -70,7 +70,7 @@ impl Endpoint {
         Ok(Endpoint { inner })
     }
 
-    /// An endpoint for tasks out of one for threads. Who serves it does not change, nor does any other handle.
+    /// Converts from a blocking endpoint. Its driver and other handles are unaffected.
     pub fn from_std(endpoint: Blocking) -> Endpoint {
         Endpoint { inner: endpoint }
     }
@@ -87,24 +87,26 @@ impl Endpoint {
         Ok(Stream::new(inner, false))
     }
 
-    /// Lets others open connections.
+    /// Starts accepting incoming connections.
     ///
     /// # Errors
-    /// `AddrInUse` if the endpoint has a listener.
+    /// `AddrInUse` if the endpoint already has a listener.
     pub fn listen(&self) -> io::Result<Listener> {
         Listener::from_std(self.inner.listen()?)
     }
 
-    /// The address of its socket.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// None today; kept as an `io::Result` as everywhere in `tokio::net`.
+    /// Never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.inner.local_addr()
     }
 
-    /// How many datagrams its sockets have received that went nowhere for this reason, as
-    /// [`Endpoint::dropped`](crate::Endpoint::dropped) of the face for threads.
+    /// Returns how many received datagrams were dropped for `reason`.
+    ///
+    /// [`Info::socket_drops`](aqueduct_proto::Info::socket_drops) counts those that the kernel
+    /// dropped.
     pub fn dropped(&self, reason: DropReason) -> u64 {
         self.inner.dropped(reason)
     }

@@ -14,10 +14,10 @@ use tower_service::Service;
 
 use super::Stream;
 
-/// Opens a stream to the host of a URI: the connector of `hyper_util`'s client, and of tonic's `Endpoint`.
+/// A connector for `hyper_util`'s client and tonic's `Endpoint`.
 ///
-/// The port is that of the URI, otherwise 80, or 443 for `https`. It does not encrypt, and so refuses `https`, unless it is told that what
-/// is around it does ([`Connector::within_tls`]).
+/// The port defaults to 80, or 443 for `https`. It does not encrypt, so it rejects `https` URIs
+/// unless [`Connector::within_tls`] is set.
 ///
 /// ```no_run
 /// # use aqueduct_net as aqueduct;
@@ -35,7 +35,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// A connector for streams with a configuration of their own.
+    /// Creates a connector whose streams use `config`.
     pub fn new(config: Config) -> Self {
         Connector {
             config: Arc::new(config),
@@ -43,7 +43,7 @@ impl Connector {
         }
     }
 
-    /// Connects to `https`, too: for a connector of TLS that is put around this one and encrypts (that of `hyper-rustls`, tonic's own).
+    /// Accepts `https` URIs. Use this only inside a TLS connector, such as that of `hyper-rustls`.
     #[must_use]
     pub fn within_tls(mut self) -> Self {
         self.is_within_tls = true;

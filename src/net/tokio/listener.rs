@@ -14,10 +14,9 @@ use super::Stream;
 use crate::Listener as Blocking;
 use crate::runtime::{self, WakerSlot};
 
-/// A socket that takes connections: what `tokio::net::TcpListener` is over IP. All its streams share one UDP
-/// socket.
+/// A server socket, like `tokio::net::TcpListener`. All its streams share one UDP socket.
 ///
-/// Dropping it resets the connections that nobody accepted; accepted ones live on.
+/// Dropping it resets pending connections. Accepted streams continue.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -40,30 +39,30 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds a UDP socket and listens on it. Port 0 lets the system choose.
+    /// Binds to the given address. Port 0 selects a free port.
     ///
     /// # Errors
-    /// `AddrInUse` if somebody has the port; no address is ever reused silently.
+    /// `AddrInUse` if the port is taken.
     ///
     /// # Panics
-    /// In a runtime without a reactor: build it with `enable_io` or `enable_all`.
+    /// If the runtime was built without `enable_io` or `enable_all`.
     ///
     /// # Cancel safety
-    /// Nothing stays bound.
+    /// Cancelling leaves no socket bound.
     pub async fn bind<A: ToSocketAddrs>(addr: A) -> io::Result<Listener> {
         Listener::bind_with(addr, &Config::default()).await
     }
 
-    /// As [`Listener::bind`], with a configuration for the connections to come.
+    /// Like [`Listener::bind`], with a configuration for accepted streams.
     ///
     /// # Errors
-    /// As [`Listener::bind`]; `InvalidInput` if a value of the configuration is out of its range.
+    /// As [`Listener::bind`], or `InvalidInput` for an invalid configuration.
     ///
     /// # Panics
     /// As [`Listener::bind`].
     ///
     /// # Cancel safety
-    /// As [`Listener::bind`].
+    /// Cancelling leaves no socket bound.
     pub async fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
         let addrs: Vec<SocketAddr> = tokio::net::lookup_host(addr).await?.collect();
         Listener::from_std(Blocking::bind_served(
@@ -73,11 +72,10 @@ impl Listener {
         )?)
     }
 
-    /// A listener for tasks out of one for threads. Who serves it does not change, nor does any other handle to
-    /// it.
+    /// Converts from the blocking type. Its driver and other handles are unaffected.
     ///
     /// # Errors
-    /// None today; the signature is that of `tokio::net::TcpListener`.
+    /// Never fails.
     pub fn from_std(listener: Blocking) -> io::Result<Listener> {
         Ok(Listener {
             inner: listener,
@@ -85,24 +83,24 @@ impl Listener {
         })
     }
 
-    /// The listener for threads, set not to block, as in tokio. From here on a thread of this crate serves it and
-    /// its streams, whether the runtime runs or not.
+    /// Converts into a blocking listener in non-blocking mode. A background thread then drives it
+    /// and its streams.
     ///
     /// # Errors
-    /// What the system says if no thread can be started.
+    /// If that thread cannot be started.
     pub fn into_std(self) -> io::Result<Blocking> {
         self.inner.shards().try_for_each(runtime::serve)?;
         self.inner.set_nonblocking(true)?;
         self.inner.try_clone()
     }
 
-    /// Takes the connection that has waited longest; waits for one if there is none.
+    /// Waits for an incoming connection.
     ///
     /// # Errors
-    /// The listener's, if what serves it has ended. No peer can cause one.
+    /// Only if the event loop has stopped. A peer cannot cause an error.
     ///
     /// # Cancel safety
-    /// No connection is lost: the next accept takes it.
+    /// Cancelling loses no connection.
     pub async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         let registration = Registration {
             listener: self,
@@ -111,7 +109,7 @@ impl Listener {
         poll_fn(|cx| self.poll_accept_from(&registration.slot, cx)).await
     }
 
-    /// Polls for a connection. The latest task is woken.
+    /// Polls for an incoming connection. Only the most recent waker is woken.
     ///
     /// # Errors
     /// As [`Listener::accept`].
@@ -130,26 +128,26 @@ impl Listener {
         Poll::Ready(accepted.map(|(stream, peer)| (Stream::new(stream, true), peer)))
     }
 
-    /// The address that it listens at.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// None today; the signature is that of `tokio::net::TcpListener`.
+    /// Never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.inner.local_addr()
     }
 
-    /// Sets the time to live (IPv6: hop limit) of what leaves, for all streams of this listener.
+    /// Sets the IP time-to-live (IPv6 hop limit) for all streams that share the UDP socket.
     ///
     /// # Errors
-    /// What the system says about the number.
+    /// If the system rejects the value.
     pub fn set_ttl(&self, ttl: u32) -> io::Result<()> {
         self.inner.set_ttl(ttl)
     }
 
-    /// The time to live (IPv6: hop limit) of what leaves.
+    /// Returns the IP time-to-live (IPv6 hop limit).
     ///
     /// # Errors
-    /// What the system says.
+    /// If the system cannot read the option.
     pub fn ttl(&self) -> io::Result<u32> {
         self.inner.ttl()
     }

@@ -10,113 +10,115 @@ use aqueduct_proto::connection::Info;
 use super::Stream;
 
 impl Stream {
-    /// The address of the peer, as it was when the stream was opened.
+    /// Returns the address that the peer had when the stream was opened.
     ///
     /// # Errors
-    /// `NotConnected` once the connection was reset or failed.
+    /// `NotConnected` if the connection has failed.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         self.blocking().peer_addr()
     }
 
-    /// The address of this side.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// None today; the signature is that of `tokio::net::TcpStream`.
+    /// Never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.blocking().local_addr()
     }
 
-    /// The error that is pending, if any, as `SO_ERROR`: taking it reports it.
+    /// Returns and clears the pending error, like `SO_ERROR`.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
         self.blocking().take_error()
     }
 
-    /// Remembers the wish that each write leave at once, which it does either way
-    /// ([`crate::Stream::set_nodelay`]).
+    /// Stores the value of `nodelay`. It has no effect, because there is no Nagle algorithm.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
         self.blocking().set_nodelay(nodelay)
     }
 
-    /// What [`Stream::set_nodelay`] set.
+    /// Returns the stored value of `nodelay`.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn nodelay(&self) -> io::Result<bool> {
         self.blocking().nodelay()
     }
 
-    /// Sets how long delivery may go on after the stream is dropped; zero: not at all, the peer reads a reset;
-    /// `None`: until delivered, or the user timeout. A drop never blocks, so this is not deprecated here as it is
-    /// in tokio.
+    /// Limits how long delivery continues after the stream is dropped. Dropping never blocks.
+    ///
+    /// The connection is reset when the time expires, or immediately if it is zero. With `None`,
+    /// only the user timeout applies.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn set_linger(&self, linger: Option<Duration>) -> io::Result<()> {
         self.blocking().set_linger(linger)
     }
 
-    /// As [`Stream::set_linger`] with zero.
+    /// Makes dropping the stream reset the connection.
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn set_zero_linger(&self) -> io::Result<()> {
         self.set_linger(Some(Duration::ZERO))
     }
 
-    /// What [`Stream::set_linger`] set.
+    /// Returns the value set by [`Stream::set_linger`].
     ///
     /// # Errors
-    /// None.
+    /// Never fails.
     pub fn linger(&self) -> io::Result<Option<Duration>> {
         self.blocking().linger()
     }
 
-    /// Sets the time to live (IPv6: hop limit) of what leaves, for all streams of the same UDP socket
-    /// ([`crate::Stream::set_ttl`]).
+    /// Sets the IP time-to-live (IPv6 hop limit) for all streams that share the UDP socket.
     ///
     /// # Errors
-    /// What the system says about the number.
+    /// If the system rejects the value.
     pub fn set_ttl(&self, ttl: u32) -> io::Result<()> {
         self.blocking().set_ttl(ttl)
     }
 
-    /// The time to live (IPv6: hop limit) of what leaves.
+    /// Returns the IP time-to-live (IPv6 hop limit).
     ///
     /// # Errors
-    /// What the system says.
+    /// If the system cannot read the option.
     pub fn ttl(&self) -> io::Result<u32> {
         self.blocking().ttl()
     }
 
-    /// Has a silent peer asked whether it is still there; `None`: not.
+    /// Enables keep-alive probes, or disables them with `None`.
     ///
     /// # Errors
-    /// As [`crate::Stream::set_keepalive`].
+    /// `InvalidInput` unless both durations are 1 ms to 365 days and the count is at least 1.
     pub fn set_keepalive(&self, keepalive: Option<Keepalive>) -> io::Result<()> {
         self.blocking().set_keepalive(keepalive)
     }
 
-    /// Sets how long written data may stay unacknowledged before the connection fails; `None`: for ever.
+    /// Sets how long data may go unacknowledged before the connection fails (RFC 5482). `None`
+    /// disables the timeout.
     ///
     /// # Errors
-    /// As [`crate::Stream::set_user_timeout`].
+    /// `InvalidInput` unless it is 1 ms to 365 days.
     pub fn set_user_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         self.blocking().set_user_timeout(timeout)
     }
 
-    /// A snapshot of what the connection knows, like `TCP_INFO`.
+    /// Returns the connection's statistics, like `TCP_INFO`.
     pub fn info(&self) -> Info {
         self.blocking().info()
     }
 
-    /// Ends the stream at once: what is on its way is lost, the peer reads a reset
-    /// ([`crate::Stream::abort`]).
+    /// Resets the connection and discards undelivered data.
+    ///
+    /// The peer sees `code` in [`Info::reset_code`]. Codes below 256 are reserved and are sent as
+    /// 0.
     pub fn abort(&self, code: u16) {
         self.blocking().abort(code);
     }

@@ -9,20 +9,20 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::Stream;
 use super::split::{any_half, reading_half, writing_half};
 
-/// The owned half to read from: see [`Stream::into_split`].
+/// The read half returned by [`Stream::into_split`].
 #[derive(Debug)]
 pub struct OwnedReadHalf {
     stream: Arc<Stream>,
 }
 
-/// The owned half to write to: see [`Stream::into_split`]. Dropping it ends the writing side.
+/// The write half returned by [`Stream::into_split`]. Dropping it shuts down writing.
 #[derive(Debug)]
 pub struct OwnedWriteHalf {
     stream: Arc<Stream>,
     ends_writing: bool,
 }
 
-/// Halves that do not belong together, given back.
+/// The error of reuniting halves of different streams. It returns both halves.
 #[derive(Debug)]
 pub struct ReuniteError(pub OwnedReadHalf, pub OwnedWriteHalf);
 
@@ -43,25 +43,26 @@ fn reunite(reader: OwnedReadHalf, writer: OwnedWriteHalf) -> Result<Stream, Reun
 }
 
 impl OwnedReadHalf {
-    /// Puts the halves of one stream together again.
+    /// Joins two halves into the original stream.
     ///
     /// # Errors
-    /// If they are of two streams, with both.
+    /// If they belong to different streams.
     pub fn reunite(self, other: OwnedWriteHalf) -> Result<Stream, ReuniteError> {
         reunite(self, other)
     }
 }
 
 impl OwnedWriteHalf {
-    /// Puts the halves of one stream together again.
+    /// Joins two halves into the original stream.
     ///
     /// # Errors
-    /// If they are of two streams, with both.
+    /// If they belong to different streams.
     pub fn reunite(self, other: OwnedReadHalf) -> Result<Stream, ReuniteError> {
         reunite(other, self)
     }
 
-    /// Drops the half without ending the writing side: that ends with the other half then.
+    /// Drops this half without shutting down writing. The stream closes when the read half is
+    /// dropped.
     pub fn forget(mut self) {
         self.ends_writing = false;
         drop(self);
@@ -83,8 +84,8 @@ any_half!(OwnedReadHalf);
 any_half!(OwnedWriteHalf);
 
 impl Stream {
-    /// Splits the stream into owned halves, which may go to different tasks. Dropping the write half ends the
-    /// writing side.
+    /// Splits the stream into halves that can move to different tasks. Dropping the write half
+    /// shuts down writing.
     pub fn into_split(self) -> (OwnedReadHalf, OwnedWriteHalf) {
         let stream = Arc::new(self);
         let reader = OwnedReadHalf {

@@ -11,14 +11,15 @@ use crate::error::of_blocked;
 use crate::runtime::{ConnectionState, Side, WakerSlot};
 
 impl Stream {
-    /// Waits until the stream is ready in one of the ways asked for, as far as it is known: a try may still find
-    /// nothing. What is ready stays so until a try finds nothing.
+    /// Waits for any of the requested readiness states.
+    ///
+    /// Readiness can be spurious, and persists until an operation returns `WouldBlock`.
     ///
     /// # Errors
-    /// The connection's, if what serves it has ended.
+    /// If the event loop has stopped.
     ///
     /// # Cancel safety
-    /// Nothing is taken. What is ready stays so.
+    /// This method is cancel safe.
     pub async fn ready(&self, interest: Interest) -> io::Result<Ready> {
         let ready = self
             .conn()
@@ -29,29 +30,29 @@ impl Stream {
         ready.map_err(|blocked| of_blocked(self.conn().peer, blocked))
     }
 
-    /// Waits until a read is worth trying.
+    /// Waits until the stream may be readable.
     ///
     /// # Errors
-    /// As [`Stream::ready`].
+    /// If the event loop has stopped.
     ///
     /// # Cancel safety
-    /// As [`Stream::ready`].
+    /// This method is cancel safe.
     pub async fn readable(&self) -> io::Result<()> {
         self.ready(Interest::READABLE).await.map(drop)
     }
 
-    /// Waits until a write is worth trying.
+    /// Waits until the stream may be writable.
     ///
     /// # Errors
-    /// As [`Stream::ready`].
+    /// If the event loop has stopped.
     ///
     /// # Cancel safety
-    /// As [`Stream::ready`].
+    /// This method is cancel safe.
     pub async fn writable(&self) -> io::Result<()> {
         self.ready(Interest::WRITABLE).await.map(drop)
     }
 
-    /// Polls for a read to be worth trying. The latest task of this and of `poll_read` is woken.
+    /// Polls for read readiness. Only the most recent waker passed here or to `poll_read` is woken.
     ///
     /// # Errors
     /// As [`Stream::ready`].
@@ -59,7 +60,8 @@ impl Stream {
         self.poll_ready((Side::Read, &self.read.slot), Interest::READABLE, cx)
     }
 
-    /// Polls for a write to be worth trying. The latest task of this and of `poll_write` is woken.
+    /// Polls for write readiness. Only the most recent waker passed here or to `poll_write` is
+    /// woken.
     ///
     /// # Errors
     /// As [`Stream::ready`].
@@ -112,10 +114,10 @@ impl Stream {
         (!ready.is_empty()).then_some(ready)
     }
 
-    /// Tries `io` if the stream is ready in one of the ways asked for, and takes note if it would block.
+    /// Calls `io` if the stream is ready, and clears the readiness if it returns `WouldBlock`.
     ///
     /// # Errors
-    /// `WouldBlock` if the stream is not ready; what `io` says.
+    /// `WouldBlock` if the stream is not ready, or the error of `io`.
     pub fn try_io<R>(
         &self,
         interest: Interest,
@@ -147,13 +149,13 @@ impl Stream {
         outcome
     }
 
-    /// Waits until the stream is ready in one of the ways asked for and `io` does not block.
+    /// Calls `io` whenever the stream is ready, until it returns something other than `WouldBlock`.
     ///
     /// # Errors
-    /// As [`Stream::ready`]; what `io` says.
+    /// As [`Stream::ready`], or the error of `io`.
     ///
     /// # Cancel safety
-    /// Safe if `io` is: it never waits, and its result is returned at once.
+    /// Cancelling loses no result of `io`.
     pub async fn async_io<R>(
         &self,
         interest: Interest,

@@ -8,21 +8,22 @@ use super::Stream;
 macro_rules! reading_half {
     ($half:ty) => {
         impl $half {
-            /// Reads without taking: the next read sees the same bytes again.
+            /// Copies received data into `buf` without consuming it.
             ///
             /// # Errors
-            /// As a read.
+            /// The same as for a read.
             ///
             /// # Cancel safety
-            /// Nothing is taken in any case.
+            /// This method is cancel safe.
             pub async fn peek(&mut self, buf: &mut [u8]) -> std::io::Result<usize> {
                 self.stream.peek(buf).await
             }
 
-            /// Polls for data to read without taking it; how much was put into `buf`, which is advanced by it.
+            /// Polls for data and appends it to `buf` without consuming it. Returns the number of
+            /// bytes.
             ///
             /// # Errors
-            /// As a read.
+            /// The same as for a read.
             pub fn poll_peek(
                 &mut self,
                 cx: &mut std::task::Context<'_>,
@@ -31,13 +32,15 @@ macro_rules! reading_half {
                 self.stream.poll_peek(cx, buf)
             }
 
-            /// As [`Stream::ready`](super::Stream::ready).
+            /// Waits for any of the requested readiness states.
+            ///
+            /// Readiness can be spurious, and persists until an operation returns `WouldBlock`.
             ///
             /// # Errors
-            /// As there.
+            /// If the event loop has stopped.
             ///
             /// # Cancel safety
-            /// Nothing is taken. What is ready stays so.
+            /// This method is cancel safe.
             pub async fn ready(
                 &self,
                 interest: tokio::io::Interest,
@@ -45,37 +48,37 @@ macro_rules! reading_half {
                 self.stream.ready(interest).await
             }
 
-            /// Waits until a read is worth trying.
+            /// Waits until the stream may be readable.
             ///
             /// # Errors
-            /// As [`Stream::ready`](super::Stream::ready).
+            /// If the event loop has stopped.
             ///
             /// # Cancel safety
-            /// Nothing is taken. What is ready stays so.
+            /// This method is cancel safe.
             pub async fn readable(&self) -> std::io::Result<()> {
                 self.stream.readable().await
             }
 
-            /// As [`Stream::recv_datagram`](super::Stream::recv_datagram).
+            /// Receives an unreliable datagram.
             ///
             /// # Errors
-            /// As there.
+            /// See [`Stream::recv_datagram`](super::Stream::recv_datagram).
             ///
             /// # Cancel safety
-            /// No datagram is taken.
+            /// Cancelling loses no datagram.
             pub async fn recv_datagram(&self, buf: &mut [u8]) -> std::io::Result<usize> {
                 self.stream.recv_datagram(buf).await
             }
 
-            /// Reads what is there, without waiting.
+            /// Reads available data without waiting.
             ///
             /// # Errors
-            /// `WouldBlock` if nothing is; otherwise as a read.
+            /// `WouldBlock` if there is none, or the connection's error.
             pub fn try_read(&self, buf: &mut [u8]) -> std::io::Result<usize> {
                 self.stream.try_read(buf)
             }
 
-            /// Reads what is there into several buffers, one after another, without waiting.
+            /// Like `try_read`, but fills several buffers in order.
             ///
             /// # Errors
             /// As `try_read`.
@@ -86,7 +89,7 @@ macro_rules! reading_half {
                 self.stream.try_read_vectored(bufs)
             }
 
-            /// Reads what is there, at most 16 KiB in one call, and advances the buffer by it.
+            /// Like `try_read`, but advances `buf`. Reads at most 16 KiB.
             ///
             /// # Errors
             /// As `try_read`.
@@ -111,13 +114,15 @@ macro_rules! reading_half {
 macro_rules! writing_half {
     ($half:ty) => {
         impl $half {
-            /// As [`Stream::ready`](super::Stream::ready).
+            /// Waits for any of the requested readiness states.
+            ///
+            /// Readiness can be spurious, and persists until an operation returns `WouldBlock`.
             ///
             /// # Errors
-            /// As there.
+            /// If the event loop has stopped.
             ///
             /// # Cancel safety
-            /// Nothing is taken. What is ready stays so.
+            /// This method is cancel safe.
             pub async fn ready(
                 &self,
                 interest: tokio::io::Interest,
@@ -125,34 +130,34 @@ macro_rules! writing_half {
                 self.stream.ready(interest).await
             }
 
-            /// Waits until a write is worth trying.
+            /// Waits until the stream may be writable.
             ///
             /// # Errors
-            /// As [`Stream::ready`](super::Stream::ready).
+            /// If the event loop has stopped.
             ///
             /// # Cancel safety
-            /// Nothing is taken. What is ready stays so.
+            /// This method is cancel safe.
             pub async fn writable(&self) -> std::io::Result<()> {
                 self.stream.writable().await
             }
 
-            /// As [`Stream::send_datagram`](super::Stream::send_datagram): never waits.
+            /// Sends an unreliable datagram without waiting.
             ///
             /// # Errors
-            /// As there.
+            /// See [`Stream::send_datagram`](super::Stream::send_datagram).
             pub fn send_datagram(&self, data: &[u8]) -> std::io::Result<()> {
                 self.stream.send_datagram(data)
             }
 
-            /// Writes as much as there is room for, without waiting.
+            /// Writes as much as fits in the send buffer without waiting.
             ///
             /// # Errors
-            /// `WouldBlock` if there is no room; otherwise as a write.
+            /// `WouldBlock` if the buffer is full, or the connection's error.
             pub fn try_write(&self, buf: &[u8]) -> std::io::Result<usize> {
                 self.stream.try_write(buf)
             }
 
-            /// Writes as much of several buffers as there is room for, without waiting.
+            /// Like `try_write`, but writes from several buffers in order.
             ///
             /// # Errors
             /// As `try_write`.
@@ -208,18 +213,18 @@ macro_rules! writing_half {
 macro_rules! any_half {
     ($half:ty) => {
         impl $half {
-            /// The address of the peer, as it was when the stream was opened.
+            /// Returns the address that the peer had when the stream was opened.
             ///
             /// # Errors
-            /// `NotConnected` once the connection was reset or failed.
+            /// `NotConnected` if the connection has failed.
             pub fn peer_addr(&self) -> std::io::Result<std::net::SocketAddr> {
                 self.stream.peer_addr()
             }
 
-            /// The address of this side.
+            /// Returns the local address.
             ///
             /// # Errors
-            /// None today; the signature is that of tokio's halves.
+            /// Never fails.
             pub fn local_addr(&self) -> std::io::Result<std::net::SocketAddr> {
                 self.stream.local_addr()
             }
@@ -235,13 +240,13 @@ macro_rules! any_half {
 
 pub(super) use {any_half, reading_half, writing_half};
 
-/// The borrowed half to read from: see [`Stream::split`].
+/// The read half returned by [`Stream::split`].
 #[derive(Debug)]
 pub struct ReadHalf<'s> {
     stream: &'s Stream,
 }
 
-/// The borrowed half to write to: see [`Stream::split`]. Dropping it ends nothing.
+/// The write half returned by [`Stream::split`]. Dropping it has no effect.
 #[derive(Debug)]
 pub struct WriteHalf<'s> {
     stream: &'s Stream,
@@ -253,7 +258,7 @@ any_half!(ReadHalf<'_>);
 any_half!(WriteHalf<'_>);
 
 impl Stream {
-    /// Splits the stream into borrowed halves, one to read and one to write at the same time.
+    /// Borrows the stream as a read half and a write half that can be used concurrently.
     pub fn split(&mut self) -> (ReadHalf<'_>, WriteHalf<'_>) {
         (ReadHalf { stream: self }, WriteHalf { stream: self })
     }

@@ -27,14 +27,13 @@ use crate::stream::{begin, read_vectored, write_vectored};
 /// Bytes that [`Stream::try_read_buf`] takes at most in one call: they pass through memory of its own.
 const TRY_READ_BUF_MAX: usize = 1 << 14;
 
-/// A reliable stream of bytes in both directions, over UDP: what `tokio::net::TcpStream` is over IP.
+/// A reliable byte stream over UDP, like `tokio::net::TcpStream`.
 ///
-/// It implements [`AsyncRead`] and [`AsyncWrite`]; the methods of `AsyncReadExt` and `AsyncWriteExt` have the
-/// cancel safety that tokio documents for them. As with tokio's, at most one task reads and one writes by the
-/// `poll_*` functions: the latest is woken. Any number may wait in the `async` methods.
+/// It implements [`AsyncRead`] and [`AsyncWrite`], with the cancel safety that tokio documents for
+/// their extension traits. The `poll_*` methods keep one waker per direction. Any number of tasks
+/// may wait in the async methods.
 ///
-/// Dropping it closes the connection once everything written is delivered. `shutdown`, or dropping the owned write
-/// half, ends the writing side alone.
+/// Dropping the stream delivers written data in the background and then closes the connection.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -61,18 +60,20 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Opens a stream over a UDP socket of its own, to the first address that answers; several are tried as by
-    /// [`crate::Stream::connect`] (outside of a runtime, and on other systems than Linux, one after the other).
+    /// Connects from a new UDP socket.
+    ///
+    /// In a runtime on Linux, several addresses are raced as in [`crate::Stream::connect`].
+    /// Otherwise they are tried in sequence.
     ///
     /// # Errors
-    /// The error of the address that failed last: `ConnectionRefused` if nobody listens there, `TimedOut` if nobody answers
-    /// within the connect timeout (20 s by default).
+    /// The last address's error: `ConnectionRefused` if it has no listener, or `TimedOut` after the
+    /// connect timeout (20 s by default).
     ///
     /// # Panics
-    /// In a runtime without a reactor: build it with `enable_io` or `enable_all`.
+    /// If the runtime was built without `enable_io` or `enable_all`.
     ///
     /// # Cancel safety
-    /// A connection that is not open yet is given up, and the peer told.
+    /// Cancelling aborts the attempt.
     pub async fn connect<A: ToSocketAddrs>(addr: A) -> io::Result<Stream> {
         Stream::connect_shared(addr, Arc::default()).await
     }
@@ -103,20 +104,21 @@ impl Stream {
         Ok(Stream::new(inner, false))
     }
 
-    /// A stream for tasks out of one for threads. Who serves it does not change, nor does any other handle to it.
+    /// Converts from the blocking type. Its driver and other handles are unaffected.
     ///
     /// # Errors
-    /// None today; the signature is that of `tokio::net::TcpStream`.
+    /// Never fails.
     pub fn from_std(stream: Blocking) -> io::Result<Stream> {
         Ok(Stream::new(stream, true))
     }
 
-    /// The stream for threads, set not to block, as in tokio. From here on a thread of this crate serves it,
-    /// whether its runtime runs or not, and with it what shares its UDP socket, or was opened in the same
-    /// runtime before.
+    /// Converts into a blocking stream in non-blocking mode.
+    ///
+    /// A background thread then drives it, along with the streams that share its socket or were
+    /// connected earlier in the same runtime.
     ///
     /// # Errors
-    /// What the system says if no thread can be started.
+    /// If that thread cannot be started.
     pub fn into_std(self) -> io::Result<Blocking> {
         runtime::serve(&self.conn().shard)?;
         self.inner.set_nonblocking(true)?;
@@ -143,26 +145,26 @@ impl Stream {
 
     // --- without waiting ----------------------------------------------------------------------------
 
-    /// Reads what is there, without waiting.
+    /// Reads available data without waiting.
     ///
     /// # Errors
-    /// `WouldBlock` if nothing is; otherwise as a read.
+    /// `WouldBlock` if there is none, or the connection's error.
     pub fn try_read(&self, buf: &mut [u8]) -> io::Result<usize> {
         self.try_reading(|connection| connection.read(buf))
     }
 
-    /// Reads what is there into several buffers, one after another, without waiting.
+    /// Like `try_read`, but fills several buffers in order.
     ///
     /// # Errors
-    /// As [`Stream::try_read`].
+    /// As `try_read`.
     pub fn try_read_vectored(&self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
         self.try_reading(|connection| read_vectored(connection, bufs))
     }
 
-    /// Reads what is there, at most 16 KiB in one call, and advances the buffer by it.
+    /// Like `try_read`, but advances `buf`. Reads at most 16 KiB.
     ///
     /// # Errors
-    /// As [`Stream::try_read`].
+    /// As `try_read`.
     pub fn try_read_buf<B: BufMut>(&self, buf: &mut B) -> io::Result<usize> {
         let mut bytes = [0; TRY_READ_BUF_MAX];
         let most = buf.remaining_mut().min(bytes.len());
@@ -171,26 +173,26 @@ impl Stream {
         Ok(len)
     }
 
-    /// Reads what is there without taking it and without waiting: the next read sees the same bytes again.
+    /// Copies available data without consuming it or waiting.
     ///
     /// # Errors
-    /// As [`Stream::try_read`].
+    /// `WouldBlock` if there is none, or the connection's error.
     pub fn try_peek(&self, buf: &mut [u8]) -> io::Result<usize> {
         self.try_reading(|connection| connection.peek(buf))
     }
 
-    /// Writes as much as there is room for, without waiting.
+    /// Writes as much as fits in the send buffer without waiting.
     ///
     /// # Errors
-    /// `WouldBlock` if there is no room; otherwise as a write.
+    /// `WouldBlock` if the buffer is full, or the connection's error.
     pub fn try_write(&self, buf: &[u8]) -> io::Result<usize> {
         self.try_writing(|connection| connection.write(buf))
     }
 
-    /// Writes as much of several buffers as there is room for, without waiting.
+    /// Like `try_write`, but writes from several buffers in order.
     ///
     /// # Errors
-    /// As [`Stream::try_write`].
+    /// As `try_write`.
     pub fn try_write_vectored(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
         self.try_writing(|connection| write_vectored(connection, bufs, 0))
     }
@@ -219,13 +221,13 @@ impl Stream {
 
     // --- peeking ------------------------------------------------------------------------------------
 
-    /// Reads without taking: the next read sees the same bytes again.
+    /// Copies received data into `buf` without consuming it.
     ///
     /// # Errors
-    /// As a read.
+    /// The same as for a read.
     ///
     /// # Cancel safety
-    /// Nothing is taken in any case.
+    /// This method is cancel safe.
     pub async fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
         drain_at_exit();
         // Who looks again and again at half of a message lets other tasks, and the timers, run.
@@ -239,10 +241,10 @@ impl Stream {
         of_reading(conn, outcome)
     }
 
-    /// Polls for data to read without taking it; how much was put into `buf`, which is advanced by it.
+    /// Polls for data and appends it to `buf` without consuming it. Returns the number of bytes.
     ///
     /// # Errors
-    /// As a read.
+    /// The same as for a read.
     pub fn poll_peek(
         &self,
         cx: &mut Context<'_>,
@@ -255,14 +257,15 @@ impl Stream {
 
     // --- beyond tokio's -----------------------------------------------------------------------------
 
-    /// Waits until everything written so far is delivered. Set a limit with `tokio::time::timeout`.
+    /// Waits until all data written so far is delivered. Use `tokio::time::timeout` to limit the
+    /// wait.
     ///
     /// # Errors
-    /// The connection's own error, without taking it, if it failed first; `NotConnected` if both sides have
-    /// finished and the peer had not reported everything as read: it has everything, but will report no more.
+    /// The connection's error, which is not consumed. `NotConnected` if the connection closed
+    /// normally before the peer reported reading everything.
     ///
     /// # Cancel safety
-    /// Nothing changes: delivery goes on.
+    /// Delivery continues after cancelling.
     pub async fn wait_delivered(&self, what: Delivered) -> io::Result<()> {
         let conn = self.conn();
         let outcome = conn
@@ -275,13 +278,13 @@ impl Stream {
         }
     }
 
-    /// Ends the writing side, waits until everything is acknowledged, and lets the stream go.
+    /// Shuts down writing and waits until all data is acknowledged.
     ///
     /// # Errors
     /// See [`CloseError`].
     ///
     /// # Cancel safety
-    /// The stream is gone, as if it had been dropped: the rest is delivered in the background.
+    /// Cancelling drops the stream, and delivery continues in the background.
     pub async fn close(self) -> Result<Closed, CloseError> {
         let conn = self.conn();
         conn.with(|state, _| state.connection().shutdown_write());

@@ -9,7 +9,7 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use super::{Listener, Stream};
 
-/// What a listener accepts, as long as it can: for `serve_with_incoming` of tonic's server.
+/// A stream of accepted connections, for tonic's `serve_with_incoming`.
 ///
 /// ```no_run
 /// # use aqueduct_net as aqueduct;
@@ -27,7 +27,7 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// What `listener` accepts.
+    /// Wraps a listener.
     pub fn new(listener: Listener) -> Self {
         Incoming {
             listener,

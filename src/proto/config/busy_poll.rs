@@ -1,14 +1,13 @@
 //! Whether threads and runtimes look again and again before they sleep.
 
-/// Whether a thread that waits looks again and again before it sleeps.
+/// Whether a blocked thread busy-polls before it sleeps.
 ///
-/// Waking a thread that sleeps costs more than everything else in a short exchange: 40 microseconds on a processor
-/// of a virtual machine that has halted. A thread that looks again and again sees the answer within one, and uses
-/// its processor meanwhile. Whatever is chosen here, one wait spends at most 50 microseconds so, then it sleeps:
-/// a connection on which nothing happens costs no processor time. A tokio runtime does so, too, and runs its other tasks
-/// between two looks.
+/// Waking a thread can take 40 µs in a virtual machine, which dominates a short exchange. Busy
+/// polling avoids that at the cost of CPU time. One wait spins for at most 50 µs, so idle
+/// connections cost nothing. A tokio runtime runs its other tasks between polls.
 ///
-/// The variable `AQUEDUCT_BUSY_POLL` of the environment (`off`, `adaptive`, `always`) overrides it for a process.
+/// The environment variable `AQUEDUCT_BUSY_POLL` (`off`, `adaptive` or `always`) overrides this
+/// setting.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -19,12 +18,12 @@
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum BusyPoll {
-    /// Sleep at once: the least processor time.
+    /// Sleeps immediately, which uses the least CPU time.
     Off,
-    /// Look for as long as answers took to come, twice that, while at least one wait in four ends so; not at all on
-    /// a machine, or under a quota, of one processor. A thread that is bound to one of several looks: its peer may have another.
+    /// Spins for about twice the recent response time, as long as a quarter of the waits end during
+    /// the spin. Never spins on a machine, or under a quota, with one CPU.
     #[default]
     Adaptive,
-    /// Look for 50 microseconds at each wait, whatever it brings.
+    /// Spins for up to 50 µs on every wait.
     Always,
 }

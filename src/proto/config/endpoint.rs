@@ -10,10 +10,10 @@ const MEMORY_MIN: usize = 1 << 20;
 /// More than there are cores in most machines.
 const SHARDS_MAX: usize = 64;
 
-/// How one UDP socket and all its connections behave.
+/// Settings for a UDP socket and the resources that its connections share.
 ///
-/// It is for endpoints and listeners: [`Endpoint::builder`](crate::Endpoint::builder). Streams of
-/// [`Stream::connect`](crate::Stream::connect) share what the defaults say, so one budget of memory.
+/// Pass it to `EndpointBuilder::endpoint_config`. Streams from `Stream::connect` use the defaults
+/// and share one memory budget.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -48,15 +48,15 @@ impl Default for EndpointConfig {
 }
 
 impl EndpointConfig {
-    /// The defaults.
+    /// Returns the default settings.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Whether every value is in its range.
+    /// Checks that every value is in range.
     ///
     /// # Errors
-    /// The first value that is not.
+    /// Returns the first value that is not.
     pub fn validate(&self) -> Result<(), ConfigError> {
         check(
             (1..=1 << 20).contains(&self.backlog),
@@ -82,9 +82,10 @@ impl EndpointConfig {
         )
     }
 
-    /// How many threads (or tasks of a runtime) serve the endpoint, each with a socket of its own at the same address and with its own
-    /// connections: for servers with more to do than one core can. A connection stays with its shard. Default 1; 1 to 64, more than one
-    /// on Linux alone.
+    /// Sets the number of event loops, for servers that need more than one core.
+    ///
+    /// Each shard has a thread or task, its own socket on the same address, and its own
+    /// connections. The default is 1 and the maximum is 64. More than one needs Linux.
     #[must_use]
     pub fn with_shards(mut self, count: usize) -> Self {
         self.shards = count;
@@ -96,8 +97,10 @@ impl EndpointConfig {
         self.shards
     }
 
-    /// Connections that may wait for `accept`; when it is full, strangers are not answered and try again.
-    /// Default 1,024; 1 to 1,048,576.
+    /// Sets how many connections may wait for `accept`. Further SYNs are dropped, and clients
+    /// retry.
+    ///
+    /// The default is 1,024, and the range is 1 to 1,048,576.
     #[must_use]
     pub fn with_backlog(mut self, connections: usize) -> Self {
         self.backlog = connections;
@@ -109,9 +112,9 @@ impl EndpointConfig {
         self.backlog
     }
 
-    /// How long a connection that this side closed first is remembered (2 MSL of RFC 9293 s3.6.1). It blocks no
-    /// port and no new connection. It is never shorter than three probe timeouts of the connection. Default 60 s;
-    /// 0 to 1 hour.
+    /// Sets the duration of TIME_WAIT (RFC 9293 s3.6.1), which reserves no port.
+    ///
+    /// It lasts at least three probe timeouts. The default is 60 s, and the maximum is one hour.
     #[must_use]
     pub fn with_time_wait(mut self, time: Duration) -> Self {
         self.time_wait = time;
@@ -123,8 +126,10 @@ impl EndpointConfig {
         self.time_wait
     }
 
-    /// Bytes of buffer to ask the kernel for, in each direction; it may give less. Default 8 MiB; 2,400 bytes to
-    /// 1 GiB. To send it is asked for 512 KiB at most: more would be a queue in front of all that is sent next.
+    /// Sets the kernel socket buffer size to request, in bytes. The kernel may grant less.
+    ///
+    /// The send buffer is capped at 512 KiB to limit queuing delay. The default is 8 MiB, and the
+    /// range is 2,400 bytes to 1 GiB.
     #[must_use]
     pub fn with_socket_buffer(mut self, bytes: usize) -> Self {
         self.socket_buffer = bytes;
@@ -136,10 +141,11 @@ impl EndpointConfig {
         self.socket_buffer
     }
 
-    /// Bytes of memory that all connections of the endpoint may hold together for data that was received and not read,
-    /// or written and not acknowledged. From three quarters of it on no window grows, and new ones are small; when
-    /// it is used up, data is not taken and strangers wait, and the connections that have stood still for longest are
-    /// reset. What was acknowledged is never dropped. Default 1 GiB; at least 1 MiB. Each of several shards has an equal part.
+    /// Sets the memory budget in bytes for the unread and unacknowledged data of all connections.
+    ///
+    /// Above three quarters, windows shrink. Near the limit, new connections wait and stalled ones
+    /// are reset; see `docs/LIMITS.md`. Shards divide it equally. The default is 1 GiB, and the
+    /// minimum is 1 MiB per shard.
     #[must_use]
     pub fn with_memory(mut self, bytes: usize) -> Self {
         self.memory = bytes;
@@ -151,8 +157,8 @@ impl EndpointConfig {
         self.memory
     }
 
-    /// Whether `connect` may go to ports where services usually are that answer forged requests (DNS, NTP, SSDP
-    /// and such; RFC 9000 s21.5). Default `false`.
+    /// Sets whether `connect` accepts ports used in reflection attacks, such as those of DNS and
+    /// NTP (RFC 9000 s21.5). The default is `false`.
     #[must_use]
     pub fn with_allow_reflector_ports(mut self, allow: bool) -> Self {
         self.allow_reflector_ports = allow;

@@ -22,24 +22,22 @@ use crate::limits::BURST_SEGMENTS;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub enum Congestion {
-    /// RFC 5681 and RFC 6582 as RFC 9002 s7 combines them: simple, and slow on long fast paths, where one loss
-    /// costs it minutes.
+    /// NewReno as in RFC 9002 s7. It recovers slowly on paths with a large bandwidth-delay product.
     NewReno,
-    /// CUBIC (RFC 9438) with HyStart++ (RFC 9406), as the kernels have it: after a loss the window is back in
-    /// a time that does not depend on the round trip.
+    /// CUBIC (RFC 9438) with HyStart++ (RFC 9406).
     Cubic,
     /// BBR version 3 (draft-ietf-ccwg-bbr).
     Bbr,
-    /// CUBIC where the first round trip is below 2 ms, BBR where it is longer; decided again when the path changes. Packets are
-    /// marked for ECN once it is CUBIC; BBR does not answer marks. The default.
+    /// The default: CUBIC if a path's first RTT is below 2 ms, and otherwise BBR. Only CUBIC uses
+    /// ECN.
     #[default]
     Auto,
-    /// The user's own: [`Congestion::custom`].
+    /// A controller created by [`Congestion::custom`].
     Custom(Custom),
 }
 
 impl Congestion {
-    /// A controller of one's own; `make` is called once for each path of each connection.
+    /// Uses a custom controller. `make` is called once per path of each connection.
     pub fn custom(
         make: impl Fn(Setup) -> Box<dyn Controller> + Send + Sync + UnwindSafe + RefUnwindSafe + 'static,
     ) -> Self {
@@ -47,7 +45,7 @@ impl Congestion {
     }
 }
 
-/// Makes controllers of the user's own.
+/// A factory for custom controllers.
 #[derive(Clone)]
 pub struct Custom(Arc<Make>);
 
@@ -65,21 +63,21 @@ impl fmt::Debug for Custom {
     }
 }
 
-/// What a controller begins with.
+/// The initial parameters of a controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setup {
     /// Bytes of the largest datagram.
     pub mtu: u16,
-    /// Seed of what the algorithm draws at random.
+    /// The seed for the controller's randomness.
     pub seed: u64,
-    /// Thousandths of the packets whose loss is taken for noise ([`Config::with_loss_tolerance`](crate::Config::with_loss_tolerance)).
+    /// See [`Config::with_loss_tolerance`](crate::Config::with_loss_tolerance).
     pub loss_tolerance: u16,
-    /// Datagrams that leave back to back at most ([`Config::with_max_burst_segments`](crate::Config::with_max_burst_segments)).
+    /// See [`Config::with_max_burst_segments`](crate::Config::with_max_burst_segments).
     pub max_burst_segments: u16,
 }
 
 impl Setup {
-    /// For datagrams of at most `mtu` bytes, with a fixed seed, without a loss tolerance, in bursts of the usual length.
+    /// Returns default parameters and a fixed seed for datagrams of up to `mtu` bytes.
     pub fn new(mtu: u16) -> Self {
         Setup {
             mtu,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Connection;
 
-/// What other connections to the same peer mean for the new data of this one.
+/// The loopback scheduler's decision on whether a connection may send new data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Crowd {
     /// There is room for all.

@@ -30,7 +30,7 @@ pub enum Event {
     Closed(Farewell),
 }
 
-/// What the endpoint must remember of a connection that is over.
+/// The record that an endpoint keeps of a closed connection, such as its TIME_WAIT state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Farewell {
     /// This side's FIN went first: answer late packets of the peer for 2 MSL (docs/WIRE.md, TIME_WAIT).

@@ -27,7 +27,7 @@ pub(super) const PROVING_MAX: Duration = Duration::from_secs(30);
 /// How far the opening has come.
 #[derive(Debug, Default)]
 pub(super) enum Handshake {
-    /// SYNs are sent, nothing was heard.
+    /// A SYN has been sent, and no reply has arrived.
     SynSent(Box<SynSent>),
     /// The SYNACK is here; its cookie rides on every packet until the peer is heard.
     Proving {

@@ -175,9 +175,9 @@ pub(super) fn tcp_state(send: SendHalf, recv: RecvHalf, order: FinOrder) -> TcpS
 /// The RFC 9293 s3.3.2 state that a connection's two halves amount to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum TcpState {
-    /// SYNs are sent, nothing was heard.
+    /// A SYN has been sent, and no reply has arrived.
     SynSent,
-    /// The handshake's last packet is under way.
+    /// The last packet of the handshake is in flight.
     SynReceived,
     /// Both directions are open.
     Established,
@@ -193,7 +193,7 @@ pub enum TcpState {
     LastAck,
     /// Both have finished, this side first.
     TimeWait,
-    /// Over.
+    /// The connection is closed.
     Closed,
 }
 

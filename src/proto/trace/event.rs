@@ -182,6 +182,6 @@ pub enum Stage {
     HandshakeConfirmed,
     /// At least one side has finished.
     Closing,
-    /// Over.
+    /// The connection is closed.
     Closed,
 }

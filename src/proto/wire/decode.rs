@@ -21,7 +21,7 @@ use super::{
 use crate::error::ResetCode;
 use crate::limits::SYN_BYTES;
 
-/// What the cheapest look at a datagram says: enough to find its connection.
+/// The header fields needed to route a datagram, read without verifying its checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Glance {
     /// The packet's type.

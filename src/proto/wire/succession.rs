@@ -69,6 +69,8 @@ impl PlainData {
     }
 }
 
+/// A run of consecutive DATA packets of one connection, which is processed as a unit.
+///
 /// Datagrams behind each other in memory, each the next of the one before.
 ///
 /// ```

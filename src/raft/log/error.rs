@@ -27,16 +27,16 @@ impl fmt::Display for Place {
     }
 }
 
-/// Why a log does not open. Nothing was changed on the disk, except that a file may have been created.
+/// An error from opening a log. Existing data is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// Something is damaged that may have been acknowledged to others. It is neither repaired nor cut off: a node that forgets what it
-    /// has acknowledged breaks the promise of its whole cluster. Take the node out of the membership, delete its data, and let it join
-    /// as a learner under a new id.
+    /// The log is corrupt. It is not truncated, because the damaged part may have been
+    /// acknowledged. Remove the node from the membership, delete its data, and add it as a learner
+    /// with a new ID.
     #[error("the log is damaged in {at}: {what}; this node must not start with it")]
     Corrupt {
-        /// Where.
+        /// The location of the damage.
         at: Place,
         /// What is wrong with it.
         what: String,
@@ -44,31 +44,31 @@ pub enum OpenError {
     /// The file belongs to another cluster.
     #[error("the log belongs to cluster {got:x}, wanted is {want:x}")]
     WrongCluster {
-        /// The file's.
+        /// The value in the file.
         got: u128,
-        /// The caller's.
+        /// The expected value.
         want: u128,
     },
     /// The file belongs to another node.
     #[error("the log belongs to node {got:?}, wanted is {want:?}")]
     WrongNode {
-        /// The file's.
+        /// The value in the file.
         got: Bytes,
-        /// The caller's.
+        /// The expected value.
         want: Bytes,
     },
     /// Another version of this library wrote it.
     #[error("the log has format {got}, this library knows {want}")]
     Format {
-        /// The file's.
+        /// The value in the file.
         got: u16,
-        /// Ours.
+        /// The expected value.
         want: u16,
     },
-    /// Somebody has it open.
+    /// The file is already open.
     #[error("the log is open already")]
     InUse,
-    /// The disk, or the operating system.
+    /// An I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),
 }

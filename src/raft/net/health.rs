@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// One connection of a peer.
+/// The status of one connection to a peer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct ClassHealth {
@@ -18,7 +18,7 @@ pub struct ClassHealth {
     pub rtt: Option<Duration>,
 }
 
-/// What a node knows of another one.
+/// The status of the connections to a peer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct PeerHealth {
@@ -28,7 +28,7 @@ pub struct PeerHealth {
     pub log: ClassHealth,
     /// The connection for snapshots.
     pub snapshot: ClassHealth,
-    /// The peer's present life, random at each of its starts; `None` while nothing is open.
+    /// The peer's random startup number, or `None` while no connection is open.
     pub incarnation: Option<u64>,
     /// Calls that the peer answered with a failure.
     pub faults: u64,

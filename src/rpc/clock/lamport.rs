@@ -4,8 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-/// The largest stamp that is believed. A process that counts a thousand million events a second gets there in 292
-/// years: whoever sends more has not counted.
+/// The largest accepted timestamp. A billion events per second would reach it in 292 years.
 pub const STAMP_MAX: u64 = 1 << 63;
 /// One message moves a count up to here, whatever it says: nobody has counted so far.
 const LEAP_MAX: u64 = 1 << 62;
@@ -28,7 +27,7 @@ const STEP_MAX: u64 = 1 << 32;
 #[derive(Debug, Default)]
 pub struct Lamport(AtomicU64);
 
-/// A stamp that cannot be true.
+/// The error for a timestamp above [`STAMP_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a stamp of {0} is above all that a clock can have counted")]
 pub struct StampError(pub u64);
@@ -52,23 +51,23 @@ impl Lamport {
         self.0.load(Ordering::SeqCst)
     }
 
-    /// Something happened here: its stamp.
+    /// Counts a local event and returns its timestamp.
     pub fn tick(&self) -> u64 {
         self.advance(0)
     }
 
-    /// A message leaves: the stamp that it carries.
+    /// Counts a send event and returns the timestamp for the message.
     pub fn stamp_send(&self) -> u64 {
         self.tick()
     }
 
-    /// A message came in with this stamp: that of its arrival, which is greater than both.
+    /// Merges a received timestamp and returns that of the receive event.
     ///
-    /// A stamp above 2^62 is a lie, or the echo of one. It moves the clock by 2^32 at most, so that what this clock says afterwards is
-    /// still believed.
+    /// Above 2^62, the clock advances by at most 2^32, so a faulty peer cannot push it out of
+    /// range.
     ///
     /// # Errors
-    /// [`StampError`] for a stamp above [`STAMP_MAX`]; the clock stays as it was.
+    /// [`StampError`] above [`STAMP_MAX`]. The clock is unchanged.
     pub fn merge_recv(&self, stamp: u64) -> Result<u64, StampError> {
         Ok(self.advance(believable(stamp)?))
     }
@@ -99,7 +98,7 @@ fn believable(stamp: u64) -> Result<u64, StampError> {
     Ok(stamp)
 }
 
-/// A Lamport stamp and whose it is: a total order in which causes come before their effects.
+/// A Lamport timestamp with its process name, which gives a total order consistent with causality.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -111,7 +110,7 @@ fn believable(stamp: u64) -> Result<u64, StampError> {
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Stamp<N> {
-    /// What the Lamport clock said.
+    /// The Lamport timestamp.
     pub time: u64,
     /// The process whose clock it was; no two have the same name.
     pub node: N,

@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::vector::{ClockError, VectorClock};
 
-/// The vector clock of this process, as its threads share it: it counts the events of one name, and takes what messages say of the others.
+/// The thread-safe vector clock of this process.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -25,7 +25,7 @@ pub struct OwnClock<N: Ord> {
 }
 
 impl<N: Ord + Clone> OwnClock<N> {
-    /// The clock of a process that begins, which is its first event. No other process has its name.
+    /// Creates the clock of a uniquely named process, and counts its start as the first event.
     pub fn new(node: N) -> Self {
         let own = OwnClock {
             node,
@@ -35,15 +35,15 @@ impl<N: Ord + Clone> OwnClock<N> {
         own
     }
 
-    /// Something happened here, or a message leaves: its stamp.
+    /// Counts a local or send event and returns its timestamp.
     pub fn tick(&self) -> VectorClock<N> {
         self.tick_in(&mut self.lock())
     }
 
-    /// A message came in with this stamp: that of its arrival.
+    /// Merges a received timestamp and returns that of the receive event.
     ///
     /// # Errors
-    /// [`ClockError::Full`] if both together have too many processes; the clock stays as it was.
+    /// [`ClockError::Full`] if there would be too many processes. The clock is unchanged.
     pub fn merge_recv(&self, stamp: &VectorClock<N>) -> Result<VectorClock<N>, ClockError> {
         self.merge_recv_unless(stamp, |_| false)
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::STAMP_MAX;
 use super::lamport::{after, moved};
 
-/// Processes in one clock at most. Every message carries an entry for each; who needs more wants another kind of clock.
+/// The maximum number of processes in a vector clock.
 pub const ENTRIES_MAX: usize = 256;
 
 /// A number for each process, which says exactly what happened before what.
@@ -43,14 +43,14 @@ pub struct VectorClock<N: Ord> {
     pub(super) counts: BTreeMap<N, u64>,
 }
 
-/// A clock that cannot take more, or bytes that are none.
+/// An error from updating or decoding a vector clock.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClockError {
-    /// The caller's limit: the clock would have more than [`ENTRIES_MAX`] processes. It stays as it was.
+    /// The clock would exceed [`ENTRIES_MAX`] processes. It is unchanged.
     #[error("a vector clock has at most {ENTRIES_MAX} processes")]
     Full,
-    /// The peer's fault: the bytes are no clock in its one valid form.
+    /// The bytes are not a canonically encoded clock.
     #[error("these bytes are no vector clock: {0}")]
     Malformed(String),
 }
@@ -63,7 +63,7 @@ impl<N: Ord> VectorClock<N> {
         }
     }
 
-    /// How many events of `node` led here.
+    /// Returns the counter of `node`.
     pub fn get(&self, node: &N) -> u64 {
         self.counts.get(node).copied().unwrap_or(0)
     }
@@ -83,13 +83,13 @@ impl<N: Ord> VectorClock<N> {
         self.counts.iter().map(|(node, count)| (node, *count))
     }
 
-    /// Forgets a process that has left for good. Clocks that still have it seem to come later or to be concurrent, so
-    /// take it out everywhere.
+    /// Removes a process that has left permanently. Remove it from every clock, or comparisons will
+    /// be wrong.
     pub fn remove(&mut self, node: &N) {
         self.counts.remove(node);
     }
 
-    /// Whether everything that `other` has seen led here: equal or later.
+    /// Returns whether this clock is equal to or later than `other`.
     pub fn dominates(&self, other: &Self) -> bool {
         other.iter().all(|(node, count)| self.get(node) >= count)
     }
@@ -101,10 +101,10 @@ impl<N: Ord> VectorClock<N> {
 }
 
 impl<N: Ord + Clone> VectorClock<N> {
-    /// Something happened at `node`, or a message leaves it: its new count.
+    /// Counts a local or send event of `node`, and returns its new counter.
     ///
     /// # Errors
-    /// [`ClockError::Full`] if it is one process too many.
+    /// [`ClockError::Full`] if there is no room for `node`.
     pub fn tick(&mut self, node: N) -> Result<u64, ClockError> {
         if self.counts.len() >= ENTRIES_MAX && !self.counts.contains_key(&node) {
             return Err(ClockError::Full);
@@ -114,11 +114,12 @@ impl<N: Ord + Clone> VectorClock<N> {
         Ok(*count)
     }
 
-    /// Takes what `other` knows: the greater of both counts for each process. A message that comes in is merged, then
-    /// the receiver ticks. Counts above 2^62 are lies, and are followed by steps of 2^32, as by [`Lamport`](super::Lamport).
+    /// Takes the maximum of each counter. On receiving a message, merge and then tick.
+    ///
+    /// Above 2^62, a counter advances by at most 2^32, as in [`Lamport`](super::Lamport).
     ///
     /// # Errors
-    /// [`ClockError::Full`] if both together have too many processes; the clock stays as it was.
+    /// [`ClockError::Full`] if there would be too many processes. The clock is unchanged.
     pub fn merge(&mut self, other: &Self) -> Result<(), ClockError> {
         let unknown = |node: &&N| !self.counts.contains_key(node);
         let more = other.counts.keys().filter(unknown).count();

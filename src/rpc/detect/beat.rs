@@ -7,7 +7,7 @@ pub const BEAT_BYTES: usize = 24;
 const MAGIC: [u8; 4] = *b"AQHB";
 const VERSION: u8 = 1;
 
-/// A heartbeat: who beats, how often, and for the how manyth time.
+/// A heartbeat message.
 ///
 /// ```text
 /// "AQHB" | version 1 | 0 | interval, ms, 2 bytes | incarnation, 8 bytes | number, 8 bytes       network byte order
@@ -24,9 +24,9 @@ const VERSION: u8 = 1;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Beat {
-    /// Until the next, whole milliseconds: 1 to 65,535.
+    /// The time until the next heartbeat, from 1 to 65,535 ms.
     pub interval: Duration,
-    /// Random at each start of the process that beats.
+    /// A random number that the process chooses at startup.
     pub incarnation: u64,
     /// Counts up from 1.
     pub number: u64,
@@ -47,7 +47,7 @@ impl Beat {
         bytes
     }
 
-    /// The heartbeat in these bytes; `None` if they are none. Bytes behind it are ignored, for later versions.
+    /// Decodes a heartbeat, ignoring trailing bytes. Returns `None` if it is invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (magic, rest) = bytes.split_first_chunk::<4>()?;
         let (kind, rest) = rest.split_first_chunk::<2>()?;

@@ -4,49 +4,49 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-/// What a detector takes a peer for.
+/// A detector's assessment of a peer.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Liveness {
-    /// It was never heard.
+    /// Nothing has been received from it yet.
     Unknown,
     /// It was heard a short while ago.
     Alive,
     /// It has been silent for longer than usual.
     Suspect {
-        /// Since when.
+        /// When the suspicion began.
         since: Time,
         /// How strong the suspicion is, see [`Detector::level`].
         level: f64,
     },
     /// It has been silent for so long that it counts as dead.
     Dead {
-        /// Since when.
+        /// When the suspicion began.
         since: Time,
     },
 }
 
 /// Turns signs of life, and their absence, into a suspicion.
 pub trait Detector {
-    /// A heartbeat came, of those that come at intervals.
+    /// Records a periodic heartbeat.
     fn heard(&mut self, now: Time);
 
-    /// Anything else came from the peer, at `at`: proof of life, but no interval to measure.
+    /// Records other traffic at `at`, which proves life but is not an interval sample.
     fn evidence(&mut self, at: Time);
 
-    /// This process was itself held up for so long: silence of that time says nothing.
+    /// Discounts a period during which this process was paused.
     fn forgive(&mut self, now: Time, held_up: Duration);
 
     /// How strong the suspicion is: 0 just after a sign of life, growing without bound. Its unit is the detector's own.
     fn level(&self, now: Time) -> f64;
 
-    /// What the peer is taken for.
+    /// Returns the current assessment of the peer.
     fn liveness(&self, now: Time) -> Liveness;
 
     /// When [`Detector::liveness`] will next change if nothing is heard; `None` if it will not.
     fn next_check(&self, now: Time) -> Option<Time>;
 }
 
-/// Silence for a fixed time is death, and for half of it a reason to suspect.
+/// A detector that reports a peer dead after a fixed silence, and suspect after half of it.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }

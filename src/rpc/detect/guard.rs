@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-/// Compares when somebody wanted to be woken with when he was.
+/// Detects pauses of this process from late wakeups.
 ///
-/// A process that was stopped, swapped out, or starved finds all its timers late, and every peer silent. The idea is that of
-/// Lifeguard (arXiv 1707.00788): before suspecting others, suspect yourself.
+/// After a pause every peer seems silent. Discounting that time follows Lifeguard (arXiv
+/// 1707.00788).
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
@@ -40,7 +40,7 @@ impl PauseGuard {
         self.due
     }
 
-    /// It runs: for how long it did not, if the wake-up was more than half an interval late.
+    /// Records a wakeup. Returns the length of the pause if it was more than half an interval late.
     pub fn awake(&mut self, now: Time) -> Option<Duration> {
         let late = self.due.map_or(Duration::ZERO, |due| now - due);
         self.due = Some(now + self.interval);

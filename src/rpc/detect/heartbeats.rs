@@ -9,12 +9,12 @@ use super::guard::PauseGuard;
 use super::node::{Evidence, Finding, Life, Node, Standing, Verdict};
 use super::phi::{PhiAccrual, PhiConfig};
 
-/// How often heartbeats are expected, and how silence is judged.
+/// The heartbeat interval and the detection thresholds.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct HeartbeatsConfig {
     /// The interval of the heartbeats. 1 ms to 65 s.
     pub interval: Duration,
-    /// How silence is judged.
+    /// The settings of each node's detector.
     pub phi: PhiConfig,
     /// A node whose application leaves data unread, and reads none, for so long is stalled.
     pub stall_after: Duration,
@@ -38,19 +38,19 @@ impl Default for HeartbeatsConfig {
     }
 }
 
-/// What became of a node.
+/// A change in a node's status.
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub enum PeerEvent<N> {
-    /// It is heard, for the first time or again.
+    /// The peer is reachable, for the first time or again.
     Up(N),
-    /// It has been silent for longer than usual; how unusual that is (`phi`).
+    /// It has been silent for longer than usual. The value is `phi`.
     Suspect(N, f64),
-    /// It lives, but its application does nothing: its transport answers while it sends no heartbeats, or reads nothing.
+    /// Its transport responds, but its application sends no heartbeats or reads nothing.
     Stalled(N),
     /// It counts as dead. It may come back: then `Up` follows, or `Restarted`.
     Down(N, Verdict),
-    /// It was started again: what it knew is gone, whether or not `Down` was said before. It is up.
+    /// It is up with a new incarnation, whether or not `Down` was reported.
     Restarted(N),
 }
 
@@ -91,7 +91,7 @@ pub struct Heartbeats<N> {
 }
 
 impl<N: Ord + Clone> Heartbeats<N> {
-    /// Nobody is watched yet.
+    /// Creates a tracker with no nodes.
     pub fn new(config: HeartbeatsConfig) -> Self {
         Heartbeats {
             config,
@@ -102,7 +102,7 @@ impl<N: Ord + Clone> Heartbeats<N> {
         }
     }
 
-    /// Watches a node from now on. Nothing is said of it before it was heard.
+    /// Starts monitoring a node. Events begin with its first sign of life.
     pub fn watch(&mut self, node: N) {
         let fresh = &self.fresh;
         self.nodes
@@ -110,13 +110,12 @@ impl<N: Ord + Clone> Heartbeats<N> {
             .or_insert_with(|| Node::new(fresh.clone()));
     }
 
-    /// Watches a node no longer.
+    /// Stops monitoring a node.
     pub fn forget(&mut self, node: &N) {
         self.nodes.remove(node);
     }
 
-    /// A heartbeat of a node came, with its incarnation. Whether it counts: those of unknown nodes and of lives that have
-    /// ended do not.
+    /// Records a heartbeat. Returns false for an unknown node or an old incarnation.
     pub fn heard(&mut self, now: Time, node: &N, incarnation: u64) -> bool {
         let Some(state) = self.nodes.get_mut(node) else {
             return false;
@@ -133,16 +132,16 @@ impl<N: Ord + Clone> Heartbeats<N> {
         true
     }
 
-    /// What the transport knows of a node, to be told whenever it may have changed.
+    /// Records transport evidence. Call it whenever that may have changed.
     pub fn observe(&mut self, now: Time, node: &N, evidence: &Evidence) {
         if let Some(state) = self.nodes.get_mut(node) {
             state.on_evidence(now, evidence);
         }
     }
 
-    /// What has changed; to be asked until it says `None`, at the latest when [`Heartbeats::next_check`] says.
+    /// Returns the next event. Call it until `None`, no later than [`Heartbeats::next_check`].
     ///
-    /// Whoever asks much later than that was held up himself, and nobody is suspected for the time.
+    /// A much later call counts as a pause of this process, and that time is discounted.
     pub fn poll(&mut self, now: Time) -> Option<PeerEvent<N>> {
         if let Some(held_up) = self.guard.awake(now) {
             for node in self.nodes.values_mut() {
@@ -171,7 +170,7 @@ impl<N: Ord + Clone> Heartbeats<N> {
         }
     }
 
-    /// When to [`Heartbeats::poll`] again, at the latest: in an interval, so that being held up shows.
+    /// Returns the deadline for the next [`Heartbeats::poll`], at most one interval away.
     pub fn next_check(&self, now: Time) -> Option<Time> {
         let checks = self
             .nodes
@@ -180,7 +179,7 @@ impl<N: Ord + Clone> Heartbeats<N> {
         checks.chain(self.guard.due()).min()
     }
 
-    /// How strong the suspicion against a node is (`phi`); `None` if it is not watched.
+    /// Returns a node's suspicion level (`phi`), or `None` if it is not monitored.
     pub fn level(&self, now: Time, node: &N) -> Option<f64> {
         self.nodes.get(node).map(|node| node.level(now))
     }
@@ -192,7 +191,7 @@ impl<N: Ord + Clone> Heartbeats<N> {
 }
 
 impl<N> PeerEvent<N> {
-    /// Whom it is about.
+    /// Returns the node that the event concerns.
     pub fn node(&self) -> &N {
         match self {
             PeerEvent::Up(node)

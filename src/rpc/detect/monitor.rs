@@ -10,12 +10,11 @@ use aqueduct_net::system_clock;
 use super::heartbeats::{HeartbeatsConfig, PeerEvent};
 use super::watch::{Link, Watch};
 
-/// Sends heartbeats on streams and watches those that come back, for both ends do the same.
+/// A thread that sends and monitors heartbeats. Both ends of a stream run one.
 ///
-/// The heartbeats are datagrams beside the stream. The datagrams of a stream that is attached are the monitor's: programs
-/// that have others of their own drive [`Heartbeats`](super::Heartbeats) themselves. A callback gets the events, on the
-/// monitor's thread; it may
-/// attach and detach. Dropping the monitor ends the thread, and leaves the streams open.
+/// It consumes all datagrams of attached streams; to send your own, drive
+/// [`Heartbeats`](super::Heartbeats) directly. The event callback may attach and detach nodes.
+/// Dropping the monitor leaves the streams open.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
@@ -61,10 +60,10 @@ struct State<N> {
 }
 
 impl<N: Ord + Clone + Send + 'static> Monitor<N> {
-    /// Starts a monitor that watches nobody yet. `on_event` is called on its thread.
+    /// Starts a monitor, which calls `on_event` from its thread.
     ///
     /// # Errors
-    /// What the system says when it has no thread or no random numbers.
+    /// If the thread cannot start or the system's random generator fails.
     pub fn start(
         config: HeartbeatsConfig,
         on_event: impl FnMut(PeerEvent<N>) + Send + 'static,
@@ -86,28 +85,27 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
         })
     }
 
-    /// Watches a node over this stream, of which the monitor keeps a handle; over this one instead of one before, if the node
-    /// was connected again.
+    /// Monitors a node over `stream`, replacing any earlier stream of that node.
     ///
-    /// No heartbeat follows the end of a stream: a node that shuts its writing side down counts as gone. Watch those that end
-    /// requests so over a stream of its own.
+    /// A node that shuts down writing counts as down, so use a dedicated stream if your protocol
+    /// half-closes.
     ///
     /// # Errors
-    /// As [`Stream::try_clone`]; `Unsupported` if the peer takes no datagrams.
+    /// `Unsupported` if the peer accepts no datagrams.
     pub fn attach(&self, node: N, stream: &Stream) -> io::Result<()> {
         let link = Link::new(stream)?;
         self.shared.lock().watch.attach(node, link);
         Ok(())
     }
 
-    /// Watches a node no longer.
+    /// Stops monitoring a node.
     pub fn detach(&self, node: &N) {
         // The stream may end with it, which is nothing to do under the lock.
         let link = self.shared.lock().watch.detach(node);
         drop(link);
     }
 
-    /// How strong the suspicion against a node is (`phi`, see [`PhiAccrual`](super::PhiAccrual)); `None` if it is not watched.
+    /// Returns a node's suspicion level (`phi`), or `None` if it is not monitored.
     pub fn level(&self, node: &N) -> Option<f64> {
         self.shared.lock().watch.level(system_clock::now(), node)
     }

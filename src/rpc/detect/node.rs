@@ -25,7 +25,7 @@ pub struct Evidence {
 }
 
 impl Evidence {
-    /// What [`Stream::info`](aqueduct_net::Stream::info) says.
+    /// Extracts the evidence from a stream's [`info`](aqueduct_net::Stream::info) and failure.
     pub fn of(info: &Info, failure: Option<CloseReason>) -> Self {
         let unread = u64::from(info.unread_at_peer);
         Evidence {
@@ -41,9 +41,9 @@ impl Evidence {
 /// Why a node counts as down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Its process is gone: its host says that the port is closed, or that it does not know the connection, or it ended it.
+    /// Its port is closed, it does not know the connection, or it closed the connection.
     ProcessDead,
-    /// Nothing comes: the path is cut, or the host is down, or the process is stopped. From here these look alike.
+    /// Nothing arrives. A broken path, a dead host and a paused process look the same.
     PathDead,
 }
 

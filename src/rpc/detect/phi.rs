@@ -15,7 +15,7 @@ const WINDOW_MAX: usize = 10_000;
 /// No silence is more standard deviations beyond the usual than this; where the search for a level ends.
 const DEVIATIONS_MAX: f64 = 64.0;
 
-/// How a [`PhiAccrual`] judges.
+/// Settings for a [`PhiAccrual`] detector.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct PhiConfig {
     /// From this `phi` on the peer counts as dead. 8: one false alarm in a hundred million heartbeats, if intervals were
@@ -25,11 +25,12 @@ pub struct PhiConfig {
     pub suspect: f64,
     /// Intervals that are remembered; 1 to 10,000.
     pub window: usize,
-    /// The least standard deviation that is believed: a path that was very steady may become less so.
+    /// A lower bound on the standard deviation, so that a steady path does not cause false alarms
+    /// later.
     pub min_std: Duration,
-    /// Silence that is granted on top of the usual interval: heartbeats lost in a row, garbage collections.
+    /// Extra silence to tolerate, for lost heartbeats and pauses.
     pub pause: Duration,
-    /// What an interval is taken for before one was measured.
+    /// The interval to assume before the first sample.
     pub first_interval: Duration,
 }
 
@@ -48,8 +49,7 @@ impl Default for PhiConfig {
 }
 
 impl PhiConfig {
-    /// For heartbeats at this interval over a path that loses some: a silence of a little less than seven intervals is death,
-    /// so six heartbeats in a row may be lost.
+    /// Returns settings that tolerate six consecutive lost heartbeats at this interval.
     pub fn for_interval(interval: Duration) -> Self {
         PhiConfig {
             min_std: interval / 2,
@@ -60,7 +60,7 @@ impl PhiConfig {
     }
 }
 
-/// A suspicion that grows with the silence, the faster the steadier the heartbeats were.
+/// A detector whose suspicion grows with silence, and faster if past heartbeats were regular.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
@@ -91,7 +91,7 @@ pub struct PhiAccrual {
 }
 
 impl PhiAccrual {
-    /// A peer of which nothing was heard yet.
+    /// Creates a detector with no samples.
     pub fn new(config: PhiConfig) -> Self {
         PhiAccrual {
             config,

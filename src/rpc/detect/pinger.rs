@@ -11,12 +11,12 @@ use super::guard::PauseGuard;
 /// Pings whose answers are still awaited; an answer to an older one is proof of life without a round trip.
 const AWAITED_MAX: usize = 8;
 
-/// What a [`Pinger`] wants or has found.
+/// An action or status change from a [`Pinger`].
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum PingEvent {
     /// Send the peer a ping with this number, which it is to send back.
     Ping(u64),
-    /// The peer is heard, for the first time or again.
+    /// The peer is reachable, for the first time or again.
     Up,
     /// It has been silent for longer than usual.
     Suspect(f64),
@@ -33,7 +33,7 @@ enum Said {
     Down,
 }
 
-/// Pings a peer each interval unless it was heard anyway, and says what it is taken for.
+/// Pings a peer in each interval without other traffic, and reports its status.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
@@ -62,7 +62,7 @@ pub struct Pinger<D> {
 }
 
 impl<D: Detector> Pinger<D> {
-    /// A peer that is asked each `interval` and judged by `detector`. The first ping is due at once.
+    /// Creates a pinger whose first ping is due immediately.
     pub fn new(interval: Duration, detector: D) -> Self {
         Pinger {
             interval,
@@ -75,7 +75,7 @@ impl<D: Detector> Pinger<D> {
         }
     }
 
-    /// The answer to a ping came: its round trip, if it is one that is awaited. Any other changes nothing: it may be a copy.
+    /// Records a pong and returns its RTT. Unexpected and duplicate pongs are ignored.
     pub fn on_pong(&mut self, now: Time, number: u64) -> Option<Duration> {
         let at = self
             .awaited
@@ -87,7 +87,7 @@ impl<D: Detector> Pinger<D> {
         Some(now - sent)
     }
 
-    /// Anything else came from the peer: it needs no ping for an interval.
+    /// Records other traffic from the peer, which postpones the next ping.
     pub fn evidence(&mut self, now: Time) {
         self.detector.evidence(now);
         self.postpone(now);
@@ -97,7 +97,7 @@ impl<D: Detector> Pinger<D> {
         self.next_ping = self.next_ping.max(Some(now + self.interval));
     }
 
-    /// What is to do or to know now; to be asked until it says `None`.
+    /// Returns the next event. Call it until it returns `None`.
     pub fn poll(&mut self, now: Time) -> Option<PingEvent> {
         if let Some(held_up) = self.guard.awake(now) {
             self.detector.forgive(now, held_up);

@@ -1,4 +1,4 @@
-//! Heartbeats for tasks: [`Monitor`] as in [`crate::detect`], as a task of the runtime instead of a thread.
+//! An async version of the heartbeat [`Monitor`].
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,10 +11,10 @@ use super::heartbeats::{HeartbeatsConfig, PeerEvent};
 use super::watch::{Link, Watch};
 use crate::task_clock::TaskClock;
 
-/// Sends heartbeats on streams and watches those that come back: [`crate::detect::Monitor`], as a task.
+/// A task that sends and monitors heartbeats. See [`crate::detect::Monitor`].
 ///
-/// The datagrams of a stream that is attached are the monitor's. A callback gets the events, in the monitor's task: it must not
-/// wait, and may attach and detach. Dropping the monitor ends the task, and leaves the streams open.
+/// It consumes all datagrams of attached streams. The event callback must not block, but may attach
+/// and detach nodes. Dropping the monitor leaves the streams open.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
@@ -56,13 +56,13 @@ struct Shared<N> {
 }
 
 impl<N: Ord + Clone + Send + 'static> Monitor<N> {
-    /// Starts a monitor that watches nobody yet, in this runtime. `on_event` is called in its task.
+    /// Spawns a monitor, which calls `on_event` from its task.
     ///
     /// # Errors
-    /// What the system says when it has no random numbers.
+    /// If the system's random generator fails.
     ///
     /// # Panics
-    /// Outside of a runtime. In one without a timer its task does.
+    /// Outside a runtime. The task panics if the runtime has no timer.
     pub fn start(
         config: HeartbeatsConfig,
         on_event: impl FnMut(PeerEvent<N>) + Send + 'static,
@@ -75,28 +75,27 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
         Ok(Monitor { shared, task })
     }
 
-    /// Watches a node over this stream, of which the monitor keeps a handle; over this one instead of one before, if the node
-    /// was connected again.
+    /// Monitors a node over `stream`, replacing any earlier stream of that node.
     ///
-    /// No heartbeat follows the end of a stream: a node that shuts its writing side down counts as gone. Watch those that end
-    /// requests so over a stream of its own.
+    /// A node that shuts down writing counts as down, so use a dedicated stream if your protocol
+    /// half-closes.
     ///
     /// # Errors
-    /// `Unsupported` if the peer takes no datagrams.
+    /// `Unsupported` if the peer accepts no datagrams.
     pub fn attach(&self, node: N, stream: &Stream) -> io::Result<()> {
         let link = Link::new(stream.blocking())?;
         self.shared.lock().attach(node, link);
         Ok(())
     }
 
-    /// Watches a node no longer.
+    /// Stops monitoring a node.
     pub fn detach(&self, node: &N) {
         // The stream may end with it, which is nothing to do under the lock.
         let link = self.shared.lock().detach(node);
         drop(link);
     }
 
-    /// How strong the suspicion against a node is (`phi`, see [`PhiAccrual`](super::PhiAccrual)); `None` if it is not watched.
+    /// Returns a node's suspicion level (`phi`), or `None` if it is not monitored.
     pub fn level(&self, node: &N) -> Option<f64> {
         let now = self.shared.clock.now();
         self.shared.lock().level(now, node)

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-/// Pauses that double up to a most, each of them up to a fifth shorter or longer, so that many who lost the same peer do not all come
-/// back in the same moment.
+/// Exponential backoff with ±20% jitter.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -36,7 +35,7 @@ impl Backoff {
         }
     }
 
-    /// The pause after one more failure.
+    /// Returns the delay after another failure.
     pub fn next_pause(&mut self) -> Duration {
         let doubled = self.min.saturating_mul(1 << self.failures.min(20));
         self.failures = self.failures.saturating_add(1);
@@ -45,7 +44,7 @@ impl Backoff {
         doubled.min(self.max).saturating_mul(factor) / 1_000
     }
 
-    /// It went well: the next pause is the shortest again.
+    /// Returns to the shortest delay after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
     }

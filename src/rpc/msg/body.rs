@@ -13,8 +13,8 @@ use super::flow::CHUNK_BYTES;
 use super::inflow::Next;
 use super::link::{Link, Owner};
 
-/// Reads a body: of a call that is served, or of an answer. Dropping it throws the rest away; of an answer that has not ended it
-/// cancels the call.
+/// Reads a request or response body. Dropping it discards the rest, and cancels the call if it is
+/// an unfinished response.
 #[derive(Debug)]
 pub struct BodyReader {
     link: Option<Arc<Link>>,
@@ -64,17 +64,17 @@ impl BodyReader {
         self
     }
 
-    /// Lets so many bytes of it be under way or unread, for a long body on a long path: [`Session::widen`](crate::msg::Session::widen).
+    /// Raises this body's flow-control window. See [`Session::widen`](crate::msg::Session::widen).
     pub fn widen(&self, window: u64) {
         if let Some(link) = &self.link {
             link.with(|core, _| core.session.widen(self.id, window));
         }
     }
 
-    /// The rest of the body.
+    /// Reads the rest of the body.
     ///
     /// # Errors
-    /// [`RpcError`] of the call; [`RpcError::TooLarge`] if it is longer than `max` bytes.
+    /// The call's error, or [`RpcError::TooLarge`] above `max` bytes.
     pub fn read_whole(mut self, max: usize) -> Result<Bytes, RpcError> {
         if self.link.is_none() && self.current.len() <= max {
             return Ok(std::mem::take(&mut self.current));
@@ -98,10 +98,10 @@ impl BodyReader {
         Ok(whole.into())
     }
 
-    /// The next piece as it came; `None` at the end.
+    /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
-    /// [`RpcError`] of the call.
+    /// The call's error.
     pub fn next_piece(&mut self) -> Result<Option<Bytes>, RpcError> {
         self.next_piece_until(self.until())
     }
@@ -167,7 +167,7 @@ impl Drop for BodyReader {
     }
 }
 
-/// Writes a body: of a call, or of an answer. [`BodyWriter::finish`] ends it; dropping it before gives the call up.
+/// Writes a request or response body. Dropping it before [`BodyWriter::finish`] aborts the call.
 #[derive(Debug)]
 pub struct BodyWriter {
     link: Arc<Link>,
@@ -204,10 +204,10 @@ impl BodyWriter {
         self
     }
 
-    /// Hands over more of the body, without copying it; waits while the other side reads slower than this one writes.
+    /// Queues more of the body without copying, waiting for flow-control credit.
     ///
     /// # Errors
-    /// `BrokenPipe` if nobody wants the body any more: the reader of the answer says why.
+    /// `BrokenPipe` if the call has ended. The response reader has the cause.
     pub fn send(&mut self, mut data: Bytes) -> io::Result<()> {
         while !data.is_empty() {
             let room = self.wait_for_room()?;
@@ -237,7 +237,7 @@ impl BodyWriter {
         self.link.with(|core, _| core.session.push_body(id, piece));
     }
 
-    /// The body is complete.
+    /// Ends the body.
     pub fn finish(mut self) {
         self.is_finished = true;
         let (id, is_answer) = (self.id, self.is_answer);

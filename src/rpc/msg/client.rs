@@ -21,20 +21,19 @@ use super::session::{Role, Session};
 use super::stamping::Stamping;
 use crate::detect::{Deadline, Evidence, Pinger};
 
-/// How a client calls unless a call says otherwise.
+/// Settings for an RPC client.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// How long to wait for the other side's HELLO. Default 10 s.
     pub hello_timeout: Duration,
-    /// How long to wait for an answer; `None`: for ever. Default 30 s. It does not hold for [`RpcClient::call_streaming`], whose bodies may
-    /// take any time: there [`CallOptions::timeout`] alone counts.
+    /// The timeout of a call, or `None` for no limit. Default 30 s. Streaming calls use only
+    /// [`CallOptions::timeout`].
     pub call_timeout: Option<Duration>,
-    /// The longest answer that is taken whole, bytes. Default 16 MiB.
+    /// The largest response that is read into memory, in bytes. Default 16 MiB.
     pub answer_max: usize,
-    /// Asks the other side for a sign of life when nothing else is heard of it, and ends the connection when it counts as dead: then
-    /// its calls fail at once. Default: after 3 s of silence, and 10 s.
+    /// Detects a dead server. By default it pings after 3 s of silence and disconnects after 10 s.
     pub pings: Option<Pinger<Deadline>>,
-    /// Stamps every call. Default: none.
+    /// A logical clock to attach to every message. Default: none.
     pub clock: Option<Arc<dyn Stamping>>,
 }
 
@@ -77,7 +76,7 @@ impl ClientConfig {
     }
 }
 
-/// What is special about one call.
+/// Options for one call.
 #[derive(Clone, Debug, Default)]
 pub struct CallOptions {
     /// How long to wait for the answer, instead of what the client is configured for.
@@ -101,8 +100,9 @@ impl CallOptions {
     }
 }
 
-/// Calls over one stream. A handle: clones share the connection. It is closed when the last one is dropped, and the last body of its
-/// calls.
+/// An RPC client on one stream.
+///
+/// Clones share the connection, which closes when the last clone and the last body are dropped.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
@@ -127,11 +127,11 @@ pub struct RpcClient {
 }
 
 impl RpcClient {
-    /// A client over a stream that this side has connected. Waits until the other side has said who it is.
+    /// Exchanges [`Hello`] over an outgoing stream.
     ///
     /// # Errors
-    /// [`RpcError::WrongPeer`] if it is not the one wanted; [`RpcError::NotSent`] if the stream fails, or the values of `hello` are not within
-    /// their bounds ([`Hello::is_valid`]).
+    /// [`RpcError::WrongPeer`] on a mismatch, or [`RpcError::NotSent`] if the stream fails or
+    /// `hello` is invalid.
     pub fn over(stream: Stream, hello: Hello, config: ClientConfig) -> Result<Self, RpcError> {
         check(&hello)?;
         let session = config.session(system_clock::now(), hello);
@@ -144,7 +144,7 @@ impl RpcClient {
         &self.owner.0
     }
 
-    /// What the other side has said of itself.
+    /// Returns the peer's identity.
     pub fn peer(&self) -> Hello {
         self.link().lock().peer.clone().unwrap_or_default()
     }
@@ -179,7 +179,9 @@ impl RpcClient {
         })
     }
 
-    /// Calls a method; `done` gets the answer, on a thread of the connection: it should be quick, and must not wait for other
+    /// Calls a method and passes the result to `done`.
+    ///
+    /// The callback runs on the connection's thread. It must be brief, and must not wait for other
     /// calls of this client.
     pub fn call_then(
         &self,
@@ -207,12 +209,12 @@ impl RpcClient {
         Ok(codec.decode(&self.call(method, body)?)?)
     }
 
-    /// Calls a method whose request and answer are too long to be held: both flow, and may do so at the same time.
+    /// Starts a call whose request and response are streamed concurrently.
     ///
-    /// It has the time that [`CallOptions::timeout`] says, and without that no end: [`ClientConfig::call_timeout`] is for short calls.
+    /// Only [`CallOptions::timeout`] limits it; [`ClientConfig::call_timeout`] does not apply.
     ///
     /// # Errors
-    /// [`RpcError`]: nothing was sent.
+    /// If the call cannot start. Nothing was sent.
     pub fn call_streaming(
         &self,
         method: u16,
@@ -229,19 +231,19 @@ impl RpcClient {
         Ok((writer.held_by(owner.clone()), reader.held_by(owner.clone())))
     }
 
-    /// Sends a message that nobody answers.
+    /// Queues a one-way message.
     ///
     /// # Errors
-    /// [`RpcError`]: nothing was sent.
+    /// If it cannot be queued, such as [`RpcError::Overloaded`]. Nothing was sent.
     pub fn notify(&self, method: u16, body: Bytes) -> Result<(), RpcError> {
         self.link()
             .with(|core, _| core.session.notify(method, Ext::default(), body))
     }
 
-    /// Asks the other side for a sign of life, and waits for it: the round trip, through both programs.
+    /// Pings the peer and returns the application-level RTT.
     ///
     /// # Errors
-    /// [`RpcError`]: the connection has ended, or there is no answer in the time that a call has.
+    /// If the connection closes or the call timeout expires.
     pub fn ping(&self) -> Result<Duration, RpcError> {
         let (say, said) = mpsc::sync_channel(1);
         let timed = move |rtt| _ = say.send(rtt);
@@ -256,12 +258,12 @@ impl RpcClient {
         })
     }
 
-    /// Calls that wait for their answers.
+    /// Returns the number of calls in progress.
     pub fn calls(&self) -> usize {
         self.link().lock().session.calls()
     }
 
-    /// Whether calls can be made: the session is open, and the other side does not leave.
+    /// Returns whether the session is open and the peer accepts calls.
     pub fn is_open(&self) -> bool {
         self.failure().is_none()
     }
@@ -271,7 +273,7 @@ impl RpcClient {
         self.link().lock().session.may_send().err()
     }
 
-    /// How the connection does.
+    /// Returns the status of the connection.
     pub fn health(&self) -> Health {
         let core = self.link().lock();
         Health {
@@ -288,7 +290,7 @@ impl RpcClient {
         Evidence::of(&stream.info(), stream.failure())
     }
 
-    /// Takes no further calls of the other side, and tells it so; those that run are answered.
+    /// Sends GOAWAY. New calls from the peer are refused, and running ones finish.
     pub fn go_away(&self, why: &str) {
         self.link().with(|core, _| core.session.go_away(why));
     }

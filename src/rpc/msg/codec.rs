@@ -6,13 +6,13 @@ use serde::de::DeserializeOwned;
 
 use super::error::{RpcError, Status, code};
 
-/// What a [`Codec`] cannot do, and why.
+/// An encoding or decoding error.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CodecError {
     /// The value cannot be written.
     #[error("{0}")]
     Encode(String),
-    /// The bytes are no such value.
+    /// The bytes are not a valid value of the type.
     #[error("{0}")]
     Decode(String),
 }
@@ -32,7 +32,7 @@ impl CodecError {
     }
 }
 
-/// Writes values into bodies and reads them.
+/// A serialization format for bodies.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -45,24 +45,24 @@ impl CodecError {
 /// # Ok::<(), aqueduct::msg::CodecError>(())
 /// ```
 pub trait Codec {
-    /// The value as a body.
+    /// Encodes a value.
     ///
     /// # Errors
-    /// What the value's own `Serialize` says.
+    /// If serialization fails.
     fn encode<T: Serialize>(&self, value: &T) -> Result<Bytes, CodecError>;
 
-    /// The value in a body.
+    /// Decodes a value.
     ///
     /// # Errors
-    /// If the bytes are no such value, or more follow.
+    /// If the bytes are invalid or followed by more.
     fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CodecError>;
 }
 
-/// Small and fast; both sides must have the same types.
+/// The compact postcard format. Both sides must use the same types.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Postcard;
 
-/// Larger, and readable.
+/// The JSON format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Json;
 
@@ -94,7 +94,7 @@ impl Codec for Json {
 }
 
 impl CodecError {
-    /// For a handler that cannot read its request and has done nothing yet: the caller hears that nothing was executed.
+    /// Converts into a status that tells the caller that its request was not executed.
     ///
     /// ```
     /// # use aqueduct_rpc as aqueduct;

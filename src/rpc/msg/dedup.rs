@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use super::ext::IdemKey;
 
-/// How much a [`DedupTable`] holds. The oldest open call of a client finds room beyond it.
+/// The limits of a [`DedupTable`]. Each client's oldest open call is exempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DedupLimits {
-    /// Clients.
+    /// The maximum number of clients.
     pub clients: usize,
-    /// Answers of one client that it has not acknowledged.
+    /// Unacknowledged responses per client.
     pub answers: usize,
-    /// Bytes of those together.
+    /// Bytes of unacknowledged responses per client.
     pub bytes: usize,
 }
 
@@ -42,12 +42,12 @@ pub enum Seen {
     Running,
     /// It was executed; this was the answer.
     Done(Bytes),
-    /// The client had said that it has the answer: the repetition is late, and nobody waits for it.
+    /// This is a late duplicate: the client has already acknowledged the response.
     Stale,
-    /// The client is not known, or not any more: whether the call was executed cannot be told.
+    /// The client is unknown or expired, so the call may or may not have been executed.
     Expired,
-    /// The client has too many answers that it has not acknowledged. Its oldest open call never gets this, if its key says that it is
-    /// ([`Sequencer::again`]).
+    /// The client has too many unacknowledged responses. Retry its oldest call with
+    /// [`Sequencer::again`].
     Full,
 }
 
@@ -60,8 +60,10 @@ struct Client {
     bytes: usize,
 }
 
-/// The calls of many clients, and their answers. A plain value: it may lie in memory, in a replicated state machine, or in a
-/// snapshot (serde), where calls that run count as not begun.
+/// A response cache that makes retried calls execute once.
+///
+/// It can be part of a replicated state machine. When it is serialized, running calls count as not
+/// started.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -108,7 +110,7 @@ impl DedupTable {
         self.clients.len()
     }
 
-    /// A call comes: whether it is to be executed.
+    /// Looks up an incoming call, to decide whether to execute it.
     pub fn begin(&mut self, key: &IdemKey) -> Seen {
         let limits = self.limits;
         let Some(client) = self.clients.get_mut(&key.client) else {
@@ -132,7 +134,7 @@ impl DedupTable {
         }
     }
 
-    /// A call that was [`Seen::New`] was executed.
+    /// Stores the response of a call that was [`Seen::New`].
     pub fn finish(&mut self, key: &IdemKey, answer: Vec<u8>) {
         let client = self.clients.get_mut(&key.client);
         let Some(client) = client.filter(|client| key.seq >= client.ack_below) else {
@@ -167,7 +169,7 @@ impl Client {
     }
 }
 
-/// The client's side: gives each call a key, and knows which answers it has.
+/// Generates a client's idempotency keys and tracks the responses that it has received.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -197,7 +199,7 @@ impl Sequencer {
         }
     }
 
-    /// The key of a new call. Whoever repeats the call uses [`Sequencer::again`].
+    /// Returns the key for a new call. Use [`Sequencer::again`] for a retry.
     pub fn next_key(&mut self) -> IdemKey {
         let seq = self.next;
         self.next += 1;
@@ -210,8 +212,8 @@ impl Sequencer {
         }
     }
 
-    /// The key of a call that is repeated: its number, and which answers the client has by now. The first key does as well until
-    /// the server has no room for further answers.
+    /// Returns the key for a retry, with an up-to-date acknowledgement that can free space at the
+    /// server.
     pub fn again(&self, key: &IdemKey) -> IdemKey {
         let oldest = self.open.first().copied().unwrap_or(key.seq);
         IdemKey {
@@ -220,7 +222,7 @@ impl Sequencer {
         }
     }
 
-    /// The call has its answer, or is given up: it is not repeated any more.
+    /// Marks a call as answered or abandoned. It must not be retried afterwards.
     pub fn on_answer(&mut self, key: &IdemKey) {
         self.open.remove(&key.seq);
     }

@@ -10,7 +10,7 @@ pub mod code {
     pub const UNKNOWN_METHOD: u16 = 2;
     /// The deadline had passed before the call was begun.
     pub const DEADLINE: u16 = 3;
-    /// The server ends.
+    /// The server is shutting down.
     pub const GOING_AWAY: u16 = 4;
     /// The body is too long.
     pub const TOO_LARGE: u16 = 5;
@@ -34,7 +34,7 @@ pub mod code {
 pub struct Status {
     /// One of [`code`], or the application's own from 256 on.
     pub code: u16,
-    /// For people.
+    /// A human-readable message.
     pub text: String,
     /// The call was refused: nothing was executed for it.
     pub refused: bool,
@@ -44,7 +44,7 @@ pub struct Status {
 pub(super) const TEXT_BYTES_MAX: usize = 1_024;
 
 impl Status {
-    /// A failure of the application's: the handler ran.
+    /// Creates an error from a handler that has run.
     pub fn new(code: u16, text: impl Into<String>) -> Self {
         Status {
             code,
@@ -85,17 +85,17 @@ pub(super) fn text_of(payload: &[u8]) -> String {
     text.short_text().to_owned()
 }
 
-/// Why a call has no answer.
+/// The reason why a call failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RpcError {
     /// The connection failed before anything of the call was sent.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// The connection failed afterwards: nobody here knows whether the call was executed.
+    /// The connection failed after sending. The call may have been executed.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
-    /// No answer in time.
+    /// The deadline passed without a response.
     #[error("no answer in time")]
     Deadline {
         /// Whether it may have been executed.
@@ -113,7 +113,7 @@ pub enum RpcError {
     /// Too many calls of this side wait for answers already; nothing was sent.
     #[error("too many calls at once")]
     Overloaded,
-    /// The other side is not the one wanted; nothing was executed.
+    /// The peer's identity does not match. Nothing was executed.
     #[error("the peer {0}")]
     WrongPeer(Mismatch),
     /// The other side takes no further calls; this one was not executed.
@@ -122,7 +122,7 @@ pub enum RpcError {
     /// The caller's request, or the answer, is longer than allowed.
     #[error("a body of more than {max} bytes")]
     TooLarge {
-        /// The most that is allowed, bytes.
+        /// The limit in bytes.
         max: usize,
         /// Whether it may have been executed: it was the answer that was too long.
         maybe_executed: bool,

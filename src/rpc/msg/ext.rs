@@ -16,14 +16,14 @@ mod tag {
     pub(super) const GROUP: u8 = 6;
 }
 
-/// Names one effect of one client: whoever repeats a call with the same key wants no second one (RIFL; Raft, section 8).
+/// An idempotency key. Calls with the same key have one effect (RIFL; Raft paper, section 8).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct IdemKey {
-    /// The client, random.
+    /// The client's random ID.
     pub client: u128,
-    /// Its call, counted from 1.
+    /// The call's sequence number, from 1.
     pub seq: u64,
-    /// It has the answers of all calls below this one: they need not be kept.
+    /// The client has received all responses below this number, so the server can discard them.
     pub ack_below: u64,
 }
 

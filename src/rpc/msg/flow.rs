@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-/// Bytes of one body that may be under way or unread, unless its reader asks for more; docs/RPC.md.
+/// The initial flow-control window of one body, in bytes.
 pub const BODY_WINDOW: u64 = 1 << 20;
-/// The same of all bodies of one direction of a connection.
+/// The initial flow-control window of all bodies in one direction, in bytes.
 pub const CONNECTION_WINDOW: u64 = 8 << 20;
-/// The widest that the reader of a body can make its window, bytes: as wide as that of a stream becomes.
+/// The largest window of one body, in bytes.
 pub const BODY_WINDOW_MAX: u64 = 32 << 20;
 /// What a body with more than a chunk under way leaves of the connection's window: so much is for those that have less. Whoever is not
 /// read holds up his own body, and no short answer.

@@ -8,9 +8,9 @@ use super::frame_error::FrameError;
 
 /// Bytes of the fixed head.
 pub const HEAD_BYTES: usize = 16;
-/// What a side may say that it takes: payload of one frame, bytes.
+/// The largest frame payload limit that a side may announce, in bytes.
 pub const FRAME_BYTES_MAX: u32 = 16 << 20;
-/// The least that it must take: so no sender of bodies needs to know more.
+/// The smallest frame payload limit that a side may announce, in bytes.
 pub const FRAME_BYTES_MIN: u32 = 64 << 10;
 
 mod flag {
@@ -20,10 +20,10 @@ mod flag {
     pub(super) const REFUSED: u8 = 0x08;
 }
 
-/// What a frame is for.
+/// The type of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Kind {
-    /// Who is there; the first frame in each direction.
+    /// The sender's identity, which is its first frame.
     Hello,
     /// A call begins.
     Request,
@@ -33,11 +33,11 @@ pub enum Kind {
     Error,
     /// The caller does not want the answer any more.
     Cancel,
-    /// A message that nobody answers.
+    /// A one-way message.
     Oneway,
-    /// To be sent back.
+    /// A request for a PONG.
     Ping,
-    /// Sent back.
+    /// The response to a PING.
     Pong,
     /// No further call is taken.
     GoAway,
@@ -80,7 +80,7 @@ impl Kind {
 /// One frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
-    /// What it is for.
+    /// The type of a frame.
     pub kind: Kind,
     /// More of the body follows, in CHUNK and END.
     pub more: bool,
@@ -90,7 +90,7 @@ pub struct Frame {
     pub method: u16,
     /// The call; 0: the connection.
     pub id: u64,
-    /// What stands beside the payload.
+    /// The extensions, such as the deadline and idempotency key.
     pub ext: Ext,
     /// The payload.
     pub payload: Bytes,
@@ -110,7 +110,7 @@ impl Frame {
         }
     }
 
-    /// The same with a payload.
+    /// Sets the payload.
     #[must_use]
     pub fn with_payload(mut self, payload: Bytes) -> Self {
         self.payload = payload;
@@ -153,7 +153,7 @@ impl Frame {
     }
 }
 
-/// Takes bytes as they come, gives whole frames.
+/// An incremental frame parser.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -192,8 +192,7 @@ impl Parser {
         self.max = max;
     }
 
-    /// Takes bytes. Call [`Parser::next`] until it has no more before pushing on: then never more than one frame and what was
-    /// pushed last is held.
+    /// Appends input. To bound memory, call [`Parser::next`] until it is empty before pushing more.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }

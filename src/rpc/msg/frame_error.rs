@@ -1,18 +1,18 @@
 //! Errors in the framing of a session.
 
-/// Bytes that are no frame: the stream cannot be read on.
+/// An invalid frame, after which the stream cannot be parsed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
-    /// A frame longer than this side takes.
+    /// The payload exceeds the limit.
     #[error("a frame of {len} bytes, where at most {max} are taken")]
     TooLong {
-        /// What its head says, bytes.
+        /// The declared length in bytes.
         len: u32,
-        /// What this side takes.
+        /// The limit in bytes.
         max: u32,
     },
-    /// More beside the payload than is allowed.
+    /// The extensions exceed their limit.
     #[error("{0} bytes of extensions")]
     ExtTooLong(u16),
     /// An extension of the wrong length, or twice the same.

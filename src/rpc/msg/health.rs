@@ -2,12 +2,12 @@
 
 use crate::detect::Evidence;
 
-/// How a connection does, as far as this side knows.
+/// The status of an RPC connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Health {
     /// Calls can be made.
     pub is_open: bool,
-    /// The other side takes no further calls; why.
+    /// The peer's reason for refusing new calls, if it has sent GOAWAY.
     pub leaves: Option<String>,
     /// Calls of this side that wait for their answers.
     pub calls: usize,

@@ -11,7 +11,7 @@ pub const NAME_BYTES_MAX: usize = 64;
 /// Bytes of a HELLO: what it has now, and room for later versions. Nobody who is not known yet gets more.
 pub(super) const HELLO_BYTES_MAX: u32 = 4 << 10;
 
-/// What a side says of itself.
+/// The identity and parameters that each side sends first.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -25,19 +25,19 @@ pub(super) const HELLO_BYTES_MAX: u32 = 4 << 10;
 pub struct Hello {
     /// Features that its sender has; both must have one for it to be in force. None is defined yet.
     pub features: u32,
-    /// The cluster. Two that differ do not talk.
+    /// The cluster ID, which must match.
     pub cluster: u128,
     /// The sender's name, at most 64 bytes; empty: it has none.
     pub node: Bytes,
-    /// Whom it wants to talk to; empty: anybody.
+    /// The required name of the peer. Empty accepts any.
     pub expect_node: Bytes,
-    /// Random at each start of the process.
+    /// A random number that the process chooses at startup.
     pub incarnation: u64,
     /// The longest payload of a frame that it takes, 64 KiB to 16 MiB.
     pub max_frame: u32,
-    /// What it offers or wants, for people; at most 64 bytes.
+    /// A human-readable service name of at most 64 bytes.
     pub service: String,
-    /// The version of the application's own messages. Two that differ do not talk.
+    /// The version of the application's messages, which must match.
     pub wire: u16,
 }
 
@@ -56,11 +56,11 @@ impl Default for Hello {
     }
 }
 
-/// Why two sides do not talk to each other.
+/// The reason why a peer's [`Hello`] was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Mismatch {
-    /// Its bytes are no HELLO of this protocol.
+    /// The peer did not send a valid HELLO.
     #[error("does not speak this protocol, or another version of it")]
     Protocol,
     /// Another cluster.
@@ -68,15 +68,15 @@ pub enum Mismatch {
     Cluster {
         /// Its cluster.
         got: u128,
-        /// Ours.
+        /// The expected value.
         want: u128,
     },
     /// Another node than the one wanted.
     #[error("is node {got:?}, wanted is {want:?}")]
     Node {
-        /// Who is there.
+        /// The peer's name.
         got: Bytes,
-        /// Who was wanted.
+        /// The expected name.
         want: Bytes,
     },
     /// Another version of the application's messages.
@@ -84,7 +84,7 @@ pub enum Mismatch {
     Wire {
         /// Its version.
         got: u16,
-        /// Ours.
+        /// The expected value.
         want: u16,
     },
 }
@@ -105,10 +105,10 @@ impl Hello {
         assert!(self.is_valid(), "a HELLO with values out of range");
     }
 
-    /// Whether this side talks to one that says `theirs`.
+    /// Checks the peer's HELLO against this one.
     ///
     /// # Errors
-    /// [`Mismatch`].
+    /// The first [`Mismatch`].
     pub fn accepts(&self, theirs: &Hello) -> Result<(), Mismatch> {
         if theirs.cluster != self.cluster {
             let (got, want) = (theirs.cluster, self.cluster);

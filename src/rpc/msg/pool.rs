@@ -38,11 +38,12 @@ impl Member for RpcClient {
     }
 }
 
-/// Connections to one peer, opened when they are wanted and again when they have failed. A handle: clones share the connections.
+/// A pool of connections to one peer, opened on demand and reopened after failures. Clones share
+/// it.
 ///
-/// A call waits for a connection as long as [`PoolConfig::wait`] says, while attempts to connect become rarer. What was surely not
-/// executed is called again by itself; what may have been is so with an idempotency key alone ([`CallOptions::idem`]).
-/// Each connection is opened on a thread of its own, so that no caller waits beyond his time; what he began is for the next one.
+/// A call waits up to [`PoolConfig::wait`] for a connection. It is retried if it was not executed
+/// or has an idempotency key ([`CallOptions::idem`]). Connections open in the background, so an
+/// attempt outlives a caller that stops waiting.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
@@ -90,10 +91,10 @@ impl Pool {
         Pool::with(connect, hello, PoolConfig::fail_fast(config, per_class))
     }
 
-    /// A pool whose connections `connect` opens. It should give up by itself: who waits for it does not.
+    /// Creates a pool that opens connections with `connect`, which must have its own timeout.
     ///
     /// # Panics
-    /// If the values of `hello` are not within their bounds ([`Hello::is_valid`]).
+    /// If `hello` is invalid; see [`Hello::is_valid`].
     pub fn with(
         connect: impl Fn(Class) -> io::Result<Stream> + Send + Sync + 'static,
         hello: Hello,
@@ -144,11 +145,10 @@ impl Pool {
         Pool::with(connect, hello, config)
     }
 
-    /// A connection of this class: the one with the fewest calls, or a new one while there may be more. Waits for one as long as the
-    /// pool is configured to.
+    /// Returns the least loaded connection of a class, or opens one if the limit allows.
     ///
     /// # Errors
-    /// [`RpcError`] of the last attempt; nothing was sent. [`RpcError::Overloaded`] if too many wait.
+    /// The last attempt's error, or [`RpcError::Overloaded`] if too many callers wait.
     pub fn client(&self, class: Class) -> Result<RpcClient, RpcError> {
         self.client_until(class, Time::MAX)
     }
@@ -188,10 +188,10 @@ impl Pool {
         }
     }
 
-    /// Calls a method over a connection of this class, again if that is safe, within the time that the call has.
+    /// Calls a method, and retries within the timeout when that is safe.
     ///
     /// # Errors
-    /// As [`RpcClient::call`]; those of [`Pool::client`].
+    /// As [`RpcClient::call`] and [`Pool::client`].
     pub fn call(
         &self,
         class: Class,
@@ -233,13 +233,13 @@ impl Pool {
         self.shared.lock().open()
     }
 
-    /// How the connections of a class do.
+    /// Returns the status of a class.
     pub fn state(&self, class: Class) -> PoolState {
         self.shared.change(|roster, now| roster.state(now, class))
     }
 
-    /// Closes what has been idle for too long; how long it is until that may be so again. Each call does it too: this is for programs
-    /// whose pools rest.
+    /// Closes idle connections, and returns the time until the next may expire. Every call does
+    /// this too.
     pub fn sweep(&self) -> Option<Duration> {
         self.shared
             .change(|roster, now| roster.sweep(now).map(|at| at - now))

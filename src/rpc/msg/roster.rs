@@ -36,23 +36,23 @@ const ATTEMPT: Duration = Duration::from_secs(3);
 /// never answers, has no more than these.
 const LEAVING_MAX: usize = 64;
 
-/// How a pool opens connections, keeps them, and calls.
+/// Settings for a connection pool.
 #[derive(Clone, Debug)]
 pub struct PoolConfig {
-    /// How each connection calls.
+    /// The settings of each connection.
     pub client: ClientConfig,
     /// Connections of a class, at least 1. Default 1.
     pub per_class: usize,
     /// Connections of all classes together, at least 1. Default 64.
     pub connections: usize,
-    /// How long a call waits for a connection while there is none, within the time that it has. Default 10 s; zero: it takes what it gets
-    /// at the first attempt. An attempt goes on for 3 s, for those who come later, if the call waits for less.
+    /// How long a call waits for a connection, within its own timeout. Default 10 s. Zero allows
+    /// one attempt. An attempt continues for at least 3 s for later callers.
     pub wait: Duration,
-    /// Callers of a class that wait so at once; further ones fail ([`RpcError::Overloaded`]). Default 1,024.
+    /// Callers per class that may wait. Further ones get [`RpcError::Overloaded`]. Default 1,024.
     pub waiting: usize,
-    /// How often a call is repeated: if it was surely not executed, or if it has an idempotency key. Default 3.
+    /// Retries of a call that was not executed or has an idempotency key. Default 3.
     pub repeats: u32,
-    /// The pause after the first failure to connect; it doubles, up to `pause_max`, each a fifth longer or shorter. Default 50 ms.
+    /// The first reconnect delay. It doubles up to `pause_max`, with ±20% jitter. Default 50 ms.
     pub pause_min: Duration,
     /// The longest pause. Default 1 s.
     pub pause_max: Duration,
@@ -94,7 +94,7 @@ impl PoolConfig {
         client
     }
 
-    /// Nothing is waited for, and nothing repeated: whoever calls sees each failure at once.
+    /// Returns settings that neither wait nor retry.
     pub fn fail_fast(client: ClientConfig, per_class: usize) -> Self {
         PoolConfig {
             client,
@@ -110,18 +110,18 @@ impl PoolConfig {
     }
 }
 
-/// How the connections of a class do.
+/// The status of a pool's connections in one class.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PoolState {
     /// Connections that take calls.
     pub open: usize,
     /// Connections that are being opened.
     pub connecting: usize,
-    /// Calls on them.
+    /// Calls in progress.
     pub calls: usize,
     /// Callers that wait for a connection.
     pub waiting: usize,
-    /// After failures to connect: how long it is until the next attempt is made, if somebody wants one.
+    /// The remaining backoff before the next connection attempt.
     pub pause: Option<Duration>,
     /// Why the last attempt failed, until one succeeds.
     pub last_error: Option<RpcError>,
@@ -477,14 +477,14 @@ fn may_pass(error: &RpcError) -> bool {
     !matches!(error, RpcError::WrongPeer(_) | RpcError::Protocol(_))
 }
 
-/// What a call is like, as far as others should not wait for it. Any number will do; these are usual.
+/// A traffic class. Classes use separate connections, and any number is valid.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Class(pub u8);
 
 impl Class {
     /// Small, and urgent: heartbeats, votes, look-ups.
     pub const CONTROL: Class = Class(0);
-    /// The usual.
+    /// Ordinary calls.
     pub const NORMAL: Class = Class(1);
     /// Long: files, snapshots.
     pub const BULK: Class = Class(2);

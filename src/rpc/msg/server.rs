@@ -24,28 +24,26 @@ use super::stamping::Stamping;
 use super::workers::{self, Workers};
 use crate::detect::{Deadline, Pinger};
 
-/// How a server serves.
+/// Settings for an RPC server.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
     /// How long to wait for a client's HELLO. Default 10 s.
     pub hello_timeout: Duration,
-    /// Handlers that run at once, over all connections. One connection has half of them at most, so that the next one finds some.
-    /// Default 64.
+    /// The maximum number of concurrent handlers. One connection gets at most half. Default 64.
     pub threads: usize,
-    /// Calls that wait for one of those, taken from each connection in turn; beyond that, whoever has most of them waiting has his last
-    /// refused. Default 1,024.
+    /// Calls that may wait for a handler. Beyond this, the connection with the most loses its
+    /// newest. Default 1,024.
     pub waiting: usize,
     /// The longest request that is handed to a handler whole, bytes. Default 16 MiB.
     pub request_max: usize,
-    /// How long a handler waits for the next piece of a request (for the next 16 KiB, if it wants the whole), and for room for the
-    /// next of its answer: a client that stands still would keep the thread for ever. Who takes nothing at all of what is written to him for so long is given up. Default 30 s.
+    /// How long a client may stall while sending a request or reading a response. A request that is
+    /// read whole must advance 16 KiB in this time. Default 30 s.
     pub body_timeout: Duration,
     /// Connections at once, each with two threads; further ones are closed. Default 1,024.
     pub connections: usize,
-    /// Asks a client for a sign of life when nothing else is heard of it, and ends its connection when it counts as dead. Default: after
-    /// 10 s of silence, and 30 s.
+    /// Detects a dead client. By default it pings after 10 s of silence and disconnects after 30 s.
     pub pings: Option<Pinger<Deadline>>,
-    /// Stamps every answer. Default: none.
+    /// A logical clock to attach to every message. Default: none.
     pub clock: Option<Arc<dyn Stamping>>,
 }
 
@@ -82,37 +80,37 @@ impl ServerConfig {
     }
 }
 
-/// What a handler knows of a call beside its body.
+/// The context of a call, passed to its handler.
 #[derive(Clone, Debug)]
 pub struct CallCx {
-    /// Which method.
+    /// The method number.
     pub method: u16,
-    /// What stood beside the body.
+    /// The extensions, such as the deadline and idempotency key.
     pub ext: Ext,
-    /// Who calls.
+    /// The caller's identity.
     pub peer: Hello,
     deadline: Option<Time>,
     cancelled: Arc<AtomicBool>,
 }
 
 impl CallCx {
-    /// Whether nobody waits for the answer any more: the caller has cancelled, his time is over, or he is gone.
+    /// Returns whether the caller has cancelled, timed out or disconnected.
     pub fn is_cancelled(&self) -> bool {
         self.cancelled.load(Ordering::Acquire)
     }
 
-    /// Time that the caller has left; `None`: all there is.
+    /// Returns the time until the caller's deadline, if it has one.
     pub fn time_left(&self) -> Option<Duration> {
         self.deadline.map(|at| at - system_clock::now())
     }
 }
 
-/// An answer.
+/// A handler's response.
 pub enum Reply {
-    /// Whole.
+    /// A body held in memory.
     Whole(Bytes),
-    /// As it is read, for answers too long to be held. A read that never ends keeps its thread: nothing can interrupt it, also when
-    /// the caller has gone.
+    /// A body streamed from a reader. A blocked read cannot be interrupted, even if the caller
+    /// disconnects.
     Stream(Box<dyn Read + Send>),
 }
 
@@ -125,7 +123,7 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// What a server does. A function of context and whole body is one too.
+/// The request handler of a server. [`RpcServer::new`] builds one from a function.
 pub trait Service: Send + Sync + 'static {
     /// Answers a call, on a thread of the pool.
     ///
@@ -133,7 +131,7 @@ pub trait Service: Send + Sync + 'static {
     /// [`Status`], which is sent to the caller.
     fn call(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status>;
 
-    /// Takes a message that nobody answers.
+    /// Handles a one-way message.
     fn notify(&self, cx: &CallCx, body: Bytes) {
         let _ = (cx, body);
     }
@@ -156,7 +154,7 @@ where
     }
 }
 
-/// Serves calls over as many streams as there are. Dropping it closes them.
+/// A blocking RPC server. Dropping it closes its connections.
 pub struct RpcServer {
     hello: Hello,
     config: ServerConfig,
@@ -171,7 +169,7 @@ struct Shared {
 }
 
 impl RpcServer {
-    /// A server whose calls are answered by a function of context and whole body.
+    /// Creates a server from a function of the call context and the complete body.
     ///
     /// # Panics
     /// As [`RpcServer::with_service`].
@@ -240,7 +238,8 @@ impl RpcServer {
             })
     }
 
-    /// Takes no further calls; those that run are answered. Whoever connects from now on is told `why`, and turned away.
+    /// Starts a graceful shutdown. Running calls finish, and new calls and connections are refused
+    /// with `why`.
     pub fn go_away(&self, why: &str) {
         self.guests().leave(why);
         for link in self.links() {
@@ -248,8 +247,8 @@ impl RpcServer {
         }
     }
 
-    /// Waits until all calls that were taken are answered and their answers have left; false if that takes longer. After
-    /// [`RpcServer::go_away`] the server may be dropped then.
+    /// Waits until all accepted calls have been answered. Returns false on timeout. Use it after
+    /// [`RpcServer::go_away`].
     pub fn wait_idle(&self, timeout: Duration) -> bool {
         let until = system_clock::now() + timeout;
         self.links().iter().all(|link| link.wait_idle(until))

@@ -40,7 +40,7 @@ use waiting::Waiting;
 
 /// Calls of one direction that wait for their answers, whose handlers run, or whose answers have not left.
 pub const CALLS_MAX: usize = 256;
-/// Bytes of a body that stand in the first frame; a longer one follows in pieces. Also the most that a one-way message has.
+/// The most body bytes in a call's first frame, which is also the limit of a one-way message.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// A call of this side.
@@ -74,10 +74,10 @@ enum Phase {
     Closed(RpcError),
 }
 
-/// Calls in both directions over one stream.
+/// The sans-I/O state machine for calls in both directions over one stream.
 ///
-/// After every input a driver takes all events, then writes frames one by one, asking for the next only when there is room for
-/// it, and reads nothing while [`Session::wants_input`] says no.
+/// After each input, a driver takes all events, then writes frames while the stream has room. It
+/// reads only while [`Session::wants_input`] is true.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
@@ -187,14 +187,14 @@ impl Session {
         }
     }
 
-    /// Ends the session at that time, if the other side has not said who it is.
+    /// Sets the deadline for the peer's HELLO.
     #[must_use]
     pub fn with_greeting_by(mut self, at: Time) -> Self {
         self.greet_by = Some(at);
         self
     }
 
-    /// Takes no calls at all: once the other side has said who it is, it is told why, and the session ends.
+    /// Makes the session send GOAWAY with this reason after the peer's HELLO, and close.
     #[must_use]
     pub fn turning_away(mut self, why: &str) -> Self {
         self.turns_away = Some(why.to_owned());
@@ -208,7 +208,7 @@ impl Session {
         self
     }
 
-    /// What happened since the last call.
+    /// Returns the next event. Call it until it returns `None`.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
@@ -226,7 +226,7 @@ impl Session {
         calls.chain(served).chain(greeting).chain(pulse).min()
     }
 
-    /// Deadlines have come: calls fail, handlers hear that nobody waits any more, and who is silent is asked or given up.
+    /// Expires call deadlines, and pings or disconnects a silent peer.
     pub fn handle_timeout(&mut self, now: Time) {
         self.latest = self.latest.max(now);
         let late = |deadline: Option<Time>| deadline.is_some_and(|at| at <= now);
@@ -275,7 +275,7 @@ impl Session {
         self.parser.held()
     }
 
-    /// Until when the other side waits for the answer to its call.
+    /// Returns the deadline of an incoming call.
     pub fn deadline(&self, id: u64) -> Option<Time> {
         self.served.get(&id)?.deadline
     }
@@ -297,11 +297,11 @@ impl Session {
 
     // --- calls of this side -------------------------------------------------------------------------
 
-    /// Calls a method; the number of the call. `timeout`: when the caller stops waiting.
+    /// Starts a call and returns its ID.
     ///
     /// # Errors
-    /// [`RpcError`], nothing was sent: the session has ended, the other side leaves, too many calls wait, or the extensions are
-    /// too long.
+    /// If the session is closing, too many calls are open, or the extensions are too long. Nothing
+    /// was sent.
     pub fn call(
         &mut self,
         now: Time,
@@ -369,15 +369,16 @@ impl Session {
         Ok(id)
     }
 
-    /// Nobody wants the answer any more: whether the call may have been executed; `None` if it is over already.
+    /// Cancels a call. Returns whether it may have been executed, or `None` if it has already
+    /// ended.
     pub fn cancel(&mut self, id: u64) -> Option<bool> {
         self.abandon(id)
     }
 
-    /// Sends a message that nobody answers.
+    /// Queues a one-way message.
     ///
     /// # Errors
-    /// As [`Session::call`]; [`RpcError::TooLarge`] above [`INLINE_BYTES_MAX`].
+    /// As [`Session::call`], or [`RpcError::TooLarge`] above [`INLINE_BYTES_MAX`].
     pub fn notify(&mut self, method: u16, mut ext: Ext, body: Bytes) -> Result<(), RpcError> {
         self.may_send()?;
         if body.len() > INLINE_BYTES_MAX {
@@ -400,12 +401,12 @@ impl Session {
 
     // --- bodies ---------------------------------------------------------------------------------------
 
-    /// More of the body of this side: of a call's request, or of an answer. False if nobody wants it any more.
+    /// Queues more of an outgoing body. Returns false if the call has ended.
     pub fn push_body(&mut self, id: u64, data: Bytes) -> bool {
         self.outbox.push(id, data)
     }
 
-    /// The body is complete.
+    /// Ends the body.
     pub fn end_body(&mut self, id: u64) {
         let is_answer = !self.is_ours(id) && self.served.remove(&id).is_some();
         if self.outbox.end(id) && is_answer {
@@ -413,12 +414,12 @@ impl Session {
         }
     }
 
-    /// Bytes that a writer of the body may hand over before he should wait; `None` if nobody wants it any more.
+    /// Returns how many more bytes of a body should be queued now, or `None` if the call has ended.
     pub fn body_room(&self, id: u64) -> Option<usize> {
         self.outbox.room(id)
     }
 
-    /// The program has read, or thrown away, so many bytes of [`Event::Chunk`].
+    /// Returns flow-control credit for bytes of [`Event::Chunk`] that were read or discarded.
     pub fn consumed(&mut self, id: u64, len: usize) {
         if self.intake.read(len) {
             self.grants.insert(0);
@@ -428,8 +429,10 @@ impl Session {
         }
     }
 
-    /// Lets so many bytes of a body that comes be under way or unread, [`BODY_WINDOW_MAX`] at most: a body moves no more than its window
-    /// in a round trip. The connection's window grows by as much as that of its widest body has. No window ever shrinks.
+    /// Raises an incoming body's window, up to [`BODY_WINDOW_MAX`].
+    ///
+    /// The window limits the bytes per RTT. The connection's window grows with that of its widest
+    /// body, and neither shrinks.
     pub fn widen(&mut self, id: u64, window: u64) {
         let window = window.min(BODY_WINDOW_MAX);
         if !self.intake_of(id).is_some_and(|it| it.widen(window)) {

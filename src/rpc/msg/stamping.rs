@@ -13,7 +13,7 @@ const VECTOR_BYTES_MAX: usize = EXT_BYTES_MAX - 128;
 /// By so much the count of a process may still grow.
 const COUNT_GROWTH: usize = 9;
 
-/// A logical clock that stamps what leaves, and moves by what comes: [`Lamport`], [`OwnClock`], or one of a program's own.
+/// A logical clock that is attached to messages, such as [`Lamport`] or [`OwnClock`].
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -27,13 +27,13 @@ const COUNT_GROWTH: usize = 9;
 /// let server = ServerConfig { clock: Some(clock), ..ServerConfig::default() };
 /// ```
 pub trait Stamping: Debug + Send + Sync {
-    /// A frame leaves: puts a stamp on it. One that finds no room beside the other extensions is left out.
+    /// Adds a timestamp to an outgoing frame. It is omitted if it does not fit.
     fn stamp(&self, ext: &mut Ext);
 
-    /// A frame came: moves the clock by its stamp, if it has one.
+    /// Merges the timestamp of an incoming frame, if it has one.
     ///
     /// # Errors
-    /// What is wrong with a stamp that no clock gives; the connection ends.
+    /// An invalid timestamp ends the connection.
     fn hear(&self, ext: &Ext) -> Result<(), &'static str>;
 }
 

@@ -1,7 +1,7 @@
-//! The same calls for tasks: [`RpcClient`], [`RpcServer`] and [`Pool`] as in [`crate::msg`], with `async` in the place of waiting.
+//! Async versions of the [`RpcClient`], [`RpcServer`] and [`Pool`] of [`crate::msg`].
 //!
-//! Each connection is one task of the runtime, which reads, writes, and looks after deadlines; each handler is another. No
-//! thread is started. Deadlines are of tokio's time. The runtime must have a reactor and a timer (`enable_all`).
+//! Each connection and each handler is a task. Deadlines use tokio's clock. The runtime needs I/O
+//! and timers (`enable_all`).
 //!
 //! ```
 //! # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
@@ -25,10 +25,8 @@
 //! ```
 //!
 //! # Cancel safety
-//!
-//! Dropping the future of a call cancels the call: nothing of it is sent any more, or the other side is told and its handler
-//! hears it ([`CallCx::cancelled`]). Whether it was executed nobody knows then. A handler is never dropped by this
-//! crate while its runtime lives: it hears that nobody waits, and decides itself.
+//! Dropping a call's future cancels the call, which may already have been executed. The server does
+//! not drop the handler, but [`CallCx::cancelled`] completes.
 
 mod body;
 mod client;

@@ -9,7 +9,7 @@ const STEPS: u64 = 64;
 /// Doublings of a nanosecond.
 const DOUBLINGS: usize = 64;
 
-/// How long datagrams waited, how many bytes passed, and how much of the time something was being sent.
+/// Measurements of queuing delay, throughput and utilization.
 #[derive(Clone, Debug)]
 pub struct QueueMeter {
     begin: Time,
@@ -86,7 +86,7 @@ impl QueueMeter {
         self.bytes
     }
 
-    /// Bytes a second that passed.
+    /// Returns the throughput in bytes per second.
     pub fn rate(&self) -> f64 {
         let seconds = self.window().as_secs_f64();
         if seconds > 0.0 {
@@ -107,7 +107,7 @@ impl QueueMeter {
         }
     }
 
-    /// The mean time that a datagram waited for others, its own sending not counted.
+    /// Returns the mean queuing delay, excluding serialization.
     pub fn mean_delay(&self) -> Duration {
         let mean = self.waited / u128::from(self.count.max(1));
         Duration::from_nanos(u64::try_from(mean).unwrap_or(u64::MAX))
@@ -118,7 +118,7 @@ impl QueueMeter {
         self.longest
     }
 
-    /// The time that `share` (0 to 1) of the datagrams waited no longer than, exact to a sixty-fourth.
+    /// Returns the `share` (0 to 1) quantile of the queuing delay, accurate to 1/64.
     pub fn delay_percentile(&self, share: f64) -> Duration {
         let wanted = (self.count as f64 * share).ceil();
         let mut seen = 0;

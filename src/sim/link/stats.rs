@@ -1,15 +1,15 @@
 //! What a link has counted.
 
-/// What became of the datagrams that entered a link.
+/// The datagram counters of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LinkStats {
     /// Datagrams that entered.
     pub entered: u64,
-    /// Their bytes.
+    /// Bytes that entered.
     pub entered_bytes: u64,
     /// Datagrams that left, copies and replays included.
     pub delivered: u64,
-    /// Their bytes.
+    /// Bytes that left.
     pub delivered_bytes: u64,
     /// Dropped by a filter.
     pub filtered: u64,
@@ -31,14 +31,14 @@ pub struct LinkStats {
     pub duplicated: u64,
     /// Old datagrams that came again.
     pub replayed: u64,
-    /// Damaged.
+    /// Datagrams that were corrupted.
     pub corrupted: u64,
-    /// Fell behind others on purpose.
+    /// Datagrams that were reordered.
     pub reordered: u64,
 }
 
 impl LinkStats {
-    /// Datagrams to which something was done: dropped, copied, damaged, reordered.
+    /// Returns how many datagrams were dropped, duplicated, corrupted or reordered.
     pub fn faults(&self) -> u64 {
         let dropped = self.filtered + self.partitioned + self.lost + self.overflowed;
         let changed = self.duplicated + self.replayed + self.corrupted + self.reordered;

@@ -1,7 +1,7 @@
 //! Connections that hold memory and do not move: an application that does not read, a peer that takes nothing,
 //! or next to nothing.
 //!
-//! When the endpoint's memory is used up, they are given up, the longest still first (docs/ARCHITECTURE.md,
+//! When the endpoint's memory is used up, they are given up, the longest still first (docs/LIMITS.md,
 //! "Memory"). Finding out costs a look each second while something comes or leaves, and no look for each packet.
 //!
 //! ```text

@@ -32,11 +32,14 @@ impl TcpState {
     }
 }
 
-/// A snapshot of one connection. Bytes are stream bytes unless a field says otherwise.
+/// Statistics of one connection, like `TCP_INFO`.
+///
+/// Byte counts refer to stream data unless stated otherwise. `docs/GUIDE.md` shows how to diagnose
+/// a slow transfer with them.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Info {
-    /// The state, in the words of RFC 9293.
+    /// The connection state of RFC 9293.
     pub state: TcpState,
     /// Smoothed round trip, once measured (RFC 6298).
     pub srtt: Option<Duration>,
@@ -46,46 +49,45 @@ pub struct Info {
     pub latest_rtt: Option<Duration>,
     /// Mean deviation of the round trip.
     pub rttvar: Duration,
-    /// Congestion window, bytes of datagrams.
+    /// The congestion window in bytes, including headers.
     pub cwnd: u64,
-    /// Slow-start threshold, bytes of datagrams; `u64::MAX` until slow start has ended, by a loss, a mark or
-    /// HyStart++; always with BBR.
+    /// The slow-start threshold in bytes, including headers. It is `u64::MAX` during the first slow
+    /// start and with BBR.
     pub ssthresh: u64,
-    /// Bytes of datagrams in flight.
+    /// Bytes in flight, including headers.
     pub bytes_in_flight: u64,
-    /// Pacing rate, bytes a second; 0 when nothing is paced.
+    /// The pacing rate in bytes per second, or 0 if the connection is not paced.
     pub pacing_rate: u64,
     /// The congestion control: "NewReno", "CUBIC", "BBR", or "custom"; "undecided" before a default connection has measured its
     /// round trip.
     pub congestion: &'static str,
-    /// What it is about at present: "slow start", ...; empty if it does not say.
+    /// The controller's state, such as "slow start". It may be empty.
     pub congestion_state: &'static str,
-    /// How fast the path delivered, bytes of datagrams a second, when last the network or the peer's
-    /// window, and not the application, set the pace: measured over a round trip, from packets that all left
-    /// while more was waiting. `None` before; a connection that only ever sends a little never knows.
+    /// The latest delivery rate in bytes per second, including headers. It is `None` until the
+    /// application has kept the connection busy for a whole RTT.
     pub delivery_rate: Option<u64>,
-    /// Time since the connection opened, until all that it had to send was acknowledged, the FIN included. The
-    /// four that follow are parts of it; in the rest it was sending, or waited for the socket.
+    /// The time from the handshake until now, or until the FIN was acknowledged. The four
+    /// `limited_by` fields are parts of it; the rest was spent sending or waiting for the socket.
     pub time_sending: Duration,
-    /// Of that, time in which the application had given it nothing more to send.
+    /// Time with no data to send.
     pub limited_by_application: Duration,
-    /// Time in which data waited because the peer's window had no room for it.
+    /// Time blocked by the peer's receive window.
     pub limited_by_window: Duration,
-    /// Time in which data waited because the congestion window was full.
+    /// Time blocked by the congestion window.
     pub limited_by_cwnd: Duration,
-    /// Time in which data waited for the moment that the pacer had set.
+    /// Time blocked by the pacer.
     pub limited_by_pacing: Duration,
     /// The largest datagram in use, bytes.
     pub path_mtu: u16,
-    /// How often datagrams of a size that had been in use were proven not to pass any more (RFC 8899 s4.3).
+    /// The number of confirmed MTU black holes (RFC 8899 s4.3).
     pub black_holes: u64,
-    /// Bytes taken by `write`.
+    /// Bytes accepted by `write`.
     pub bytes_written: u64,
     /// Bytes sent at least once.
     pub bytes_sent: u64,
     /// Bytes acknowledged by the peer.
     pub bytes_acked: u64,
-    /// Bytes sent again.
+    /// Bytes retransmitted.
     pub bytes_retransmitted: u64,
     /// Bytes received in order.
     pub bytes_received: u64,
@@ -101,17 +103,17 @@ pub struct Info {
     pub packets_lost: u64,
     /// Packets declared lost that turned out to have arrived.
     pub packets_spurious: u64,
-    /// Whether packets are marked ECT(0), and what is known of the path in that respect (RFC 9000 s13.4).
+    /// The ECN validation state of the path (RFC 9000 s13.4).
     pub ecn: EcnState,
     /// Packets that the peer received with a congestion mark (CE).
     pub packets_marked: u64,
     /// Packets that are neither acknowledged nor declared lost.
     pub packets_in_flight: u64,
-    /// Bytes of the datagrams of packets declared lost.
+    /// Bytes declared lost, including headers.
     pub bytes_lost: u64,
-    /// Bytes of those that turned out to have arrived.
+    /// The part of `bytes_lost` that was acknowledged later.
     pub bytes_spurious: u64,
-    /// Packets sent that carried repeated data.
+    /// Packets that carried retransmitted data.
     pub packets_retransmitted: u64,
     /// Packets received more than once.
     pub packets_duplicate: u64,
@@ -119,17 +121,17 @@ pub struct Info {
     pub packets_rejected: u64,
     /// Unreliable datagrams sent.
     pub datagrams_sent: u64,
-    /// Of those, declared lost.
+    /// Unreliable datagrams declared lost.
     pub datagrams_lost: u64,
-    /// Datagrams that were taken but dropped before they left: too many waited, or the path had become too narrow.
+    /// Datagrams dropped before sending, because the queue was full or the path MTU fell.
     pub datagrams_unsent: u64,
     /// Datagrams received.
     pub datagrams_received: u64,
-    /// Of those, dropped because too many waited to be taken.
+    /// Received datagrams dropped because the application did not read them in time.
     pub datagrams_unread: u64,
-    /// Probe timeouts in a row, now.
+    /// The current number of consecutive probe timeouts.
     pub pto_count: u32,
-    /// In-order bytes that the peer's application has not read, as the peer last said.
+    /// Bytes that the peer has received but its application has not read, as last reported.
     pub unread_at_peer: u32,
     /// Bytes that the peer allows beyond what it has acknowledged.
     pub window: u64,
@@ -137,7 +139,7 @@ pub struct Info {
     pub since_heard: Duration,
     /// Age of the oldest packet in flight.
     pub oldest_unacked: Option<Duration>,
-    /// The peer's incarnation, if it said one: another number means that it was restarted.
+    /// The peer's random startup number, if it sent one. It changes when the peer restarts.
     pub peer_incarnation: Option<u64>,
     /// The code of the RST that ended the connection, sent or received.
     pub reset_code: Option<u16>,
@@ -145,7 +147,7 @@ pub struct Info {
     pub socket_drops: u64,
 }
 
-/// What is under way: the parts of [`Info`] of the same names.
+/// The fields of [`Info`] that the simulator checks for every packet.
 #[derive(Clone, Copy, Debug, Default)]
 #[doc(hidden)]
 pub struct Load {

@@ -49,7 +49,8 @@ impl Batch {
         self.hollow = Some(payload);
     }
 
-    /// The header of a hollow datagram, and which bytes of the stream follow it.
+    /// Returns the header and stream range of a hollow (scatter-gather) datagram, whose payload
+    /// is still in the send buffer.
     pub fn hollow(&self) -> Option<(&[u8], Range<Offset>)> {
         let payload = self.hollow.clone()?;
         Some((&self.buffer[..self.used - range_len(&payload)], payload))

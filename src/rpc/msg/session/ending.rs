@@ -6,7 +6,7 @@ use crate::msg::error::{RpcError, Status};
 use crate::msg::frame::{Frame, Kind};
 
 impl Session {
-    /// Takes no further calls; those that run are answered still.
+    /// Sends GOAWAY. New calls from the peer are refused, and running ones finish.
     pub fn go_away(&mut self, text: &str) {
         if self.is_closed() || std::mem::replace(&mut self.is_leaving, true) {
             return;
@@ -14,8 +14,8 @@ impl Session {
         self.waiting.push(&go_away_frame(self.last_peer_id, text));
     }
 
-    /// This side needs the session no more: its calls are given up. Messages that nobody answers still leave, if the other side is
-    /// known.
+    /// Closes the session and abandons its calls. Queued one-way messages are still sent if the
+    /// handshake has completed.
     pub fn finish(&mut self, why: &str) {
         if !self.is_open() {
             return self.handle_lost(why);
@@ -25,8 +25,8 @@ impl Session {
         self.waiting = messages;
     }
 
-    /// The stream takes nothing any more: calls that were not sent fail, and further ones. Answers that lie in the stream are still
-    /// waited for: go on reading, and say [`Session::handle_lost`] at its end.
+    /// Reports that writing has failed. Unsent and new calls fail. Keep reading responses, and call
+    /// [`Session::handle_lost`] at the end of the stream.
     pub fn handle_unwritable(&mut self, why: &str) {
         if self.is_closed() || self.unwritable.is_some() {
             return;

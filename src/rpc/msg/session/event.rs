@@ -17,14 +17,14 @@ pub enum Role {
     Acceptor,
 }
 
-/// A call of the other side.
+/// An incoming call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// Names it until it is answered.
+    /// The call's ID.
     pub id: u64,
-    /// Which method.
+    /// The method number.
     pub method: u16,
-    /// What stands beside the body.
+    /// The extensions, such as the deadline and idempotency key.
     pub ext: Ext,
     /// The body, or its beginning.
     pub body: Bytes,
@@ -32,19 +32,19 @@ pub struct Request {
     pub more: bool,
 }
 
-/// What happened.
+/// An event of a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Event {
-    /// The other side has said who it is, and is the one wanted: calls flow.
+    /// The peer's HELLO was accepted.
     Ready(Hello),
     /// A call of the other side; to be answered by [`Session::respond`](super::Session::respond) or [`Session::refuse`](super::Session::refuse), cancelled or not.
     Request(Request),
     /// The answer to a call of this side.
     Response {
-        /// The call.
+        /// The call's ID.
         id: u64,
-        /// What stands beside the body.
+        /// The extensions, such as the deadline and idempotency key.
         ext: Ext,
         /// The body, or its beginning.
         body: Bytes,
@@ -54,47 +54,47 @@ pub enum Event {
     /// More of a body: of a call's request, or of an answer. [`Session::consumed`](super::Session::consumed) must be told of every byte once it is read
     /// or thrown away.
     Chunk {
-        /// The call.
+        /// The call's ID.
         id: u64,
         /// The bytes.
         data: Bytes,
     },
     /// The body is complete.
     End {
-        /// The call.
+        /// The call's ID.
         id: u64,
     },
     /// A call of this side has failed.
     Failed {
-        /// The call.
+        /// The call's ID.
         id: u64,
-        /// How, and whether it may have been executed.
+        /// The cause, which says whether the call may have been executed.
         error: RpcError,
     },
-    /// The other side does not want the answer to its call any more, or its deadline has passed.
+    /// The peer cancelled its call, or the deadline passed.
     Cancelled {
-        /// The call.
+        /// The call's ID.
         id: u64,
     },
-    /// A message that nobody answers.
+    /// A one-way message.
     Oneway {
-        /// Which method.
+        /// The method number.
         method: u16,
-        /// What stands beside the body.
+        /// The extensions, such as the deadline and idempotency key.
         ext: Ext,
         /// The body.
         body: Bytes,
     },
     /// The answer to a ping of this side.
     Pong {
-        /// That of the ping.
+        /// The ping's number.
         number: u64,
-        /// The round trip, through both programs.
+        /// The application-level RTT.
         rtt: Duration,
     },
     /// The other side takes no further calls.
     GoAway {
-        /// Why.
+        /// The peer's reason.
         text: String,
     },
     /// The session has ended; the stream is to be closed when the last frames are written.

@@ -19,7 +19,7 @@ use std::time::Duration;
 type Breach = &'static str;
 
 impl Session {
-    /// Bytes came from the stream.
+    /// Processes bytes read from the stream.
     pub fn handle_bytes(&mut self, now: Time, bytes: &[u8]) {
         self.latest = self.latest.max(now);
         if self.is_closed() {

@@ -13,7 +13,7 @@ enum Output {
 }
 
 impl Session {
-    /// The next frame to write, whole. HELLO comes first; nothing else leaves before the other side has said who it is.
+    /// Returns the next frame to write. Only HELLO is sent before the peer's HELLO arrives.
     pub fn poll_output(&mut self) -> Option<Bytes> {
         self.next_output().map(|output| match output {
             Output::Encoded(bytes) => bytes,
@@ -21,7 +21,7 @@ impl Session {
         })
     }
 
-    /// As [`Session::poll_output`], behind what `bytes` holds; false if there is none.
+    /// Appends the next frame to `bytes`. Returns false if there is none.
     pub fn poll_output_into(&mut self, bytes: &mut Vec<u8>) -> bool {
         match self.next_output() {
             Some(Output::Encoded(encoded)) => bytes.extend_from_slice(&encoded),
@@ -97,7 +97,7 @@ impl Session {
         None
     }
 
-    /// Whether [`Session::poll_output`] may have a frame: cheap, and sometimes wrong the one way only.
+    /// Returns whether [`Session::poll_output`] may have a frame. False positives are possible.
     pub fn has_output(&self) -> bool {
         !self.has_greeted
             || !self.waiting.is_empty()

@@ -46,14 +46,14 @@ impl Pulse {
 }
 
 impl Session {
-    /// Asks the other side for a sign of life when nothing else is heard of it, and ends the session when it counts as dead.
+    /// Pings a silent peer, and ends the session if it is dead.
     #[must_use]
     pub fn with_pings(mut self, pinger: Pinger<Deadline>) -> Self {
         self.pulse.pinger = Some(pinger);
         self
     }
 
-    /// Whatever carries the session heard the other side at that time: a sign of life, too.
+    /// Records that the transport received something from the peer.
     pub fn on_heard(&mut self, at: Time) {
         self.pulse.heard_at = self.pulse.heard_at.max(at);
         if let Some(pinger) = &mut self.pulse.pinger {
@@ -61,8 +61,8 @@ impl Session {
         }
     }
 
-    /// Asks the other side for a sign of life; [`Event::Pong`] follows with this number. `None` if too many are awaited, or the session
-    /// is not open.
+    /// Sends a ping and returns the number of its [`Event::Pong`], or `None` if the session is not
+    /// open or too many pings are pending.
     pub fn ping(&mut self, now: Time) -> Option<u64> {
         if !self.is_open() {
             return None;

@@ -9,7 +9,7 @@ use crate::msg::frame::{Frame, Kind};
 use crate::msg::session::INLINE_BYTES_MAX;
 
 impl Session {
-    /// Answers a call. False if nobody wants the answer any more.
+    /// Sends a response. Returns false if the call has been cancelled.
     pub fn respond(&mut self, id: u64, ext: Ext, body: Bytes) -> bool {
         let is_long = body.len() > INLINE_BYTES_MAX;
         let first = if is_long { Bytes::new() } else { body.clone() };
@@ -23,7 +23,8 @@ impl Session {
         true
     }
 
-    /// Answers a call by a body that follows by [`Session::push_body`] and [`Session::end_body`]. False as above.
+    /// Starts a response, to continue with [`Session::push_body`] and [`Session::end_body`].
+    /// Returns false if the call has been cancelled.
     pub fn respond_streaming(&mut self, id: u64, ext: Ext) -> bool {
         self.begin_response(id, ext, Bytes::new(), true)
     }
@@ -55,7 +56,8 @@ impl Session {
         true
     }
 
-    /// Answers a call by a failure, also when its answer has begun. False if nobody wants the answer any more.
+    /// Fails a call, even after its response has started. Returns false if the call has been
+    /// cancelled.
     pub fn refuse(&mut self, id: u64, status: &Status) -> bool {
         let Some(call) = self.served.remove(&id) else {
             return false;

@@ -45,8 +45,8 @@ impl Patience {
     }
 }
 
-/// Reads a body: of a call that is served, or of an answer. Dropping it throws the rest away; of an answer that has not ended it
-/// cancels the call.
+/// Reads a request or response body. Dropping it discards the rest, and cancels the call if it is
+/// an unfinished response.
 #[derive(Debug)]
 pub struct BodyReader {
     link: Option<Arc<Link>>,
@@ -101,20 +101,20 @@ impl BodyReader {
         self.link.is_none()
     }
 
-    /// Lets so many bytes of it be under way or unread, for a long body on a long path: [`Session::widen`](crate::msg::Session::widen).
+    /// Raises this body's flow-control window. See [`Session::widen`](crate::msg::Session::widen).
     pub fn widen(&self, window: u64) {
         if let Some(link) = &self.link {
             link.with(|core, _| core.session.widen(self.id, window));
         }
     }
 
-    /// The rest of the body.
+    /// Reads the rest of the body.
     ///
     /// # Errors
-    /// [`RpcError`] of the call; [`RpcError::TooLarge`] if it is longer than `max` bytes.
+    /// The call's error, or [`RpcError::TooLarge`] above `max` bytes.
     ///
     /// # Cancel safety
-    /// The reader is gone, as if it had been dropped.
+    /// Cancelling drops the reader.
     pub async fn read_whole(mut self, max: usize) -> Result<Bytes, RpcError> {
         if self.link.is_none() && self.current.len() <= max {
             return Ok(std::mem::take(&mut self.current));
@@ -135,18 +135,21 @@ impl BodyReader {
         Ok(whole.into())
     }
 
-    /// The next piece as it came; `None` at the end.
+    /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
-    /// [`RpcError`] of the call.
+    /// The call's error.
     ///
     /// # Cancel safety
-    /// Nothing is taken.
+    /// This method is cancel safe.
     pub async fn next_piece(&mut self) -> Result<Option<Bytes>, RpcError> {
         poll_fn(|cx| self.poll_piece(cx)).await
     }
 
-    /// As [`BodyReader::next_piece`]; what it has beyond `max` bytes comes next.
+    /// Like [`BodyReader::next_piece`], but returns at most `max` bytes.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
     #[doc(hidden)]
     pub async fn next_upto(&mut self, max: usize) -> Result<Option<Bytes>, RpcError> {
         let Some(piece) = self.next_piece().await? else {
@@ -223,7 +226,8 @@ impl Drop for BodyReader {
     }
 }
 
-/// Writes a body: of a call, or of an answer. [`BodyWriter::finish`] (or `shutdown`) ends it; dropping it before gives the call up.
+/// Writes a request or response body. Dropping it before [`BodyWriter::finish`] or `shutdown`
+/// aborts the call.
 #[derive(Debug)]
 pub struct BodyWriter {
     link: Arc<Link>,
@@ -260,13 +264,13 @@ impl BodyWriter {
         self
     }
 
-    /// Hands over more of the body; waits while the other side reads slower than this one writes.
+    /// Queues more of the body, waiting for flow-control credit.
     ///
     /// # Errors
-    /// `BrokenPipe` if nobody wants the body any more: the reader of the answer says why.
+    /// `BrokenPipe` if the call has ended. The response reader has the cause.
     ///
     /// # Cancel safety
-    /// A part of it may have been handed over.
+    /// Part of the data may have been queued.
     pub async fn send(&mut self, mut data: Bytes) -> io::Result<()> {
         while !data.is_empty() {
             let room = poll_fn(|cx| self.poll_room(cx)).await?;
@@ -276,7 +280,7 @@ impl BodyWriter {
         Ok(())
     }
 
-    /// The body is complete.
+    /// Ends the body.
     pub fn finish(mut self) {
         self.end();
     }

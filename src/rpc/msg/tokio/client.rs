@@ -25,10 +25,9 @@ use crate::msg::ext::Ext;
 use crate::msg::health::Health;
 use crate::msg::hello::Hello;
 
-/// Calls over one stream. A handle: clones share the connection. It is closed when the last one is dropped, and the last body of its
-/// calls.
+/// An RPC client on one stream.
 ///
-/// An example is at [the module](super).
+/// Clones share the connection, which closes when the last clone and the last body are dropped.
 #[derive(Clone, Debug)]
 pub struct RpcClient {
     owner: Arc<Owner>,
@@ -36,16 +35,16 @@ pub struct RpcClient {
 }
 
 impl RpcClient {
-    /// Connects over a UDP socket of its own, and waits until the other side has said who it is.
+    /// Connects from a new UDP socket and exchanges [`Hello`].
     ///
     /// # Errors
-    /// As [`RpcClient::over`]; [`RpcError::NotSent`] if nobody can be connected to.
+    /// As [`RpcClient::over`], or [`RpcError::NotSent`] if connecting fails.
     ///
     /// # Panics
-    /// In a runtime without a reactor or a timer.
+    /// In a runtime without I/O or timers.
     ///
     /// # Cancel safety
-    /// The connection is given up.
+    /// Cancelling closes the connection.
     pub async fn connect(
         to: impl ToSocketAddrs,
         hello: Hello,
@@ -57,13 +56,13 @@ impl RpcClient {
         RpcClient::over(stream, hello, config).await
     }
 
-    /// As [`RpcClient::connect`], over the UDP socket of an endpoint, which many connections share.
+    /// Like [`RpcClient::connect`], but uses an endpoint's socket.
     ///
     /// # Errors
     /// As [`RpcClient::connect`].
     ///
     /// # Cancel safety
-    /// The connection is given up.
+    /// Cancelling closes the connection.
     pub async fn connect_from(
         endpoint: &Endpoint,
         to: impl ToSocketAddrs,
@@ -77,17 +76,17 @@ impl RpcClient {
         RpcClient::over(stream, hello, config).await
     }
 
-    /// A client over a stream that this side has connected. Waits until the other side has said who it is.
+    /// Exchanges [`Hello`] over an outgoing stream.
     ///
     /// # Errors
-    /// [`RpcError::WrongPeer`] if it is not the one wanted; [`RpcError::NotSent`] if the stream fails, or the values of `hello` are not within
-    /// their bounds ([`Hello::is_valid`]).
+    /// [`RpcError::WrongPeer`] on a mismatch, or [`RpcError::NotSent`] if the stream fails or
+    /// `hello` is invalid.
     ///
     /// # Panics
-    /// Outside of a runtime, and in one without a timer.
+    /// Outside a runtime with timers.
     ///
     /// # Cancel safety
-    /// The connection is given up.
+    /// Cancelling closes the connection.
     pub async fn over(
         stream: Stream,
         hello: Hello,
@@ -98,7 +97,7 @@ impl RpcClient {
         RpcClient::start(stream, Some(probe), hello, config).await
     }
 
-    /// As [`RpcClient::over`], over any stream: one of TLS, say.
+    /// Like [`RpcClient::over`], for any stream, such as TLS.
     ///
     /// # Errors
     /// As [`RpcClient::over`].
@@ -107,7 +106,7 @@ impl RpcClient {
     /// As [`RpcClient::over`].
     ///
     /// # Cancel safety
-    /// The stream is dropped.
+    /// Cancelling drops the stream.
     pub async fn over_io(
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         hello: Hello,
@@ -134,18 +133,18 @@ impl RpcClient {
         &self.owner.0
     }
 
-    /// What the other side has said of itself.
+    /// Returns the peer's identity.
     pub fn peer(&self) -> Hello {
         self.link().lock().core.peer.clone().unwrap_or_default()
     }
 
-    /// Calls a method and waits for its answer.
+    /// Calls a method and waits for the response.
     ///
     /// # Errors
-    /// [`RpcError`], which says whether the call may have been executed.
+    /// The [`RpcError`] says whether the call may have been executed.
     ///
     /// # Cancel safety
-    /// The call is cancelled; whether it was executed nobody knows. Before the first poll nothing is sent.
+    /// Dropping the future cancels the call, which may have been executed if the future was polled.
     pub async fn call(&self, method: u16, body: Bytes) -> Result<Bytes, RpcError> {
         self.call_with(method, body, &CallOptions::default()).await
     }
@@ -198,12 +197,12 @@ impl RpcClient {
         Ok(codec.decode(&self.call(method, body).await?)?)
     }
 
-    /// Calls a method whose request and answer are too long to be held: both flow, and may do so at the same time. Does not wait.
+    /// Starts a call whose request and response are streamed concurrently.
     ///
-    /// It has the time that [`CallOptions::timeout`] says, and without that no end: [`ClientConfig::call_timeout`] is for short calls.
+    /// Only [`CallOptions::timeout`] limits it; [`ClientConfig::call_timeout`] does not apply.
     ///
     /// # Errors
-    /// [`RpcError`]: nothing was sent.
+    /// If the call cannot start. Nothing was sent.
     pub fn call_streaming(
         &self,
         method: u16,
@@ -220,22 +219,22 @@ impl RpcClient {
         Ok((writer.held_by(owner.clone()), reader.held_by(owner.clone())))
     }
 
-    /// Sends a message that nobody answers. Does not wait.
+    /// Queues a one-way message.
     ///
     /// # Errors
-    /// [`RpcError`]: nothing was sent. [`RpcError::Overloaded`] if too much waits to be sent.
+    /// If it cannot be queued, such as [`RpcError::Overloaded`]. Nothing was sent.
     pub fn notify(&self, method: u16, body: Bytes) -> Result<(), RpcError> {
         self.link()
             .with(|core, _| core.session.notify(method, Ext::default(), body))
     }
 
-    /// Asks the other side for a sign of life, and waits for it: the round trip, through both programs.
+    /// Pings the peer and returns the application-level RTT.
     ///
     /// # Errors
-    /// [`RpcError`]: the connection has ended, or there is no answer in the time that a call has.
+    /// If the connection closes or the call timeout expires.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn ping(&self) -> Result<Duration, RpcError> {
         let (say, said) = oneshot::channel();
         let timed = move |rtt| _ = say.send(rtt);
@@ -255,12 +254,12 @@ impl RpcClient {
         self.link().with(|core, now| core.session.ping(now));
     }
 
-    /// Calls that wait for their answers.
+    /// Returns the number of calls in progress.
     pub fn calls(&self) -> usize {
         self.link().lock().core.session.calls()
     }
 
-    /// Whether calls can be made: the session is open, and the other side does not leave.
+    /// Returns whether the session is open and the peer accepts calls.
     pub fn is_open(&self) -> bool {
         self.failure().is_none()
     }
@@ -270,12 +269,12 @@ impl RpcClient {
         self.link().lock().core.session.may_send().err()
     }
 
-    /// How the connection does.
+    /// Returns the status of the connection.
     pub fn health(&self) -> Health {
         self.link().health()
     }
 
-    /// Takes no further calls of the other side, and tells it so; those that run are answered.
+    /// Sends GOAWAY. New calls from the peer are refused, and running ones finish.
     pub fn go_away(&self, why: &str) {
         self.link().with(|core, _| core.session.go_away(why));
     }

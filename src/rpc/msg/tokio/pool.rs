@@ -40,12 +40,12 @@ impl Member for RpcClient {
     }
 }
 
-/// Connections to one peer, opened when they are wanted and again when they have failed: [`crate::msg::Pool`] for tasks. A handle:
-/// clones share the connections.
+/// A pool of connections to one peer, opened on demand and reopened after failures. Clones share
+/// it.
 ///
-/// A call waits for a connection as long as [`PoolConfig::wait`] says, while attempts to connect become rarer. What was surely not
-/// executed is called again by itself; what may have been is so with an idempotency key alone ([`CallOptions::idem`]).
-/// Connections are opened in tasks of their own: a caller that is dropped leaves what it began to others.
+/// A call waits up to [`PoolConfig::wait`] for a connection. It is retried if it was not executed
+/// or has an idempotency key ([`CallOptions::idem`]). Connections open in the background, so an
+/// attempt outlives a caller that stops waiting.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
@@ -178,17 +178,16 @@ impl Pool {
         Pool::with(connect, hello, config)
     }
 
-    /// A connection of this class: the one with the fewest calls, or a new one while there may be more. Waits for one as long as the
-    /// pool is configured to.
+    /// Returns the least loaded connection of a class, or opens one if the limit allows.
     ///
     /// # Errors
-    /// [`RpcError`] of the last attempt; nothing was sent. [`RpcError::Overloaded`] if too many wait.
+    /// The last attempt's error, or [`RpcError::Overloaded`] if too many callers wait.
     ///
     /// # Panics
-    /// Outside of a runtime, and in one without a reactor or a timer.
+    /// Outside a runtime with I/O and timers.
     ///
     /// # Cancel safety
-    /// An attempt to connect that it began goes on, for whoever calls next.
+    /// A connection attempt continues for later callers.
     pub async fn client(&self, class: Class) -> Result<RpcClient, RpcError> {
         self.client_until(class, Time::MAX).await
     }
@@ -225,10 +224,10 @@ impl Pool {
         }
     }
 
-    /// Calls a method over a connection of this class, again if that is safe, within the time that the call has.
+    /// Calls a method, and retries within the timeout when that is safe.
     ///
     /// # Errors
-    /// As [`RpcClient::call`]; those of [`Pool::client`].
+    /// As [`RpcClient::call`] and [`Pool::client`].
     ///
     /// # Panics
     /// As [`Pool::client`].
@@ -272,7 +271,7 @@ impl Pool {
         self.shared.lock().open()
     }
 
-    /// How the connections of a class do.
+    /// Returns the status of a class.
     pub fn state(&self, class: Class) -> PoolState {
         self.shared.with(|roster, now| roster.state(now, class))
     }

@@ -34,9 +34,10 @@ use service::{AnyService, Whole};
 use super::driver;
 pub use service::{CallCx, Reply, Service};
 
-/// Serves calls over as many streams as there are. Dropping it closes them.
+/// An async RPC server. Dropping it closes its connections.
 ///
-/// An example is at [the module](super). Of [`ServerConfig`], `threads` counts handlers here, each a task.
+/// [`ServerConfig::threads`] limits the number of handler tasks. See the [module](super) for an
+/// example.
 pub struct RpcServer {
     hello: Hello,
     config: ServerConfig,
@@ -51,7 +52,7 @@ struct Shared {
 }
 
 impl RpcServer {
-    /// A server whose calls are answered by a function of context and whole body.
+    /// Creates a server from a function of the call context and the complete body.
     ///
     /// # Panics
     /// As [`RpcServer::with_service`].
@@ -90,16 +91,16 @@ impl RpcServer {
         }
     }
 
-    /// Serves every connection of a listener, until that fails.
+    /// Accepts and serves connections until the listener fails.
     ///
     /// # Errors
-    /// That of `accept`.
+    /// The error of `accept`.
     ///
     /// # Panics
     /// As [`RpcServer::serve_stream`].
     ///
     /// # Cancel safety
-    /// No further connection is taken; those that were are served on, as long as the server lives.
+    /// Cancelling stops accepting. Existing connections are still served.
     pub async fn serve(&self, listener: &Listener) -> io::Result<()> {
         loop {
             let (stream, _) = listener.accept().await?;
@@ -122,7 +123,7 @@ impl RpcServer {
         self.start(stream, Some(probe), &self.hello)
     }
 
-    /// As [`RpcServer::serve_stream`], any stream: one of TLS, say.
+    /// Like [`RpcServer::serve_stream`], for any stream, such as TLS.
     ///
     /// # Errors
     /// As [`RpcServer::serve_stream`].
@@ -136,11 +137,11 @@ impl RpcServer {
         self.start(io, None, &self.hello)
     }
 
-    /// As [`RpcServer::serve_io`], a stream whose other end has proven to be `node`, by its certificate say: if it then calls itself
-    /// otherwise, it is refused.
+    /// Like [`RpcServer::serve_io`], for a peer authenticated as `node`. A HELLO with another name
+    /// is refused.
     ///
     /// # Errors
-    /// As [`RpcServer::serve_stream`]; [`io::ErrorKind::InvalidInput`] if the name is empty, which proves nothing, or longer than 64 bytes.
+    /// As [`RpcServer::serve_stream`], or `InvalidInput` unless the name has 1 to 64 bytes.
     ///
     /// # Panics
     /// As [`RpcServer::serve_stream`].
@@ -180,7 +181,8 @@ impl RpcServer {
             })
     }
 
-    /// Takes no further calls; those that run are answered. Whoever connects from now on is told `why`, and turned away.
+    /// Starts a graceful shutdown. Running calls finish, and new calls and connections are refused
+    /// with `why`.
     pub fn go_away(&self, why: &str) {
         self.guests().leave(why);
         for link in self.links() {
@@ -188,11 +190,11 @@ impl RpcServer {
         }
     }
 
-    /// Waits until all calls that were taken are answered and their answers have left. After [`RpcServer::go_away`] the server may be
-    /// dropped then.
+    /// Waits until all accepted calls have been answered. Use it after [`RpcServer::go_away`], from
+    /// one task at a time.
     ///
     /// # Cancel safety
-    /// Nothing is lost. One task waits at a time.
+    /// This method is cancel safe.
     pub async fn idle(&self) {
         for link in self.links() {
             link.idle().await;

@@ -17,14 +17,14 @@ use crate::msg::hello::Hello;
 use crate::msg::tokio::body::BodyReader;
 use crate::task_clock::TaskClock;
 
-/// What a handler knows of a call beside its body.
+/// The context of a call, passed to its handler.
 #[derive(Clone, Debug)]
 pub struct CallCx {
-    /// Which method.
+    /// The method number.
     pub method: u16,
-    /// What stood beside the body.
+    /// The extensions, such as the deadline and idempotency key.
     pub ext: Ext,
-    /// Who calls.
+    /// The caller's identity.
     pub peer: Hello,
     pub(super) clock: TaskClock,
     pub(super) deadline: Option<Time>,
@@ -32,35 +32,35 @@ pub struct CallCx {
 }
 
 impl CallCx {
-    /// Whether nobody waits for the answer any more: the caller has cancelled, his time is over, or he is gone.
+    /// Returns whether the caller has cancelled, timed out or disconnected.
     pub fn is_cancelled(&self) -> bool {
         self.cancelled.is_cancelled()
     }
 
-    /// Waits until nobody waits for the answer any more. For a message that nobody answers: for ever.
+    /// Waits until the call is cancelled. Never completes for a one-way message.
     ///
     /// # Cancel safety
-    /// Nothing is lost: whoever waits again hears it again.
+    /// This method is cancel safe.
     pub async fn cancelled(&self) {
         self.cancelled.cancelled().await;
     }
 
-    /// Time that the caller has left; `None`: all there is.
+    /// Returns the time until the caller's deadline, if it has one.
     pub fn time_left(&self) -> Option<Duration> {
         self.deadline.map(|at| at - self.clock.now())
     }
 }
 
-/// An answer.
+/// A handler's response.
 pub enum Reply {
-    /// Whole.
+    /// A body held in memory.
     Whole(Bytes),
-    /// As it is read, for answers too long to be held.
+    /// A body streamed from a reader.
     Stream(Pin<Box<dyn AsyncRead + Send>>),
 }
 
 impl Reply {
-    /// An answer as it is read.
+    /// Creates a response that is streamed from a reader.
     pub fn stream(body: impl AsyncRead + Send + 'static) -> Self {
         Reply::Stream(Box::pin(body))
     }
@@ -81,7 +81,8 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// What a server does. [`RpcServer::new`](super::RpcServer::new) makes one of a function of context and whole body.
+/// The request handler of a server. [`RpcServer::new`](super::RpcServer::new) builds one from a
+/// function.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -98,18 +99,18 @@ impl fmt::Debug for Reply {
 /// }
 /// ```
 pub trait Service: Send + Sync + 'static {
-    /// Answers a call, in a task of its own. The task is not dropped when nobody waits for the answer any more;
-    /// [`CallCx::cancelled`] tells it so.
+    /// Handles a call in its own task. Cancellation is reported by [`CallCx::cancelled`] and does
+    /// not drop the task.
     ///
     /// # Errors
-    /// [`Status`], which is sent to the caller.
+    /// The [`Status`] is sent to the caller.
     fn call(
         &self,
         cx: CallCx,
         body: BodyReader,
     ) -> impl Future<Output = Result<Reply, Status>> + Send;
 
-    /// Takes a message that nobody answers, in a task of its own, which is not dropped.
+    /// Handles a one-way message.
     fn notify(&self, cx: CallCx, body: Bytes) -> impl Future<Output = ()> + Send {
         let _ = (cx, body);
         async {}
