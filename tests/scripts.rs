@@ -70,14 +70,14 @@ fn names_of_tests_are_told_from_names_of_none() {
 #[test]
 fn every_test_that_is_named_exists() {
     let mut named = 0;
-let page = "README.md";
-        let text = std::fs::read_to_string(folder().join(page)).expect("a page");
-        let rows = text.lines().filter(|line| line.starts_with("| "));
-        let quoted = rows.flat_map(|row| row.split('`').skip(1).step_by(2));
-        for name in quoted.filter(|name| name.contains("::")) {
-            assert!(is_test(name), "{page}: {name} does not exist");
-            named += 1;
-        }
+    let page = "README.md";
+    let text = std::fs::read_to_string(folder().join(page)).expect("a page");
+    let rows = text.lines().filter(|line| line.starts_with("| "));
+    let quoted = rows.flat_map(|row| row.split('`').skip(1).step_by(2));
+    for name in quoted.filter(|name| name.contains("::")) {
+        assert!(is_test(name), "{page}: {name} does not exist");
+        named += 1;
+    }
     assert!(named > 40, "only {named} names were found");
 }
 

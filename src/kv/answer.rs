@@ -122,53 +122,53 @@ impl OpAnswer {
 #[non_exhaustive]
 pub enum Refusal {
     /// The session does not exist. An earlier copy of the command may have been applied.
-    #[error("the session is not open, or not any more")]
+    #[error("the session has expired or was never opened")]
     SessionExpired,
     /// This is a late duplicate: the client has already acknowledged the response.
-    #[error("the answer of this command was acknowledged before")]
+    #[error("duplicate command: its response was already acknowledged")]
     Stale,
     /// The session has too many unacknowledged responses.
-    #[error("the session keeps too many answers that were not acknowledged")]
+    #[error("the session's unacknowledged responses exceed `session_results` or `session_bytes`")]
     SessionFull,
     /// The cached responses of all sessions have reached their limit.
-    #[error("all sessions together keep too many answers that were not acknowledged")]
+    #[error("unacknowledged responses exceed the store's `results_bytes` limit")]
     ResultsFull,
     /// The session limit is reached.
-    #[error("too many sessions")]
+    #[error("too many sessions: the store's `sessions` limit (default 4096) is reached")]
     Sessions,
     /// The session ID is 0.
-    #[error("a session cannot have the number 0")]
+    #[error("the session ID must not be 0")]
     SessionNumber,
     /// A key has at least one byte, and not more than [`key_bytes`](super::Limits::key_bytes).
-    #[error("a key of no byte, or too long")]
+    #[error("the key is empty or exceeds the `key_bytes` limit (default 4096)")]
     KeyLength,
     /// A value has at most [`value_bytes`](super::Limits::value_bytes).
-    #[error("the value is too long")]
+    #[error("the value exceeds the `value_bytes` limit (default 1 MiB)")]
     ValueLength,
     /// A transaction with too many comparisons or operations, or too many bytes.
-    #[error("the transaction is too long")]
+    #[error("the transaction exceeds `txn_ops` (default 128) or `txn_bytes` (default 2 MiB)")]
     TxnLength,
     /// The transaction's response would be too large.
-    #[error("the transaction reads too many bytes")]
+    #[error("the transaction reads more than the `txn_bytes` limit (default 2 MiB)")]
     AnswerLength,
     /// The store is full.
-    #[error("the store is full")]
+    #[error("the store is full: the `store_bytes` limit (default 1 GiB) is reached")]
     StoreFull,
     /// The key is write-once and cannot be changed.
-    #[error("the record was written once for ever")]
+    #[error("the key is write-once and cannot be changed")]
     Final,
     /// There is no such lease, or not any more.
-    #[error("there is no such lease, or not any more")]
+    #[error("the lease has expired or does not exist")]
     NoLease,
     /// The lease limit is reached.
-    #[error("too many leases")]
+    #[error("too many leases: the store's `leases` limit (default 16384) is reached")]
     Leases,
     /// The lease has reached its key limit.
-    #[error("the lease has too many records")]
+    #[error("the lease has reached the `lease_keys` limit (default 1024)")]
     LeaseFull,
     /// The time is not between [`lease_ttl_min_ms`](super::Limits::lease_ttl_min_ms) and
     /// [`lease_ttl_max_ms`](super::Limits::lease_ttl_max_ms).
-    #[error("a lease cannot live so short or so long")]
+    #[error("the lease TTL is out of range (default 100 ms to 1 day)")]
     Ttl,
 }
 

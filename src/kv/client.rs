@@ -61,7 +61,7 @@ impl ClientConfig {
 #[non_exhaustive]
 pub enum KvError {
     /// No node could serve the call in time. It was not applied.
-    #[error("no answer in {tried} tries: {why}")]
+    #[error("cluster unavailable after {tried} attempts: {why}")]
     Unavailable {
         /// The number of attempts.
         tried: u32,
@@ -69,7 +69,7 @@ pub enum KvError {
         why: String,
     },
     /// The call timed out, and may have been or may still be applied.
-    #[error("nobody answered in time: whether it was done is not known")]
+    #[error("the request timed out; it may have been applied")]
     Unknown,
     /// The session has expired, and the outcome of a retried command is unknown. Connect again.
     #[error("the session has expired")]
@@ -78,16 +78,16 @@ pub enum KvError {
     #[error(transparent)]
     Refused(Refusal),
     /// The node no longer has events that old. Read the current state and watch from its revision.
-    #[error("the events that were asked for are forgotten")]
+    #[error("the requested events are no longer available; read again and watch from there")]
     Compacted,
     /// The lease is lost, and what was bound to it.
-    #[error("the lease is lost")]
+    #[error("the lease has expired or was revoked")]
     NotHeld,
     /// The cluster rejected the request for this reason.
     #[error("refused: {0}")]
     Invalid(String),
     /// A node sent an invalid response.
-    #[error("an answer that makes no sense")]
+    #[error("a node sent an invalid response")]
     Nonsense,
 }
 

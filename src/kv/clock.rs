@@ -45,7 +45,7 @@ pub struct Renewal {
 
 /// The error of renewing something that has expired, or of renewing on a non-leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("not held, or not by this leader")]
+#[error("the lease or session has expired, or this node is not the leader")]
 pub struct NotHeld;
 
 #[derive(Clone, Copy, Debug)]

@@ -52,15 +52,13 @@ const CACHE_BYTES: usize = 16 << 20;
 #[non_exhaustive]
 pub enum StoreError {
     /// The state file is corrupt. Delete it, and the node rebuilds it from its snapshot and log.
-    #[error(
-        "the state is damaged ({what}): delete `state.redb` while the node is down, and it is made again of snapshot and log"
-    )]
+    #[error("`state.redb` is corrupt ({what}); stop the node and delete that file to rebuild it")]
     Damaged {
         /// What is wrong with it.
         what: String,
     },
     /// The file is already open.
-    #[error("the state is open already: does another node use this folder?")]
+    #[error("`state.redb` is already open; is another node using this directory?")]
     InUse,
     /// The file is that of another node, or of another cluster.
     #[error("the state belongs to another node or another cluster")]
@@ -75,7 +73,7 @@ pub enum StoreError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// A database error.
-    #[error("the database of the state")]
+    #[error("cannot access `state.redb`")]
     Database(#[source] Box<redb::Error>),
     /// A snapshot newer than the state could not be loaded.
     #[error(transparent)]
@@ -123,7 +121,7 @@ fn open_whole(
         }
         Ok(Err(redb::DatabaseError::DatabaseAlreadyOpen)) => Err(StoreError::InUse),
         Ok(opened) => Ok(opened?),
-        Err(_) => Err(damaged("its tree is broken")),
+        Err(_) => Err(damaged("invalid B-tree")),
     }
 }
 

@@ -26,7 +26,7 @@ pub struct Gate {
 
 /// The error for a stale token, whose lock has been lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("token {token} comes after token {highest}: the lock is lost")]
+#[error("fencing token {token} is older than {highest}: the lock was lost")]
 pub struct Fenced {
     /// The rejected token.
     pub token: u64,

@@ -83,8 +83,7 @@ pub enum NodeError {
     Store(#[from] StoreError),
     /// Entries are missing between its state and its log: the snapshot with them is lost or damaged.
     #[error(
-        "the state ends at entry {applied}, and the log begins after {purged}: what was between them is lost with a snapshot. \
-         Take this node out of the cluster, delete its data, and let it join under a new number"
+        "the state ends at entry {applied} but the log starts after {purged}, and the snapshot is missing; remove this node from the cluster, delete its data, and add it with a new ID"
     )]
     Gap {
         /// The last entry of the state.
@@ -285,7 +284,7 @@ async fn serve(shared: Arc<NodeShared>, listener: Listener) {
     };
     let server = RpcServer::with_service(hello, config, KvService::new(shared, raft));
     if let Err(error) = server.serve(&listener).await {
-        tracing::warn!(%error, "the node takes no more connections");
+        tracing::warn!(%error, "the node stopped accepting connections");
     }
 }
 

@@ -51,7 +51,7 @@ impl Proposer {
     /// It may be executed all the same.
     pub(super) async fn execute(&self, request: Request) -> WriteOutcome {
         let answer = self.submit(request).await;
-        let ended = || Outcome::Failed("the node ends".into());
+        let ended = || Outcome::Failed("the node is shutting down".into());
         answer.await.unwrap_or_else(|_| ended())
     }
 

@@ -72,8 +72,8 @@ impl Service for KvService {
         };
         tokio::select! {
             answer = answered => answer.map(Reply::Whole),
-            () = cx.cancelled() => Err(Status::new(code::DEADLINE, "nobody waits")),
-            () = tokio::time::sleep(patience) => Err(Status::new(code::DEADLINE, "no answer in time")),
+            () = cx.cancelled() => Err(Status::new(code::DEADLINE, "the client cancelled the request")),
+            () = tokio::time::sleep(patience) => Err(Status::new(code::DEADLINE, "the request timed out")),
         }
     }
 }
@@ -97,7 +97,7 @@ impl KvService {
             READ_INDEX => &self.readers,
             _ => &self.clients,
         };
-        let full = |_| Status::refused(code::OVERLOADED, "too many clients ask at once");
+        let full = |_| Status::refused(code::OVERLOADED, "too many concurrent client requests");
         places.try_acquire().map_err(full)
     }
 

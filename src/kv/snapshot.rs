@@ -47,13 +47,13 @@ pub enum SnapshotError {
     #[error("the snapshot cannot be read")]
     Io(#[from] io::Error),
     /// The snapshot is truncated.
-    #[error("the snapshot ends after {at} bytes, in its midst")]
+    #[error("the snapshot is truncated after {at} bytes")]
     Truncated {
         /// Its length in bytes.
         at: u64,
     },
     /// The file is not a snapshot.
-    #[error("this is no snapshot")]
+    #[error("the file is not a snapshot")]
     NotASnapshot,
     /// It was written by another version.
     #[error("the snapshot has version {found}, this program reads {VERSION}")]
@@ -78,7 +78,7 @@ pub enum SnapshotError {
         expected: u32,
     },
     /// Its cluster has other bounds than this node.
-    #[error("the snapshot is of a cluster with other limits: {found:?}")]
+    #[error("the snapshot was created with different limits: {found:?}")]
     Limits {
         /// The stored limits.
         found: Box<Limits>,
@@ -255,7 +255,7 @@ pub fn read_snapshot_head(
         let begin = reader.at;
         let [kind] = reader.array()?;
         if kind != expected {
-            let what = "it does not begin as it must";
+            let what = "invalid first items";
             return Err(SnapshotError::Damaged { at: begin, what });
         }
         let body = reader.body(loader.length_max(kind), begin)?;
@@ -281,7 +281,7 @@ impl<R: Read> Reader<'_, R> {
             return Err(SnapshotError::Version { found });
         }
         if self.array()? != [0, 0] {
-            let what = "what is reserved is used";
+            let what = "reserved field is set";
             return Err(SnapshotError::Damaged { at: 6, what });
         }
         let index = u64::from_be_bytes(self.array()?);
@@ -293,7 +293,7 @@ impl<R: Read> Reader<'_, R> {
         let length = u32::from_be_bytes(self.array()?);
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         if length > length_max {
-            let what = "an item of no known kind, or too long";
+            let what = "unknown or oversized item";
             return Err(SnapshotError::Damaged { at: begin, what });
         }
         let mut body = vec![0; length];
@@ -311,14 +311,14 @@ impl<R: Read> Reader<'_, R> {
             return Err(SnapshotError::Checksum { found, expected });
         }
         if items != self.items {
-            let what = "another number of items";
+            let what = "item count mismatch";
             return Err(SnapshotError::Damaged { at, what });
         }
         match self.input.read(&mut [0])? {
             0 => Ok(()),
             _ => Err(SnapshotError::Damaged {
                 at: self.at,
-                what: "something follows its end",
+                what: "trailing data",
             }),
         }
     }
@@ -399,13 +399,13 @@ impl Loader {
             RECORD => self.take_record(decode(body).map_err(damaged)?),
             SESSION => self.take_session(decode(body).map_err(damaged)?),
             RESULT => self.take_result(decode(body).map_err(damaged)?),
-            _ => return Err(damaged("an item of no known kind")),
+            _ => return Err(damaged("unknown item type")),
         };
         if self.last <= before {
             return Err(damaged("an item out of order"));
         }
         fits.then_some(())
-            .ok_or(damaged("an item that no state has"))
+            .ok_or(damaged("item is inconsistent with the state"))
     }
 
     fn take_limits(&mut self, body: &[u8], at: u64) -> Result<bool, SnapshotError> {
@@ -447,7 +447,7 @@ impl Loader {
 
     fn finish(self) -> Result<StateMachine, &'static str> {
         if self.last < Place::Engine {
-            return Err("it ends before it has begun");
+            return Err("missing header items");
         }
         Ok(self.state)
     }
@@ -456,7 +456,7 @@ impl Loader {
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, &'static str> {
     match postcard::take_from_bytes(body) {
         Ok((item, [])) => Ok(item),
-        Ok(_) => Err("an item longer than what it says"),
-        Err(_) => Err("an item that cannot be read"),
+        Ok(_) => Err("trailing data in an item"),
+        Err(_) => Err("undecodable item"),
     }
 }

@@ -26,7 +26,7 @@ pub struct Closed {
 #[non_exhaustive]
 pub enum CloseError {
     /// The timeout expired. Delivery continues in the background.
-    #[error("peer {peer} has acknowledged {acked} of {written} bytes in time")]
+    #[error("close timed out: {peer} acknowledged {acked} of {written} bytes")]
     TimedOut {
         /// The peer's address.
         peer: SocketAddr,
@@ -36,7 +36,7 @@ pub enum CloseError {
         written: u64,
     },
     /// The connection failed; what was not acknowledged may be lost.
-    #[error("peer {peer} {reason}")]
+    #[error("connection to {peer} failed: {reason}")]
     Failed {
         /// The peer's address.
         peer: SocketAddr,

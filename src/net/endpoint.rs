@@ -292,7 +292,7 @@ impl EndpointBuilder {
 fn as_reached_from(local: SocketAddr, mut addr: SocketAddr) -> io::Result<SocketAddr> {
     match (local.is_ipv4(), addr.ip().to_canonical()) {
         (true, IpAddr::V6(_)) => {
-            let why = format!("{addr} cannot be reached from {local}, a socket of IPv4");
+            let why = format!("cannot reach IPv6 address {addr} from IPv4 socket {local}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
         (true, ip) => addr.set_ip(ip),

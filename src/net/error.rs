@@ -28,7 +28,7 @@ use crate::runtime::Blocked;
 #[non_exhaustive]
 pub enum StreamError {
     /// The connection could not be opened, or failed later.
-    #[error("peer {peer} {reason}")]
+    #[error("connection to {peer} failed: {reason}")]
     Failed {
         /// The peer's address.
         peer: SocketAddr,
@@ -36,19 +36,19 @@ pub enum StreamError {
         reason: CloseReason,
     },
     /// A write followed a shutdown or the end of the connection.
-    #[error("the stream to {peer} takes no more data: it was shut down, or has ended")]
+    #[error("cannot write to {peer}: the stream is shut down or closed")]
     WriteClosed {
         /// The peer's address.
         peer: SocketAddr,
     },
     /// The connection is closed.
-    #[error("the stream to {peer} is not connected any more")]
+    #[error("the stream to {peer} is not connected")]
     NotConnected {
         /// The peer's address.
         peer: SocketAddr,
     },
     /// Delivery was not confirmed before the timeout.
-    #[error("peer {peer} has not confirmed everything in time; it may still do so")]
+    #[error("timed out waiting for {peer} to confirm delivery; the data may still arrive")]
     Undelivered {
         /// The peer's address.
         peer: SocketAddr,

@@ -82,7 +82,7 @@ impl Listener {
             listening.iter().for_each(|shard| shard.unlisten(&backlog));
             return Err(io::Error::new(
                 io::ErrorKind::AddrInUse,
-                "the endpoint has a listener already, or its thread has ended",
+                "the endpoint already has a listener, or its event loop has stopped",
             ));
         }
         Ok(Listener {

@@ -5,41 +5,21 @@
 
 mod busy_poll;
 mod endpoint;
+mod error;
 mod keepalive;
 
 use std::time::Duration;
 
 pub use busy_poll::BusyPoll;
 pub use endpoint::EndpointConfig;
+pub use error::ConfigError;
+use error::{Value, check};
 pub use keepalive::Keepalive;
 
 use crate::congestion::Congestion;
 use crate::limits::{BURST_SEGMENTS, DATAGRAM_MAX_V4, DATAGRAM_MIN};
 #[cfg(feature = "trace")]
 use crate::trace::Traces;
-
-/// A configuration value that is out of range.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{name} is out of range: it must be {range}")]
-pub struct ConfigError {
-    name: &'static str,
-    range: &'static str,
-}
-
-impl ConfigError {
-    /// Returns the name of the setting, which is also the name of its getter.
-    pub fn name(&self) -> &'static str {
-        self.name
-    }
-}
-
-/// `Err` naming the value unless it `holds` its range.
-fn check(holds: bool, name: &'static str, range: &'static str) -> Result<(), ConfigError> {
-    if holds {
-        return Ok(());
-    }
-    Err(ConfigError { name, range })
-}
 
 /// The shortest timeout that a configuration may have.
 #[doc(hidden)]
@@ -143,67 +123,92 @@ impl Config {
     /// Returns the first value that is not.
     pub fn validate(&self) -> Result<(), ConfigError> {
         const TIMEOUT: &str = "1 ms ..= 365 days";
-        const BUFFER: &str = "2400 bytes ..= 1 GiB";
-        let buffer = BUFFER_MIN..=BUFFER_MAX;
-        let wide = |window| usize::try_from(window).unwrap_or(usize::MAX);
-        let datagram = usize::from(self.udp_payload_max);
-        check(is_timeout(self.connect_timeout), "connect_timeout", TIMEOUT)?;
+        check(
+            is_timeout(self.connect_timeout),
+            "connect_timeout",
+            Value::Time(self.connect_timeout),
+            TIMEOUT,
+        )?;
         check(
             self.user_timeout.is_none_or(is_timeout),
             "user_timeout",
+            Value::Time(self.user_timeout.unwrap_or_default()),
             TIMEOUT,
         )?;
         check(
             self.idle_timeout
                 .is_none_or(|idle| (TIMEOUT_MIN..=IDLE_MAX).contains(&idle)),
             "idle_timeout",
+            Value::Time(self.idle_timeout.unwrap_or_default()),
             "1 ms ..= 4294967295 ms",
         )?;
         check(
             self.keepalive.is_none_or(|keepalive| keepalive.is_valid()),
             "keepalive",
+            Value::Probes(self.keepalive),
             "idle and interval of 1 ms ..= 365 days, and a count of at least 1",
         )?;
-        check(buffer.contains(&self.send_buffer), "send_buffer", BUFFER)?;
+        self.validate_sizes()
+    }
+
+    fn validate_sizes(&self) -> Result<(), ConfigError> {
+        const BUFFER: &str = "2400 bytes ..= 1 GiB";
+        let buffer = BUFFER_MIN..=BUFFER_MAX;
+        let wide = |window| usize::try_from(window).unwrap_or(usize::MAX);
+        let datagram = usize::from(self.udp_payload_max);
+        check(
+            buffer.contains(&self.send_buffer),
+            "send_buffer",
+            Value::Number(self.send_buffer),
+            BUFFER,
+        )?;
         check(
             (self.send_buffer..=BUFFER_MAX).contains(&self.send_buffer_max),
             "send_buffer_max",
+            Value::Number(self.send_buffer_max),
             "send_buffer ..= 1 GiB",
         )?;
         check(
             buffer.contains(&wide(self.receive_window)),
             "receive_window",
+            Value::Number(wide(self.receive_window)),
             BUFFER,
         )?;
         check(
             self.receive_window <= self.receive_window_max
                 && wide(self.receive_window_max) <= BUFFER_MAX,
             "receive_window_max",
+            Value::Number(wide(self.receive_window_max)),
             "receive_window ..= 1 GiB",
         )?;
         check(
             self.max_ack_delay <= ACK_DELAY_MAX,
             "max_ack_delay",
+            Value::Time(self.max_ack_delay),
             "0 ..= 499 ms",
         )?;
         check(
             self.loss_tolerance <= LOSS_TOLERANCE_MAX,
             "loss_tolerance",
+            Value::Number(self.loss_tolerance.into()),
             "0..=150 thousandths",
         )?;
         check(
             (BURST_MIN..=BURST_SEGMENTS).contains(&self.max_burst_segments),
             "max_burst_segments",
+            Value::Number(self.max_burst_segments.into()),
             "2..=44",
         )?;
         check(
             (DATAGRAM_MIN..=DATAGRAM_MAX_V4).contains(&datagram),
             "udp_payload_max",
+            Value::Number(self.udp_payload_max.into()),
             "1200..=65507 bytes",
         )?;
         check(
             usize::from(self.datagram_max) <= DATAGRAM_MAX_V4 - 32,
             "datagram_max",
+            Value::Number(self.datagram_max.into()),
             "0..=65475 bytes",
         )
     }

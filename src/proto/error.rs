@@ -2,6 +2,7 @@
 //!
 //! Errors of a single operation are defined next to that operation.
 
+use std::fmt;
 use std::io;
 use std::time::Duration;
 
@@ -51,6 +52,24 @@ impl ResetCode {
     }
 }
 
+impl fmt::Display for ResetCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let meaning = match *self {
+            Self::ABORTED => "aborted by the application",
+            Self::REFUSED => "no listener",
+            Self::UNREAD => "closed with unread data",
+            Self::PROTOCOL => "protocol violation",
+            Self::UNSUPPORTED => "unsupported option or datagram size",
+            Self::RESOURCES => "resource limit exceeded",
+            Self::TIMED_OUT => "user timeout",
+            Self::MODE => "secure mode required",
+            ResetCode(Self::APPLICATION..) => "defined by the application",
+            _ => "reserved",
+        };
+        write!(f, "code {}: {meaning}", self.0)
+    }
+}
+
 /// A protocol violation by the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -68,17 +87,17 @@ pub enum PeerFault {
 #[non_exhaustive]
 pub enum CloseReason {
     /// The peer or its host reported that the address has no listener.
-    #[error("refused the connection: nobody listens there")]
+    #[error("the peer refused the connection: no listener on that port")]
     Refused,
     /// The peer lacks a required feature.
-    #[error("does not support this connection (reset code {})", .0.get())]
+    #[error("the peer does not support this connection ({0})")]
     Unsupported(ResetCode),
     /// The peers have no protocol version in common.
-    #[error("speaks none of the protocol versions that this side speaks")]
+    #[error("the peer supports no common protocol version")]
     Version,
     /// The connect timeout expired.
     #[error(
-        "did not answer {attempts} SYNs in {after:?}; is the address right, and UDP let through?"
+        "no response to {attempts} SYNs in {after:?}; check the address and that UDP is allowed"
     )]
     ConnectTimedOut {
         /// SYNs sent.
@@ -87,50 +106,50 @@ pub enum CloseReason {
         after: Duration,
     },
     /// The peer stopped acknowledging.
-    #[error("acknowledged nothing for {after:?} (the user timeout)")]
+    #[error("the peer acknowledged nothing for {after:?} (the user timeout)")]
     TimedOut {
         /// How long the oldest byte waited.
         after: Duration,
     },
     /// Keep-alive probes stayed unanswered.
-    #[error("did not answer {probes} keep-alive probes")]
+    #[error("the peer did not answer {probes} keep-alive probes")]
     KeepAlive {
         /// Probes sent.
         probes: u32,
     },
     /// Nothing was heard for the agreed idle time.
-    #[error("was silent for {after:?} (the idle timeout)")]
+    #[error("the peer was silent for {after:?} (the idle timeout)")]
     Idle {
         /// The agreed idle time.
         after: Duration,
     },
     /// The peer reset the connection.
-    #[error("reset the connection (code {})", .0.get())]
+    #[error("the peer reset the connection ({0})")]
     Reset(ResetCode),
     /// The peer has closed both directions.
-    #[error("has closed the connection and reads no more")]
+    #[error("the peer has closed the connection")]
     ReadSideGone,
     /// The connection closed normally, so the peer will no longer report what its application
     /// reads.
-    #[error("has closed its side too, and will not say what its application read")]
+    #[error("the connection closed before the peer reported reading all data")]
     Ended,
     /// The peer has no state for the connection, usually because it restarted.
-    #[error("no longer knows this connection: it was restarted, or gave it up")]
+    #[error("the peer has no record of this connection; it may have restarted")]
     Forgotten,
     /// The peer's host reported the port closed, usually because the process exited.
-    #[error("is gone: its host reports the port closed")]
+    #[error("the peer's host reports that its port is closed")]
     Gone,
     /// The peer violated the protocol.
-    #[error("broke the protocol: {0}")]
+    #[error("the peer violated the protocol: {0}")]
     Protocol(#[from] PeerFault),
     /// This side aborted.
-    #[error("was left: this side aborted the connection (code {})", .0.get())]
+    #[error("the connection was aborted locally ({0})")]
     Aborted(ResetCode),
     /// A resource limit was exceeded.
-    #[error("was dropped: this side is over a limit ({0})")]
+    #[error("the connection was aborted at a local resource limit ({0})")]
     Resources(&'static str),
     /// The event loop of the socket has stopped.
-    #[error("cannot be reached: the thread that serves this socket has ended")]
+    #[error("the event loop of this socket has stopped")]
     LoopEnded,
 }
 

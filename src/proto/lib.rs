@@ -7,7 +7,6 @@
 //! Applications depend on the `aqueduct` crate, which re-exports these modules.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
-
 #![cfg_attr(not(test), warn(clippy::as_conversions))]
 
 pub mod config;

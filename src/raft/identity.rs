@@ -30,7 +30,7 @@ impl PeerIdentity {
     pub fn of<N: Serialize>(cluster: u128, node: &N) -> Result<Self, CodecError> {
         let node = Postcard.encode(node)?;
         if node.len() > NAME_BYTES_MAX {
-            return Err(CodecError::new("a node id of more than 64 bytes"));
+            return Err(CodecError::new("the encoded node ID exceeds 64 bytes"));
         }
         Ok(PeerIdentity { cluster, node })
     }

@@ -145,9 +145,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     pub fn build(self) -> Result<RaftNet<C>, CodecError> {
         let id: C::NodeId = Postcard.decode(&self.me.node)?;
         if service(&self.settings.alike).len() > NAME_BYTES_MAX {
-            return Err(CodecError::new(
-                "what is to be alike has more than 58 bytes",
-            ));
+            return Err(CodecError::new("the `alike` text exceeds 58 bytes"));
         }
         let shared = Shared {
             guard: Mutex::new(QuorumGuard::new(self.settings.election_max)),

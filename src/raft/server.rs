@@ -95,12 +95,17 @@ impl<C: RaftTypeConfig> RaftService<C> {
     fn raft(&self, head: Head) -> Result<Raft<C>, Fault> {
         let wire = wire_version::<C::NodeId>();
         if head.wire != wire {
-            let text = format!("version {:#x}, here is {wire:#x}", head.wire);
+            let text = format!("message version {:#x}, expected {wire:#x}", head.wire);
             return Err(Fault::new(FaultKind::WireVersion, text));
         }
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
         let raft = groups.get(&head.group).cloned();
-        raft.ok_or_else(|| Fault::new(FaultKind::NoGroup, format!("no group {}", head.group)))
+        raft.ok_or_else(|| {
+            Fault::new(
+                FaultKind::NoGroup,
+                format!("unknown Raft group {}", head.group),
+            )
+        })
     }
 
     /// The Raft, and the request for it, with the vote in whose name it is.
@@ -109,8 +114,12 @@ impl<C: RaftTypeConfig> RaftService<C> {
         mut body: Bytes,
         vote: impl Fn(&T) -> &Vote<C::NodeId>,
     ) -> Result<(Raft<C>, T), Fault> {
-        let head = Head::split(&mut body)
-            .ok_or_else(|| Fault::new(FaultKind::Malformed, "shorter than its head"))?;
+        let head = Head::split(&mut body).ok_or_else(|| {
+            Fault::new(
+                FaultKind::Malformed,
+                "the request is shorter than its header",
+            )
+        })?;
         let raft = self.raft(head)?;
         let request = Postcard
             .decode(&body)
@@ -129,7 +138,7 @@ where
         let response = match self.request::<AppendEntriesRequest<C>>(body, |request| &request.vote)
         {
             Ok((_, request)) if is_torn(&request) => {
-                let what = "these entries do not follow the one before them";
+                let what = "the entries do not follow the previous log ID";
                 Err(Fault::new(FaultKind::Malformed, what))
             }
             Ok((raft, request)) => raft.append_entries(request).await.map_err(fatal),
@@ -194,7 +203,7 @@ where
 {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
         if cx.peer.node.is_empty() {
-            let text = "only nodes of the cluster may ask this, and they say their names";
+            let text = "Raft methods require a node name in HELLO";
             return Err(Status::refused(code::UNKNOWN_METHOD, text));
         }
         // Until it is answered: that long its bytes are held. The semaphore is never closed.
@@ -210,7 +219,7 @@ where
             INSTALL_CHUNK => self.install_chunk(self.whole(body).await?).await,
             SNAPSHOT => answer(&self.receive(body).await),
             method => {
-                let text = format!("no method {method:#06x}");
+                let text = format!("unknown method {method:#06x}");
                 return Err(Status::refused(code::UNKNOWN_METHOD, text));
             }
         };
@@ -240,7 +249,10 @@ impl<C: RaftTypeConfig> fmt::Debug for RaftService<C> {
 fn check_vote<N: NodeId>(vote: &Vote<N>) -> Result<(), Fault> {
     match vote.leader_id().voted_for() {
         Some(_) => Ok(()),
-        None => Err(Fault::new(FaultKind::Malformed, "a vote for nobody")),
+        None => Err(Fault::new(
+            FaultKind::Malformed,
+            "the vote names no candidate",
+        )),
     }
 }
 
@@ -265,7 +277,7 @@ impl RaftServer {
         let server = RpcServer::with_service(hello, config, service);
         let task = tokio::spawn(async move {
             if let Err(error) = server.serve(&listener).await {
-                tracing::warn!(%error, "other nodes are served no more");
+                tracing::warn!(%error, "the Raft server stopped accepting connections");
             }
         });
         RaftServer { task }

@@ -95,7 +95,7 @@ impl FaultKind {
 
 /// The other side's failure.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the peer answers {kind:?}: {text}")]
+#[error("the peer returned {kind:?}: {text}")]
 pub struct Fault {
     /// The kind of error.
     pub kind: FaultKind,
@@ -170,12 +170,12 @@ pub(super) fn read_answer<T: DeserializeOwned>(
         Ok(1) => {
             let kind = body
                 .try_get_u8()
-                .map_err(|_| CodecError::new("a fault without a kind"))?;
+                .map_err(|_| CodecError::new("error response without a kind"))?;
             let text = &body[..body.len().min(TEXT_BYTES_MAX)];
             let fault = Fault::new(FaultKind::of(kind), String::from_utf8_lossy(text));
             Ok(Err(fault))
         }
-        _ => Err(CodecError::new("neither a response nor a fault")),
+        _ => Err(CodecError::new("unknown response tag")),
     }
 }
 

@@ -36,7 +36,7 @@ const KEEPALIVE: Keepalive = Keepalive {
     interval: Duration::from_millis(250),
     count: 4,
 };
-const NOBODY: &str = "there is no address to ask";
+const NOBODY: &str = "no node address is known";
 
 /// Who can do what is asked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -135,7 +135,7 @@ impl Nodes {
         let body = Postcard.encode(question).map_err(|_| KvError::Nonsense)?;
         if body.len() > REQUEST_BYTES_MAX {
             let what = format!(
-                "a request of {} bytes, {REQUEST_BYTES_MAX} at most",
+                "the request has {} bytes; the limit is {REQUEST_BYTES_MAX}",
                 body.len()
             );
             return Err(KvError::Invalid(what));
@@ -283,9 +283,11 @@ impl Nodes {
                 return Ok(Ok(answer));
             }
             Ok(Outcome::Invalid(why)) => return Ok(Err(KvError::Invalid(why))),
-            Ok(Outcome::NotLeader(next)) => (format!("{address} does not lead"), true, next),
-            Ok(Outcome::Superseded(next)) => (format!("{address} led until now"), false, next),
-            Ok(Outcome::NoQuorum) => (format!("{address} reaches no majority"), true, None),
+            Ok(Outcome::NotLeader(next)) => (format!("{address} is not the leader"), true, next),
+            Ok(Outcome::Superseded(next)) => {
+                (format!("{address} is no longer the leader"), false, next)
+            }
+            Ok(Outcome::NoQuorum) => (format!("{address} cannot reach a majority"), true, None),
             Ok(Outcome::Failed(why)) => (why, false, None),
             Err(error) => {
                 if !matches!(error, RpcError::Remote(_)) {
@@ -362,7 +364,7 @@ impl Shared {
         let connecting = self.connection(address);
         let client = match tokio::time::timeout(wait.left(self.clock.now()), connecting).await {
             Ok(client) => client?,
-            Err(_) => return Err(RpcError::NotSent("no connection in time".into())),
+            Err(_) => return Err(RpcError::NotSent("connecting timed out".into())),
         };
         let options = CallOptions {
             timeout: Some(wait.left(self.clock.now())),

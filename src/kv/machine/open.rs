@@ -85,7 +85,7 @@ fn newer_snapshot(files: &Files, state: &StateMachine) -> Result<Option<StateMac
         return Ok(None);
     };
     if !is_whole(&mut file)? {
-        tracing::warn!("the snapshot is damaged, and removed");
+        tracing::warn!("removed a corrupt snapshot");
         files.discard()?;
         return Ok(None);
     }

@@ -31,7 +31,7 @@ impl KvService {
             return refused;
         }
         let Ok(permit) = self.changes.clone().try_acquire_owned().map(Arc::new) else {
-            return Outcome::Failed("another change of the members is under way".to_owned());
+            return Outcome::Failed("another membership change is in progress".to_owned());
         };
         if self.node.members().get_node(&self.node.id).is_none() {
             // It has left, and leads a moment longer: openraft takes no change from it.
@@ -56,7 +56,7 @@ impl KvService {
         let known = members.get_node(&id).filter(|known| known.addr != addr);
         if let Some(BasicNode { addr }) = known {
             if members.voter_ids().any(|voter| voter == id) {
-                let what = format!("node {id} votes, and keeps its address {addr}");
+                let what = format!("node {id} is a voter, so its address {addr} cannot change");
                 return Err(Outcome::Invalid(what));
             }
             // openraft would keep the old address.
@@ -75,7 +75,7 @@ impl KvService {
     ) -> Result<(), Outcome<()>> {
         if let Some(silent) = self.silent_majority(&voters, patience).await {
             return Err(Outcome::Invalid(format!(
-                "nothing is heard of {silent:?}, and the others are no majority of {voters:?}"
+                "nodes {silent:?} are unreachable, and the rest are not a majority of {voters:?}"
             )));
         }
         if !voters.contains(&self.node.id) {
@@ -91,7 +91,8 @@ impl KvService {
     fn check_unfinished(&self, voters: &BTreeSet<u64>) -> Result<(), Outcome<()>> {
         match self.node.members().get_joint_config().as_slice() {
             [_, next] if next != voters && !next.contains(&self.node.id) => {
-                let what = format!("the change to {next:?} is not finished: ask for that first");
+                let what =
+                    format!("the membership change to {next:?} is not finished; repeat it first");
                 Err(Outcome::Invalid(what))
             }
             _ => Ok(()),
@@ -106,8 +107,7 @@ impl KvService {
             let is_away = |voter| voter == id || !answers(node, voter);
             if let Some(away) = still_missing(voters, is_away, patience).await {
                 return Err(Outcome::Invalid(format!(
-                    "node {id} leads, and cannot leave: without {away:?} there is no majority of {voters:?} to elect another. \
-                     First add voters, or remove those that are silent"
+                    "cannot remove leader {id}: without {away:?}, voters {voters:?} have no majority to elect another; first add voters or remove unreachable ones"
                 )));
             }
         }
@@ -116,7 +116,7 @@ impl KvService {
 
     async fn remove_learner(&self, permit: &Permit, id: u64) -> Result<(), Outcome<()>> {
         if self.node.members().voter_ids().any(|voter| voter == id) {
-            let what = format!("node {id} votes: it leaves when others are named as voters");
+            let what = format!("node {id} is a voter; remove it with a membership change");
             return Err(Outcome::Invalid(what));
         }
         self.change(permit, ChangeMembers::RemoveNodes([id].into()))
@@ -187,14 +187,14 @@ fn missing(voters: &BTreeSet<u64>, is_silent: impl Fn(u64) -> bool) -> Option<Ve
 fn excess(members: &Members, nodes: usize) -> Option<String> {
     match members {
         Members::AddLearner { addr, .. } if addr.len() > ADDR_BYTES_MAX => Some(format!(
-            "the address of a member has {} bytes, and may have {ADDR_BYTES_MAX}",
+            "the member address has {} bytes; the limit is {ADDR_BYTES_MAX}",
             addr.len()
         )),
         Members::AddLearner { .. } if nodes >= MEMBERS_MAX => Some(format!(
-            "there are {nodes} members, and there may be {MEMBERS_MAX}"
+            "the cluster has {nodes} members; the limit is {MEMBERS_MAX}"
         )),
         Members::Change { voters } if voters.len() > MEMBERS_MAX => Some(format!(
-            "{} voters are named, and there may be {MEMBERS_MAX}",
+            "the request lists {} voters; the limit is {MEMBERS_MAX}",
             voters.len()
         )),
         _ => None,

@@ -46,7 +46,7 @@ impl Notifier {
         };
         match done {
             Ok(()) => *rings = on,
-            Err(error) => tracing::warn!(%error, "an event could not be told"),
+            Err(error) => tracing::warn!(%error, "cannot signal readiness to mio"),
         }
     }
 }

@@ -157,7 +157,10 @@ fn named(name: &str) -> Option<BusyPoll> {
         "adaptive" => Some(BusyPoll::Adaptive),
         "always" => Some(BusyPoll::Always),
         _ => {
-            tracing::warn!(name, "AQUEDUCT_BUSY_POLL is off, adaptive or always");
+            tracing::warn!(
+                name,
+                "ignoring AQUEDUCT_BUSY_POLL: expected off, adaptive or always"
+            );
             None
         }
     }

@@ -286,7 +286,7 @@ impl<'a> EventLoop<'a> {
             };
             let mut held = conn.lock();
             if held.connection().evict() && SharedConnection::touch(&mut held) {
-                tracing::warn!(peer = %conn.peer, ?now, "given up: the endpoint's memory is used up");
+                tracing::warn!(peer = %conn.peer, ?now, "aborted a stalled connection: the endpoint's memory budget is exhausted");
                 self.state.touched.push_back(conn.clone());
             }
         }

@@ -63,7 +63,7 @@ fn run(shard: Arc<Shard>) {
                 Ok(Flow::Continue) => {}
                 Ok(Flow::Stop) => return,
                 Err(error) => {
-                    tracing::warn!(%error, "the thread that serves a socket ends");
+                    tracing::warn!(%error, "event loop failed; closing its connections");
                     return;
                 }
             }

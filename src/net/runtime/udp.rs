@@ -199,7 +199,7 @@ impl<W> UdpIo<W> {
         match self.replace(registry) {
             Ok(moved) => moved,
             Err(error) => {
-                tracing::debug!(%error, "no other socket could be opened");
+                tracing::debug!(%error, "cannot open a replacement socket");
                 false
             }
         }
@@ -358,7 +358,7 @@ impl<W> UdpIo<W> {
             return;
         };
         if let Err(error) = registry.reregister(socket, self.token, interest) {
-            tracing::warn!(%error, "a socket could not be watched");
+            tracing::warn!(%error, "cannot register a socket for write readiness");
         }
     }
 

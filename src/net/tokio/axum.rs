@@ -35,7 +35,7 @@ impl axum::serve::Listener for Listener {
             Ok(accepted) => accepted,
             // No peer can cause an error: what serves the listener has ended, and nothing will come.
             Err(error) => {
-                tracing::error!(%error, "a listener has ended");
+                tracing::error!(%error, "the listener has stopped accepting connections");
                 std::future::pending().await
             }
         }

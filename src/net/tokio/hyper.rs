@@ -57,8 +57,7 @@ impl Connector {
         }
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let text = format!(
-            "https://{authority} wants encryption, which this connector does not give: \
-             put a connector of TLS around `Connector::within_tls`, or call http://{authority}"
+            "https://{authority} needs TLS: wrap `Connector::within_tls` in a TLS connector"
         );
         Err(io::Error::new(io::ErrorKind::InvalidInput, text))
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::error::Value;
 use super::{BUFFER_MAX, BUFFER_MIN, ConfigError, check};
 
 /// The smallest budget, 1 MiB: some connections with the smallest window fit into it.
@@ -61,23 +62,32 @@ impl EndpointConfig {
         check(
             (1..=1 << 20).contains(&self.backlog),
             "backlog",
+            Value::Number(self.backlog),
             "1..=1048576 connections",
         )?;
         check(
             self.time_wait <= Duration::from_secs(3_600),
             "time_wait",
+            Value::Time(self.time_wait),
             "0 ..= 1 hour",
         )?;
         check(
             (BUFFER_MIN..=BUFFER_MAX).contains(&self.socket_buffer),
             "socket_buffer",
+            Value::Number(self.socket_buffer),
             "2400 bytes ..= 1 GiB",
         )?;
-        check((1..=SHARDS_MAX).contains(&self.shards), "shards", "1..=64")?;
+        check(
+            (1..=SHARDS_MAX).contains(&self.shards),
+            "shards",
+            Value::Number(self.shards),
+            "1..=64",
+        )?;
         let least = MEMORY_MIN * self.shards;
         check(
             self.memory >= least,
             "memory",
+            Value::Number(self.memory),
             "1 MiB or more for each shard",
         )
     }

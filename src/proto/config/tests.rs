@@ -209,3 +209,12 @@ fn every_setter_is_seen_by_its_getter() {
     );
     assert_eq!(config.memory(), 4 << 20);
 }
+
+#[test]
+fn an_error_names_the_setting_its_value_and_its_range() {
+    let error = Config::new().with_send_buffer(7).validate().unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "send_buffer = 7 is out of range: it must be 2400 bytes ..= 1 GiB"
+    );
+}

@@ -32,10 +32,10 @@ pub enum DatagramError {
     #[error("no datagram yet")]
     Blocked,
     /// The peer takes no datagrams.
-    #[error("the peer takes no datagrams")]
+    #[error("the peer does not accept datagrams")]
     Unsupported,
     /// The caller's datagram is longer than a packet has room for now; it was not taken.
-    #[error("a datagram of {len} bytes does not fit, at most {max} do")]
+    #[error("the datagram has {len} bytes; the limit is {max}")]
     TooLarge {
         /// Its length, bytes.
         len: usize,
@@ -43,7 +43,7 @@ pub enum DatagramError {
         max: usize,
     },
     /// The direction was shut down, or the connection is over.
-    #[error("the connection carries no more datagrams")]
+    #[error("the connection is closed for datagrams")]
     Closed,
 }
 

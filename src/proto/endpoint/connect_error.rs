@@ -9,12 +9,12 @@ use crate::config::ConfigError;
 #[non_exhaustive]
 pub enum ConnectError {
     /// Port 0, or an unspecified, broadcast or multicast address.
-    #[error("{0} is no address to connect to")]
+    #[error("cannot connect to {0}: a unicast address and a nonzero port are required")]
     BadAddress(SocketAddr),
     /// A port where services usually are that answer forged requests
     /// ([`EndpointConfig::with_allow_reflector_ports`](crate::config::EndpointConfig::with_allow_reflector_ports) allows it).
     #[error(
-        "{0} has a port that attacks are reflected from; the endpoint's configuration forbids it"
+        "cannot connect to {0}: the port is used in reflection attacks; see `EndpointConfig::with_allow_reflector_ports`"
     )]
     ReflectorPort(SocketAddr),
     /// A rendezvous token of 0, or one that another connection uses.

@@ -122,7 +122,7 @@ pub enum Limit {
 
 /// An acknowledgement names a packet that was never sent (security: the caller counts these).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("acknowledges a packet that was never sent")]
+#[error("ACK for a packet that was never sent")]
 pub struct AckOfUnsent;
 
 /// Numbers for `info()`.

@@ -20,7 +20,7 @@ impl Tracer {
         let writer = match traces.open(about) {
             Ok(writer) => writer.map(|output| Box::new(Writer::new(output, about))),
             Err(error) => {
-                tracing::warn!(%error, remote = %about.remote, "no trace: it cannot be opened");
+                tracing::warn!(%error, remote = %about.remote, "cannot open the trace output");
                 None
             }
         };

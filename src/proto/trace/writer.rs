@@ -80,7 +80,7 @@ impl<W: io::Write> Writer<W> {
         let written = output.write_all(&self.buffer).and_then(|()| output.flush());
         self.buffer.clear();
         if let Err(error) = written {
-            tracing::warn!(%error, "the trace ends here: it cannot be written");
+            tracing::warn!(%error, "cannot write the trace; tracing stopped");
             self.output = None;
             self.buffer = Vec::new();
         }

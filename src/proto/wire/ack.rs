@@ -75,7 +75,7 @@ pub struct AckBlock<'d> {
 
 /// An ACK block names packet numbers below the first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("acknowledges packet numbers below the first")]
+#[error("ACK for packet numbers below the initial one")]
 pub struct InvalidAck;
 
 /// The packet numbers that a block acknowledges, highest range first, none below the first number - 1.

@@ -7,61 +7,61 @@ use super::{ConnectionId, TruncatedNumber};
 #[non_exhaustive]
 pub enum DecodeError {
     /// Shorter than a base header.
-    #[error("shorter than a header")]
+    #[error("datagram is shorter than the 32-byte header")]
     Truncated,
     /// Another version of the protocol (and no SYN).
-    #[error("of version {0}")]
+    #[error("unsupported protocol version {0}")]
     Version(u8),
     /// A SYN of another version: the one packet of another version that is answered, with VERSIONS.
-    #[error("a SYN of version {}", .0.version)]
+    #[error("SYN with unsupported protocol version {}", .0.version)]
     ForeignSyn(ForeignSyn),
     /// A type that does not exist.
-    #[error("of the unknown type {0}")]
+    #[error("unknown packet type {0}")]
     Kind(u8),
     /// A connection id of 0 where one must stand.
-    #[error("has no connection id")]
+    #[error("packet has no connection ID")]
     ZeroId,
     /// A SYN that names a connection of its receiver.
-    #[error("a SYN for a connection that exists")]
+    #[error("SYN has a destination connection ID")]
     AddressedSyn,
     /// A SYN that is not padded, and so could draw an answer longer than itself.
-    #[error("a SYN that is too short")]
+    #[error("SYN is shorter than 256 bytes")]
     ShortSyn,
     /// A reserved channel.
-    #[error("of channel {0}")]
+    #[error("packet uses reserved channel {0}")]
     Channel(u8),
     /// A flag that the type does not have, or ACK missing in an ACK.
-    #[error("its flags do not belong to its type")]
+    #[error("packet flags are invalid for its type")]
     Flags,
     /// A header length below that of the base header.
-    #[error("its header is shorter than a base header")]
+    #[error("header length is below 32 bytes")]
     HeaderTooShort,
     /// A header that is longer than the datagram.
-    #[error("its header is longer than the datagram")]
+    #[error("header is longer than the datagram")]
     HeaderBeyondEnd,
     /// A header longer or shorter than type, flags and ACK block say.
-    #[error("its header has another length than its contents")]
+    #[error("header length does not match its contents")]
     HeaderLength,
     /// Header and payload together are longer than the datagram.
-    #[error("its payload is longer than the datagram")]
+    #[error("payload is longer than the datagram")]
     PayloadBeyondEnd,
     /// A payload in a packet whose type has none.
-    #[error("has a payload, which its type has not")]
+    #[error("packet type does not allow a payload")]
     UnexpectedPayload,
     /// Something else than zeros behind the payload.
-    #[error("its padding is not zero")]
+    #[error("packet padding is not zero")]
     Padding,
     /// A SYN or SYNACK whose first packet number is 0.
-    #[error("opens with packet number 0")]
+    #[error("initial packet number is 0")]
     FirstNumber,
     /// A PROBE or PATH for an unknown purpose.
-    #[error("probes for the unknown purpose {0}")]
+    #[error("unknown PROBE or PATH subtype {0}")]
     Purpose(u16),
     /// More ranges in an ACK block than allowed.
-    #[error("acknowledges {0} ranges, which are too many")]
+    #[error("ACK block has {0} ranges; the limit is 64")]
     AckRanges(u8),
     /// An ACK block that calls more bytes unread than it acknowledges.
-    #[error("has more bytes unread than received")]
+    #[error("ACK block reports more bytes unread than received")]
     AckUnread,
     /// An option that is longer than what is left of the header.
     #[error("an option ends beyond the header")]
@@ -70,10 +70,10 @@ pub enum DecodeError {
     #[error("option {0:#04x} has a wrong length")]
     OptionLength(u8),
     /// A known option that stands there twice.
-    #[error("option {0:#04x} stands there twice")]
+    #[error("duplicate option {0:#04x}")]
     OptionTwice(u8),
     /// An unknown critical option in a packet that opens no connection.
-    #[error("has an unknown critical option")]
+    #[error("packet has an unknown critical option")]
     CriticalOption,
 }
 

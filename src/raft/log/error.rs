@@ -42,7 +42,7 @@ pub enum OpenError {
         what: String,
     },
     /// The file belongs to another cluster.
-    #[error("the log belongs to cluster {got:x}, wanted is {want:x}")]
+    #[error("the log belongs to cluster {got:x}, expected {want:x}")]
     WrongCluster {
         /// The value in the file.
         got: u128,
@@ -50,7 +50,7 @@ pub enum OpenError {
         want: u128,
     },
     /// The file belongs to another node.
-    #[error("the log belongs to node {got:?}, wanted is {want:?}")]
+    #[error("the log belongs to node {got:?}, expected {want:?}")]
     WrongNode {
         /// The value in the file.
         got: Bytes,
@@ -58,7 +58,7 @@ pub enum OpenError {
         want: Bytes,
     },
     /// Another version of this library wrote it.
-    #[error("the log has format {got}, this library knows {want}")]
+    #[error("the log has format {got}; this version supports {want}")]
     Format {
         /// The value in the file.
         got: u16,

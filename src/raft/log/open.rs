@@ -107,7 +107,7 @@ fn checked(open: impl FnOnce() -> Result<Database, DatabaseError>) -> Result<Dat
             Err(OpenError::Io(std::io::Error::other(error)))
         }
         Ok(Err(error)) => Err(corrupt(Place::File, error)),
-        Err(_) => Err(corrupt(Place::File, "its tree is broken")),
+        Err(_) => Err(corrupt(Place::File, "invalid B-tree")),
     }
 }
 
@@ -276,7 +276,7 @@ impl<C: RaftTypeConfig> Scan<C> {
             unseal(&sealed).map_err(|damage| corrupt(Place::Entry(index), damage))?;
         let id = entry.get_log_id().clone();
         if id.index != index {
-            let what = format!("it says that it is entry {}", id.index);
+            let what = format!("it contains entry {}", id.index);
             return Err(corrupt(Place::Entry(index), what));
         }
         self.last = Some(id);

@@ -22,7 +22,7 @@ pub(super) enum Damage {
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Damage::Sum => f.write_str("its checksum does not fit"),
+            Damage::Sum => f.write_str("checksum mismatch"),
             Damage::Form(what) => write!(f, "it cannot be decoded: {what}"),
         }
     }

@@ -20,7 +20,7 @@ pub(super) fn difference(mine: &Hello, theirs: &Hello) -> Option<String> {
     });
     let (mine, theirs) = (mine?, theirs?);
     (mine != theirs)
-        .then(|| format!("it has {theirs}, and this node {mine}: all nodes must have the same"))
+        .then(|| format!("the peer has {theirs} but this node has {mine}; all nodes must match"))
 }
 
 #[cfg(test)]

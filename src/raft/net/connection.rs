@@ -161,7 +161,9 @@ impl Connection {
         match phase {
             Ok(Ok(Phase::Open(client, number))) => Ok((client, number)),
             Ok(Ok(Phase::Closed { why, .. })) => Err(Failure::NotConnected(why)),
-            _ => Err(Failure::NotConnected("the handshake goes on".to_owned())),
+            _ => Err(Failure::NotConnected(
+                "the handshake is still in progress".to_owned(),
+            )),
         }
     }
 
@@ -200,7 +202,7 @@ impl Connection {
 
     fn closed(&self, why: String) -> Phase {
         let pause = self.lock().backoff.next_pause();
-        tracing::debug!(addr = %self.target.addr, %why, ?pause, "a peer cannot be connected to");
+        tracing::debug!(addr = %self.target.addr, %why, ?pause, "cannot connect to a Raft peer");
         let until = self.clock.now() + pause;
         Phase::Closed { until, why }
     }

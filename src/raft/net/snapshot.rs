@@ -67,12 +67,12 @@ where
         .map_err(|error| unreadable(io::Error::other(error)))?;
     let mut data = snapshot.snapshot;
     data.seek(SeekFrom::Start(0)).await.map_err(&unreadable)?;
-    tracing::debug!(id = snapshot.meta.snapshot_id, "a snapshot leaves");
+    tracing::debug!(id = snapshot.meta.snapshot_id, "sending a snapshot");
     let sent = put(&mut writer, head.into(), &mut data).await;
     let sent = sent.map_err(&unreadable)?;
     let patience = match &sent {
         Ok(()) => {
-            tracing::debug!(id = snapshot.meta.snapshot_id, "a snapshot has left");
+            tracing::debug!(id = snapshot.meta.snapshot_id, "sent a snapshot");
             writer.finish();
             sending.install
         }

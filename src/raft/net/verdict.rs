@@ -48,15 +48,15 @@ impl fmt::Display for Failure {
             Failure::NotConnected(why) => write!(f, "not connected: {why}"),
             Failure::Broken(why) => write!(f, "the connection broke: {why}"),
             Failure::Late { heard: true } => {
-                f.write_str("no answer in time from a peer that lives")
+                f.write_str("the call timed out, but the peer is alive")
             }
-            Failure::Late { heard: false } => f.write_str("no answer, and nothing else, in time"),
+            Failure::Late { heard: false } => {
+                f.write_str("the call timed out, and the peer is silent")
+            }
             Failure::Fault(fault) => fault.fmt(f),
             Failure::Refused(why) => write!(f, "refused: {why}"),
-            Failure::Garbled(why) => write!(f, "no answer can be read: {why}"),
-            Failure::Silent => {
-                f.write_str("no quorum answers this leader: it is silent for a while")
-            }
+            Failure::Garbled(why) => write!(f, "invalid response: {why}"),
+            Failure::Silent => f.write_str("this leader has no quorum and has paused sending"),
         }
     }
 }

@@ -55,7 +55,9 @@ where
         let patience = self.shared.settings.election_max / 4;
         let asked = peer.ask(PRE_VOTE, body, patience).await;
         asked
-            .inspect_err(|(failure, _)| tracing::debug!(%target, %failure, "it is not asked"))
+            .inspect_err(
+                |(failure, _)| tracing::debug!(%target, %failure, "the pre-vote was not sent"),
+            )
             .ok()
     }
 }

@@ -68,14 +68,14 @@ where
         mut body: BodyReader,
     ) -> Result<SnapshotResponse<C::NodeId>, Fault> {
         let mut head = Bytes::from(exactly(&mut body, HEAD_BYTES).await?);
-        let head = Head::split(&mut head).ok_or_else(|| broken("no head"))?;
+        let head = Head::split(&mut head).ok_or_else(|| broken("missing snapshot header"))?;
         let raft = self.raft(head)?;
         let len = body.read_u32().await.map_err(broken)?;
         let len = usize::try_from(len).map_err(broken)?;
         if len > META_BYTES_MAX {
             return Err(Fault::new(
                 FaultKind::Malformed,
-                "a meta of more than 1 MiB",
+                "snapshot metadata exceeds 1 MiB",
             ));
         }
         let meta = exactly(&mut body, len).await?;
@@ -93,9 +93,9 @@ where
         }
         let begun = raft.begin_receiving_snapshot().await;
         let mut snapshot = begun.map_err(fatal)?;
-        tracing::debug!(id = meta.snapshot_id, "a snapshot comes");
+        tracing::debug!(id = meta.snapshot_id, "receiving a snapshot");
         copy(&mut body, &mut *snapshot).await?;
-        tracing::debug!(id = meta.snapshot_id, "a snapshot has come");
+        tracing::debug!(id = meta.snapshot_id, "received a snapshot");
         snapshot.shutdown().await.map_err(broken)?;
         let installed = raft.install_full_snapshot(vote, Snapshot { meta, snapshot });
         installed
@@ -142,11 +142,13 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
         bytes: end.get_u64(),
     };
     if said != count {
-        return Err(broken(format!("said was {said:?}, there is {count:?}")));
+        return Err(broken(format!(
+            "the snapshot trailer is {said:?}, but the data gives {count:?}"
+        )));
     }
     match body.next_piece().await {
         Ok(None) => Ok(()),
-        Ok(Some(_)) => Err(broken("more follows its end")),
+        Ok(Some(_)) => Err(broken("trailing data after the snapshot")),
         Err(error) => Err(broken(error)),
     }
 }
@@ -156,7 +158,7 @@ async fn gather(body: &mut BodyReader, mut len: usize) -> Result<Vec<Bytes>, Fau
     let mut frames = Vec::new();
     while len > 0 && frames.len() < FRAMES_MAX {
         let frame = body.next_upto(len).await.map_err(broken)?;
-        let frame = frame.ok_or_else(|| broken("it ends within a piece"))?;
+        let frame = frame.ok_or_else(|| broken("the snapshot is truncated"))?;
         len -= frame.len();
         frames.push(frame);
     }

@@ -29,7 +29,7 @@ pub struct Lamport(AtomicU64);
 
 /// The error for a timestamp above [`STAMP_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a stamp of {0} is above all that a clock can have counted")]
+#[error("Lamport timestamp {0} exceeds the limit of 2^63")]
 pub struct StampError(pub u64);
 
 impl Lamport {

@@ -51,7 +51,7 @@ pub enum ClockError {
     #[error("a vector clock has at most {ENTRIES_MAX} processes")]
     Full,
     /// The bytes are not a canonically encoded clock.
-    #[error("these bytes are no vector clock: {0}")]
+    #[error("invalid vector clock: {0}")]
     Malformed(String),
 }
 
@@ -151,7 +151,7 @@ impl<N: Ord + Serialize + DeserializeOwned> VectorClock<N> {
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ClockError> {
         let (clock, rest) = postcard::take_from_bytes(bytes).map_err(malformed)?;
         if !rest.is_empty() {
-            return Err(ClockError::Malformed("bytes follow".into()));
+            return Err(ClockError::Malformed("trailing bytes".into()));
         }
         Ok(clock)
     }

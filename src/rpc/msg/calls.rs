@@ -234,7 +234,7 @@ impl<S: Signal> Calls<S> {
     /// The writer of a body has gone before its end: the call is given up.
     pub(super) fn on_writer_gone(&mut self, id: u64, is_answer: bool) {
         if is_answer {
-            let why = "the handler gave up in the middle";
+            let why = "the handler abandoned its response";
             self.refuse(id, &Status::new(code::PANICKED, why));
         } else {
             self.session.cancel(id);

@@ -57,7 +57,12 @@ pub(super) fn pings(after: u64, dead_after: u64) -> Pinger<Deadline> {
 
 /// Who connects with a HELLO out of range hears of it, rather than panic where the session begins.
 pub(super) fn check(hello: &Hello) -> Result<(), RpcError> {
-    let error = || RpcError::NotSent("a HELLO with values out of range".into());
+    let error = || {
+        RpcError::NotSent(
+            "invalid HELLO: names are limited to 64 bytes, and max_frame to 64 KiB ..= 16 MiB"
+                .into(),
+        )
+    };
     hello.is_valid().then_some(()).ok_or_else(error)
 }
 

@@ -30,7 +30,7 @@ pub mod code {
 
 /// The failure that the other side reports.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the peer answers with code {code}: {text}")]
+#[error("the peer returned error {code}: {text}")]
 pub struct Status {
     /// One of [`code`], or the application's own from 256 on.
     pub code: u16,
@@ -96,7 +96,7 @@ pub enum RpcError {
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
     /// The deadline passed without a response.
-    #[error("no answer in time")]
+    #[error("the request timed out")]
     Deadline {
         /// Whether it may have been executed.
         maybe_executed: bool,
@@ -111,16 +111,16 @@ pub enum RpcError {
     #[error(transparent)]
     Remote(Status),
     /// Too many calls of this side wait for answers already; nothing was sent.
-    #[error("too many calls at once")]
+    #[error("too many concurrent calls")]
     Overloaded,
     /// The peer's identity does not match. Nothing was executed.
-    #[error("the peer {0}")]
+    #[error("handshake failed: {0}")]
     WrongPeer(Mismatch),
     /// The other side takes no further calls; this one was not executed.
-    #[error("the peer takes no further calls: {0}")]
+    #[error("the peer accepts no new calls: {0}")]
     Closed(String),
     /// The caller's request, or the answer, is longer than allowed.
-    #[error("a body of more than {max} bytes")]
+    #[error("the body exceeds the limit of {max} bytes")]
     TooLarge {
         /// The limit in bytes.
         max: usize,
@@ -128,7 +128,7 @@ pub enum RpcError {
         maybe_executed: bool,
     },
     /// The other side broke the protocol.
-    #[error("the peer broke the protocol: {0}")]
+    #[error("the peer violated the RPC protocol: {0}")]
     Protocol(String),
 }
 
@@ -169,5 +169,5 @@ pub(super) fn outlived() -> Status {
 }
 
 pub(super) fn unknown_method(method: u16) -> Status {
-    Status::refused(code::UNKNOWN_METHOD, format!("no method {method}"))
+    Status::refused(code::UNKNOWN_METHOD, format!("unknown method {method}"))
 }

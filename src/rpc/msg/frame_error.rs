@@ -5,7 +5,7 @@
 #[non_exhaustive]
 pub enum FrameError {
     /// The payload exceeds the limit.
-    #[error("a frame of {len} bytes, where at most {max} are taken")]
+    #[error("the frame has {len} bytes; the limit is {max}")]
     TooLong {
         /// The declared length in bytes.
         len: u32,
@@ -13,12 +13,12 @@ pub enum FrameError {
         max: u32,
     },
     /// The extensions exceed their limit.
-    #[error("{0} bytes of extensions")]
+    #[error("the frame has {0} bytes of extensions; the limit is 8192")]
     ExtTooLong(u16),
     /// An extension of the wrong length, or twice the same.
     #[error("extension {0} is malformed")]
     Ext(u8),
     /// A kind that is not known, and that must not be skipped.
-    #[error("frame kind {0} is not known, and must not be skipped")]
+    #[error("unknown critical frame kind {0}")]
     Unknown(u8),
 }

@@ -61,10 +61,10 @@ impl Default for Hello {
 #[non_exhaustive]
 pub enum Mismatch {
     /// The peer did not send a valid HELLO.
-    #[error("does not speak this protocol, or another version of it")]
+    #[error("the peer does not speak this version of the RPC protocol")]
     Protocol,
     /// Another cluster.
-    #[error("belongs to cluster {got:x}, wanted is {want:x}")]
+    #[error("the peer belongs to cluster {got:x}, expected {want:x}")]
     Cluster {
         /// Its cluster.
         got: u128,
@@ -72,7 +72,7 @@ pub enum Mismatch {
         want: u128,
     },
     /// Another node than the one wanted.
-    #[error("is node {got:?}, wanted is {want:?}")]
+    #[error("the peer is node {got:?}, expected {want:?}")]
     Node {
         /// The peer's name.
         got: Bytes,
@@ -80,7 +80,7 @@ pub enum Mismatch {
         want: Bytes,
     },
     /// Another version of the application's messages.
-    #[error("speaks version {got} of the application's messages, wanted is {want}")]
+    #[error("the peer uses message version {got}, expected {want}")]
     Wire {
         /// Its version.
         got: u16,

@@ -89,7 +89,7 @@ impl Link {
         spawn("aqueduct-msg-read").spawn(move || reader.read())?;
         let started = spawn("aqueduct-msg-write").spawn(move || writer.write());
         if let Err(error) = started {
-            link.close("no thread to write");
+            link.close("cannot start the writer thread");
             return Err(error);
         }
         Ok(link)
@@ -288,7 +288,7 @@ impl Link {
                         self.stall
                     };
                     if now - *stalled_since.get_or_insert(now) >= most {
-                        self.close("the peer takes nothing");
+                        self.close("the peer has stopped reading");
                         self.stream.abort(0);
                         return Err(error);
                     }
@@ -380,7 +380,7 @@ pub(super) fn greet(stream: Stream, session: Session) -> Result<Arc<Link>, RpcEr
     };
     drop(core);
     if greeted.is_err() {
-        link.close("the peer leaves");
+        link.close("the peer is shutting down");
     }
     greeted.map(|()| link)
 }

@@ -178,7 +178,7 @@ impl Pool {
                     again.map_or(until, |at| at.min(until))
                 }
                 Choice::Connect(_) => {
-                    let error = RpcError::NotSent("no thread to connect".into());
+                    let error = RpcError::NotSent("cannot start the connecting thread".into());
                     roster.on_failed(now, class, error);
                     now
                 }

@@ -348,7 +348,7 @@ impl<C: Member> Roster<C> {
     /// Why a caller who does not wait any longer has no connection.
     fn failure(&mut self, class: Class) -> RpcError {
         let last = self.rows(class).last_error.clone();
-        last.unwrap_or_else(|| RpcError::NotSent("no connection in time".into()))
+        last.unwrap_or_else(|| RpcError::NotSent("connecting timed out".into()))
     }
 
     /// Gives up what is closed, silent, or idle for too long; when to look again.

@@ -217,7 +217,7 @@ impl RpcServer {
             let (stream, _) = listener.accept()?;
             // One connection too many, or no thread for one, is no reason to serve nobody.
             if let Err(error) = self.serve_stream(stream) {
-                tracing::warn!(%error, "a connection is not served");
+                tracing::warn!(%error, "rejected an RPC connection");
             }
         }
     }

@@ -232,7 +232,7 @@ impl Session {
         let late = |deadline: Option<Time>| deadline.is_some_and(|at| at <= now);
         if matches!(self.phase, Phase::Greeting) && late(self.greet_by) {
             return self.fail(&RpcError::NotSent(
-                "the peer did not say who it is in time".into(),
+                "timed out waiting for the peer's HELLO".into(),
             ));
         }
         let ids = self.calls.iter().filter(|(_, call)| late(call.deadline));

@@ -46,7 +46,7 @@ impl Stamping for Lamport {
         let moved = ext.lamport.map(|stamp| self.merge_recv(stamp));
         let is_absurd = moved.is_some_and(|moved| moved.is_err());
         if is_absurd {
-            return Err("an absurd Lamport stamp");
+            return Err("Lamport timestamp above 2^63");
         }
         Ok(())
     }
@@ -65,16 +65,17 @@ where
         let Some(bytes) = &ext.vector else {
             return Ok(());
         };
-        let stamp =
-            VectorClock::from_bytes(bytes).map_err(|_| "a stamp that is no vector clock")?;
+        let stamp = VectorClock::from_bytes(bytes).map_err(|_| "invalid vector clock")?;
         let is_too_long = |clock: &VectorClock<N>| {
             let bytes = clock.to_bytes().map_or(0, |bytes| bytes.len());
             bytes + COUNT_GROWTH * clock.len() > VECTOR_BYTES_MAX
         };
         match self.merge_recv_unless(&stamp, is_too_long) {
             // Too many processes, or too long names, are no fault of this peer, and no reason to stop talking.
-            Err(ClockError::Full) => tracing::warn!("a vector clock is full and learns no more"),
-            Err(_) => return Err("a stamp that no clock gives"),
+            Err(ClockError::Full) => {
+                tracing::warn!("the vector clock is full; ignoring new processes")
+            }
+            Err(_) => return Err("invalid logical timestamp"),
             Ok(_) => {}
         }
         Ok(())

@@ -127,7 +127,7 @@ impl Mailbox {
 }
 
 fn report(error: &io::Error) {
-    tracing::warn!(%error, "the thread that serves a socket could not be woken");
+    tracing::warn!(%error, "cannot wake the event loop");
 }
 
 #[cfg(test)]

@@ -227,7 +227,7 @@ impl Drop for Driver {
         if self.shard.review() {
             self.shard.end();
         } else if let Err(error) = thread::serve(&self.shard) {
-            tracing::warn!(%error, "no thread could be started for the streams of a runtime that has gone");
+            tracing::warn!(%error, "cannot start a thread for the streams of a dropped runtime");
             self.shard.end();
         }
     }

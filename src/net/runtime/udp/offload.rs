@@ -22,7 +22,7 @@ static IS_OFF: LazyLock<bool> =
         Ok("off") => true,
         Ok("on") | Err(_) => false,
         Ok(name) => {
-            tracing::warn!(name, "AQUEDUCT_OFFLOAD is on or off");
+            tracing::warn!(name, "ignoring AQUEDUCT_OFFLOAD: expected on or off");
             false
         }
     });

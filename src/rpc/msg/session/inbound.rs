@@ -76,7 +76,7 @@ impl Session {
 
     fn handle_frame(&mut self, frame: Frame) -> Result<(), Breach> {
         if matches!(self.phase, Phase::Greeting) != (frame.kind == Kind::Hello) {
-            return Err("HELLO is the first frame, and no other");
+            return Err("HELLO must be sent once, as the first frame");
         }
         if frame.kind != Kind::Hello {
             // Who is not accepted yet moves no clock.
@@ -84,7 +84,7 @@ impl Session {
         }
         let has_body = matches!(frame.kind, Kind::Request | Kind::Response | Kind::Oneway);
         if has_body && frame.payload.len() > INLINE_BYTES_MAX {
-            return Err("more in the first frame of a body than may stand there");
+            return Err("the first frame of a body exceeds 64 KiB");
         }
         match frame.kind {
             Kind::Hello => self.on_hello(frame),
@@ -118,13 +118,10 @@ impl Session {
 
     fn on_hello(&mut self, frame: Frame) {
         let Some(theirs) = Hello::decode(frame.payload) else {
-            return self.end(
-                &RpcError::WrongPeer(Mismatch::Protocol),
-                "no HELLO of this protocol",
-            );
+            return self.end(&RpcError::WrongPeer(Mismatch::Protocol), "invalid HELLO");
         };
         if let Err(mismatch) = self.hello.accepts(&theirs) {
-            let text = format!("refused: the other side {mismatch}");
+            let text = format!("refused: {mismatch}");
             return self.end(&RpcError::WrongPeer(mismatch), &text);
         }
         if let Some(why) = self.turns_away.take() {
@@ -137,13 +134,13 @@ impl Session {
 
     fn on_request(&mut self, frame: Frame) -> Result<(), Breach> {
         if self.is_ours(frame.id) || frame.id <= self.last_peer_id {
-            return Err("a REQUEST with a number that is not the next");
+            return Err("REQUEST with an out-of-order call ID");
         }
         self.last_peer_id = frame.id;
         let refusal = if self.is_leaving {
-            Some((code::GOING_AWAY, "no further calls are taken"))
+            Some((code::GOING_AWAY, "no new calls are accepted"))
         } else if self.served.len() + self.unsent.len() >= CALLS_MAX {
-            Some((code::OVERLOADED, "too many calls at once"))
+            Some((code::OVERLOADED, "too many concurrent calls"))
         } else if frame.ext.deadline_ms == Some(0) {
             Some((code::DEADLINE, "the deadline has passed"))
         } else {
@@ -189,7 +186,7 @@ impl Session {
             return self.check_known(frame.id);
         };
         if !call.is_sent || std::mem::replace(&mut call.has_answer, true) {
-            return Err("a RESPONSE to nothing, or the second");
+            return Err("unexpected or duplicate RESPONSE");
         }
         let Frame {
             id,
@@ -218,7 +215,7 @@ impl Session {
             return self.check_known(id);
         };
         if !call.is_sent {
-            return Err("an ERROR to nothing");
+            return Err("ERROR for an unknown call");
         }
         self.forget_call(id);
         let status = Status {
@@ -240,7 +237,7 @@ impl Session {
 
     fn on_cancel(&mut self, id: u64) -> Result<(), Breach> {
         if self.is_ours(id) {
-            return Err("a CANCEL of a call of the other side");
+            return Err("CANCEL for a call that the sender did not make");
         }
         let Some(call) = self.served.get_mut(&id) else {
             // Its answer is on its way; the rest of it need not follow.
@@ -286,11 +283,11 @@ impl Session {
             id, payload: data, ..
         } = frame;
         if !self.intake.take(data.len()) {
-            return Err("more of all bodies than the connection's window allows");
+            return Err("connection flow-control window exceeded");
         }
         match self.intake_of(id).map(|intake| intake.take(data.len())) {
             Some(true) => self.events.push_back(Event::Chunk { id, data }),
-            Some(false) => return Err("more of a body than its window allows"),
+            Some(false) => return Err("body flow-control window exceeded"),
             None => {
                 self.check_known(id)?;
                 // Of a body that nobody wants any more; its sender does not know yet.
@@ -342,7 +339,7 @@ impl Session {
         if was && id > 0 {
             Ok(())
         } else {
-            Err("a frame for a call that never was")
+            Err("frame for an unknown call")
         }
     }
 }

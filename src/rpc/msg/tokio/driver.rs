@@ -119,7 +119,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         }
         let rest = &self.batch[self.written..];
         match Pin::new(&mut self.io).poll_write(cx, rest) {
-            Poll::Ready(Ok(0)) => self.on_unwritable("the stream takes nothing any more"),
+            Poll::Ready(Ok(0)) => self.on_unwritable("the stream no longer accepts writes"),
             Poll::Ready(Ok(len)) => {
                 self.written += len;
                 self.is_unflushed = true;
@@ -138,7 +138,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         let is_over = stalled.as_mut().poll(cx).is_ready();
         if is_over {
             self.link.abort();
-            self.fail("the peer takes nothing");
+            self.fail("the peer has stopped reading");
         }
         is_over
     }
@@ -230,7 +230,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         let over = self.goodbye.get_or_insert_with(|| Box::pin(sleep(most)));
         if over.as_mut().poll(cx).is_ready() {
             self.link.abort();
-            self.fail("the stream takes nothing any more, and does not end");
+            self.fail("the stream no longer accepts writes, and the peer has not closed it");
             return true;
         }
         if !is_closed {

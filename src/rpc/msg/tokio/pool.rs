@@ -366,7 +366,9 @@ impl Attempt<'_> {
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        self.tell(Err(RpcError::NotSent("connecting was given up".into())));
+        self.tell(Err(RpcError::NotSent(
+            "the connection attempt was cancelled".into(),
+        )));
     }
 }
 

@@ -106,7 +106,7 @@ impl RpcServer {
             let (stream, _) = listener.accept().await?;
             // One connection too many is no reason to serve nobody.
             if let Err(error) = self.serve_stream(stream) {
-                tracing::warn!(%error, "a connection is not served");
+                tracing::warn!(%error, "rejected an RPC connection");
             }
         }
     }
@@ -152,7 +152,7 @@ impl RpcServer {
     ) -> io::Result<()> {
         // An empty one would mean "anybody".
         if node.is_empty() || node.len() > NAME_BYTES_MAX {
-            let why = "the proven name is empty, or longer than that of any node";
+            let why = "the authenticated node name must have 1 to 64 bytes";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
         let hello = Hello {

@@ -42,7 +42,7 @@ fn without_port(error: io::Error) -> io::Error {
     if error.kind() != io::ErrorKind::WouldBlock {
         return error;
     }
-    let why = "no UDP port of this host is free: Endpoint::connect opens many connections on one";
+    let why = "no local UDP port is free; use Endpoint::connect to share one";
     io::Error::new(io::ErrorKind::AddrNotAvailable, why)
 }
 
