@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use aqueduct_testkit::tier;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Fate, Loss};
 use aqueduct::wire::Kind;
@@ -52,17 +53,17 @@ fn hold(every: u64, rtt: Duration, expected: f64, packets: u64) {
 
 #[test]
 fn one_in_a_thousand_at_30_ms_leaves_newrenos_window() {
-    hold(1_000, ms(30), 38.7, 200_000);
+    hold(1_000, ms(30), 38.7, tier(50_000, 200_000));
 }
 
 #[test]
 fn one_in_ten_thousand_at_100_ms_leaves_187_packets() {
-    hold(10_000, ms(100), 187.0, 1_000_000);
+    hold(10_000, ms(100), 187.0, tier(100_000, 1_000_000));
 }
 
 #[test]
 fn one_in_a_hundred_thousand_at_100_ms_leaves_1054_packets() {
-    hold(100_000, ms(100), 1_054.0, 1_500_000);
+    hold(100_000, ms(100), 1_054.0, tier(200_000, 1_500_000));
 }
 
 /// A flow that loses two packets, the second in congestion avoidance; what happened to its window.

@@ -1,5 +1,6 @@
 //! NewReno's response function: W = sqrt(3 / 2p) packets (Mathis et al., 1997).
 
+use aqueduct_testkit::tier;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::Loss;
 use aqueduct_testkit::cases;
@@ -56,10 +57,10 @@ fn one_percent_of_loss_leaves_the_window_of_the_law() {
 
 #[test]
 fn one_in_a_thousand_leaves_the_window_of_the_law() {
-    hold(1_000, 500_000);
+    hold(1_000, tier(150_000, 500_000));
 }
 
 #[test]
 fn one_in_ten_thousand_leaves_the_window_of_the_law() {
-    hold(10_000, 1_000_000);
+    hold(10_000, tier(400_000, 1_000_000));
 }

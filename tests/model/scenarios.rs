@@ -42,6 +42,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
+use aqueduct_testkit::tier;
 use aqueduct_model::model::{SOON, elapsed, explore, finish, lose, refuse, sleep, spawn};
 use aqueduct_model::{Delivered, Endpoint, Listener, Stream};
 use aqueduct_proto::config::{BusyPoll, Config};
@@ -69,7 +70,7 @@ fn explored(scenario: impl Fn() + Send + Sync + Clone + 'static) {
     println!("AQUEDUCT_SEED={seed}");
     explore(
         seed.try_into().expect("a usize fits"),
-        number("AQUEDUCT_MODEL", RUNS),
+        number("AQUEDUCT_MODEL", tier(10, RUNS)),
         move || {
             scenario();
             finish();

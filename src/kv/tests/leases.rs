@@ -1,5 +1,6 @@
 //! Leases: never early, not much too late, and what they protect (K4, K5, K6).
 
+use aqueduct_testkit::tier;
 use aqueduct_proto::time::Time;
 
 use crate::fence::FencedStore;
@@ -12,14 +13,14 @@ const SEEDS: u64 = 200;
 #[test]
 fn k4_a_lease_never_ends_early() {
     let mut ended = 0;
-    for seed in 0..SEEDS {
+    for seed in 0..tier(10, SEEDS) {
         let mut world = World::new(seed, Broken::Nothing);
         world
             .run()
             .unwrap_or_else(|what| panic!("seed {seed}: {what}"));
         ended += world.ended;
     }
-    assert!(ended > 1_000, "leases do end: {ended} did");
+    assert!(ended > tier(50, 1_000), "leases do end: {ended} did");
 }
 
 /// The rules are needed, each of them: without it one of the same seeds shows what goes wrong.
@@ -45,7 +46,7 @@ fn k4_each_rule_is_needed() {
 #[test]
 fn k6_at_most_one_candidate_has_a_valid_token() {
     let mut fenced = 0;
-    for seed in 0..SEEDS {
+    for seed in 0..tier(10, SEEDS) {
         let mut world = World::new(1_000 + seed, Broken::Nothing);
         world
             .run()
@@ -58,7 +59,7 @@ fn k6_at_most_one_candidate_has_a_valid_token() {
         );
         fenced += world.fenced;
     }
-    assert!(fenced > 100, "late writes do come: {fenced} did");
+    assert!(fenced > tier(5, 100), "late writes do come: {fenced} did");
 }
 
 const TTL: Duration = Duration::from_secs(10);

@@ -1,6 +1,7 @@
 //! The state machine against a twin that is as simple as can be: lists, searched from the front, and a copy of everything before
 //! each command, to go back to.
 
+use aqueduct_testkit::tier;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -388,7 +389,7 @@ fn limits() -> Limits {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(600))]
+    #![proptest_config(ProptestConfig::with_cases(tier(75, 600)))]
 
     /// Every answer, and the state after every command; out of a snapshot now and then. A second node, which never sees a
     /// snapshot, has the same state, down to the bytes.

@@ -1,5 +1,6 @@
 //! Many clients at one key, their commands in any order, some twice (K2, K3).
 
+use aqueduct_testkit::tier;
 use aqueduct_testkit::random::Random;
 
 use super::*;
@@ -28,7 +29,7 @@ fn value(client: u128) -> Bytes {
 
 #[test]
 fn k2_of_a_hundred_that_swap_one_wins() {
-    for seed in 0..200 {
+    for seed in 0..tier(20, 200) {
         let mut random = Random::new(seed);
         let mut log = Log::new();
         log.answer(put("a", "before"));
@@ -92,7 +93,7 @@ impl WriteOnceRegister {
 
 #[test]
 fn k3_a_write_once_register_is_what_its_definition_says() {
-    for seed in 0..300 {
+    for seed in 0..tier(30, 300) {
         let mut random = Random::new(seed);
         let mut log = Log::new();
         let mut spec = WriteOnceRegister::default();

@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use aqueduct_testkit::tier;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -181,7 +182,7 @@ fn runs(holds: impl Fn(u64) -> bool, of: Range<u64>) -> Vec<Range<u64>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(ProptestConfig::with_cases(tier(64, 512)))]
 
     #[test]
     fn a_range_set_is_a_set_of_numbers(ops in vec((op(), range()), 1..60)) {

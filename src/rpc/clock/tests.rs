@@ -6,6 +6,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::*;
@@ -118,7 +119,7 @@ fn c1_what_happened_before_has_the_smaller_lamport_stamp() {
         });
     }
     assert!(checked > 10_000, "{checked} executions");
-    for seed in 0..200 {
+    for seed in 0..tier(10, 200) {
         println!("seed {seed}");
         stamp(random_execution(seed, 5, 120)).check_lamport();
     }
@@ -126,12 +127,12 @@ fn c1_what_happened_before_has_the_smaller_lamport_stamp() {
 
 #[test]
 fn c2_a_vector_is_smaller_if_and_only_if_it_happened_before() {
-    for (processes, events) in [(2, 6), (3, 5)] {
+    for (processes, events) in [(2, 6), (3, tier(4, 5))] {
         every_execution(processes, events, &mut |execution| {
             stamp(execution.clone()).check_vectors()
         });
     }
-    for seed in 0..50 {
+    for seed in 0..tier(3, 50) {
         println!("seed {seed}");
         stamp(random_execution(seed, 5, 80)).check_vectors();
     }
@@ -142,7 +143,7 @@ fn c2_a_vector_is_smaller_if_and_only_if_it_happened_before() {
 #[test]
 fn c3_stamps_survive_reordering() {
     let mut overtaken = 0;
-    for seed in 0..100 {
+    for seed in 0..tier(5, 100) {
         println!("seed {seed}");
         let execution = random_execution(seed, 4, 100);
         overtaken += execution.overtaken();
@@ -150,7 +151,7 @@ fn c3_stamps_survive_reordering() {
         stamped.check_lamport();
         stamped.check_vectors();
     }
-    assert!(overtaken > 500, "{overtaken} messages overtook another");
+    assert!(overtaken > tier(5, 100) * 5, "{overtaken} messages overtook another");
 }
 
 #[test]

@@ -221,7 +221,7 @@ fn seeds(count: u64) -> Range<u64> {
 /// R3, R5, R16, R18, R19, R20, K8 under whatever comes.
 #[test]
 fn r19_r20_seeds_of_all_faults_are_safe_and_then_live() {
-    for seed in seeds(tier(4, SEEDS)) {
+    for seed in seeds(tier(2, SEEDS)) {
         match virtually(run(seed, nodes_of(seed), Broken::Nothing)) {
             Ok(report) => println!("{report:?}"),
             Err(what) => panic!("CLUSTER_SEED={seed}: {what}"),
@@ -231,7 +231,7 @@ fn r19_r20_seeds_of_all_faults_are_safe_and_then_live() {
 
 #[test]
 fn a_seed_replays() {
-    for seed in [2, 3] {
+    for seed in 2..tier(3, 4) {
         let run = || virtually(run(seed, nodes_of(seed), Broken::Nothing));
         assert_eq!(run(), run(), "CLUSTER_SEED={seed}");
     }

@@ -1,3 +1,4 @@
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::*;
@@ -587,7 +588,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn the_window_always_holds_two_datagrams_and_grows_by_acknowledged_bytes_at_most(

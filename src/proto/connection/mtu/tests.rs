@@ -1,5 +1,6 @@
 //! The machine alone, as a value: paths that carry so much and lose so many.
 
+use aqueduct_testkit::tier;
 use aqueduct_testkit::random::Random;
 use proptest::prelude::*;
 
@@ -138,7 +139,7 @@ fn an_interface_of_ethernet_ends_the_search_after_one_packet() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(20_000))]
+    #![proptest_config(ProptestConfig::with_cases(tier(500, 20_000)))]
 
     #[test]
     fn any_path_mtu_is_found_to_sixteen_bytes(

@@ -1,6 +1,7 @@
 //! Packets that continue each other are built and taken together, and nobody can tell: two pairs of connections, one
 //! of which does everything packet by packet.
 
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::*;
@@ -132,7 +133,7 @@ fn play(config: &Config, ops: &[Op], is_apart: bool) -> (Vec<String>, usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(tier(6, 48)))]
 
     #[test]
     fn nobody_can_tell_packets_that_were_taken_together_from_single_ones(

@@ -1,3 +1,4 @@
+use aqueduct_testkit::tier;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -74,7 +75,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(tier(37, 300)))]
 
     #[test]
     fn finds_what_a_list_finds(ops in ops()) {

@@ -1,3 +1,4 @@
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::*;
@@ -392,7 +393,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     /// The twin is a bucket without any quantum: how far the sender is ahead of the rate.
     #[test]

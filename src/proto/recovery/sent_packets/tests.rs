@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::batches::BATCHES_KEPT;
@@ -341,7 +342,7 @@ fn apply(op: &Op, now: Time, sent: &mut SentPackets, model: &mut Model) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn the_ring_does_what_a_map_does(ops in prop::collection::vec(op(), 1..80)) {

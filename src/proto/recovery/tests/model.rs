@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::*;
@@ -161,7 +162,7 @@ impl Twin {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: tier(64, 512), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn packets_and_bytes_are_conserved_whatever_the_peer_says(ops in prop::collection::vec(op(), 1..80)) {

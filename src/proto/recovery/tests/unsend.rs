@@ -1,5 +1,6 @@
 //! A packet that has not left after all has left no trace: two twins, one of which takes packets back.
 
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::*;
@@ -133,7 +134,7 @@ impl Side {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn what_is_taken_back_leaves_no_trace(

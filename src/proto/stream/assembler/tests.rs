@@ -1,5 +1,6 @@
 use std::ops::Range;
 
+use aqueduct_testkit::tier;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -509,7 +510,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(ProptestConfig::with_cases(tier(32, 256)))]
 
     #[test]
     fn every_byte_read_is_its_first_copy(ops in vec((op(), any::<u8>()), 1..80)) {

@@ -1,3 +1,4 @@
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::{RecvCredit, SendCredit};
@@ -166,7 +167,7 @@ impl Transfer {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(ProptestConfig::with_cases(tier(64, 512)))]
 
     /// RFC 9293 s3.8.6.2: no silly segments, no crumbs, and above all no standstill.
     #[test]

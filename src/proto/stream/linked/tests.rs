@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use aqueduct_testkit::tier;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -249,7 +250,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(ProptestConfig::with_cases(tier(16, 128)))]
 
     #[test]
     fn every_byte_is_read_in_its_place_however_it_was_kept(ops in vec(op(), 1..60)) {

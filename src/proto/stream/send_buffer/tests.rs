@@ -1,5 +1,6 @@
 use std::ops::Range;
 
+use aqueduct_testkit::tier;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -371,7 +372,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(ProptestConfig::with_cases(tier(64, 512)))]
 
     #[test]
     fn every_byte_is_where_its_history_puts_it(ops in vec(op(), 1..120)) {

@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::samples::{CLIENT, fields, number, packet, range};
@@ -187,7 +188,7 @@ fn a_range_too_long_for_its_field_ends_the_block_where_it_is_still_true() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig::with_cases(tier(250, 2_000)))]
 
     /// Steps down from a largest number: what is written is what is read, newest first.
     #[test]

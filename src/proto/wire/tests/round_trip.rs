@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use aqueduct_testkit::tier;
 use proptest::option;
 use proptest::prelude::*;
 
@@ -251,7 +252,7 @@ fn meant() -> impl Strategy<Value = Meant> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(10_000))]
+    #![proptest_config(ProptestConfig::with_cases(tier(500, 10_000)))]
 
     #[test]
     fn a_packet_says_what_its_sender_meant(meant in meant()) {

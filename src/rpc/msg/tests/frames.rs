@@ -1,5 +1,6 @@
 //! Frames: there and back, and nothing else.
 
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::*;
@@ -215,7 +216,7 @@ fn m1_a_million_random_frames_cost_neither_a_panic_nor_memory() {
     let mut dice = Random::new(11);
     let mut frames = 0;
     let mut sessions = 0;
-    while frames < 1_000_000 {
+    while frames < tier(30_000, 1_000_000) {
         sessions += 1;
         let mut session = Session::new(Role::Acceptor, Hello::default());
         let hello = Frame::new(Kind::Hello, 0)

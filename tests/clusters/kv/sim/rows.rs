@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use aqueduct_testkit::tier;
 use aqueduct_kv::{Answer, Cmd, Request};
 use openraft::{BasicNode, ChangeMembers};
 use tokio::time::timeout;
@@ -454,7 +455,7 @@ async fn change_back(world: &World, client: &mut Client, round: u64) -> Done {
 #[test]
 fn r13_a_follower_whose_log_was_purged_gets_a_snapshot_whoever_ends_meanwhile() {
     row(3, async |world, mut client| {
-        for round in 0..8_u64 {
+        for round in 0..tier(4, 8_u64) {
             let leads = leader(&world).await?.id;
             let behind = others(&world, leads)[0];
             world.kill(behind, 0);

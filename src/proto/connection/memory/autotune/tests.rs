@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::{
@@ -273,7 +274,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(ProptestConfig::with_cases(tier(64, 512)))]
 
     /// W11: whatever application and memory do, no ACK block takes back what an earlier one promised, and what is
     /// promised beyond the read bytes is never more than the widest window so far.
