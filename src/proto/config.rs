@@ -60,7 +60,10 @@ fn is_timeout(duration: Duration) -> bool {
 /// assert_eq!(config.validate(), Ok(()));
 ///
 /// let error = config.with_udp_payload_max(100).validate().unwrap_err();
-/// assert_eq!(error.to_string(), "udp_payload_max is out of range: it must be 1200..=65507 bytes");
+/// assert_eq!(
+///     error.to_string(),
+///     "udp_payload_max = 100 is out of range: it must be 1200..=65507 bytes"
+/// );
 /// ```
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -446,7 +449,7 @@ impl Config {
     /// let config = Config::new().with_max_burst_segments(4);
     /// assert_eq!(config.max_burst_segments(), 4);
     /// let error = config.with_max_burst_segments(1).validate().unwrap_err();
-    /// assert_eq!(error.to_string(), "max_burst_segments is out of range: it must be 2..=44");
+    /// assert_eq!(error.to_string(), "max_burst_segments = 1 is out of range: it must be 2..=44");
     /// ```
     #[must_use]
     pub fn with_max_burst_segments(mut self, datagrams: u16) -> Self {

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use aqueduct_testkit::tier;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Fate, Loss};
 use aqueduct::wire::Kind;
 use aqueduct_testkit::cases;
+use aqueduct_testkit::tier;
 
 use crate::journal::{Entry, What, journal};
 use crate::response::Trial;

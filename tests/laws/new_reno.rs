@@ -1,9 +1,9 @@
 //! NewReno's response function: W = sqrt(3 / 2p) packets (Mathis et al., 1997).
 
-use aqueduct_testkit::tier;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::Loss;
 use aqueduct_testkit::cases;
+use aqueduct_testkit::tier;
 
 use crate::response::Trial;
 use crate::support::ms;

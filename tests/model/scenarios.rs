@@ -42,10 +42,10 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
-use aqueduct_testkit::tier;
 use aqueduct_model::model::{SOON, elapsed, explore, finish, lose, refuse, sleep, spawn};
 use aqueduct_model::{Delivered, Endpoint, Listener, Stream};
 use aqueduct_proto::config::{BusyPoll, Config};
+use aqueduct_testkit::tier;
 
 /// Runs of each scenario, unless `AQUEDUCT_MODEL` says otherwise.
 const RUNS: usize = 100;

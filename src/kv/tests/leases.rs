@@ -1,7 +1,7 @@
 //! Leases: never early, not much too late, and what they protect (K4, K5, K6).
 
-use aqueduct_testkit::tier;
 use aqueduct_proto::time::Time;
+use aqueduct_testkit::tier;
 
 use crate::fence::FencedStore;
 

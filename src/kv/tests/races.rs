@@ -1,7 +1,7 @@
 //! Many clients at one key, their commands in any order, some twice (K2, K3).
 
-use aqueduct_testkit::tier;
 use aqueduct_testkit::random::Random;
+use aqueduct_testkit::tier;
 
 use super::*;
 

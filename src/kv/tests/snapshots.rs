@@ -133,7 +133,7 @@ fn a_state_that_cannot_be_is_refused() {
         (|w, _| w.result(1, &Answer::Opened), "order"),
         (
             |w, _| w.session(1, 5).and_then(|()| w.result(4, &Answer::Opened)),
-            "no state",
+            "inconsistent",
         ),
         (
             |w, r| {
@@ -145,7 +145,7 @@ fn a_state_that_cannot_be_is_refused() {
                     },
                 )
             },
-            "no state",
+            "inconsistent",
         ),
         (
             |w, _| w.session(1, 1).and_then(|()| w.session(1, 1)),

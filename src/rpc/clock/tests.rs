@@ -151,7 +151,10 @@ fn c3_stamps_survive_reordering() {
         stamped.check_lamport();
         stamped.check_vectors();
     }
-    assert!(overtaken > tier(5, 100) * 5, "{overtaken} messages overtook another");
+    assert!(
+        overtaken > tier(5, 100) * 5,
+        "{overtaken} messages overtook another"
+    );
 }
 
 #[test]
@@ -229,7 +232,7 @@ fn bytes_in_any_but_the_one_valid_form_are_refused() {
     };
     assert_eq!(
         refused(&[(1, 0)]),
-        "these bytes are no vector clock: Serde Deserialization Error"
+        "invalid vector clock: Serde Deserialization Error"
     );
     refused(&[(1, STAMP_MAX + 1)]);
     refused(&[(2, 1), (1, 1)]);

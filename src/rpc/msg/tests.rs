@@ -496,21 +496,21 @@ fn m5_the_wrong_node_cluster_or_version_is_refused_before_anything_is_executed()
                 cluster: 6,
                 ..right.clone()
             },
-            "belongs to cluster",
+            "the peer belongs to cluster",
         ),
         (
             Hello {
                 expect_node: "c".into(),
                 ..right.clone()
             },
-            "is node",
+            "the peer is node",
         ),
         (
             Hello {
                 wire: 3,
                 ..right.clone()
             },
-            "speaks version",
+            "the peer uses message version",
         ),
     ];
     for (wrong, text) in cases {

@@ -182,7 +182,7 @@ fn a_leader_leaves_only_where_the_others_can_elect_without_it() {
         let (mut cluster, client, voter) = one_voter_and_a_learner().await;
         let refused = client.change_membership(vec![4]).await;
         assert!(
-            matches!(&refused, Err(KvError::Invalid(why)) if why.contains("cannot leave")),
+            matches!(&refused, Err(KvError::Invalid(why)) if why.contains("cannot remove leader")),
             "{refused:?}"
         );
         cluster.start_node(5).await;

@@ -92,7 +92,7 @@ fn a_state_that_somebody_has_open_is_not_opened_again() {
     let folder = tempfile::tempdir().unwrap();
     let _first = open(folder.path()).unwrap();
     let refused = open(folder.path()).unwrap_err().to_string();
-    assert!(refused.contains("open already"), "{refused}");
+    assert!(refused.contains("is already open"), "{refused}");
 }
 
 #[test]

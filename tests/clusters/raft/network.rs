@@ -381,7 +381,7 @@ fn a_vote_for_nobody_ends_no_node_and_who_has_no_name_asks_for_nothing() {
             ..net.hello()
         };
         let refused = say(&node, nameless, &request).await.unwrap_err();
-        assert!(refused.to_string().contains("names"), "{refused}");
+        assert!(refused.to_string().contains("node name"), "{refused}");
         // Only there can a vote be for nobody.
         #[cfg(feature = "single-term-leader")]
         {

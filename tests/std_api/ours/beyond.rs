@@ -69,7 +69,7 @@ fn a_refusal_says_who_refused_and_why() {
         let text = text_of(&error);
         assert!(text.contains(&closed.to_string()), "whom: {text}");
         assert!(
-            text.contains("refused") && text.contains("listens"),
+            text.contains("refused") && text.contains("no listener"),
             "what: {text}"
         );
     });

@@ -1,7 +1,7 @@
 //! The machine alone, as a value: paths that carry so much and lose so many.
 
-use aqueduct_testkit::tier;
 use aqueduct_testkit::random::Random;
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::*;

@@ -91,7 +91,7 @@ fn a_frame_before_hello_ends_the_session() {
 fn more_than_a_window_ends_the_session() {
     let chunk = |id| Frame::new(Kind::Chunk, id).with_payload(vec![0; 1 << 19].into());
     let text = breach_of(&[long_request(1), chunk(1), chunk(1), chunk(1)]);
-    assert_eq!(text, "more of a body than its window allows");
+    assert_eq!(text, "body flow-control window exceeded");
     let mut frames: Vec<Frame> = (0..9).map(|n| long_request(2 * n + 1)).collect();
     frames.extend((0..18).map(|n| chunk(2 * (n / 2) + 1)));
     assert_eq!(

@@ -98,7 +98,7 @@ fn what_was_read_may_be_sent_again_only_once_the_credit_has_left() {
     };
     assert!(half_way(true).0.is_open());
     let text = half_way(false).breach();
-    assert_eq!(text, "more of a body than its window allows");
+    assert_eq!(text, "body flow-control window exceeded");
 
     // The connection's window, with bodies that nobody wants.
     frames.truncate(1);

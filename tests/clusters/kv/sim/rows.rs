@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use aqueduct_testkit::tier;
 use aqueduct_kv::{Answer, Cmd, Request};
+use aqueduct_testkit::tier;
 use openraft::{BasicNode, ChangeMembers};
 use tokio::time::timeout;
 
