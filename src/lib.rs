@@ -66,7 +66,7 @@
 //! # Before you deploy
 //!
 //! * The stream is **not encrypted or authenticated**.
-//! * **Delivery stops when the process ends.** See [`drain`].
+//! * A normal exit delivers written data, but a crash does not. Windows needs an [`ExitGuard`].
 //! * `docs/GUIDE.md` covers deployment, and `docs/SEMANTICS.md` lists the differences from TCP.
 //!
 //! # Application API
@@ -106,8 +106,8 @@ pub use aqueduct_net::tokio;
 #[cfg(feature = "runtime")]
 #[doc(inline)]
 pub use aqueduct_net::{
-    CloseError, Closed, Delivered, Endpoint, EndpointBuilder, Incoming, Listener, Report, Stream,
-    StreamError, drain, set_exit_drain,
+    CloseError, Closed, Delivered, Endpoint, EndpointBuilder, ExitGuard, Incoming, Listener,
+    Report, Stream, StreamError, drain, set_exit_drain,
 };
 #[cfg(feature = "trace")]
 #[doc(inline)]

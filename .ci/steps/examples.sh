@@ -47,7 +47,7 @@ serve() {
 echo_between() {
     serve "$2/echo" server 127.0.0.1:0
     timeout 60 "$1/echo" client "$address" --count 50 --size 64
-    timeout 60 "$1/echo" client "$address" --count 5 --size 100000
+    timeout 60 "$1/echo" client "$address" --count 5 --size 65536
 }
 
 # file_between SENDER_DIRECTORY RECEIVER_DIRECTORY

@@ -58,7 +58,8 @@ impl History {
     }
 
     fn on_sent(&mut self, at: f64, data: &Data) {
-        self.packets_sent += u64::from(data.header.packet_number.is_some());
+        let has_label = matches!(data.kind.as_str(), "SYN" | "SYNACK" | "ACK");
+        self.packets_sent += u64::from(data.header.packet_number.is_some() && !has_label);
         self.packets_repeated += u64::from(data.retransmission);
         for frame in data.frames.iter().filter(|it| it.frame_type == "stream") {
             let end = frame.offset + frame.length;

@@ -71,6 +71,7 @@ pub(crate) struct Event {
 pub(crate) struct Data {
     pub(crate) header: PacketHeader,
     pub(crate) frames: Vec<Frame>,
+    pub(crate) kind: String,
     pub(crate) retransmission: bool,
     pub(crate) owner: String,
     pub(crate) initial_max_data: Option<f64>,

@@ -75,6 +75,7 @@ impl Interrupt {
 
     fn raise(&self) {
         if self.0.requested.swap(true, Ordering::SeqCst) {
+            crate::transport::skip_exit_drain();
             process::exit(i32::from(EXIT_CODE));
         }
         lock(&self.0.streams).values().for_each(shut_down);

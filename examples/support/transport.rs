@@ -18,6 +18,9 @@ const KEEPALIVE: Keepalive = Keepalive {
     count: 5,
 };
 
+/// How long written data may go unacknowledged.
+const USER_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// What a stream had to send again.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Repairs {
@@ -36,6 +39,7 @@ pub(crate) fn connect(addresses: &[SocketAddr]) -> io::Result<Stream> {
 
 /// Makes a silent end of the peer an error here, within seconds, even while nothing is written.
 pub(crate) fn watch(stream: &Stream) -> io::Result<()> {
+    stream.set_user_timeout(Some(USER_TIMEOUT))?;
     stream.set_keepalive(Some(KEEPALIVE))
 }
 
@@ -58,5 +62,11 @@ pub(crate) fn close(stream: Stream, timeout: Duration) {
 pub(crate) fn drain(timeout: Duration) {
     if !aqueduct::drain(timeout) {
         eprintln!("the peer did not confirm the last bytes in {timeout:?}");
+        skip_exit_drain();
     }
+}
+
+/// Lets the process exit without waiting for unacknowledged data.
+pub(crate) fn skip_exit_drain() {
+    aqueduct::set_exit_drain(Duration::ZERO);
 }

@@ -1,7 +1,9 @@
 //! The sockets and shards of one bound address, shared by an endpoint and its listener.
 
+mod dropped;
+
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -9,9 +11,9 @@ use aqueduct_proto::config::{Config, EndpointConfig};
 use aqueduct_proto::endpoint;
 
 use crate::connect::no_address;
-use crate::error::invalid;
+use crate::error::{check_process, invalid};
 use crate::exit::drain_at_exit;
-use crate::runtime::{self, Shard, SocketOptions, Udp};
+use crate::runtime::{self, Shard, Socket, SocketOptions, Udp};
 
 /// Starts a shard with a background thread or a tokio task.
 pub(super) type Start = fn(endpoint::Endpoint) -> io::Result<Arc<Shard>>;
@@ -34,31 +36,47 @@ impl Binding {
         config: &Config,
         start: Start,
     ) -> io::Result<Arc<Self>> {
-        endpoint.validate().map_err(invalid)?;
-        config.validate().map_err(invalid)?;
-        drain_at_exit();
-        let endpoint = Arc::new(endpoint);
+        let endpoint = prepare(endpoint, config)?;
+        dropped::close_excess();
         try_each(addr, |bind| {
-            let mut options = SocketOptions::at(bind, endpoint.socket_buffer());
-            let mut shards: Vec<BoundShard> = Vec::new();
-            for core in runtime::endpoints(&endpoint)? {
-                if let [first] = &shards[..] {
-                    first.udp.let_in()?;
-                    (options.bind, options.joins) = (first.udp.local, true);
-                }
-                shards.push(BoundShard::open(start(core)?, &options)?);
-            }
-            if let [first, _, ..] = &shards[..] {
-                first.udp.steer(shards.len())?;
-                let shards = shards.iter().map(|it| (it.shard.clone(), it.udp.clone()));
-                Shard::form_group(&shards.collect::<Vec<_>>());
-            }
-            Ok(Arc::new(Binding {
-                shards,
-                next: AtomicUsize::new(0),
-                backlog: endpoint.backlog(),
-            }))
+            let open = || open_shards(bind, &endpoint, start);
+            let shards = retry_after_cleanup(Some(bind.port()), open)
+                .or_else(|error| reclaim_shards(bind, &endpoint, error))
+                // The socket in the way may have closed between the two attempts.
+                .or_else(|error| open().map_err(|_| error))?;
+            Ok(Binding::new(shards, &endpoint))
         })
+    }
+
+    /// Validates both configurations and uses a socket that the application has bound.
+    pub(super) fn from_socket(
+        socket: UdpSocket,
+        endpoint: EndpointConfig,
+        config: &Config,
+        start: Start,
+    ) -> io::Result<Arc<Self>> {
+        let endpoint = prepare(endpoint, config)?;
+        let Ok([core]) = <[_; 1]>::try_from(runtime::endpoints(&endpoint)?) else {
+            let why = format!("one socket cannot serve {} shards", endpoint.shards());
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        };
+        let options = SocketOptions::at(socket.local_addr()?, endpoint.socket_buffer());
+        let socket = Socket::adopt(socket, &options)?;
+        let shard = BoundShard::open(start(core)?, |shard| shard.add_socket(socket, &options))?;
+        Ok(Binding::new(vec![shard], &endpoint))
+    }
+
+    fn new(shards: Vec<BoundShard>, endpoint: &EndpointConfig) -> Arc<Self> {
+        Arc::new(Binding {
+            shards,
+            next: AtomicUsize::new(0),
+            backlog: endpoint.backlog(),
+        })
+    }
+
+    /// Fails in a forked child.
+    pub(super) fn check_process(&self) -> io::Result<()> {
+        check_process(&self.shards[0].shard, self.local())
     }
 
     /// Its address.
@@ -78,6 +96,112 @@ impl Binding {
     }
 }
 
+impl Drop for Binding {
+    fn drop(&mut self) {
+        if self.check_process().is_ok() {
+            let parts = parts(&self.shards);
+            self.shards.clear();
+            dropped::remember(&parts);
+        }
+    }
+}
+
+fn prepare(endpoint: EndpointConfig, config: &Config) -> io::Result<Arc<EndpointConfig>> {
+    endpoint.validate().map_err(invalid)?;
+    config.validate().map_err(invalid)?;
+    drain_at_exit();
+    Ok(Arc::new(endpoint))
+}
+
+fn parts(shards: &[BoundShard]) -> dropped::Parts {
+    let parts = shards.iter().map(|it| (it.shard.clone(), it.udp.clone()));
+    parts.collect()
+}
+
+/// Calls `open`. If it lacks a port or a descriptor, closes lingering sockets and calls it again.
+pub(super) fn retry_after_cleanup<T>(
+    port: Option<u16>,
+    open: impl Fn() -> io::Result<T>,
+) -> io::Result<T> {
+    match open() {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+            dropped::close_where(usize::MAX, |local| Some(local.port()) == port);
+        }
+        Err(error) if is_exhaustion(&error) => dropped::close_where(usize::MAX, |_| true),
+        opened => return opened,
+    }
+    for shard in runtime::shards() {
+        shard.limit_lingering(0);
+    }
+    open()
+}
+
+/// Whether the process or the system is out of descriptors or ephemeral ports.
+fn is_exhaustion(error: &io::Error) -> bool {
+    // ENFILE and EMFILE on every Unix, and WSAEMFILE.
+    let codes = [23, 24, 10_024];
+    error.kind() == io::ErrorKind::AddrNotAvailable
+        || error.raw_os_error().is_some_and(|it| codes.contains(&it))
+}
+
+/// Opens one socket per shard on one address, and starts the shards.
+fn open_shards(
+    bind: SocketAddr,
+    endpoint: &Arc<EndpointConfig>,
+    start: Start,
+) -> io::Result<Vec<BoundShard>> {
+    let mut options = SocketOptions::at(bind, endpoint.socket_buffer());
+    let mut sockets = vec![Socket::open(&options)?];
+    if endpoint.shards() > 1 {
+        (options.bind, options.joins) = (sockets[0].local_addr()?, true);
+        sockets[0].let_in()?;
+        match Socket::open(&options) {
+            Ok(second) => sockets.push(second),
+            // gVisor shares a port only among sockets that had `SO_REUSEPORT` when they were bound.
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => sockets.clear(),
+            Err(error) => return Err(error),
+        }
+        while sockets.len() < endpoint.shards() {
+            sockets.push(Socket::open(&options)?);
+        }
+        if let Err(error) = sockets[0].steer(sockets.len()) {
+            tracing::warn!(%error, "the kernel cannot steer packets; shards will forward them");
+        }
+    }
+    let mut shards = Vec::new();
+    for (core, socket) in runtime::endpoints(endpoint)?.into_iter().zip(sockets) {
+        let add = |shard: &Shard| shard.add_socket(socket, &options);
+        shards.push(BoundShard::open(start(core)?, add)?);
+    }
+    if shards.len() > 1 {
+        Shard::form_group(&parts(&shards));
+    }
+    Ok(shards)
+}
+
+/// Takes over the sockets of a dropped binding, if they caused `error`.
+fn reclaim_shards(
+    bind: SocketAddr,
+    endpoint: &Arc<EndpointConfig>,
+    error: io::Error,
+) -> io::Result<Vec<BoundShard>> {
+    if error.kind() != io::ErrorKind::AddrInUse {
+        return Err(error);
+    }
+    if let Some(parts) = dropped::reclaim(bind, endpoint) {
+        let bound = |(shard, udp)| BoundShard { shard, udp };
+        return Ok(parts.into_iter().map(bound).collect());
+    }
+    let Some(user) = dropped::user_of(bind.port()) else {
+        return Err(error);
+    };
+    let why = format!(
+        "cannot bind {bind}: streams of a dropped listener still use {user}; \
+         bind that address with the same number of shards, or close them"
+    );
+    Err(io::Error::new(io::ErrorKind::AddrInUse, why))
+}
+
 /// A shard with its socket; it ends once nobody needs it.
 pub(super) struct BoundShard {
     pub(super) shard: Arc<Shard>,
@@ -85,8 +209,11 @@ pub(super) struct BoundShard {
 }
 
 impl BoundShard {
-    fn open(shard: Arc<Shard>, options: &SocketOptions) -> io::Result<Self> {
-        match shard.open_socket(options) {
+    fn open(
+        shard: Arc<Shard>,
+        add_socket: impl FnOnce(&Shard) -> io::Result<Arc<Udp>>,
+    ) -> io::Result<Self> {
+        match add_socket(&shard) {
             Ok(udp) => Ok(BoundShard { shard, udp }),
             Err(error) => {
                 shard.disown();

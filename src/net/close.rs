@@ -68,20 +68,33 @@ impl Stream {
         match wait(conn, what, timeout) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(reason)) => Err(failed(conn.peer, reason)),
-            Err(Blocked::LoopEnded) => Err(of_blocked(conn.peer, Blocked::LoopEnded)),
+            Err(why @ (Blocked::LoopEnded | Blocked::Forked)) => Err(of_blocked(conn.peer, why)),
             Err(_) => Err(StreamError::Undelivered { peer: conn.peer }.into()),
         }
     }
 
     /// Shuts down writing and waits up to `timeout` until all data is acknowledged.
     ///
+    /// If this is the last handle and received data is unread, the peer then gets a reset instead
+    /// of the end of the stream, as after a drop.
+    ///
     /// # Errors
     /// See [`CloseError`]. After a timeout, delivery continues in the background.
     pub fn close(self, timeout: Duration) -> Result<Closed, CloseError> {
         let conn = self.conn();
-        conn.with(|state, _| state.connection().shutdown_write());
+        self.begin_close();
         let outcome = wait(conn, Delivered::Acked, timeout);
         how_it_ended(conn, outcome)
+    }
+
+    /// Sends FIN, unless dropping this handle will reset the connection (RFC 2525 s2.17).
+    pub(super) fn begin_close(&self) {
+        let is_last = self.is_last_handle();
+        self.conn().with(|state, _| {
+            if !is_last || state.connection().unread() == 0 {
+                state.connection().shutdown_write();
+            }
+        });
     }
 }
 
@@ -102,6 +115,10 @@ pub(super) fn how_it_ended(
         Err(Blocked::LoopEnded) => Err(CloseError::Failed {
             peer,
             reason: CloseReason::LoopEnded,
+        }),
+        Err(Blocked::Forked) => Err(CloseError::Failed {
+            peer,
+            reason: CloseReason::Forked,
         }),
         Err(_) => Err(CloseError::TimedOut {
             peer,

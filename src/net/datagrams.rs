@@ -5,7 +5,7 @@ use std::io;
 use aqueduct_proto::connection::DatagramError;
 
 use super::Stream;
-use super::error::{StreamError, of_blocked};
+use super::error::{StreamError, check_process, of_blocked};
 use crate::runtime::Side;
 
 impl Stream {
@@ -35,6 +35,7 @@ impl Stream {
     /// datagrams, and `NotConnected` after a write shutdown or close.
     pub fn send_datagram(&self, data: &[u8]) -> io::Result<()> {
         let conn = self.conn();
+        check_process(&conn.shard, conn.peer)?;
         let sent = conn.with(|state, _| state.connection().send_datagram(data));
         sent.map_err(|error| self.datagram_error(error))
     }
@@ -68,6 +69,7 @@ impl Stream {
     /// # Errors
     /// `WouldBlock` if none is queued, or `NotConnected` if no more can arrive.
     pub fn try_recv_datagram(&self, buf: &mut [u8]) -> io::Result<usize> {
+        check_process(&self.conn().shard, self.conn().peer)?;
         let received = self
             .conn()
             .with(|state, _| state.connection().recv_datagram());
@@ -77,9 +79,9 @@ impl Stream {
 
     /// Returns the size of the largest datagram that can be sent now.
     ///
-    /// It follows the path MTU, and is at least 1,168 bytes unless the peer accepts less. Trying to
-    /// send a larger one starts MTU discovery, so a retry may succeed a few RTTs later. Returns
-    /// `None` if the peer accepts no datagrams or the connection is closed.
+    /// It follows the path MTU, and is at least 1,168 bytes unless the peer or the path accepts
+    /// less. Trying to send a larger one starts MTU discovery, so a retry may succeed a few RTTs
+    /// later. Returns `None` if the peer accepts no datagrams or the connection is closed.
     pub fn datagram_len_max(&self) -> Option<usize> {
         self.conn()
             .ask(|state| state.connection().datagram_len_max())

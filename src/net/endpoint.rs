@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,10 +13,9 @@ use aqueduct_proto::time::Time;
 
 use super::binding::{Binding, BoundShard, Start};
 use super::connect::{no_address, open_first};
-use super::exit::drain_at_exit;
 use super::stream::{as_the_kernel_tells, connect_error, this_host_if_unspecified};
 use super::{Listener, Stream};
-use crate::runtime::{self, OwnedConnection};
+use crate::runtime::{self, ConnectionRef, OwnedConnection};
 
 /// A UDP socket that carries any number of incoming and outgoing connections.
 ///
@@ -64,6 +63,27 @@ impl Endpoint {
         EndpointBuilder::new().bind(addr)
     }
 
+    /// Uses a socket that is already bound, such as one from socket activation, one with
+    /// `SO_BINDTODEVICE`, or one that has punched a hole in a NAT.
+    ///
+    /// The socket becomes non-blocking, and gets larger buffers and the options for ECN, offload and
+    /// path MTU discovery. Its other options are kept. Nothing else may receive from it afterwards.
+    ///
+    /// ```
+    /// # use aqueduct_net as aqueduct;
+    /// let socket = std::net::UdpSocket::bind("127.0.0.1:0")?;
+    /// let address = socket.local_addr()?;
+    /// let endpoint = aqueduct::Endpoint::from_socket(socket)?;
+    /// assert_eq!(endpoint.local_addr()?, address);
+    /// # Ok::<(), std::io::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// `InvalidInput` if the socket is not a bound UDP socket.
+    pub fn from_socket(socket: UdpSocket) -> io::Result<Endpoint> {
+        EndpointBuilder::new().build(socket)
+    }
+
     /// Returns a builder for an endpoint with custom settings.
     pub fn builder() -> EndpointBuilder {
         EndpointBuilder::new()
@@ -80,7 +100,7 @@ impl Endpoint {
 
     /// Begins a connection over the endpoint's socket.
     pub(super) fn begin(&self, addr: SocketAddr) -> io::Result<OwnedConnection> {
-        drain_at_exit();
+        self.binding.check_process()?;
         let BoundShard { shard, udp } = self.binding.next();
         let addr = as_the_kernel_tells(this_host_if_unspecified(addr));
         let addr = as_reached_from(udp.local, addr)?;
@@ -106,7 +126,16 @@ impl Endpoint {
     /// # Errors
     /// As [`Stream::connect`], or `InvalidInput` if the token is zero or in use.
     pub fn connect_rendezvous<A: ToSocketAddrs>(&self, addr: A, token: u64) -> io::Result<Stream> {
-        drain_at_exit();
+        Stream::opened(self.begin_rendezvous(addr, token)?, &self.config)
+    }
+
+    /// Starts a simultaneous open.
+    pub(super) fn begin_rendezvous(
+        &self,
+        addr: impl ToSocketAddrs,
+        token: u64,
+    ) -> io::Result<OwnedConnection> {
+        self.binding.check_process()?;
         // The peer's packets come to the shard that its last byte names (`wire::steering_byte`).
         let [.., last] = token.to_be_bytes();
         let shards = &self.binding.shards;
@@ -116,12 +145,11 @@ impl Endpoint {
         let addr = all.iter().copied().find(is_reached);
         let addr = addr.or(all.first().copied()).ok_or_else(no_address)?;
         let addr = as_reached_from(udp.local, as_the_kernel_tells(addr))?;
-        let owner = shard
+        shard
             .connect(udp, |endpoint, now| {
                 endpoint.connect_rendezvous(now, addr, token, self.config.clone())
             })
-            .map_err(connect_error)?;
-        Stream::opened(owner, &self.config)
+            .map_err(connect_error)
     }
 
     /// Starts accepting incoming connections.
@@ -185,15 +213,24 @@ impl Endpoint {
 
     /// Waits up to `timeout` for all connections to close, then resets the rest.
     pub fn close(self, timeout: Duration) -> Report {
-        let connections = || -> Vec<_> {
-            self.binding
-                .shards()
-                .flat_map(|it| it.connections())
-                .collect()
-        };
-        let before = connections().len();
+        let before = self.connections().len();
         self.wait_until_idle(runtime::now() + timeout);
-        let left = connections();
+        self.abort_remaining(before)
+    }
+
+    #[cfg(feature = "tokio")]
+    pub(super) fn shards(&self) -> impl Iterator<Item = &Arc<runtime::Shard>> {
+        self.binding.shards()
+    }
+
+    pub(super) fn connections(&self) -> Vec<ConnectionRef> {
+        let shards = self.binding.shards().filter(|it| !it.is_inherited());
+        shards.flat_map(|shard| shard.connections()).collect()
+    }
+
+    /// Resets all connections, of which there were `before` when the close began.
+    pub(super) fn abort_remaining(&self, before: usize) -> Report {
+        let left = self.connections();
         for conn in &left {
             conn.with(|state, _| state.connection().abort(ResetCode::ABORTED));
             conn.wake_all();
@@ -272,6 +309,22 @@ impl EndpointBuilder {
     /// configuration, or the system's error, such as `AddrInUse`.
     pub fn bind<A: ToSocketAddrs>(self, addr: A) -> io::Result<Endpoint> {
         self.bind_served(addr, runtime::start)
+    }
+
+    /// Builds the endpoint on a socket that is already bound. See [`Endpoint::from_socket`].
+    ///
+    /// # Errors
+    /// `InvalidInput` for an invalid configuration, more than one shard, or a socket that is not a
+    /// bound UDP socket.
+    pub fn build(self, socket: UdpSocket) -> io::Result<Endpoint> {
+        self.build_served(socket, runtime::start)
+    }
+
+    pub(super) fn build_served(self, socket: UdpSocket, start: Start) -> io::Result<Endpoint> {
+        Ok(Endpoint {
+            binding: Binding::from_socket(socket, self.endpoint, &self.config, start)?,
+            config: Arc::new(self.config),
+        })
     }
 
     /// Binds an endpoint whose shards are started by `start`.

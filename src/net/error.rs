@@ -7,7 +7,7 @@ use aqueduct_proto::config::ConfigError;
 use aqueduct_proto::connection::{ReadError, WriteError};
 use aqueduct_proto::error::CloseReason;
 
-use crate::runtime::Blocked;
+use crate::runtime::{Blocked, Shard};
 
 /// The details of a stream's `io::Error`, available through `get_ref`.
 ///
@@ -78,6 +78,14 @@ pub(super) fn failed(peer: SocketAddr, reason: CloseReason) -> io::Error {
     StreamError::Failed { peer, reason }.into()
 }
 
+/// Fails in a forked child, which must not use its parent's sockets.
+pub(super) fn check_process(shard: &Shard, address: SocketAddr) -> io::Result<()> {
+    if shard.is_inherited() {
+        return Err(failed(address, CloseReason::Forked));
+    }
+    Ok(())
+}
+
 /// The error of a value that no connection takes, with the reason as its source.
 pub(super) fn invalid(error: ConfigError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
@@ -108,5 +116,6 @@ pub(super) fn of_blocked(peer: SocketAddr, blocked: Blocked) -> io::Error {
         Blocked::TimedOut if cfg!(windows) => io::ErrorKind::TimedOut.into(),
         Blocked::Nonblocking | Blocked::TimedOut => io::ErrorKind::WouldBlock.into(),
         Blocked::LoopEnded => failed(peer, CloseReason::LoopEnded),
+        Blocked::Forked => failed(peer, CloseReason::Forked),
     }
 }

@@ -26,7 +26,7 @@ pub use close::{CloseError, Closed};
 pub use delivery::Delivered;
 pub use endpoint::{Endpoint, EndpointBuilder, Report};
 pub use error::StreamError;
-pub use exit::{drain, set_exit_drain};
+pub use exit::{ExitGuard, drain, set_exit_drain};
 pub use listener::{Incoming, Listener};
 #[cfg(model)]
 pub use runtime::sys::model;

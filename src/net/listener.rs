@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 use std::iter::FusedIterator;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 #[cfg(feature = "_tasks")]
 use std::task::{Context, Poll, ready};
@@ -13,7 +13,6 @@ use aqueduct_proto::config::{Config, EndpointConfig};
 use super::Stream;
 use super::binding::{Binding, Start};
 use super::error::of_blocked;
-use super::exit::drain_at_exit;
 #[cfg(feature = "tokio")]
 use crate::runtime::Shard;
 #[cfg(feature = "_tasks")]
@@ -22,7 +21,8 @@ use crate::runtime::{self, Backlog, Limit};
 
 /// A server socket, like `std::net::TcpListener`. All its streams share one UDP socket.
 ///
-/// Dropping the last handle resets pending connections. Accepted streams continue.
+/// Dropping the last handle resets pending connections. Accepted streams continue, and the
+/// process can bind the address again at once.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -64,6 +64,20 @@ impl Listener {
         Listener::bind_served(addr, config, runtime::start)
     }
 
+    /// Listens on a socket that is already bound. See [`Endpoint::from_socket`](crate::Endpoint::from_socket).
+    ///
+    /// # Errors
+    /// `InvalidInput` if the socket is not a bound UDP socket.
+    pub fn from_socket(socket: UdpSocket) -> io::Result<Listener> {
+        Listener::from_socket_served(socket, runtime::start)
+    }
+
+    pub(super) fn from_socket_served(socket: UdpSocket, start: Start) -> io::Result<Listener> {
+        let config = Arc::new(Config::default());
+        let binding = Binding::from_socket(socket, EndpointConfig::default(), &config, start)?;
+        Listener::new(binding, config)
+    }
+
     /// Binds a listener whose shard is started by `start`.
     pub(super) fn bind_served(
         addr: impl ToSocketAddrs,
@@ -75,6 +89,7 @@ impl Listener {
     }
 
     pub(super) fn new(binding: Arc<Binding>, config: Arc<Config>) -> io::Result<Listener> {
+        binding.check_process()?;
         let backlog = Arc::new(Backlog::new(binding.backlog, config.clone()));
         let mut listening = Vec::new();
         listening.extend(binding.shards().take_while(|shard| shard.listen(&backlog)));
@@ -100,12 +115,12 @@ impl Listener {
     /// `WouldBlock` in non-blocking mode if there is none, or an error if the event loop has
     /// stopped. A peer cannot cause an error.
     pub fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
-        drain_at_exit();
         let Listening {
             binding,
             backlog,
             config,
         } = &*self.listening;
+        binding.check_process()?;
         // Who waits for several shards leads none of them.
         let alone = match &binding.shards[..] {
             [alone] => Some(&alone.shard),
@@ -128,12 +143,12 @@ impl Listener {
         slot: &WakerSlot,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<(Stream, SocketAddr)>> {
-        drain_at_exit();
         let Listening {
             binding,
             backlog,
             config,
         } = &*self.listening;
+        binding.check_process()?;
         let (owner, was_full) = ready!(backlog.poll_accept(slot, cx))
             .map_err(|blocked| of_blocked(binding.local(), blocked))?;
         if was_full {
@@ -144,7 +159,7 @@ impl Listener {
     }
 
     /// Has whoever waits in the seat woken by the next connection that comes.
-    #[cfg(feature = "mio")]
+    #[cfg(all(feature = "mio", target_os = "linux"))]
     pub(super) fn watch(&self, slot: &WakerSlot, cx: &Context<'_>) {
         self.listening.backlog.watch(slot, cx);
     }

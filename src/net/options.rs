@@ -98,7 +98,7 @@ impl Stream {
     /// # Errors
     /// If the system rejects the value.
     pub fn set_ttl(&self, ttl: u32) -> io::Result<()> {
-        self.conn().udp.set_ttl(ttl)
+        self.conn().udp().set_ttl(ttl)
     }
 
     /// Returns the IP time-to-live (IPv6 hop limit).
@@ -106,7 +106,7 @@ impl Stream {
     /// # Errors
     /// If the system cannot read the option.
     pub fn ttl(&self) -> io::Result<u32> {
-        self.conn().udp.ttl()
+        self.conn().udp().ttl()
     }
 
     /// Returns and clears the pending error, like `SO_ERROR`.
@@ -148,6 +148,14 @@ impl Stream {
         self.conn()
             .with(|state, now| state.connection().set_user_timeout(now, timeout));
         Ok(())
+    }
+
+    /// Returns the user timeout.
+    ///
+    /// # Errors
+    /// Never fails.
+    pub fn user_timeout(&self) -> io::Result<Option<Duration>> {
+        Ok(self.conn().ask(|state| state.connection().user_timeout()))
     }
 }
 

@@ -7,7 +7,8 @@
 //!
 //! 1. A thread that modifies a connection flushes it, so a write needs no other thread.
 //! 2. A blocked thread may drive the event loop itself, which saves a wakeup.
-//! 3. Otherwise a background thread or a tokio task drives it, and sleeps while it is idle.
+//! 3. Otherwise a background thread or a tokio task drives it, and sleeps while it is idle. A
+//!    fallback thread replaces a task whose runtime does not run.
 //!
 //! Each module imports only those before it in this order, which `tests/tidy` enforces: [`sys`],
 //! [`timers`], [`busy_poll`], [`waiters`], [`driver_lock`], [`udp`], [`context`], [`accept_queue`],
@@ -30,9 +31,10 @@ mod waiters;
 
 pub(crate) use connection::{ConnectionState, Side, Udp};
 pub(crate) use shard::connection_ref::{ConnectionRef, OwnedConnection};
+pub(crate) use shard::lingering::lingering_max;
 pub(crate) use shard::{Backlog, Shard};
 pub(crate) use sys::clock::now;
-pub(crate) use sys::socket::SocketOptions;
+pub(crate) use sys::socket::{Socket, SocketOptions};
 #[cfg(feature = "tokio")]
 pub(crate) use thread::serve;
 #[cfg(model)]

@@ -12,8 +12,9 @@ use aqueduct_proto::endpoint::ConnectError;
 use aqueduct_proto::error::ResetCode;
 use bytes::Bytes;
 
+use super::binding::retry_after_cleanup;
 use super::connect::{is_opened, open_first};
-use super::error::{StreamError, failed, of_blocked, of_read, of_write};
+use super::error::{StreamError, check_process, failed, of_blocked, of_read, of_write};
 use super::exit::drain_at_exit;
 use crate::runtime::{self, ConnectionRef, Limit, OwnedConnection, Shard, Side, SocketOptions};
 
@@ -23,7 +24,7 @@ use crate::runtime::{self, ConnectionRef, Limit, OwnedConnection, Shard, Side, S
 /// distinguishes that from the end of the stream.
 ///
 /// Dropping the last handle delivers written data in the background and then closes the connection.
-/// The process must keep running until then; see [`drain`](crate::drain).
+/// A normal exit waits for that delivery; see [`ExitGuard`](crate::ExitGuard).
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -62,6 +63,7 @@ impl Stream {
     /// Returns the error of the last attempt:
     ///
     /// * `ConnectionRefused` if the address has no listener.
+    /// * `HostUnreachable` or `NetworkUnreachable` if this host or a router reports so.
     /// * `TimedOut` after the connect timeout, which is 20 s by default.
     /// * `InvalidInput` for port 0, multicast and broadcast addresses, and ports used in reflection
     ///   attacks; see [`EndpointConfig::with_allow_reflector_ports`].
@@ -114,6 +116,10 @@ impl Stream {
         &self.owner.0
     }
 
+    pub(super) fn is_last_handle(&self) -> bool {
+        Arc::strong_count(&self.owner) == 1
+    }
+
     /// Returns the address that the peer had when the stream was opened.
     ///
     /// # Errors
@@ -142,8 +148,8 @@ impl Stream {
     /// # Errors
     /// `NotConnected` if the connection has failed.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
-        drain_at_exit();
         let conn = self.conn();
+        check_process(&conn.shard, conn.peer)?;
         let failed = conn.with(|state, _| {
             if state.has_failed() {
                 return true;
@@ -220,7 +226,7 @@ impl Stream {
             let now = state.now(runtime::now());
             state.connection().info(now)
         });
-        info.socket_drops = self.conn().udp.drops();
+        info.socket_drops = self.conn().udp().drops();
         info
     }
 
@@ -228,7 +234,6 @@ impl Stream {
         &self,
         mut read: impl FnMut(&mut Connection) -> Result<T, ReadError>,
     ) -> io::Result<T> {
-        drain_at_exit();
         let conn = self.conn();
         let outcome = conn.block_on(
             Side::Read,
@@ -283,7 +288,6 @@ impl Stream {
         &self,
         mut write: impl FnMut(&mut Connection) -> Result<usize, WriteError>,
     ) -> io::Result<usize> {
-        drain_at_exit();
         let conn = self.conn();
         let outcome = conn.block_on(
             Side::Write,
@@ -314,7 +318,8 @@ pub(super) fn begin(
     drain_at_exit();
     let addr = as_the_kernel_tells(this_host_if_unspecified(addr));
     let buffer = EndpointConfig::default().socket_buffer();
-    let udp = shard.open_socket(&SocketOptions::toward(addr, buffer))?;
+    let options = SocketOptions::toward(addr, buffer);
+    let udp = retry_after_cleanup(None, || shard.open_socket(&options))?;
     shard
         .connect(&udp, |endpoint, now| {
             endpoint.connect(now, addr, config.clone())

@@ -30,9 +30,9 @@
 //!
 //! # Runtime
 //!
-//! On Linux, a task of the current runtime drives the connections that were opened in it. While
-//! that task cannot run, nothing is acknowledged or retransmitted. Writes are sent by the calling
-//! task.
+//! On Linux, a task of the current runtime drives the connections that were opened in it. If that
+//! task cannot run for about 10 ms, because the runtime is blocked or parked, a fallback thread
+//! does its work. Writes are sent by the calling task.
 //!
 //! A background thread takes over when the runtime is dropped. One also drives connections on other
 //! systems, and those opened outside a runtime, so these types work with any executor.

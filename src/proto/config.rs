@@ -71,6 +71,7 @@ pub struct Config {
     pub(crate) user_timeout: Option<Duration>,
     pub(crate) idle_timeout: Option<Duration>,
     pub(crate) keepalive: Option<Keepalive>,
+    pub(crate) idle_probe: Option<Duration>,
     pub(crate) send_buffer: usize,
     pub(crate) send_buffer_max: usize,
     pub(crate) receive_window: u32,
@@ -92,9 +93,10 @@ impl Default for Config {
     fn default() -> Self {
         Config {
             connect_timeout: Duration::from_secs(20),
-            user_timeout: Some(Duration::from_secs(60)),
+            user_timeout: Some(Duration::from_secs(15 * 60)),
             idle_timeout: None,
             keepalive: None,
+            idle_probe: Some(Duration::from_secs(15)),
             send_buffer: 1 << 20,
             send_buffer_max: 32 << 20,
             receive_window: 256 << 10,
@@ -150,6 +152,12 @@ impl Config {
             "keepalive",
             Value::Probes(self.keepalive),
             "idle and interval of 1 ms ..= 365 days, and a count of at least 1",
+        )?;
+        check(
+            self.idle_probe.is_none_or(is_timeout),
+            "idle_probe",
+            Value::Time(self.idle_probe.unwrap_or_default()),
+            TIMEOUT,
         )?;
         self.validate_sizes()
     }
@@ -230,10 +238,11 @@ impl Config {
         self.connect_timeout
     }
 
-    /// Sets how long data or window probes may go unacknowledged before the connection fails with
-    /// `TimedOut` (RFC 5482). `None` disables the timeout.
+    /// Sets how long data may go unacknowledged before the connection fails with `TimedOut` (RFC
+    /// 5482). `None` disables the timeout.
     ///
-    /// The default is 60 s, and the range is 1 ms to 365 days.
+    /// It also limits how long a dropped stream waits for the peer to read. The default is 15
+    /// minutes, about as on Linux, and the range is 1 ms to 365 days.
     #[must_use]
     pub fn with_user_timeout(mut self, timeout: Option<Duration>) -> Self {
         self.user_timeout = timeout;
@@ -272,6 +281,24 @@ impl Config {
     /// See [`Config::with_keepalive`].
     pub fn keepalive(&self) -> Option<Keepalive> {
         self.keepalive
+    }
+
+    /// Sets the interval at which an idle connection is probed. `None` disables the probe, and an
+    /// idle connection then causes no packets or wakeups.
+    ///
+    /// The probe keeps NAT mappings alive and detects a peer whose process has ended. It is sent
+    /// sooner while a request awaits its response, and never if there is an idle timeout. Unlike
+    /// [keep-alive](Config::with_keepalive), it fails a connection only on an ICMP error or a reset,
+    /// not on silence. The default is 15 s, and the range is 1 ms to 365 days.
+    #[must_use]
+    pub fn with_idle_probe(mut self, interval: Option<Duration>) -> Self {
+        self.idle_probe = interval;
+        self
+    }
+
+    /// See [`Config::with_idle_probe`].
+    pub fn idle_probe(&self) -> Option<Duration> {
+        self.idle_probe
     }
 
     /// Sets a fixed send buffer size in bytes, like `SO_SNDBUF`.

@@ -21,12 +21,15 @@ mod crowd;
 mod datagrams;
 mod event;
 mod handshake;
+mod icmp;
 mod idle;
+mod idle_probe;
 mod inbound;
 mod lifecycle;
 mod memory;
 mod mtu;
 mod outbound;
+mod outstanding;
 mod packed;
 mod path;
 mod random;
@@ -42,7 +45,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
 use crate::congestion::Setup;
-use crate::error::{CloseReason, ResetCode};
+use crate::error::{CloseReason, ResetCode, Unreachable};
 use crate::recovery::{Outcome, Recovery};
 use crate::stream::{Assembler, RecvCredit, SendBuffer, SendCredit};
 use crate::time::{Deadline, Time, Timer};
@@ -55,6 +58,7 @@ use event::Pending;
 use handshake::open::Rendezvous;
 use handshake::{Handshake, SynSent};
 use idle::Idle;
+use idle_probe::IdleProbe;
 use lifecycle::{FinOrder, RecvHalf, SendHalf};
 use memory::autotune::WindowTuner;
 use memory::budget::Account;
@@ -206,6 +210,7 @@ pub struct Connection {
     outcome: Outcome,
     acks: Acks,
     idle: Idle,
+    idle_probe: IdleProbe,
     timers: Timers,
     limits: Limits,
     silence: Silence,
@@ -220,6 +225,8 @@ pub struct Connection {
     unreachables: u8,
     /// A further one counts only for a packet from here on.
     unreachable_below: PacketNumber,
+    /// The latest routing error since the peer was last heard. It explains a user timeout.
+    soft_error: Option<Unreachable>,
     /// Back-off of the zero-window probe.
     window_probes: u32,
     imm: Imm,
@@ -285,6 +292,7 @@ impl Connection {
             seed,
         );
         connection.rendezvous = Rendezvous::of(&open);
+        connection.idle_probe = IdleProbe::new(true);
         connection.handshake = Handshake::SynSent(Box::new(SynSent::new(now, &open)));
         connection
             .timers
@@ -373,6 +381,7 @@ impl Connection {
             outcome: Outcome::default(),
             acks: Acks::new(PacketNumber::new(1), config.max_ack_delay()),
             idle: Idle::new(now, config.user_timeout(), config.keepalive()),
+            idle_probe: IdleProbe::new(false),
             timers: Timers::default(),
             limits: Limits::default(),
             silence: Silence::new(now),
@@ -383,6 +392,7 @@ impl Connection {
             unsent_acks: 0,
             unreachables: 0,
             unreachable_below: local_first,
+            soft_error: None,
             window_probes: 0,
             imm: Imm::default(),
             counts_marks: false,
@@ -417,7 +427,8 @@ impl Connection {
             why: Timer::AckDelay,
         });
         let recovery = Deadline::earlier(self.recovery.deadline(), delayed_ack);
-        Deadline::earlier(self.timers.next(), recovery)
+        let timers = Deadline::earlier(self.timers.next(), recovery);
+        Deadline::earlier(timers, self.idle_probe_deadline())
     }
 
     /// Notes the time of an input (C2).

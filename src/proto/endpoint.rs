@@ -237,6 +237,17 @@ impl Endpoint {
         Place::all(config.shards).map(endpoint).collect()
     }
 
+    /// Replaces the configuration, except for the number of shards. Existing connections keep their
+    /// memory budget.
+    pub fn set_config(&mut self, config: Arc<EndpointConfig>) {
+        if config.memory != self.config.memory {
+            let part = config.memory.checked_div(self.config.shards).unwrap_or(0);
+            self.budget = Arc::new(Budget::new(part));
+        }
+        self.time_wait.set_life(config.time_wait);
+        self.config = config;
+    }
+
     /// Tells whether strangers may open connections, and with which configuration (a valid one).
     pub fn set_listening(&mut self, listening: Listening, config: &Config) {
         self.listening = listening;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 /// The code in a RST packet (docs/WIRE.md, "RST").
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ResetCode(u16);
 
 impl ResetCode {
@@ -68,6 +68,25 @@ impl fmt::Display for ResetCode {
         };
         write!(f, "code {}: {meaning}", self.0)
     }
+}
+
+/// Includes the meaning, because `unwrap` and an error returned from `main` print this form.
+impl fmt::Debug for ResetCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ResetCode({self})")
+    }
+}
+
+/// What an ICMP message or the local routing table reported as unreachable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Unreachable {
+    /// The host is down, or a router filters traffic to it.
+    #[error("the peer's host is unreachable")]
+    Host,
+    /// There is no route to the network.
+    #[error("the peer's network is unreachable")]
+    Network,
 }
 
 /// A protocol violation by the peer.
@@ -151,6 +170,12 @@ pub enum CloseReason {
     /// The event loop of the socket has stopped.
     #[error("the event loop of this socket has stopped")]
     LoopEnded,
+    /// The peer was reported unreachable while connecting, or before the user timeout expired.
+    #[error(transparent)]
+    Unreachable(Unreachable),
+    /// The handle was inherited through `fork`, and only the parent process can use it.
+    #[error("the handle belongs to the parent process and cannot be used after fork")]
+    Forked,
 }
 
 impl CloseReason {
@@ -168,7 +193,9 @@ impl CloseReason {
             Self::ReadSideGone => BrokenPipe,
             Self::Ended => NotConnected,
             Self::Aborted(_) | Self::Resources(_) => ConnectionAborted,
-            Self::LoopEnded => Other,
+            Self::LoopEnded | Self::Forked => Other,
+            Self::Unreachable(Unreachable::Host) => HostUnreachable,
+            Self::Unreachable(Unreachable::Network) => NetworkUnreachable,
         }
     }
 }

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-/// The smallest datagram limit that a peer may have: QUIC's, and what every path of today carries.
+/// The initial datagram size, and the smallest limit that a peer may announce.
 pub const DATAGRAM_MIN: usize = 1200;
+/// The datagram size on paths that do not carry [`DATAGRAM_MIN`]: an IPv4 packet of 576 bytes.
+pub const DATAGRAM_FLOOR: usize = 548;
 /// Largest UDP payload over IPv4.
 pub const DATAGRAM_MAX_V4: usize = 65_507;
 /// Largest UDP payload over IPv6 that keeps the IP packet below 65,536 bytes.

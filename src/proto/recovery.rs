@@ -120,6 +120,8 @@ pub struct Recovery {
     #[serde(skip)]
     untold: Option<Box<Untold>>,
     counts: Counts,
+    /// See [`Recovery::take_lost_above_floor`].
+    lost_above_floor: u8,
     /// For the connection's trace, whose other events are noted here too, in order.
     #[serde(skip)]
     log: Log,
@@ -169,6 +171,7 @@ impl Recovery {
             idle_since: None,
             untold: None,
             counts: Counts::default(),
+            lost_above_floor: 0,
             log: Log::default(),
         }
     }

@@ -34,6 +34,7 @@ mod session;
 mod stamping;
 #[cfg(feature = "tokio")]
 pub mod tokio;
+mod user_timeout;
 mod workers;
 
 pub use backoff::Backoff;

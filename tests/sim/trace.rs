@@ -119,7 +119,9 @@ enum Lot {
 }
 
 fn number(record: &Value) -> Option<u64> {
-    record["data"]["header"]["packet_number"].as_u64()
+    let has_label = matches!(record["data"]["kind"].as_str(), Some("SYN" | "SYNACK" | "ACK"));
+    let number = record["data"]["header"]["packet_number"].as_u64();
+    number.filter(|_| !has_label)
 }
 
 /// Follows each packet from its sending on: nothing happens to it that cannot.

@@ -27,7 +27,7 @@ const HASH_MAPS: &[&str] = &[
 ];
 
 /// The only places where `unsafe` is allowed.
-const UNSAFE: &[&str] = &["benches/linkem/"];
+const UNSAFE: &[&str] = &["benches/linkem/", "src/net/exit/hook.rs"];
 
 #[test]
 fn no_file_is_longer_than_the_limit() {

@@ -88,20 +88,20 @@ impl Ns {
             };
             let mut r = named(DEV);
             r.ifr_ifru.ifru_mtu = mtu as i32;
-            io("SIOCSIFMTU", libc::SIOCSIFMTU as u64, &r)?;
+            io("SIOCSIFMTU", libc::SIOCSIFMTU, &r)?;
             // A long device queue: the emulator drains it at once, and must not lose packets by itself.
             let mut r = named(DEV);
             r.ifr_ifru.ifru_metric = 10_000;
-            io("SIOCSIFTXQLEN", libc::SIOCSIFTXQLEN as u64, &r)?;
+            io("SIOCSIFTXQLEN", libc::SIOCSIFTXQLEN, &r)?;
             let mut r = named(DEV);
             r.ifr_ifru.ifru_addr = sockaddr(v4);
-            io("SIOCSIFADDR", libc::SIOCSIFADDR as u64, &r)?;
+            io("SIOCSIFADDR", libc::SIOCSIFADDR, &r)?;
             r.ifr_ifru.ifru_addr = sockaddr(Ipv4Addr::new(255, 255, 255, 0));
-            io("SIOCSIFNETMASK", libc::SIOCSIFNETMASK as u64, &r)?;
+            io("SIOCSIFNETMASK", libc::SIOCSIFNETMASK, &r)?;
             for d in [DEV, "lo"] {
                 let mut r = named(d);
                 r.ifr_ifru.ifru_flags = (libc::IFF_UP | libc::IFF_RUNNING) as i16;
-                io("SIOCSIFFLAGS", libc::SIOCSIFFLAGS as u64, &r)?;
+                io("SIOCSIFFLAGS", libc::SIOCSIFFLAGS, &r)?;
             }
             // IPv6 is a convenience: not every kernel has it.
             std::fs::write(format!("/proc/sys/net/ipv6/conf/{DEV}/accept_dad"), "0").ok();

@@ -86,15 +86,19 @@ impl<T> AcceptQueue<T> {
         if let Some(outcome) = self.pop(&mut state) {
             return Poll::Ready(outcome);
         }
-        self.acceptors.tasks.enter(slot, cx.waker());
+        let replaced = self.acceptors.tasks.enter(slot, cx.waker());
+        drop(state);
+        drop(replaced);
         Poll::Pending
     }
 
     /// Has the task woken by the next connection that comes.
-    #[cfg(feature = "mio")]
+    #[cfg(all(feature = "mio", target_os = "linux"))]
     pub(crate) fn watch(&self, slot: &WakerSlot, cx: &Context<'_>) {
-        let _state = lock(&self.state);
-        self.acceptors.tasks.enter(slot, cx.waker());
+        let state = lock(&self.state);
+        let replaced = self.acceptors.tasks.enter(slot, cx.waker());
+        drop(state);
+        drop(replaced);
     }
 
     /// Gives a seat back.

@@ -8,7 +8,8 @@ pub(super) mod loopback;
 mod slot;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aqueduct_proto::connection::Connection;
@@ -41,7 +42,11 @@ pub(crate) struct SharedConnection {
     pub(crate) peer: SocketAddr,
     /// This side's address, as exactly as it is known.
     pub(crate) local: SocketAddr,
-    pub(crate) udp: Arc<Udp>,
+    udp: Arc<Udp>,
+    /// The socket that replaced `udp` after the stream was dropped.
+    moved_to: OnceLock<Arc<Udp>>,
+    /// Whether the application has dropped its last handle.
+    is_released: AtomicBool,
     context: Arc<ShardContext>,
     /// Where it meets other streams to the same address, if that is on this machine and this side called.
     pub(super) scheduler: Option<Arc<LoopbackScheduler<SharedConnection>>>,
@@ -115,6 +120,8 @@ impl SharedConnection {
             peer: connection.remote(),
             local,
             udp,
+            moved_to: OnceLock::new(),
+            is_released: AtomicBool::new(false),
             context,
             scheduler: None,
             state: Mutex::new(ConnectionState {
@@ -137,6 +144,25 @@ impl SharedConnection {
             writers: Waiters::default(),
             watchers: Waiters::default(),
         }
+    }
+
+    /// Returns the socket that the connection uses.
+    pub(crate) fn udp(&self) -> &Arc<Udp> {
+        self.moved_to.get().unwrap_or(&self.udp)
+    }
+
+    /// Switches to another socket, once. The caller must hold the shard's and the connection's lock.
+    pub(super) fn move_to(&self, udp: Arc<Udp>) {
+        self.moved_to.get_or_init(|| udp);
+    }
+
+    pub(super) fn is_released(&self) -> bool {
+        self.is_released.load(Ordering::Relaxed)
+    }
+
+    /// Records that no handle is left. Returns false if that was already so.
+    pub(super) fn mark_released(&self) -> bool {
+        !self.is_released.swap(true, Ordering::Relaxed)
     }
 
     /// Locks the connection. Drain it afterwards if anything was changed.
@@ -192,7 +218,9 @@ impl SharedConnection {
     /// Linux sends from an IPv6 address that it no longer has.
     fn check_local_address(&self, state: &mut ConnectionState, now: Time) {
         let is_silent = state.connection().pto_count() >= SILENT_TIMEOUTS;
-        if is_silent && self.udp.has_lost_address() && self.udp.reopen(now, &self.context.registry)
+        if is_silent
+            && self.udp().has_lost_address()
+            && self.udp().reopen(now, &self.context.registry)
         {
             state.connection().handle_moved(now, usize::MAX);
         }
@@ -298,6 +326,11 @@ impl ConnectionState {
     /// Whether a thread other than this one sleeps in the poll for this connection's sake.
     fn is_driven_by_another(&self) -> bool {
         self.driver.is_some_and(|driver| driver != current_id())
+    }
+
+    /// Whether the connection is queued on its socket because of send backpressure.
+    pub(super) fn is_waiting_for_socket(&self) -> bool {
+        self.parked || self.congested
     }
 
     /// Whether the connection ended by a reset or an error.

@@ -192,7 +192,7 @@ impl<T> DriverLock<T> {
     // --- a runtime's task ---------------------------------------------------------------------------
 
     /// Whether a runtime's task takes the turns.
-    #[cfg(feature = "tokio")]
+    #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn is_driven(&self) -> bool {
         self.lock().driven
     }

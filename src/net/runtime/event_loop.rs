@@ -241,7 +241,13 @@ impl<'a> EventLoop<'a> {
                     self.receive_errors(&udp, now);
                     self.state.ready.push_back(udp);
                 }
-                Err(_) => udp.is_ready.store(false, Ordering::Relaxed),
+                Err(error) => {
+                    udp.is_ready.store(false, Ordering::Relaxed);
+                    if error.kind() != io::ErrorKind::WouldBlock {
+                        // Datagrams may still be queued, and only a new registration reports them.
+                        udp.watch_writable(&self.shard.context.registry);
+                    }
+                }
             }
         }
         datagrams
@@ -331,7 +337,7 @@ impl<'a> EventLoop<'a> {
         // The list's memory stays its own.
         let mut overdue = std::mem::take(&mut self.state.overdue);
         for conn in &overdue {
-            self.mark_ready(&conn.udp);
+            self.mark_ready(conn.udp());
         }
         self.receive(now, most, WaitTarget::Nothing);
         for conn in overdue.drain(..) {

@@ -4,8 +4,11 @@
 
 pub(super) mod connection_ref;
 pub(super) mod group;
+mod idle;
+pub(super) mod lingering;
 pub(super) mod loop_state;
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -26,8 +29,8 @@ use super::connection::{ConnectionState, SharedConnection, Udp};
 use super::context::ShardContext;
 use super::context::mailbox::Command;
 use super::driver_lock::DriverLock;
-use super::sys::socket::SocketOptions;
-use super::sys::{Mutex, MutexGuard, Poll, Token, clock, lock};
+use super::sys::socket::{Socket, SocketOptions};
+use super::sys::{Mutex, MutexGuard, Poll, Process, Token, clock, lock};
 use super::timers::slot_index;
 use super::udp::pool::SocketPool;
 use super::waiters::Waiters;
@@ -50,7 +53,7 @@ pub(crate) struct Shard {
     /// Who waits until no connection is left.
     idle: Waiters,
     /// The process that it serves: one that was forked off has its memory and its sockets, but nobody who serves them.
-    process: u32,
+    process: Process,
     /// Waits of tasks since a look before one found something, if a runtime drives the shard.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(super) empty_polls: OnceLock<std::sync::atomic::AtomicU32>,
@@ -66,6 +69,12 @@ pub(crate) struct ShardState {
     connections: Vec<Option<Arc<SharedConnection>>>,
     live: usize,
     sockets: SocketPool<SharedConnection>,
+    /// Dropped streams that still have their own socket, oldest first.
+    orphans: VecDeque<Handle>,
+    /// The IPv4 and IPv6 sockets to which further dropped streams migrate.
+    shared_sockets: [Option<Arc<Udp>>; 2],
+    /// The earliest deadline of a task that waits in `idle`.
+    wake_idle_at: Option<Time>,
     /// Where streams to the same address of this machine meet.
     schedulers: LoopbackSchedulers<SharedConnection>,
     /// Sockets that hold what they, or a queue below them, did not take, each once, and when to try it again, in that order.
@@ -88,6 +97,9 @@ impl Shard {
                 connections: Vec::new(),
                 live: 0,
                 sockets: SocketPool::default(),
+                orphans: VecDeque::new(),
+                shared_sockets: [None, None],
+                wake_idle_at: None,
                 schedulers: LoopbackSchedulers::default(),
                 retries: Vec::new(),
                 backlog: None,
@@ -98,7 +110,7 @@ impl Shard {
             driver_lock: DriverLock::new(LoopState::new(poll)?),
             group: OnceLock::new(),
             idle: Waiters::default(),
-            process: std::process::id(),
+            process: Process::current()?,
             #[cfg(all(feature = "tokio", target_os = "linux"))]
             empty_polls: OnceLock::new(),
         })
@@ -106,7 +118,7 @@ impl Shard {
 
     /// Whether this is another process, which was forked off: what it did here its parent's peers would hear.
     pub(crate) fn is_inherited(&self) -> bool {
-        self.process != std::process::id()
+        self.process.is_parent()
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, ShardState> {
@@ -115,19 +127,20 @@ impl Shard {
 
     /// Opens a socket in this shard. For a stream of its own it may be one that served another.
     pub(crate) fn open_socket(&self, options: &SocketOptions) -> io::Result<Arc<Udp>> {
-        let mut state = self.lock();
-        if let Some(udp) = state.sockets.take_spare(options) {
+        if let Some(udp) = self.lock().sockets.take_spare(options) {
             return Ok(udp);
         }
-        let token = state.sockets.reserve();
-        drop(state);
-        // The system calls happen without the lock.
-        let mut udp = Udp::open(&self.context.registry, token, options);
-        if udp.is_err() && self.lock().sockets.close_spares(&self.context.registry) {
-            // There may be no descriptor left but theirs.
-            udp = Udp::open(&self.context.registry, token, options);
-        }
-        let udp = udp.map(Arc::new);
+        self.add_socket(Socket::open(options)?, options)
+    }
+
+    /// Adds an open socket to this shard.
+    pub(crate) fn add_socket(
+        &self,
+        socket: Socket,
+        options: &SocketOptions,
+    ) -> io::Result<Arc<Udp>> {
+        let token = self.lock().sockets.reserve();
+        let udp = Udp::new(&self.context.registry, token, socket, options).map(Arc::new);
         self.lock().sockets.settle(token, udp.as_ref().ok());
         udp
     }
@@ -167,6 +180,7 @@ impl Shard {
             }
         };
         let remote = begun.1.remote();
+        udp.set_owner(begun.0);
         let scheduler = state.schedulers.toward(remote, udp.receive_buffer);
         let conn = state.insert(self, udp, begun, udp.local, scheduler);
         let conn = ConnectionRef::new(self, conn);
@@ -232,17 +246,18 @@ impl Shard {
         if let Some(farewell) = outcome.closed {
             self.context.timers().remove(conn.handle);
             state.remove(now, conn, farewell);
-            if state.live == 0 && !state.owned && !conn.udp.single {
+            if state.live == 0 && !state.owned && !conn.udp().single {
                 self.retire(&mut state);
-            }
-            if state.live == 0 && self.idle.any() {
-                self.idle.wake();
             }
         }
         if outcome.is_held {
-            self.on_stall(&mut state, now, &conn.udp);
+            self.on_stall(&mut state, now, conn.udp());
         }
         self.plan_housekeeping(&state);
+        if state.live == 0 {
+            drop(state);
+            self.idle.wake();
+        }
     }
 
     /// Has the loop try again soon to send what a port holds. A full socket says when half of it is empty, which takes a slow device long;
@@ -261,6 +276,7 @@ impl Shard {
         let housekeeping = [
             state.endpoint.poll_timeout(),
             state.sockets.deadline(),
+            state.wake_idle_at,
             state.retries.first().map(|(at, _)| *at),
         ];
         let housekeeping = housekeeping.into_iter().flatten().min();
@@ -286,7 +302,12 @@ impl Shard {
         for udp in &retries {
             udp.plan_retry(false);
         }
+        let wakes_idle = state.wake_idle_at.take_if(|at| *at <= now).is_some();
         self.plan_housekeeping(&state);
+        drop(state);
+        if wakes_idle {
+            self.idle.wake();
+        }
         retries
     }
 
@@ -346,8 +367,8 @@ impl Shard {
             group.leave(state.quiet_at);
         }
         let backlog = state.backlog.take();
-        self.idle.wake();
         drop(state);
+        self.idle.wake();
         for conn in &connections {
             conn.orphan();
         }
@@ -364,19 +385,6 @@ impl Shard {
             .flatten()
             .map(|conn| ConnectionRef::new(self, conn.clone()))
             .collect()
-    }
-
-    /// Waits until no connection is left; false if `deadline` comes first.
-    pub(crate) fn wait_idle(&self, deadline: Option<Time>) -> bool {
-        let mut state = self.lock();
-        while state.live > 0 {
-            let (again, in_time) = self.idle.wait(state, deadline);
-            state = again;
-            if !in_time {
-                return state.live == 0;
-            }
-        }
-        true
     }
 
     /// Lets strangers open connections; false if there is a listener already.
@@ -484,8 +492,9 @@ impl ShardState {
             Farewell::Spent => now,
         };
         self.quiet_at = self.quiet_at.max(quiet_at);
-        if conn.udp.single {
-            self.sockets.retire(now, &conn.udp, quiet_at);
+        if conn.udp().single {
+            self.orphans.retain(|handle| *handle != conn.handle);
+            self.sockets.retire(now, conn.udp(), quiet_at);
         }
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod clock;
 #[cfg(model)]
 #[path = "../../../tests/model/src/model.rs"]
 pub mod model;
+pub(super) mod process;
 #[cfg(not(model))]
 mod slabs;
 pub(super) mod socket;
@@ -14,20 +15,22 @@ pub(super) mod timer_fd;
 use std::io;
 use std::sync::PoisonError;
 
+pub(super) use process::Process;
+
 #[cfg(not(model))]
-pub(super) use std::{
+pub(crate) use std::{
     sync::{
         Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicBool, AtomicU64, AtomicUsize},
     },
-    thread::{Builder, ThreadId, yield_now},
+    thread::{Builder, yield_now},
 };
 
 #[cfg(not(model))]
 pub(super) use mio::{Events, Interest, Poll, Registry, Token, Waker};
 
 #[cfg(model)]
-pub(super) use model::{
+pub(crate) use model::{
     AtomicBool, AtomicU64, AtomicUsize, Builder, Condvar, Events, Interest, Mutex, MutexGuard,
     Poll, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard, ThreadId, Token, Waker, current_id,
 };
@@ -36,19 +39,22 @@ pub(super) use model::{
 #[cfg(model)]
 pub(super) fn yield_now() {}
 
-/// The name of the thread that asks.
+/// Identifies a running thread. Unlike std's ID, it is available in an exit handler.
+#[cfg(not(model))]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct ThreadId(std::num::NonZeroUsize);
+
 #[cfg(not(model))]
 pub(super) fn current_id() -> ThreadId {
     thread_local! {
-        /// To ask the standard library counts a reference up and down.
-        static ID: ThreadId = std::thread::current().id();
+        static MARKER: u8 = const { 0 };
     }
-    ID.with(|id| *id)
+    MARKER.with(|marker| ThreadId(std::ptr::NonNull::from(marker).addr()))
 }
 
 /// Locks a mutex. Poison is passed over: a panic of one thread must not become one of another, and a
 /// loop that panicked is told to all waiters by its end.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -16,10 +16,13 @@ pub(crate) fn serve(shard: &Arc<Shard>) -> io::Result<()> {
     shard.driver_lock.begin_background(|| {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let served = shard.clone();
-        let thread = Builder::new().name(format!("aqueduct-{number}"));
-        let spawn = || thread.spawn(move || run(served)).map(drop);
-        without_signals(spawn)
+        spawn(format!("aqueduct-{number}"), move || run(served))
     })
+}
+
+/// Starts a detached thread of the library.
+pub(super) fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    without_signals(|| Builder::new().name(name).spawn(run).map(drop))
 }
 
 /// Starts a thread that takes no signals but those that mean itself: the others are for the threads of the application, which

@@ -8,15 +8,16 @@ pub(super) mod batches;
 mod gather;
 mod offload;
 pub(super) mod pool;
+mod reopen;
 mod retry_queue;
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
 
+use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Transmit};
 
@@ -26,9 +27,6 @@ use super::sys::{
     AtomicBool, AtomicU64, Interest, Mutex, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard,
     Token, lock,
 };
-
-/// Time between two tries to open another socket in the place of one whose address has gone.
-const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 
 /// A UDP socket of a shard.
 #[derive(Debug)]
@@ -41,6 +39,8 @@ pub(crate) struct UdpIo<W> {
     pub(crate) single: bool,
     /// How it was opened.
     pub(crate) options: SocketOptions,
+    /// The connection that was last opened on it.
+    owner: Mutex<Option<Handle>>,
     /// Whether it has been changed since.
     is_altered: AtomicBool,
     /// When it was last tried to open another socket in its place.
@@ -128,7 +128,16 @@ impl<W> UdpIo<W> {
         token: Token,
         options: &SocketOptions,
     ) -> io::Result<Self> {
-        let mut socket = Socket::open(options)?;
+        Self::new(registry, token, Socket::open(options)?, options)
+    }
+
+    /// Registers an open socket.
+    pub(crate) fn new(
+        registry: &Registry,
+        token: Token,
+        mut socket: Socket,
+        options: &SocketOptions,
+    ) -> io::Result<Self> {
         let local = socket.local_addr()?;
         registry.register(&mut socket, token, Interest::READABLE)?;
         Ok(UdpIo {
@@ -137,6 +146,7 @@ impl<W> UdpIo<W> {
             receive_buffer: socket.receive_buffer(),
             single: options.peer.is_some(),
             options: *options,
+            owner: Mutex::default(),
             is_altered: AtomicBool::new(false),
             reopened_at: Mutex::default(),
             socket: RwLock::new(Some(socket)),
@@ -152,14 +162,17 @@ impl<W> UdpIo<W> {
         })
     }
 
-    /// Lets others open sockets at its address ([`SocketOptions::joins`]).
-    pub(crate) fn let_in(&self) -> io::Result<()> {
-        self.with_socket(Socket::let_in)
+    pub(crate) fn set_owner(&self, handle: Handle) {
+        *lock(&self.owner) = Some(handle);
     }
 
-    /// Has each packet come to the socket of its shard, once all have joined.
-    pub(crate) fn steer(&self, count: usize) -> io::Result<()> {
-        self.with_socket(|socket| socket.steer(count))
+    /// Returns the connection of a socket that serves only one.
+    pub(crate) fn owner(&self) -> Option<Handle> {
+        lock(&self.owner).filter(|_| self.single)
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.read_socket().is_some()
     }
 
     /// Closes the socket, whoever still holds the port.
@@ -187,68 +200,6 @@ impl<W> UdpIo<W> {
     pub(crate) fn may_serve_again(&self) -> bool {
         let is_altered = self.is_altered.load(Ordering::Relaxed);
         self.single && !is_altered && !self.holds_any() && self.drops() == 0
-    }
-
-    /// Opens another socket in the place of one stream's, if this host now has another address towards the peer.
-    /// True if it has: the stream goes on from there. Otherwise the socket stays, and may serve again when the
-    /// address has come back. A socket whose address was chosen, or which many share, is never replaced.
-    pub(crate) fn reopen(&self, now: Time, registry: &Registry) -> bool {
-        if !self.single || !self.may_reopen(now) {
-            return false;
-        }
-        match self.replace(registry) {
-            Ok(moved) => moved,
-            Err(error) => {
-                tracing::debug!(%error, "cannot open a replacement socket");
-                false
-            }
-        }
-    }
-
-    /// Whether this host no longer has the address of one stream's socket.
-    pub(crate) fn has_lost_address(&self) -> bool {
-        if !self.single {
-            return false;
-        }
-        let Ok(local) = self.with_socket(Socket::local_addr) else {
-            return false;
-        };
-        // The whole address, as one of a link alone is nothing without its scope.
-        let mut any_port = local;
-        any_port.set_port(0);
-        let bound = UdpSocket::bind(any_port);
-        bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
-    }
-
-    fn may_reopen(&self, now: Time) -> bool {
-        let mut reopened_at = lock(&self.reopened_at);
-        let may = reopened_at.is_none_or(|at| at + REOPEN_PAUSE <= now);
-        if may {
-            *reopened_at = Some(now);
-        }
-        may
-    }
-
-    fn replace(&self, registry: &Registry) -> io::Result<bool> {
-        let mut new = Socket::open(&self.options)?;
-        let address = new.local_addr()?;
-        let mut socket = self.write_socket();
-        let Some(old) = socket.as_mut() else {
-            return Ok(false);
-        };
-        if old.local_addr()?.ip() == address.ip() {
-            return Ok(false);
-        }
-        new.set_ttl(old.ttl()?)?;
-        let interest = self.interest();
-        registry.register(&mut new, self.token, interest)?;
-        if let Err(error) = registry.deregister(old) {
-            tracing::debug!(%error, "a socket could not be deregistered");
-        }
-        tracing::info!(was = %self.local, is = %address, "this host's address has changed");
-        *socket = Some(new);
-        self.is_altered.store(true, Ordering::Relaxed);
-        Ok(true)
     }
 
     /// Sends a batch. Keeps what a full socket does not take; the caller then tells the loop why.

@@ -185,6 +185,8 @@ pub(crate) enum Blocked {
     TimedOut,
     /// The thread that serves the socket has ended.
     LoopEnded,
+    /// The caller is a forked child, in which no thread serves the socket.
+    Forked,
 }
 
 #[cfg(test)]

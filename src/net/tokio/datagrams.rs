@@ -48,6 +48,7 @@ impl Stream {
     /// # Cancel safety
     /// Cancelling loses no datagram.
     pub async fn recv_datagram(&self, buf: &mut [u8]) -> io::Result<usize> {
+        tokio::task::coop::consume_budget().await;
         let conn = self.conn();
         let received = conn
             .wait_on([Side::Read], |state| {

@@ -2,15 +2,18 @@
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
 
 use aqueduct_proto::endpoint::DropReason;
 use tokio::net::ToSocketAddrs;
 
 use super::connect::open_first;
 use super::{Listener, Stream};
-use crate::runtime;
-use crate::{Endpoint as Blocking, EndpointBuilder};
+use crate::connect::is_opened;
+use crate::error::{failed, of_blocked};
+use crate::runtime::{self, Side};
+use crate::{Endpoint as Blocking, EndpointBuilder, Report};
 
 /// A UDP socket that carries many connections. This is the async form of [`crate::Endpoint`].
 ///
@@ -70,6 +73,34 @@ impl Endpoint {
         Ok(Endpoint { inner })
     }
 
+    /// Returns a builder for [`Endpoint::bind_with`] and [`Endpoint::from_socket_with`].
+    pub fn builder() -> EndpointBuilder {
+        EndpointBuilder::new()
+    }
+
+    /// Uses a socket that is already bound. See [`crate::Endpoint::from_socket`].
+    ///
+    /// # Errors
+    /// `InvalidInput` if the socket is not a bound UDP socket.
+    ///
+    /// # Panics
+    /// As [`Endpoint::bind`].
+    pub fn from_socket(socket: UdpSocket) -> io::Result<Endpoint> {
+        Endpoint::from_socket_with(socket, EndpointBuilder::new())
+    }
+
+    /// As [`Endpoint::from_socket`], with the settings of a builder.
+    ///
+    /// # Errors
+    /// As [`EndpointBuilder::build`].
+    ///
+    /// # Panics
+    /// As [`Endpoint::bind`].
+    pub fn from_socket_with(socket: UdpSocket, builder: EndpointBuilder) -> io::Result<Endpoint> {
+        let inner = builder.build_served(socket, runtime::tokio::start)?;
+        Ok(Endpoint { inner })
+    }
+
     /// Converts from a blocking endpoint. Its driver and other handles are unaffected.
     pub fn from_std(endpoint: Blocking) -> Endpoint {
         Endpoint { inner: endpoint }
@@ -85,6 +116,58 @@ impl Endpoint {
     pub async fn connect<A: ToSocketAddrs>(&self, addr: A) -> io::Result<Stream> {
         let inner = open_first(addr, self.inner.config(), |addr| self.inner.begin(addr)).await?;
         Ok(Stream::new(inner, false))
+    }
+
+    /// Performs a simultaneous open. See [`crate::Endpoint::connect_rendezvous`].
+    ///
+    /// # Errors
+    /// As [`Stream::connect`], or `InvalidInput` if the token is zero or in use.
+    ///
+    /// # Cancel safety
+    /// Cancelling aborts the attempt and frees the token.
+    pub async fn connect_rendezvous<A: ToSocketAddrs>(
+        &self,
+        addr: A,
+        token: u64,
+    ) -> io::Result<Stream> {
+        let addrs: Vec<SocketAddr> = tokio::net::lookup_host(addr).await?.collect();
+        let owner = self.inner.begin_rendezvous(&addrs[..], token)?;
+        let (conn, peer) = (&owner.0, owner.0.peer);
+        conn.wait_on([Side::Write], is_opened)
+            .await
+            .map_err(|blocked| of_blocked(peer, blocked))?
+            .map_err(|reason| failed(peer, reason))?;
+        let inner = crate::Stream::from_owner(owner, self.inner.config());
+        Ok(Stream::new(inner, false))
+    }
+
+    /// Waits until the endpoint has no connections. Returns false on timeout.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn wait_idle(&self, timeout: Duration) -> bool {
+        let deadline = runtime::now() + timeout;
+        loop {
+            for shard in self.inner.shards() {
+                if !shard.until_idle(deadline).await {
+                    return false;
+                }
+            }
+            // An earlier shard may have gained a connection meanwhile.
+            if self.inner.wait_idle(Duration::ZERO) {
+                return true;
+            }
+        }
+    }
+
+    /// Waits up to `timeout` for all connections to close, then resets the rest.
+    ///
+    /// # Cancel safety
+    /// Cancelling drops this handle and resets nothing.
+    pub async fn close(self, timeout: Duration) -> Report {
+        let before = self.inner.connections().len();
+        self.wait_idle(timeout).await;
+        self.inner.abort_remaining(before)
     }
 
     /// Starts accepting incoming connections.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::task::{Context, Poll, ready};
 
 use aqueduct_proto::config::Config;
@@ -70,6 +70,17 @@ impl Listener {
             config,
             runtime::tokio::start,
         )?)
+    }
+
+    /// Listens on a socket that is already bound. See [`crate::Endpoint::from_socket`].
+    ///
+    /// # Errors
+    /// `InvalidInput` if the socket is not a bound UDP socket.
+    ///
+    /// # Panics
+    /// As [`Listener::bind`].
+    pub fn from_socket(socket: UdpSocket) -> io::Result<Listener> {
+        Listener::from_std(Blocking::from_socket_served(socket, runtime::tokio::start)?)
     }
 
     /// Converts from the blocking type. Its driver and other handles are unaffected.

@@ -110,6 +110,14 @@ impl Stream {
         self.blocking().set_user_timeout(timeout)
     }
 
+    /// Returns the user timeout.
+    ///
+    /// # Errors
+    /// Never fails.
+    pub fn user_timeout(&self) -> io::Result<Option<Duration>> {
+        self.blocking().user_timeout()
+    }
+
     /// Returns the connection's statistics, like `TCP_INFO`.
     pub fn info(&self) -> Info {
         self.blocking().info()

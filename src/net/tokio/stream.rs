@@ -20,7 +20,6 @@ use crate::Stream as Blocking;
 use crate::close::{CloseError, Closed, how_it_ended};
 use crate::delivery::{Delivered, delivery};
 use crate::error::{failed, invalid, of_blocked, of_read, of_write};
-use crate::exit::drain_at_exit;
 use crate::runtime::{self, Blocked, ConnectionRef, Side};
 use crate::stream::{begin, read_vectored, write_vectored};
 
@@ -201,7 +200,6 @@ impl Stream {
         &self,
         mut read: impl FnMut(&mut Connection) -> Result<usize, ReadError>,
     ) -> io::Result<usize> {
-        drain_at_exit();
         let conn = self.conn();
         let outcome = conn.try_on(|state| answer_of_read(read(state.connection())));
         self.read.note(outcome.is_ok());
@@ -212,7 +210,6 @@ impl Stream {
         &self,
         mut write: impl FnMut(&mut Connection) -> Result<usize, WriteError>,
     ) -> io::Result<usize> {
-        drain_at_exit();
         let conn = self.conn();
         let outcome = conn.try_on(|state| answer_of_write(write(state.connection())));
         self.write.note(outcome.is_ok());
@@ -229,7 +226,6 @@ impl Stream {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
-        drain_at_exit();
         // Who looks again and again at half of a message lets other tasks, and the timers, run.
         coop::consume_budget().await;
         let conn = self.conn();
@@ -278,7 +274,7 @@ impl Stream {
         }
     }
 
-    /// Shuts down writing and waits until all data is acknowledged.
+    /// Shuts down writing and waits until all data is acknowledged. See [`crate::Stream::close`].
     ///
     /// # Errors
     /// See [`CloseError`].
@@ -287,7 +283,7 @@ impl Stream {
     /// Cancelling drops the stream, and delivery continues in the background.
     pub async fn close(self) -> Result<Closed, CloseError> {
         let conn = self.conn();
-        conn.with(|state, _| state.connection().shutdown_write());
+        self.inner.begin_close();
         let outcome = conn
             .wait_on([Side::Delivery], |state| delivery(state, Delivered::Acked))
             .await;
@@ -326,7 +322,6 @@ impl Stream {
         cx: &mut Context<'_>,
         mut read: impl FnMut(&mut Connection) -> Result<usize, ReadError>,
     ) -> Poll<io::Result<usize>> {
-        drain_at_exit();
         let turn = ready!(coop::poll_proceed(cx));
         let conn = self.conn();
         let polled = conn.poll_on(&[(Side::Read, &self.read.slot)], cx, |state| {
@@ -344,7 +339,6 @@ impl Stream {
         cx: &mut Context<'_>,
         mut write: impl FnMut(&mut Connection) -> Result<usize, WriteError>,
     ) -> Poll<io::Result<usize>> {
-        drain_at_exit();
         let turn = ready!(coop::poll_proceed(cx));
         let conn = self.conn();
         let polled = conn.poll_on(&[(Side::Write, &self.write.slot)], cx, |state| {

@@ -238,6 +238,16 @@ impl Connection {
         }
     }
 
+    /// Returns the user timeout.
+    pub fn user_timeout(&self) -> Option<Duration> {
+        self.idle.user_timeout
+    }
+
+    /// Sends a PROBE, which asks the peer for an immediate acknowledgement.
+    pub fn probe(&mut self) {
+        self.wants.liveness |= self.phase == Phase::Open;
+    }
+
     /// Whether `read` would not block.
     pub fn is_readable(&self) -> bool {
         self.assembler.unread() > 0 || self.is_read_ended()

@@ -6,17 +6,11 @@ use std::time::Duration;
 
 use super::handshake::Handshake;
 use super::lifecycle::{FinOrder, RecvHalf, SendHalf};
-use super::{Connection, Farewell, IcmpError, LastAck, Phase};
+use super::{Connection, Farewell, LastAck, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::limits::{FIN_WAIT_2_LIFE, RST_AHEAD_MAX};
 use crate::time::{Time, Timer};
 use crate::wire::TruncatedNumber;
-
-/// Verified port-unreachables, one for each probe, after which the peer's process counts as gone.
-const UNREACHABLES_MAX: u8 = 4;
-/// The shortest time between the quick probes that a port-unreachable starts. A peer behind another port of its NAT that
-/// only reads asks after a silence of as much (`silence.rs`): it shall be heard before the last of them counts.
-const LIVENESS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What the owner of a connection wants for the time after him.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,7 +44,7 @@ impl Connection {
     }
 
     /// After the end of the peer's stream a reset only says that it reads no more (EPIPE in the kernel).
-    fn reset_reason(&self, otherwise: CloseReason) -> CloseReason {
+    pub(super) fn reset_reason(&self, otherwise: CloseReason) -> CloseReason {
         if self.recv_half.is_complete() {
             CloseReason::ReadSideGone
         } else {
@@ -66,43 +60,6 @@ impl Connection {
         if self.phase == Phase::Open && is_peer && self.is_outstanding(pn) {
             self.fail(self.reset_reason(CloseReason::Forgotten));
         }
-    }
-
-    /// An ICMP error quotes a packet of this connection with this number (`None`: a SYN). Only a
-    /// port-unreachable counts, and on an open connection only several in a row without a sign of life.
-    pub fn handle_icmp(&mut self, now: Time, error: IcmpError, quoted: Option<TruncatedNumber>) {
-        self.advance(now);
-        if error != IcmpError::PortUnreachable {
-            return;
-        }
-        match (self.phase, quoted) {
-            (Phase::Opening, None) => self.fail(CloseReason::Refused),
-            (Phase::Open, Some(number)) if self.is_next_unreachable(number) => {
-                self.unreachables += 1;
-                if self.unreachables >= UNREACHABLES_MAX {
-                    self.fail(self.reset_reason(CloseReason::Gone));
-                } else {
-                    let interval = self.recovery.pto().max(LIVENESS_INTERVAL);
-                    self.timers.set(Timer::Liveness, now + interval);
-                }
-            }
-            _ => {}
-        }
-        self.settle(now);
-    }
-
-    /// It is time for the next of the quick probes: only what leaves from here on draws the next error that counts.
-    pub(super) fn fire_liveness(&mut self) {
-        self.unreachable_below = self.recovery.next_number();
-        self.wants.liveness = true;
-    }
-
-    /// Whether the quoted packet is in flight, and was sent when the probe after the last error that counted was due:
-    /// a flow that goes on draws an error with each of its packets, and all of them say the same.
-    fn is_next_unreachable(&self, number: TruncatedNumber) -> bool {
-        let is_awaited = self.timers.iter().all(|due| due.why != Timer::Liveness);
-        let expanded = number.expand(self.recovery.next_number());
-        is_awaited && self.is_outstanding(number) && expanded >= self.unreachable_below
     }
 
     // --- this side ends it --------------------------------------------------------------------------

@@ -165,10 +165,11 @@ impl Datagrams {
 impl Connection {
     /// The longest datagram that fits into one packet now, bytes; `None` if the peer takes none, or is not known yet.
     ///
-    /// It grows while the search for the path MTU goes on, and falls to 1,168 at worst. A peer may take less.
+    /// It grows while the search for the path MTU goes on, and is at least 1,168 unless the
+    /// peer or the path takes less.
     pub fn datagram_len_max(&self) -> Option<usize> {
         let peer = usize::from(self.datagrams.peer_max);
-        let packet = usize::from(self.mtu.size()).saturating_sub(HEADER_BYTES);
+        let packet = usize::from(self.mtu.datagram_limit()).saturating_sub(HEADER_BYTES);
         (self.phase == Phase::Open && peer > 0).then(|| peer.min(packet))
     }
 
@@ -220,6 +221,7 @@ impl Connection {
             return false;
         }
         self.datagrams.counts.received += 1;
+        self.idle.used_at = self.latest;
         let after = self.memory().saturating_add(data.len());
         // Nobody is promised a datagram: one that nobody takes, or that there is no memory for, ends here.
         // Nor do those that lie unread get the last quarter: nobody would be given up for them.
@@ -236,7 +238,7 @@ impl Connection {
 
     /// Whether a datagram is to leave next. None does before the peer is heard: it would need room for the cookie.
     pub(super) fn is_datagram_next(&mut self, has_stream_data: bool) -> bool {
-        let max = usize::from(self.mtu.size()).saturating_sub(HEADER_BYTES);
+        let max = usize::from(self.mtu.datagram_limit()).saturating_sub(HEADER_BYTES);
         matches!(self.handshake, Handshake::Done)
             && self.datagrams.is_next(max, has_stream_data)
             && self.fits_path(self.datagram_packet_max())

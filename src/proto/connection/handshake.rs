@@ -52,6 +52,8 @@ pub(super) struct SynSent {
     pub service: u64,
     /// This endpoint's incarnation.
     pub incarnation: u64,
+    /// Whether the SYN carries the unknown option. Drawn once, so that all copies agree.
+    pub grease: Option<bool>,
     clocks: [Option<u32>; CLOCKS],
     first_wait: Duration,
 }
@@ -72,6 +74,7 @@ impl SynSent {
             due: true,
             service: open.service,
             incarnation: open.incarnation,
+            grease: None,
             clocks: [None; CLOCKS],
             first_wait: cached.map_or(usual, |cached| cached.clamp(FIRST_WAIT_LOOPBACK, usual)),
         }
@@ -106,7 +109,7 @@ fn clock_of(now: Time) -> u32 {
 }
 
 /// `wait`, 10 % more or less.
-fn jittered(wait: Duration, jitter: u8) -> Duration {
+pub(super) fn jittered(wait: Duration, jitter: u8) -> Duration {
     let tenth = wait / 10;
     wait - tenth + tenth * 2 * u32::from(jitter) / 255
 }

@@ -20,6 +20,12 @@ pub(super) struct Idle {
     pub progress_at: Time,
     /// When the peer last acknowledged bytes of the stream.
     pub advanced_at: Time,
+    /// When the connection opened, or last received data or sent a datagram.
+    pub used_at: Time,
+    /// A datagram was sent, and nothing has been acknowledged since.
+    pub has_unacked_datagram: bool,
+    /// Whether data was outstanding at the last poll for transmits.
+    pub was_outstanding: bool,
     /// The agreed idle timeout.
     pub idle_timeout: Option<Duration>,
     /// The user timeout.
@@ -53,6 +59,9 @@ impl Idle {
             heard_at: now,
             progress_at: now,
             advanced_at: now,
+            used_at: now,
+            has_unacked_datagram: false,
+            was_outstanding: false,
             idle_timeout: None,
             user_timeout,
             keepalive,

@@ -197,6 +197,7 @@ impl Connection {
         }
         let mut outcome = std::mem::take(&mut self.outcome);
         let AckFields { delay, ecn, .. } = block.fields;
+        let timeouts = self.recovery.pto_count();
         let result = self
             .recovery
             .on_ack(now, ranges.iter(), delay, ecn, &mut outcome);
@@ -207,11 +208,16 @@ impl Connection {
         if self.outcome.largest_newly_acked.is_some() {
             self.path.on_acknowledged(len_u64(self.outcome.acked.len()));
             self.idle.progress_at = now;
+            self.idle.has_unacked_datagram = false;
             self.tuner.on_sample(now, self.assembler.rcv_nxt());
             self.tune_send();
         }
         let snd_una = self.send.snd_una();
+        let largest_size = self.outcome.largest_size;
         self.repair();
+        if self.mtu.check_base(largest_size, timeouts) {
+            self.recovery.set_mtu(self.mtu.size());
+        }
         self.take_cumulative(block);
         if self.send.snd_una() > snd_una {
             self.idle.advanced_at = now;
@@ -266,6 +272,8 @@ impl Connection {
             }
         }
         self.mtu.on_lost(std::mem::take(&mut outcome.lost_large));
+        self.mtu
+            .on_lost_above_floor(self.recovery.take_lost_above_floor());
         if let Some(newest) = outcome.largest_newly_acked.take() {
             self.wants.probes = 0;
             self.follow_acked_sizes(newest, outcome.largest_size);

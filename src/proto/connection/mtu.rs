@@ -11,7 +11,7 @@
 //!  doubt --- a packet of the size arrives ---> back       doubt --- 16 tests lost ---> black hole: 60 s at BASE
 //! ```
 //!
-//! Every path is taken to carry [`BASE`] bytes. A probe leaves only when so much data waits, and the window is
+//! A path is assumed to carry [`BASE`] bytes, until [`narrow`] finds otherwise. A probe leaves only when so much data waits, and the window is
 //! so wide, that it is a small part of both: short exchanges never probe. A lost probe is no sign of
 //! congestion, and no probe carries data. Nothing but an acknowledgement raises the size, and nothing but
 //! the own host's refusal, or a small packet that arrives where a large one does not, lowers it: loss alone never does, and no
@@ -20,6 +20,7 @@
 //! Invariant: `refused` falls strictly and stays above `size`; what fits lies between its last entry and `size`.
 
 mod local;
+mod narrow;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -29,8 +30,10 @@ use serde::{Deserialize, Serialize};
 use crate::time::Time;
 use crate::wire::PacketNumber;
 
-/// What the path of every peer carries (RFC 8899 s5.1.2, BASE_PLPMTU).
+/// The initial size (RFC 8899 s5.1.2, BASE_PLPMTU).
 const BASE: u16 = 1_200;
+/// The smallest size (RFC 8899 s5.1.2, MIN_PLPMTU).
+const FLOOR: u16 = 548;
 /// Ethernet's 1,500 bytes less the headers of IP and UDP: the first size to try.
 const ETHERNET_V4: u16 = 1_472;
 const ETHERNET_V6: u16 = 1_452;
@@ -64,6 +67,10 @@ const COOL_DOWN: Duration = Duration::from_secs(60);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Mtu {
     size: u16,
+    /// The size to fall back to: [`BASE`], or [`FLOOR`] on a path that does not carry it.
+    base: u16,
+    /// Packets above [`FLOOR`] and up to [`BASE`] that were lost since one above it arrived.
+    lost_above_floor: u8,
     /// The first size to try.
     likely: u16,
     /// The largest that both sides take.
@@ -136,6 +143,8 @@ impl Mtu {
         };
         Mtu {
             size: BASE,
+            base: BASE,
+            lost_above_floor: 0,
             likely,
             ceiling,
             is_loopback,
@@ -165,8 +174,8 @@ impl Mtu {
     /// brought no answer all go at that size: there may be room for one only.
     pub(super) fn timeout_probe_size(&self, timeouts: u32) -> u16 {
         match self.doubt {
-            _ if timeouts > 1 => BASE,
-            Doubt::Stalled { from } if self.newest_large >= Some(from) => BASE,
+            _ if timeouts > 1 => self.base,
+            Doubt::Stalled { from } if self.newest_large >= Some(from) => self.base,
             _ => self.size,
         }
     }
@@ -174,11 +183,6 @@ impl Mtu {
     /// Whether the next probe tests a size that was in use.
     fn is_in_doubt(&self) -> bool {
         matches!(self.doubt, Doubt::Tested { .. } | Doubt::Asked)
-    }
-
-    /// Whether a datagram of `size` bytes is larger than what every path carries.
-    fn is_above_base(&self, size: u16) -> bool {
-        size > BASE
     }
 
     // --- the search -------------------------------------------------------------------------------
@@ -194,8 +198,8 @@ impl Mtu {
             return None;
         }
         if let Doubt::Tested { size, .. } = self.doubt {
-            let is_worthwhile = supply.waiting >= WORTHWHILE * u64::from(BASE);
-            return (self.is_wanted || is_worthwhile).then_some(size);
+            let is_worthwhile = supply.waiting >= WORTHWHILE * u64::from(self.base);
+            return (self.is_wanted || is_worthwhile || self.is_testing_base()).then_some(size);
         }
         if self.doubt == Doubt::Asked {
             return Some(self.size);
@@ -277,7 +281,7 @@ impl Mtu {
         match self.doubt {
             _ if is_answer => {
                 self.doubt = Doubt::Tested { size, lost: 1 };
-                self.size = BASE;
+                self.size = self.base;
             }
             Doubt::Tested { size: tested, lost } if tested == size => {
                 self.doubt = Doubt::Tested {
@@ -297,12 +301,15 @@ impl Mtu {
     /// size in use changed.
     pub(super) fn on_refused_here(&mut self, now: Time, size: u16) -> bool {
         self.settle(size);
-        if size <= BASE {
+        if size <= FLOOR {
             return false;
+        }
+        if size <= self.base {
+            self.base = FLOOR;
         }
         let falls = size <= self.size;
         if falls {
-            self.size = BASE;
+            self.size = self.base;
         }
         let settles = matches!(self.doubt, Doubt::Tested { size: tested, .. } if tested == size);
         if falls || settles {
@@ -317,7 +324,8 @@ impl Mtu {
 
     /// Another path: what the old one carried says nothing.
     pub(super) fn on_new_path(&mut self) {
-        self.size = BASE;
+        (self.base, self.size) = (BASE, BASE);
+        self.lost_above_floor = 0;
         self.refused.clear();
         self.in_flight = None;
         self.again_at = Time::ZERO;
@@ -341,6 +349,9 @@ impl Mtu {
     }
 
     fn use_size(&mut self, size: u16) {
+        if size >= BASE {
+            self.base = BASE;
+        }
         self.size = size;
         self.doubt = Doubt::None;
         self.again_at = Time::ZERO;
@@ -376,14 +387,14 @@ impl Mtu {
 
     /// A packet of `size` bytes left that is no probe of the path MTU.
     pub(super) fn on_sent(&mut self, number: PacketNumber, size: u16) {
-        if size > BASE {
+        if size > self.base {
             self.newest_large = Some(number);
         }
     }
 
     /// A probe timeout expired and its probes will begin with `next`.
     pub(super) fn on_timeout(&mut self, next: PacketNumber) {
-        if self.size <= BASE || self.newest_large.is_none() {
+        if self.size <= self.base || self.newest_large.is_none() {
             return;
         }
         if self.doubt == Doubt::None {
@@ -396,7 +407,7 @@ impl Mtu {
     pub(super) fn on_lost(&mut self, packets: u32) {
         let packets = u8::try_from(packets).unwrap_or(u8::MAX);
         self.lost_large = self.lost_large.saturating_add(packets);
-        let is_in_use = self.size > BASE && self.doubt == Doubt::None;
+        let is_in_use = self.size > self.base && self.doubt == Doubt::None;
         if is_in_use && self.lost_large >= LOST_LARGE_MAX {
             self.doubt = Doubt::Asked;
         }
@@ -405,7 +416,7 @@ impl Mtu {
     /// Packets were acknowledged, the newest one `newest`, the largest of them `largest` bytes; true if the
     /// size in use changed.
     pub(super) fn on_acked(&mut self, newest: PacketNumber, largest: u16) -> bool {
-        if largest > BASE {
+        if largest > self.base {
             self.lost_large = 0;
             if Some(newest) >= self.newest_large {
                 self.newest_large = None;
@@ -426,16 +437,16 @@ impl Mtu {
             Doubt::Stalled { from } => {
                 let some_pass = newest >= from && self.newest_large >= Some(from);
                 // What is between both sizes may be the largest that was sent.
-                if some_pass && largest > BASE {
+                if some_pass && largest > self.base {
                     self.doubt = Doubt::Asked;
                 }
-                let small_ones_pass = some_pass && largest <= BASE;
+                let small_ones_pass = some_pass && largest <= self.base;
                 if small_ones_pass {
                     self.doubt = Doubt::Tested {
                         size: self.size,
                         lost: 0,
                     };
-                    self.size = BASE;
+                    self.size = self.base;
                 }
                 small_ones_pass
             }

@@ -38,6 +38,7 @@ impl Connection {
             "the driver sends or clears a batch before the next"
         );
         self.advance(now);
+        self.note_outstanding(now);
         self.mark = None;
         self.batch_from = self.recovery.next_number();
         let probes = self.wants.probes;
@@ -179,6 +180,7 @@ impl Connection {
     fn mark_for(&self, plan: Plan) -> Option<Ecn> {
         match plan {
             Plan::TimeoutProbe | Plan::Ack => None,
+            Plan::Liveness if self.idle_probe.is_unanswered() => None,
             Plan::Lost | Plan::New | Plan::Fin | Plan::Datagram | Plan::Liveness => {
                 self.recovery.mark()
             }
@@ -232,7 +234,7 @@ impl Connection {
                 self.build_data(now, plan, usize::from(self.datagram_size()), batch)
             }
             Plan::Datagram => self.build_datagram(now, batch),
-            Plan::Liveness => self.build_liveness(now, batch),
+            Plan::Liveness => self.build_liveness(now, usize::from(self.datagram_size()), batch),
             Plan::Ack => self.build_ack(now, batch),
         }
     }
@@ -240,9 +242,11 @@ impl Connection {
     /// New data if the window has room, else the oldest in flight, else the FIN, else a PROBE (RFC 9002 s6.2.4). The last one of a
     /// timeout rather takes the oldest: if that was lost, its reader need not wait for the answer.
     fn build_timeout_probe(&mut self, now: Time, batch: &mut Batch) -> bool {
-        let size = self
-            .mtu
-            .timeout_probe_size(self.recovery.snapshot().pto_count);
+        let timeouts = self.recovery.pto_count();
+        let floor = self.mtu.floor_probe_size(timeouts);
+        let size = floor
+            .filter(|_| self.wants.probes == 1)
+            .unwrap_or(self.mtu.timeout_probe_size(timeouts));
         let size = usize::from(size.min(self.datagram_size()));
         let in_flight = self.send.snd_una() < self.send.snd_nxt();
         let unsent = self.send.end().min(self.send_credit.limit()) > self.send.snd_nxt();
@@ -253,7 +257,7 @@ impl Connection {
         } else if self.send_half == SendHalf::FinSent || self.fin_plan().is_some() {
             self.build_data(now, Plan::Fin, size, batch)
         } else {
-            self.build_liveness(now, batch)
+            self.build_liveness(now, size, batch)
         };
         if built {
             self.wants.probes -= 1;
@@ -262,8 +266,8 @@ impl Connection {
     }
 
     /// A PROBE: answered at once, carries nothing.
-    fn build_liveness(&mut self, now: Time, batch: &mut Batch) -> bool {
-        let Some(room) = whole_room(usize::from(self.datagram_size()), batch) else {
+    fn build_liveness(&mut self, now: Time, size: usize, batch: &mut Batch) -> bool {
+        let Some(room) = whole_room(size, batch) else {
             return false;
         };
         let mut packet = self.builder(room, Kind::Probe);
@@ -271,15 +275,21 @@ impl Connection {
             imm: true,
             ..Flags::default()
         });
-        let with_ack = self.put_ack(now, &mut packet, DATAGRAM_MIN / 2, true);
+        let with_ack = self.put_ack(now, &mut packet, ack_reserve(size), true);
         self.put_cookie(&mut packet);
         if self.silence.is_asking() {
-            packet.pad_to(super::path::silence::QUESTION_BYTES);
+            packet.pad_to(super::path::silence::QUESTION_BYTES.min(size));
         }
         let len = packet.finish();
         batch.push(len);
         self.wants.liveness = false;
-        self.on_numbered_sent(now, len, true, Contents::default());
+        // The loss of an idle probe is no sign of congestion, and a paused peer's late response is
+        // no RTT sample.
+        let contents = Contents {
+            path_probe: self.idle_probe.is_unanswered(),
+            ..Contents::default()
+        };
+        self.on_numbered_sent(now, len, true, contents);
         if with_ack {
             self.acks.on_reported();
         }
@@ -287,13 +297,14 @@ impl Connection {
     }
 
     fn build_ack(&mut self, now: Time, batch: &mut Batch) -> bool {
-        let Some(room) = whole_room(usize::from(self.datagram_size()), batch) else {
+        let size = usize::from(self.datagram_size());
+        let Some(room) = whole_room(size, batch) else {
             return false;
         };
         let number = self.acks.take_ack_number();
         let mut packet = self.builder(room, Kind::Ack);
         packet.offset(number);
-        self.put_ack(now, &mut packet, DATAGRAM_MIN / 2, true);
+        self.put_ack(now, &mut packet, ack_reserve(size), true);
         let len = packet.finish();
         batch.push(len);
         self.path.on_sent(len_u64(len));
@@ -381,7 +392,9 @@ impl Connection {
             last,
         );
         self.path.on_sent(len_u64(len));
-        self.arm_user_timer(self.idle.progress_at);
+        if self.has_data_outstanding() {
+            self.arm_user_timer(self.idle.progress_at);
+        }
     }
 
     /// Whether bytes of the stream that were sent before these are not acknowledged, in flight or not.
@@ -397,5 +410,11 @@ impl Connection {
 /// Room for any packet of the stream. A batch that began with a small packet has none: what follows could
 /// not even hold its acknowledgement, and goes into the next batch.
 fn whole_room(size: usize, batch: &mut Batch) -> Option<&mut [u8]> {
-    batch.room(size).filter(|room| room.len() >= DATAGRAM_MIN)
+    let least = size.min(DATAGRAM_MIN);
+    batch.room(size).filter(|room| room.len() >= least)
+}
+
+/// Returns the bytes that an ACK block leaves free in a datagram of `size` bytes.
+fn ack_reserve(size: usize) -> usize {
+    size.min(DATAGRAM_MIN) / 2
 }

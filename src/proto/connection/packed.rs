@@ -46,7 +46,7 @@ pub struct Packed {
 }
 
 impl Connection {
-    /// When the peer was heard last, if the connection may be packed: it is open, holds no data, owes and awaits no
+    /// When data last moved, if the connection may be packed: it is open, holds no data, owes and awaits no
     /// acknowledgement, and has no event. One that is traced, or has a controller of the user's, never may.
     pub fn idle_since(&self) -> Option<Time> {
         let is_idle = self.send.snd_una() == self.send.end()
@@ -58,7 +58,7 @@ impl Connection {
             && matches!(self.handshake, Handshake::Done)
             && self.pending == Pending::default()
             && self.recovery.may_pack();
-        is_idle.then_some(self.idle.heard_at)
+        is_idle.then_some(self.idle.used_at.max(self.idle.advanced_at))
     }
 
     /// Packs a connection that is idle.

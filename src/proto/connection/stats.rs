@@ -22,6 +22,11 @@ impl Connection {
         self.phase != Phase::Opening && !self.failed
     }
 
+    /// Whether the peer is known to have completed the handshake, and the connection is not over.
+    pub fn is_confirmed(&self) -> bool {
+        self.phase == Phase::Open && matches!(self.handshake, Handshake::Done)
+    }
+
     /// Whether the connection ended by a reset or an error, reported or not.
     pub fn is_failed(&self) -> bool {
         self.failed

@@ -80,6 +80,11 @@ impl TimeWait {
         }
     }
 
+    /// Sets the lifetime of new entries.
+    pub(super) fn set_life(&mut self, life: Duration) {
+        self.life = life;
+    }
+
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }

@@ -63,10 +63,8 @@ impl Recovery {
         out: &mut Outcome,
     ) -> Result<(), AckOfUnsent> {
         let next = self.next_number();
-        let left_out = self.skips.left_out();
-        let is_false = |range: RangeInclusive<PacketNumber>| {
-            *range.end() >= next || left_out.is_some_and(|number| range.contains(&number))
-        };
+        let is_false =
+            |range: RangeInclusive<PacketNumber>| *range.end() >= next || self.skips.is_in(&range);
         if ranges.clone().any(is_false) {
             return Err(AckOfUnsent);
         }

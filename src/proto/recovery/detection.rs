@@ -7,7 +7,7 @@ use super::report::Contents;
 use super::report::Outcome;
 use super::sent_packets::{Oldest, Resolved};
 use crate::congestion::{Cause, Congested, Controller, LostPacket};
-use crate::limits::DATAGRAM_MIN;
+use crate::limits::{DATAGRAM_FLOOR, DATAGRAM_MIN};
 use crate::time::{Deadline, Time, Timer};
 use crate::trace::Event;
 use crate::wire::PacketNumber;
@@ -107,6 +107,11 @@ impl Recovery {
         )
     }
 
+    /// Returns and resets the count of lost packets that only a narrow path would refuse.
+    pub(crate) fn take_lost_above_floor(&mut self) -> u8 {
+        std::mem::take(&mut self.lost_above_floor)
+    }
+
     /// How many packets sent later the newest acknowledged one could be ahead of this one.
     fn overtaken_by(&self, packet: Oldest) -> u64 {
         self.largest_acked.map_or(0, |largest| {
@@ -138,8 +143,14 @@ impl Recovery {
                 self.ecn.on_marked_lost(packet.number, self.next_number());
             }
             let is_present = packet.number >= self.path_from;
-            let is_large = usize::from(lost.size) > DATAGRAM_MIN && !lost.contents.is_question();
-            out.lost_large += u32::from(is_present && is_large);
+            if is_present && !lost.contents.is_question() {
+                let size = usize::from(lost.size);
+                if size > DATAGRAM_MIN {
+                    out.lost_large += 1;
+                } else if size > DATAGRAM_FLOOR {
+                    self.lost_above_floor = self.lost_above_floor.saturating_add(1);
+                }
+            }
             newly.any = true;
             newly.bytes += self.count_loss(now, packet.number, &lost);
             if lost.contents.is_question() {

@@ -49,11 +49,28 @@ impl Recovery {
         }
     }
 
+    /// Stops tracking the probes in flight, without a congestion response.
+    pub(crate) fn forget_probes(&mut self, now: Time, out: &mut Outcome) {
+        self.abandon_flight(now, out);
+        self.exclude_flight();
+        self.after_event(now);
+    }
+
+    /// Makes the next probe timeout as short as the first.
+    pub(crate) fn reset_backoff(&mut self) {
+        self.probe_timer.reset_backoff();
+    }
+
     /// The next packet is the first one of the present path.
     fn leave_path(&mut self) {
+        self.exclude_flight();
+        self.reset_backoff();
+    }
+
+    /// Excludes all packets sent so far from congestion control and RTT samples.
+    fn exclude_flight(&mut self) {
         self.tell_sent();
         self.lost_run.clear();
-        self.probe_timer.reset_backoff();
         self.path_from = self.next_number();
         self.bytes_in_flight = 0;
     }

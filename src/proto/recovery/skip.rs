@@ -9,6 +9,7 @@
 //! in a round trip. It forgets the gap with everything else that the sender no longer tracks.
 
 use std::hash::Hasher;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
@@ -18,6 +19,10 @@ use crate::wire::PacketNumber;
 /// The second half of the key; the first is the seed.
 const KEY: u64 = 0x736b_6970_6e75_6d62;
 
+/// How many earlier skipped numbers are remembered. A peer that acknowledges older ones gains
+/// nothing, because the packets around them are no longer tracked.
+const REMEMBERED: usize = 8;
+
 /// The number left out last, and when the next one is due.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Skips {
@@ -25,6 +30,8 @@ pub(super) struct Skips {
     /// Places drawn so far.
     count: u64,
     place: Place,
+    /// The numbers skipped before, newest first. Zero marks an unused entry.
+    earlier: [u64; REMEMBERED],
 }
 
 /// The next number to be left out, or the last one.
@@ -47,6 +54,7 @@ impl Skips {
             seed,
             count: 0,
             place: Place::Due(first),
+            earlier: [0; REMEMBERED],
         };
         skips.draw(first, window);
         skips
@@ -59,6 +67,7 @@ impl Skips {
             seed: 0,
             count: 0,
             place: Place::Never,
+            earlier: [0; REMEMBERED],
         }
     }
 
@@ -89,6 +98,15 @@ impl Skips {
         }
     }
 
+    /// Whether `range` includes a number that is known to have been skipped.
+    pub(super) fn is_in(&self, range: &RangeInclusive<PacketNumber>) -> bool {
+        let earlier = self.earlier.iter().take_while(|number| **number != 0);
+        let earlier = earlier.copied().map(PacketNumber::new);
+        let mut skipped = self.left_out().into_iter().chain(earlier);
+        let newest_within = skipped.find(|number| number <= range.end());
+        newest_within.is_some_and(|number| number >= *range.start())
+    }
+
     /// How many of the numbers between these two were left out.
     pub(super) fn between(&self, low: PacketNumber, high: PacketNumber) -> u64 {
         u64::from(
@@ -98,7 +116,7 @@ impl Skips {
     }
 
     /// Nothing below `oldest` is tracked any more, and `largest` was acknowledged. Returns the number left
-    /// out if nobody can lie about it from now on; the next one is drawn then, for a window of `window` packets
+    /// out if it no longer affects loss detection; the next one is drawn then, for a window of `window` packets
     /// from `next` on.
     pub(super) fn settle(
         &mut self,
@@ -110,6 +128,8 @@ impl Skips {
         let settled = self
             .left_out()
             .filter(|&number| number < oldest && Some(number) < largest)?;
+        self.earlier.rotate_right(1);
+        self.earlier[0] = settled.get();
         self.draw(next, window);
         Some(settled)
     }

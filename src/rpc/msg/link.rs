@@ -12,6 +12,8 @@ use std::thread;
 use std::time::Duration;
 
 use aqueduct_net::{Stream, system_clock};
+
+use super::user_timeout::shorten_user_timeout;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
@@ -74,6 +76,7 @@ impl Link {
         stall: Duration,
     ) -> io::Result<Arc<Self>> {
         stream.set_write_timeout(Some(LOOK))?;
+        shorten_user_timeout(&stream);
         let link = Arc::new(Link {
             stream,
             core: Mutex::new(Core::new(session)),

@@ -1,7 +1,7 @@
 //! The drain rule (contract C1): after each input a connection's datagrams, events and deadline are seen to.
 
 use aqueduct_proto::connection::Event;
-use aqueduct_proto::limits::DATAGRAM_MIN;
+use aqueduct_proto::limits::DATAGRAM_FLOOR;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{self, Kind, Transmit};
 
@@ -57,7 +57,7 @@ impl Sim {
             if is_refused {
                 connection.handle_refused(clock, &self.batch, 0);
                 // There is no smaller size than this one: such packets count as sent, and are lost.
-                if self.batch.segment_size() > DATAGRAM_MIN {
+                if self.batch.segment_size() > DATAGRAM_FLOOR {
                     continue;
                 }
             }

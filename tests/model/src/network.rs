@@ -89,6 +89,11 @@ impl Socket {
         })
     }
 
+    /// The model has no real sockets to adopt.
+    pub(crate) fn adopt(_: std::net::UdpSocket, _: &SocketOptions) -> io::Result<Self> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.address)
     }

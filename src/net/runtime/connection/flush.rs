@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use aqueduct_proto::connection::{Connection, Event, Farewell};
+use aqueduct_proto::connection::{Connection, Event, Farewell, TcpState};
 use aqueduct_proto::time::{Deadline, Time, Timer};
 use aqueduct_proto::wire::{Batch, ConnectionId, Transmit};
 
 use super::loopback::Traffic;
 use super::{ConnectionState, SharedConnection};
 use crate::runtime::sys::MutexGuard;
+use crate::runtime::sys::socket::route_error;
 use crate::runtime::udp::Sent;
 use crate::runtime::waiters::Wakeup;
 
@@ -103,8 +104,8 @@ impl SharedConnection {
             if state.parked || state.congested {
                 return false;
             }
-            if self.udp.is_stalled() {
-                state.parked = self.udp.park(self, false);
+            if self.udp().is_stalled() {
+                state.parked = self.udp().park(self, false);
                 continue;
             }
             batch.clear();
@@ -117,17 +118,21 @@ impl SharedConnection {
                 Sent::All => {}
                 Sent::Stalled => {
                     outcome.is_held = true;
-                    state.parked = self.udp.park(self, true);
+                    state.parked = self.udp().park(self, true);
                 }
                 Sent::Congested(unsent) => {
                     outcome.is_held = true;
                     state.congested = true;
-                    self.udp.hold(unsent, Some(self));
+                    self.udp().hold(unsent, Some(self));
                 }
                 Sent::TooLarge { before } => state.connection().handle_refused(now, batch, before),
                 Sent::Away { before } => {
-                    if self.udp.reopen(now, &self.context.registry) {
+                    if self.udp().reopen(now, &self.context.registry) {
                         state.connection().handle_moved(now, before);
+                    } else if state.connection().state() == TcpState::SynSent {
+                        if let Some(error) = route_error(to.to) {
+                            state.connection().handle_unreachable(now, error, None);
+                        }
                     }
                 }
             }
@@ -140,14 +145,14 @@ impl SharedConnection {
     fn send(&self, connection: &Connection, now: Time, to: &Transmit, batch: &mut Batch) -> Sent {
         if let Some((header, missing)) = batch.hollow() {
             if self
-                .udp
+                .udp()
                 .gather(to, header, connection.payload(missing.clone()))
             {
                 return Sent::All;
             }
             batch.fill(connection.payload(missing));
         }
-        self.udp.send(now, to, batch)
+        self.udp().send(now, to, batch)
     }
 
     /// Tells the others at the crossing what is under way, and the connection whether it must wait for them.

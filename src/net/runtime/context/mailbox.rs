@@ -4,9 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
-use aqueduct_proto::connection::IcmpError;
 use aqueduct_proto::wire::Meta;
 
+use crate::runtime::sys::socket::Icmp;
 use crate::runtime::sys::{AtomicBool, Mutex, Waker, lock};
 
 /// Packets that wait for another shard, and their bytes, beyond which more are dropped, as a full socket would drop them.
@@ -37,7 +37,7 @@ pub(crate) enum ForwardedPacket {
     /// An ICMP error about a packet to this address, which it quotes.
     Error {
         to: SocketAddr,
-        error: IcmpError,
+        error: Icmp,
         quoted: Box<[u8]>,
     },
 }
@@ -137,7 +137,6 @@ mod tests {
     use mio::{Events, Poll, Token};
 
     use super::*;
-    use aqueduct_proto::connection::IcmpError;
 
     #[test]
     fn what_is_for_others_has_a_bound() {
@@ -145,7 +144,7 @@ mod tests {
         let mailbox = Mailbox::new(mio::Waker::new(poll.registry(), Token(0)).unwrap());
         let packet = |len| ForwardedPacket::Error {
             to: "127.0.0.1:1".parse().unwrap(),
-            error: IcmpError::PortUnreachable,
+            error: Icmp::PortUnreachable,
             quoted: vec![0; len].into(),
         };
         let kept = |len, is_for_all| {

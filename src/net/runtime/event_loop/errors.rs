@@ -9,7 +9,7 @@ use aqueduct_proto::time::Time;
 use super::EventLoop;
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::shard::Shard;
-use crate::runtime::sys::socket::IcmpReport;
+use crate::runtime::sys::socket::{Icmp, IcmpReport};
 
 /// Entries of a socket's error queue that are read at one time.
 const ERRORS_PER_ITERATION: usize = 16;
@@ -48,16 +48,23 @@ pub(super) fn route_icmp(
     shard: &Shard,
     udp: &Arc<Udp>,
     now: Time,
-    (to, error, quoted): (SocketAddr, IcmpError, &[u8]),
+    (to, error, quoted): (SocketAddr, Icmp, &[u8]),
 ) -> Option<Option<Arc<SharedConnection>>> {
     let state = shard.lock();
-    let quoted = state.endpoint.find_quoted(to, quoted)?;
-    let conn = state.conn(quoted.handle)?;
-    if !Arc::ptr_eq(&conn.udp, udp) {
+    // Without a quote, only the connected socket of a single stream identifies the connection.
+    let owner = udp.owner().filter(|_| quoted.is_empty());
+    let quoted = state.endpoint.find_quoted(to, quoted);
+    let conn = state.conn(quoted.map(|quoted| quoted.handle).or(owner)?)?;
+    if !Arc::ptr_eq(conn.udp(), udp) {
         return Some(None);
     }
     let mut held = conn.lock();
     let now = held.now(now);
-    held.connection().handle_icmp(now, error, quoted.number);
+    let connection = held.connection();
+    let number = quoted.map_or(connection.last_sent(), |quoted| quoted.number);
+    match error {
+        Icmp::PortUnreachable => connection.handle_icmp(now, IcmpError::PortUnreachable, number),
+        Icmp::Unreachable(error) => connection.handle_unreachable(now, error, number),
+    }
     Some(SharedConnection::touch(&mut held).then(|| conn.clone()))
 }

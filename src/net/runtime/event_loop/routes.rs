@@ -147,7 +147,7 @@ impl<'a, 'd> Routes<'a, 'd> {
     ) -> Option<(Route<'d>, usize)> {
         let conn = self.state.conn(handle).cloned();
         // A stream that owns its socket hears nothing that comes to another's.
-        let Some(conn) = conn.filter(|conn| Arc::ptr_eq(&conn.udp, self.udp)) else {
+        let Some(conn) = conn.filter(|conn| Arc::ptr_eq(conn.udp(), self.udp)) else {
             return self.next();
         };
         let mut held = conn.lock();

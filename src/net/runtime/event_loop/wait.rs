@@ -79,7 +79,7 @@ impl EventLoop<'_> {
         };
         let state = self.shard.lock();
         if let Some(conn) = state.conn(handle) {
-            self.state.hot = Some(conn.udp.clone());
+            self.state.hot = Some(conn.udp().clone());
         }
     }
 

@@ -36,13 +36,16 @@ impl ConnectionRef {
         let mut state = self.lock();
         let now = state.now(clock::now());
         let answer = act(&mut state, now);
-        self.flush(state, now);
+        // A packet from a forked child would corrupt its parent's connection.
+        if !self.shard.is_inherited() {
+            self.flush(state, now);
+        }
         answer
     }
 
     /// Nobody uses the connection any more: it ends in order, or as its options say.
     pub(crate) fn release(&self) {
-        if self.shard.is_inherited() || self.lock().orphaned {
+        if self.shard.is_inherited() || self.lock().orphaned || !self.mark_released() {
             return;
         }
         self.with(|state, now| {
@@ -87,5 +90,8 @@ impl OwnedConnection {
 impl Drop for OwnedConnection {
     fn drop(&mut self) {
         self.0.release();
+        if self.0.udp().single && !self.0.shard.is_inherited() {
+            self.0.shard.on_released(&self.0);
+        }
     }
 }

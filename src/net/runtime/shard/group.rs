@@ -8,13 +8,13 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use aqueduct_proto::connection::IcmpError;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{self, Kind, Meta, steering_byte};
 
 use crate::runtime::connection::Udp;
 use crate::runtime::context::ShardContext;
 use crate::runtime::context::mailbox::{Command, ForwardedPacket};
+use crate::runtime::sys::socket::Icmp;
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
 /// Bytes of an UNKNOWN: its header alone.
@@ -75,6 +75,12 @@ impl ShardGroup {
         (busy == 0).then_some(quiet_at)
     }
 
+    /// Undoes [`ShardGroup::leave`].
+    pub(super) fn rejoin(&self) {
+        let mut shared = lock(&self.shared);
+        shared.busy += usize::from(self.has_left.swap(false, Ordering::Relaxed));
+    }
+
     /// Gives a datagram to the shard that it is for, or to all others if it does not say. True if it is another's.
     pub(crate) fn pass_on(&self, meta: &Meta, datagram: &[u8]) -> bool {
         let packet = || ForwardedPacket::Datagram {
@@ -92,7 +98,7 @@ impl ShardGroup {
     }
 
     /// Asks whose packet an error is about: whom it quotes, if that is a SYN, otherwise all others.
-    pub(crate) fn pass_error(&self, to: SocketAddr, error: IcmpError, quoted: &[u8]) {
+    pub(crate) fn pass_error(&self, to: SocketAddr, error: Icmp, quoted: &[u8]) {
         let packet = || ForwardedPacket::Error {
             to,
             error,

@@ -4,30 +4,34 @@
 //! (ECN, the local address), and what a send error means. It keeps no queue: `UdpIo` does.
 
 #[cfg(all(target_os = "linux", not(model)))]
+#[cfg_attr(
+    feature = "_portable",
+    expect(dead_code, reason = "built so that it is linted and tested")
+)]
 mod linux;
 #[cfg(not(model))]
 mod open;
-#[cfg(all(any(not(target_os = "linux"), test), not(model)))]
+#[cfg(all(any(not(target_os = "linux"), test, feature = "_portable"), not(model)))]
 #[cfg_attr(
-    target_os = "linux",
+    all(target_os = "linux", not(feature = "_portable")),
     expect(dead_code, reason = "built here so that its tests run")
 )]
 mod portable;
-#[cfg(all(target_os = "linux", not(model)))]
+#[cfg(all(target_os = "linux", not(feature = "_portable"), not(model)))]
 mod steering;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use aqueduct_proto::connection::IcmpError;
+use aqueduct_proto::error::Unreachable;
 use aqueduct_proto::wire::Meta;
 
 #[cfg(not(model))]
-use open::{is_ipv4, open_plain, set_ttl, ttl};
+use open::{adopt_plain, open_plain, set_ttl, ttl};
 
-#[cfg(all(target_os = "linux", not(model)))]
+#[cfg(all(target_os = "linux", not(feature = "_portable"), not(model)))]
 pub(crate) use linux::{Receiver, Socket};
-#[cfg(all(not(target_os = "linux"), not(model)))]
+#[cfg(all(any(not(target_os = "linux"), feature = "_portable"), not(model)))]
 pub(crate) use portable::{Receiver, Socket};
 
 #[cfg(model)]
@@ -52,10 +56,42 @@ pub(crate) struct RecvBatch {
 pub(crate) struct IcmpReport {
     /// Where our packet went.
     pub(crate) to: SocketAddr,
-    /// Bytes of the packet in the buffer.
+    /// Bytes of the packet in the buffer. Only Linux quotes any.
     pub(crate) quoted: usize,
     /// What happened to it; `None` for what this crate does not believe, as "packet too big".
-    pub(crate) error: Option<IcmpError>,
+    pub(crate) error: Option<Icmp>,
+}
+
+/// The ICMP errors that affect a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Icmp {
+    PortUnreachable,
+    Unreachable(Unreachable),
+}
+
+impl Icmp {
+    /// Returns the ICMP error that a connected socket reports as `kind`.
+    fn of(kind: io::ErrorKind) -> Option<Icmp> {
+        use io::ErrorKind::*;
+        match kind {
+            // Windows reports a closed port as a reset.
+            ConnectionRefused | ConnectionReset => Some(Icmp::PortUnreachable),
+            HostUnreachable => Some(Icmp::Unreachable(Unreachable::Host)),
+            NetworkUnreachable => Some(Icmp::Unreachable(Unreachable::Network)),
+            _ => None,
+        }
+    }
+}
+
+/// Asks the routing table why `to` is unreachable, without sending anything.
+///
+/// The error of a send on a shared socket is no proof, because it may concern another peer.
+pub(crate) fn route_error(to: SocketAddr) -> Option<Unreachable> {
+    let socket = std::net::UdpSocket::bind((unspecified_like(to.ip()), 0)).ok()?;
+    match Icmp::of(socket.connect(to).err()?.kind())? {
+        Icmp::Unreachable(error) => Some(error),
+        Icmp::PortUnreachable => None,
+    }
 }
 
 /// What a failed send means (semantics are those of a datagram: no error of one send ends anything).
@@ -118,31 +154,30 @@ pub(crate) fn is_packet_error(error: &io::Error) -> bool {
     kinds.contains(&error.kind()) || code.is_some_and(|code| codes::NEWS.contains(&code))
 }
 
-#[cfg(all(target_os = "linux", not(model)))]
+#[cfg(all(unix, not(model)))]
 mod codes {
-    use nix::libc;
+    pub(super) use libc::{EIO, EMSGSIZE, ENOBUFS};
 
-    pub(super) const EMSGSIZE: i32 = libc::EMSGSIZE;
-    /// What the kernel makes of the other ICMP messages about a packet.
-    pub(super) const NEWS: [i32; 7] = [
+    /// The errors that other ICMP messages about a packet cause.
+    pub(super) const NEWS: &[i32] = &[
         EMSGSIZE,
         libc::EPROTO,
         libc::ENOPROTOOPT,
         libc::EOPNOTSUPP,
         libc::EHOSTDOWN,
+        #[cfg(any(target_os = "linux", target_os = "android"))]
         libc::ENONET,
         libc::EACCES,
     ];
-    pub(super) const ENOBUFS: i32 = nix::libc::ENOBUFS;
-    pub(super) const EIO: i32 = nix::libc::EIO;
 }
-#[cfg(any(not(target_os = "linux"), model))]
+
+/// Winsock's error codes.
+#[cfg(any(not(unix), model))]
 mod codes {
-    /// `EMSGSIZE` of macOS and the BSDs, `WSAEMSGSIZE` of Windows.
-    pub(super) const EMSGSIZE: i32 = if cfg!(windows) { 10_040 } else { 40 };
-    pub(super) const NEWS: [i32; 1] = [EMSGSIZE];
-    /// `ENOBUFS` of macOS and the BSDs, `WSAENOBUFS` of Windows.
-    pub(super) const ENOBUFS: i32 = if cfg!(windows) { 10_055 } else { 55 };
+    pub(super) const EMSGSIZE: i32 = 10_040;
+    /// Also `WSAENETRESET`, for an expired TTL, and `WSAEHOSTDOWN`.
+    pub(super) const NEWS: &[i32] = &[EMSGSIZE, 10_052, 10_064];
+    pub(super) const ENOBUFS: i32 = 10_055;
     pub(super) const EIO: i32 = 5;
 }
 
@@ -181,7 +216,7 @@ impl SocketOptions {
     }
 }
 
-#[cfg(any(not(target_os = "linux"), model))]
+#[cfg(any(not(target_os = "linux"), feature = "_portable", model))]
 impl Socket {
     /// Lets others join it at its address.
     ///

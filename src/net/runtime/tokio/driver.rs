@@ -8,6 +8,7 @@
 //! Invariant: whoever held the turns while something came, and whoever leaves deadlines behind, rings the
 //! mailbox, so that the task looks again.
 //!
+//! While the runtime is blocked or parked, the [`fallback`](super::fallback) thread runs the loop.
 //! When the runtime goes, its tasks are dropped, and this one starts a thread for the connections that are left.
 //! So does a stream that becomes one for threads: they may well keep the runtime from running.
 
@@ -27,6 +28,7 @@ use tokio::task::yield_now;
 use aqueduct_proto::endpoint::Endpoint;
 use aqueduct_proto::time::Time;
 
+use super::fallback::Watch;
 use crate::runtime::busy_poll::task_spin::TaskSpin;
 use crate::runtime::event_loop::{EventLoop, Flow, HotPoll, WaitOptions};
 use crate::runtime::shard::Shard;
@@ -43,15 +45,8 @@ const EMPTY_POLLS_MAX: u32 = 2;
 /// Of those that are left out, every so many-th is taken all the same.
 const EMPTY_POLLS_PAUSE: u32 = 32;
 
-/// The shards that runtimes drive: of each runtime one of its own, and those of its endpoints.
-static DRIVEN: Mutex<Vec<(runtime::Id, ShardOwner, Weak<Shard>)>> = Mutex::new(Vec::new());
-
-/// Those of one runtime.
-pub(crate) fn shards_of(id: runtime::Id) -> Vec<Arc<Shard>> {
-    let driven = lock(&DRIVEN);
-    let of_it = driven.iter().filter(|(of, ..)| *of == id);
-    of_it.filter_map(|(.., shard)| shard.upgrade()).collect()
-}
+/// For each runtime, the shard of the streams that own their socket.
+static COMMON: Mutex<Vec<(runtime::Id, Weak<Shard>)>> = Mutex::new(Vec::new());
 
 /// Starts a shard that the current runtime drives; without a runtime, one with a thread.
 ///
@@ -62,10 +57,6 @@ pub(crate) fn start(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
         return shards::start(endpoint);
     };
     let (shard, driver) = prepare(endpoint, ShardOwner::Endpoint)?;
-    let mut driven = lock(&DRIVEN);
-    driven.retain(|(.., shard)| is_driven(shard));
-    driven.push((handle.id(), ShardOwner::Endpoint, Arc::downgrade(&shard)));
-    drop(driven);
     drop(handle.spawn(driver));
     Ok(shard)
 }
@@ -80,22 +71,21 @@ pub(crate) fn common() -> io::Result<Arc<Shard>> {
         return shards::common();
     };
     let id = handle.id();
-    let mut known = lock(&DRIVEN);
-    known.retain(|(.., shard)| is_driven(shard));
-    let mut found = known.iter();
-    let found = found.find(|(of, owner, _)| (*of, *owner) == (id, ShardOwner::Runtime));
+    let mut known = lock(&COMMON);
+    known.retain(|(_, shard)| is_driven(shard));
+    let found = known.iter().find(|(of, _)| *of == id);
     if let Some(shard) = found.and_then(|(.., shard)| shard.upgrade()) {
         return Ok(shard);
     }
     let (shard, driver) = prepare(Endpoint::new(Arc::default(), seed()?), ShardOwner::Runtime)?;
-    known.push((id, ShardOwner::Runtime, Arc::downgrade(&shard)));
+    known.push((id, Arc::downgrade(&shard)));
     drop(known);
     drop(handle.spawn(driver));
     Ok(shard)
 }
 
 fn is_driven(shard: &Weak<Shard>) -> bool {
-    let shard = shard.upgrade();
+    let shard = shard.upgrade().filter(|shard| !shard.is_inherited());
     shard.is_some_and(|it| it.driver_lock.is_driven() && !it.context.has_ended())
 }
 
@@ -131,6 +121,7 @@ struct Driver {
     due: Option<PollScope>,
     /// Whether to look again before a rest.
     spin: TaskSpin,
+    watch: Watch,
 }
 
 /// How a task of the runtime looks.
@@ -163,6 +154,7 @@ impl Driver {
             owner,
             due: Some(PollScope::Whole),
             spin: TaskSpin::new(),
+            watch: Watch::new(shard, serve)?,
         })
     }
 }
@@ -171,6 +163,17 @@ impl Future for Driver {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        if self.shard.is_inherited() {
+            return Poll::Ready(());
+        }
+        let polled = self.drive(cx);
+        self.watch.on_polled();
+        polled
+    }
+}
+
+impl Driver {
+    fn drive(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             let scope = match self.due.take() {
                 Some(scope) => scope,
@@ -201,9 +204,7 @@ impl Future for Driver {
             }
         }
     }
-}
 
-impl Driver {
     /// Takes note of what a look has found; whether to look again although there was nothing.
     fn watches(&mut self, found: HotPoll) -> bool {
         let mode = match found {
@@ -218,7 +219,7 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        if self.shard.context.has_ended() {
+        if self.shard.context.has_ended() || self.shard.is_inherited() {
             return;
         }
         if self.owner == ShardOwner::Runtime {
@@ -249,6 +250,17 @@ pub(crate) fn poll_now(shard: &Arc<Shard>) {
     if shard.driver_lock.is_driven() && advance(shard, PollScope::Whole).0 == Advance::Busy {
         shard.context.mailbox.ring();
     }
+}
+
+/// Runs the loop for the fallback thread. Returns false if another thread holds the driver lock.
+fn serve(shard: &Arc<Shard>) -> bool {
+    let Some(loop_state) = shard.driver_lock.take_for_driver() else {
+        return false;
+    };
+    if run_iterations(shard, loop_state) == Advance::Busy {
+        shard.context.mailbox.ring();
+    }
+    true
 }
 
 /// Whether who finds nothing should look before it waits: seldom while such looks find nothing.

@@ -1,13 +1,12 @@
 //! Where no descriptor stands for all that a shard waits for, its thread serves tasks as it serves threads.
 
-#[cfg(feature = "_tasks")]
 use std::sync::Arc;
 #[cfg(feature = "tokio")]
 use std::task::{Context, Poll};
 
+#[cfg(feature = "tokio")]
 use aqueduct_proto::time::Time;
 
-#[cfg(feature = "_tasks")]
 use crate::runtime::shard::Shard;
 
 #[cfg(feature = "tokio")]
@@ -30,34 +29,12 @@ impl Sleep {
 }
 
 /// Its thread looks.
-#[cfg(feature = "_tasks")]
 pub(crate) fn poll_now(_shard: &Arc<Shard>) {}
 
 /// Nobody looks but its thread.
-#[cfg(feature = "_tasks")]
 pub(crate) fn is_poll_due(_shard: &Shard) -> bool {
     false
 }
 
 /// Nobody looks but its thread.
-#[cfg(feature = "_tasks")]
 pub(crate) fn on_poll(_shard: &Shard, _has_found: bool) {}
-
-#[derive(Debug)]
-pub(crate) struct BlockingDriver;
-
-impl BlockingDriver {
-    pub(crate) fn new() -> Self {
-        BlockingDriver
-    }
-
-    pub(crate) fn is_needed(&self) -> bool {
-        false
-    }
-
-    pub(crate) fn limit(&self, until: Option<Time>) -> Option<Time> {
-        until
-    }
-
-    pub(crate) fn serve(&self) {}
-}

@@ -104,6 +104,29 @@ impl<W> SocketPool<W> {
         }
     }
 
+    /// Undoes [`SocketPool::retire_all`].
+    pub(crate) fn cancel_closing(&mut self) {
+        self.closing.clear();
+    }
+
+    /// Closes the oldest sockets of finished streams until at most `max` remain.
+    pub(crate) fn trim(&mut self, registry: &Registry, max: usize) {
+        while !self.spare.is_empty() && self.spare.len() + self.closing.len() > max {
+            self.close_spare(registry);
+        }
+        let mut kept = Vec::new();
+        while self.closing.len() + kept.len() > max {
+            let Some(entry @ Reverse((_, index, _))) = self.closing.pop() else {
+                break;
+            };
+            match &self.open[index] {
+                Some(udp) if !udp.single || udp.holds_any() => kept.push(entry),
+                _ => self.close_at(registry, index),
+            }
+        }
+        self.closing.extend(kept);
+    }
+
     /// When [`SocketPool::expire`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let closing = self.closing.peek().map(|Reverse((at, ..))| *at);

@@ -11,7 +11,6 @@ use crate::runtime::driver_lock::WaitTarget;
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
 use crate::runtime::shard::{Backlog, Shard};
 use crate::runtime::sys::{MutexGuard, clock, current_id};
-use crate::runtime::tokio::BlockingDriver;
 use crate::runtime::waiters::{Blocked, Limit};
 
 impl ConnectionRef {
@@ -24,9 +23,11 @@ impl ConnectionRef {
         limit: impl Fn(&Options) -> Limit,
         mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Result<T, Blocked> {
-        // Before the lock, so that they go after it: who leaves the turns locks what he has served.
+        if self.shard.is_inherited() {
+            return Err(Blocked::Forked);
+        }
+        // Declared before the guard, because dropping it locks connections.
         let mut waiting: Option<Waiting> = None;
-        let mut fallback: Option<BlockingDriver> = None;
         let mut state = self.lock();
         let mut deadline = None;
         loop {
@@ -53,17 +54,10 @@ impl ConnectionRef {
                 let busy_poll = state.connection().config().busy_poll();
                 Waiting::enter(&self.shard, WaitTarget::Packet(self.handle), busy_poll)
             });
-            let fallback = fallback.get_or_insert_with(BlockingDriver::new);
-            let wake = fallback.limit(until);
-            let (again, in_time) = self.wait_as(waiting, side, state, wake);
+            let (again, in_time) = self.wait_as(waiting, side, state, until);
             state = again;
-            if !in_time && wake == until {
+            if !in_time {
                 return Err(Blocked::TimedOut);
-            }
-            if fallback.is_needed() {
-                drop(state);
-                fallback.serve();
-                state = self.lock();
             }
         }
     }

@@ -17,16 +17,18 @@ impl ConnectionRef {
     /// the task is woken when it may have one, from each of the seats.
     ///
     /// As for [`ConnectionRef::block_on`], the attempt must not change anything if it has no answer.
-    pub(crate) fn poll_on<T>(
+    pub(crate) fn poll_on<T, const N: usize>(
         &self,
-        slots: &[(Side, &WakerSlot)],
+        slots: &[(Side, &WakerSlot); N],
         cx: &mut Context<'_>,
         mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Poll<Result<T, Blocked>> {
+        // Dropped on return, when the connection's lock has been released.
+        let mut replaced = [const { None }; N];
         let enter = |state: &mut ConnectionState| {
             state.compact();
-            for (side, slot) in slots {
-                self.waiters(*side).tasks.enter(slot, cx.waker());
+            for ((side, slot), replaced) in slots.iter().zip(&mut replaced) {
+                *replaced = self.waiters(*side).tasks.enter(slot, cx.waker());
             }
         };
         let polls = tokio::is_poll_due(&self.shard);
@@ -62,6 +64,9 @@ impl ConnectionRef {
         attempt: &mut impl FnMut(&mut ConnectionState) -> Option<T>,
         or_else: impl FnOnce(&mut ConnectionState),
     ) -> Option<Result<T, Blocked>> {
+        if self.shard.is_inherited() {
+            return Some(Err(Blocked::Forked));
+        }
         let mut state = self.lock();
         if state.orphaned {
             return Some(Err(Blocked::LoopEnded));

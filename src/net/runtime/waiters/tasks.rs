@@ -39,8 +39,9 @@ struct Rows {
 }
 
 impl Tasks {
-    /// Has the task woken once, at the next [`Tasks::wake`].
-    pub(crate) fn enter(&self, slot: &WakerSlot, waker: &Waker) {
+    /// Has the task woken once, at the next [`Tasks::wake`]. Returns the waker that this replaces.
+    #[must_use = "drop the waker after releasing all locks, because its destructor may take them"]
+    pub(crate) fn enter(&self, slot: &WakerSlot, waker: &Waker) -> Option<Waker> {
         let mut rows = lock(&self.rows);
         let rows = rows.get_or_insert_default();
         let mut row = slot.0.load(Ordering::Relaxed);
@@ -49,10 +50,12 @@ impl Tasks {
             slot.0.store(row, Ordering::Relaxed);
         }
         match &mut rows.wakers[row] {
-            Some(known) => known.clone_from(waker),
+            Some(known) if known.will_wake(waker) => None,
+            Some(known) => Some(std::mem::replace(known, waker.clone())),
             none => {
                 *none = Some(waker.clone());
                 self.count.fetch_add(1, Ordering::Relaxed);
+                None
             }
         }
     }
@@ -139,10 +142,10 @@ mod tests {
             .map(|_| (WakerSlot::default(), Notifier::new()))
             .unzip();
         for (slot, (_, waker)) in slots.iter().zip(&bells) {
-            tasks.enter(slot, waker);
+            assert!(tasks.enter(slot, waker).is_none());
         }
         let (late, late_waker) = Notifier::new();
-        tasks.enter(&slots[1], &late_waker);
+        assert!(tasks.enter(&slots[1], &late_waker).is_some());
         tasks.wake();
         tasks.wake();
         assert!(!tasks.any());
@@ -156,7 +159,7 @@ mod tests {
         let (notifier, waker) = Notifier::new();
         for _ in 0..1_000 {
             let slot = WakerSlot::default();
-            tasks.enter(&slot, &waker);
+            assert!(tasks.enter(&slot, &waker).is_none());
             tasks.leave(&slot);
             tasks.leave(&slot);
         }

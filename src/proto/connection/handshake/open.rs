@@ -191,7 +191,10 @@ impl Connection {
             self.recovery.start_ecn();
         }
         self.idle.on_heard(now);
-        self.idle.idle_timeout = shorter(self.config.idle_timeout(), terms.idle_timeout);
+        self.idle.used_at = now;
+        let peer_idle_timeout = terms.idle_timeout.filter(|timeout| !timeout.is_zero());
+        self.idle.idle_timeout = shorter(self.config.idle_timeout(), peer_idle_timeout);
+        self.draw_idle_probe_delay();
         self.arm_silence(now);
         self.pending.opened = Some(terms.cid);
         self.pending.writable = true;
@@ -207,7 +210,9 @@ impl Connection {
         }
         self.ask_after_silence();
         self.idle.on_heard(now);
+        self.idle_probe.on_heard();
         self.unreachables = 0;
+        self.soft_error = None;
         self.timers.stop(Timer::Liveness);
     }
 

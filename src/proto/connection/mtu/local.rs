@@ -5,7 +5,7 @@
 //! from the network. The datagrams have not left, so that nothing was lost and nothing is congested: their
 //! contents are sent again at once, in datagrams of another size.
 
-use super::Supply;
+use super::{FLOOR, Supply};
 use crate::connection::Connection;
 use crate::time::Time;
 use crate::wire::{Batch, PacketNumber};
@@ -15,13 +15,13 @@ impl Connection {
     /// than the interface takes (`EMSGSIZE`); `sent` of them had left before. The driver goes on polling.
     ///
     /// Those that have not left are unsaid: they count neither as sent nor as lost, and data is sent again
-    /// in smaller datagrams. A datagram of the base size that is refused is lost like any other.
+    /// in smaller datagrams. A refused datagram of at most 548 bytes counts as lost.
     pub fn handle_refused(&mut self, now: Time, batch: &Batch, sent: usize) {
         self.advance(now);
         let Ok(size) = u16::try_from(batch.segment_size()) else {
             return;
         };
-        if !self.mtu.is_above_base(size) {
+        if size <= FLOOR {
             return;
         }
         self.take_back(sent);

@@ -28,10 +28,11 @@ impl Connection {
         let syn = self.syn_sent()?;
         let (service, incarnation) = (syn.service, syn.incarnation);
         let (clock, next) = syn.on_sent(now, jitter[0]);
+        // One connection in sixteen sends an unknown option, so that peers keep skipping those.
+        let grease = *syn.grease.get_or_insert(jitter[1] < 16);
         self.timers.set(Timer::Syn, next);
-        // One SYN in sixteen carries an option that nobody knows, so that peers keep skipping those.
         let options = Options {
-            grease: jitter[1] < 16,
+            grease,
             ..self.opening_options(incarnation)
         };
         let opening = self.opening(clock, service);
@@ -115,6 +116,8 @@ impl Connection {
             dgram: true,
             ..Contents::default()
         };
+        self.idle.has_unacked_datagram = true;
+        self.idle.used_at = now;
         self.on_numbered_sent(now, len, false, contents);
         if with_ack {
             self.acks.on_reported();

@@ -3,10 +3,9 @@
 use std::ops::Range;
 
 use super::plan::Plan;
-use super::whole_room;
+use super::{ack_reserve, whole_room};
 use crate::connection::lifecycle::SendHalf;
 use crate::connection::{Connection, Crowd};
-use crate::limits::DATAGRAM_MIN;
 use crate::recovery::Contents;
 use crate::time::Time;
 use crate::wire::{Batch, Flags, Kind, Offset, len_u64, range_len};
@@ -43,7 +42,7 @@ impl Connection {
         let with_ack = self.put_ack(
             now,
             &mut packet,
-            DATAGRAM_MIN / 2,
+            ack_reserve(size),
             ending || self.is_probing_timeout(),
         );
         self.put_cookie(&mut packet);
@@ -112,6 +111,7 @@ impl Connection {
         }
         self.wants.small_segment = false;
         self.datagrams.on_stream_sent();
+        self.idle_probe.on_data_sent(self.arrived() > 0);
         self.arm_rest(now);
         let contents = Contents {
             data,

@@ -76,6 +76,8 @@ impl Connection {
 
     /// So many packets of data that was not received before have come.
     pub(in crate::connection) fn note_packets(&mut self, now: Time, count: u32) {
+        self.idle.used_at = now;
+        self.idle_probe.on_data_received();
         let before = self.silence.packets;
         self.silence.packets = before.saturating_add(count);
         self.silence.is_asking = false;

@@ -27,6 +27,7 @@ impl Connection {
             self.note_timer(now, Some(due));
             self.fire(now, due.why);
         }
+        self.fire_idle_probe(now);
         self.settle(now);
         self.note_changes(now);
     }
@@ -81,6 +82,9 @@ impl Connection {
             if self.recovery.pto_count() == 1 {
                 self.wants.unanswered_from = now;
             }
+            if !self.has_data_outstanding() {
+                self.on_probes_unanswered(now);
+            }
         }
     }
 
@@ -122,7 +126,10 @@ impl Connection {
 
     fn fire_user(&mut self, now: Time) {
         let verdict = self.idle.on_user_timer(now, self.waiting_since());
-        self.follow_verdict(Timer::User, verdict);
+        match (verdict, self.soft_error) {
+            (Verdict::End(_), Some(error)) => self.end_by_silence(CloseReason::Unreachable(error)),
+            (verdict, _) => self.follow_verdict(Timer::User, verdict),
+        }
     }
 
     /// Since when this side waits for the peer, as the user timeout counts. An owner may wait for a closed
@@ -131,7 +138,8 @@ impl Connection {
         if self.released {
             return (!self.is_all_acked()).then_some(self.idle.advanced_at);
         }
-        self.is_in_flight().then_some(self.idle.progress_at)
+        let is_waiting = self.is_in_flight() && self.has_data_outstanding();
+        is_waiting.then_some(self.idle.progress_at)
     }
 
     /// Whether the user timer is needed.

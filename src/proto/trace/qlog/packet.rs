@@ -69,7 +69,7 @@ impl<'p> Packet<'p> {
         Packet {
             header: Header {
                 packet_type,
-                packet_number: seen.number.map(PacketNumber::get),
+                packet_number: seen.number.map(PacketNumber::get).or_else(|| label(seen)),
             },
             raw: Raw { length: seen.size },
             frames: Frames(frames(seen)),
@@ -83,6 +83,23 @@ impl<'p> Packet<'p> {
             retransmission: seen.flags.retransmitted,
             trigger,
         }
+    }
+}
+
+/// Returns a stand-in number for an unnumbered packet, which is the same in both peers' traces.
+///
+/// qvis draws an arrow only for packets that it can match by type and number.
+fn label(seen: &PacketSeen) -> Option<u64> {
+    /// Above any real number, and still exact in JavaScript.
+    const ACK_LABELS: u64 = 1 << 52;
+    match (seen.kind, &seen.ack) {
+        (Kind::Syn | Kind::SynAck, _) => Some(0),
+        (Kind::Ack, Some(ack)) => {
+            let largest = u64::from(ack.ranges.first()?.end().truncate().get());
+            let delay = u64::try_from(ack.delay.as_micros()).ok()?;
+            Some(ACK_LABELS + (largest << 20) + delay)
+        }
+        _ => None,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -17,6 +18,7 @@ use crate::msg::error::unknown_method;
 use crate::msg::ext::Ext;
 use crate::msg::health::Health;
 use crate::msg::session::{Request, Session};
+use crate::msg::user_timeout::shorten_user_timeout;
 use crate::task_clock::TaskClock;
 
 /// A session that tasks wait for.
@@ -55,6 +57,26 @@ pub(super) struct State {
     waiters: Waiters,
     /// The stream, for questions; until the driver has ended.
     probe: Option<Stream>,
+}
+
+/// The locked state. It drops replaced wakers after the lock, because their destructors may take it.
+pub(super) struct Guard<'l> {
+    state: MutexGuard<'l, State>,
+    replaced: Vec<Waker>,
+}
+
+impl Deref for Guard<'_> {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.state
+    }
+}
+
+impl DerefMut for Guard<'_> {
+    fn deref_mut(&mut self) -> &mut State {
+        &mut self.state
+    }
 }
 
 /// Tasks that wait; at most one for each end of a body.
@@ -101,6 +123,7 @@ impl Link {
         begin: impl FnOnce(Time) -> Session,
         handler: Option<Arc<dyn Handler>>,
     ) -> Self {
+        probe.iter().for_each(shorten_user_timeout);
         let clock = TaskClock::start();
         let state = State {
             core: Core::new(begin(clock.now())),
@@ -115,8 +138,11 @@ impl Link {
         }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock(&self) -> Guard<'_> {
+        Guard {
+            state: self.state.lock().unwrap_or_else(PoisonError::into_inner),
+            replaced: Vec::new(),
+        }
     }
 
     pub(super) fn clock(&self) -> TaskClock {
@@ -146,7 +172,7 @@ impl Link {
     }
 
     /// Takes the events, lets the lock go, and does what they ask.
-    pub(super) fn settle(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+    pub(super) fn settle(self: &Arc<Self>, mut state: Guard<'_>) {
         let acts = state.core.take_events();
         let State { core, waiters, .. } = &mut *state;
         let mut due = waiters.due(core);
@@ -190,7 +216,9 @@ impl Link {
 
     /// The other side takes nothing: what is on its way to it is given up.
     pub(super) fn abort(&self) {
-        if let Some(stream) = &self.lock().probe {
+        // Aborting wakes tasks, so it must not happen under the lock.
+        let probe = self.lock().probe.as_ref().map(Stream::try_clone);
+        if let Some(Ok(stream)) = probe {
             stream.abort(0);
         }
     }
@@ -198,10 +226,9 @@ impl Link {
     /// The driver waits: it is woken when there is something to say.
     pub(super) fn on_driver_waits(&self, cx: &Context<'_>) {
         let mut state = self.lock();
-        match &mut state.driver {
-            Some(waker) => waker.clone_from(cx.waker()),
-            none => *none = Some(cx.waker().clone()),
-        }
+        let replaced = state.driver.replace(cx.waker().clone());
+        drop(state);
+        drop(replaced);
     }
 
     /// The driver has ended: nothing is sent or heard any more.
@@ -219,7 +246,8 @@ impl Link {
             if let Some(greeted) = state.core.greeted() {
                 return Poll::Ready(greeted);
             }
-            state.waiters.greeted = Some(cx.waker().clone());
+            let replaced = state.waiters.greeted.replace(cx.waker().clone());
+            state.replaced.extend(replaced);
             Poll::Pending
         })
         .await
@@ -232,7 +260,8 @@ impl Link {
             if !state.core.session.is_serving() {
                 return Poll::Ready(());
             }
-            state.waiters.idle = Some(cx.waker().clone());
+            let replaced = state.waiters.idle.replace(cx.waker().clone());
+            state.replaced.extend(replaced);
             Poll::Pending
         })
         .await;
@@ -251,23 +280,25 @@ impl Link {
     }
 }
 
-impl State {
+impl Guard<'_> {
     /// Wakes this task when the body has something to read, or its end.
     pub(super) fn on_reader_waits(&mut self, id: u64, cx: &Context<'_>) {
-        self.waiters.readers.insert(id, cx.waker().clone());
+        let replaced = self.state.waiters.readers.insert(id, cx.waker().clone());
+        self.replaced.extend(replaced);
     }
 
     /// Wakes this task when there is room for more of the body, or nobody wants it.
     pub(super) fn on_writer_waits(&mut self, id: u64, cx: &Context<'_>) {
-        self.waiters.writers.insert(id, cx.waker().clone());
+        let replaced = self.state.waiters.writers.insert(id, cx.waker().clone());
+        self.replaced.extend(replaced);
     }
 
     pub(super) fn on_reader_leaves(&mut self, id: u64) {
-        self.waiters.readers.remove(&id);
+        self.replaced.extend(self.state.waiters.readers.remove(&id));
     }
 
     pub(super) fn on_writer_leaves(&mut self, id: u64) {
-        self.waiters.writers.remove(&id);
+        self.replaced.extend(self.state.waiters.writers.remove(&id));
     }
 }
 

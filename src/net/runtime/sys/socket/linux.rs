@@ -13,9 +13,8 @@ mod send;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use aqueduct_proto::connection::IcmpError;
 use aqueduct_proto::wire::{Ecn, Meta, Slab};
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
@@ -24,16 +23,18 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::sockopt::{
     IpRecvTos, Ipv4PacketInfo, Ipv4RecvErr, Ipv6RecvErr, Ipv6RecvPacketInfo, Ipv6RecvTClass,
-    RxqOvfl, UdpGroSegment,
+    RxqOvfl, UdpGroSegment, UdpGsoSegment,
 };
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt};
+use nix::sys::socket::{
+    ControlMessageOwned, MsgFlags, SockaddrStorage, getsockopt, recvmsg, setsockopt,
+};
 use rustix::net::sockopt::{
     Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery, set_ip_mtu_discover, set_ipv6_mtu_discover,
 };
 use socket2::SockRef;
 
 use self::marking::Marking;
-use super::{IcmpReport, RecvBatch, SocketOptions, open_plain};
+use super::{Icmp, IcmpReport, RecvBatch, SocketOptions, adopt_plain, open_plain};
 use crate::runtime::sys::slabs::Slabs;
 
 /// A UDP socket.
@@ -45,6 +46,10 @@ pub(crate) struct Socket {
     /// The one address at which strangers reach it, if it has but one: the kernel need not tell it with each datagram.
     sole_ip: Option<IpAddr>,
     marking: Marking,
+    /// The upper six bits of the TOS byte.
+    dscp: u8,
+    /// Before Linux 4.18, a batch would be sent as one datagram without any error.
+    pub(super) has_gso: bool,
 }
 
 /// Memory to receive into; one serves any number of sockets.
@@ -83,26 +88,51 @@ impl Receiver {
 impl Socket {
     /// Opens a socket.
     pub(crate) fn open(options: &SocketOptions) -> io::Result<Self> {
-        let io = open_plain(options)?;
+        Ok(Self::new(open_plain(options)?, options))
+    }
+
+    /// Takes over a socket that is bound to `options.bind`.
+    pub(crate) fn adopt(io: std::net::UdpSocket, options: &SocketOptions) -> io::Result<Self> {
+        adopt_plain(&io, options)?;
+        // ECN shares its byte with the application's DSCP, which every mark must preserve.
+        let tos = match options.bind {
+            SocketAddr::V4(_) => SockRef::from(&io).tos_v4(),
+            SocketAddr::V6(_) => SockRef::from(&io).tclass_v6(),
+        };
+        let dscp = tos.unwrap_or(0).to_le_bytes()[0] & !0b11;
+        Ok(Socket {
+            dscp,
+            ..Self::new(io, options)
+        })
+    }
+
+    fn new(io: std::net::UdpSocket, options: &SocketOptions) -> Self {
+        static HAS_GSO: OnceLock<bool> = OnceLock::new();
         let v4 = options.bind.is_ipv4();
         let connected = options.peer.is_some();
         let is_any = options.bind.ip().to_canonical().is_unspecified();
         let sole_ip = (!connected && !is_any).then(|| options.bind.ip());
         // Sent datagrams are never cut to pieces on the way, and none is refused because of an estimate.
-        set_ip_mtu_discover(&io, Ipv4PathMtuDiscovery::PROBE)?;
+        let mut probing = set_ip_mtu_discover(&io, Ipv4PathMtuDiscovery::PROBE);
         if !v4 {
-            set_ipv6_mtu_discover(&io, Ipv6PathMtuDiscovery::PROBE)?;
+            probing = probing.and(set_ipv6_mtu_discover(&io, Ipv6PathMtuDiscovery::PROBE));
+        }
+        if let Err(errno) = probing {
+            // Some gVisor releases lack the option.
+            tracing::debug!(%errno, "IP_PMTUDISC_PROBE is not supported");
         }
         for errno in wishes(&io, v4, is_any && !connected).into_iter().flatten() {
             tracing::debug!(%errno, "a socket option is not supported");
         }
-        Ok(Socket {
+        Socket {
+            has_gso: *HAS_GSO.get_or_init(|| getsockopt(&io, UdpGsoSegment).is_ok()),
             io,
             v4,
             connected,
             sole_ip,
             marking: Marking::default(),
-        })
+            dscp: 0,
+        }
     }
 
     /// Its own address.
@@ -257,7 +287,7 @@ fn socket_addr(address: &SockaddrStorage) -> Option<SocketAddr> {
 }
 
 /// What an entry of the error queue says, if it is ICMP and this crate believes it.
-fn icmp_error(note: &ControlMessageOwned) -> Option<IcmpError> {
+fn icmp_error(note: &ControlMessageOwned) -> Option<Icmp> {
     let (ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _)) =
         note
     else {
@@ -267,9 +297,11 @@ fn icmp_error(note: &ControlMessageOwned) -> Option<IcmpError> {
         return None;
     }
     match Errno::from_raw(i32::try_from(error.ee_errno).ok()?) {
-        Errno::ECONNREFUSED => Some(IcmpError::PortUnreachable),
-        Errno::EHOSTUNREACH | Errno::ENETUNREACH | Errno::EACCES => Some(IcmpError::Unreachable),
-        _ => None,
+        // ICMPv6 "administratively prohibited", and ICMP "host unknown" and "host isolated".
+        Errno::EACCES | Errno::EHOSTDOWN | Errno::ENONET => {
+            Icmp::of(io::ErrorKind::HostUnreachable)
+        }
+        errno => Icmp::of(io::Error::from(errno).kind()),
     }
 }
 

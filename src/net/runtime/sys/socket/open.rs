@@ -1,7 +1,6 @@
 //! Opening a plain UDP socket, and the options that all systems have.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use socket2::{Domain, Protocol, SockRef, Type};
@@ -35,6 +34,28 @@ pub(super) fn open_plain(options: &SocketOptions) -> io::Result<std::net::UdpSoc
     }
     widen(&socket, options.buffer);
     Ok(socket.into())
+}
+
+/// Prepares a socket that the application has opened.
+pub(super) fn adopt_plain(socket: &std::net::UdpSocket, options: &SocketOptions) -> io::Result<()> {
+    let socket = SockRef::from(socket);
+    if socket.r#type()? != Type::DGRAM || options.bind.port() == 0 {
+        let why = format!("the socket at {} is not a bound UDP socket", options.bind);
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+    }
+    socket.set_nonblocking(true)?;
+    // A privileged owner may have forced buffers above the system's limit, and any request would
+    // shrink them. Another socket shows what a request yields.
+    let sample = new_nonblocking(Domain::for_address(options.bind))?;
+    widen(&sample, options.buffer);
+    if socket.recv_buffer_size()? < sample.recv_buffer_size()? {
+        ask_for_most(options.buffer, |bytes| socket.set_recv_buffer_size(bytes));
+    }
+    if socket.send_buffer_size()? < sample.send_buffer_size()? {
+        let to_send = options.buffer.min(SEND_BUFFER_MAX);
+        ask_for_most(to_send, |bytes| socket.set_send_buffer_size(bytes));
+    }
+    Ok(())
 }
 
 /// Linux has no port left, and says that one might try again: that is no answer to who waits for a connection.
@@ -99,7 +120,10 @@ pub(super) fn set_ttl(socket: &SockRef<'_>, v4: bool, ttl: u32) -> io::Result<()
     if v4 {
         socket.set_ttl_v4(ttl)
     } else {
-        socket.set_unicast_hops_v6(ttl)
+        socket.set_unicast_hops_v6(ttl)?;
+        // A dual-stack socket uses this option for IPv4 peers. An IPv6-only one may reject it.
+        let _ = socket.set_ttl_v4(ttl);
+        Ok(())
     }
 }
 
@@ -109,14 +133,6 @@ pub(super) fn ttl(socket: &SockRef<'_>, v4: bool) -> io::Result<u32> {
         socket.ttl_v4()
     } else {
         socket.unicast_hops_v6()
-    }
-}
-
-/// Whether an address is IPv4, plainly or mapped into IPv6.
-pub(super) fn is_ipv4(address: &SocketAddr) -> bool {
-    match address.ip() {
-        IpAddr::V4(_) => true,
-        IpAddr::V6(ip) => ip.to_ipv4_mapped().is_some(),
     }
 }
 

@@ -1,41 +1,49 @@
 //! The socket of every other platform: what `quinn-udp` offers there.
 
+#[cfg(any(test, feature = "_portable"))]
+pub(super) mod emulation;
+
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use aqueduct_proto::connection::IcmpError;
 use aqueduct_proto::wire::{Ecn, Meta, Slab, Transmit};
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
 use quinn_udp::{EcnCodepoint, RecvMeta, UdpSocketState};
 use socket2::SockRef;
 
-use super::{IcmpReport, RecvBatch, SendFailure, SocketOptions, open_plain};
+use super::{Icmp, IcmpReport, RecvBatch, SendFailure, SocketOptions, adopt_plain, open_plain};
 use crate::runtime::sys::slabs::Slabs;
+use crate::runtime::sys::{Mutex, lock};
 
 /// A UDP socket.
 #[derive(Debug)]
 pub(crate) struct Socket {
     io: mio::net::UdpSocket,
-    state: UdpSocketState,
+    /// `None` where the system lacks the options for ECN and local addresses, as Wine does.
+    pub(super) state: Option<UdpSocketState>,
     v4: bool,
     peer: Option<SocketAddr>,
+    /// The system rejects a destination address on a connected socket, as macOS and the BSDs do.
+    omits_address: AtomicBool,
+    /// An ICMP error that a send or receive reported, until [`Socket::receive_error`] takes it.
+    icmp: Mutex<Option<Icmp>>,
+    #[cfg(any(test, feature = "_portable"))]
+    pub(super) emulation: emulation::Emulation,
 }
 
 /// Memory to receive into; one serves any number of sockets.
 #[derive(Debug)]
 pub(crate) struct Receiver {
     slabs: Slabs,
-    /// The peer whose host refused a packet, until [`Socket::receive_error`] tells.
-    refused_by: Option<SocketAddr>,
 }
 
 impl Receiver {
     pub(crate) fn new() -> Self {
         Receiver {
             slabs: Slabs::new(),
-            refused_by: None,
         }
     }
 
@@ -53,14 +61,29 @@ impl Receiver {
 impl Socket {
     /// Opens a socket.
     pub(crate) fn open(options: &SocketOptions) -> io::Result<Self> {
-        let io = open_plain(options)?;
-        let state = UdpSocketState::new((&io).into())?;
-        Ok(Socket {
+        Ok(Self::new(open_plain(options)?, options.bind, options.peer))
+    }
+
+    /// Takes over a socket that is bound to `options.bind`.
+    pub(crate) fn adopt(io: std::net::UdpSocket, options: &SocketOptions) -> io::Result<Self> {
+        adopt_plain(&io, options)?;
+        let peer = io.peer_addr().ok();
+        Ok(Self::new(io, options.bind, peer))
+    }
+
+    fn new(io: std::net::UdpSocket, bind: SocketAddr, peer: Option<SocketAddr>) -> Self {
+        let state = UdpSocketState::new((&io).into())
+            .inspect_err(|error| tracing::debug!(%error, "using UDP without ECN or offload"));
+        Socket {
             io: mio::net::UdpSocket::from_std(io),
-            state,
-            v4: options.bind.is_ipv4(),
-            peer: options.peer,
-        })
+            state: state.ok(),
+            v4: bind.is_ipv4(),
+            peer,
+            omits_address: AtomicBool::new(false),
+            icmp: Mutex::default(),
+            #[cfg(any(test, feature = "_portable"))]
+            emulation: emulation::Emulation::from_env(),
+        }
     }
 
     /// Its own address.
@@ -88,18 +111,14 @@ impl Socket {
     /// # Errors
     /// `WouldBlock` when there is none; any other says nothing about the socket's future.
     pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
-        let mut metas = [RecvMeta::default()];
-        let mut slices = [IoSliceMut::new(into.slabs.space())];
-        let received = self
-            .io
-            .try_io(|| self.state.recv((&self.io).into(), &mut slices, &mut metas));
-        if let Err(error) = &received {
-            if error.kind() == io::ErrorKind::ConnectionRefused {
-                into.refused_by = self.peer;
-            }
+        if lock(&self.icmp).is_some() {
+            // A send has consumed the error. This makes the event loop fetch it.
+            return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        received?;
-        let [meta] = metas;
+        let mut receive = || self.receive_into(into.slabs.space());
+        #[cfg(any(test, feature = "_portable"))]
+        let mut receive = || self.emulation.receive(self.peer.is_some(), &mut receive);
+        let meta = receive().inspect_err(|error| self.note_icmp(error))?;
         Ok(RecvBatch {
             meta: Meta {
                 from: meta.addr,
@@ -113,14 +132,33 @@ impl Socket {
         })
     }
 
-    /// Takes one ICMP error. Here the kernel tells no more than that the only peer's port is closed: it
-    /// quotes nothing, and counts only while connecting.
-    pub(crate) fn receive_error(&self, into: &mut Receiver) -> Option<IcmpReport> {
-        let to = into.refused_by.take()?;
+    fn receive_into(&self, buffer: &mut [u8]) -> io::Result<RecvMeta> {
+        let mut metas = [RecvMeta::default()];
+        if let Some(state) = &self.state {
+            let mut slices = [IoSliceMut::new(buffer)];
+            self.io
+                .try_io(|| state.recv((&self.io).into(), &mut slices, &mut metas))?;
+        } else {
+            (metas[0].len, metas[0].addr) = self.io.recv_from(buffer)?;
+            metas[0].stride = metas[0].len;
+        }
+        Ok(metas[0])
+    }
+
+    /// Records an ICMP error. Only a connected socket reveals which peer it concerns.
+    fn note_icmp(&self, error: &io::Error) {
+        if let Some(icmp) = self.peer.and(Icmp::of(error.kind())) {
+            *lock(&self.icmp) = Some(icmp);
+        }
+    }
+
+    /// Takes one ICMP error. These systems do not quote the packet that caused it.
+    pub(crate) fn receive_error(&self, _into: &mut Receiver) -> Option<IcmpReport> {
+        let error = lock(&self.icmp).take()?;
         Some(IcmpReport {
-            to,
+            to: self.peer?,
             quoted: 0,
-            error: Some(IcmpError::PortUnreachable),
+            error: Some(error),
         })
     }
 
@@ -135,19 +173,52 @@ impl Socket {
         segment: usize,
     ) -> Result<(), SendFailure> {
         let batch = segment < bytes.len();
-        if batch && bytes.len().div_ceil(segment.max(1)) > self.state.max_gso_segments() {
+        let omits_address = self.omits_address.load(Ordering::Relaxed);
+        let state = self.state.as_ref().filter(|_| !omits_address);
+        let segments_max = state.map_or(1, UdpSocketState::max_gso_segments);
+        if batch && bytes.len().div_ceil(segment.max(1)) > segments_max {
             return Err(SendFailure::Offload);
         }
+        let is_to_peer = self.peer == Some(to.to);
+        let sent = match state {
+            Some(state) => self.send_message(state, to, bytes, batch.then_some(segment)),
+            None if is_to_peer => self.io.send(bytes).map(drop),
+            None => self.io.send_to(bytes, to.to).map(drop),
+        };
+        match sent {
+            Ok(()) => Ok(()),
+            Err(error) if state.is_some() && is_to_peer && is_already_connected(&error) => {
+                self.omits_address.store(true, Ordering::Relaxed);
+                self.send(to, bytes, segment)
+            }
+            Err(error) => {
+                // An unreachable host may also mean that the local address has gone.
+                if Icmp::of(error.kind()) == Some(Icmp::PortUnreachable) {
+                    self.note_icmp(&error);
+                }
+                Err(SendFailure::of(&error, batch))
+            }
+        }
+    }
+
+    fn send_message(
+        &self,
+        state: &UdpSocketState,
+        to: &Transmit,
+        contents: &[u8],
+        segment_size: Option<usize>,
+    ) -> io::Result<()> {
+        #[cfg(any(test, feature = "_portable"))]
+        self.emulation.send_to(self.peer.is_some())?;
         let message = quinn_udp::Transmit {
             destination: to.to,
             ecn: to.ecn.map(ecn_codepoint),
-            contents: bytes,
-            segment_size: batch.then_some(segment),
+            contents,
+            segment_size,
             src_ip: to.from_ip,
         };
         self.io
-            .try_io(|| self.state.try_send((&self.io).into(), &message))
-            .map_err(|error| SendFailure::of(&error, batch))
+            .try_io(|| state.try_send((&self.io).into(), &message))
     }
 
     /// This socket gathers nothing: a datagram must be in one piece.
@@ -168,6 +239,14 @@ impl Source for Socket {
     fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
         self.io.deregister(registry)
     }
+}
+
+fn is_already_connected(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    let code = libc::EISCONN;
+    #[cfg(not(unix))]
+    let code = 10_056;
+    error.raw_os_error() == Some(code)
 }
 
 fn ecn(mark: EcnCodepoint) -> Ecn {

@@ -207,7 +207,7 @@ macro_rules! contract {
                     socket.receive_error(&mut receiver)
                 });
                 assert_eq!(report.to, address);
-                assert_eq!(report.error, Some(IcmpError::PortUnreachable));
+                assert_eq!(report.error, Some(Icmp::PortUnreachable));
                 assert!(b"quote me".starts_with(receiver.bytes(report.quoted)));
             }
         }

@@ -11,7 +11,7 @@ use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmmsg, send
 use rustix::net::SendFlags;
 use rustix::net::sockopt::{set_ip_tos, set_ipv6_tclass};
 
-use super::super::{SendFailure, is_ipv4};
+use super::super::SendFailure;
 use super::headers::with_header;
 use super::{Socket, ecn_bits};
 
@@ -27,6 +27,9 @@ impl Socket {
         segment: usize,
     ) -> Result<(), SendFailure> {
         let batch = segment < bytes.len();
+        if batch && !self.has_gso {
+            return Err(SendFailure::Offload);
+        }
         let Ok(segment) = u16::try_from(segment) else {
             return Err(SendFailure::Lost);
         };
@@ -47,10 +50,12 @@ impl Socket {
         segment: Option<&u16>,
     ) -> Result<(), Errno> {
         let mut notes = [segment.map(ControlMessage::UdpGsoSegments), None, None];
-        let (tos, class) = (ecn_bits(to.ecn), i32::from(ecn_bits(to.ecn)));
-        let own = self.marking.hold(tos, || self.set_tos(tos));
-        if *own != tos {
-            notes[1] = Some(if is_ipv4(&to.to) {
+        let ecn = ecn_bits(to.ecn);
+        let tos = self.dscp | ecn;
+        let class = i32::from(tos);
+        let own = self.marking.hold(ecn, || self.set_tos(tos));
+        if *own != ecn {
+            notes[1] = Some(if to.to.ip().to_canonical().is_ipv4() {
                 ControlMessage::Ipv4Tos(&tos)
             } else {
                 ControlMessage::Ipv6TClass(&class)

@@ -1,0 +1,119 @@
+//! Addresses whose listener or endpoint was dropped while its socket is still open.
+//!
+//! Accepted streams share the listener's socket, and closed ones need it a little longer. TCP lets
+//! the address be bound again meanwhile, so a new binding takes over such a socket or closes it.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+
+use aqueduct_proto::config::EndpointConfig;
+
+use crate::runtime::sys::{Mutex, lock};
+use crate::runtime::{Shard, Udp, lingering_max};
+
+/// The descriptors of a shard: its socket, epoll instance with two duplicates, waker and timer.
+const DESCRIPTORS_PER_SHARD: usize = 6;
+
+/// Oldest first. This lock comes before a shard's.
+#[cfg(not(model))]
+static DROPPED: Mutex<Vec<Dropped>> = Mutex::new(Vec::new());
+#[cfg(model)]
+shuttle::lazy_static! {
+    static ref DROPPED: Mutex<Vec<Dropped>> = Mutex::new(Vec::new());
+}
+
+/// The shards of one address, each with its socket.
+pub(super) type Parts = Vec<(Arc<Shard>, Arc<Udp>)>;
+
+struct Dropped {
+    local: SocketAddr,
+    parts: Vec<(Weak<Shard>, Arc<Udp>)>,
+}
+
+impl Dropped {
+    fn shards(&self) -> Vec<Arc<Shard>> {
+        let shards = self.parts.iter().filter_map(|(shard, _)| shard.upgrade());
+        shards.filter(|shard| !shard.is_inherited()).collect()
+    }
+
+    fn is_open(&self) -> bool {
+        !self.shards().is_empty() && self.parts.iter().any(|(_, udp)| udp.is_open())
+    }
+
+    fn has_streams(&self) -> bool {
+        self.shards().iter().any(|shard| shard.has_streams())
+    }
+
+    /// Whether the sockets only wait for peers to finish closing.
+    fn is_expendable(&self) -> bool {
+        !self.has_streams() && !self.shards().iter().any(|shard| shard.is_delivering())
+    }
+}
+
+/// Records a binding whose shards have been disowned.
+pub(super) fn remember(parts: &Parts) {
+    let parts = parts.iter();
+    let parts: Vec<_> = parts
+        .map(|(it, udp)| (Arc::downgrade(it), udp.clone()))
+        .collect();
+    if let Some((_, udp)) = parts.iter().find(|(_, udp)| udp.is_open()) {
+        let local = udp.local;
+        lock(&DROPPED).push(Dropped { local, parts });
+        close_excess();
+    }
+}
+
+/// Closes the oldest expendable sockets, so that they use a small share of the descriptor limit.
+pub(super) fn close_excess() {
+    let mut dropped = lock(&DROPPED);
+    dropped.retain(Dropped::is_open);
+    let lingering = dropped.iter().filter(|it| !it.has_streams()).count();
+    drop(dropped);
+    let excess = lingering.saturating_sub(lingering_max() / DESCRIPTORS_PER_SHARD);
+    close_where(excess, |_| true);
+}
+
+/// Closes up to `most` expendable bindings whose address matches.
+pub(super) fn close_where(most: usize, matches: impl Fn(SocketAddr) -> bool) {
+    let (mut closing, mut left) = (Vec::new(), most);
+    lock(&DROPPED).retain(|dropped| {
+        let closes = left > 0 && matches(dropped.local) && dropped.is_expendable();
+        if closes {
+            closing.extend(dropped.shards());
+            left -= 1;
+        }
+        !closes
+    });
+    closing.iter().for_each(Shard::close_now);
+}
+
+/// Takes over the sockets that are still bound to `local`, if they have the right number of shards.
+pub(super) fn reclaim(local: SocketAddr, config: &Arc<EndpointConfig>) -> Option<Parts> {
+    let mut all = lock(&DROPPED);
+    all.retain(Dropped::is_open);
+    let suits = |it: &Dropped| it.local == local && it.parts.len() == config.shards();
+    let index = all.iter().position(suits)?;
+    let dropped = all.remove(index);
+    drop(all);
+    let reclaim = |(shard, udp): &(Weak<Shard>, Arc<Udp>)| {
+        let shard = shard.upgrade().filter(|shard| shard.reclaim(udp, config))?;
+        Some((shard, udp.clone()))
+    };
+    let parts: Parts = dropped.parts.iter().filter_map(reclaim).collect();
+    if parts.len() == dropped.parts.len() {
+        return Some(parts);
+    }
+    // The group has begun to close, so it has no connections.
+    for shard in dropped.shards() {
+        shard.disown();
+        shard.close_now();
+    }
+    None
+}
+
+/// Returns the address of a dropped binding that still uses this port.
+pub(super) fn user_of(port: u16) -> Option<SocketAddr> {
+    let dropped = lock(&DROPPED);
+    let mut open = dropped.iter().filter(|dropped| dropped.is_open());
+    open.find_map(|dropped| (dropped.local.port() == port).then_some(dropped.local))
+}

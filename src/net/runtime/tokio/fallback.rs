@@ -1,0 +1,271 @@
+//! Drives the shards of runtimes that are blocked or parked.
+//!
+//! One thread per process watches every shard that a task drives. A shard is in one of two modes:
+//!
+//! * While its task runs, the thread checks every [`GRACE`] that it still does.
+//! * After a whole period without the task, the thread finishes any work that was left, and waits
+//!   on the shard's epoll descriptor. An idle shard therefore causes no wakeups.
+//!
+//! If an event arrives and the task does not run within [`GRACE`], the shard is *stalled*. The
+//! thread then serves each event at once, until the task runs again.
+
+use std::collections::{HashMap, VecDeque};
+use std::io;
+use std::os::fd::AsFd;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use aqueduct_proto::time::Time;
+use nix::errno::Errno;
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
+use nix::sys::eventfd::{EfdFlags, EventFd};
+
+use crate::runtime::shard::Shard;
+use crate::runtime::sys::{Mutex, Process, clock, lock};
+use crate::runtime::thread;
+
+/// How long a task may leave its shard waiting. It is below the default ACK delay, which every
+/// peer tolerates.
+const GRACE: Duration = Duration::from_millis(5);
+/// The epoll key of [`Fallback::wakeup`]. Shards count from 1.
+const WAKEUP: u64 = 0;
+
+/// The task has run since the last check.
+const RAN: u8 = 0;
+/// A check is scheduled, and the task has not run since the last one.
+const CHECKING: u8 = 1;
+/// No check is scheduled, so the task must report when it runs.
+const ARMED: u8 = 2;
+
+/// Runs a shard's event loop without blocking. Returns false if another thread is running it.
+pub(super) type Serve = fn(&Arc<Shard>) -> bool;
+
+static FALLBACK: Mutex<Option<Arc<Fallback>>> = Mutex::new(None);
+
+/// What the thread shares with the tasks.
+#[derive(Debug)]
+struct Fallback {
+    epoll: Epoll,
+    wakeup: EventFd,
+    messages: Mutex<Vec<Message>>,
+    next_key: AtomicU64,
+    process: Process,
+}
+
+#[derive(Debug)]
+enum Message {
+    Add(u64, Entry),
+    /// The task has run while its shard was armed.
+    Resumed(u64),
+    Remove(u64),
+}
+
+#[derive(Debug)]
+struct Entry {
+    shard: Weak<Shard>,
+    state: Arc<AtomicU8>,
+    /// An event arrived, and the task has not run since.
+    has_missed_event: bool,
+}
+
+/// A task's registration with the fallback thread.
+#[derive(Debug)]
+pub(super) struct Watch {
+    fallback: Arc<Fallback>,
+    key: u64,
+    state: Arc<AtomicU8>,
+}
+
+impl Watch {
+    /// Registers a shard, and starts the thread if this process has none.
+    pub(super) fn new(shard: &Arc<Shard>, serve: Serve) -> io::Result<Watch> {
+        let fallback = Fallback::of_process(serve)?;
+        let key = fallback.next_key.fetch_add(1, Ordering::Relaxed);
+        let disarmed = EpollEvent::new(EpollFlags::empty(), key);
+        fallback.epoll.add(&shard.context.registry, disarmed)?;
+        let state = Arc::new(AtomicU8::new(RAN));
+        let entry = Entry {
+            shard: Arc::downgrade(shard),
+            state: state.clone(),
+            has_missed_event: false,
+        };
+        fallback.send(Message::Add(key, entry));
+        Ok(Watch {
+            fallback,
+            key,
+            state,
+        })
+    }
+
+    /// Records that the task has run. Call this last in each poll.
+    pub(super) fn on_polled(&self) {
+        if self.state.swap(RAN, Ordering::AcqRel) == ARMED {
+            self.fallback.send(Message::Resumed(self.key));
+        }
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        if !self.fallback.process.is_parent() {
+            self.fallback.send(Message::Remove(self.key));
+        }
+    }
+}
+
+impl Fallback {
+    fn of_process(serve: Serve) -> io::Result<Arc<Fallback>> {
+        let mut known = lock(&FALLBACK);
+        if let Some(fallback) = known.as_ref().filter(|it| !it.process.is_parent()) {
+            return Ok(fallback.clone());
+        }
+        let fallback = Arc::new(Fallback {
+            epoll: Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?,
+            wakeup: EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC)?,
+            messages: Mutex::default(),
+            next_key: AtomicU64::new(WAKEUP + 1),
+            process: Process::current()?,
+        });
+        let readable = EpollEvent::new(EpollFlags::EPOLLIN, WAKEUP);
+        fallback.epoll.add(&fallback.wakeup, readable)?;
+        let worker = Worker {
+            fallback: fallback.clone(),
+            serve,
+            entries: HashMap::new(),
+            checks: VecDeque::new(),
+        };
+        thread::spawn("aqueduct-spare".into(), || worker.run())?;
+        Ok(known.insert(fallback).clone())
+    }
+
+    fn send(&self, message: Message) {
+        lock(&self.messages).push(message);
+        if let Err(error) = self.wakeup.write(1) {
+            tracing::warn!(%error, "cannot wake the fallback driver");
+        }
+    }
+
+    /// Requests one event for a shard's descriptor, or none if `flags` is empty.
+    fn set_interest(&self, key: u64, shard: &Shard, flags: EpollFlags) {
+        let mut event = EpollEvent::new(flags | EpollFlags::EPOLLONESHOT, key);
+        let descriptor = shard.context.registry.as_fd();
+        if let Err(error) = self.epoll.modify(descriptor, &mut event) {
+            tracing::warn!(%error, "the fallback driver cannot watch an event loop");
+        }
+    }
+}
+
+/// The state of the thread.
+struct Worker {
+    fallback: Arc<Fallback>,
+    serve: Serve,
+    entries: HashMap<u64, Entry>,
+    /// Scheduled checks, earliest first, and at most one per shard.
+    checks: VecDeque<(Time, u64)>,
+}
+
+impl Worker {
+    fn run(mut self) {
+        let mut events = [EpollEvent::empty(); 64];
+        loop {
+            let count = match self.fallback.epoll.wait(&mut events, self.timeout()) {
+                Ok(count) => count,
+                Err(Errno::EINTR) => 0,
+                Err(error) => return tracing::warn!(%error, "the fallback driver has stopped"),
+            };
+            for event in &events[..count] {
+                match event.data() {
+                    WAKEUP => self.read_messages(),
+                    key => self.on_event(key),
+                }
+            }
+            let now = clock::now();
+            while let Some(&(_, key)) = self.checks.front().filter(|(at, _)| *at <= now) {
+                self.checks.pop_front();
+                self.check(key);
+            }
+        }
+    }
+
+    fn timeout(&self) -> EpollTimeout {
+        let millis = self.checks.front().map(|(at, _)| {
+            let left = (*at - clock::now()).as_micros().div_ceil(1_000);
+            u16::try_from(left).unwrap_or(u16::MAX)
+        });
+        millis.into()
+    }
+
+    fn schedule_check(&mut self, key: u64) {
+        self.checks.push_back((clock::now() + GRACE, key));
+    }
+
+    fn read_messages(&mut self) {
+        // The counter is nonzero, because its event has arrived.
+        let _ = self.fallback.wakeup.read();
+        let messages = std::mem::take(&mut *lock(&self.fallback.messages));
+        for message in messages {
+            match message {
+                Message::Add(key, entry) => {
+                    self.entries.insert(key, entry);
+                    self.schedule_check(key);
+                }
+                Message::Resumed(key) => {
+                    if let Some(shard) = self.entries.get(&key).and_then(|it| it.shard.upgrade()) {
+                        self.fallback.set_interest(key, &shard, EpollFlags::empty());
+                    }
+                    self.schedule_check(key);
+                }
+                Message::Remove(key) => drop(self.entries.remove(&key)),
+            }
+        }
+    }
+
+    fn on_event(&mut self, key: u64) {
+        let Some(entry) = self.entries.get_mut(&key) else {
+            return;
+        };
+        if entry.has_missed_event && entry.state.load(Ordering::Acquire) == ARMED {
+            self.serve_and_arm(key);
+        } else if entry.transition(ARMED, CHECKING) {
+            entry.has_missed_event = true;
+            self.schedule_check(key);
+        }
+    }
+
+    fn check(&mut self, key: u64) {
+        let Some(entry) = self.entries.get_mut(&key) else {
+            return;
+        };
+        if entry.transition(CHECKING, ARMED) {
+            return self.serve_and_arm(key);
+        }
+        entry.state.store(CHECKING, Ordering::Release);
+        entry.has_missed_event = false;
+        self.schedule_check(key);
+    }
+
+    fn serve_and_arm(&mut self, key: u64) {
+        let Some(entry) = self.entries.get_mut(&key) else {
+            return;
+        };
+        let is_driven = |it: &Arc<Shard>| it.driver_lock.is_driven() && !it.context.has_ended();
+        let Some(shard) = entry.shard.upgrade().filter(is_driven) else {
+            return;
+        };
+        // A waker that panics must not stop the service of other shards.
+        let served = catch_unwind(AssertUnwindSafe(|| (self.serve)(&shard)));
+        // If another thread runs the loop, the next event gets the grace period again.
+        entry.has_missed_event &= served.unwrap_or(false);
+        self.fallback.set_interest(key, &shard, EpollFlags::EPOLLIN);
+    }
+}
+
+impl Entry {
+    fn transition(&self, from: u8, to: u8) -> bool {
+        self.state
+            .compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire)
+            .is_ok()
+    }
+}

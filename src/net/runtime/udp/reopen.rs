@@ -1,0 +1,79 @@
+//! Replaces a stream's socket when the host has lost its address.
+
+use std::io;
+use std::net::UdpSocket;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aqueduct_proto::time::Time;
+
+use super::UdpIo;
+use crate::runtime::sys::socket::Socket;
+use crate::runtime::sys::{Registry, lock};
+
+/// Time between two tries to open another socket in the place of one whose address has gone.
+const REOPEN_PAUSE: Duration = Duration::from_millis(100);
+
+impl<W> UdpIo<W> {
+    /// Opens another socket in the place of one stream's, if this host now has another address towards the peer.
+    /// True if it has: the stream goes on from there. Otherwise the socket stays, and may serve again when the
+    /// address has come back. A socket whose address was chosen, or which many share, is never replaced.
+    pub(crate) fn reopen(&self, now: Time, registry: &Registry) -> bool {
+        if !self.single || !self.may_reopen(now) {
+            return false;
+        }
+        match self.replace(registry) {
+            Ok(moved) => moved,
+            Err(error) => {
+                tracing::debug!(%error, "cannot open a replacement socket");
+                false
+            }
+        }
+    }
+
+    /// Whether this host no longer has the address of one stream's socket.
+    pub(crate) fn has_lost_address(&self) -> bool {
+        if !self.single {
+            return false;
+        }
+        let Ok(local) = self.with_socket(Socket::local_addr) else {
+            return false;
+        };
+        // The whole address, as one of a link alone is nothing without its scope.
+        let mut any_port = local;
+        any_port.set_port(0);
+        let bound = UdpSocket::bind(any_port);
+        bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+    }
+
+    fn may_reopen(&self, now: Time) -> bool {
+        let mut reopened_at = lock(&self.reopened_at);
+        let may = reopened_at.is_none_or(|at| at + REOPEN_PAUSE <= now);
+        if may {
+            *reopened_at = Some(now);
+        }
+        may
+    }
+
+    fn replace(&self, registry: &Registry) -> io::Result<bool> {
+        let mut new = Socket::open(&self.options)?;
+        let address = new.local_addr()?;
+        let mut socket = self.write_socket();
+        let Some(old) = socket.as_mut() else {
+            return Ok(false);
+        };
+        if old.local_addr()?.ip() == address.ip() {
+            return Ok(false);
+        }
+        new.set_ttl(old.ttl()?)?;
+        let interest = self.interest();
+        registry.register(&mut new, self.token, interest)?;
+        if let Err(error) = registry.deregister(old) {
+            tracing::debug!(%error, "a socket could not be deregistered");
+        }
+        tracing::info!(was = %self.local, is = %address, "this host's address has changed");
+        *socket = Some(new);
+        self.is_altered.store(true, Ordering::Relaxed);
+        Ok(true)
+    }
+}

@@ -1,0 +1,85 @@
+//! ICMP errors and routing failures (docs/WIRE.md, "ICMP").
+
+use std::time::Duration;
+
+use super::{Connection, IcmpError, Phase};
+use crate::error::{CloseReason, Unreachable};
+use crate::time::{Time, Timer};
+use crate::wire::TruncatedNumber;
+
+/// Consecutive port-unreachable errors, one per probe, that prove the peer's process is gone.
+const UNREACHABLES_MAX: u8 = 4;
+/// The shortest time between the probes that confirm a port-unreachable error. A reader whose NAT
+/// port changed probes after this much silence, and must be heard before the last error counts.
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Connection {
+    /// Handles an ICMP error that quotes the packet with this number, or a SYN if it is `None`.
+    ///
+    /// Port unreachable refuses a connect at once, but ends an open connection only if it recurs.
+    /// [`IcmpError::Unreachable`] is handled as [`Unreachable::Host`].
+    pub fn handle_icmp(&mut self, now: Time, error: IcmpError, quoted: Option<TruncatedNumber>) {
+        if error == IcmpError::Unreachable {
+            return self.handle_unreachable(now, Unreachable::Host, quoted);
+        }
+        self.advance(now);
+        match (self.phase, quoted) {
+            (Phase::Opening, None) => self.fail(CloseReason::Refused),
+            (Phase::Open, Some(number)) if self.is_next_unreachable(number) => {
+                self.unreachables += 1;
+                if self.unreachables >= UNREACHABLES_MAX {
+                    self.fail(self.reset_reason(CloseReason::Gone));
+                } else {
+                    let interval = self.recovery.pto().max(LIVENESS_INTERVAL);
+                    self.timers.set(Timer::Liveness, now + interval);
+                }
+            }
+            _ => {}
+        }
+        self.settle(now);
+    }
+
+    /// Handles a routing error for the packet with this number, or for a SYN if it is `None`.
+    ///
+    /// As in Linux TCP, it fails a connect at once. An open connection continues, and reports the
+    /// error instead of `TimedOut` if its user timeout expires (RFC 1122 s4.2.3.9).
+    pub fn handle_unreachable(
+        &mut self,
+        now: Time,
+        error: Unreachable,
+        quoted: Option<TruncatedNumber>,
+    ) {
+        self.advance(now);
+        match (self.phase, quoted) {
+            // In a simultaneous open, the peer's NAT rejects SYNs until the peer has sent its own.
+            (Phase::Opening, None) if self.rendezvous.is_none() => {
+                self.fail(CloseReason::Unreachable(error));
+            }
+            (Phase::Open, Some(number)) if self.is_outstanding(number) => {
+                self.soft_error = Some(error);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the number of the last packet sent, or `None` if that was a SYN.
+    ///
+    /// A driver attributes an error to this packet if the system does not quote one.
+    pub fn last_sent(&self) -> Option<TruncatedNumber> {
+        (self.phase != Phase::Opening).then(|| self.recovery.next_number().prev().truncate())
+    }
+
+    /// Sends the next confirming probe. Only errors about packets from here on count.
+    pub(super) fn fire_liveness(&mut self) {
+        self.unreachable_below = self.recovery.next_number();
+        self.wants.liveness = true;
+    }
+
+    /// Whether the quoted packet is outstanding and was sent after the last confirming probe was
+    /// due. A burst of packets draws a burst of errors, which must count once.
+    fn is_next_unreachable(&self, number: TruncatedNumber) -> bool {
+        let is_awaited = self.timers.iter().all(|due| due.why != Timer::Liveness);
+        let expanded = number.expand(self.recovery.next_number());
+        is_awaited && self.is_outstanding(number) && expanded >= self.unreachable_below
+    }
+}

@@ -1,0 +1,50 @@
+//! Separates the application's outstanding data from the transport's own probes.
+//!
+//! Only data counts toward the user timeout (RFC 5482). A peer that is paused or unreachable while
+//! nothing but probes is in flight keeps its connection indefinitely.
+
+use super::Connection;
+use crate::time::{Time, Timer};
+
+/// Unanswered probes that are tracked before they are all forgotten.
+const PROBES_TRACKED_MAX: u64 = 32;
+
+impl Connection {
+    /// Whether stream data, a FIN or a datagram has yet to be acknowledged.
+    pub(super) fn has_data_outstanding(&self) -> bool {
+        !self.is_all_acked() || self.datagrams.is_waiting() || self.idle.has_unacked_datagram
+    }
+
+    /// Starts the user timeout and the backoff afresh when data follows unanswered probes.
+    pub(super) fn note_outstanding(&mut self, now: Time) {
+        let is_outstanding = self.has_data_outstanding();
+        let was_outstanding = std::mem::replace(&mut self.idle.was_outstanding, is_outstanding);
+        if was_outstanding || !is_outstanding || !self.is_in_flight() {
+            return;
+        }
+        self.idle.progress_at = now;
+        self.timers.stop(Timer::User);
+        self.arm_user_timer(now);
+        if self.recovery.pto_count() > 0 && self.is_confirmed() {
+            self.forget_probes(now);
+            self.recovery.reset_backoff();
+        }
+    }
+
+    /// Handles a probe timeout that found only probes in flight.
+    pub(super) fn on_probes_unanswered(&mut self, now: Time) {
+        if self.idle_probe.is_unanswered() {
+            // The idle probe has its own, slower backoff.
+            self.wants.probes = 0;
+        }
+        if self.recovery.snapshot().packets_in_flight >= PROBES_TRACKED_MAX {
+            self.forget_probes(now);
+        }
+    }
+
+    fn forget_probes(&mut self, now: Time) {
+        self.recovery.forget_probes(now, &mut self.outcome);
+        self.mtu.on_rebound();
+        self.repair();
+    }
+}
