@@ -7,8 +7,8 @@
 //! * `send FILE... HOST:9000` sends files there; `--resume` goes on where an earlier try ended.
 //!
 //! The modules, from the outside in: `demo` is the program without arguments, `send` and
-//! `receive` are the two sides, `inbox` is the receiving directory, `protocol` is what the
-//! sides say to each other, `failure` is everything that can go wrong.
+//! `receive` are the two sides, `inbox` is the receiving directory, `name` and `part` are its file
+//! names and partial files, `protocol` is the wire format, and `failure` lists the errors.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::inbox::Inbox;
 use crate::interrupt::Interrupt;
 use crate::receive::Receiver;
-use crate::report::Terminal;
+use crate::report::{Terminal, escaped};
 use crate::send::{Sender, Source};
 use crate::transport::Listener;
 
@@ -29,6 +29,8 @@ mod demo;
 mod digest;
 mod failure;
 mod inbox;
+mod name;
+mod part;
 mod protocol;
 mod receive;
 mod report;
@@ -59,6 +61,9 @@ Exit codes:
 
 /// How long the last words to the peer may take when the process ends.
 const DRAIN: Duration = Duration::from_secs(2);
+
+/// How long either side waits for an acknowledgement before it reports that the peer is gone.
+const USER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends files over aqueduct, and proves that they arrived. Without arguments: a random file, to
 /// itself, over two real UDP sockets on the loopback interface.
@@ -102,7 +107,17 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        // The message may quote a file name that looks like an option.
+        Err(error) if error.use_stderr() => {
+            for line in error.to_string().split_terminator('\n') {
+                eprintln!("{}", escaped(line));
+            }
+            return ExitCode::from(2);
+        }
+        Err(help) => help.exit(),
+    };
     let interrupt = match Interrupt::install() {
         Ok(interrupt) => interrupt,
         Err(error) => {
@@ -129,7 +144,7 @@ fn main() -> ExitCode {
             } else {
                 failure
             };
-            eprintln!("error: {failure}");
+            eprintln!("error: {}", escaped(failure.to_string()));
             ExitCode::from(failure.exit_code())
         }
     }

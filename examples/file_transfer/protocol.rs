@@ -11,13 +11,16 @@
 //!
 //! | kind | frame | from | body |
 //! |---|---|---|---|
-//! | 1 | `Offer` | sender | size of the file (64 bits), 1 if it wants to resume (8 bits), name (UTF-8) |
+//! | 1 | `Offer` | sender | size of the file (64 bits), 1 if it wants to resume (8 bits), name |
 //! | 2 | `Part` | receiver | bytes it has (64 bits), their SHA-256 (32 bytes) |
 //! | 3 | `Start` | sender | where the data begins: 0, or what the receiver has (64 bits) |
 //! | 4 | `Data` | sender | 1 to [`DATA_MAX`] bytes of the file |
 //! | 5 | `End` | sender | SHA-256 of the whole file (32 bytes) |
 //! | 6 | `Verified` | receiver | SHA-256 of the file, now in place (32 bytes) |
 //! | 7 | `Failed` | both | problem (8 bits), sentence for people (UTF-8, at most [`TEXT_MAX`] bytes) |
+//!
+//! A name has 1 to [`NAME_MAX`] bytes and is UTF-8, unless a Unix sender's file name is not.
+//! Release 0.1.0 reports a protocol violation for some names: see [`is_legacy_name`].
 //!
 //! Numbers are in network byte order. For each file, in turn:
 //!
@@ -40,8 +43,10 @@ use crate::digest::Digest;
 pub(crate) const PREFACE: [u8; 8] = *b"aqfile\x00\x01";
 /// The most bytes of a file in one frame.
 pub(crate) const DATA_MAX: usize = 256 << 10;
-/// The longest file name, bytes: what file systems allow, less the `.part` of the receiver.
-pub(crate) const NAME_MAX: usize = 250;
+/// The longest file name in bytes, as on common file systems.
+pub(crate) const NAME_MAX: usize = 255;
+/// The longest file name in bytes that release 0.1.0 can decode.
+const LEGACY_NAME_MAX: usize = 250;
 /// The longest sentence in a `Failed` frame, bytes.
 pub(crate) const TEXT_MAX: usize = 512;
 /// The longest body of a frame other than `Data`, bytes.
@@ -57,7 +62,7 @@ pub(crate) enum Frame {
     Offer {
         size: u64,
         resume: bool,
-        name: String,
+        name: Vec<u8>,
     },
     Part {
         length: u64,
@@ -163,7 +168,7 @@ impl Frame {
             Frame::Offer { size, resume, name } => {
                 let mut body = size.to_be_bytes().to_vec();
                 body.push(u8::from(*resume));
-                body.extend_from_slice(name.as_bytes());
+                body.extend_from_slice(name);
                 (1, body)
             }
             Frame::Part { length, digest } => {
@@ -225,7 +230,7 @@ impl Frame {
             1 => Frame::Offer {
                 size: fields.number()?,
                 resume: fields.take::<1>()? != [0],
-                name: fields.text()?,
+                name: fields.0.to_vec(),
             },
             2 => Frame::Part {
                 length: fields.number()?,
@@ -249,6 +254,11 @@ impl Frame {
             }
         })
     }
+}
+
+/// Returns whether a receiver of release 0.1.0 can decode an offer of `name`.
+pub(crate) fn is_legacy_name(name: &[u8]) -> bool {
+    name.len() <= LEGACY_NAME_MAX && std::str::from_utf8(name).is_ok()
 }
 
 /// The header of a `Data` frame, for a sender that keeps header and bytes in one buffer.
@@ -386,6 +396,12 @@ mod tests {
             Frame::read(&mut &[4, 0, 0, 0, 0][..]),
             Err(FrameError::Malformed(_))
         ));
+    }
+
+    #[test]
+    fn legacy_names_are_utf_8_of_at_most_250_bytes() {
+        assert!(is_legacy_name(&[b'n'; 250]));
+        assert!(!is_legacy_name(&[b'n'; 251]) && !is_legacy_name(b"\xff"));
     }
 
     #[test]

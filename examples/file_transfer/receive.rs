@@ -7,10 +7,11 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::Duration;
 
-use crate::digest::Digest;
+use crate::digest::{Digest, Hasher};
 use crate::failure::Failure;
-use crate::inbox::{Claim, Inbox, Part};
+use crate::inbox::{Claim, Inbox};
 use crate::interrupt::Interrupt;
+use crate::part::{Candidate, Part};
 use crate::protocol::{DATA_MAX, Frame, FrameError, PREFACE, Problem};
 use crate::report::{Arrival, Stopwatch, Terminal};
 use crate::transport::{self, Listener, Stream};
@@ -141,6 +142,9 @@ impl Receiver {
         let broken = |error: io::Error| Failure::stream(DOING, &error);
         let _watched = self.interrupt.watch(stream).map_err(broken)?;
         transport::watch(stream).map_err(broken)?;
+        stream
+            .set_user_timeout(Some(crate::USER_TIMEOUT))
+            .map_err(broken)?;
         stream.set_read_timeout(Some(PATIENCE)).map_err(broken)?;
         let mut preface = [0; PREFACE.len()];
         (&mut &*stream).read_exact(&mut preface).map_err(broken)?;
@@ -168,25 +172,26 @@ impl Receiver {
         stream: &Stream,
         size: u64,
         resume: bool,
-        name: &str,
+        name: &[u8],
     ) -> Result<Arrival, Failure> {
         let watch = Stopwatch::start();
-        let claim = self.inbox.claim(name)?;
-        let mut part = claim.open_part(resume, size)?;
-        self.agree(stream, &claim, &mut part)?;
+        let mut claim = self.inbox.claim(name)?;
+        let name = claim.name().shown().to_owned();
+        let candidate = resume.then(|| claim.candidate(size)).flatten();
+        let prefix = confirm_prefix(stream, &name, candidate)?;
+        let mut part = claim.open_part(prefix)?;
         let begin = part.length();
         let sent = self.data(stream, &claim, &mut part, size)?;
         let (arrived, elapsed) = (part.digest(), watch.elapsed());
         if arrived != sent {
             claim.discard(part);
             return Err(Failure::DigestMismatch {
-                name: name.to_owned(),
+                name,
                 sent,
                 arrived,
             });
         }
         claim.commit(part)?;
-        let name = name.to_owned();
         let arrival = Arrival {
             name,
             size,
@@ -197,26 +202,6 @@ impl Receiver {
         let told = Frame::Verified { digest: arrived }.write(&mut &*stream);
         told.map_err(|error| Failure::stream(&arrival.name, &error))?;
         Ok(arrival)
-    }
-
-    /// Agrees with the sender on where the data begins.
-    fn agree(&self, stream: &Stream, claim: &Claim, part: &mut Part) -> Result<(), Failure> {
-        let name = claim.name().as_str();
-        let frame = Frame::Part {
-            length: part.length(),
-            digest: part.digest(),
-        };
-        frame
-            .write(&mut &*stream)
-            .map_err(|error| Failure::stream(name, &error))?;
-        match Frame::read(&mut &*stream).map_err(|error| Failure::frame(name, error))? {
-            Frame::Start { offset } if offset == part.length() => Ok(()),
-            Frame::Start { offset: 0 } => part
-                .clear()
-                .map_err(|error| Failure::writing(claim.part_path(), error)),
-            Frame::Start { .. } => Err(Failure::Protocol("it starts where nobody said")),
-            frame => Err(unexpected(frame)),
-        }
     }
 
     /// Takes the data until `part` has `size` bytes; returns what the sender says of their digest.
@@ -230,7 +215,7 @@ impl Receiver {
         part: &mut Part,
         size: u64,
     ) -> Result<Digest, Failure> {
-        let name = claim.name().as_str();
+        let name = claim.name().shown();
         let bar = self.terminal.bar(name, size, part.length());
         let mut buffer = vec![0; DATA_MAX];
         loop {
@@ -256,6 +241,28 @@ impl Receiver {
                 frame => return Err(unexpected(frame)),
             }
         }
+    }
+}
+
+/// Asks the sender whether `candidate` is a prefix of its file, and returns it if so.
+fn confirm_prefix(
+    mut stream: &Stream,
+    name: &str,
+    candidate: Option<Candidate>,
+) -> Result<Option<Candidate>, Failure> {
+    let (length, digest) = match &candidate {
+        Some(candidate) => (candidate.length(), candidate.digest()),
+        None => (0, Hasher::default().digest()),
+    };
+    let written = Frame::Part { length, digest }.write(&mut stream);
+    written.map_err(|error| Failure::stream(name, &error))?;
+    match Frame::read(&mut stream).map_err(|error| Failure::frame(name, error))? {
+        Frame::Start { offset: 0 } => Ok(None),
+        Frame::Start { offset } if offset == length => Ok(candidate),
+        Frame::Start { .. } => Err(Failure::Protocol(
+            "it starts at an offset that was not offered",
+        )),
+        frame => Err(unexpected(frame)),
     }
 }
 

@@ -11,6 +11,25 @@ use crate::units;
 const BAR: &str =
     "{prefix:20!} {bar:30} {bytes:>10}/{total_bytes} {binary_bytes_per_sec:>13} {eta:>4} left";
 
+/// Returns `text` with escapes in place of invalid UTF-8 and of characters that could control a
+/// terminal, start a new line or reorder one.
+pub(crate) fn escaped(text: impl AsRef<[u8]>) -> String {
+    let mut shown = String::new();
+    for chunk in text.as_ref().utf8_chunks() {
+        for char in chunk.valid().chars() {
+            if char.is_control()
+                || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+            {
+                shown.extend(char.escape_default());
+            } else {
+                shown.push(char);
+            }
+        }
+        shown.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    shown
+}
+
 /// The terminal, shared by all transfers of the process.
 #[derive(Clone, Default)]
 pub(crate) struct Terminal {
@@ -38,20 +57,20 @@ impl Terminal {
         if let Ok(style) = ProgressStyle::with_template(BAR) {
             bar.set_style(style);
         }
-        bar.set_prefix(name.to_owned());
+        bar.set_prefix(escaped(name));
         bar
     }
 
     /// Prints a line above the bars.
     pub(crate) fn line(&self, line: &str) {
         if !self.quiet {
-            self.bars.suspend(|| println!("{line}"));
+            self.bars.suspend(|| println!("{}", escaped(line)));
         }
     }
 
     /// Prints a problem above the bars.
     pub(crate) fn problem(&self, line: &str) {
-        self.bars.suspend(|| eprintln!("{line}"));
+        self.bars.suspend(|| eprintln!("{}", escaped(line)));
     }
 }
 
@@ -117,6 +136,13 @@ impl Stopwatch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_unprintable_text_is_escaped() {
+        assert_eq!(escaped("größe \\ 'a' 🙂"), "größe \\ 'a' 🙂");
+        assert_eq!(escaped(b"a\n\x1b[2J\xff"), r"a\n\u{1b}[2J\xff");
+        assert_eq!(escaped("\u{9b}\u{202e}"), r"\u{9b}\u{202e}");
+    }
 
     #[test]
     fn the_line_for_scripts_is_as_documented() {

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use crate::digest::{Digest, Hasher};
 use crate::failure::Failure;
-use crate::inbox::FileName;
 use crate::interrupt::Interrupt;
+use crate::name;
+use crate::part::open_regular;
 use crate::protocol::{self, DATA_MAX, Frame, FrameError, HEADER, PREFACE, Problem};
-use crate::report::{Arrival, Stopwatch, Terminal};
+use crate::report::{Arrival, Stopwatch, Terminal, escaped};
 use crate::transport::{self, Repairs, Stream};
 
 /// Frames of the receiver that wait for the sending thread; it needs one at a time.
@@ -30,7 +31,10 @@ const BUSY_PAUSE: Duration = Duration::from_secs(1);
 /// A file that can be sent.
 pub(crate) struct Source {
     path: PathBuf,
-    name: FileName,
+    /// The name as offered. The receiver decides whether its system allows it.
+    name: Vec<u8>,
+    /// The name as printed.
+    shown: String,
     size: u64,
 }
 
@@ -39,30 +43,41 @@ impl Source {
     ///
     /// # Errors
     ///
-    /// `Source` if it cannot be read, `SourceName` if the receiver could not take its name.
+    /// `Source` if it cannot be read, `SourceName` if an offer cannot carry its name.
     pub(crate) fn open(path: &Path) -> Result<Source, Failure> {
         let unreadable = |source| Failure::Source {
             path: path.to_owned(),
             source,
         };
-        let metadata = File::open(path)
+        let metadata = open_regular(path)
             .and_then(|file| file.metadata())
             .map_err(unreadable)?;
-        if !metadata.is_file() {
-            return Err(unreadable(io::Error::other("it is not a plain file")));
-        }
         let bad_name = |problem| Failure::SourceName {
             path: path.to_owned(),
             problem,
         };
-        let name = path.file_name().and_then(|name| name.to_str());
-        let name = name.ok_or_else(|| bad_name("its name is not UTF-8"))?;
-        let name = FileName::parse(name).map_err(bad_name)?;
+        let name = path.file_name().ok_or("it has no name");
+        let name = name.and_then(name::to_wire).map_err(bad_name)?;
         Ok(Source {
             path: path.to_owned(),
-            name,
+            name: name.to_vec(),
+            shown: escaped(name),
             size: metadata.len(),
         })
+    }
+
+    /// Recognizes how a receiver of release 0.1.0 rejects an offer whose name it cannot decode.
+    fn explain(&self, failure: Failure) -> Failure {
+        match failure {
+            Failure::AtPeer {
+                problem: Problem::Protocol,
+                ..
+            } if !protocol::is_legacy_name(&self.name) => Failure::SourceName {
+                path: self.path.clone(),
+                problem: "the receiver's version accepts only UTF-8 names of up to 250 bytes",
+            },
+            failure => failure,
+        }
     }
 
     /// Looks at all files; no two may arrive under one name.
@@ -76,10 +91,7 @@ impl Source {
             .map(|path| Source::open(path))
             .collect::<Result<_, _>>()?;
         let mut names = BTreeSet::new();
-        match sources
-            .iter()
-            .find(|source| !names.insert(source.name.as_str()))
-        {
+        match sources.iter().find(|source| !names.insert(&source.name)) {
             Some(twin) => Err(Failure::SourceName {
                 path: twin.path.clone(),
                 problem: "another file of the same name is sent too",
@@ -176,6 +188,9 @@ impl Sender {
             source,
         })?;
         let broken = |error: io::Error| Failure::stream("a greeting", &error);
+        stream
+            .set_user_timeout(Some(crate::USER_TIMEOUT))
+            .map_err(broken)?;
         let watched = self.interrupt.watch(&stream).map_err(broken)?;
         let result = thread::scope(|scope| {
             let (replies, heard) = mpsc::sync_channel(REPLIES_MAX);
@@ -239,7 +254,7 @@ impl Session<'_> {
     }
 
     fn file(&mut self, source: &Source) -> Result<Arrival, Failure> {
-        let name = source.name.as_str();
+        let name = source.shown.as_str();
         let watch = Stopwatch::start();
         let result = self.try_file(source);
         if let Err(failure @ Failure::Source { .. }) = &result {
@@ -263,21 +278,22 @@ impl Session<'_> {
 
     /// Returns where the data began, and the digest of the whole file.
     fn try_file(&mut self, source: &Source) -> Result<(u64, Digest), Failure> {
-        let name = source.name.as_str();
+        let name = source.shown.as_str();
         let unreadable = |error| Failure::Source {
             path: source.path.clone(),
             source: error,
         };
-        let mut file = File::open(&source.path).map_err(unreadable)?;
+        let mut file = open_regular(&source.path).map_err(unreadable)?;
         self.write(
             name,
             &Frame::Offer {
                 size: source.size,
                 resume: self.sender.resume,
-                name: name.to_owned(),
+                name: source.name.clone(),
             },
         )?;
-        let Frame::Part { length, digest } = self.reply(name)? else {
+        let reply = self.reply(name).map_err(|failure| source.explain(failure));
+        let Frame::Part { length, digest } = reply? else {
             return Err(Failure::Protocol(
                 "it answered an offer with something else",
             ));
@@ -310,7 +326,7 @@ impl Session<'_> {
         begin: u64,
         hasher: &mut Hasher,
     ) -> Result<(), Failure> {
-        let name = source.name.as_str();
+        let name = source.shown.as_str();
         let bar = self.sender.terminal.bar(name, source.size, begin);
         let unreadable = |error| Failure::Source {
             path: source.path.clone(),

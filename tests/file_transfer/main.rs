@@ -12,17 +12,22 @@ use std::fs;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
+use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::tier;
 use digest::{Digest, Hasher};
 use example_program::Running;
 use protocol::{Frame, PREFACE, Problem};
 use transport::{Listener, Stream};
 
-#[path = "../examples/file_transfer/digest.rs"]
+#[path = "../../examples/file_transfer/digest.rs"]
 mod digest;
+#[path = "../example_program/mod.rs"]
 mod example_program;
-#[path = "../examples/file_transfer/protocol.rs"]
+#[cfg(unix)]
+mod files;
+#[path = "../../examples/file_transfer/protocol.rs"]
 mod protocol;
-#[path = "../examples/support/transport.rs"]
+#[path = "../../examples/support/transport.rs"]
 #[allow(
     dead_code,
     reason = "the test plays only parts of what the example does"
@@ -76,6 +81,12 @@ impl Place {
 
     fn has(&self, name: &str) -> bool {
         self.inbox().join(name).exists()
+    }
+
+    /// The name of the partial file of `name`, which must be at most 100 bytes long.
+    fn partial(name: &str) -> String {
+        let hash = sha256(name.as_bytes()).to_string();
+        format!("{name}.{}.file_transfer-v1.part", &hash[..16])
     }
 
     fn receiver(&self, options: &[&str]) -> Receiver {
@@ -294,7 +305,7 @@ fn a_broken_transfer_leaves_a_part_and_resume_sends_only_the_rest() {
         .finish()
         .expect_error(8, "the peer is gone in the middle of a");
     assert!(!place.has("a"));
-    assert_eq!(place.arrived("a.part"), whole[..half]);
+    assert_eq!(place.arrived(&Place::partial("a")), whole[..half]);
 
     let receiver = place.receiver(&["--once"]);
     let path = place.source("a", &whole);
@@ -307,13 +318,13 @@ fn a_broken_transfer_leaves_a_part_and_resume_sends_only_the_rest() {
     );
     receiver.process.finish().expect(0);
     assert_eq!(place.arrived("a"), whole);
-    assert!(!place.has("a.part"));
+    assert!(!place.has(&Place::partial("a")));
 }
 
 #[test]
 fn a_part_of_another_file_is_noticed_and_sent_anew() {
     let place = Place::new();
-    fs::write(place.inbox().join("a.part"), "something else").unwrap();
+    fs::write(place.inbox().join(Place::partial("a")), "something else").unwrap();
     let receiver = place.receiver(&["--once"]);
     let path = place.source("a", &content(300_000));
     let output = send(&[&path], &["--resume"], &receiver.address).finish();
@@ -331,15 +342,11 @@ fn a_part_of_another_file_is_noticed_and_sent_anew() {
 fn no_name_of_a_sender_leaves_the_directory() {
     let place = Place::new();
     let receiver = place.receiver(&[]);
-    for name in [
-        "../evil",
-        "/evil",
-        "..",
-        "a/../../evil",
-        "C:evil",
-        "..\\evil",
-        "nul\0",
-    ] {
+    let mut names = vec!["../evil", "/evil", "..", "a/../../evil", "nul\0"];
+    if cfg!(windows) {
+        names.extend(["C:evil", "..\\evil"]);
+    }
+    for name in names {
         let stream = receiver.played_sender();
         let reply = offer(&stream, name, 4);
         let Frame::Failed { problem, text } = reply else {
@@ -432,7 +439,7 @@ fn a_receiver_that_is_killed_ends_the_sender() {
     let place = Place::new();
     let receiver = place.receiver(&[]);
     let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join("endless.part"));
+    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
     receiver.process.kill();
     let output = sender.finish();
     output.expect_error(8, "the peer is gone in the middle of endless");
@@ -444,18 +451,39 @@ fn a_receiver_that_is_killed_ends_the_sender() {
     );
 }
 
+/// Runs only in the full tier, because it waits for the user timeout of 60 s. The library's default
+/// timeout is longer than `finish` waits.
+#[test]
+fn a_path_that_fails_silently_ends_both_sides() {
+    if tier(true, false) {
+        return;
+    }
+    let place = Place::new();
+    let receiver = place.receiver(&["--once"]);
+    let relay = Relay::start(receiver.address.parse().unwrap(), Impairments::default());
+    let address = relay.local_addr().to_string();
+    let sender = send(&[&place.endless_source()], &[], &address);
+    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
+    relay.cut(true);
+    sender.finish().expect_error(8, "the peer is gone");
+    receiver
+        .process
+        .finish()
+        .expect_error(8, "the peer is gone");
+}
+
 #[test]
 fn a_sender_that_is_killed_ends_its_transfer_and_leaves_the_part() {
     let place = Place::new();
     let receiver = place.receiver(&["--once"]);
     let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join("endless.part"));
+    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
     sender.kill();
     receiver
         .process
         .finish()
         .expect_error(8, "the peer is gone in the middle of endless");
-    assert!(place.has("endless.part") && !place.has("endless"));
+    assert!(place.has(&Place::partial("endless")) && !place.has("endless"));
 }
 
 #[test]
@@ -464,7 +492,7 @@ fn a_resumed_send_waits_until_the_receiver_notices_that_the_one_before_was_kille
     let receiver = place.receiver(&[]);
     let path = place.endless_source();
     let killed = send(&[&path], &[], &receiver.address);
-    let part = place.inbox().join("endless.part");
+    let part = place.inbox().join(Place::partial("endless"));
     example_program::wait_for_bytes(&part);
     killed.kill();
     // An end, far enough behind all that may still be in the receiver's buffers.
@@ -495,7 +523,7 @@ fn a_sender_does_not_wait_for_another_one_for_ever() {
     output.expect_error(10, "another sender, still after 15s; try again later");
     let waits = "a is being received from another sender; waiting up to 15s for its end";
     assert_eq!(output.stderr.matches(waits).count(), 1, "{output:?}");
-    assert!(place.has("a.part") && !place.has("a"));
+    assert!(place.has(&Place::partial("a")) && !place.has("a"));
 }
 
 #[cfg(unix)]
@@ -504,13 +532,13 @@ fn ctrl_c_ends_a_sender_and_the_receiver_keeps_the_part() {
     let place = Place::new();
     let receiver = place.receiver(&["--once"]);
     let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join("endless.part"));
+    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
     sender.interrupt();
     sender
         .finish()
         .expect_error(130, "--resume goes on where this ended");
     receiver.process.finish().expect_error(8, "endless");
-    assert!(place.has("endless.part") && !place.has("endless"));
+    assert!(place.has(&Place::partial("endless")) && !place.has("endless"));
 }
 
 #[cfg(unix)]
@@ -523,12 +551,12 @@ fn ctrl_c_ends_a_receiver_that_waits_and_one_that_receives() {
 
     let receiver = place.receiver(&[]);
     let sender = send(&[&place.endless_source()], &[], &receiver.address);
-    example_program::wait_for_bytes(&place.inbox().join("endless.part"));
+    example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
     receiver.process.interrupt();
     receiver.process.finish().expect_error(130, "interrupted");
     let output = sender.finish();
     assert!([8, 10].contains(&output.code), "{output:?}");
-    assert!(place.has("endless.part") && !place.has("endless"));
+    assert!(place.has(&Place::partial("endless")) && !place.has("endless"));
 }
 
 #[test]
@@ -691,7 +719,7 @@ fn a_sender_cannot_send_more_than_it_offered() {
         .process
         .finish()
         .expect_error(11, "more than it offered");
-    assert_eq!(place.arrived("a.part"), b"");
+    assert_eq!(place.arrived(&Place::partial("a")), b"");
 }
 
 #[test]

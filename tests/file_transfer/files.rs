@@ -1,0 +1,262 @@
+//! Unusual names, special files, and files that the receiver did not create.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::example_program::Output;
+use crate::protocol::{Frame, PREFACE, Problem};
+use crate::transport::Listener;
+use crate::{Place, content, data, offer, send, sha256};
+
+const RESUMED: &str = "of it were there already";
+
+fn make_fifo(path: &Path) {
+    assert!(Command::new("mkfifo").arg(path).status().unwrap().success());
+}
+
+fn entries(place: &Place) -> usize {
+    fs::read_dir(place.inbox()).unwrap().count()
+}
+
+/// Transfers `bytes` as the file `f`, checks the result, and returns the sender's output.
+fn transfer(place: &Place, bytes: &[u8], options: &[&str]) -> Output {
+    let receiver = place.receiver(&["--once", "--force"]);
+    let output = send(&[&place.source("f", bytes)], options, &receiver.address).finish();
+    output.expect(0);
+    receiver.process.finish().expect(0);
+    assert_eq!(place.arrived("f"), bytes);
+    output
+}
+
+#[test]
+fn an_unrelated_dot_part_file_is_kept() {
+    for options in [&[][..], &["--resume"]] {
+        for other in ["", "precious", "longer than the file that is offered"] {
+            let place = Place::new();
+            fs::write(place.inbox().join("f.part"), other).unwrap();
+            let output = transfer(&place, b"the new content", options);
+            assert!(!output.stdout.contains(RESUMED), "{output:?}");
+            assert_eq!(place.arrived("f.part"), other.as_bytes(), "{options:?}");
+            assert_eq!(entries(&place), 2);
+        }
+    }
+}
+
+#[test]
+fn a_dot_part_that_is_not_a_regular_file_is_ignored() {
+    let makers: [fn(&Path); 4] = [
+        make_fifo,
+        |path| fs::create_dir(path).unwrap(),
+        |path| symlink("../from/prefix", path).unwrap(),
+        |path| symlink("missing", path).unwrap(),
+    ];
+    for make in makers {
+        let place = Place::new();
+        let prefix = place.source("prefix", b"ab");
+        let path = place.inbox().join("f.part");
+        make(&path);
+        let inode = path.symlink_metadata().unwrap().ino();
+        transfer(&place, b"abcd", &["--resume"]);
+        assert_eq!(path.symlink_metadata().unwrap().ino(), inode);
+        assert_eq!(fs::read(prefix).unwrap(), b"ab");
+        assert_eq!(entries(&place), 2);
+    }
+}
+
+#[test]
+fn a_partial_file_of_release_0_1_0_resumes_in_place_and_only_on_request() {
+    let whole = content(600_000);
+    for length in [1, 300_000, whole.len()] {
+        let place = Place::new();
+        let legacy = place.inbox().join("f.part");
+        fs::write(&legacy, &whole[..length]).unwrap();
+        let inode = legacy.metadata().unwrap().ino();
+        transfer(&place, &whole, &[]);
+        assert_eq!(place.arrived("f.part"), whole[..length]);
+
+        let output = transfer(&place, &whole, &["--resume"]);
+        assert!(output.stdout.contains(RESUMED), "{output:?}");
+        assert_eq!(place.inbox().join("f").metadata().unwrap().ino(), inode);
+        assert_eq!(entries(&place), 1);
+    }
+}
+
+#[test]
+fn a_hard_link_to_a_partial_file_keeps_its_content() {
+    let whole = content(600_000);
+    for name in ["f.part".to_owned(), Place::partial("f")] {
+        for (linked, resumes) in [(&whole[..300_000], true), (b"precious", false)] {
+            let place = Place::new();
+            let backup = place.source("backup", linked);
+            fs::hard_link(&backup, place.inbox().join(&name)).unwrap();
+            let output = transfer(&place, &whole, &["--resume"]);
+            assert_eq!(output.stdout.contains(RESUMED), resumes, "{output:?}");
+            assert!(fs::read(backup).unwrap() == linked, "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_read_only_prefix_is_copied() {
+    let place = Place::new();
+    let legacy = place.inbox().join("f.part");
+    fs::write(&legacy, "ab").unwrap();
+    fs::set_permissions(&legacy, fs::Permissions::from_mode(0o444)).unwrap();
+    let output = transfer(&place, b"abcd", &["--resume"]);
+    assert!(output.stdout.contains(RESUMED), "{output:?}");
+    assert_eq!(place.arrived("f.part"), b"ab");
+}
+
+#[test]
+fn a_dot_part_file_is_restored_if_the_digest_is_wrong() {
+    let place = Place::new();
+    fs::write(place.inbox().join("f.part"), "precious").unwrap();
+    let receiver = place.receiver(&["--once"]);
+    let stream = receiver.played_sender();
+    assert!(matches!(
+        offer(&stream, "f", 12),
+        Frame::Part { length: 8, .. }
+    ));
+    data(&stream, b"tail");
+    let digest = sha256(b"differentail");
+    Frame::End { digest }.write(&mut &stream).unwrap();
+    assert!(matches!(
+        Frame::read(&mut &stream),
+        Ok(Frame::Failed { .. })
+    ));
+    drop(stream);
+    receiver.process.finish().expect(9);
+    assert_eq!(place.arrived("f.part"), b"precious");
+    assert_eq!(entries(&place), 1);
+}
+
+#[test]
+fn the_sender_refuses_special_files_without_waiting() {
+    let place = Place::new();
+    let (fifo, link) = (place.inbox().join("fifo"), place.inbox().join("link"));
+    make_fifo(&fifo);
+    symlink(&fifo, &link).unwrap();
+    let receiver = place.receiver(&[]);
+    for path in [&fifo, &link, Path::new("/dev/null"), &place.inbox()] {
+        let output = send(&[path], &[], &receiver.address).finish();
+        output.expect_error(3, "not a plain file");
+    }
+}
+
+#[test]
+fn the_sender_refuses_a_file_that_becomes_a_fifo() {
+    let place = Place::new();
+    let (first, second) = (place.source("first", b""), place.source("second", b""));
+    let listener = Listener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let sender = send(&[&first, &second], &[], &address);
+    let (mut stream, _) = listener.accept().unwrap();
+    fs::remove_file(&second).unwrap();
+    make_fifo(&second);
+    let digest = sha256(b"");
+    Frame::Part { length: 0, digest }
+        .write(&mut stream)
+        .unwrap();
+    Frame::Verified { digest }.write(&mut stream).unwrap();
+    sender
+        .finish()
+        .expect_error(3, "second: it is not a plain file");
+}
+
+#[test]
+fn names_that_are_legal_on_unix_arrive_unchanged() {
+    let place = Place::new();
+    let long = ["1", "2"].map(|end| "n".repeat(254) + end);
+    let mut names = vec![
+        "a.part",
+        "a",
+        "dump-12:30:00.sql",
+        "aux.c",
+        "dot.",
+        "space ",
+    ];
+    names.extend(["..\\up", "C:", "why?", &long[0], &long[1]]);
+    let source = |name: &&str| place.source(name, name.as_bytes());
+    let paths: Vec<_> = names.iter().map(source).collect();
+    let paths: Vec<_> = paths.iter().map(PathBuf::as_path).collect();
+    let receiver = place.receiver(&["--once"]);
+    send(&paths, &["--resume"], &receiver.address)
+        .finish()
+        .expect(0);
+    for name in &names {
+        assert_eq!(place.arrived(name), name.as_bytes());
+    }
+    assert_eq!(entries(&place), names.len());
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_name_that_is_not_utf_8_arrives_unchanged() {
+    let place = Place::new();
+    let receiver = place.receiver(&["--once"]);
+    let mut stream = receiver.played_sender();
+    let (name, digest) = (b"caf\xe9", sha256(b""));
+    let offered = Frame::Offer {
+        size: 0,
+        resume: false,
+        name: name.into(),
+    };
+    for frame in [offered, Frame::Start { offset: 0 }, Frame::End { digest }] {
+        frame.write(&mut stream).unwrap();
+    }
+    for reply in [
+        Frame::Part { length: 0, digest },
+        Frame::Verified { digest },
+    ] {
+        assert_eq!(Frame::read(&mut stream).unwrap(), reply);
+    }
+    drop(stream);
+    let output = receiver.process.finish();
+    assert!(output.stdout.contains(r"received caf\xe9 "), "{output:?}");
+    assert!(place.inbox().join(OsStr::from_bytes(name)).is_file());
+}
+
+#[test]
+fn a_name_too_long_for_release_0_1_0_keeps_its_exit_code() {
+    let place = Place::new();
+    let listener = Listener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let sender = send(&[&place.source(&"n".repeat(251), b"")], &[], &address);
+    let (mut stream, _) = listener.accept().unwrap();
+    stream.read_exact(&mut [0; PREFACE.len()]).unwrap();
+    let reply = Frame::Failed {
+        problem: Problem::Protocol,
+        text: "the length of a frame is out of its bounds".into(),
+    };
+    reply.write(&mut stream).unwrap();
+    sender.finish().expect_error(3, "names of up to 250 bytes");
+}
+
+#[test]
+fn control_characters_in_names_are_printed_as_escapes() {
+    let place = Place::new();
+    let name = "a\x1b[2J\r\u{9b}\nverified: forged";
+    let path = place.source(name, b"content");
+    let receiver = place.receiver(&[]);
+    let run = |path: &Path| send(&[path], &[], &receiver.address).finish();
+    let mut outputs = vec![run(&path), run(&path), run(&path.with_extension("missing"))];
+    outputs.push(run(Path::new("--a\u{9b}\r")));
+    receiver.process.interrupt();
+    outputs.push(receiver.process.finish());
+    assert_eq!(place.arrived(name), b"content");
+    for (output, code) in outputs.iter().zip([0, 10, 3, 2, 130]) {
+        output.expect(code);
+        let text = format!("{}{}", output.stdout, output.stderr);
+        assert!(text.contains(r"\u{9b}"), "{text:?}");
+        assert!(
+            !text.contains(|char: char| char.is_control() && char != '\n'),
+            "{text:?}"
+        );
+        assert!(!text.contains("\nverified: forged"), "{text:?}");
+    }
+}
