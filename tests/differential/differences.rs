@@ -1,0 +1,88 @@
+//! The only differences from kernel TCP that the test accepts. Each comes from a row of
+//! docs/SEMANTICS.md, section 3, and the test checks that aqueduct does what that row says.
+
+use std::fmt;
+
+/// A declared difference.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Difference {
+    EmptyRead,
+    DataAfterReadShutdown,
+    DataAfterFullShutdown,
+}
+
+/// Every difference, in the order of the enum, with its row and its reason.
+const DECLARED: [(Difference, &str, &str); 3] = [
+    (
+        Difference::EmptyRead,
+        "Read into an empty buffer",
+        "Linux waits for data or reports a pending error; aqueduct returns Ok(0), as Read specifies",
+    ),
+    (
+        Difference::DataAfterReadShutdown,
+        "Data after `shutdown(Read)`",
+        "Linux keeps it readable; aqueduct discards it, so that the window stays open",
+    ),
+    (
+        Difference::DataAfterFullShutdown,
+        "Data after `shutdown(Read)`",
+        "Linux resets the connection if writing is shut down too; aqueduct still discards the data",
+    ),
+];
+
+/// What a run has compared.
+#[derive(Default)]
+pub(crate) struct Counts {
+    pub(crate) sequences: u64,
+    pub(crate) results: u64,
+    differences: [u64; DECLARED.len()],
+}
+
+impl Counts {
+    pub(crate) fn record(&mut self, difference: Difference) {
+        self.differences[difference as usize] += 1;
+    }
+
+    pub(crate) fn add(&mut self, other: &Counts) {
+        self.sequences += other.sequences;
+        self.results += other.results;
+        for (sum, count) in self.differences.iter_mut().zip(other.differences) {
+            *sum += count;
+        }
+    }
+
+    /// Returns the declared differences that never occurred.
+    pub(crate) fn unmet(&self) -> Vec<Difference> {
+        let all = DECLARED.iter().map(|(difference, ..)| *difference);
+        all.filter(|difference| self.differences[*difference as usize] == 0)
+            .collect()
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "{} sequences, {} results compared",
+            self.sequences, self.results
+        )?;
+        for (difference, row, reason) in DECLARED {
+            writeln!(
+                f,
+                "{:>8} x {row}: {reason}",
+                self.differences[difference as usize]
+            )?;
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn every_difference_is_a_row_of_the_manual() {
+    let manual = include_str!("../../docs/SEMANTICS.md");
+    let (_, rest) = manual.split_once("\n## 3. ").expect("section 3");
+    let (section, _) = rest.split_once("\n## 4. ").expect("section 4");
+    for (_, row, _) in DECLARED {
+        assert!(section.contains(&format!("\n| {row} |")), "{row}");
+    }
+}
