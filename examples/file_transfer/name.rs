@@ -66,7 +66,7 @@ impl FileName {
     }
 }
 
-/// Returns the bytes that represent `name` in an offer. Only Unix can send names that are not UTF-8.
+/// Returns the bytes of `name` in an offer. Only Unix can send names that are not UTF-8.
 pub(crate) fn to_wire(name: &OsStr) -> Result<&[u8], &'static str> {
     if !cfg!(unix) && name.to_str().is_none() {
         return Err("its name is not UTF-8");

@@ -16,7 +16,7 @@ const DECLARED: [(Difference, &str, &str); 3] = [
     (
         Difference::EmptyRead,
         "Read into an empty buffer",
-        "Linux waits for data or reports a pending error; aqueduct returns Ok(0), as Read specifies",
+        "Linux waits for data or reports an error; aqueduct returns Ok(0), as Read specifies",
     ),
     (
         Difference::DataAfterReadShutdown,
