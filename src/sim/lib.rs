@@ -371,9 +371,21 @@ impl Sim {
         true
     }
 
-    /// Runs until no event remains. Returns false if `limit` passes first.
+    /// Runs until no event remains but idle probes. Returns false if `limit` passes first.
     pub fn run_to_end(&mut self, limit: Duration) -> bool {
-        self.run_until(limit, |sim| sim.network.queue.len() == 0)
+        self.run_until(limit, |sim| {
+            sim.network.queue.iter().all(|event| match event {
+                network::Happening::ConnectionTimer { connection } => {
+                    let occupied = &sim.connections[*connection];
+                    let connection = occupied
+                        .connection
+                        .as_ref()
+                        .filter(|_| !occupied.is_removed);
+                    connection.is_none_or(|connection| connection.is_at_rest())
+                }
+                _ => false,
+            })
+        })
     }
 
     /// Fails the run with a message, the latest datagrams and the seed.
@@ -431,7 +443,7 @@ impl fmt::Debug for Sim {
                 &self.hosts.iter().map(|host| &host.name).collect::<Vec<_>>(),
             )
             .field("connections", &self.connections.len())
-            .field("waiting", &self.network.queue.len())
+            .field("waiting", &self.network.queue.iter().count())
             .finish_non_exhaustive()
     }
 }

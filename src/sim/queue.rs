@@ -48,9 +48,13 @@ impl<E> Queue<E> {
         self.slots[slot].take().map(|event| (at, event))
     }
 
-    /// Events that wait.
-    pub(super) fn len(&self) -> usize {
-        self.heap.len()
+    /// Returns the waiting events in no particular order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &E> {
+        let slots = self
+            .heap
+            .iter()
+            .map(|Reverse((_, _, slot))| &self.slots[*slot]);
+        slots.flatten()
     }
 }
 
@@ -75,7 +79,7 @@ mod tests {
                 assert_eq!(queue.next_at(), first.map(|(at, _)| at));
                 assert_eq!(queue.pop(), first);
             }
-            assert_eq!(queue.len(), twin.len());
+            assert_eq!(queue.iter().count(), twin.len());
         }
     }
 }

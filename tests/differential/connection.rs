@@ -254,8 +254,20 @@ impl Connection {
         how: Shutdown,
         log: &mut Log,
     ) -> Result<(), String> {
+        let has_closed_normally = self.is_closed() && !self.is_reset;
         let end = &mut self.ends[side];
-        end.handles[index].compare(log, |socket| Outcome::of_unit(socket.shutdown(how)))?;
+        let handle = &mut end.handles[index];
+        if has_closed_normally {
+            let kernel = Outcome::of_unit(handle.kernel.shutdown(how));
+            log.require(&Outcome::Error(ErrorKind::NotConnected), &kernel)?;
+            log.require(
+                &Outcome::Done,
+                &Outcome::of_unit(handle.aqueduct.shutdown(how)),
+            )?;
+            log.counts.record(Difference::ShutdownAfterClose);
+        } else {
+            handle.compare(log, |socket| Outcome::of_unit(socket.shutdown(how)))?;
+        }
         end.is_read_shut |= how != Shutdown::Write;
         match how {
             Shutdown::Read => Ok(()),

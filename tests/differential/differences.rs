@@ -9,10 +9,11 @@ pub(crate) enum Difference {
     EmptyRead,
     DataAfterReadShutdown,
     DataAfterFullShutdown,
+    ShutdownAfterClose,
 }
 
 /// Every difference, in the order of the enum, with its row and its reason.
-const DECLARED: [(Difference, &str, &str); 3] = [
+const DECLARED: [(Difference, &str, &str); 4] = [
     (
         Difference::EmptyRead,
         "Read into an empty buffer",
@@ -27,6 +28,11 @@ const DECLARED: [(Difference, &str, &str); 3] = [
         Difference::DataAfterFullShutdown,
         "Data after `shutdown(Read)`",
         "Linux resets the connection if writing is shut down too; aqueduct still discards the data",
+    ),
+    (
+        Difference::ShutdownAfterClose,
+        "`shutdown` after both sides have sent FIN",
+        "Linux reports NotConnected; aqueduct succeeds, so the result does not depend on timing",
     ),
 ];
 

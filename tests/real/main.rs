@@ -9,6 +9,7 @@ mod address_change;
 mod call_endings;
 mod calls;
 mod cycles;
+mod descriptors;
 mod detect;
 mod fairness;
 mod own_address;
@@ -19,6 +20,7 @@ mod relayed;
 #[cfg(target_os = "linux")]
 mod shards;
 mod trace;
+mod unreachable;
 
 /// Held by the test that runs.
 fn alone() -> MutexGuard<'static, ()> {

@@ -190,6 +190,11 @@ impl Link {
         Some(link)
     }
 
+    /// Returns the namespace of one side.
+    pub(crate) fn name(&self, host: usize) -> &str {
+        &self.names[host]
+    }
+
     /// Changes something of one side.
     pub(crate) fn change(&self, host: usize, words: &str) {
         self.ip(&self.names[host], words);

@@ -10,7 +10,9 @@ use crate::{Pair, ms, secs};
 
 fn idle_pair(config: Config) -> (Pair, ConnectionKey) {
     let mut pair = Pair::new(1, Link::new().delay(ms(10)));
-    pair.listen(|| Transfer::sink().ending(Ending::Stay));
+    let at_server = Config::default().with_idle_probe(None);
+    let sink = || Transfer::sink().ending(Ending::Stay);
+    pair.sim.listen(pair.server, at_server, sink);
     let app = Transfer::send(100).ending(Ending::Stay);
     let key = pair.sim.connect(pair.client, pair.server, config, app);
     pair.sim.run_for(secs(2));
@@ -19,8 +21,8 @@ fn idle_pair(config: Config) -> (Pair, ConnectionKey) {
 }
 
 #[test]
-fn an_idle_connection_sends_nothing_and_costs_no_wakes() {
-    let (mut pair, key) = idle_pair(Config::default());
+fn without_the_idle_probe_a_connection_sends_nothing_and_costs_no_wakes() {
+    let (mut pair, key) = idle_pair(Config::default().with_idle_probe(None));
     let (sent, events) = (pair.sim.trace().count(), pair.sim.events());
     pair.sim.run_for(secs(24 * 3_600));
     assert_eq!(pair.sim.trace().count(), sent, "no datagram in a day");
@@ -42,7 +44,11 @@ fn keepalive_finds_a_dead_peer_and_keeps_a_live_one() {
         interval: secs(2),
         count: 3,
     };
-    let (mut pair, key) = idle_pair(Config::default().with_keepalive(Some(keepalive)));
+    let (mut pair, key) = idle_pair(
+        Config::default()
+            .with_idle_probe(None)
+            .with_keepalive(Some(keepalive)),
+    );
     let before = pair.sim.link_stats(pair.client, pair.server).entered;
     pair.sim.run_for(secs(600));
     assert_eq!(pair.sim.report(key).failure, None);

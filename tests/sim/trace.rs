@@ -119,7 +119,10 @@ enum Lot {
 }
 
 fn number(record: &Value) -> Option<u64> {
-    let has_label = matches!(record["data"]["kind"].as_str(), Some("SYN" | "SYNACK" | "ACK"));
+    let has_label = matches!(
+        record["data"]["kind"].as_str(),
+        Some("SYN" | "SYNACK" | "ACK")
+    );
     let number = record["data"]["header"]["packet_number"].as_u64();
     number.filter(|_| !has_label)
 }
@@ -407,4 +410,18 @@ fn a_trace_is_whole_as_soon_as_its_connection_is_over() {
     pair.run_to_close(key, secs(60));
     let records = records(&memory.take());
     assert_eq!(named(&records, "connectivity:connection_closed").count(), 1);
+}
+
+/// qvis draws an arrow for a sent packet only if the peer's trace has the same type and number.
+#[test]
+fn every_received_packet_can_be_matched_with_a_sent_one() {
+    let run = run(3, Congestion::Cubic, true);
+    let (client, server) = (records(&run.client), records(&run.server));
+    let header = |record: &Value| record["data"]["header"].to_string();
+    let sent = named(&client, "transport:packet_sent");
+    assert!(named(&client, "transport:packet_sent").all(|it| header(it).contains("packet_number")));
+    let sent: std::collections::BTreeSet<_> = sent.map(header).collect();
+    let received: Vec<_> = named(&server, "transport:packet_received").collect();
+    assert!(received.iter().any(|it| it["data"]["kind"] == "ACK"));
+    assert!(received.iter().all(|it| sent.contains(&header(it))));
 }

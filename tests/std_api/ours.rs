@@ -48,6 +48,7 @@ impl BlackHole {
 
 mod beyond;
 mod datagrams;
+mod sockets;
 
 #[path = "cases/mod.rs"]
 mod cases;

@@ -9,6 +9,8 @@
 
 mod cancel;
 mod datagrams;
+mod endpoint;
+mod fallback;
 mod mixed;
 mod readiness;
 mod runtimes;

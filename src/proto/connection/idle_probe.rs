@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Connection;
+use super::{Connection, Phase};
 use crate::time::{Deadline, Time, Timer};
 
 /// The first delay after a request or an unanswered probe.
@@ -91,9 +91,15 @@ impl IdleProbe {
         };
     }
 
-    fn due(&self, heard_at: Time) -> Time {
-        let due = (heard_at.max(self.sent_at) + self.delay).as_nanos();
-        let step = ((Time::ZERO + self.delay).as_nanos() / GRID_STEPS).next_power_of_two();
+    /// Returns the deadline. Unsent data has zero-window probes, so it needs no early ones.
+    fn due(&self, heard_at: Time, has_unsent_data: bool) -> Time {
+        let delay = if has_unsent_data {
+            self.idle_delay
+        } else {
+            self.delay
+        };
+        let due = (heard_at.max(self.sent_at) + delay).as_nanos();
+        let step = ((Time::ZERO + delay).as_nanos() / GRID_STEPS).next_power_of_two();
         Time::from_nanos(due.saturating_add(step - 1) & !(step - 1))
     }
 }
@@ -103,14 +109,26 @@ impl Connection {
     pub(super) fn idle_probe_deadline(&self) -> Option<Deadline> {
         self.config.idle_probe()?;
         // The probe timeout already watches a peer that owes an acknowledgement of data.
-        let is_idle = !(self.is_in_flight() && self.has_data_outstanding());
+        let has_data = self.has_data_outstanding();
+        let is_idle = !(has_data && self.is_in_flight());
         // After the peer's FIN or a drop, no reader waits. Responses would defeat an idle timeout.
         let is_useful =
             !self.recv_half.is_complete() && !self.released && self.idle.idle_timeout.is_none();
         (is_idle && is_useful && self.is_confirmed()).then(|| Deadline {
-            at: self.idle_probe.due(self.idle.heard_at).max(self.latest),
+            at: self
+                .idle_probe
+                .due(self.idle.heard_at, has_data)
+                .max(self.latest),
             why: Timer::KeepAlive,
         })
+    }
+
+    /// Whether no timer remains except for the idle probe, which never stops by itself.
+    #[doc(hidden)]
+    pub fn is_at_rest(&self) -> bool {
+        let awaits_ack = self.is_in_flight() && !self.idle_probe.is_unanswered();
+        let is_busy = awaits_ack || self.has_data_outstanding() || self.acks.is_owed();
+        self.phase == Phase::Over || (!is_busy && self.timers.next().is_none())
     }
 
     /// Requests an idle probe if one is due.

@@ -278,7 +278,7 @@ impl Connection {
         let with_ack = self.put_ack(now, &mut packet, ack_reserve(size), true);
         self.put_cookie(&mut packet);
         if self.silence.is_asking() {
-            packet.pad_to(super::path::silence::QUESTION_BYTES.min(size));
+            packet.pad_to(super::path::silence::QUESTION_BYTES);
         }
         let len = packet.finish();
         batch.push(len);

@@ -4,6 +4,7 @@ use super::*;
 use crate::wire::{Batch, Body, ConnectionId, Ecn, Meta, Packet, decode};
 
 mod closing;
+mod conformance;
 mod crowd;
 mod datagrams;
 mod gather;
@@ -255,7 +256,11 @@ impl Pair {
     }
 
     fn accept(&mut self, now: Time) -> Connection {
-        let open = PassiveOpen {
+        Connection::accept(now, self.passive_open(), self.config.clone(), 2)
+    }
+
+    fn passive_open(&self) -> PassiveOpen {
+        PassiveOpen {
             remote: self.addresses[0],
             local_ip: None,
             local_cid: cid(22),
@@ -271,8 +276,7 @@ impl Pair {
             dgram_max: Some(self.config.datagram_max()),
             features: None,
             incarnation: None,
-        };
-        Connection::accept(now, open, self.config.clone(), 2)
+        }
     }
 
     /// Lets time pass until `until`, or until nothing happens any more.

@@ -28,19 +28,21 @@ const REMEMBERED: usize = 8;
 pub(super) struct Skips {
     seed: u64,
     /// Places drawn so far.
-    count: u64,
+    count: u32,
     place: Place,
+    /// The number that `place` describes.
+    number: PacketNumber,
     /// The numbers skipped before, newest first. Zero marks an unused entry.
-    earlier: [u64; REMEMBERED],
+    earlier: Option<Box<[u64; REMEMBERED]>>,
 }
 
 /// The next number to be left out, or the last one.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Place {
     /// From this number on the next one may be left out.
-    Due(PacketNumber),
+    Due,
     /// It was left out, and is not settled.
-    LeftOut(PacketNumber),
+    LeftOut,
     /// None ever is.
     #[cfg(test)]
     Never,
@@ -53,8 +55,9 @@ impl Skips {
         let mut skips = Skips {
             seed,
             count: 0,
-            place: Place::Due(first),
-            earlier: [0; REMEMBERED],
+            place: Place::Due,
+            number: first,
+            earlier: None,
         };
         skips.draw(first, window);
         skips
@@ -67,7 +70,8 @@ impl Skips {
             seed: 0,
             count: 0,
             place: Place::Never,
-            earlier: [0; REMEMBERED],
+            number: PacketNumber::new(0),
+            earlier: None,
         }
     }
 
@@ -79,28 +83,23 @@ impl Skips {
 
     /// `number` is left out.
     pub(super) fn on_left_out(&mut self, number: PacketNumber) {
-        self.place = Place::LeftOut(number);
+        (self.place, self.number) = (Place::LeftOut, number);
     }
 
     /// From where on the next one is left out; `None` while the last is not settled.
     fn due(&self) -> Option<PacketNumber> {
-        match self.place {
-            Place::Due(due) => Some(due),
-            _ => None,
-        }
+        matches!(self.place, Place::Due).then_some(self.number)
     }
 
     /// The number left out last, if it is not settled.
     pub(super) fn left_out(&self) -> Option<PacketNumber> {
-        match self.place {
-            Place::LeftOut(number) => Some(number),
-            _ => None,
-        }
+        matches!(self.place, Place::LeftOut).then_some(self.number)
     }
 
     /// Whether `range` includes a number that is known to have been skipped.
     pub(super) fn is_in(&self, range: &RangeInclusive<PacketNumber>) -> bool {
-        let earlier = self.earlier.iter().take_while(|number| **number != 0);
+        let earlier = self.earlier.as_deref().into_iter().flatten();
+        let earlier = earlier.take_while(|number| **number != 0);
         let earlier = earlier.copied().map(PacketNumber::new);
         let mut skipped = self.left_out().into_iter().chain(earlier);
         let newest_within = skipped.find(|number| number <= range.end());
@@ -128,8 +127,9 @@ impl Skips {
         let settled = self
             .left_out()
             .filter(|&number| number < oldest && Some(number) < largest)?;
-        self.earlier.rotate_right(1);
-        self.earlier[0] = settled.get();
+        let earlier = self.earlier.get_or_insert_default();
+        earlier.rotate_right(1);
+        earlier[0] = settled.get();
         self.draw(next, window);
         Some(settled)
     }
@@ -148,10 +148,11 @@ impl Skips {
     fn draw(&mut self, next: PacketNumber, window: u64) {
         let (least, most) = span(window);
         let mut hasher = SipHasher13::new_with_keys(self.seed, KEY);
-        hasher.write_u64(self.count);
-        self.count += 1;
+        hasher.write_u64(self.count.into());
+        self.count = self.count.wrapping_add(1);
         let places = (most - least).saturating_add(1);
-        self.place = Place::Due(next.plus(least + hasher.finish() % places));
+        self.place = Place::Due;
+        self.number = next.plus(least + hasher.finish() % places);
     }
 }
 

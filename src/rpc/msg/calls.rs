@@ -74,6 +74,8 @@ pub(super) enum Act<S> {
     Timed(Timed, Duration),
     Request(Request, S),
     Oneway(u16, Ext, Bytes),
+    /// Raising a signal may wake tasks.
+    Raise(S),
 }
 
 impl<S: Signal> Calls<S> {
@@ -283,9 +285,7 @@ impl<S: Signal> Calls<S> {
                 }
             }
             Event::Cancelled { id } => {
-                if let Some(signal) = self.cancels.get(&id) {
-                    signal.raise();
-                }
+                acts.extend(self.cancels.get(&id).cloned().map(Act::Raise));
                 self.end_inflow(id, Err(cancelled()));
             }
             Event::Closed(error) => {

@@ -17,7 +17,7 @@ use super::user_timeout::shorten_user_timeout;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
-use super::calls::{Act, Calls, Done, STALL, goodbye};
+use super::calls::{Act, Calls, Done, STALL, Signal, goodbye};
 use super::error::RpcError;
 use super::ext::Ext;
 use super::session::{Request, Session};
@@ -193,6 +193,7 @@ impl Link {
                 self.with(|core, _| core.refuse_unread(request.id, &status));
             }
             (Act::Oneway(..), None) => {}
+            (Act::Raise(signal), _) => signal.raise(),
         }
     }
 

@@ -46,7 +46,7 @@ impl<W> UdpIo<W> {
         bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
     }
 
-    fn may_reopen(&self, now: Time) -> bool {
+    pub(super) fn may_reopen(&self, now: Time) -> bool {
         let mut reopened_at = lock(&self.reopened_at);
         let may = reopened_at.is_none_or(|at| at + REOPEN_PAUSE <= now);
         if may {

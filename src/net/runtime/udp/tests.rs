@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use aqueduct_proto::wire::Transmit;
 use mio::Poll;
 

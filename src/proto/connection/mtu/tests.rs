@@ -96,6 +96,7 @@ impl Path {
 #[test]
 fn the_base_is_what_every_peer_must_accept() {
     assert_eq!(usize::from(BASE), crate::limits::DATAGRAM_MIN);
+    assert_eq!(usize::from(FLOOR), crate::limits::DATAGRAM_FLOOR);
     assert!(LADDER.is_sorted() && LADDER[0] > BASE);
 }
 
@@ -181,6 +182,7 @@ proptest! {
         ops in prop::collection::vec((0_u8..8, any::<u16>()), 1..600),
     ) {
         let mut mtu = mtu_to(V4, ceiling);
+        let mut has_refused_base = false;
         for (step, (op, word)) in (0_u64..).zip(ops) {
             let (now, next) = (at(step * 100), PacketNumber::new(step));
             let probe = mtu.next_probe(now, RICH);
@@ -191,7 +193,11 @@ proptest! {
             match op {
                 0 | 1 => drop(mtu.on_probe_lost(now, size)),
                 2 => drop(mtu.on_probe_acked(size)),
-                3 => drop(mtu.on_refused_here(now, if word % 2 == 0 { size } else { mtu.size() })),
+                3 => {
+                    let refused = if word % 2 == 0 { size } else { mtu.size() };
+                    has_refused_base |= refused <= BASE;
+                    mtu.on_refused_here(now, refused);
+                }
                 4 => drop(mtu.on_acked(next, word.min(ceiling))),
                 5 => mtu.on_sent(next, mtu.size()),
                 _ => mtu.on_timeout(next),
@@ -199,7 +205,9 @@ proptest! {
             if probe.is_some() {
                 mtu.on_probe_lost(now, size);
             }
-            prop_assert!((BASE..=ceiling.max(BASE)).contains(&mtu.size()));
+            // Only the local host's refusal of a small datagram may lower the size below the base.
+            let least = if has_refused_base { FLOOR } else { BASE };
+            prop_assert!((least..=ceiling.max(BASE)).contains(&mtu.size()));
             prop_assert!(mtu.refused.is_sorted_by(|a, b| a.size > b.size));
             prop_assert!(mtu.refused.last().is_none_or(|least| least.size > mtu.size()));
             prop_assert!(mtu.refused.len() <= REFUSED_MAX, "{:?}", mtu.refused);
@@ -333,8 +341,8 @@ fn data_that_the_own_host_refuses_goes_at_the_base_and_the_search_begins_below()
     assert!(mtu.on_refused_here(at(2), size));
     assert_eq!((mtu.size(), mtu.black_holes()), (BASE, 0));
     assert!(
-        !mtu.on_refused_here(at(2), BASE),
-        "below the base nothing helps"
+        !mtu.on_refused_here(at(2), FLOOR),
+        "below the floor nothing helps"
     );
     let mut path = Path::of(9_000);
     path.local = 1_400;

@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::connection::Connection;
-use crate::limits::DATAGRAM_MIN;
+use crate::limits::DATAGRAM_FLOOR;
 use crate::time::{Time, Timer};
 use crate::wire::{Data, Flags};
 use crate::wire::{Offset, len_u64};
@@ -32,7 +32,7 @@ const PACKETS_MIN: u32 = 16;
 const SILENCE_LONG: Duration = Duration::from_millis(1_500);
 /// Bytes of the question: three times as many hold a datagram for an address that has not proved itself, and each
 /// byte more makes the gap longer on a slow line.
-pub(in crate::connection) const QUESTION_BYTES: usize = DATAGRAM_MIN / 2;
+pub(in crate::connection) const QUESTION_BYTES: usize = DATAGRAM_FLOOR;
 
 /// What is known of the flow of data towards this side.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -148,11 +148,11 @@ fn an_unanswered_flight_ends_the_connection_at_the_user_timeout() {
     let mut pair = Pair::open(Config::default());
     pair.fate = Box::new(|_, _, _| false);
     pair.client.write(b"anybody?").expect("room");
-    pair.run_for(Duration::from_millis(59_999));
+    pair.run_for(Duration::from_millis(899_999));
     assert!(!pair.client.is_failed());
     pair.run_for(Duration::from_millis(2));
     let reason = CloseReason::TimedOut {
-        after: Duration::from_secs(60),
+        after: Duration::from_secs(900),
     };
     assert_eq!(
         pair.client.read(&mut [0; 1]),
@@ -276,7 +276,7 @@ fn the_end_is_told_once_whatever_comes_afterwards() {
     for end in ends {
         let mut pair = Pair::open(Config::default());
         end(&mut pair);
-        pair.run_for(Duration::from_secs(120));
+        pair.run_for(Duration::from_secs(960));
         let once_more = pair.sent.clone();
         for (_, to_server, bytes) in once_more {
             pair.deliver(to_server, &bytes);

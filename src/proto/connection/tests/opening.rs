@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn three_packets_open_a_connection_and_the_client_proves_itself_with_the_cookie() {
-    let mut pair = Pair::open(Config::default());
+    let mut pair = Pair::open(Config::default().with_idle_probe(None));
     assert_eq!(
         pair.kinds_since(0),
         [(true, "SYN"), (true, "PROBE"), (false, "ACK")]

@@ -33,7 +33,7 @@ fn transfer(pair: &mut Pair, len: usize) -> Time {
 
 #[test]
 fn a_megabyte_arrives_in_order_and_unchanged() {
-    let mut pair = Pair::open(Config::default());
+    let mut pair = Pair::open(Config::default().with_idle_probe(None));
     transfer(&mut pair, 1 << 20);
     pair.settle();
     let info = pair.client.info(pair.now);

@@ -213,6 +213,9 @@ fn a_number_that_was_left_out_is_found_out_whenever_it_is_acknowledged() {
         (0, 0)
     );
     assert_eq!(recovery.deadline(), None);
+    let late = number(left_out[0])..=number(left_out[0]);
+    let lie = recovery.on_ack(at(150), [late].into_iter(), Duration::ZERO, None, &mut out);
+    assert_eq!(lie, Err(AckOfUnsent), "after an honest ACK has passed it");
 }
 
 #[test]

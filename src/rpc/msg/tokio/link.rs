@@ -201,6 +201,7 @@ impl Link {
                 self.with(|core, _| core.refuse_unread(request.id, &status));
             }
             (Act::Oneway(..), None) => {}
+            (Act::Raise(signal), _) => signal.raise(),
         }
     }
 

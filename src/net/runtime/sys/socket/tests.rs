@@ -27,7 +27,7 @@ fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
 
 /// The same tests for both kinds of socket.
 macro_rules! contract {
-    ($name:ident, $module:ident) => {
+    ($name:ident, $module:ident, $quoted:expr) => {
         mod $name {
             use super::super::$module::{Receiver, Socket};
             use super::*;
@@ -208,15 +208,62 @@ macro_rules! contract {
                 });
                 assert_eq!(report.to, address);
                 assert_eq!(report.error, Some(Icmp::PortUnreachable));
-                assert!(b"quote me".starts_with(receiver.bytes(report.quoted)));
+                assert_eq!(receiver.bytes(report.quoted), $quoted);
+            }
+
+            #[test]
+            fn a_dual_stack_socket_has_one_ttl_for_both_families() {
+                let any = SocketOptions::at((Ipv6Addr::UNSPECIFIED, 0).into(), 1 << 20);
+                let Ok(io) = open_plain(&any) else {
+                    return aqueduct_testkit::skip("IPv6 is unavailable");
+                };
+                let options = SocketOptions::at(io.local_addr().unwrap(), 1 << 20);
+                let socket = Socket::adopt(io.try_clone().unwrap(), &options).unwrap();
+                socket.set_ttl(7).unwrap();
+                assert_eq!((socket.ttl().unwrap(), io.ttl().unwrap()), (7, 7));
             }
         }
     };
 }
 
 #[cfg(target_os = "linux")]
-contract!(on_linux, linux);
-contract!(portably, portable);
+contract!(on_linux, linux, b"quote me");
+contract!(portably, portable, b"");
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_kernel_without_gso_gets_no_batches() {
+    let mut socket = linux::Socket::open(&loopback()).unwrap();
+    socket.has_gso = false;
+    let own = to(socket.local_addr().unwrap());
+    assert_eq!(
+        socket.send(&own, &[7; 3_000], 1_000),
+        Err(SendFailure::Offload)
+    );
+    assert_eq!(socket.send(&own, &[7; 1_000], 1_000), Ok(()));
+}
+
+#[test]
+fn a_portable_socket_works_where_the_system_rejects_addresses_or_options() {
+    let changes: [fn(&mut portable::Socket); 2] = [
+        |socket| socket.emulation = portable::emulation::Emulation::MacOs,
+        |socket| socket.state = None,
+    ];
+    for change in changes {
+        let mut server = portable::Socket::open(&loopback()).unwrap();
+        let address = server.local_addr().unwrap();
+        let mut client = portable::Socket::open(&SocketOptions::toward(address, 1 << 20)).unwrap();
+        change(&mut server);
+        change(&mut client);
+        let mut receiver = portable::Receiver::new();
+        let back = client.local_addr().unwrap();
+        for (from, into, address) in [(&client, &server, address), (&server, &client, back)] {
+            from.send(&to(address), b"hello", 5).unwrap();
+            let batch = eventually(|| into.receive(&mut receiver).ok());
+            assert_eq!(receiver.bytes(batch.len), b"hello");
+        }
+    }
+}
 
 #[cfg(target_os = "linux")]
 #[test]

@@ -55,12 +55,12 @@ fn a_flow_that_stops_in_its_midst_is_asked_about_once_a_round_trip_later() {
     assert_eq!(probes(&pair, since), [0_usize; 0]);
     pair.run_for(Duration::from_micros(20));
     let asked = probes(&pair, since);
-    assert_eq!(asked, [600], "padded, so that the answer may carry data");
+    assert_eq!(asked, [548], "padded, so that the answer may carry data");
     // Until the question is answered the probe timeout repeats it, less and less often.
     pair.run_for(Duration::from_secs(20));
     let asked = probes(&pair, since);
     assert!(asked.len() <= 1 + 2 * 10, "{asked:?}");
-    assert!(asked.iter().all(|len| *len == 600), "{asked:?}");
+    assert!(asked.iter().all(|len| *len == 548), "{asked:?}");
     assert!(pair.now > begin);
 }
 
@@ -84,7 +84,7 @@ fn a_download_that_stops_after_its_first_packets_is_asked_about_in_the_end() {
         "the peer is to probe first"
     );
     pair.run_for(Duration::from_millis(20));
-    assert_eq!(probes(&pair, since), [600]);
+    assert_eq!(probes(&pair, since), [548]);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn a_closed_window_is_not_waited_for() {
     let since = pair.sent.len();
     crate::connection::tests::read_all(pair.server());
     pair.run_for(Duration::from_millis(30));
-    assert_eq!(probes(&pair, since), [600]);
+    assert_eq!(probes(&pair, since), [548]);
 }
 
 /// A sender with a window of a packet or two pauses in each round trip: most of these pauses pass unasked.

@@ -1,0 +1,174 @@
+//! The ways in which a child writes its data and exits.
+
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::process::exit;
+use std::thread;
+use std::time::Duration;
+
+use aqueduct::{CloseReason, Endpoint, ExitGuard, Listener, Stream, StreamError};
+use aqueduct::{drain, set_exit_drain};
+use aqueduct_testkit::wait::bytes;
+use tokio::io::AsyncWriteExt;
+use tokio::runtime::{Builder, Runtime};
+
+/// Fits into the send buffer.
+pub(crate) const BYTES: usize = 900_000;
+
+pub(crate) const RETURNS: &str = "returns from main";
+pub(crate) const PANICS: &str = "panics";
+pub(crate) const LIMITS_TO_A_SECOND: &str = "limits the drain to a second";
+pub(crate) const DISABLES_THE_DRAIN: &str = "disables the drain";
+
+/// What a child does, given its parent's address.
+type Role = fn(String);
+
+/// Children whose data must arrive.
+pub(crate) const ROLES: [(&str, Role); 16] = [
+    (RETURNS, |peer| drop(send(peer))),
+    (PANICS, |peer| panic!("on purpose, with {:?}", send(peer))),
+    ("exits", |peer| {
+        drop(send(peer));
+        exit(0)
+    }),
+    ("exits with the stream open", |peer| {
+        let _open = send(peer);
+        exit(0)
+    }),
+    ("opens in a thread and writes in main", |peer| {
+        write(&in_a_thread(|| connect(peer)));
+    }),
+    ("writes in a thread and shuts down in main", |peer| {
+        let stream = in_a_thread(|| send(peer));
+        stream.shutdown(Shutdown::Write).expect("open");
+    }),
+    ("writes in a thread and binds in main", |peer| {
+        let _open = in_a_thread(|| send(peer));
+        Listener::bind("127.0.0.1:0").expect("a free port");
+    }),
+    ("touches no stream in main", |peer| {
+        in_a_thread(|| drop(send(peer)));
+    }),
+    ("touches no stream in main and drains", |peer| {
+        in_a_thread(|| drop(send(peer)));
+        assert!(drain(Duration::from_secs(30)), "the parent reads");
+    }),
+    ("exits from another thread", |peer| {
+        let _open = send(peer);
+        in_a_thread(|| exit(0));
+    }),
+    ("awaits a spawned task", |peer| {
+        let runtime = runtime(Builder::new_multi_thread());
+        let task = runtime.spawn(send_async(peer));
+        runtime.block_on(task).expect("no panic");
+    }),
+    ("exits inside its only runtime thread", |peer| {
+        runtime(Builder::new_current_thread()).block_on(async {
+            let _open = send_async(peer).await;
+            exit(0)
+        });
+    }),
+    ("writes through an endpoint", |peer| {
+        let endpoint = Endpoint::bind("127.0.0.1:0").expect("a free port");
+        write(&endpoint.connect(peer).expect("the parent listens"));
+    }),
+    ("relies on the guard alone", |peer| {
+        let guard = ExitGuard::new();
+        let _open = send(peer);
+        drop(guard);
+        set_exit_drain(Duration::ZERO);
+    }),
+    ("forks a child that exits", |peer| {
+        let _open = send(peer);
+        in_a_fork(use_own_streams);
+    }),
+    ("forks a child that uses inherited handles", |peer| {
+        let stream = send(peer);
+        let endpoint = Endpoint::bind("127.0.0.1:0").expect("a free port");
+        let listener = endpoint.listen().expect("the first listener");
+        in_a_fork(|| use_inherited(&stream, &endpoint, &listener));
+    }),
+];
+
+pub(crate) fn play(role: &str, peer: String) {
+    let limit = match role {
+        LIMITS_TO_A_SECOND => Duration::from_secs(1),
+        DISABLES_THE_DRAIN => Duration::ZERO,
+        _ => {
+            let found = ROLES.iter().find(|(name, _)| *name == role);
+            return found.expect("a known role").1(peer);
+        }
+    };
+    set_exit_drain(limit);
+    send(peer);
+}
+
+fn connect(peer: String) -> Stream {
+    Stream::connect(peer).expect("the parent listens")
+}
+
+fn write(mut stream: &Stream) {
+    stream.write_all(&bytes(1, BYTES)).expect("room");
+}
+
+fn send(peer: String) -> Stream {
+    let stream = connect(peer);
+    write(&stream);
+    stream
+}
+
+async fn send_async(peer: String) -> aqueduct::tokio::Stream {
+    let stream = aqueduct::tokio::Stream::connect(peer).await;
+    let mut stream = stream.expect("the parent listens");
+    stream.write_all(&bytes(1, BYTES)).await.expect("room");
+    stream
+}
+
+fn runtime(mut builder: Builder) -> Runtime {
+    builder.enable_all().build().expect("a runtime")
+}
+
+fn in_a_thread<T: Send>(act: impl FnOnce() -> T + Send) -> T {
+    thread::scope(|scope| scope.spawn(act).join().expect("no panic"))
+}
+
+fn in_a_fork(act: impl FnOnce()) {
+    match fork::fork().expect("room for another process") {
+        fork::Fork::Child => {
+            act();
+            exit(0)
+        }
+        fork::Fork::Parent(child) => {
+            assert_eq!(fork::waitpid(child).expect("it ends"), 0, "the fork failed");
+        }
+    }
+}
+
+fn use_own_streams() {
+    let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+    let mut own = Stream::connect(listener.local_addr().expect("bound")).expect("it listens");
+    own.write_all(b"!").expect("open");
+    let (mut other, _) = listener.accept().expect("a connection");
+    other.read_exact(&mut [0; 1]).expect("a byte");
+}
+
+fn use_inherited(mut stream: &Stream, endpoint: &Endpoint, listener: &Listener) {
+    let outcomes: [io::Result<()>; 6] = [
+        stream.read(&mut [0; 1]).map(drop),
+        stream.write(b"corrupt").map(drop),
+        stream.send_datagram(b"corrupt"),
+        stream.shutdown(Shutdown::Both),
+        listener.accept().map(drop),
+        endpoint
+            .connect(listener.local_addr().expect("bound"))
+            .map(drop),
+    ];
+    for outcome in outcomes {
+        let error = outcome.expect_err("it belongs to the parent");
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        let Some(StreamError::Failed { reason, .. }) = cause else {
+            panic!("{error:?}");
+        };
+        assert_eq!(*reason, CloseReason::Forked);
+    }
+}

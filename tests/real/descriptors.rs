@@ -1,0 +1,108 @@
+//! Closed streams and listeners leave the process's descriptors to the application.
+//!
+//! Each case runs in a child process with a low descriptor limit.
+
+use std::env;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::process::Command;
+
+use aqueduct::{Endpoint, Listener, Stream};
+use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
+
+use crate::alone;
+
+const LIMIT: usize = 128;
+const IS_CHILD: &str = "AQUEDUCT_TEST_DESCRIPTORS";
+
+/// Runs `case` in a child that executes only the test `name`.
+fn with_few_descriptors(name: &str, case: fn()) {
+    if env::var_os(IS_CHILD).is_some() {
+        return case();
+    }
+    let _alone = alone();
+    let output = Command::new("timeout")
+        .args(["50", "sh", "-c"])
+        .arg(format!(
+            "ulimit -n {LIMIT} && exec \"$0\" --exact descriptors::{name}"
+        ))
+        .arg(env::current_exe().expect("this binary"))
+        .env(IS_CHILD, "1")
+        .output()
+        .expect("a shell");
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(said.contains("ok. 1 passed"), "{said}");
+}
+
+/// Whether the application can open three quarters of its limit.
+fn has_descriptors() -> bool {
+    let files: Result<Vec<_>, _> = (0..LIMIT / 4 * 3)
+        .map(|_| File::open("/dev/null"))
+        .collect();
+    files.is_ok()
+}
+
+#[test]
+fn dropped_streams_deliver_without_holding_descriptors() {
+    with_few_descriptors(
+        "dropped_streams_deliver_without_holding_descriptors",
+        || {
+            // The window is too small for the data, so every dropped stream stays unfinished.
+            let config = aqueduct::Config::new().with_receive_window(4_096);
+            let listener = Listener::bind_with("127.0.0.1:0", &config).expect("a free port");
+            let mut servers = Vec::new();
+            for seed in 0..4 * LIMIT as u64 {
+                let address = listener.local_addr().expect("bound");
+                let mut client = Stream::connect(address).expect("a descriptor");
+                client.write_all(&bytes(seed, 20_000)).expect("room");
+                servers.push((seed, listener.accept().expect("a connection").0));
+            }
+            assert!(has_descriptors());
+            for (seed, mut server) in servers {
+                let mut got = Vec::new();
+                server.read_to_end(&mut got).expect("a clean end");
+                assert_eq!(got.len(), 20_000);
+                assert_bytes(seed, &got);
+            }
+        },
+    );
+}
+
+#[test]
+fn finished_streams_are_not_cached_beyond_a_small_share() {
+    with_few_descriptors(
+        "finished_streams_are_not_cached_beyond_a_small_share",
+        || {
+            let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+            for _ in 0..4 * LIMIT {
+                let address = listener.local_addr().expect("bound");
+                let mut client = Stream::connect(address).expect("a descriptor");
+                drop(listener.accept().expect("a connection"));
+                assert_eq!(client.read(&mut [0; 1]).expect("a clean end"), 0);
+                drop(client);
+                assert!(has_descriptors());
+            }
+        },
+    );
+}
+
+#[test]
+fn dropped_listeners_do_not_accumulate() {
+    with_few_descriptors("dropped_listeners_do_not_accumulate", || {
+        let endpoint = Endpoint::bind("127.0.0.1:0").expect("a free port");
+        let mut pooled = Vec::new();
+        for _ in 0..LIMIT {
+            let listener = Listener::bind("127.0.0.1:0").expect("descriptors");
+            let address = listener.local_addr().expect("bound");
+            let mut client = endpoint.connect(address).expect("a listener");
+            drop(listener.accept().expect("a connection"));
+            assert_eq!(client.read(&mut [0; 1]).expect("a clean end"), 0);
+            // The client stays open, so the server's end remains in FIN_WAIT_2.
+            pooled.push(client);
+        }
+        eventually(
+            "the last threads release their descriptors",
+            has_descriptors,
+        );
+    });
+}

@@ -1,0 +1,174 @@
+//! Binding an address again, sockets that the application provides, and closing with unread data.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use aqueduct::{Endpoint, Listener, Stream};
+use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, watched};
+use socket2::{Domain, SockRef, Socket, Type};
+
+const LONG: Duration = Duration::from_secs(30);
+
+/// Opens a stream to `listener` at `address`, and returns its client and server ends.
+fn pair(listener: &Listener, address: SocketAddr) -> (Stream, Stream) {
+    let client = Stream::connect(address).expect("a listener");
+    let (server, _) = listener.accept().expect("a connection");
+    exchange(&client, &server);
+    (client, server)
+}
+
+fn exchange(mut one: &Stream, mut other: &Stream) {
+    let mut got = [0; 4];
+    one.write_all(b"ping").expect("open");
+    other.read_exact(&mut got).expect("open");
+    assert_eq!(&got, b"ping");
+}
+
+#[test]
+fn an_address_is_bound_again_while_streams_of_earlier_listeners_live() {
+    each_ip(|mut address| {
+        let mut pairs = Vec::new();
+        for _ in 0..5 {
+            let listener = Listener::bind(address).expect("its last listener is gone");
+            address = listener.local_addr().expect("bound");
+            let second = Listener::bind(address).expect_err("it has a listener");
+            assert_eq!(second.kind(), ErrorKind::AddrInUse);
+            pairs.push(pair(&listener, address));
+        }
+        let refused = Stream::connect(address).expect_err("no listener");
+        assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+        for (client, server) in &pairs {
+            exchange(server, client);
+        }
+    });
+}
+
+#[test]
+fn binding_again_keeps_the_undelivered_data_of_dropped_streams() {
+    each_ip(|address| {
+        let listener = Listener::bind(address).expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        let (mut client, mut server) = pair(&listener, address);
+        server.write_all(&bytes(1, 900_000)).expect("room");
+        drop((server, listener));
+        let listener = Listener::bind(address).expect("its last listener is gone");
+        pair(&listener, address);
+        let mut got = Vec::new();
+        client.read_to_end(&mut got).expect("a clean end");
+        assert_eq!(got.len(), 900_000);
+        assert_bytes(1, &got);
+    });
+}
+
+#[test]
+fn the_port_of_closed_streams_is_free_for_another_address() {
+    watched(|| {
+        let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        let (_pooled, server) = pair(&listener, address);
+        drop(listener);
+        let any = (Ipv4Addr::UNSPECIFIED, address.port());
+        let error = Listener::bind(any).expect_err("a stream uses the socket");
+        assert_eq!(error.kind(), ErrorKind::AddrInUse);
+        assert!(error.to_string().contains(&address.to_string()), "{error}");
+
+        server.close(LONG).expect("acknowledged");
+        pair(&Listener::bind(any).expect("no stream is left"), address);
+    });
+}
+
+#[test]
+fn the_port_of_a_dropped_client_can_be_bound() {
+    each_ip(|address| {
+        let listener = Listener::bind(address).expect("a free port");
+        let (client, _server) = pair(&listener, listener.local_addr().expect("bound"));
+        let local = client.local_addr().expect("bound");
+        drop(client);
+        pair(&Listener::bind(local).expect("its stream is gone"), local);
+    });
+}
+
+#[test]
+fn a_listener_and_an_endpoint_use_given_sockets() {
+    each_ip(|address| {
+        let [one, other] = [(); 2].map(|()| UdpSocket::bind(address).expect("a free port"));
+        let (to, from) = (
+            one.local_addr().expect("bound"),
+            other.local_addr().expect("bound"),
+        );
+        let listener = Listener::from_socket(one).expect("a UDP socket");
+        let endpoint = Endpoint::from_socket(other).expect("a UDP socket");
+        let client = endpoint.connect(to).expect("a listener");
+        let (server, peer) = listener.accept().expect("a connection");
+        assert_eq!(peer, from);
+        exchange(&client, &server);
+    });
+}
+
+#[test]
+fn a_given_socket_keeps_its_options() {
+    watched(|| {
+        let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
+        let (address, view) = (
+            socket.local_addr(),
+            socket.try_clone().expect("a descriptor"),
+        );
+        let view = SockRef::from(&view);
+        view.set_tos_v4(0xb8).expect("a DSCP");
+        view.set_ttl_v4(9).expect("a TTL");
+        let listener = Listener::from_socket(socket).expect("a UDP socket");
+        let (client, server) = pair(&listener, address.expect("bound"));
+        (0..50).for_each(|_| exchange(&server, &client));
+        assert_eq!(view.tos_v4().expect("set") & !0b11, 0xb8);
+        assert_eq!(listener.ttl().expect("set"), 9);
+    });
+}
+
+#[test]
+fn a_socket_that_cannot_serve_is_rejected() {
+    let unbound = Socket::new(Domain::IPV4, Type::DGRAM, None).expect("a socket");
+    let tcp = Socket::from(std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
+    for socket in [unbound, tcp] {
+        let error = Listener::from_socket(socket.into()).expect_err("not a bound UDP socket");
+        assert_eq!(error.kind(), ErrorKind::InvalidInput, "{error}");
+    }
+    let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    let sharded = Endpoint::builder().shards(2).build(socket);
+    assert_eq!(
+        sharded.expect_err("one socket").kind(),
+        ErrorKind::InvalidInput
+    );
+}
+
+#[test]
+fn close_with_unread_data_delivers_and_then_resets() {
+    each_ip(|address| {
+        let listener = Listener::bind(address).expect("a free port");
+        let (mut client, mut server) = pair(&listener, listener.local_addr().expect("bound"));
+        client.write_all(b"unread").expect("open");
+        server.peek(&mut [0; 1]).expect("it arrives");
+        server.write_all(b"response").expect("open");
+        assert_eq!(server.close(LONG).expect("acknowledged").acked, 8);
+        let mut got = Vec::new();
+        let error = client.read_to_end(&mut got).expect_err("a reset");
+        assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+        assert_eq!(got, b"response");
+    });
+}
+
+#[test]
+fn close_leaves_unread_data_to_a_clone() {
+    each_ip(|address| {
+        let listener = Listener::bind(address).expect("a free port");
+        let (mut client, server) = pair(&listener, listener.local_addr().expect("bound"));
+        client.write_all(b"later").expect("open");
+        server.peek(&mut [0; 1]).expect("it arrives");
+        let mut clone = server.try_clone().expect("a handle");
+        server.close(LONG).expect("acknowledged");
+        assert_eq!(client.read(&mut [0; 1]).expect("a clean end"), 0);
+        let mut got = [0; 5];
+        clone.read_exact(&mut got).expect("still readable");
+        assert_eq!(&got, b"later");
+    });
+}
