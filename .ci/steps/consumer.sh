@@ -60,6 +60,25 @@ step_msrv() {
     CARGO_TARGET_DIR=$root/target/msrv check_features trace rpc futures mio sim axum tonic
 }
 
+# Compiles, but does not link or run, for other systems.
+step_other_targets() {
+    local version target
+    local targets=(x86_64-pc-windows-msvc aarch64-apple-darwin aarch64-linux-android
+        armv7-linux-androideabi)
+    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml).0
+    need_conda "rust-$version-targets" "rust=$version" \
+        $(printf "rust-std-%s=$version " "${targets[@]}" wasm32-unknown-unknown)
+    path_consumer
+    export CARGO_TARGET_DIR=$root/target/msrv
+    for target in "${targets[@]}"; do
+        CARGO_BUILD_TARGET=$target check_features runtime
+        CARGO_BUILD_TARGET=$target check_features trace rpc futures mio sim
+        echo "= $target"
+    done
+    CARGO_BUILD_TARGET=wasm32-unknown-unknown check_features
+    echo "= wasm32-unknown-unknown, without the runtime"
+}
+
 # Transfers data with aqueduct from a git URL (the last commit) and from `cargo package`.
 step_packaging() {
     local crates=(aqueduct aqueduct-{proto,net,sim,rpc,raft,kv}) crate

@@ -33,6 +33,15 @@ step_socket_modes() {
     AQUEDUCT_BUSY_POLL=always AQUEDUCT_OFFLOAD=off api_suites
 }
 
+# The socket backend of other systems, with their errors injected.
+step_portable() {
+    local system
+    for system in macos windows; do
+        AQUEDUCT_EMULATE=$system timeout 1500 cargo test --features aqueduct-net/_portable \
+            --no-fail-fast --test={loopback,std_api,conformance,tokio_api}
+    done
+}
+
 # openraft's default mode, in which a term may have several leaders.
 step_several_leaders() {
     CLUSTER_SEEDS=2 timeout 1500 cargo test -p aqueduct-clusters --no-default-features \
