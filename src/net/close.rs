@@ -15,9 +15,9 @@ use crate::runtime::{self, Blocked};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Closed {
-    /// Bytes written over the stream's life, all of them acknowledged.
+    /// The total number of bytes written to the stream. The peer acknowledged all of them.
     pub acked: u64,
-    /// Whether the peer's application was known to have read them all.
+    /// Whether the peer's application was known to have read all of the data.
     pub read_by_peer: bool,
 }
 
@@ -35,7 +35,7 @@ pub enum CloseError {
         /// Bytes written.
         written: u64,
     },
-    /// The connection failed; what was not acknowledged may be lost.
+    /// The connection failed. Unacknowledged data may have been lost.
     #[error("connection to {peer} failed: {reason}")]
     Failed {
         /// The peer's address.

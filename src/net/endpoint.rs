@@ -89,7 +89,7 @@ impl Endpoint {
         EndpointBuilder::new()
     }
 
-    /// Opens a stream to the first address that answers.
+    /// Opens a stream to the first address that accepts the connection.
     ///
     /// # Errors
     /// As [`Stream::connect`].

@@ -16,7 +16,7 @@ use crate::runtime::{Blocked, Shard};
 /// use aqueduct::{Stream, StreamError};
 /// use std::net::UdpSocket;
 ///
-/// // A port that was free a moment ago, so that nobody listens there.
+/// // Find an unused port by binding a socket and dropping it.
 /// let free = UdpSocket::bind("127.0.0.1:0")?.local_addr()?;
 /// let error = Stream::connect(free).expect_err("nobody listens");
 /// assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
@@ -56,7 +56,7 @@ pub enum StreamError {
 }
 
 impl StreamError {
-    /// The kind that `std::net::TcpStream` would report.
+    /// Returns the error kind that `std::net::TcpStream` would report.
     pub fn kind(&self) -> io::ErrorKind {
         match self {
             StreamError::Failed { reason, .. } => reason.kind(),

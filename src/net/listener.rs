@@ -256,7 +256,7 @@ impl fmt::Debug for Listener {
     }
 }
 
-/// The iterator of [`Listener::incoming`].
+/// An iterator over incoming connections, created by [`Listener::incoming`].
 #[derive(Debug)]
 pub struct Incoming<'a> {
     listener: &'a Listener,

@@ -16,7 +16,7 @@ impl Stream {
     /// As with TCP, a read that times out returns `WouldBlock` on Unix and `TimedOut` on Windows.
     ///
     /// # Errors
-    /// `InvalidInput` for zero.
+    /// `InvalidInput` if the timeout is zero.
     pub fn set_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         self.conn().lock().options.read_timeout = checked(timeout)?;
         Ok(())
@@ -33,7 +33,7 @@ impl Stream {
     /// Sets the write timeout of this stream and its clones. `None` waits indefinitely.
     ///
     /// # Errors
-    /// `InvalidInput` for zero.
+    /// `InvalidInput` if the timeout is zero.
     pub fn set_write_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         self.conn().lock().options.write_timeout = checked(timeout)?;
         Ok(())

@@ -71,10 +71,12 @@ impl Stream {
         Stream::connect_with(addr, &Config::default())
     }
 
-    /// As [`Stream::connect`], for one address and at most `timeout`, rounded up to 1 ms or down to 365 days.
+    /// Like [`Stream::connect`], with a single address and a timeout.
+    ///
+    /// The timeout is clamped to between 1 ms and 365 days.
     ///
     /// # Errors
-    /// As [`Stream::connect`]; `InvalidInput` if the timeout is zero.
+    /// As [`Stream::connect`], or `InvalidInput` if the timeout is zero.
     pub fn connect_timeout(addr: &SocketAddr, timeout: Duration) -> io::Result<Stream> {
         if timeout.is_zero() {
             return Err(zero_timeout());
@@ -83,10 +85,10 @@ impl Stream {
         connect_one(*addr, &Arc::new(config))
     }
 
-    /// As [`Stream::connect`], with a configuration.
+    /// Like [`Stream::connect`], with a configuration.
     ///
     /// # Errors
-    /// As [`Stream::connect`]; `InvalidInput` if a value of the configuration is out of its range.
+    /// As [`Stream::connect`], or `InvalidInput` if a configuration value is out of range.
     pub fn connect_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Stream> {
         let config = Arc::new(config.clone());
         let owner = open_first(addr, |addr| begin(&runtime::common()?, addr, &config))?;

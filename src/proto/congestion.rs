@@ -40,190 +40,203 @@ const INITIAL_BYTES: u64 = 16_000;
 /// Datagrams that every window holds (RFC 9002 s7.2).
 const MIN_DATAGRAMS: u64 = 2;
 
-/// A packet left.
+/// A packet that was just sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Sent {
-    /// When.
+    /// When the packet was sent.
     pub now: Time,
-    /// Bytes of the datagram.
+    /// The datagram size in bytes.
     pub size: u64,
-    /// Bytes in flight before it.
+    /// Bytes in flight before this packet.
     pub inflight: u64,
-    /// The application has nothing more to send behind it, and the window has room.
+    /// Whether the application has no more data to send while the window still has room.
     pub app_limited: bool,
-    /// How long nothing had been in flight, if nothing was: time since the last acknowledgement.
+    /// The time since the last acknowledgement if nothing was in flight, and otherwise `None`.
     pub idle: Option<Duration>,
 }
 
-/// What one acknowledgement tells a controller.
+/// The information that one acknowledgement gives a controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct AckSample {
-    /// When it came.
+    /// When the acknowledgement arrived.
     pub now: Time,
-    /// Bytes acknowledged for the first time.
+    /// Bytes newly acknowledged.
     pub newly_acked: u64,
-    /// Of those, the bytes for which a window may grow: of packets sent since the last reduction, and in
-    /// flight at a time when the window was full (RFC 9002 s7.3.2, s7.8).
+    /// The part of `newly_acked` that may grow the window. It counts packets that were sent after
+    /// the last reduction and were in flight while the window was full (RFC 9002 s7.3.2, s7.8).
     pub growth: u64,
-    /// Bytes declared lost by the same acknowledgement.
+    /// Bytes declared lost because of this acknowledgement.
     pub newly_lost: u64,
     /// Packets newly reported with a congestion mark (ECN CE).
     pub newly_marked: u64,
-    /// Bytes in flight before it.
+    /// Bytes in flight before this acknowledgement.
     pub inflight_before: u64,
-    /// Bytes in flight after it.
+    /// Bytes in flight after this acknowledgement.
     pub inflight: u64,
-    /// Bytes ever acknowledged, these included.
+    /// Total bytes acknowledged, including `newly_acked`.
     pub delivered: u64,
-    /// Bytes ever declared lost, these included.
+    /// Total bytes declared lost, including `newly_lost`.
     pub lost: u64,
-    /// The round trip that it measured, if it did.
+    /// The RTT sample, if this acknowledgement produced one.
     pub rtt: Option<Duration>,
-    /// Smoothed round trip.
+    /// The smoothed RTT.
     pub srtt: Duration,
-    /// Smallest round trip.
+    /// The minimum RTT.
     pub min_rtt: Duration,
-    /// What the newest acknowledged packet tells of the path; `None` if only packets declared lost before
-    /// turned out to have arrived.
+    /// The delivery rate sample of the newest acknowledged packet. It is `None` if the only newly
+    /// acknowledged packets had already been declared lost.
     pub rate: Option<RateSample>,
-    /// The window was full at some time since the newest acknowledged packet was sent.
+    /// Whether the window was full at any time since the newest acknowledged packet was sent.
     pub cwnd_limited: bool,
 }
 
-/// A delivery rate, measured from the sending of a packet to its acknowledgement
+/// A delivery rate sample, measured between sending a packet and receiving its acknowledgement
 /// (draft-ietf-ccwg-bbr, "Delivery Rate Samples").
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct RateSample {
-    /// Bytes delivered when the packet was sent.
+    /// Total bytes delivered when the packet was sent.
     pub prior_delivered: u64,
-    /// Bytes delivered since.
+    /// Bytes delivered since the packet was sent.
     pub delivered: u64,
-    /// The time that they took, at the sender or at the receiver, whichever was longer.
+    /// The sampling interval, which is the longer of the send and acknowledgement intervals.
     pub interval: Duration,
-    /// `delivered` over `interval`, bytes a second; `None` if the interval is shorter than the smallest
-    /// round trip, which no true one can be.
+    /// `delivered` divided by `interval`, in bytes per second. It is `None` if the interval is
+    /// shorter than the minimum RTT, which makes the sample invalid.
     pub rate: Option<u64>,
-    /// Bytes in flight once the packet was sent, it included.
+    /// Bytes in flight just after the packet was sent, including the packet itself.
     pub tx_in_flight: u64,
     /// Bytes declared lost since the packet was sent.
     pub lost: u64,
-    /// The application, not the path, limited the rate at some time in between.
+    /// Whether the sender was application-limited at any time during the interval.
     pub app_limited: bool,
 }
 
-/// A packet was declared lost. Path-MTU probes are not told.
+/// A packet that was declared lost. Lost path MTU probes are not reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LostPacket {
-    /// When it was declared lost.
+    /// When the packet was declared lost.
     pub now: Time,
-    /// Its number: losses whose numbers follow each other are one range.
+    /// The packet number. Losses with consecutive numbers form one range.
     pub number: PacketNumber,
-    /// Bytes of the datagram.
+    /// The datagram size in bytes.
     pub size: u64,
-    /// When it was sent.
+    /// When the packet was sent.
     pub sent_at: Time,
-    /// Bytes delivered when it was sent.
+    /// Total bytes delivered when the packet was sent.
     pub prior_delivered: u64,
-    /// Bytes in flight once it was sent, it included.
+    /// Bytes in flight just after the packet was sent, including the packet itself.
     pub tx_in_flight: u64,
-    /// Bytes declared lost since it was sent, it included.
+    /// Bytes declared lost since the packet was sent, including the packet itself.
     pub lost: u64,
-    /// It was sent while the application limited the rate.
+    /// Whether the packet was sent while the sender was application-limited.
     pub app_limited: bool,
 }
 
-/// Why a window must shrink.
+/// The cause of a congestion event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// Packets were lost; told at most once for each round trip (RFC 9002 s7.3.2).
+    /// Packet loss, reported at most once per round trip (RFC 9002 s7.3.2).
     Loss,
-    /// A router marked packets instead of dropping them; at most once for each round trip (RFC 3168 s6.1.2).
+    /// ECN CE marks, reported at most once per round trip (RFC 3168 s6.1.2).
     Mark,
-    /// Everything sent for a long time was lost (RFC 9002 s7.6).
+    /// Persistent congestion: all packets sent over a long period were lost (RFC 9002 s7.6).
     Persistent,
 }
 
-/// The network is congested: the beginning of an episode of recovery.
+/// A congestion event, which starts a recovery period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Congested {
-    /// When that was found out.
+    /// When the congestion was detected.
     pub now: Time,
-    /// By which sign.
+    /// The signal that indicated congestion.
     pub cause: Cause,
-    /// Bytes in flight before the losses were taken off.
+    /// Bytes in flight before the lost packets were subtracted.
     pub inflight: u64,
 }
 
-/// A congestion controller: told what happened, asked for its window.
+/// A congestion controller, which receives transport events and supplies a congestion window.
 ///
-/// A user's own controller implements this; [`Congestion::custom`] puts it into a connection's
-/// configuration. Everything but the first three methods has a default.
+/// Implement this trait for a custom controller, and install it with [`Congestion::custom`]. Only
+/// `on_ack`, `on_congestion` and `cwnd` are required.
 pub trait Controller: fmt::Debug + Send {
-    /// Something was acknowledged. Called once for each acknowledgement, after [`Controller::on_lost`] and
-    /// [`Controller::on_congestion`] for what it found lost.
+    /// Handles an acknowledgement.
+    ///
+    /// It is called once per acknowledgement, after [`Controller::on_lost`] and
+    /// [`Controller::on_congestion`] for any losses that the acknowledgement revealed.
     fn on_ack(&mut self, sample: &AckSample);
-    /// The network is congested. Told once for each episode; its losses may prove to be none:
-    /// [`Controller::on_undo`].
+    /// Handles a congestion event.
+    ///
+    /// It is called once per recovery period. [`Controller::on_undo`] follows if the losses turn
+    /// out to be spurious.
     fn on_congestion(&mut self, event: &Congested);
-    /// Bytes that may be in flight. One packet may always be, however small that is.
+    /// Returns the congestion window in bytes. One packet may always be in flight, however small
+    /// the window is.
     fn cwnd(&self) -> u64;
 
-    /// Datagrams now have up to `mtu` bytes. The window keeps its bytes, and holds two datagrams at least.
+    /// Handles a change of the maximum datagram size to `mtu` bytes. The window should keep its
+    /// size in bytes, but hold at least two datagrams.
     fn on_mtu(&mut self, mtu: u16) {
         let _ = mtu;
     }
-    /// How fast packets should leave when a round trip takes `srtt`, bytes a second. By default a window takes four
-    /// fifths of a round trip, so that it is never the pacer that holds a flow back (RFC 9002 s7.7).
+    /// Returns the pacing rate in bytes per second for the smoothed RTT `srtt`.
+    ///
+    /// The default sends one window in four fifths of an RTT, so that pacing does not limit
+    /// throughput (RFC 9002 s7.7).
     fn pacing_rate(&self, srtt: Duration) -> u64 {
         window::pacing_rate(self.cwnd(), false, srtt)
     }
-    /// A packet left.
+    /// Handles a sent packet.
     fn on_sent(&mut self, sent: &Sent) {
         let _ = sent;
     }
-    /// A packet was declared lost; every one is told, also during recovery.
+    /// Handles a lost packet. It is called for every loss, including during recovery.
     fn on_lost(&mut self, lost: &LostPacket) {
         let _ = lost;
     }
-    /// Every packet declared lost in this episode has arrived after all: what [`Controller::on_congestion`]
-    /// changed is to be restored (RFC 4015, RFC 9438 s4.9).
+    /// Reverts the changes made by [`Controller::on_congestion`], because every loss in this
+    /// recovery period was spurious (RFC 4015, RFC 9438 s4.9).
     fn on_undo(&mut self, now: Time) {
         let _ = now;
     }
-    /// The sender was silent for so long that the window no longer describes the path (RFC 5681 s4.1).
-    /// `delivered`: bytes delivered in the last round trip before the silence.
+    /// Handles a restart after an idle period long enough to invalidate the window (RFC 5681 s4.1).
+    ///
+    /// `delivered` is the number of bytes delivered in the last round trip before the idle period.
     fn on_restart_from_idle(&mut self, now: Time, delivered: u64) {
         let _ = (now, delivered);
     }
-    /// The window from which growth is slow, bytes; `u64::MAX` while that is not known.
+    /// Returns the slow-start threshold in bytes, or `u64::MAX` if it is not yet known.
     fn ssthresh(&self) -> u64 {
         u64::MAX
     }
-    /// Bytes that should leave together; `None` for what a millisecond carries.
+    /// Returns the number of bytes to send in one burst, or `None` for one millisecond's worth.
     fn send_quantum(&self) -> Option<u64> {
         None
     }
-    /// Whether proportional rate reduction (RFC 9937) spreads the reduction over a round trip.
+    /// Returns whether to spread a window reduction over a round trip with proportional rate
+    /// reduction (RFC 9937).
     fn uses_prr(&self) -> bool {
         true
     }
-    /// Whether it answers [`Cause::Mark`] as it answers a loss: only then may packets say that routers may
-    /// mark them instead of dropping them (RFC 3168 s5).
+    /// Returns whether the controller responds to [`Cause::Mark`] as it does to loss. Packets are
+    /// sent as ECN-capable only if it does (RFC 3168 s5).
     fn answers_marks(&self) -> bool {
         false
     }
-    /// The state for people: "slow start", "congestion avoidance", ...
+    /// Returns a human-readable state, such as "slow start" or "congestion avoidance".
     fn state(&self) -> &'static str {
         ""
     }
 }
 
-/// The initial window, bytes: as much of the stream as TCP's (RFC 6928 s2), whatever the size of datagrams.
+/// Returns the initial window in bytes.
+///
+/// It carries as much stream data as TCP's initial window (RFC 6928 s2) regardless of the datagram
+/// size, and is never below the minimum window.
 pub fn initial_window(mtu: u16) -> u64 {
     INITIAL_BYTES.max(minimum_window(mtu))
 }
 
-/// The smallest window, bytes (RFC 9002 s7.2).
+/// Returns the minimum window in bytes, which is two datagrams (RFC 9002 s7.2).
 pub fn minimum_window(mtu: u16) -> u64 {
     MIN_DATAGRAMS * u64::from(mtu)
 }

@@ -105,7 +105,7 @@ pub struct Arrival {
 }
 
 impl Arrival {
-    /// The peer's address.
+    /// Returns the peer's address.
     pub fn remote(&self) -> SocketAddr {
         self.open.remote
     }
@@ -365,7 +365,7 @@ impl Endpoint {
         self.table.set_peer(handle, peer_cid);
     }
 
-    /// The connection is over.
+    /// Removes a connection that has ended, and keeps a TIME_WAIT record if `farewell` has one.
     pub fn remove(&mut self, now: Time, handle: Handle, farewell: Farewell) {
         let Some(entry) = self.table.remove(handle) else {
             return;

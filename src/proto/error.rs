@@ -17,7 +17,7 @@ impl ResetCode {
     pub const ABORTED: ResetCode = ResetCode(0);
     /// There is no listener.
     pub const REFUSED: ResetCode = ResetCode(1);
-    /// Closed while received data was unread.
+    /// The stream was closed with received data unread.
     pub const UNREAD: ResetCode = ResetCode(2);
     /// The peer violated the protocol.
     pub const PROTOCOL: ResetCode = ResetCode(3);
@@ -27,9 +27,9 @@ impl ResetCode {
     pub const RESOURCES: ResetCode = ResetCode(5);
     /// The user timeout of the RST's sender expired.
     pub const TIMED_OUT: ResetCode = ResetCode(6);
-    /// A plain SYN reached a secure listener.
+    /// A plaintext SYN reached a secure listener.
     pub const MODE: ResetCode = ResetCode(7);
-    /// The first code that belongs to applications.
+    /// The first code available to applications.
     pub const APPLICATION: u16 = 256;
 
     /// Creates a code from its number.
@@ -101,7 +101,7 @@ pub enum PeerFault {
     FinalSize,
 }
 
-/// Why a connection ended other than by an orderly close.
+/// The reason why a connection ended without an orderly close.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CloseReason {
@@ -121,25 +121,25 @@ pub enum CloseReason {
     ConnectTimedOut {
         /// SYNs sent.
         attempts: u32,
-        /// How long this side tried.
+        /// The time spent connecting.
         after: Duration,
     },
-    /// The peer stopped acknowledging.
+    /// The user timeout expired because the peer stopped acknowledging data.
     #[error("the peer acknowledged nothing for {after:?} (the user timeout)")]
     TimedOut {
-        /// How long the oldest byte waited.
+        /// How long the oldest byte was unacknowledged.
         after: Duration,
     },
-    /// Keep-alive probes stayed unanswered.
+    /// The peer did not respond to keep-alive probes.
     #[error("the peer did not answer {probes} keep-alive probes")]
     KeepAlive {
         /// Probes sent.
         probes: u32,
     },
-    /// Nothing was heard for the agreed idle time.
+    /// Nothing was received within the negotiated idle timeout.
     #[error("the peer was silent for {after:?} (the idle timeout)")]
     Idle {
-        /// The agreed idle time.
+        /// The negotiated idle timeout.
         after: Duration,
     },
     /// The peer reset the connection.
@@ -161,7 +161,7 @@ pub enum CloseReason {
     /// The peer violated the protocol.
     #[error("the peer violated the protocol: {0}")]
     Protocol(#[from] PeerFault),
-    /// This side aborted.
+    /// This side aborted the connection.
     #[error("the connection was aborted locally ({0})")]
     Aborted(ResetCode),
     /// A resource limit was exceeded.
@@ -179,7 +179,7 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
-    /// The kind that `std::net::TcpStream` would report.
+    /// Returns the error kind that `std::net::TcpStream` would report.
     pub fn kind(&self) -> io::ErrorKind {
         use io::ErrorKind::*;
         match self {

@@ -141,7 +141,7 @@ pub enum Timer {
     ZeroWindow,
     /// Keep-alive (RFC 1122 s4.2.3.6).
     KeepAlive,
-    /// Nothing was heard for the agreed idle time.
+    /// The negotiated idle timeout.
     Idle,
     /// The peer left data unacknowledged for too long (RFC 5482).
     User,

@@ -70,10 +70,10 @@ impl Stream {
         self.inner.conn()
     }
 
-    /// The address of the peer.
+    /// Returns the peer's address.
     ///
     /// # Errors
-    /// `NotConnected` before the connection is open, and once it was reset or failed.
+    /// `NotConnected` if the connection is not yet established, was reset or has failed.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         if !self.conn().ask(|state| state.connection().is_open()) {
             let peer = self.conn().peer;
@@ -90,10 +90,10 @@ impl Stream {
         self.inner.local_addr()
     }
 
-    /// Shuts one direction or both down ([`crate::Stream::shutdown`]).
+    /// Shuts down reading, writing or both. See [`crate::Stream::shutdown`].
     ///
     /// # Errors
-    /// `NotConnected` once the connection was reset or failed.
+    /// `NotConnected` if the connection was reset or has failed.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         self.inner.shutdown(how)
     }

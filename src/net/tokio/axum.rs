@@ -8,8 +8,9 @@ use axum::serve::IncomingStream;
 
 use super::{Listener, Stream};
 
-/// The address of the client, for `axum::extract::ConnectInfo<PeerAddr>` behind
-/// `Router::into_make_service_with_connect_info::<PeerAddr>`.
+/// The client's address, for use as `axum::extract::ConnectInfo<PeerAddr>`.
+///
+/// Serve the router with `Router::into_make_service_with_connect_info::<PeerAddr>` to provide it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PeerAddr(pub SocketAddr);
 

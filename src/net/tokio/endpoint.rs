@@ -54,10 +54,10 @@ impl Endpoint {
         Endpoint::bind_with(addr, EndpointBuilder::new()).await
     }
 
-    /// As [`Endpoint::bind`], with the settings of a builder.
+    /// Like [`Endpoint::bind`], with the settings of a builder.
     ///
     /// # Errors
-    /// As [`Endpoint::bind`]; `InvalidInput` if a value of a configuration is out of its range.
+    /// As [`Endpoint::bind`], or `InvalidInput` if a configuration value is out of range.
     ///
     /// # Panics
     /// As [`Endpoint::bind`].
@@ -89,7 +89,7 @@ impl Endpoint {
         Endpoint::from_socket_with(socket, EndpointBuilder::new())
     }
 
-    /// As [`Endpoint::from_socket`], with the settings of a builder.
+    /// Like [`Endpoint::from_socket`], with the settings of a builder.
     ///
     /// # Errors
     /// As [`EndpointBuilder::build`].
@@ -106,7 +106,7 @@ impl Endpoint {
         Endpoint { inner: endpoint }
     }
 
-    /// Opens a stream to the first address that answers.
+    /// Opens a stream to the first address that accepts the connection.
     ///
     /// # Errors
     /// As [`Stream::connect`].

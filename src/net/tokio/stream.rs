@@ -77,10 +77,10 @@ impl Stream {
         Stream::connect_shared(addr, Arc::default()).await
     }
 
-    /// As [`Stream::connect`], with a configuration.
+    /// Like [`Stream::connect`], with a configuration.
     ///
     /// # Errors
-    /// As [`Stream::connect`]; `InvalidInput` if a value of the configuration is out of its range.
+    /// As [`Stream::connect`], or `InvalidInput` if a configuration value is out of range.
     ///
     /// # Panics
     /// As [`Stream::connect`].

@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use super::is_timeout;
 
-/// Keep-alive as `TCP_KEEPIDLE`, `TCP_KEEPINTVL` and `TCP_KEEPCNT` (RFC 1122 s4.2.3.6).
+/// Keep-alive settings, like `TCP_KEEPIDLE`, `TCP_KEEPINTVL` and `TCP_KEEPCNT` (RFC 1122 s4.2.3.6).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Keepalive {
-    /// Silence after which the first probe is sent.
+    /// The idle time before the first probe is sent.
     pub idle: Duration,
-    /// Time between probes.
+    /// The time between probes.
     pub interval: Duration,
-    /// Unanswered probes after which the connection ends with `TimedOut`.
+    /// The number of unanswered probes after which the connection fails with `TimedOut`.
     pub count: u32,
 }
 

@@ -10,18 +10,18 @@ use super::{
 };
 use crate::time::Time;
 
-/// The algorithm of a connection.
+/// The congestion controller of a connection.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Algorithm {
-    /// RFC 5681, RFC 6582.
+    /// NewReno (RFC 5681, RFC 6582).
     NewReno(Box<NewReno>),
-    /// RFC 9438, RFC 9406.
+    /// CUBIC (RFC 9438) with HyStart++ (RFC 9406).
     Cubic(Box<Cubic>),
-    /// draft-ietf-ccwg-bbr.
+    /// BBR (draft-ietf-ccwg-bbr).
     Bbr(Box<Bbr>),
-    /// CUBIC or BBR: not decided yet.
+    /// A controller that has not yet chosen between CUBIC and BBR.
     Auto(Auto),
-    /// The user's own.
+    /// A custom controller.
     #[serde(skip)]
     Custom(Box<dyn Controller>),
 }
@@ -42,7 +42,7 @@ macro_rules! each {
 }
 
 impl Algorithm {
-    /// The algorithm that was chosen, at its beginning.
+    /// Creates the chosen controller in its initial state.
     pub fn new(choice: &Congestion, setup: Setup) -> Self {
         match choice {
             Congestion::NewReno => Algorithm::NewReno(Box::new(NewReno::new(setup.mtu))),
@@ -53,7 +53,7 @@ impl Algorithm {
         }
     }
 
-    /// The name, for people.
+    /// Returns the algorithm's human-readable name.
     pub fn name(&self) -> &'static str {
         match self {
             Algorithm::NewReno(_) => "NewReno",

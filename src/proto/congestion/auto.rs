@@ -12,7 +12,9 @@ use super::{AckSample, Cubic, Setup};
 /// The round trip from which on BBR is chosen.
 const BBR_RTT_MIN: Duration = Duration::from_millis(2);
 
-/// Not decided yet: CUBIC until then. Both begin with the same window, which so carries over.
+/// A controller that runs CUBIC until the choice between CUBIC and BBR is made.
+///
+/// Both start with the same initial window, so the window carries over.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Auto {
     pub(super) setup: Setup,
@@ -20,7 +22,7 @@ pub struct Auto {
 }
 
 impl Auto {
-    /// Undecided, at the initial window.
+    /// Creates an undecided controller with the initial window.
     pub fn new(setup: Setup) -> Self {
         Auto {
             setup,

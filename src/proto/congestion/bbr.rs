@@ -84,7 +84,7 @@ const NOISE: u64 = 10;
 /// More is not taken for noise unless the configuration says so, thousandths.
 const NOISE_MAX: u64 = 100;
 
-/// The controller. Volumes are bytes, rates bytes a second.
+/// The BBR version 3 congestion controller. Sizes are in bytes, and rates in bytes per second.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -93,7 +93,7 @@ const NOISE_MAX: u64 = 100;
 ///
 /// let bbr = Bbr::new(Setup::new(1_200));
 /// assert_eq!((bbr.cwnd(), bbr.state()), (16_000, "startup"));
-/// // The initial window in a round trip, 2.77 times as fast.
+/// // The initial pacing rate is 2.77 initial windows per RTT.
 /// assert_eq!(bbr.pacing_rate(Duration::from_millis(40)), 1_108_000);
 /// ```
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -226,8 +226,10 @@ impl Rs {
 }
 
 impl Bbr {
-    /// A controller at its initial window. A loss tolerance above 1 % is what counts as noise then, and a
-    /// probe may lose twice as much.
+    /// Creates a controller with the initial window.
+    ///
+    /// Loss of up to 1%, or up to the loss tolerance if that is higher, is treated as random rather
+    /// than congestive. A bandwidth probe may lose twice as much.
     pub fn new(setup: Setup) -> Self {
         let noise = NOISE.max(u64::from(setup.loss_tolerance));
         let mtu = u64::from(setup.mtu.max(1));
@@ -265,7 +267,8 @@ impl Bbr {
         }
     }
 
-    /// The draft to the letter, without the deviations that the module's page names: to compare with.
+    /// Creates a controller that follows the draft exactly, without this crate's modifications. It
+    /// is intended for comparisons.
     pub fn by_the_draft(setup: Setup) -> Self {
         Bbr {
             by_the_draft: true,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Controller;
 use crate::limits::BURST_SEGMENTS;
 
-/// The congestion control of a connection.
+/// The congestion control algorithm of a connection.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -66,7 +66,7 @@ impl fmt::Debug for Custom {
 /// The initial parameters of a controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setup {
-    /// Bytes of the largest datagram.
+    /// The maximum datagram size in bytes.
     pub mtu: u16,
     /// The seed for the controller's randomness.
     pub seed: u64,

@@ -47,7 +47,7 @@ const ALPHA: Share = (9, 17);
 /// And once it is where it was reduced.
 const ALPHA_LATER: Share = (1, 1);
 
-/// The controller. All figures are bytes.
+/// The CUBIC congestion controller. All sizes are in bytes.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -102,7 +102,7 @@ struct Stage {
 }
 
 impl Cubic {
-    /// A controller at its initial window.
+    /// Creates a controller with the initial window.
     pub fn new(setup: Setup) -> Self {
         Cubic {
             mtu: setup.mtu.max(1),

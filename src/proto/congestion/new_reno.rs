@@ -14,7 +14,7 @@ const AFTER_LOSS: u64 = 5;
 /// Tenths of the window left by a mark: routers mark while their queues are short (RFC 8511 s3.1).
 const AFTER_MARK: u64 = 8;
 
-/// The controller. All figures are bytes.
+/// The NewReno congestion controller. All sizes are in bytes.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -48,7 +48,7 @@ struct Target {
 }
 
 impl NewReno {
-    /// A controller at its initial window, for datagrams of at most `mtu` bytes.
+    /// Creates a controller with the initial window for datagrams of up to `mtu` bytes.
     pub fn new(mtu: u16) -> Self {
         NewReno {
             mtu: mtu.max(1),

@@ -130,8 +130,10 @@ impl Connection {
         Ok(read)
     }
 
-    /// As [`Connection::read`], but hands the bytes out: at most `max`, where they were received if they are many in
-    /// one piece, or copied into memory of their own. While memory is short they are copied.
+    /// Like [`Connection::read`], but returns up to `max` bytes as a `Bytes`.
+    ///
+    /// A large contiguous run of data shares the buffer that it was received into. Other data is
+    /// copied, as is all data under memory pressure.
     ///
     /// # Errors
     /// As [`Connection::read`].
@@ -153,7 +155,7 @@ impl Connection {
         Ok(read)
     }
 
-    /// As [`Connection::read`], but leaves the bytes in place.
+    /// Like [`Connection::read`], but does not consume the data.
     ///
     /// # Errors
     /// As [`Connection::read`].

@@ -172,7 +172,7 @@ pub(super) fn tcp_state(send: SendHalf, recv: RecvHalf, order: FinOrder) -> TcpS
     }
 }
 
-/// The RFC 9293 s3.3.2 state that a connection's two halves amount to.
+/// The state of a connection, in the terms of RFC 9293 s3.3.2.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum TcpState {
     /// A SYN has been sent, and no reply has arrived.
@@ -181,17 +181,17 @@ pub enum TcpState {
     SynReceived,
     /// Both directions are open.
     Established,
-    /// This side has finished; its FIN is not acknowledged.
+    /// This side has shut down writing, and its FIN is not yet acknowledged.
     FinWait1,
-    /// This side has finished, and the peer knows.
+    /// This side has shut down writing, and the peer has acknowledged its FIN.
     FinWait2,
-    /// The peer has finished, this side has not.
+    /// The peer has shut down writing, and this side has not.
     CloseWait,
-    /// Both have finished, this side first; its FIN is not acknowledged.
+    /// Both sides have shut down writing, this side first. Its FIN is not yet acknowledged.
     Closing,
-    /// Both have finished, the peer first; this side's FIN is not acknowledged.
+    /// Both sides have shut down writing, the peer first. This side's FIN is not yet acknowledged.
     LastAck,
-    /// Both have finished, this side first.
+    /// Both sides have shut down writing, this side first, and its FIN is acknowledged.
     TimeWait,
     /// The connection is closed.
     Closed,

@@ -1,34 +1,37 @@
 //! Why datagrams went nowhere, and how many.
 
-/// Why a datagram went nowhere; the endpoint counts each.
+/// The reason why an endpoint dropped a datagram. The endpoint keeps a counter for each reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum DropReason {
-    /// Its end is missing: the system cut it off, for it was longer than the memory that it was received into.
+    /// The operating system truncated the datagram because it exceeded the receive buffer.
     Truncated,
-    /// Not a packet of this protocol.
+    /// The datagram is not a well-formed packet of this protocol.
     Malformed,
-    /// Its checksum is wrong.
+    /// The checksum is wrong.
     Checksum,
-    /// Of a type that is never answered, for a connection that nobody knows.
+    /// The packet is for an unknown connection, and its type never gets a response.
     NoConnection,
-    /// A SYN with a rendezvous token that nobody here waits for.
+    /// A SYN carried a rendezvous token that no local connection is waiting for.
     UnknownToken,
-    /// A stranger while the backlog is full; he tries again.
+    /// A connection attempt arrived while the backlog was full. The peer will retry.
     BacklogFull,
-    /// A cookie that was not made here, or for somebody else, or was altered.
+    /// The cookie was not issued by this endpoint, was issued to another peer, or was modified.
     CookieForged,
-    /// A cookie that is too old.
+    /// The cookie has expired.
     CookieExpired,
-    /// A third packet while so many connections closed lately that no more can be remembered.
+    /// The third packet of a handshake arrived while the table of recently closed connections had
+    /// no room for another entry.
     SpentFull,
-    /// A packet for a connection in TIME_WAIT that needs no answer, or had one just now.
+    /// A packet for a connection in TIME_WAIT needed no response, or one had just been sent.
     TimeWait,
-    /// From or to an address that is never answered: broadcast, multicast, a port that reflects.
+    /// The source or destination never gets a response: a broadcast or multicast address, or the
+    /// port of a service that reflects traffic.
     Unanswerable,
-    /// Enough strangers were answered in this second.
+    /// The per-second limit on responses to unknown peers was reached.
     RateLimited,
-    /// A stranger while the connections hold all memory that they may; he tries again.
+    /// A connection attempt arrived while the endpoint's memory budget was exhausted. The peer will
+    /// retry.
     OutOfMemory,
 }
 

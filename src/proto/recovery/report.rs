@@ -12,7 +12,7 @@ use crate::wire::{Offset, PacketNumber, range_len};
 /// What a packet carried: what must be repaired if it is lost, and what its acknowledgement proves.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Contents {
-    /// Bytes of the stream.
+    /// The range of stream data.
     pub data: Range<Offset>,
     /// The FIN.
     pub fin: bool,
@@ -40,7 +40,7 @@ impl Contents {
 pub struct SentPacket {
     /// Its number.
     pub number: PacketNumber,
-    /// Bytes of the datagram.
+    /// The datagram size in bytes.
     pub size: u16,
     /// IMM was set: the peer answers at once.
     pub imm: bool,
@@ -130,13 +130,13 @@ pub struct AckOfUnsent;
 pub struct RecoverySnapshot {
     /// Smoothed round trip, once there was a sample.
     pub srtt: Option<Duration>,
-    /// Mean deviation of the round trip.
+    /// The RTT variation (mean deviation).
     pub rttvar: Duration,
-    /// Smallest round trip.
+    /// The minimum RTT.
     pub min_rtt: Option<Duration>,
-    /// Latest round trip.
+    /// The latest RTT sample.
     pub latest_rtt: Option<Duration>,
-    /// Congestion window, bytes.
+    /// The congestion window in bytes.
     pub cwnd: u64,
     /// Slow-start threshold, bytes; `u64::MAX` before the first loss.
     pub ssthresh: u64,

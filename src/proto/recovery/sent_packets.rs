@@ -116,7 +116,7 @@ pub struct Resolved {
     pub sent: Snapshot,
     /// It had been declared lost before.
     pub was_lost: bool,
-    /// Bytes of the datagram.
+    /// The datagram size in bytes.
     pub size: u16,
     /// What it carried.
     pub contents: Contents,
@@ -127,7 +127,7 @@ pub struct Resolved {
 pub struct Oldest {
     /// Its number.
     pub number: PacketNumber,
-    /// When it was sent.
+    /// When the packet was sent.
     pub sent_at: Time,
 }
 
@@ -154,12 +154,12 @@ impl SentPackets {
         self.first
     }
 
-    /// Packets in flight.
+    /// Returns the number of packets in flight.
     pub fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// The oldest packet in flight.
+    /// Returns the oldest packet in flight.
     pub fn oldest_in_flight(&self) -> Option<Oldest> {
         match self.slots.get(self.resolved)? {
             Slot::Tracked(record) => Some(Oldest {

@@ -12,17 +12,17 @@ use std::time::Duration;
 use crate::time::Time;
 use crate::wire::ConnectionId;
 
-/// The side of a connection that a trace was taken at.
+/// The side of a connection at which a trace was recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum Role {
-    /// It called; in a rendezvous both do.
+    /// The side that connected. In a rendezvous, both sides are clients.
     Client,
-    /// It was called.
+    /// The side that accepted.
     Server,
 }
 
 impl Role {
-    /// The word that qlog has for it.
+    /// Returns the qlog name of the role.
     pub fn name(self) -> &'static str {
         match self {
             Role::Client => "client",
@@ -31,25 +31,27 @@ impl Role {
     }
 }
 
-/// Whose trace it is.
+/// The metadata of a traced connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct About {
-    /// The side.
+    /// The side that records the trace.
     pub role: Role,
-    /// The connection id of the client: the same in the traces of both sides.
+    /// The client's connection ID, which is the same in the traces of both sides.
     pub id: ConnectionId,
-    /// This side's address, as exactly as it is known.
+    /// The local address, as far as it is known.
     pub local: SocketAddr,
-    /// The peer's.
+    /// The peer's address.
     pub remote: SocketAddr,
-    /// When the connection began, by the clock that its events are told in.
+    /// When the connection started, on the clock used for event timestamps.
     pub at: Time,
-    /// The same as time since the Unix epoch; `None` in a simulation.
+    /// The start time relative to the Unix epoch, or `None` in a simulation.
     pub wall: Option<Duration>,
 }
 
 impl About {
-    /// A name for a file, in order of time, alike for both ends: `1764331200000-00c0ffee00c0ffee-client.sqlog`.
+    /// Returns a file name such as `1764331200000-00c0ffee00c0ffee-client.sqlog`.
+    ///
+    /// Names sort by start time, and both ends of a connection use the same ID.
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;
@@ -88,7 +90,8 @@ type Open = dyn Fn(&About) -> io::Result<Option<Box<dyn io::Write + Send>>>
     + UnwindSafe
     + RefUnwindSafe;
 
-/// Where the traces of connections go ([`Config::with_traces`](crate::config::Config::with_traces)).
+/// The destination of connection traces. See
+/// [`Config::with_traces`](crate::config::Config::with_traces).
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -97,7 +100,7 @@ type Open = dyn Fn(&About) -> io::Result<Option<Box<dyn io::Write + Send>>>
 /// use std::fs::File;
 /// use std::io;
 ///
-/// // Only connections to one port are of interest.
+/// // Trace only the connections to one port.
 /// let traces = Traces::new(|about| match about.remote.port() {
 ///     4433 => Ok(Some(Box::new(File::create(about.file_name())?))),
 ///     _ => Ok(None),
@@ -109,11 +112,14 @@ type Open = dyn Fn(&About) -> io::Result<Option<Box<dyn io::Write + Send>>>
 pub struct Traces(Arc<Open>);
 
 impl Traces {
-    /// Each trace goes to what `open` returns for it: `None` for connections that are not of interest. An error is
-    /// told as a warning, and the connection goes on without a trace.
+    /// Creates a destination that writes each trace to the output that `open` returns for it.
     ///
-    /// Outputs are written to by the threads that serve the connection, 64 KiB at a time, while they hold it: one that
-    /// blocks holds the connection up. Who cannot rule that out passes what is written on to another thread.
+    /// `open` returns `None` to skip a connection. If it fails, a warning is logged and the
+    /// connection continues without a trace.
+    ///
+    /// The threads that drive a connection write its trace in chunks of 64 KiB while holding the
+    /// connection's lock, so an output that blocks stalls the connection. If the output may block,
+    /// pass the data to another thread.
     pub fn new(
         open: impl Fn(&About) -> io::Result<Option<Box<dyn io::Write + Send>>>
         + Send
@@ -125,7 +131,8 @@ impl Traces {
         Traces(Arc::new(open))
     }
 
-    /// Each trace goes to a file of its own in this directory, which is made if it is missing: [`About::file_name`].
+    /// Creates a destination that writes each trace to its own file in `dir`, named by
+    /// [`About::file_name`]. The directory is created if necessary.
     pub fn in_dir(dir: impl Into<PathBuf>) -> Self {
         let dir = dir.into();
         Traces::new(move |about| {

@@ -11,139 +11,139 @@ use crate::wire::{
     Ecn, EcnCounts, Flags, Kind, Offset, PacketNumber, PathMessage, ProbeKind, Window,
 };
 
-/// An event, and when it happened.
+/// A timestamped event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record {
-    /// When.
+    /// When the event occurred.
     pub at: Time,
-    /// What.
+    /// The event.
     pub event: Event,
 }
 
-/// Something that happened on a connection.
+/// An event on a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Event {
-    /// What one side told of itself in the handshake.
+    /// One side announced its transport parameters in the handshake.
     Parameters(Parameters),
-    /// A packet left.
+    /// A packet was sent.
     Sent {
-        /// The packet, as it stands on the wire.
+        /// The packet's wire fields.
         packet: PacketSeen,
-        /// An expired probe timeout sent it.
+        /// Whether the packet was sent because the probe timeout expired.
         is_timeout_probe: bool,
     },
-    /// A packet came.
+    /// A packet was received.
     Received {
-        /// The packet, as it stands on the wire.
+        /// The packet's wire fields.
         packet: PacketSeen,
-        /// What became of it.
+        /// The outcome of processing the packet.
         fate: Fate,
     },
-    /// Packets were acknowledged that were in flight.
+    /// Packets in flight were acknowledged.
     Acked(Vec<RangeInclusive<PacketNumber>>),
-    /// Packets were acknowledged that had been declared lost.
+    /// Packets that had been declared lost were acknowledged.
     Spurious(Vec<RangeInclusive<PacketNumber>>),
     /// A packet was declared lost.
     Lost {
-        /// Its number.
+        /// The packet number.
         number: PacketNumber,
-        /// By which rule.
+        /// The rule that detected the loss.
         trigger: LossTrigger,
     },
-    /// The window was reduced; for which sign of congestion.
+    /// The congestion window was reduced. The value names the congestion signal.
     Congested(&'static str),
-    /// Every loss that the window was reduced for proved to be none: the window is what it was.
+    /// A window reduction was reverted because all of its losses were spurious.
     Undone,
-    /// A deadline came.
+    /// A timer expired.
     TimerFired(Timer),
-    /// Numbers of recovery and congestion control changed: those that did.
+    /// Recovery or congestion control metrics changed. Only the changed values are set.
     Metrics(Metrics),
-    /// The congestion control is about something else.
+    /// The congestion controller changed state.
     Congestion {
-        /// Its name.
+        /// The name of the algorithm.
         algorithm: &'static str,
-        /// What it was about; empty at the beginning.
+        /// The previous state, which is empty in the first event.
         old: &'static str,
-        /// What it is about now.
+        /// The new state.
         new: &'static str,
     },
-    /// The connection is further on.
+    /// The connection changed state.
     State {
-        /// How far, in qlog's words.
+        /// The new state in qlog's terms.
         stage: Stage,
-        /// The same in the words of RFC 9293.
+        /// The name of the new state in RFC 9293.
         name: &'static str,
     },
-    /// Something else than before keeps the sender from sending more.
+    /// The factor that limits the sender changed.
     Limited(&'static str),
-    /// Datagrams have another size, bytes.
+    /// The maximum datagram size changed.
     Mtu {
-        /// The size before; `None` at the beginning.
+        /// The previous size in bytes, or `None` in the first event.
         old: Option<u16>,
-        /// The size from now on.
+        /// The new size in bytes.
         new: u16,
     },
-    /// The path's ECN is trusted more, or less.
+    /// The ECN validation state of the path changed.
     Ecn(&'static str),
-    /// Packets go to another address.
+    /// The peer's address changed.
     Path(SocketAddr),
-    /// The connection is over; why, unless both sides had finished.
+    /// The connection ended. The reason is `None` after an orderly close.
     Closed(Option<CloseReason>),
-    /// Nobody took the events for too long: what follows is missing.
+    /// Events were not collected in time, so the events after this one are missing.
     Cut,
 }
 
-/// What one side told of itself in the handshake.
+/// The transport parameters that one side announced in the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Parameters {
-    /// Told by this side, not by the peer.
+    /// Whether these are the local parameters rather than the peer's.
     pub is_own: bool,
-    /// The window at the beginning, bytes.
+    /// The initial receive window in bytes.
     pub window: u64,
-    /// The longest datagram that it takes; `None` if that is not kept.
+    /// The largest datagram that the side accepts, or `None` if the value was not retained.
     pub max_datagram: Option<u16>,
-    /// The longest time that it lets an acknowledgement wait.
+    /// The maximum time by which the side delays an acknowledgement.
     pub max_ack_delay: Duration,
-    /// The idle timeout that holds.
+    /// The effective idle timeout.
     pub idle_timeout: Option<Duration>,
 }
 
-/// One packet as it stands on the wire.
+/// The wire fields of a traced packet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PacketSeen {
-    /// Its type.
+    /// The packet type.
     pub kind: Kind,
-    /// Its number; `None` for types that have none of their own.
+    /// The packet number, or `None` for packet types without their own number.
     pub number: Option<PacketNumber>,
-    /// Bytes of the datagram.
+    /// The datagram size in bytes.
     pub size: usize,
-    /// Its ECN mark.
+    /// The ECN codepoint.
     pub mark: Option<Ecn>,
-    /// Its flags.
+    /// The header flags.
     pub flags: Flags,
-    /// The bytes of the stream that it carries; DATA only.
+    /// The range of stream data in a DATA packet.
     pub data: Option<Range<Offset>>,
-    /// The acknowledgement that rides along.
+    /// The piggybacked acknowledgement.
     pub ack: Option<Acknowledgement>,
-    /// PROBE: what for.
+    /// The purpose of a PROBE packet.
     pub probe: Option<ProbeKind>,
-    /// PATH: challenge or response.
+    /// The challenge or response in a PATH packet.
     pub path: Option<PathMessage>,
-    /// RST: its code.
+    /// The code in a RST packet.
     pub reset: Option<ResetCode>,
 }
 
 /// An ACK block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acknowledgement {
-    /// The packets that it names, highest first.
+    /// The acknowledged packet number ranges, highest first.
     pub ranges: Vec<RangeInclusive<PacketNumber>>,
-    /// How long the largest had waited.
+    /// The acknowledgement delay of the largest acknowledged packet.
     pub delay: Duration,
-    /// All bytes of the stream below have arrived.
+    /// The stream offset below which all data has been received.
     pub offset: Offset,
-    /// Bytes allowed beyond `offset`.
+    /// The receive window in bytes, relative to `offset`.
     pub window: Window,
     /// Bytes that the application has not read.
     pub unread: u32,
@@ -151,36 +151,37 @@ pub struct Acknowledgement {
     pub ecn: Option<EcnCounts>,
 }
 
-/// What became of a packet that came.
+/// The outcome of processing a received packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// It was taken.
+    /// The packet was accepted.
     Taken,
-    /// Its number had come before.
+    /// A packet with the same number had already been received.
     Duplicate,
-    /// It broke a rule, could not be held, or was not for this state.
+    /// The packet was invalid, could not be buffered, or was unexpected in the current state.
     Dropped,
 }
 
-/// The rule by which a packet counts as lost.
+/// The rule by which a packet was declared lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LossTrigger {
-    /// Too many packets that were sent later have arrived (RFC 9002 s6.1.1).
+    /// The packet threshold: enough later packets were acknowledged (RFC 9002 s6.1.1).
     Reordering,
-    /// It is too old, and one that was sent later has arrived (RFC 9002 s6.1.2).
+    /// The time threshold: a later packet was acknowledged, and this one is overdue (RFC 9002
+    /// s6.1.2).
     Time,
 }
 
-/// How far a connection is, in the words of qlog (`ConnectionState`).
+/// The state of a connection in qlog's terms (`ConnectionState`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
-    /// SYNs are sent.
+    /// This side is sending SYNs.
     Attempted,
-    /// The peer has answered, and does not know yet that it was heard.
+    /// The peer has responded, but does not yet know that its response arrived.
     HandshakeStarted,
     /// Both directions are open.
     HandshakeConfirmed,
-    /// At least one side has finished.
+    /// At least one side has shut down writing.
     Closing,
     /// The connection is closed.
     Closed,

@@ -14,7 +14,9 @@ use crate::wire::PacketNumber;
 #[cfg(feature = "trace")]
 use notes::Notes;
 
-/// The events of one connection, in order. Off until it is started: then nothing that is noted is even made.
+/// The ordered event log of one connection.
+///
+/// It is disabled until started, and events are not constructed while it is disabled.
 #[derive(Debug, Default)]
 pub struct Log {
     #[cfg(feature = "trace")]

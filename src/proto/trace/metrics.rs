@@ -2,35 +2,36 @@
 
 use std::time::Duration;
 
-/// Numbers for a graph over time; `None`: not known, or not changed.
+/// Recovery and congestion control metrics, for plotting over time. A field is `None` if it is
+/// unknown or unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Metrics {
-    /// Smallest round trip.
+    /// The minimum RTT.
     pub min_rtt: Option<Duration>,
-    /// Smoothed round trip.
+    /// The smoothed RTT.
     pub srtt: Option<Duration>,
-    /// Latest round trip.
+    /// The latest RTT sample.
     pub latest_rtt: Option<Duration>,
-    /// Mean deviation of the round trip.
+    /// The RTT variation (mean deviation).
     pub rttvar: Option<Duration>,
-    /// Probe timeouts in a row.
+    /// The number of consecutive probe timeouts.
     pub pto_count: Option<u32>,
-    /// Congestion window, bytes of datagrams.
+    /// The congestion window in bytes, including headers.
     pub cwnd: Option<u64>,
-    /// Slow-start threshold, bytes of datagrams; `None` before the first loss.
+    /// The slow-start threshold in bytes, including headers, or `None` before the first loss.
     pub ssthresh: Option<u64>,
-    /// Bytes of datagrams in flight.
+    /// Bytes in flight, including headers.
     pub bytes_in_flight: Option<u64>,
     /// Packets in flight.
     pub packets_in_flight: Option<u64>,
-    /// Pacing rate, bytes a second; 0 when nothing is paced.
+    /// The pacing rate in bytes per second, or 0 if the connection is not paced.
     pub pacing_rate: Option<u64>,
-    /// How fast the path delivered, bytes of datagrams a second.
+    /// The delivery rate in bytes per second, including headers.
     pub delivery_rate: Option<u64>,
 }
 
 impl Metrics {
-    /// What of `present` is news to somebody who was told this; he is told it now.
+    /// Updates `self` from `present`, and returns only the values that changed.
     pub fn news(&mut self, present: &Metrics) -> Metrics {
         Metrics {
             min_rtt: news(&mut self.min_rtt, present.min_rtt),

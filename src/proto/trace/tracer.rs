@@ -6,7 +6,9 @@ use std::io;
 #[cfg(feature = "trace")]
 use crate::trace::{About, Record, Traces, Writer};
 
-/// The trace of one connection, if its configuration asks for one; otherwise nothing, as without the feature.
+/// The trace writer of one connection.
+///
+/// It does nothing unless the `trace` feature is enabled and the configuration requests a trace.
 #[derive(Debug, Default)]
 pub struct Tracer {
     #[cfg(feature = "trace")]

@@ -13,9 +13,9 @@ const CHUNK: usize = 64 << 10;
 /// What is held back is written with the first event after this time.
 const HELD_BACK: Duration = Duration::from_secs(1);
 
-/// Writes one trace as qlog 0.3, a sequence of JSON texts (RFC 7464).
+/// A writer for one trace in qlog 0.3 format, as a JSON text sequence (RFC 7464).
 ///
-/// The first error ends the trace, is told once as a warning, and goes no further.
+/// The first write error ends the trace. It is logged once as a warning and is not propagated.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -48,7 +48,7 @@ pub struct Writer<W: io::Write> {
 }
 
 impl<W: io::Write> Writer<W> {
-    /// A trace that begins with what it is about.
+    /// Creates a writer whose trace starts with a header describing the connection.
     pub fn new(output: W, about: &About) -> Self {
         let mut buffer = Vec::with_capacity(CHUNK + (CHUNK >> 2));
         qlog::header(&mut buffer, about);
@@ -60,7 +60,7 @@ impl<W: io::Write> Writer<W> {
         }
     }
 
-    /// Writes one event, now or with those that follow.
+    /// Writes an event. It may be buffered and written together with later events.
     pub fn write(&mut self, record: &Record) {
         if self.output.is_none() {
             return;
@@ -72,7 +72,7 @@ impl<W: io::Write> Writer<W> {
         }
     }
 
-    /// Writes what was held back.
+    /// Writes all buffered events and flushes the output.
     pub fn flush(&mut self) {
         let Some(output) = &mut self.output else {
             return;
@@ -86,7 +86,7 @@ impl<W: io::Write> Writer<W> {
         }
     }
 
-    /// Whether an error has ended the trace.
+    /// Returns whether a write error has ended the trace.
     pub fn has_failed(&self) -> bool {
         self.output.is_none()
     }

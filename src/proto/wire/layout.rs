@@ -79,7 +79,7 @@ pub enum Kind {
     Syn,
     /// Answers a SYN.
     SynAck,
-    /// Bytes of the stream.
+    /// Stream data.
     Data,
     /// An acknowledgement alone.
     Ack,

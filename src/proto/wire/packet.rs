@@ -31,7 +31,7 @@ pub struct Packet<'d> {
     pub pn: TruncatedNumber,
     /// Flags.
     pub flags: Flags,
-    /// The acknowledgement that rides along.
+    /// The piggybacked acknowledgement.
     pub ack: Option<AckBlock<'d>>,
     /// Options (TLVs).
     pub options: Options<'d>,
@@ -53,7 +53,7 @@ pub enum Body<'d> {
     Syn(Opening),
     /// Answers a SYN.
     SynAck(Opening),
-    /// Bytes of the stream.
+    /// Stream data.
     Data(Data<'d>),
     /// An acknowledgement alone, with its number, from 1.
     Ack {

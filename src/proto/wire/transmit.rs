@@ -145,7 +145,7 @@ impl Batch {
         fit.map_or(0, |fit| fit.min(BATCH_DATAGRAMS_MAX - self.count))
     }
 
-    /// The latest datagram.
+    /// Returns the last datagram.
     pub fn last(&self) -> Option<&[u8]> {
         self.bytes().chunks(self.segment.max(1)).last()
     }

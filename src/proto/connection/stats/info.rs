@@ -41,13 +41,13 @@ impl TcpState {
 pub struct Info {
     /// The connection state of RFC 9293.
     pub state: TcpState,
-    /// Smoothed round trip, once measured (RFC 6298).
+    /// The smoothed RTT (RFC 6298), or `None` before the first sample.
     pub srtt: Option<Duration>,
-    /// Smallest round trip seen.
+    /// The minimum RTT observed.
     pub min_rtt: Option<Duration>,
-    /// Latest round trip measured.
+    /// The latest RTT sample.
     pub latest_rtt: Option<Duration>,
-    /// Mean deviation of the round trip.
+    /// The RTT variation (mean deviation).
     pub rttvar: Duration,
     /// The congestion window in bytes, including headers.
     pub cwnd: u64,
@@ -58,8 +58,8 @@ pub struct Info {
     pub bytes_in_flight: u64,
     /// The pacing rate in bytes per second, or 0 if the connection is not paced.
     pub pacing_rate: u64,
-    /// The congestion control: "NewReno", "CUBIC", "BBR", or "custom"; "undecided" before a default connection has measured its
-    /// round trip.
+    /// The congestion control algorithm: "NewReno", "CUBIC", "BBR" or "custom". With the default
+    /// configuration it is "undecided" until the RTT has been measured.
     pub congestion: &'static str,
     /// The controller's state, such as "slow start". It may be empty.
     pub congestion_state: &'static str,
@@ -77,7 +77,7 @@ pub struct Info {
     pub limited_by_cwnd: Duration,
     /// Time blocked by the pacer.
     pub limited_by_pacing: Duration,
-    /// The largest datagram in use, bytes.
+    /// The current maximum UDP payload size in bytes.
     pub path_mtu: u16,
     /// The number of confirmed MTU black holes (RFC 8899 s4.3).
     pub black_holes: u64,
@@ -91,17 +91,17 @@ pub struct Info {
     pub bytes_retransmitted: u64,
     /// Bytes received in order.
     pub bytes_received: u64,
-    /// Bytes received that wait for `read`.
+    /// Bytes received but not yet consumed by `read`.
     pub bytes_unread: u64,
     /// Numbered packets sent.
     pub packets_sent: u64,
-    /// Numbered packets received for the first time.
+    /// Numbered packets received, excluding duplicates.
     pub packets_received: u64,
     /// Packets acknowledged.
     pub packets_acked: u64,
     /// Packets declared lost.
     pub packets_lost: u64,
-    /// Packets declared lost that turned out to have arrived.
+    /// Packets declared lost that were acknowledged later.
     pub packets_spurious: u64,
     /// The ECN validation state of the path (RFC 9000 s13.4).
     pub ecn: EcnState,
@@ -117,7 +117,7 @@ pub struct Info {
     pub packets_retransmitted: u64,
     /// Packets received more than once.
     pub packets_duplicate: u64,
-    /// Packets received that broke a rule and were dropped.
+    /// Received packets that were dropped as invalid.
     pub packets_rejected: u64,
     /// Unreliable datagrams sent.
     pub datagrams_sent: u64,
@@ -125,7 +125,7 @@ pub struct Info {
     pub datagrams_lost: u64,
     /// Datagrams dropped before sending, because the queue was full or the path MTU fell.
     pub datagrams_unsent: u64,
-    /// Datagrams received.
+    /// Unreliable datagrams received.
     pub datagrams_received: u64,
     /// Received datagrams dropped because the application did not read them in time.
     pub datagrams_unread: u64,
@@ -133,17 +133,18 @@ pub struct Info {
     pub pto_count: u32,
     /// Bytes that the peer has received but its application has not read, as last reported.
     pub unread_at_peer: u32,
-    /// Bytes that the peer allows beyond what it has acknowledged.
+    /// The peer's receive window: the bytes that it allows beyond those it has acknowledged.
     pub window: u64,
-    /// Time since anything valid came from the peer.
+    /// The time since the last valid packet from the peer.
     pub since_heard: Duration,
-    /// Age of the oldest packet in flight.
+    /// The age of the oldest packet in flight.
     pub oldest_unacked: Option<Duration>,
     /// The peer's random startup number, if it sent one. It changes when the peer restarts.
     pub peer_incarnation: Option<u64>,
     /// The code of the RST that ended the connection, sent or received.
     pub reset_code: Option<u16>,
-    /// Datagrams that the kernel dropped because the receive buffer of this connection's socket was full.
+    /// Datagrams that the kernel dropped because the receive buffer of this connection's socket was
+    /// full.
     pub socket_drops: u64,
 }
 
