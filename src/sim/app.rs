@@ -72,7 +72,7 @@ impl std::fmt::Debug for Io<'_> {
 }
 
 impl Io<'_> {
-    /// The virtual time.
+    /// Returns the current virtual time.
     pub fn now(&self) -> Time {
         self.now
     }
@@ -104,7 +104,7 @@ impl Io<'_> {
         result
     }
 
-    /// Copies received bytes; `Ok(0)` at the end of the stream.
+    /// Reads received data into `buffer`. Returns `Ok(0)` at the end of the stream.
     ///
     /// # Errors
     /// As [`Connection::read`].
@@ -120,7 +120,7 @@ impl Io<'_> {
         result
     }
 
-    /// As [`Io::read`], but leaves the bytes in place.
+    /// Like [`Io::read`], but does not consume the data.
     ///
     /// # Errors
     /// As [`Connection::peek`].
@@ -147,7 +147,7 @@ impl Io<'_> {
         self.connection.send_datagram(data)
     }
 
-    /// The oldest datagram that has arrived.
+    /// Removes and returns the oldest received datagram.
     ///
     /// # Errors
     /// As [`Connection::recv_datagram`].
@@ -203,12 +203,12 @@ impl Io<'_> {
         self.seat.wake_wanted = Some(at);
     }
 
-    /// Wakes the application after this time.
+    /// Schedules a wake-up of the application after `time`.
     pub fn wake_after(&mut self, time: Duration) {
         self.wake_at(self.now + time);
     }
 
-    /// Whether the handshake is done.
+    /// Returns whether the handshake has completed and the connection has not failed.
     pub fn is_open(&self) -> bool {
         self.connection.is_open()
     }

@@ -11,13 +11,13 @@ use super::{HostId, Rng};
 pub struct Report {
     /// The host of this end.
     pub host: HostId,
-    /// When the handshake was done here.
+    /// When the handshake completed at this end.
     pub opened_at: Option<Time>,
     /// Bytes accepted by `write`.
     pub written: u64,
-    /// Bytes that were read.
+    /// Bytes returned by `read`.
     pub read: u64,
-    /// When the end of the peer's stream was read.
+    /// When the application read the end of the peer's stream.
     pub end_at: Option<Time>,
     /// The error reported to the application.
     pub failure: Option<CloseReason>,

@@ -11,7 +11,7 @@ use super::{App, Io, content};
 /// The most that an application hands to or takes from a connection in one call.
 const CHUNK: usize = 16 << 10;
 
-/// What a [`Transfer`] does once it has written all that it has.
+/// The action that a [`Transfer`] takes after writing all of its data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ending {
     /// Shuts down writing, reads to the end, and drops the stream.
@@ -66,7 +66,7 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    /// Writes `bytes` bytes, then ends as [`Ending::Shutdown`] says.
+    /// Creates a transfer that writes `bytes` bytes and ends with [`Ending::Shutdown`].
     pub fn send(bytes: u64) -> Self {
         Transfer {
             label: 0,
@@ -89,7 +89,7 @@ impl Transfer {
         }
     }
 
-    /// Reads to the end, then closes its own side.
+    /// Creates a transfer that reads to the end of the stream and then closes its own side.
     pub fn sink() -> Self {
         Transfer::send(0).ending(Ending::AfterPeer)
     }
@@ -136,7 +136,7 @@ impl Transfer {
         self
     }
 
-    /// Reads nothing for this long.
+    /// Delays the first read by `time`.
     #[must_use]
     pub fn reads_after(mut self, time: Duration) -> Self {
         self.read_from = time;
@@ -263,7 +263,7 @@ impl App for Transfer {
     }
 }
 
-/// Writes back what it reads; at the end of the peer's stream it ends its own.
+/// An application that echoes what it reads, and shuts down writing after the peer does.
 #[derive(Clone, Debug, Default)]
 pub struct Echo {
     held: Vec<u8>,
@@ -294,7 +294,7 @@ impl App for Echo {
     }
 }
 
-/// Sends requests one after another, each after the answer to the one before; then closes.
+/// An application that sends requests one at a time, waits for each response, and then closes.
 #[derive(Clone, Debug)]
 pub struct Requests {
     left: u32,

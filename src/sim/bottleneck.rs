@@ -94,7 +94,8 @@ impl Bottleneck {
         self
     }
 
-    /// Drops what exceeds a token bucket of this rate and of so many bytes, before the queue.
+    /// Adds a token-bucket policer with this rate and bucket size. It drops excess traffic before
+    /// the queue.
     #[must_use]
     pub fn policer(mut self, bits_per_second: u64, bucket_bytes: u64) -> Self {
         self.policer = Some(Policer {
@@ -134,17 +135,17 @@ fn time_of(bytes: u64, rate: u64) -> Duration {
 /// The datagram counters of a bottleneck.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BottleneckStats {
-    /// Datagrams that came.
+    /// Datagrams that arrived at the bottleneck.
     pub entered: u64,
-    /// Datagrams that were sent on.
+    /// Datagrams that were forwarded.
     pub passed: u64,
     /// Bytes that were forwarded.
     pub passed_bytes: u64,
-    /// Dropped because the queue was full.
+    /// Datagrams dropped because the queue was full.
     pub overflowed: u64,
-    /// Dropped by the policer.
+    /// Datagrams dropped by the policer.
     pub policed: u64,
-    /// Marked instead of dropped (ECN CE).
+    /// Datagrams marked with ECN CE instead of being dropped.
     pub marked: u64,
 }
 
@@ -354,7 +355,7 @@ impl Sim {
         self.network.bottlenecks[id.0].stats
     }
 
-    /// How a bottleneck was used, and how long datagrams waited in it, since it was made or since
+    /// Returns the utilization and queueing delays of a bottleneck since its creation or the last
     /// [`Sim::reset_queue_meter`].
     pub fn queue_meter(&self, id: BottleneckId) -> QueueMeter {
         self.network.bottlenecks[id.0].meter.at(self.now)
@@ -369,7 +370,7 @@ impl Sim {
         }
     }
 
-    /// Bytes that wait in a bottleneck now.
+    /// Returns the number of bytes currently queued at a bottleneck.
     pub fn queued_bytes(&self, id: BottleneckId) -> u64 {
         self.network.bottlenecks[id.0].waiting_bytes
     }

@@ -31,7 +31,7 @@ impl Sim {
         });
     }
 
-    /// Changes whether a host that listens takes new connections.
+    /// Sets whether a listening host accepts new connections.
     pub fn set_listening(&mut self, host: HostId, listening: Listening) {
         let state = &mut self.hosts[host.0];
         if let Some(listener) = &state.listener {
@@ -42,7 +42,7 @@ impl Sim {
     /// Opens a connection between two hosts.
     ///
     /// # Panics
-    /// If the endpoint refuses the address.
+    /// If the endpoint rejects the destination address.
     pub fn connect(
         &mut self,
         from: HostId,
@@ -72,7 +72,7 @@ impl Sim {
         Ok(self.start(from, handle, connection, (&config, Box::new(app))))
     }
 
-    /// Opens a connection with a host that does the same with the same token.
+    /// Opens a rendezvous connection. The other host must do the same with the same token.
     ///
     /// # Errors
     /// As [`Endpoint::connect_rendezvous`](aqueduct_proto::endpoint::Endpoint::connect_rendezvous).
@@ -157,7 +157,7 @@ impl Sim {
         self.connections[key.0].connection.as_ref()
     }
 
-    /// The other end of a connection, where it exists.
+    /// Returns the other end of a connection, if it exists.
     pub fn peer(&self, key: ConnectionKey) -> Option<ConnectionKey> {
         let own = &self.connections[key.0].seat;
         let found = self.connections.iter().position(|other| {
@@ -166,7 +166,7 @@ impl Sim {
         found.map(ConnectionKey)
     }
 
-    /// The connections that a host accepted, in order.
+    /// Returns the connections that a host has accepted, in order.
     pub fn accepted(&self, host: HostId) -> Vec<ConnectionKey> {
         self.hosts[host.0]
             .accepted
@@ -176,12 +176,12 @@ impl Sim {
             .collect()
     }
 
-    /// Every end of every connection so far.
+    /// Returns an iterator over all connection ends created so far.
     pub fn connections(&self) -> impl Iterator<Item = ConnectionKey> + use<> {
         (0..self.connections.len()).map(ConnectionKey)
     }
 
-    /// Whether a connection has nothing more to send or to receive.
+    /// Returns whether a connection has closed, with nothing left to send or receive.
     pub fn is_closed(&self, key: ConnectionKey) -> bool {
         self.connections[key.0].seat.report.closed_at.is_some()
     }
@@ -199,7 +199,7 @@ impl Sim {
         flow.read == flow.written && (flow.is_end_seen || !flow.is_finished)
     }
 
-    /// Bytes that applications read, over all connections.
+    /// Returns the total number of bytes that applications have read on all connections.
     pub fn bytes_delivered(&self) -> u64 {
         self.ledger.flows().iter().map(|flow| flow.read).sum()
     }

@@ -3,7 +3,7 @@
 
 use super::random::mix;
 
-/// Fills `buffer` with the content of stream `label` from `offset` on.
+/// Fills `buffer` with the content of stream `label`, starting at `offset`.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_sim as sim; }
@@ -33,7 +33,8 @@ pub fn fill(label: u64, offset: u64, buffer: &mut [u8]) {
     tail.copy_from_slice(&word(key, index)[..tail.len()]);
 }
 
-/// The position in `data` of the first byte that is not the content of stream `label` at `offset`.
+/// Compares `data` with the content of stream `label` at `offset`, and returns the index of the
+/// first byte that differs.
 pub fn mismatch(label: u64, offset: u64, data: &[u8]) -> Option<usize> {
     let mut expected = [0; 1024];
     let mut done = 0;

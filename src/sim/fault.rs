@@ -11,16 +11,17 @@ use super::{HostId, Rng};
 /// The loss model of a link.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Loss {
-    /// None.
+    /// No loss.
     None,
-    /// Each with the same probability (Bernoulli).
+    /// Independent (Bernoulli) loss with this probability.
     Random(f64),
     /// Gilbert-Elliott burst loss. The link may switch between a good and a bad state before each
     /// datagram.
     Bursts {
         /// Probability that a good link turns bad before a datagram.
         to_bad: f64,
-        /// Probability that a bad link turns good before a datagram; 1 / the mean length of a bad time.
+        /// Probability that a bad link turns good before a datagram. This is the reciprocal of the
+        /// mean length of a bad period.
         to_good: f64,
         /// Probability of loss while good.
         loss_in_good: f64,
@@ -29,12 +30,12 @@ pub enum Loss {
     },
     /// The datagrams with these indexes, counted from 0 in each direction.
     Numbered(Vec<u64>),
-    /// Every datagram whose number, counted from 1, divides by this.
+    /// Loss of every nth datagram, counting from 1.
     EveryNth(u64),
 }
 
 impl Loss {
-    /// Each datagram is lost with this probability.
+    /// Creates a model that drops each datagram independently with this probability.
     pub fn random(probability: f64) -> Self {
         Loss::Random(probability)
     }
@@ -108,15 +109,15 @@ impl LossState {
 /// A way of corrupting a datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Corruption {
-    /// So many bits are flipped (the same one perhaps twice).
+    /// Flips this many random bits. The same bit may be chosen more than once.
     FlipBits(u32),
-    /// The end is missing.
+    /// Truncates the datagram to a random length.
     Truncate,
-    /// Random bytes follow.
+    /// Appends 1 to 64 random bytes.
     Extend,
-    /// Nothing is left.
+    /// Removes all bytes.
     Empty,
-    /// The halves are swapped.
+    /// Swaps the two halves of the datagram.
     SwapHalves,
 }
 
@@ -132,7 +133,7 @@ impl Corruption {
         }
     }
 
-    /// Damages `bytes`; an empty datagram stays as it is.
+    /// Corrupts `bytes`. An empty datagram is left unchanged.
     pub fn apply(self, rng: &mut Rng, bytes: &mut Vec<u8>) {
         if bytes.is_empty() {
             return;
@@ -161,19 +162,19 @@ impl Corruption {
 /// A way in which a middlebox mishandles ECN-capable datagrams (RFC 9000 s13.4.2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EcnFault {
-    /// Nothing.
+    /// Leaves the ECN field unchanged.
     None,
-    /// Clears it.
+    /// Clears the ECN field.
     Bleach,
     /// Turns ECT(0) into ECT(1).
     Ect1,
-    /// Marks all, congested or not.
+    /// Marks every datagram with CE, even without congestion.
     Ce,
     /// Drops the datagram.
     Drop,
 }
 
-/// A datagram that passes a filter.
+/// A datagram presented to a filter.
 #[derive(Clone, Copy, Debug)]
 pub struct Passing<'d> {
     /// The current virtual time.
@@ -186,22 +187,22 @@ pub struct Passing<'d> {
     pub from: SocketAddr,
     /// The receiver's address.
     pub to: SocketAddr,
-    /// How many datagrams this filter saw before.
+    /// The number of datagrams that this filter saw before this one.
     pub index: u64,
-    /// Its ECN field, unless that is Not-ECT.
+    /// The ECN codepoint, or `None` for Not-ECT.
     pub ecn: Option<Ecn>,
     /// The datagram.
     pub bytes: &'d [u8],
 }
 
 impl<'d> Passing<'d> {
-    /// The datagram as a packet of this crate, if it is one.
+    /// Decodes the datagram as an aqueduct packet, or returns `None` if it is not one.
     pub fn packet(&self) -> Option<Packet<'d>> {
         wire::decode(self.bytes).ok()
     }
 }
 
-/// What a filter does with a datagram.
+/// A filter's decision about a datagram.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fate {
     /// Forwards it.

@@ -76,12 +76,13 @@ impl Sim {
         self.hosts[host.0].clock.show(self.now)
     }
 
-    /// Makes a host's clock coarse: it moves in steps of this length, as that of some systems does (15.6 ms, 1 ms).
+    /// Sets the resolution of a host's clock, to model systems whose clock advances in steps such
+    /// as 15.6 ms or 1 ms.
     pub fn set_clock_step(&mut self, host: HostId, step: Duration) {
         self.hosts[host.0].clock.step = step;
     }
 
-    /// Makes a host's timers fire late, each up to this much, as on a busy machine.
+    /// Delays each of a host's timers by up to `late`, as on a busy machine.
     pub fn set_timer_lateness(&mut self, host: HostId, late: Duration) {
         self.hosts[host.0].clock.late = late;
     }

@@ -130,17 +130,17 @@ impl Sim {
         self.seed
     }
 
-    /// The virtual time.
+    /// Returns the current virtual time.
     pub fn now(&self) -> Time {
         self.now
     }
 
-    /// Events handled so far: arrivals, deadlines, wake-ups.
+    /// Returns the number of events processed so far: datagram arrivals, timers and wake-ups.
     pub fn events(&self) -> u64 {
         self.events
     }
 
-    /// The record of all datagrams.
+    /// Returns the trace of all datagrams.
     pub fn trace(&self) -> &Trace {
         &self.network.trace
     }
@@ -152,12 +152,12 @@ impl Sim {
 
     // --- hosts and links ------------------------------------------------------------------------
 
-    /// Adds a host, at an IPv4 address and port of its own.
+    /// Adds a host with its own IPv4 address and port.
     pub fn add_host(&mut self, name: &str) -> HostId {
         self.add_host_with(name, EndpointConfig::default())
     }
 
-    /// Adds a host whose endpoint has this configuration.
+    /// Adds a host with this endpoint configuration.
     pub fn add_host_with(&mut self, name: &str, config: EndpointConfig) -> HostId {
         let number = u16::try_from(self.hosts.len()).expect("at most 65,536 hosts");
         let [high, low] = number.to_be_bytes();
@@ -168,7 +168,7 @@ impl Sim {
         host
     }
 
-    /// The address under which the network reaches a host now.
+    /// Returns a host's current network address.
     pub fn address(&self, host: HostId) -> SocketAddr {
         self.hosts[host.0].address
     }
@@ -241,13 +241,13 @@ impl Sim {
         self.partition_one_way(b, a);
     }
 
-    /// Cuts one direction.
+    /// Drops all traffic from one host to another, without affecting the reverse direction.
     pub fn partition_one_way(&mut self, from: HostId, to: HostId) {
         let link = self.route(from, to);
         self.network.links[link].is_down = true;
     }
 
-    /// Ends a partition, in both directions.
+    /// Removes a partition between two hosts in both directions.
     pub fn heal(&mut self, a: HostId, b: HostId) {
         for (from, to) in [(a, b), (b, a)] {
             let link = self.route(from, to);
@@ -264,14 +264,14 @@ impl Sim {
         self.rebind_to(host, address);
     }
 
-    /// Gives a host another address; what is sent to the old one is lost.
+    /// Moves a host to another address. Datagrams sent to the old address are lost.
     pub fn rebind_to(&mut self, host: HostId, address: SocketAddr) {
         self.network.unbind(self.hosts[host.0].address);
         self.hosts[host.0].address = address;
         self.network.bind(address, host);
     }
 
-    /// Stops a host's process for a while: its socket buffer fills, its timers are late.
+    /// Suspends a host's process for `time`. Its socket buffer fills up, and its timers fire late.
     pub fn pause(&mut self, host: HostId, time: Duration) {
         let until = self.now + time;
         self.hosts[host.0].process = Process::Paused(until);
@@ -297,13 +297,13 @@ impl Sim {
         self.network.queue.push(until, Happening::Resume { host });
     }
 
-    /// Kills a host's process and starts it again at the same address; it listens as before.
+    /// Kills a host's process and restarts it at the same address. A listening host listens again.
     pub fn restart(&mut self, host: HostId) {
         self.forget_connections(host);
         self.hosts[host.0].restart();
     }
 
-    /// Kills a host's process: its port answers with ICMP port unreachable.
+    /// Kills a host's process. Datagrams sent to its port then cause ICMP port unreachable errors.
     pub fn kill(&mut self, host: HostId) {
         self.forget_connections(host);
         self.hosts[host.0].process = Process::Dead;
@@ -329,7 +329,7 @@ impl Sim {
         self.at(self.now + time, action);
     }
 
-    /// Handles the next event; false if there is none.
+    /// Processes the next event. Returns `false` if there is none.
     pub fn step(&mut self) -> bool {
         let Some((at, happening)) = self.network.queue.pop() else {
             return false;

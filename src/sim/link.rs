@@ -53,12 +53,12 @@ pub struct Link {
     pub(super) bottleneck: Option<BottleneckId>,
 }
 
-/// How a reordered datagram falls behind others.
+/// The way in which a link holds back a reordered datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reorder {
-    /// It takes this much longer.
+    /// Adds this extra delay.
     Delay(Duration),
-    /// It waits until so many later datagrams have left before it, for a second at most.
+    /// Holds the datagram until this many later ones have passed it, for at most one second.
     Distance(u32),
 }
 
@@ -155,7 +155,7 @@ impl Link {
         self
     }
 
-    /// With this probability a datagram is followed by a copy of one of the 64 before it.
+    /// Sets the probability that a datagram is followed by a copy of one of the previous 64.
     #[must_use]
     pub fn replay(mut self, probability: f64) -> Self {
         self.replay = probability;
@@ -206,7 +206,7 @@ impl Link {
         }
     }
 
-    /// The time that the link needs to send `bytes` bytes.
+    /// Returns the time that the link takes to transmit `bytes` bytes.
     pub fn serialization(&self, bytes: usize) -> Duration {
         let Some(rate) = self.rate_bits else {
             return Duration::ZERO;

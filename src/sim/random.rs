@@ -19,7 +19,7 @@ pub struct Rng {
 }
 
 impl Rng {
-    /// The generator of the component `name` in a simulation with this seed.
+    /// Creates the generator for the component `name` of a simulation with this seed.
     pub fn new(seed: u64, name: &str) -> Self {
         let mut mixed = mix(seed ^ fnv1a(name.as_bytes()));
         let state = [(); 4].map(|()| {
@@ -44,19 +44,19 @@ impl Rng {
         u32::from_be_bytes([a, b, c, d])
     }
 
-    /// A number below `bound`; 0 if the bound is 0.
+    /// Returns a random number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         let product = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(product >> 64).expect("64 bits remain")
     }
 
-    /// An index below `len`; 0 if it is 0.
+    /// Returns a random index below `len`, or 0 if `len` is 0.
     pub fn index(&mut self, len: usize) -> usize {
         let bound = u64::try_from(len).unwrap_or(u64::MAX);
         usize::try_from(self.below(bound)).expect("below a length")
     }
 
-    /// A number of `low..=high`; `low` if the range is empty.
+    /// Returns a random number in `low..=high`, or `low` if the range is empty.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
@@ -66,12 +66,12 @@ impl Rng {
         f64::from(self.next_u32()) / 4_294_967_296.0
     }
 
-    /// True with this probability: never for 0, always for 1.
+    /// Returns `true` with this probability: never for 0, and always for 1.
     pub fn chance(&mut self, probability: f64) -> bool {
         probability > 0.0 && self.unit() < probability
     }
 
-    /// A duration up to `max`.
+    /// Returns a random duration of at most `max`.
     pub fn duration(&mut self, max: Duration) -> Duration {
         let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
         Duration::from_nanos(self.below(nanos.saturating_add(1)))
@@ -87,7 +87,7 @@ impl Rng {
         choices[self.index(choices.len())].clone()
     }
 
-    /// 32 random bytes: the seed of an endpoint.
+    /// Returns 32 random bytes, for seeding an endpoint.
     pub fn seed(&mut self) -> [u8; 32] {
         let mut seed = [0; 32];
         for chunk in seed.chunks_mut(8) {

@@ -105,16 +105,16 @@ mod verbs;
 
 use std::fmt;
 
-/// Where a script and the endpoint differ.
+/// A mismatch between a script and the endpoint's behavior.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// The line of the script, from 1.
+    /// The line number in the script, starting at 1.
     pub line: usize,
-    /// Its text.
+    /// The text of that line.
     pub text: String,
-    /// What is wrong.
+    /// A description of the mismatch.
     pub what: String,
-    /// The packets up to there, as the script would write them.
+    /// The packets exchanged up to that line, in script syntax.
     pub log: Vec<String>,
 }
 
@@ -133,7 +133,7 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// What a script did.
+/// The packet counts of a script run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Report {
     /// Packets that the peer sent.

@@ -52,12 +52,15 @@ impl Trace {
         }
     }
 
-    /// FNV-1a (64 bits) of time, hosts, length and base header (its checksum stands for the rest) of everything sent and delivered.
+    /// Returns a 64-bit FNV-1a hash of all datagrams sent and delivered.
+    ///
+    /// The hash covers each datagram's time, hosts, length and base header. The header's checksum
+    /// represents the rest of the datagram.
     pub fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// Datagrams sent and delivered so far.
+    /// Returns the number of sends and deliveries recorded so far.
     pub fn count(&self) -> u64 {
         self.count
     }

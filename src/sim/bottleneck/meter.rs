@@ -71,17 +71,17 @@ impl QueueMeter {
         self.busy = (self.busy + (after - before)).saturating_sub(before - after);
     }
 
-    /// How long it has measured.
+    /// Returns the length of the measurement period.
     pub fn window(&self) -> Duration {
         self.now - self.begin
     }
 
-    /// Datagrams that passed.
+    /// Returns the number of datagrams forwarded.
     pub fn datagrams(&self) -> u64 {
         self.count
     }
 
-    /// Bytes that passed.
+    /// Returns the number of bytes forwarded.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -96,7 +96,7 @@ impl QueueMeter {
         }
     }
 
-    /// The share of the time in which something was being sent.
+    /// Returns the fraction of the period that the bottleneck spent transmitting.
     pub fn utilisation(&self) -> f64 {
         let window = self.window().as_secs_f64();
         let busy = self.busy.saturating_sub(self.busy_until - self.now);
@@ -113,7 +113,7 @@ impl QueueMeter {
         Duration::from_nanos(u64::try_from(mean).unwrap_or(u64::MAX))
     }
 
-    /// The longest time that a datagram waited.
+    /// Returns the maximum queueing delay.
     pub fn longest_delay(&self) -> Duration {
         self.longest
     }

@@ -3,33 +3,33 @@
 /// The datagram counters of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LinkStats {
-    /// Datagrams that entered.
+    /// Datagrams that entered the link.
     pub entered: u64,
-    /// Bytes that entered.
+    /// Bytes that entered the link.
     pub entered_bytes: u64,
-    /// Datagrams that left, copies and replays included.
+    /// Datagrams delivered, including duplicates and replays.
     pub delivered: u64,
-    /// Bytes that left.
+    /// Bytes delivered.
     pub delivered_bytes: u64,
-    /// Dropped by a filter.
+    /// Datagrams dropped by a filter.
     pub filtered: u64,
-    /// Dropped by a partition.
+    /// Datagrams dropped by a partition.
     pub partitioned: u64,
-    /// Dropped by the loss model.
+    /// Datagrams dropped by the loss model.
     pub lost: u64,
-    /// Dropped because the queue was full, that of the bottleneck included.
+    /// Datagrams dropped because the link's or the bottleneck's queue was full.
     pub overflowed: u64,
-    /// Dropped by the bottleneck's policer.
+    /// Datagrams dropped by the bottleneck's policer.
     pub policed: u64,
-    /// Dropped because they carried an ECN mark.
+    /// Datagrams dropped because they carried an ECN mark.
     pub ecn_dropped: u64,
-    /// Marked by the link itself (ECN CE).
+    /// Datagrams that the link itself marked with ECN CE.
     pub marked: u64,
-    /// Dropped because they were larger than the MTU.
+    /// Datagrams dropped because they exceeded the MTU.
     pub too_large: u64,
-    /// Additional copies.
+    /// Extra copies created by duplication.
     pub duplicated: u64,
-    /// Old datagrams that came again.
+    /// Earlier datagrams that were replayed.
     pub replayed: u64,
     /// Datagrams that were corrupted.
     pub corrupted: u64,
