@@ -63,13 +63,13 @@ pub mod tokio {
     /// # }
     /// ```
     pub trait Resolve: Send + Sync {
-        /// The addresses, those first that are to be tried first.
+        /// Returns the addresses, in the order in which to try them.
         ///
         /// # Errors
-        /// If they cannot be had now; whoever asks tries again later.
+        /// If the addresses are currently unavailable. The caller retries later.
         ///
         /// # Cancel safety
-        /// Nothing is kept of a question whose future is dropped.
+        /// Dropping the future abandons the lookup and leaves no state behind.
         fn resolve(&self) -> impl Future<Output = io::Result<Vec<SocketAddr>>> + Send;
     }
 

@@ -12,7 +12,7 @@ const LEAP_MAX: u64 = 1 << 62;
 /// others were lied to catches up in as many messages as there were lies.
 const STEP_MAX: u64 = 1 << 32;
 
-/// A logical clock that threads share: a counter that never goes back.
+/// A Lamport clock: a monotonic logical counter that threads can share.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -33,20 +33,20 @@ pub struct Lamport(AtomicU64);
 pub struct StampError(pub u64);
 
 impl Lamport {
-    /// A clock that has seen nothing. Its first stamp is 1.
+    /// Creates a clock at 0. Its first timestamp is 1.
     pub const fn new() -> Self {
         Lamport(AtomicU64::new(0))
     }
 
-    /// A clock that goes on after `stamp`, which a process had saved before it was restarted.
+    /// Creates a clock that continues after `stamp`, a timestamp saved before a restart.
     ///
     /// # Errors
-    /// [`StampError`] above [`STAMP_MAX`].
+    /// [`StampError`] if `stamp` exceeds [`STAMP_MAX`].
     pub fn resume(stamp: u64) -> Result<Self, StampError> {
         Ok(Lamport(AtomicU64::new(believable(stamp)?)))
     }
 
-    /// The stamp of the latest event; 0 before any.
+    /// Returns the timestamp of the latest event, or 0 if there has been none.
     pub fn now(&self) -> u64 {
         self.0.load(Ordering::SeqCst)
     }
@@ -112,12 +112,12 @@ fn believable(stamp: u64) -> Result<u64, StampError> {
 pub struct Stamp<N> {
     /// The Lamport timestamp.
     pub time: u64,
-    /// The process whose clock it was; no two have the same name.
+    /// The unique name of the process that issued the timestamp.
     pub node: N,
 }
 
 impl<N> Stamp<N> {
-    /// The stamp `time` of `node`.
+    /// Creates a timestamp from a clock value and a process name.
     pub const fn new(time: u64, node: N) -> Self {
         Stamp { time, node }
     }

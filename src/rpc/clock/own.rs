@@ -65,12 +65,14 @@ impl<N: Ord + Clone> OwnClock<N> {
         Ok(self.tick_in(&mut clock))
     }
 
-    /// The stamp of the latest event.
+    /// Returns the timestamp of the latest event.
     pub fn now(&self) -> VectorClock<N> {
         self.lock().clone()
     }
 
-    /// Forgets a process that has left for good; see [`VectorClock::remove`]. This one stays.
+    /// Removes a process that has left permanently. See [`VectorClock::remove`].
+    ///
+    /// This clock's own process is never removed.
     pub fn remove(&self, node: &N) {
         if *node != self.node {
             self.lock().remove(node);

@@ -15,10 +15,10 @@ use super::lamport::{after, moved};
 /// The maximum number of processes in a vector clock.
 pub const ENTRIES_MAX: usize = 256;
 
-/// A number for each process, which says exactly what happened before what.
+/// A vector clock: one counter per process, which captures the happened-before relation exactly.
 ///
-/// A process that is not in it has 0. On the wire it is a map in ascending order of names, without zeros: equal clocks
-/// are equal bytes.
+/// A process without an entry has a count of 0. The clock is encoded as a map sorted by name,
+/// without zero counts, so equal clocks have identical encodings.
 ///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
@@ -56,7 +56,7 @@ pub enum ClockError {
 }
 
 impl<N: Ord> VectorClock<N> {
-    /// A clock that has seen nothing.
+    /// Creates an empty clock.
     pub const fn new() -> Self {
         VectorClock {
             counts: BTreeMap::new(),
@@ -68,17 +68,17 @@ impl<N: Ord> VectorClock<N> {
         self.counts.get(node).copied().unwrap_or(0)
     }
 
-    /// Processes that it has heard of.
+    /// Returns the number of processes with a nonzero count.
     pub fn len(&self) -> usize {
         self.counts.len()
     }
 
-    /// Whether it has seen nothing.
+    /// Returns whether the clock has no entries.
     pub fn is_empty(&self) -> bool {
         self.counts.is_empty()
     }
 
-    /// All processes and their counts, by name.
+    /// Returns an iterator over the processes and their counts, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&N, u64)> {
         self.counts.iter().map(|(node, count)| (node, *count))
     }
@@ -94,7 +94,8 @@ impl<N: Ord> VectorClock<N> {
         other.iter().all(|(node, count)| self.get(node) >= count)
     }
 
-    /// Whether neither event led to the other.
+    /// Returns whether the clocks are concurrent: they differ, and neither happened before the
+    /// other.
     pub fn is_concurrent(&self, other: &Self) -> bool {
         self.partial_cmp(other).is_none()
     }
@@ -135,19 +136,19 @@ impl<N: Ord + Clone> VectorClock<N> {
 }
 
 impl<N: Ord + Serialize + DeserializeOwned> VectorClock<N> {
-    /// The clock as bytes: postcard, a map of names to counts.
+    /// Encodes the clock with postcard, as a map from names to counts.
     ///
     /// # Errors
-    /// [`ClockError::Malformed`] if a name cannot be written.
+    /// [`ClockError::Malformed`] if a name cannot be serialized.
     pub fn to_bytes(&self) -> Result<Vec<u8>, ClockError> {
         postcard::to_stdvec(self).map_err(malformed)
     }
 
-    /// The clock that [`VectorClock::to_bytes`] wrote.
+    /// Decodes a clock encoded by [`VectorClock::to_bytes`].
     ///
     /// # Errors
-    /// [`ClockError::Malformed`] if there are too many processes, zeros, counts above [`STAMP_MAX`], names out of order or
-    /// twice, or bytes behind the end.
+    /// [`ClockError::Malformed`] if the input has too many processes, a count of zero or above
+    /// [`STAMP_MAX`], unsorted or duplicate names, or trailing bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ClockError> {
         let (clock, rest) = postcard::take_from_bytes(bytes).map_err(malformed)?;
         if !rest.is_empty() {

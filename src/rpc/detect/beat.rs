@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Bytes of a heartbeat.
+/// The size of an encoded heartbeat in bytes.
 pub const BEAT_BYTES: usize = 24;
 const MAGIC: [u8; 4] = *b"AQHB";
 const VERSION: u8 = 1;
@@ -28,12 +28,12 @@ pub struct Beat {
     pub interval: Duration,
     /// A random number that the process chooses at startup.
     pub incarnation: u64,
-    /// Counts up from 1.
+    /// The sequence number, starting at 1.
     pub number: u64,
 }
 
 impl Beat {
-    /// The heartbeat as bytes. An interval out of range becomes the nearest in range.
+    /// Encodes the heartbeat. The interval is clamped to between 1 ms and 65,535 ms.
     pub fn encode(&self) -> [u8; BEAT_BYTES] {
         let interval = u16::try_from(self.interval.as_millis())
             .unwrap_or(u16::MAX)

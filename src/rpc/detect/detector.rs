@@ -9,23 +9,23 @@ use aqueduct_proto::time::Time;
 pub enum Liveness {
     /// Nothing has been received from it yet.
     Unknown,
-    /// It was heard a short while ago.
+    /// The peer was heard from recently.
     Alive,
-    /// It has been silent for longer than usual.
+    /// The peer has been silent for longer than usual.
     Suspect {
         /// When the suspicion began.
         since: Time,
-        /// How strong the suspicion is, see [`Detector::level`].
+        /// The suspicion level. See [`Detector::level`].
         level: f64,
     },
-    /// It has been silent for so long that it counts as dead.
+    /// The peer has been silent long enough to be considered dead.
     Dead {
         /// When the suspicion began.
         since: Time,
     },
 }
 
-/// Turns signs of life, and their absence, into a suspicion.
+/// A failure detector, which derives a suspicion level from a peer's heartbeats and traffic.
 pub trait Detector {
     /// Records a periodic heartbeat.
     fn heard(&mut self, now: Time);
@@ -36,13 +36,15 @@ pub trait Detector {
     /// Discounts a period during which this process was paused.
     fn forgive(&mut self, now: Time, held_up: Duration);
 
-    /// How strong the suspicion is: 0 just after a sign of life, growing without bound. Its unit is the detector's own.
+    /// Returns the suspicion level, which is 0 just after a sign of life and grows without bound.
+    /// The unit depends on the detector.
     fn level(&self, now: Time) -> f64;
 
     /// Returns the current assessment of the peer.
     fn liveness(&self, now: Time) -> Liveness;
 
-    /// When [`Detector::liveness`] will next change if nothing is heard; `None` if it will not.
+    /// Returns when [`Detector::liveness`] will next change if nothing is received, or `None` if it
+    /// will not change.
     fn next_check(&self, now: Time) -> Option<Time>;
 }
 
@@ -67,7 +69,8 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// A peer that counts as dead once it has been silent for `timeout`. Nothing was heard of it yet.
+    /// Creates a detector that considers a peer dead after `timeout` of silence. Initially it has
+    /// heard nothing from the peer.
     pub const fn new(timeout: Duration) -> Self {
         Deadline {
             timeout,

@@ -27,7 +27,7 @@ pub struct PauseGuard {
 }
 
 impl PauseGuard {
-    /// A guard that wants to be woken at this interval, or more often.
+    /// Creates a guard that expects to be woken at least once per `interval`.
     pub const fn new(interval: Duration) -> Self {
         PauseGuard {
             interval,
@@ -35,7 +35,7 @@ impl PauseGuard {
         }
     }
 
-    /// When it wants to be woken.
+    /// Returns when the guard next expects to be woken.
     pub fn due(&self) -> Option<Time> {
         self.due
     }

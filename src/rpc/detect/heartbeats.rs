@@ -12,16 +12,20 @@ use super::phi::{PhiAccrual, PhiConfig};
 /// The heartbeat interval and the detection thresholds.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct HeartbeatsConfig {
-    /// The interval of the heartbeats. 1 ms to 65 s.
+    /// The heartbeat interval, from 1 ms to 65 s.
     pub interval: Duration,
     /// The settings of each node's detector.
     pub phi: PhiConfig,
-    /// A node whose application leaves data unread, and reads none, for so long is stalled.
+    /// How long a node's application may read nothing while it has unread data before the node is
+    /// considered stalled.
     pub stall_after: Duration,
 }
 
 impl HeartbeatsConfig {
-    /// Down after a little less than seven intervals of silence, stalled after fifty without a byte read.
+    /// Returns settings for this heartbeat interval.
+    ///
+    /// A node is down after slightly less than 7 intervals of silence, and stalled after 50
+    /// intervals without reading.
     pub fn for_interval(interval: Duration) -> Self {
         HeartbeatsConfig {
             interval,
@@ -32,7 +36,7 @@ impl HeartbeatsConfig {
 }
 
 impl Default for HeartbeatsConfig {
-    /// A heartbeat each 100 ms.
+    /// Returns settings for a heartbeat interval of 100 ms.
     fn default() -> Self {
         HeartbeatsConfig::for_interval(Duration::from_millis(100))
     }
@@ -44,17 +48,17 @@ impl Default for HeartbeatsConfig {
 pub enum PeerEvent<N> {
     /// The peer is reachable, for the first time or again.
     Up(N),
-    /// It has been silent for longer than usual. The value is `phi`.
+    /// The node has been silent for longer than usual. The value is `phi`.
     Suspect(N, f64),
     /// Its transport responds, but its application sends no heartbeats or reads nothing.
     Stalled(N),
-    /// It counts as dead. It may come back: then `Up` follows, or `Restarted`.
+    /// The node is considered dead. If it returns, `Up` or `Restarted` follows.
     Down(N, Verdict),
     /// It is up with a new incarnation, whether or not `Down` was reported.
     Restarted(N),
 }
 
-/// Watches nodes by the heartbeats that they send, and by what the transport hears of them.
+/// A failure detector for a set of nodes, based on their heartbeats and on transport activity.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
@@ -72,7 +76,7 @@ pub enum PeerEvent<N> {
 ///     }
 ///     now += Duration::from_millis(100);
 /// }
-/// // Now b is silent, and somebody looks each time that he is told to.
+/// // Node b goes silent. Poll at each deadline that the detector returns.
 /// let mut events = Vec::new();
 /// while events.len() < 2 {
 ///     now = nodes.next_check(now).expect("somebody is watched");
@@ -184,7 +188,7 @@ impl<N: Ord + Clone> Heartbeats<N> {
         self.nodes.get(node).map(|node| node.level(now))
     }
 
-    /// The incarnation of a node, if it was heard.
+    /// Returns a node's incarnation, or `None` if the node has not been heard from.
     pub fn incarnation(&self, node: &N) -> Option<u64> {
         self.nodes.get(node)?.incarnation()
     }

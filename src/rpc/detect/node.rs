@@ -9,18 +9,18 @@ use aqueduct_proto::time::Time;
 use super::detector::{Detector, Liveness};
 use super::phi::PhiAccrual;
 
-/// What the transport knows of a peer.
+/// Transport-level information about a peer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Evidence {
-    /// Time since anything valid came from it; `None`: nothing is known.
+    /// The time since the last valid packet from the peer, or `None` if unknown.
     pub since_heard: Option<Duration>,
-    /// The smoothed round trip to it, as [`Info::srtt`].
+    /// The smoothed RTT, as in [`Info::srtt`].
     pub srtt: Option<Duration>,
-    /// Bytes that reached it and that its application has not read.
+    /// Bytes that the peer has received but its application has not read.
     pub unread: u64,
-    /// Bytes that its application has read.
+    /// Bytes that the peer's application has read.
     pub read: u64,
-    /// Why the connection to it failed, if it did.
+    /// The reason why the connection failed, if it did.
     pub failure: Option<CloseReason>,
 }
 
@@ -38,7 +38,7 @@ impl Evidence {
     }
 }
 
-/// Why a node counts as down.
+/// The reason why a node is considered down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// Its port is closed, it does not know the connection, or it closed the connection.

@@ -18,12 +18,12 @@ const DEVIATIONS_MAX: f64 = 64.0;
 /// Settings for a [`PhiAccrual`] detector.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct PhiConfig {
-    /// From this `phi` on the peer counts as dead. 8: one false alarm in a hundred million heartbeats, if intervals were
-    /// really normally distributed.
+    /// The `phi` at which the peer is considered dead. The default of 8 corresponds to one false
+    /// alarm in 100 million heartbeats, assuming normally distributed intervals.
     pub threshold: f64,
-    /// From this `phi` on the peer is suspect.
+    /// The `phi` at which the peer becomes suspect.
     pub suspect: f64,
-    /// Intervals that are remembered; 1 to 10,000.
+    /// The number of intervals in the sample window, from 1 to 10,000.
     pub window: usize,
     /// A lower bound on the standard deviation, so that a steady path does not cause false alarms
     /// later.
@@ -35,7 +35,7 @@ pub struct PhiConfig {
 }
 
 impl Default for PhiConfig {
-    /// For heartbeats each 100 ms over a path that loses none.
+    /// Returns settings for a heartbeat interval of 100 ms on a path without loss.
     fn default() -> Self {
         PhiConfig {
             threshold: 8.0,
@@ -104,7 +104,7 @@ impl PhiAccrual {
         }
     }
 
-    /// The mean interval.
+    /// Returns the mean heartbeat interval.
     pub fn mean(&self) -> Duration {
         let Ok(count @ 1..) = u128::try_from(self.intervals.len()) else {
             return self.config.first_interval;
@@ -112,7 +112,8 @@ impl PhiAccrual {
         nanoseconds(self.sum / count)
     }
 
-    /// The standard deviation of the intervals, at least the configured one.
+    /// Returns the standard deviation of the intervals, or the configured minimum if that is
+    /// larger.
     pub fn std(&self) -> Duration {
         let Ok(count @ 1..) = u128::try_from(self.intervals.len()) else {
             return self.config.min_std.max(self.config.first_interval / 4);
@@ -122,7 +123,7 @@ impl PhiAccrual {
         nanoseconds(variance.isqrt()).max(self.config.min_std)
     }
 
-    /// The silence after which the suspicion is `phi`.
+    /// Returns the length of silence at which the suspicion level reaches `phi`.
     pub fn silence_of(&self, phi: f64) -> Duration {
         let deviations = deviations_of(phi);
         let spread = self.std().as_secs_f64() * deviations;

@@ -14,13 +14,13 @@ const AWAITED_MAX: usize = 8;
 /// An action or status change from a [`Pinger`].
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum PingEvent {
-    /// Send the peer a ping with this number, which it is to send back.
+    /// The caller must send a ping with this number, which the peer echoes.
     Ping(u64),
     /// The peer is reachable, for the first time or again.
     Up,
-    /// It has been silent for longer than usual.
+    /// The peer has been silent for longer than usual.
     Suspect(f64),
-    /// It counts as dead. The pings go on: it may come back.
+    /// The peer is considered dead. Pings continue in case it returns.
     Down,
 }
 
@@ -129,7 +129,7 @@ impl<D: Detector> Pinger<D> {
         (std::mem::replace(&mut self.said, said) != said).then_some(event)
     }
 
-    /// When to [`Pinger::poll`] again, at the latest.
+    /// Returns the latest time at which to call [`Pinger::poll`] again.
     pub fn next_check(&self, now: Time) -> Option<Time> {
         let ping = self.next_ping.unwrap_or(now);
         let check = self.detector.next_check(now).unwrap_or(ping);

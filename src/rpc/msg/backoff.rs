@@ -25,7 +25,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses from `min` to `max`; the same seed gives the same ones.
+    /// Creates a backoff with delays from `min` to `max`. The same seed yields the same delays.
     pub fn new(min: Duration, max: Duration, seed: u64) -> Self {
         Backoff {
             min,

@@ -24,7 +24,7 @@ use crate::detect::{Deadline, Evidence, Pinger};
 /// Settings for an RPC client.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// How long to wait for the other side's HELLO. Default 10 s.
+    /// How long to wait for the peer's HELLO. Default 10 s.
     pub hello_timeout: Duration,
     /// The timeout of a call, or `None` for no limit. Default 30 s. Streaming calls use only
     /// [`CallOptions::timeout`].
@@ -84,13 +84,13 @@ impl ClientConfig {
 /// Options for one call.
 #[derive(Clone, Debug, Default)]
 pub struct CallOptions {
-    /// How long to wait for the answer, instead of what the client is configured for.
+    /// The response timeout, which overrides the client's configured one.
     pub timeout: Option<Duration>,
     /// The idempotency key.
     pub idem: Option<IdemKey>,
-    /// The trace that the call belongs to.
+    /// The ID of the trace that the call belongs to.
     pub trace: Option<[u8; 16]>,
-    /// The group that it is for.
+    /// The ID of the group that the call is addressed to.
     pub group: Option<u64>,
 }
 
@@ -154,7 +154,7 @@ impl RpcClient {
         self.link().lock().peer.clone().unwrap_or_default()
     }
 
-    /// Calls a method and waits for its answer.
+    /// Calls a method and waits for the response.
     ///
     /// # Errors
     /// [`RpcError`], which says whether the call may have been executed.
@@ -162,7 +162,7 @@ impl RpcClient {
         self.call_with(method, body, &CallOptions::default())
     }
 
-    /// As [`RpcClient::call`], with options.
+    /// Like [`RpcClient::call`], with options.
     ///
     /// # Errors
     /// As [`RpcClient::call`].
@@ -200,10 +200,10 @@ impl RpcClient {
             .call(method, options.ext(), body, limits, Box::new(done));
     }
 
-    /// Calls a method with values instead of bytes.
+    /// Calls a method, using `codec` to encode the request and decode the response.
     ///
     /// # Errors
-    /// As [`RpcClient::call`]; [`RpcError::Protocol`] if the answer is no such value.
+    /// As [`RpcClient::call`], or [`RpcError::Protocol`] if the response cannot be decoded.
     pub fn call_value<Q: Serialize, A: DeserializeOwned>(
         &self,
         codec: &impl Codec,
@@ -289,7 +289,7 @@ impl RpcClient {
         }
     }
 
-    /// What the transport knows of the other side, for a detector.
+    /// Returns transport-level information about the peer, for a failure detector.
     pub fn evidence(&self) -> Evidence {
         let stream = self.link().stream();
         Evidence::of(&stream.info(), stream.failure())

@@ -9,7 +9,7 @@ use super::error::{RpcError, Status, code};
 /// An encoding or decoding error.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CodecError {
-    /// The value cannot be written.
+    /// The value could not be encoded.
     #[error("{0}")]
     Encode(String),
     /// The bytes are not a valid value of the type.

@@ -32,15 +32,15 @@ impl Default for DedupLimits {
     }
 }
 
-/// What the table knows of a call.
+/// The status of a call in the deduplication table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Seen {
-    /// It is new: execute it, then tell the table its answer ([`DedupTable::finish`]), or that nothing was executed
-    /// ([`DedupTable::abort`]).
+    /// The call is new. Execute it and record the response with [`DedupTable::finish`], or call
+    /// [`DedupTable::abort`] if it was not executed.
     New,
-    /// It is being executed at this moment.
+    /// The call is currently executing.
     Running,
-    /// It was executed; this was the answer.
+    /// The call was already executed, with this response.
     Done(Bytes),
     /// This is a late duplicate: the client has already acknowledged the response.
     Stale,
@@ -91,7 +91,10 @@ impl DedupTable {
         }
     }
 
-    /// Opens a client, under a number that was never used before. False if there are too many; one that is open stays as it is.
+    /// Registers a client under an ID that has never been used before.
+    ///
+    /// Returns `false` if the client limit is reached. A client that is already registered is
+    /// unchanged.
     pub fn open(&mut self, client: u128) -> bool {
         if self.clients.len() >= self.limits.clients && !self.clients.contains_key(&client) {
             return false;
@@ -100,12 +103,12 @@ impl DedupTable {
         true
     }
 
-    /// Forgets a client, whose lease has run out. From now on its calls are [`Seen::Expired`].
+    /// Removes a client whose lease has expired. Its later calls are [`Seen::Expired`].
     pub fn expire(&mut self, client: u128) {
         self.clients.remove(&client);
     }
 
-    /// Clients that are open.
+    /// Returns the number of registered clients.
     pub fn clients(&self) -> usize {
         self.clients.len()
     }
@@ -146,7 +149,7 @@ impl DedupTable {
         }
     }
 
-    /// A call that was [`Seen::New`] was not executed after all, and may come again.
+    /// Records that a [`Seen::New`] call was not executed, so that it can be retried.
     pub fn abort(&mut self, key: &IdemKey) {
         if let Some(client) = self.clients.get_mut(&key.client) {
             if client.answers.get(&key.seq) == Some(&None) {
@@ -190,7 +193,7 @@ pub struct Sequencer {
 }
 
 impl Sequencer {
-    /// A client of this number, which the server has opened.
+    /// Creates a sequencer for a client ID that the server has registered.
     pub fn new(client: u128) -> Self {
         Sequencer {
             client,

@@ -2,41 +2,41 @@
 
 use super::hello::Mismatch;
 
-/// Codes of a [`Status`] that the layer itself uses; the application's begin at 256.
+/// The [`Status`] codes used by the RPC layer. Application codes start at 256.
 pub mod code {
-    /// Too many calls at once.
+    /// There are too many concurrent calls.
     pub const OVERLOADED: u16 = 1;
     /// No such method.
     pub const UNKNOWN_METHOD: u16 = 2;
-    /// The deadline had passed before the call was begun.
+    /// The deadline expired before the call started.
     pub const DEADLINE: u16 = 3;
     /// The server is shutting down.
     pub const GOING_AWAY: u16 = 4;
-    /// The body is too long.
+    /// The body is too large.
     pub const TOO_LARGE: u16 = 5;
-    /// The idempotency key is one whose answer the client had acknowledged.
+    /// The client has already acknowledged the response for this idempotency key.
     pub const STALE: u16 = 6;
-    /// The idempotency key is of a client that the server has forgotten.
+    /// The idempotency key belongs to a client that the server no longer knows.
     pub const SESSION_EXPIRED: u16 = 7;
     /// The handler panicked.
     pub const PANICKED: u16 = 8;
     /// The body could not be decoded.
     pub const MALFORMED: u16 = 9;
-    /// The same call is being executed at this moment.
+    /// A call with the same idempotency key is currently executing.
     pub const IN_PROGRESS: u16 = 10;
-    /// The first code that applications use.
+    /// The first code available to applications.
     pub const APPLICATION: u16 = 256;
 }
 
-/// The failure that the other side reports.
+/// An error returned by the peer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the peer returned error {code}: {text}")]
 pub struct Status {
-    /// One of [`code`], or the application's own from 256 on.
+    /// A value from [`code`], or an application code of 256 or above.
     pub code: u16,
     /// A human-readable message.
     pub text: String,
-    /// The call was refused: nothing was executed for it.
+    /// Whether the call was refused without being executed.
     pub refused: bool,
 }
 
@@ -53,7 +53,7 @@ impl Status {
         }
     }
 
-    /// A refusal: nothing was executed.
+    /// Creates a status for a call that was refused without being executed.
     pub fn refused(code: u16, text: impl Into<String>) -> Self {
         Status {
             refused: true,
@@ -89,7 +89,7 @@ pub(super) fn text_of(payload: &[u8]) -> String {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RpcError {
-    /// The connection failed before anything of the call was sent.
+    /// The connection failed before any part of the call was sent.
     #[error("not sent: {0}")]
     NotSent(String),
     /// The connection failed after sending. The call may have been executed.
@@ -101,39 +101,40 @@ pub enum RpcError {
         /// Whether it may have been executed.
         maybe_executed: bool,
     },
-    /// The caller cancelled it.
+    /// The caller cancelled the call.
     #[error("cancelled")]
     Cancelled {
         /// Whether it may have been executed.
         maybe_executed: bool,
     },
-    /// The other side answered with a failure.
+    /// The peer returned an error.
     #[error(transparent)]
     Remote(Status),
-    /// Too many calls of this side wait for answers already; nothing was sent.
+    /// Too many outgoing calls are already awaiting responses. Nothing was sent.
     #[error("too many concurrent calls")]
     Overloaded,
     /// The peer's identity does not match. Nothing was executed.
     #[error("handshake failed: {0}")]
     WrongPeer(Mismatch),
-    /// The other side takes no further calls; this one was not executed.
+    /// The peer accepts no new calls. This call was not executed.
     #[error("the peer accepts no new calls: {0}")]
     Closed(String),
-    /// The caller's request, or the answer, is longer than allowed.
+    /// The request or the response exceeds the size limit.
     #[error("the body exceeds the limit of {max} bytes")]
     TooLarge {
         /// The limit in bytes.
         max: usize,
-        /// Whether it may have been executed: it was the answer that was too long.
+        /// Whether the call may have been executed, as when the response was too large.
         maybe_executed: bool,
     },
-    /// The other side broke the protocol.
+    /// The peer violated the protocol.
     #[error("the peer violated the RPC protocol: {0}")]
     Protocol(String),
 }
 
 impl RpcError {
-    /// Whether the call may have been executed. `false` is certain: nothing was, and nothing will be.
+    /// Returns whether the call may have been executed. `false` guarantees that it was not and
+    /// never will be.
     pub fn maybe_executed(&self) -> bool {
         match self {
             RpcError::NotSent(_)
@@ -148,7 +149,7 @@ impl RpcError {
         }
     }
 
-    /// Whether it is safe to call again without an idempotency key.
+    /// Returns whether the call can safely be retried without an idempotency key.
     pub fn is_retry_safe(&self) -> bool {
         !self.maybe_executed()
     }

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::frame_error::FrameError;
 
-/// Bytes of all extensions of a frame.
+/// The maximum total size of a frame's extensions in bytes.
 pub const EXT_BYTES_MAX: usize = 8 << 10;
 
 mod tag {
@@ -27,25 +27,26 @@ pub struct IdemKey {
     pub ack_below: u64,
 }
 
-/// The extensions of a frame, each at most once. Others are skipped.
+/// The extensions of a frame. Each occurs at most once, and unknown extensions are skipped.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ext {
-    /// Time that the caller has left, ms.
+    /// The time remaining until the caller's deadline, in milliseconds.
     pub deadline_ms: Option<u32>,
     /// The idempotency key.
     pub idem: Option<IdemKey>,
     /// The sender's Lamport clock.
     pub lamport: Option<u64>,
-    /// The sender's vector clock, as [`VectorClock::to_bytes`](crate::clock::VectorClock::to_bytes) writes it.
+    /// The sender's vector clock, encoded by
+    /// [`VectorClock::to_bytes`](crate::clock::VectorClock::to_bytes).
     pub vector: Option<Bytes>,
-    /// The trace that the call belongs to.
+    /// The ID of the trace that the call belongs to.
     pub trace: Option<[u8; 16]>,
-    /// The group that it is for.
+    /// The ID of the group that the call is addressed to.
     pub group: Option<u64>,
 }
 
 impl Ext {
-    /// Bytes that the extensions take in a frame.
+    /// Returns the encoded size of the extensions in bytes.
     pub fn encoded_len(&self) -> usize {
         let fixed = |present: bool, len: usize| if present { 3 + len } else { 0 };
         fixed(self.deadline_ms.is_some(), 4)

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::ext::{EXT_BYTES_MAX, Ext};
 use super::frame_error::FrameError;
 
-/// Bytes of the fixed head.
+/// The size of the fixed frame header in bytes.
 pub const HEAD_BYTES: usize = 16;
 /// The largest frame payload limit that a side may announce, in bytes.
 pub const FRAME_BYTES_MAX: u32 = 16 << 20;
@@ -25,13 +25,13 @@ mod flag {
 pub enum Kind {
     /// The sender's identity, which is its first frame.
     Hello,
-    /// A call begins.
+    /// The start of a request.
     Request,
-    /// Its answer begins.
+    /// The start of a response.
     Response,
-    /// It failed.
+    /// An error response.
     Error,
-    /// The caller does not want the answer any more.
+    /// The cancellation of a call by its caller.
     Cancel,
     /// A one-way message.
     Oneway,
@@ -39,18 +39,18 @@ pub enum Kind {
     Ping,
     /// The response to a PING.
     Pong,
-    /// No further call is taken.
+    /// A notice that the sender accepts no new calls.
     GoAway,
-    /// More of a body.
+    /// A continuation of a body.
     Chunk,
     /// The end of a body.
     End,
-    /// More of a body may be sent.
+    /// Flow control credit for more body data.
     Credit,
 }
 
 impl Kind {
-    /// All of them, in the order of their numbers on the wire.
+    /// All frame kinds, ordered by their wire values.
     pub const ALL: [Kind; 12] = [
         Kind::Hello,
         Kind::Request,
@@ -82,13 +82,13 @@ impl Kind {
 pub struct Frame {
     /// The type of a frame.
     pub kind: Kind,
-    /// More of the body follows, in CHUNK and END.
+    /// Whether the body continues in CHUNK and END frames.
     pub more: bool,
-    /// ERROR: the call was not executed.
+    /// In an ERROR frame, whether the call was refused without being executed.
     pub refused: bool,
-    /// REQUEST, ONEWAY: which method. ERROR: the code.
+    /// The method number in a REQUEST or ONEWAY frame, or the status code in an ERROR frame.
     pub method: u16,
-    /// The call; 0: the connection.
+    /// The call ID, or 0 for a frame that applies to the connection.
     pub id: u64,
     /// The extensions, such as the deadline and idempotency key.
     pub ext: Ext,
@@ -97,7 +97,7 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// A frame without anything but its kind and its call.
+    /// Creates a frame with this kind and call ID, and all other fields empty.
     pub fn new(kind: Kind, id: u64) -> Self {
         Frame {
             kind,
@@ -117,10 +117,10 @@ impl Frame {
         self
     }
 
-    /// The frame as bytes.
+    /// Encodes the frame.
     ///
     /// # Panics
-    /// If payload or extensions are longer than any frame may be; callers bound both.
+    /// If the payload or the extensions exceed what a frame can hold. The caller must limit both.
     pub fn encode(&self) -> Bytes {
         let ext = 2 + self.ext.encoded_len();
         let mut bytes = BytesMut::with_capacity(HEAD_BYTES + ext + self.payload.len());
@@ -179,7 +179,7 @@ struct Head {
 }
 
 impl Parser {
-    /// A parser that takes frames with payloads of up to `max` bytes.
+    /// Creates a parser that accepts payloads of up to `max` bytes.
     pub fn new(max: u32) -> Self {
         Parser {
             buffer: BytesMut::new(),
@@ -219,10 +219,11 @@ impl Parser {
         self.buffer.len()
     }
 
-    /// The next whole frame. Kinds that are not known are skipped if they may be.
+    /// Returns the next complete frame, or `None` if more input is needed. Frames of an unknown
+    /// kind are skipped unless they are marked critical.
     ///
     /// # Errors
-    /// [`FrameError`]: nothing that follows can be read.
+    /// [`FrameError`] if the input is invalid. The rest of the stream cannot be parsed.
     #[expect(
         clippy::should_implement_trait,
         reason = "an iterator cannot say that more must come first"

@@ -15,10 +15,10 @@ pub enum FrameError {
     /// The extensions exceed their limit.
     #[error("the frame has {0} bytes of extensions; the limit is 8192")]
     ExtTooLong(u16),
-    /// An extension of the wrong length, or twice the same.
+    /// An extension has the wrong length or occurs twice.
     #[error("extension {0} is malformed")]
     Ext(u8),
-    /// A kind that is not known, and that must not be skipped.
+    /// A frame of an unknown kind is marked critical, so it cannot be skipped.
     #[error("unknown critical frame kind {0}")]
     Unknown(u8),
 }

@@ -5,13 +5,13 @@ use crate::detect::Evidence;
 /// The status of an RPC connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Health {
-    /// Calls can be made.
+    /// Whether the connection is ready for calls.
     pub is_open: bool,
     /// The peer's reason for refusing new calls, if it has sent GOAWAY.
     pub leaves: Option<String>,
-    /// Calls of this side that wait for their answers.
+    /// The number of outgoing calls awaiting a response.
     pub calls: usize,
-    /// What the transport knows of the other side, for a detector; `None` once the connection has ended, and where the stream is not
-    /// one of this crate.
+    /// Transport-level information about the peer, for a failure detector. It is `None` after the
+    /// connection has ended, or if the stream is not an aqueduct stream.
     pub evidence: Option<Evidence>,
 }

@@ -6,7 +6,7 @@ use super::frame::{FRAME_BYTES_MAX, FRAME_BYTES_MIN};
 
 const MAGIC: u32 = 0x4151_4d31;
 const VERSION: u16 = 1;
-/// Bytes of a node's name and of a service's.
+/// The maximum length of a node or service name in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Bytes of a HELLO: what it has now, and room for later versions. Nobody who is not known yet gets more.
 pub(super) const HELLO_BYTES_MAX: u32 = 4 << 10;
@@ -23,17 +23,18 @@ pub(super) const HELLO_BYTES_MAX: u32 = 4 << 10;
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// Features that its sender has; both must have one for it to be in force. None is defined yet.
+    /// The sender's feature flags. A feature is enabled only if both sides set it. None are defined
+    /// yet.
     pub features: u32,
     /// The cluster ID, which must match.
     pub cluster: u128,
-    /// The sender's name, at most 64 bytes; empty: it has none.
+    /// The sender's name, of at most 64 bytes. It is empty if the sender has no name.
     pub node: Bytes,
     /// The required name of the peer. Empty accepts any.
     pub expect_node: Bytes,
     /// A random number that the process chooses at startup.
     pub incarnation: u64,
-    /// The longest payload of a frame that it takes, 64 KiB to 16 MiB.
+    /// The largest frame payload that the sender accepts, from 64 KiB to 16 MiB.
     pub max_frame: u32,
     /// A human-readable service name of at most 64 bytes.
     pub service: String,
@@ -63,15 +64,15 @@ pub enum Mismatch {
     /// The peer did not send a valid HELLO.
     #[error("the peer does not speak this version of the RPC protocol")]
     Protocol,
-    /// Another cluster.
+    /// The peer belongs to a different cluster.
     #[error("the peer belongs to cluster {got:x}, expected {want:x}")]
     Cluster {
-        /// Its cluster.
+        /// The peer's cluster ID.
         got: u128,
         /// The expected value.
         want: u128,
     },
-    /// Another node than the one wanted.
+    /// The peer is not the expected node.
     #[error("the peer is node {got:?}, expected {want:?}")]
     Node {
         /// The peer's name.
@@ -79,10 +80,10 @@ pub enum Mismatch {
         /// The expected name.
         want: Bytes,
     },
-    /// Another version of the application's messages.
+    /// The peer uses a different version of the application's messages.
     #[error("the peer uses message version {got}, expected {want}")]
     Wire {
-        /// Its version.
+        /// The peer's version.
         got: u16,
         /// The expected value.
         want: u16,
@@ -90,7 +91,7 @@ pub enum Mismatch {
 }
 
 impl Hello {
-    /// Whether the values are within their bounds: names of at most 64 bytes, frames of 64 KiB to 16 MiB.
+    /// Returns whether all names have at most 64 bytes and `max_frame` is from 64 KiB to 16 MiB.
     pub fn is_valid(&self) -> bool {
         let names = [self.node.len(), self.expect_node.len(), self.service.len()];
         names.into_iter().all(|len| len <= NAME_BYTES_MAX)

@@ -77,8 +77,10 @@ struct Shared {
 }
 
 impl Pool {
-    /// A pool of up to `per_class` connections of each class (at least 1), which `connect` opens. It neither waits nor repeats
-    /// ([`PoolConfig::fail_fast`]).
+    /// Creates a pool that uses `connect` to open up to `per_class` connections per class (at least
+    /// 1).
+    ///
+    /// The pool neither waits nor retries. See [`PoolConfig::fail_fast`].
     ///
     /// # Panics
     /// As [`Pool::with`].
@@ -113,7 +115,10 @@ impl Pool {
         }
     }
 
-    /// A pool of connections to a name, which is resolved anew for each of them. Each has a UDP socket of its own.
+    /// Creates a pool of connections to `target`.
+    ///
+    /// The target is resolved again for each connection, and each connection has its own UDP
+    /// socket.
     ///
     /// ```
     /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_rpc::*}; }
@@ -228,7 +233,7 @@ impl Pool {
         }
     }
 
-    /// Connections that are open.
+    /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
         self.shared.lock().open()
     }

@@ -41,9 +41,9 @@ const LEAVING_MAX: usize = 64;
 pub struct PoolConfig {
     /// The settings of each connection.
     pub client: ClientConfig,
-    /// Connections of a class, at least 1. Default 1.
+    /// The maximum number of connections per class, at least 1. Default 1.
     pub per_class: usize,
-    /// Connections of all classes together, at least 1. Default 64.
+    /// The maximum number of connections across all classes, at least 1. Default 64.
     pub connections: usize,
     /// How long a call waits for a connection, within its own timeout. Default 10 s. Zero allows
     /// one attempt. An attempt continues for at least 3 s for later callers.
@@ -54,9 +54,10 @@ pub struct PoolConfig {
     pub repeats: u32,
     /// The first reconnect delay. It doubles up to `pause_max`, with ±20% jitter. Default 50 ms.
     pub pause_min: Duration,
-    /// The longest pause. Default 1 s.
+    /// The maximum reconnect delay. Default 1 s.
     pub pause_max: Duration,
-    /// A connection that carried no call for so long is closed; `None`: never. Default 5 min.
+    /// How long a connection may carry no calls before it is closed, or `None` for no limit.
+    /// Default 5 min.
     pub idle_timeout: Option<Duration>,
 }
 
@@ -113,17 +114,17 @@ impl PoolConfig {
 /// The status of a pool's connections in one class.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PoolState {
-    /// Connections that take calls.
+    /// Connections that are ready for calls.
     pub open: usize,
     /// Connections that are being opened.
     pub connecting: usize,
     /// Calls in progress.
     pub calls: usize,
-    /// Callers that wait for a connection.
+    /// Callers waiting for a connection.
     pub waiting: usize,
     /// The remaining backoff before the next connection attempt.
     pub pause: Option<Duration>,
-    /// Why the last attempt failed, until one succeeds.
+    /// The error of the last connection attempt. It is cleared when an attempt succeeds.
     pub last_error: Option<RpcError>,
 }
 
@@ -482,11 +483,11 @@ fn may_pass(error: &RpcError) -> bool {
 pub struct Class(pub u8);
 
 impl Class {
-    /// Small, and urgent: heartbeats, votes, look-ups.
+    /// The class for small, urgent calls, such as heartbeats, votes and lookups.
     pub const CONTROL: Class = Class(0);
     /// Ordinary calls.
     pub const NORMAL: Class = Class(1);
-    /// Long: files, snapshots.
+    /// The class for large transfers, such as files and snapshots.
     pub const BULK: Class = Class(2);
 }
 

@@ -34,12 +34,14 @@ pub struct ServerConfig {
     /// Calls that may wait for a handler. Beyond this, the connection with the most loses its
     /// newest. Default 1,024.
     pub waiting: usize,
-    /// The longest request that is handed to a handler whole, bytes. Default 16 MiB.
+    /// The maximum size in bytes of a request that is passed to a handler in one piece. Default
+    /// 16 MiB.
     pub request_max: usize,
     /// How long a client may stall while sending a request or reading a response. A request that is
     /// read whole must advance 16 KiB in this time. Default 30 s.
     pub body_timeout: Duration,
-    /// Connections at once, each with two threads; further ones are closed. Default 1,024.
+    /// The maximum number of concurrent connections, each of which uses two threads. Further
+    /// connections are closed. Default 1,024.
     pub connections: usize,
     /// Detects a dead client. By default it pings after 10 s of silence and disconnects after 30 s.
     pub pings: Option<Pinger<Deadline>>,
@@ -125,7 +127,7 @@ impl fmt::Debug for Reply {
 
 /// The request handler of a server. [`RpcServer::new`] builds one from a function.
 pub trait Service: Send + Sync + 'static {
-    /// Answers a call, on a thread of the pool.
+    /// Handles a call on a worker thread.
     ///
     /// # Errors
     /// [`Status`], which is sent to the caller.
@@ -189,10 +191,10 @@ impl RpcServer {
         )
     }
 
-    /// A server with a service that may stream.
+    /// Creates a server from a service, which may stream request and response bodies.
     ///
     /// # Panics
-    /// If the values of `hello` are not within their bounds ([`Hello::is_valid`]).
+    /// If `hello` is invalid. See [`Hello::is_valid`].
     pub fn with_service(hello: Hello, config: ServerConfig, service: impl Service) -> Self {
         hello.assert_valid();
         let shared = Shared {
@@ -208,10 +210,10 @@ impl RpcServer {
         }
     }
 
-    /// Serves every connection of a listener, until that fails.
+    /// Accepts and serves connections until the listener fails.
     ///
     /// # Errors
-    /// That of `accept`.
+    /// The error of `accept`.
     pub fn serve(&self, listener: &Listener) -> io::Result<()> {
         loop {
             let (stream, _) = listener.accept()?;
@@ -222,10 +224,11 @@ impl RpcServer {
         }
     }
 
-    /// Serves one stream, which this side has accepted. Returns at once.
+    /// Starts serving an accepted stream, and returns immediately.
     ///
     /// # Errors
-    /// If there are too many ([`ServerConfig::connections`]), or there is no thread for it. The stream is closed.
+    /// If the [`ServerConfig::connections`] limit is reached or a thread cannot be spawned. The
+    /// stream is then closed.
     pub fn serve_stream(&self, stream: Stream) -> io::Result<()> {
         self.guests()
             .admit(self.config.connections, |number, leaves| {
@@ -254,7 +257,7 @@ impl RpcServer {
         self.links().iter().all(|link| link.wait_idle(until))
     }
 
-    /// Connections that are open.
+    /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
         self.links()
             .iter()

@@ -38,7 +38,10 @@ pub use event::{Event, Request, Role};
 use pulse::Pulse;
 use waiting::Waiting;
 
-/// Calls of one direction that wait for their answers, whose handlers run, or whose answers have not left.
+/// The maximum number of calls in progress in each direction.
+///
+/// A call counts while it awaits a response, while its handler runs, and until its response has
+/// been sent.
 pub const CALLS_MAX: usize = 256;
 /// The most body bytes in a call's first frame, which is also the limit of a one-way message.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -153,10 +156,10 @@ pub struct Session {
 }
 
 impl Session {
-    /// A session that says `hello` of this side.
+    /// Creates a session that identifies this side with `hello`.
     ///
     /// # Panics
-    /// If the values of `hello` are not within their bounds ([`Hello::is_valid`]).
+    /// If `hello` is invalid. See [`Hello::is_valid`].
     pub fn new(role: Role, hello: Hello) -> Self {
         hello.assert_valid();
         Session {
@@ -201,7 +204,8 @@ impl Session {
         self
     }
 
-    /// Stamps every call, answer and one-way message with this clock, and moves it by those that come.
+    /// Attaches a logical clock, which timestamps every outgoing request, response and one-way
+    /// message, and merges the timestamps of incoming ones.
     #[must_use]
     pub fn with_clock(mut self, clock: Arc<dyn Stamping>) -> Self {
         self.clock = Some(clock);
@@ -213,7 +217,7 @@ impl Session {
         self.events.pop_front()
     }
 
-    /// When to call [`Session::handle_timeout`].
+    /// Returns when to call [`Session::handle_timeout`].
     pub fn poll_timeout(&self) -> Option<Time> {
         let calls = self.calls.values().filter_map(|call| call.deadline);
         let served = self.served.values().filter(|call| !call.is_cancelled);
@@ -250,27 +254,27 @@ impl Session {
         self.look_after_pulse(now);
     }
 
-    /// Whether the driver is to read from the stream.
+    /// Returns whether the driver should read from the stream.
     pub fn wants_input(&self) -> bool {
         !self.waiting.is_overdrawn() && !self.is_closed()
     }
 
-    /// Whether the session has ended.
+    /// Returns whether the session has ended.
     pub fn is_closed(&self) -> bool {
         matches!(self.phase, Phase::Closed(_))
     }
 
-    /// Whether the other side is known, and calls flow.
+    /// Returns whether the peer's HELLO has been accepted and the session has not ended.
     pub fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Open)
     }
 
-    /// Calls of this side that wait for their answers.
+    /// Returns the number of outgoing calls awaiting a response.
     pub fn calls(&self) -> usize {
         self.calls.len()
     }
 
-    /// Bytes of frames that are not complete.
+    /// Returns the number of buffered bytes that belong to incomplete frames.
     pub fn held(&self) -> usize {
         self.parser.held()
     }
@@ -280,17 +284,17 @@ impl Session {
         self.served.get(&id)?.deadline
     }
 
-    /// Bytes that wait to be sent of bodies.
+    /// Returns the number of body bytes queued for sending.
     pub fn queued(&self) -> usize {
         self.outbox.queued()
     }
 
-    /// Whether a call of the other side has no answer yet, or one that has not left.
+    /// Returns whether any incoming call has no response yet, or one that has not been sent.
     pub fn is_serving(&self) -> bool {
         !self.served.is_empty() || !self.unsent.is_empty()
     }
 
-    /// Calls of the other side whose handlers are not done.
+    /// Returns the number of incoming calls whose handlers have not finished.
     pub fn served(&self) -> usize {
         self.served.len()
     }
@@ -320,7 +324,8 @@ impl Session {
         Ok(id)
     }
 
-    /// As [`Session::call`], for a body that follows by [`Session::push_body`] and [`Session::end_body`].
+    /// Like [`Session::call`], but the body is supplied later with [`Session::push_body`] and
+    /// [`Session::end_body`].
     ///
     /// # Errors
     /// As [`Session::call`].

@@ -40,7 +40,7 @@ impl Session {
         }
     }
 
-    /// The stream has ended, or failed.
+    /// Ends the session because its stream has ended or failed.
     pub fn handle_lost(&mut self, why: &str) {
         let error = match (&self.peer_leaves, &self.unwritable) {
             (Some(text), _) => RpcError::Closed(text.clone()),
@@ -50,7 +50,7 @@ impl Session {
         self.fail(&error);
     }
 
-    /// Why the other side takes no further calls, if it said so.
+    /// Returns the peer's reason for refusing new calls, if it has sent GOAWAY.
     pub fn peer_leaves(&self) -> Option<&str> {
         self.peer_leaves.as_deref()
     }

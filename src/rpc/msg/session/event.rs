@@ -8,12 +8,13 @@ use crate::msg::error::RpcError;
 use crate::msg::ext::Ext;
 use crate::msg::hello::Hello;
 
-/// Which side opened the stream. Calls of the one have odd numbers, those of the other even ones.
+/// The role of a side in opening the stream. The connector's calls have odd IDs, and the acceptor's
+/// have even IDs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It connected.
+    /// The side that connected.
     Connector,
-    /// It accepted.
+    /// The side that accepted.
     Acceptor,
 }
 
@@ -26,9 +27,9 @@ pub struct Request {
     pub method: u16,
     /// The extensions, such as the deadline and idempotency key.
     pub ext: Ext,
-    /// The body, or its beginning.
+    /// The body, or its first part if `more` is set.
     pub body: Bytes,
-    /// The body goes on, in [`Event::Chunk`], up to [`Event::End`].
+    /// Whether the body continues in [`Event::Chunk`] events, followed by [`Event::End`].
     pub more: bool,
 }
 
@@ -38,21 +39,22 @@ pub struct Request {
 pub enum Event {
     /// The peer's HELLO was accepted.
     Ready(Hello),
-    /// A call of the other side; to be answered by [`Session::respond`](super::Session::respond) or [`Session::refuse`](super::Session::refuse), cancelled or not.
+    /// An incoming call. Complete it with [`Session::respond`](super::Session::respond) or
+    /// [`Session::refuse`](super::Session::refuse), even if it is cancelled.
     Request(Request),
-    /// The answer to a call of this side.
+    /// The response to an outgoing call.
     Response {
         /// The call's ID.
         id: u64,
         /// The extensions, such as the deadline and idempotency key.
         ext: Ext,
-        /// The body, or its beginning.
+        /// The body, or its first part if `more` is set.
         body: Bytes,
-        /// The body goes on.
+        /// Whether the body continues in further events.
         more: bool,
     },
-    /// More of a body: of a call's request, or of an answer. [`Session::consumed`](super::Session::consumed) must be told of every byte once it is read
-    /// or thrown away.
+    /// A further part of a request or response body. Report every byte to
+    /// [`Session::consumed`](super::Session::consumed) after reading or discarding it.
     Chunk {
         /// The call's ID.
         id: u64,
@@ -64,7 +66,7 @@ pub enum Event {
         /// The call's ID.
         id: u64,
     },
-    /// A call of this side has failed.
+    /// An outgoing call has failed.
     Failed {
         /// The call's ID.
         id: u64,
@@ -85,18 +87,18 @@ pub enum Event {
         /// The body.
         body: Bytes,
     },
-    /// The answer to a ping of this side.
+    /// The response to a ping that this side sent.
     Pong {
         /// The ping's number.
         number: u64,
         /// The application-level RTT.
         rtt: Duration,
     },
-    /// The other side takes no further calls.
+    /// The peer accepts no new calls.
     GoAway {
         /// The peer's reason.
         text: String,
     },
-    /// The session has ended; the stream is to be closed when the last frames are written.
+    /// The session has ended. Close the stream after writing the remaining frames.
     Closed(RpcError),
 }

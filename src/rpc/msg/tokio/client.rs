@@ -149,7 +149,7 @@ impl RpcClient {
         self.call_with(method, body, &CallOptions::default()).await
     }
 
-    /// As [`RpcClient::call`], with options.
+    /// Like [`RpcClient::call`], with options.
     ///
     /// # Errors
     /// As [`RpcClient::call`].
@@ -180,10 +180,10 @@ impl RpcClient {
         result.unwrap_or_else(|_| Err(RpcError::Unknown("the connection's task has ended".into())))
     }
 
-    /// Calls a method with values instead of bytes.
+    /// Calls a method, using `codec` to encode the request and decode the response.
     ///
     /// # Errors
-    /// As [`RpcClient::call`]; [`RpcError::Protocol`] if the answer is no such value.
+    /// As [`RpcClient::call`], or [`RpcError::Protocol`] if the response cannot be decoded.
     ///
     /// # Cancel safety
     /// As [`RpcClient::call`].

@@ -90,8 +90,10 @@ struct Shared {
 }
 
 impl Pool {
-    /// A pool of up to `per_class` connections of each class (at least 1), which `connect` opens. It neither waits nor repeats
-    /// ([`PoolConfig::fail_fast`]).
+    /// Creates a pool that uses `connect` to open up to `per_class` connections per class (at least
+    /// 1).
+    ///
+    /// The pool neither waits nor retries. See [`PoolConfig::fail_fast`].
     ///
     /// # Panics
     /// As [`Pool::with`].
@@ -107,10 +109,10 @@ impl Pool {
         Pool::with(connect, hello, PoolConfig::fail_fast(config, per_class))
     }
 
-    /// A pool whose connections `connect` opens.
+    /// Creates a pool that uses `connect` to open its connections.
     ///
     /// # Panics
-    /// If the values of `hello` are not within their bounds ([`Hello::is_valid`]).
+    /// If `hello` is invalid. See [`Hello::is_valid`].
     pub fn with<O>(
         connect: impl Fn(Class) -> O + Send + Sync + 'static,
         hello: Hello,
@@ -134,7 +136,10 @@ impl Pool {
         }
     }
 
-    /// A pool of connections to a name, which is resolved anew for each of them. Each has a UDP socket of its own.
+    /// Creates a pool of connections to `target`.
+    ///
+    /// The target is resolved again for each connection, and each connection has its own UDP
+    /// socket.
     ///
     /// ```
     /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_rpc::*}; }
@@ -266,7 +271,7 @@ impl Pool {
         }
     }
 
-    /// Connections that are open.
+    /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
         self.shared.lock().open()
     }

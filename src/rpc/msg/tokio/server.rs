@@ -72,10 +72,10 @@ impl RpcServer {
         RpcServer::with_service(hello, config, service)
     }
 
-    /// A server with a service that may stream.
+    /// Creates a server from a service, which may stream request and response bodies.
     ///
     /// # Panics
-    /// If the values of `hello` are not within their bounds ([`Hello::is_valid`]).
+    /// If `hello` is invalid. See [`Hello::is_valid`].
     pub fn with_service(hello: Hello, config: ServerConfig, service: impl Service) -> Self {
         hello.assert_valid();
         let shared = Shared {
@@ -111,13 +111,13 @@ impl RpcServer {
         }
     }
 
-    /// Serves one stream, which this side has accepted. Returns at once.
+    /// Starts serving an accepted stream, and returns immediately.
     ///
     /// # Errors
-    /// If there are too many ([`ServerConfig::connections`]). The stream is closed.
+    /// If the [`ServerConfig::connections`] limit is reached. The stream is then closed.
     ///
     /// # Panics
-    /// Outside of a runtime, and in one without a timer.
+    /// If called outside a tokio runtime, or in one without timers enabled.
     pub fn serve_stream(&self, stream: Stream) -> io::Result<()> {
         let probe = stream.blocking().try_clone()?;
         self.start(stream, Some(probe), &self.hello)
@@ -201,7 +201,7 @@ impl RpcServer {
         }
     }
 
-    /// Connections that are open.
+    /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
         let is_open = |link: &&Arc<Link>| link.lock().core.session.is_open();
         self.links().iter().filter(is_open).count()
