@@ -11,7 +11,7 @@ pub struct Versioned {
     pub value: Bytes,
     /// The revision at which the key was last created. For a lock, this is the fencing token.
     pub create_rev: u64,
-    /// When it was last written.
+    /// The revision at which the key was last written.
     pub mod_rev: u64,
     /// The lease whose end deletes the record.
     pub lease: Option<u64>,
@@ -23,16 +23,16 @@ pub struct Versioned {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Answer {
-    /// It is written, at this revision.
+    /// The value was written.
     Written {
-        /// The revision of the command, and of what it wrote.
+        /// The revision of the command and of the record that it wrote.
         rev: u64,
     },
-    /// There is no record at the key now.
+    /// The key was deleted, or did not exist.
     Deleted {
         /// The revision of the command.
         rev: u64,
-        /// There was one before.
+        /// Whether the key existed.
         existed: bool,
     },
     /// The condition did not hold, and nothing changed.
@@ -42,30 +42,30 @@ pub enum Answer {
     },
     /// The key already exists and is unchanged.
     Already(Versioned),
-    /// What a transaction did.
+    /// The result of a transaction.
     Txn {
-        /// Its revision, and that of all it wrote.
+        /// The revision of the transaction and of all records that it wrote.
         rev: u64,
-        /// Its comparisons held: it did `then`, not `els`.
+        /// Whether the comparisons held, so that `then` ran instead of `els`.
         held: bool,
-        /// An answer to each operation of that branch.
+        /// The result of each operation in the branch that ran.
         results: Vec<OpAnswer>,
     },
-    /// The lease exists.
+    /// The lease was granted.
     Granted {
         /// The lease ID.
         id: u64,
     },
-    /// The lease does not exist, or the revocation was void.
+    /// The lease no longer exists, or the revocation was ignored.
     Revoked {
-        /// It was ended by this command.
+        /// Whether this command ended the lease.
         ended: bool,
     },
     /// The session is open.
     Opened,
-    /// The session is not open, or the command was void.
+    /// The session is no longer open, or the command was ignored.
     Closed {
-        /// It was closed by this command.
+        /// Whether this command closed the session.
         ended: bool,
     },
     /// The command was rejected, and nothing changed.
@@ -93,15 +93,15 @@ impl Answer {
 /// What an answer costs beside the value that it carries, in bytes.
 const RESULT_OVERHEAD: usize = 64;
 
-/// What one operation of a transaction answers.
+/// The result of one operation in a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum OpAnswer {
-    /// It is written.
+    /// The value was written.
     Written,
-    /// There is no record at the key now.
+    /// The key was deleted, or did not exist.
     Deleted {
-        /// There was one before.
+        /// Whether the key existed.
         existed: bool,
     },
     /// The record as this operation saw it.
@@ -139,13 +139,13 @@ pub enum Refusal {
     /// The session ID is 0.
     #[error("the session ID must not be 0")]
     SessionNumber,
-    /// A key has at least one byte, and not more than [`key_bytes`](super::Limits::key_bytes).
+    /// The key is empty or exceeds [`key_bytes`](super::Limits::key_bytes).
     #[error("the key is empty or exceeds the `key_bytes` limit (default 4096)")]
     KeyLength,
-    /// A value has at most [`value_bytes`](super::Limits::value_bytes).
+    /// The value exceeds [`value_bytes`](super::Limits::value_bytes).
     #[error("the value exceeds the `value_bytes` limit (default 1 MiB)")]
     ValueLength,
-    /// A transaction with too many comparisons or operations, or too many bytes.
+    /// The transaction has too many comparisons, operations or bytes.
     #[error("the transaction exceeds `txn_ops` (default 128) or `txn_bytes` (default 2 MiB)")]
     TxnLength,
     /// The transaction's response would be too large.
@@ -157,7 +157,7 @@ pub enum Refusal {
     /// The key is write-once and cannot be changed.
     #[error("the key is write-once and cannot be changed")]
     Final,
-    /// There is no such lease, or not any more.
+    /// The lease has expired or does not exist.
     #[error("the lease has expired or does not exist")]
     NoLease,
     /// The lease limit is reached.
@@ -166,7 +166,7 @@ pub enum Refusal {
     /// The lease has reached its key limit.
     #[error("the lease has reached the `lease_keys` limit (default 1024)")]
     LeaseFull,
-    /// The time is not between [`lease_ttl_min_ms`](super::Limits::lease_ttl_min_ms) and
+    /// The TTL is not between [`lease_ttl_min_ms`](super::Limits::lease_ttl_min_ms) and
     /// [`lease_ttl_max_ms`](super::Limits::lease_ttl_max_ms).
     #[error("the lease TTL is out of range (default 100 ms to 1 day)")]
     Ttl,
@@ -197,7 +197,7 @@ pub enum Change {
         /// Responses below this sequence number are discarded. `None` if the session ended.
         ack_below: Option<u64>,
     },
-    /// A session keeps an answer.
+    /// A response was stored in a session.
     Result {
         /// The session ID.
         client: u128,

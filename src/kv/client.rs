@@ -74,13 +74,13 @@ pub enum KvError {
     /// The session has expired, and the outcome of a retried command is unknown. Connect again.
     #[error("the session has expired")]
     SessionExpired,
-    /// The state machine refused it.
+    /// The state machine refused the command.
     #[error(transparent)]
     Refused(Refusal),
     /// The node no longer has events that old. Read the current state and watch from its revision.
     #[error("the requested events are no longer available; read again and watch from there")]
     Compacted,
-    /// The lease is lost, and what was bound to it.
+    /// The lease was lost, along with everything attached to it.
     #[error("the lease has expired or was revoked")]
     NotHeld,
     /// The cluster rejected the request for this reason.
@@ -361,10 +361,11 @@ impl KvClient {
         }
     }
 
-    /// Ends the session.
+    /// Closes the session.
     ///
     /// # Cancel safety
-    /// The session ends now or, as one that was dropped, by itself.
+    /// If cancelled, the session is either closed or expires later, as if the client had been
+    /// dropped.
     pub async fn close(self) -> Result<(), KvError> {
         let client = self.shared.client;
         let close = Request::without_session(Cmd::SessionClose { client });

@@ -30,9 +30,9 @@ const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 /// Something that expires unless it is renewed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Tenancy {
-    /// The lease of this number.
+    /// The lease with this ID.
     Lease(u64),
-    /// The session of this client.
+    /// The session with this client ID.
     Session(u128),
 }
 
@@ -56,7 +56,7 @@ struct Entry {
     is_over: bool,
 }
 
-/// The deadlines that a leader keeps.
+/// The lease and session deadlines that a leader tracks.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
@@ -71,7 +71,7 @@ struct Entry {
 /// let mut clock = LeaseClock::new();
 /// clock.lead(Time::from_millis(0), 5, &state);
 /// let renewal = clock.begin_renewal(Tenancy::Lease(2))?;
-/// // ... a majority confirms that this node leads ...
+/// // ... a majority confirms that this node is the leader ...
 /// clock.renew(Time::from_millis(600), renewal)?;
 /// assert_eq!(clock.poll_expired(Time::from_millis(1_500)), None);
 /// assert_eq!(clock.poll_expired(Time::from_millis(1_600)), Some(Cmd::LeaseRevoke { id: 2, term: Some(5) }));
@@ -86,7 +86,7 @@ pub struct LeaseClock {
 }
 
 impl LeaseClock {
-    /// The clock of a node that does not lead.
+    /// Creates a clock for a node that is not the leader.
     pub fn new() -> Self {
         LeaseClock::default()
     }
@@ -109,12 +109,12 @@ impl LeaseClock {
         *self = LeaseClock::default();
     }
 
-    /// The term that this node leads in.
+    /// Returns the term in which this node is the leader, or `None` if it is not the leader.
     pub fn term(&self) -> Option<u64> {
         self.term
     }
 
-    /// An entry of the log was applied, with this effect.
+    /// Updates the deadlines for a change made by an applied log entry.
     pub fn on_change(&mut self, now: Time, change: &Change) {
         if self.term.is_none() {
             return;
@@ -183,7 +183,7 @@ impl LeaseClock {
         })
     }
 
-    /// When [`poll_expired`](Self::poll_expired) has something next.
+    /// Returns when to call [`poll_expired`](Self::poll_expired) next.
     pub fn poll_timeout(&self) -> Option<Time> {
         self.due.first().map(|(at, _)| *at)
     }

@@ -13,9 +13,10 @@ use super::answer::Versioned;
 /// session and use `client` 0.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Request {
-    /// The session: a random number that its client opened, not 0. 0: none.
+    /// The session ID, a nonzero random number chosen by the client, or 0 for no session.
     pub client: u128,
-    /// The number of the command in the session, ascending, from 1. Commands may arrive in any order.
+    /// The command's sequence number in the session, ascending from 1. Commands may arrive in any
+    /// order.
     pub seq: u64,
     /// The client has received all responses below this number, so the server can discard them.
     pub ack_below: u64,
@@ -24,7 +25,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// A command without a session.
+    /// Creates a request that belongs to no session.
     pub fn without_session(cmd: Cmd) -> Self {
         Request {
             client: 0,
@@ -39,7 +40,7 @@ impl Request {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Cmd {
-    /// Writes a value, whatever was there.
+    /// Writes a value unconditionally.
     Put {
         /// The key.
         key: Bytes,
@@ -48,7 +49,7 @@ pub enum Cmd {
         /// The lease whose end deletes the record.
         lease: Option<u64>,
     },
-    /// Deletes a record, if it is there.
+    /// Deletes a record if it exists.
     Delete {
         /// The key.
         key: Bytes,
@@ -86,7 +87,7 @@ pub enum Cmd {
         /// another term. `None` for a revocation by the holder.
         term: Option<u64>,
     },
-    /// Opens a session. One that is open stays as it is.
+    /// Opens a session. It has no effect on a session that is already open.
     SessionOpen {
         /// A random number, never used before.
         client: u128,
@@ -233,7 +234,7 @@ pub struct Txn {
     pub els: Vec<Op>,
 }
 
-/// One comparison of a transaction.
+/// A comparison in a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Compare {
     /// The key.
@@ -242,7 +243,7 @@ pub struct Compare {
     pub expect: Expect,
 }
 
-/// One operation of a transaction. It sees what those before it have done.
+/// An operation in a transaction. It sees the effects of earlier operations.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Op {
@@ -255,7 +256,7 @@ pub enum Op {
         /// The lease whose end deletes the record.
         lease: Option<u64>,
     },
-    /// Deletes a record, if it is there.
+    /// Deletes a record if it exists.
     Delete {
         /// The key.
         key: Bytes,
@@ -268,7 +269,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// The key that it is about.
+    /// Returns the key that the operation accesses.
     pub fn key(&self) -> &Bytes {
         match self {
             Op::Put { key, .. } | Op::Delete { key } | Op::Get { key } => key,

@@ -47,7 +47,7 @@ const ENGINE: &str = "engine";
 /// Bytes that redb keeps of the file: all of the state is in memory anyway.
 const CACHE_BYTES: usize = 16 << 20;
 
-/// Why a store does not open.
+/// An error from opening a store.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
@@ -60,7 +60,7 @@ pub enum StoreError {
     /// The file is already open.
     #[error("`state.redb` is already open; is another node using this directory?")]
     InUse,
-    /// The file is that of another node, or of another cluster.
+    /// The file belongs to another node or another cluster.
     #[error("the state belongs to another node or another cluster")]
     Foreign,
     /// The state was created with different limits.

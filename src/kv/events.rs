@@ -20,7 +20,7 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// A key was written or deleted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event {
-    /// The revision of the command that did it.
+    /// The revision of the command that caused the event.
     pub rev: u64,
     /// The key.
     pub key: Bytes,
@@ -31,9 +31,9 @@ pub struct Event {
 /// The response to a watch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Watched {
-    /// All events after the revision that was asked for, up to and with this one; perhaps none.
+    /// All events after the requested revision, up to and including `upto`. There may be none.
     Events {
-        /// In the order of their revisions.
+        /// The events, in revision order.
         events: Vec<Event>,
         /// The revision to continue from.
         upto: u64,

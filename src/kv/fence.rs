@@ -35,7 +35,7 @@ pub struct Fenced {
 }
 
 impl Gate {
-    /// A gate whose resource has seen this token (0: none).
+    /// Creates a gate from the highest token that its resource has seen, or 0 if it has seen none.
     pub fn new(highest: u64) -> Self {
         Gate { highest }
     }
@@ -53,13 +53,13 @@ impl Gate {
         Ok(())
     }
 
-    /// The greatest token so far: what is to be kept with the resource.
+    /// Returns the highest token seen so far. Store it with the resource.
     pub fn highest(&self) -> u64 {
         self.highest
     }
 }
 
-/// A resource behind a gate.
+/// A resource protected by a fencing token check.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_kv as kv; }

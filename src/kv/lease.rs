@@ -30,7 +30,7 @@ pub struct LeaseView {
 }
 
 impl LeaseView {
-    /// The lease was granted; what asked for it was sent at `sent_at`.
+    /// Creates a view of a granted lease whose request was sent at `sent_at`.
     pub fn new(ttl: Duration, sent_at: Time) -> Self {
         LeaseView {
             ttl,
@@ -51,7 +51,7 @@ impl LeaseView {
         self.is_over = true;
     }
 
-    /// Whether it is held. Once it is not, it never is again.
+    /// Returns whether the lease is held at `now`. A lost lease is never held again.
     pub fn is_held(&self, now: Time) -> bool {
         !self.is_over && now < self.lost_at()
     }

@@ -25,32 +25,37 @@ pub(super) const RECORD_OVERHEAD: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Limits {
-    /// Bytes of a key, at least one. 4 KiB.
+    /// The maximum key size in bytes. Keys must not be empty. Default 4 KiB.
     pub key_bytes: usize,
-    /// Bytes of a value. 1 MiB.
+    /// The maximum value size in bytes. Default 1 MiB.
     pub value_bytes: usize,
-    /// Comparisons of a transaction, and operations of each of its branches. 128.
+    /// The maximum number of comparisons in a transaction, and of operations in each of its
+    /// branches. Default 128.
     pub txn_ops: usize,
-    /// Bytes of keys and values that all operations of a transaction carry, and that its answer carries. 2 MiB.
+    /// The maximum total size in bytes of the keys and values in a transaction's comparisons and
+    /// operations. It also limits the response. Default 2 MiB.
     pub txn_bytes: usize,
-    /// Bytes of all keys and values, with 64 for each record. 1 GiB.
+    /// The maximum total size in bytes of all keys and values, counting 64 extra bytes per record.
+    /// Default 1 GiB.
     pub store_bytes: usize,
-    /// Sessions. 4,096.
+    /// The maximum number of sessions. Default 4,096.
     pub sessions: usize,
-    /// Unacknowledged responses per session. 256. Further commands are refused, and the session
-    /// ends at twice this number.
+    /// The number of unacknowledged responses per session at which further commands are refused.
+    /// The session ends at twice this number. Default 256.
     pub session_results: usize,
-    /// Bytes of unacknowledged responses per session, above which commands are refused. 1 MiB.
+    /// The bytes of unacknowledged responses per session at which further commands are refused.
+    /// Default 1 MiB.
     pub session_bytes: usize,
-    /// Bytes of the answers of all sessions, in the same way. 256 MiB.
+    /// Like `session_bytes`, but for all sessions together. Default 256 MiB.
     pub results_bytes: usize,
-    /// Leases. 16,384.
+    /// The maximum number of leases. Default 16,384.
     pub leases: usize,
-    /// Keys of a lease: all of them go at once when it ends. 1,024.
+    /// The maximum number of keys per lease, which are all deleted at once when it ends. Default
+    /// 1,024.
     pub lease_keys: usize,
-    /// The shortest time a lease can be asked for, in milliseconds. 100.
+    /// The minimum lease TTL in milliseconds. Default 100.
     pub lease_ttl_min_ms: u64,
-    /// The longest, in milliseconds. A day.
+    /// The maximum lease TTL in milliseconds. Default one day.
     pub lease_ttl_max_ms: u64,
 }
 

@@ -53,7 +53,7 @@ pub struct NodeConfig {
     pub profile: RaftProfile,
     /// The store's limits, which must be equal on all nodes and cannot change.
     pub limits: Limits,
-    /// Entries after which a snapshot is built. 10,000.
+    /// The number of log entries between snapshots. Default 10,000.
     pub snapshot_after: u64,
 }
 
@@ -75,20 +75,21 @@ impl NodeConfig {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// Its log does not open.
+    /// The log could not be opened.
     #[error(transparent)]
     Log(#[from] OpenError),
-    /// Its state does not open.
+    /// The state could not be opened.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Entries are missing between its state and its log: the snapshot with them is lost or damaged.
+    /// Entries are missing between the state and the log, because the snapshot that held them is
+    /// lost or corrupt.
     #[error(
         "the state ends at entry {applied} but the log starts after {purged}, and the snapshot is missing; remove this node from the cluster, delete its data, and add it with a new ID"
     )]
     Gap {
-        /// The last entry of the state.
+        /// The index of the last entry applied to the state.
         applied: u64,
-        /// The last that the log does not have any more.
+        /// The index of the last entry purged from the log.
         purged: u64,
     },
     /// The node's identity could not be encoded.
@@ -97,12 +98,14 @@ pub enum NodeError {
     /// An I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// Raft does not start, or has stopped.
+    /// Raft failed to start or has stopped.
     #[error("raft: {0}")]
     Raft(String),
 }
 
-/// A node that runs: Raft with its log and its state on disk, answering other nodes and clients on one address.
+/// A running node of the key-value store.
+///
+/// It runs Raft with its log and state on disk, and serves other nodes and clients on one address.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_net::*}; }

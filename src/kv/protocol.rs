@@ -88,9 +88,9 @@ pub(super) enum Query {
 /// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Found {
-    /// The index of the last entry of the log that the node had applied.
+    /// The index of the last log entry that the node had applied.
     pub applied_index: u64,
-    /// The records, in the order of their keys.
+    /// The records, sorted by key.
     pub records: Vec<(Bytes, Versioned)>,
     /// Whether more records follow.
     pub has_more: bool,
@@ -124,27 +124,27 @@ pub(super) enum Members {
 /// A node's view of itself and the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// The lease ID.
+    /// The node ID.
     pub id: u64,
-    /// `Follower`, `Candidate`, `Leader`, `Learner` or `Shutdown`, in openraft's words.
+    /// The openraft server state: `Follower`, `Candidate`, `Leader`, `Learner` or `Shutdown`.
     pub state: String,
-    /// Its term.
+    /// The current term.
     pub term: u64,
     /// The leader, if known.
     pub leader: Option<u64>,
-    /// The last entry of its log.
+    /// The index of the last log entry.
     pub last_log_index: Option<u64>,
-    /// The last entry that it has applied.
+    /// The index of the last applied entry.
     pub applied_index: u64,
-    /// The last entry of its snapshot.
+    /// The index of the last entry in the node's snapshot.
     pub snapshot_index: Option<u64>,
     /// The IDs of the voters.
     pub voters: Vec<u64>,
-    /// Number and address of every node, learners too.
+    /// The ID and address of every node, including learners.
     pub nodes: Vec<(u64, String)>,
     /// False on a leader without a majority, and on a node whose Raft has stopped.
     pub has_quorum: bool,
-    /// How many records there are.
+    /// The number of records.
     pub records: u64,
 }
 

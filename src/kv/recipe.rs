@@ -60,12 +60,14 @@ pub enum Turn {
 }
 
 impl Mutex {
-    /// The lock of this name (keys `lock/NAME/LEASE`), wanted by `owner`, who has this lease.
+    /// Creates the recipe by which `owner` acquires the lock `name` with this lease. Its keys have
+    /// the form `lock/NAME/LEASE`.
     pub fn lock(name: &str, owner: impl Into<Bytes>, lease: u64) -> Self {
         Mutex::at(format!("lock/{name}/"), owner.into(), lease)
     }
 
-    /// The leadership of this group (keys `leader/NAME/LEASE`), wanted by `candidate`; everybody can read who has it.
+    /// Creates the recipe by which `candidate` becomes the leader of the group `name`. Its keys
+    /// have the form `leader/NAME/LEASE`, and any client can read who the leader is.
     pub fn leadership(name: &str, candidate: impl Into<Bytes>, lease: u64) -> Self {
         Mutex::at(format!("leader/{name}/"), candidate.into(), lease)
     }
@@ -153,7 +155,7 @@ impl Mutex {
         }
     }
 
-    /// Operations that are done only if this token still holds.
+    /// Returns a command that applies the operations only if `token` is still valid.
     pub fn guarded(&self, token: u64, then: Vec<Op>) -> Cmd {
         Cmd::Txn(Txn {
             cmp: vec![self.proof(token)],

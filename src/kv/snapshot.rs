@@ -55,7 +55,7 @@ pub enum SnapshotError {
     /// The file is not a snapshot.
     #[error("the file is not a snapshot")]
     NotASnapshot,
-    /// It was written by another version.
+    /// The snapshot has an unsupported format version.
     #[error("the snapshot has version {found}, this program reads {VERSION}")]
     Version {
         /// The file's format version.
@@ -77,7 +77,7 @@ pub enum SnapshotError {
         /// The stored checksum.
         expected: u32,
     },
-    /// Its cluster has other bounds than this node.
+    /// The snapshot was created with limits that differ from this node's.
     #[error("the snapshot was created with different limits: {found:?}")]
     Limits {
         /// The stored limits.
@@ -132,11 +132,11 @@ pub struct SnapshotWriter<'w, W> {
 }
 
 impl<'w, W: Write> SnapshotWriter<'w, W> {
-    /// Begins a snapshot of the state after `applied`.
+    /// Starts writing a snapshot of the state as of the entry `applied`.
     ///
     /// # Errors
     ///
-    /// Those of `out`, here and below.
+    /// Any error from writing to `out`. The same applies to the other methods.
     pub fn new(
         out: &'w mut W,
         applied: Position,

@@ -20,7 +20,7 @@ use store::Write;
 /// The position of a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Position {
-    /// The index: the revision of the command.
+    /// The log index, which is also the command's revision.
     pub index: u64,
     /// The term of the leader that wrote the entry.
     pub term: u64,
@@ -35,7 +35,7 @@ pub struct Applied {
     pub changes: Vec<Change>,
 }
 
-/// The replicated state: records, leases, sessions, and how far in the log that is.
+/// The replicated state: records, leases, sessions and the last applied log position.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_kv as kv; }
@@ -48,7 +48,7 @@ pub struct Applied {
 /// let first = state.apply(Position { index: 2, term: 1 }, &request);
 /// assert_eq!(first.answer, Answer::Written { rev: 2 });
 ///
-/// // The client has not heard the answer, and asks again, perhaps another leader: the answer of the first time, and no effect.
+/// // A retry, even through a new leader, returns the original response and changes nothing.
 /// let again = state.apply(Position { index: 3, term: 2 }, &request);
 /// assert_eq!(again.answer, Answer::Written { rev: 2 });
 /// assert_eq!(state.record(b"color").map(|record| record.mod_rev), Some(2));
@@ -64,7 +64,7 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// The state before the first entry of a log.
+    /// Creates an empty state, with no log entries applied.
     pub fn new(limits: Limits) -> Self {
         StateMachine {
             limits,
@@ -108,7 +108,7 @@ impl StateMachine {
         Applied { answer, changes }
     }
 
-    /// An entry without a command.
+    /// Advances past a log entry that carries no command.
     ///
     /// # Panics
     ///
@@ -124,17 +124,17 @@ impl StateMachine {
         self.applied = at;
     }
 
-    /// The bounds that this state keeps.
+    /// Returns the limits that this state enforces.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
 
-    /// The last entry that is in the state.
+    /// Returns the position of the last applied entry.
     pub fn applied(&self) -> Position {
         self.applied
     }
 
-    /// The record at a key.
+    /// Returns the record for a key.
     pub fn record(&self, key: &[u8]) -> Option<&Versioned> {
         self.store.record(key)
     }
@@ -153,7 +153,7 @@ impl StateMachine {
         records.take_while(move |(key, _)| key.starts_with(prefix))
     }
 
-    /// How many records there are.
+    /// Returns the number of records.
     pub fn records(&self) -> usize {
         self.store.len()
     }
@@ -163,32 +163,32 @@ impl StateMachine {
         self.store.bytes()
     }
 
-    /// Number and time to live, in milliseconds, of every lease.
+    /// Returns an iterator over the ID and TTL in milliseconds of every lease.
     pub fn leases(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.store.leases()
     }
 
-    /// How long a lease lives without being renewed, in milliseconds; `None` if there is none.
+    /// Returns a lease's TTL in milliseconds, or `None` if the lease does not exist.
     pub fn lease_ttl_ms(&self, id: u64) -> Option<u64> {
         self.store.lease_ttl_ms(id)
     }
 
-    /// The keys of the records that end with a lease.
+    /// Returns the keys attached to a lease, which are deleted when it ends.
     pub fn lease_keys(&self, id: u64) -> Vec<Bytes> {
         self.store.lease_keys(id)
     }
 
-    /// The numbers of all sessions.
+    /// Returns an iterator over the IDs of all sessions.
     pub fn sessions(&self) -> impl Iterator<Item = u128> + '_ {
         self.sessions.numbers()
     }
 
-    /// Whether this session is open.
+    /// Returns whether this session is open.
     pub fn has_session(&self, client: u128) -> bool {
         self.sessions.has(client)
     }
 
-    /// How many sessions there are.
+    /// Returns the number of sessions.
     pub fn session_count(&self) -> usize {
         self.sessions.len()
     }

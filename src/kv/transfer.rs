@@ -20,7 +20,7 @@ use super::limits::Limits;
 use super::snapshot::{CRC_BYTES, read_snapshot};
 use super::state::StateMachine;
 
-/// The file of a snapshot, as openraft hands it from the store to the network and back.
+/// A snapshot file, which openraft passes between the store and the network.
 pub struct SnapshotFile {
     file: tokio::fs::File,
     files: Arc<Files>,

@@ -16,17 +16,17 @@ use serde::Serialize;
 /// ```
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct PeerIdentity {
-    /// The cluster. Chosen once, at random: two clusters never share it.
+    /// The cluster ID. Choose it once, at random, so that no two clusters share it.
     pub cluster: u128,
-    /// The node's id by postcard, at most 64 bytes.
+    /// The postcard encoding of the node ID, of at most 64 bytes.
     pub node: Bytes,
 }
 
 impl PeerIdentity {
-    /// The identity of the node with this id.
+    /// Creates the identity of a node from its cluster ID and node ID.
     ///
     /// # Errors
-    /// [`CodecError`] if the id has no encoding, or one of more than 64 bytes.
+    /// [`CodecError`] if the node ID cannot be encoded, or its encoding exceeds 64 bytes.
     pub fn of<N: Serialize>(cluster: u128, node: &N) -> Result<Self, CodecError> {
         let node = Postcard.encode(node)?;
         if node.len() > NAME_BYTES_MAX {

@@ -56,10 +56,11 @@ impl Default for LogConfig {
     }
 }
 
-/// A node's log, vote and committed index on disk: openraft's `RaftLogStorage`, for any type configuration.
+/// On-disk storage for a node's log, vote and committed index. It implements openraft's
+/// `RaftLogStorage` for any type configuration.
 ///
-/// A handle: clones are the same log, and read it at the same time. When the last one is dropped, it waits for the disk and lets the
-/// file go.
+/// Clones share the same log and can read it concurrently. Dropping the last clone waits for
+/// pending writes and closes the file.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_raft as raft; }
@@ -107,10 +108,12 @@ struct State<C: RaftTypeConfig> {
 type Outcome<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
 
 impl<C: RaftTypeConfig> RedbLog<C> {
-    /// Opens the log in this file, or creates it. Reads and checks all of it: some seconds for a gigabyte.
+    /// Opens or creates the log at `path`.
+    ///
+    /// This reads and verifies the whole log, which takes a few seconds per gigabyte.
     ///
     /// # Errors
-    /// [`OpenError`]; one that is damaged is not opened.
+    /// See [`OpenError`]. A corrupt log is not opened.
     pub fn open(path: impl AsRef<Path>, identity: &PeerIdentity) -> Result<Self, OpenError> {
         Self::start(
             open::at_path(path.as_ref())?,
@@ -168,14 +171,16 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         })
     }
 
-    /// Brings the log in line with a state machine that holds everything up to `applied`, before openraft starts. A node that ended
-    /// between the arrival of a snapshot and its installation may have entries that the snapshot contradicts.
+    /// Reconciles the log with a state machine that has applied everything up to `applied`.
+    ///
+    /// Call it before starting openraft. A node that stopped between receiving and installing a
+    /// snapshot may have entries that conflict with the snapshot.
     ///
     /// # Errors
-    /// openraft's, if the log cannot be read or written.
+    /// An openraft storage error if the log cannot be read or written.
     ///
     /// # Cancel safety
-    /// What has begun is written all the same. Call it again before openraft starts.
+    /// A write that has started still completes. Call this method again before starting openraft.
     pub async fn follow(
         &mut self,
         applied: Option<LogId<C::NodeId>>,

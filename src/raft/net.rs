@@ -52,9 +52,10 @@ fn pause_max(profile: &RaftProfile) -> Duration {
     profile.heartbeat.clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
-/// The address in a node's record. Users with a node type of their own implement it.
+/// A node record that provides a network address. Implement it for a custom node type.
 pub trait NodeAddr {
-    /// Host and port, as `ToSocketAddrs` takes them: `"n1.example:7001"`, `"[::1]:7001"`.
+    /// Returns the host and port in a form that `ToSocketAddrs` accepts, such as
+    /// `"n1.example:7001"` or `"[::1]:7001"`.
     fn addr(&self) -> Cow<'_, str>;
 }
 
@@ -64,7 +65,7 @@ impl NodeAddr for BasicNode {
     }
 }
 
-/// Prepares a [`RaftNet`].
+/// A builder for a [`RaftNet`].
 pub struct RaftNetBuilder<C: RaftTypeConfig> {
     endpoint: Endpoint,
     me: PeerIdentity,
@@ -96,13 +97,15 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         self
     }
 
-    /// Bytes of entries in one append, at most; a single entry may be longer. Default 1 MiB, at least 64 KiB.
+    /// Sets the maximum total size in bytes of the entries in one append. A single entry may exceed
+    /// it. The default is 1 MiB, and the minimum is 64 KiB.
     pub fn append_bytes_max(mut self, bytes: usize) -> Self {
         self.settings.append_bytes_max = bytes;
         self
     }
 
-    /// The longest request that is taken of a peer, bytes: the longest entry must fit. Default 64 MiB.
+    /// Sets the maximum size in bytes of a request from a peer. The largest entry must fit. The
+    /// default is 64 MiB.
     pub fn request_bytes_max(mut self, bytes: usize) -> Self {
         self.settings.request_bytes_max = bytes;
         self
@@ -137,11 +140,10 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 
     /// Builds the network.
     ///
+    /// If tokio's time is paused, call this inside that runtime so that the network uses its clock.
+    ///
     /// # Errors
     /// [`CodecError`] if the identity's node ID is invalid or the `alike` text is too long.
-    ///
-    /// # Panics
-    /// Outside of a runtime whose time is stopped.
     pub fn build(self) -> Result<RaftNet<C>, CodecError> {
         let id: C::NodeId = Postcard.decode(&self.me.node)?;
         if service(&self.settings.alike).len() > NAME_BYTES_MAX {
@@ -163,7 +165,8 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     }
 }
 
-/// The network of one node: openraft's `RaftNetworkFactory`. A handle: clones share the connections.
+/// The network layer of one node, which implements openraft's `RaftNetworkFactory`. Clones share
+/// the same connections.
 ///
 /// ```no_run
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_raft as raft}; }
@@ -209,7 +212,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<C: RaftTypeConfig> RaftNet<C> {
-    /// Begins a net of the node `me`, over an endpoint that it may share with others.
+    /// Returns a builder for the network of node `me`. The endpoint may be shared with other users.
     pub fn builder(endpoint: Endpoint, me: PeerIdentity) -> RaftNetBuilder<C> {
         let mut seed = [0; 8];
         // Without chance the pauses are in step, which is slower and no harm.
@@ -239,17 +242,20 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         self.shared.hello()
     }
 
-    /// Answers for this node's Raft, as a [`Service`](aqueduct_rpc::msg::tokio::Service) that a server may share with others: it takes the
-    /// methods for which [`RaftService::takes`] is true. The Raft's quorum is watched from now on.
+    /// Returns a [`Service`](aqueduct_rpc::msg::tokio::Service) that handles requests for this
+    /// node's Raft, and starts monitoring its quorum.
+    ///
+    /// It handles the methods for which [`RaftService::takes`] is true, so it can share a server
+    /// with other services.
     pub fn service(&self, raft: Raft<C>) -> RaftService<C> {
         *lock(&self.shared.quorum) = Some(Quorum::of(&raft));
         RaftService::new(self.shared.settings.clone(), raft)
     }
 
-    /// Serves a listener until what is returned is dropped.
+    /// Serves Raft requests on a listener until the returned server is dropped.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// If called outside a tokio runtime.
     pub fn serve(&self, listener: Listener, raft: Raft<C>) -> RaftServer
     where
         C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
@@ -269,7 +275,8 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         lock(&self.shared.guard).has_quorum()
     }
 
-    /// What is known of a peer; `None` if openraft has not spoken to it yet.
+    /// Returns the status of the connections to a peer, or `None` if openraft has not contacted it
+    /// yet.
     pub fn peer_health(&self, id: &C::NodeId) -> Option<PeerHealth> {
         lock(&self.shared.peers).get(id).map(|peer| peer.health())
     }

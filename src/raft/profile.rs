@@ -40,7 +40,8 @@ pub struct RaftProfile {
     pub election_max: Duration,
     /// The timeout for installing a received snapshot.
     pub install: Duration,
-    /// Entries in one `AppendEntries`, at most. More than fit the byte budget are never sent.
+    /// The maximum number of entries in one `AppendEntries`. The byte limit per append also
+    /// applies.
     pub payload_entries: u64,
 }
 
@@ -82,10 +83,10 @@ impl RaftProfile {
         }
     }
 
-    /// openraft's configuration of a cluster of this name.
+    /// Returns the openraft configuration for a cluster with this name.
     ///
     /// # Errors
-    /// openraft's, if the times contradict each other.
+    /// An openraft configuration error if the timeouts are inconsistent.
     pub fn config(&self, cluster_name: &str) -> Result<Config, ConfigError> {
         let config = Config {
             cluster_name: cluster_name.to_owned(),

@@ -11,7 +11,8 @@ use openraft::error::{CheckIsLeaderError, Fatal, RaftError};
 use openraft::{LogId, LogIdOptionExt, Raft, RaftTypeConfig};
 use tokio::sync::oneshot;
 
-/// Why a linearizable read cannot be answered here: this node does not lead, no quorum answers, or its Raft has stopped.
+/// An error from a linearizable read: this node is not the leader, no quorum responds, or its Raft
+/// has stopped.
 pub type ReadError<C> = RaftError<
     <C as RaftTypeConfig>::NodeId,
     CheckIsLeaderError<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>,
@@ -19,17 +20,19 @@ pub type ReadError<C> = RaftError<
 
 type Confirmed<C> = Result<Option<LogId<<C as RaftTypeConfig>::NodeId>>, ReadError<C>>;
 
-/// Confirms leadership for many reads at once. A handle: clones share the confirmations.
+/// A batcher that confirms leadership once for many concurrent reads. Clones share the
+/// confirmations.
 ///
-/// A leader answers a read after [`ReadBatcher::linearizable`]; a follower asks the leader for [`ReadBatcher::read_log_id`], waits
-/// until it has applied that, and answers from its own state.
+/// A leader serves a read after [`ReadBatcher::linearizable`] returns. A follower obtains the
+/// result of [`ReadBatcher::read_log_id`] from the leader, waits until it has applied that entry,
+/// and then reads its own state.
 pub struct ReadBatcher<C: RaftTypeConfig> {
     raft: Raft<C>,
     rounds: Arc<Rounds<Confirmed<C>>>,
 }
 
 impl<C: RaftTypeConfig> ReadBatcher<C> {
-    /// A batcher for this node.
+    /// Creates a batcher for this node.
     pub fn new(raft: Raft<C>) -> Self {
         ReadBatcher {
             raft,
@@ -55,7 +58,8 @@ impl<C: RaftTypeConfig> ReadBatcher<C> {
         self.rounds.join(confirm).await.unwrap_or_else(stopped)
     }
 
-    /// Waits until this node's own state machine may answer a read that began before this call.
+    /// Waits until the local state machine is current enough to serve a read that started before
+    /// this call.
     ///
     /// # Errors
     /// [`ReadError`].

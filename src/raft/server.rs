@@ -73,7 +73,7 @@ impl<C: RaftTypeConfig> RaftService<C> {
         }
     }
 
-    /// Whether a method is one of Raft's: 0x0100 to 0x01ff.
+    /// Returns whether a method number is in Raft's range, 0x0100 to 0x01ff.
     pub fn takes(method: u16) -> bool {
         method >> 8 == 1
     }
@@ -261,7 +261,7 @@ fn fatal<N: NodeId>(error: RaftError<N>) -> Fault {
     Fault::new(FaultKind::Fatal, error)
 }
 
-/// A listener that is served; dropping it closes the connections that were accepted.
+/// A handle to a running Raft server. Dropping it closes the accepted connections.
 #[derive(Debug)]
 pub struct RaftServer {
     task: JoinHandle<()>,

@@ -17,13 +17,13 @@ use serde::de::DeserializeOwned;
 
 /// The method for `AppendEntries`, including heartbeats and leadership checks.
 pub const APPEND: u16 = 0x0101;
-/// `RequestVote`.
+/// The method for `RequestVote`.
 pub const VOTE: u16 = 0x0102;
-/// One piece of a snapshot, as openraft 0.9 itself cuts it.
+/// The method for one snapshot chunk, as produced by openraft 0.9's own chunking.
 pub const INSTALL_CHUNK: u16 = 0x0103;
-/// A whole snapshot, as a stream.
+/// The method for streaming a whole snapshot.
 pub const SNAPSHOT: u16 = 0x0104;
-/// What the answer to a `RequestVote` would be.
+/// The method for a pre-vote, which asks how the peer would respond to a `RequestVote`.
 pub const PRE_VOTE: u16 = 0x0105;
 
 /// The messages of openraft 0.9.
@@ -38,8 +38,10 @@ pub(super) const META_BYTES_MAX: usize = 1 << 20;
 /// Bytes behind a snapshot's data: the empty piece, the sum, the count.
 pub(super) const END_BYTES: usize = 16;
 
-/// The version of the messages: that of openraft, and whether this build has one leader a term. It is in HELLO and in every request, so
-/// that nodes of different builds do not misread each other.
+/// Returns the message format version.
+///
+/// It reflects the openraft version and whether this build allows only one leader per term. HELLO
+/// and every request carry it, so that incompatible builds do not misinterpret each other.
 pub fn wire_version<N: NodeId>() -> u16 {
     // A leader id is the term alone, or the term and the node: the second is longer.
     let id = CommittedLeaderId::<N>::new(1, N::default());
@@ -51,17 +53,17 @@ pub fn wire_version<N: NodeId>() -> u16 {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum FaultKind {
-    /// Its Raft has stopped: a disk that failed, a panic, a shutdown.
+    /// The peer's Raft has stopped after a disk failure, a panic or a shutdown.
     Fatal,
-    /// It has no such group.
+    /// The peer has no such Raft group.
     NoGroup,
-    /// It has another version of the messages.
+    /// The peer uses a different message format version.
     WireVersion,
-    /// It cannot read the request.
+    /// The peer could not decode the request.
     Malformed,
-    /// A piece of a snapshot does not continue the one before.
+    /// A snapshot chunk does not continue from the previous one.
     SnapshotMismatch,
-    /// A snapshot arrived damaged or cut off.
+    /// A snapshot arrived corrupted or truncated.
     SnapshotBroken,
     /// A kind that this version does not know.
     Other(u8),
@@ -93,7 +95,7 @@ impl FaultKind {
     }
 }
 
-/// The other side's failure.
+/// An error returned by a peer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the peer returned {kind:?}: {text}")]
 pub struct Fault {

@@ -35,13 +35,13 @@ impl Drop for Lease {
 }
 
 impl KvClient {
-    /// A lease of this time to live.
+    /// Acquires a lease with this TTL, and renews it in the background.
     ///
     /// # Errors
     /// [`KvError`].
     ///
     /// # Cancel safety
-    /// A lease that was granted already runs out by itself.
+    /// If cancelled, a lease that was already granted expires after its TTL.
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, KvError> {
         let sent_at = boot();
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
@@ -162,7 +162,7 @@ impl Lease {
         self.id
     }
 
-    /// Whether it is held, by this process's own clock.
+    /// Returns whether the lease is still held, according to the local clock.
     pub fn is_held(&self) -> bool {
         let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
         view.is_held(boot())
@@ -221,7 +221,7 @@ async fn keep(
     lost.send_replace(true);
 }
 
-/// A lock, or a leadership, that is held as long as its lease is.
+/// A guard for a lock or leadership, which is held for as long as its lease is.
 #[derive(Debug)]
 pub struct LockGuard {
     recipe: Recipe,
@@ -230,7 +230,7 @@ pub struct LockGuard {
 }
 
 impl LockGuard {
-    /// The fencing token: later holders have greater ones.
+    /// Returns the fencing token. Later holders have greater tokens.
     pub fn token(&self) -> u64 {
         self.token
     }
@@ -240,7 +240,8 @@ impl LockGuard {
         &self.lease
     }
 
-    /// Whether it is held, by this process's own clock. What it protects must check the token all the same.
+    /// Returns whether the lock is still held, according to the local clock. The protected resource
+    /// must still check the fencing token.
     pub fn is_held(&self) -> bool {
         self.lease.is_held()
     }

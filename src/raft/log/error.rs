@@ -5,15 +5,16 @@ use std::io;
 
 use bytes::Bytes;
 
-/// Where in a log something is damaged.
+/// The location of corruption in a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Place {
     /// The entry with this index.
     Entry(u64),
-    /// What is kept under this name beside the entries: `vote`, `committed`, `purged`, `node`, `cluster`, `format`.
+    /// The metadata record with this name: `vote`, `committed`, `purged`, `node`, `cluster` or
+    /// `format`.
     Meta(&'static str),
-    /// The file's own structure, where no entry can be named.
+    /// The structure of the file, when no particular entry can be identified.
     File,
 }
 
@@ -57,7 +58,7 @@ pub enum OpenError {
         /// The expected value.
         want: Bytes,
     },
-    /// Another version of this library wrote it.
+    /// The file has an unsupported format, written by another version of this library.
     #[error("the log has format {got}; this version supports {want}")]
     Format {
         /// The value in the file.

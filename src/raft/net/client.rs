@@ -33,7 +33,9 @@ use super::verdict::{Answer, Failure, Verdict};
 use super::{NodeAddr, PAUSE_MIN, Shared};
 use crate::wire::{APPEND, Fault, FaultKind, INSTALL_CHUNK, VOTE};
 
-/// Calls to one node: openraft's `RaftNetwork`. Costs nothing to make; the connections belong to the [`RaftNet`](super::RaftNet).
+/// A client for one node, which implements openraft's `RaftNetwork`.
+///
+/// It is cheap to create, because the [`RaftNet`](super::RaftNet) owns the connections.
 pub struct RaftPeer<C: RaftTypeConfig> {
     shared: Arc<Shared<C>>,
     target: C::NodeId,

@@ -6,15 +6,16 @@ use std::time::Duration;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct ClassHealth {
-    /// It is open.
+    /// Whether the connection is open.
     pub is_open: bool,
-    /// How often it was opened.
+    /// The number of times that the connection has been opened.
     pub opened: u64,
-    /// Calls in a row that were not answered in time.
+    /// The number of consecutive calls that timed out.
     pub missed: u32,
-    /// Time since anything came from the peer on it; `None`: unknown.
+    /// The time since anything was received on the connection, or `None` if unknown.
     pub since_heard: Option<Duration>,
-    /// The smoothed round trip; `None`: unknown. Of use for [`RaftProfile::from_measured`](crate::RaftProfile::from_measured).
+    /// The smoothed RTT, or `None` if unknown. It can be passed to
+    /// [`RaftProfile::from_measured`](crate::RaftProfile::from_measured).
     pub rtt: Option<Duration>,
 }
 
@@ -24,12 +25,12 @@ pub struct ClassHealth {
 pub struct PeerHealth {
     /// The connection for votes, heartbeats and reads.
     pub control: ClassHealth,
-    /// The connection for entries.
+    /// The connection for log entries.
     pub log: ClassHealth,
     /// The connection for snapshots.
     pub snapshot: ClassHealth,
     /// The peer's random startup number, or `None` while no connection is open.
     pub incarnation: Option<u64>,
-    /// Calls that the peer answered with a failure.
+    /// The number of calls for which the peer returned an error.
     pub faults: u64,
 }
