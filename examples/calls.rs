@@ -72,7 +72,10 @@ impl Bank {
                 Ok(Reply::Whole(answer))
             }
             Seen::Done(answer) => Ok(Reply::Whole(answer)),
-            Seen::Expired => Err(Status::refused(code::SESSION_EXPIRED, "who are you?")),
+            Seen::Expired => Err(Status::refused(
+                code::SESSION_EXPIRED,
+                "the session has expired",
+            )),
             other => Err(Status::refused(code::IN_PROGRESS, format!("{other:?}"))),
         }
     }
@@ -137,10 +140,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     match client.call_with(DREAM, bytes::Bytes::new(), &options) {
         Err(error) => println!(
-            "a dream: {error} (may it have been executed? {})",
+            "a call that misses its deadline: {error} (maybe executed: {})",
             error.maybe_executed()
         ),
-        Ok(_) => return Err("nobody wakes up from that".into()),
+        Ok(_) => return Err("the slow call should have timed out".into()),
     }
     beside_a_long_one(&pool)?;
     drop((client, pool));

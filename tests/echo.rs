@@ -75,14 +75,14 @@ fn a_client_notices_when_something_else_comes_back() {
     stream.read_exact(&mut message).unwrap();
     message[3] ^= 1;
     stream.write_all(&message).unwrap();
-    client.finish().expect_error(1, "something else came back");
+    client.finish().expect_error(1, "the response differs");
 }
 
 #[test]
 fn a_client_without_a_server_says_so() {
     let free = Listener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let client = start(&["client", &free.to_string()]);
-    client.finish().expect_error(1, "nobody listens");
+    client.finish().expect_error(1, "cannot connect to");
 }
 
 #[test]

@@ -120,8 +120,8 @@ fn what_is_no_trace_is_named_as_such() {
         assert!(!Path::new(out).exists(), "{name}: no picture");
     };
     refused("empty", b"", &[], "is empty");
-    refused("text", b"not a trace at all", &[], "is no trace");
-    refused("json", b"{\"a\": 1}", &[], "is no trace");
+    refused("text", b"not a trace at all", &[], "is not a trace");
+    refused("json", b"{\"a\": 1}", &[], "is not a trace");
     let header = &whole[..=whole.iter().position(|byte| *byte == b'\n').unwrap()];
     refused("header", header, &[], "holds no events");
     let old = String::from_utf8(header.to_vec())
@@ -132,12 +132,12 @@ fn what_is_no_trace_is_named_as_such() {
     // A byte that JSON allows nowhere.
     broken[5_000..5_400].fill(1);
     refused("broken", &broken, &[], "record");
-    refused("late", &whole, &["--from", "1e6"], "nothing happens");
+    refused("late", &whole, &["--from", "1e6"], "no events from");
     refused(
         "turned",
         &whole,
         &["--from", "2", "--to", "1"],
-        "nothing happens",
+        "no events from",
     );
 
     let missing = plot(&["/no/such/trace", "-o", out]);

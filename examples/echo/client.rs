@@ -23,7 +23,7 @@ pub(crate) struct Options {
     /// The server, such as 127.0.0.1:7000
     #[arg(value_name = "HOST:PORT")]
     server: String,
-    /// Messages to send
+    /// Number of messages
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     count: u64,
     /// Size of a message, at most 64KiB
@@ -37,7 +37,7 @@ pub(crate) struct Options {
 fn message_size(text: &str) -> Result<usize, String> {
     match units::parse_size(text)? {
         size @ 1..=SIZE_MAX => usize::try_from(size).map_err(|error| error.to_string()),
-        _ => Err(format!("a message has from 1 to {SIZE_MAX} bytes")),
+        _ => Err(format!("the size must be from 1 to {SIZE_MAX} bytes")),
     }
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), String
         .map_err(|error| format!("cannot resolve {server}: {error}"))?
         .collect();
     let stream = transport::connect(&addresses)
-        .map_err(|error| format!("nobody listens at {server}: {error}"))?;
+        .map_err(|error| format!("cannot connect to {server}: {error}"))?;
     let mut round_trips = RoundTrips::default();
     let result = converse(&stream, options, interrupt, &mut round_trips);
     print!("{}", round_trips.summary(server));
@@ -107,7 +107,7 @@ fn round_trip(mut stream: &Stream, message: &[u8], answer: &mut [u8]) -> io::Res
     if message != answer {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "something else came back",
+            "the response differs from the message",
         ));
     }
     Ok(time)

@@ -1,4 +1,4 @@
-//! A server that sends back what it hears, and a client that measures how long that takes.
+//! An echo server, and a client that measures round-trip times.
 //!
 //! * `echo server 127.0.0.1:7000` serves any number of clients at once.
 //! * `echo client 127.0.0.1:7000` sends messages one at a time, compares every byte that comes
@@ -31,7 +31,7 @@ mod units;
 /// How long the last bytes to a peer may take when the process ends.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// Sends messages to and fro over aqueduct, and measures how long they take.
+/// An echo server and client that measure round-trip times over aqueduct
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
@@ -41,12 +41,12 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Sends back what it hears, to any number of clients at once
+    /// Echo the data of concurrent clients
     Server {
-        /// Where to listen, such as 127.0.0.1:7000
+        /// The UDP address to listen on, such as 127.0.0.1:7000
         address: SocketAddr,
     },
-    /// Sends messages, and prints how long each took to come back
+    /// Send messages and print the round-trip time of each
     Client(client::Options),
 }
 

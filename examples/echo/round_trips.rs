@@ -17,7 +17,7 @@ impl RoundTrips {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
         let (Some(min), Some(max)) = (sorted.first(), sorted.last()) else {
-            return format!("--- {server} ---\nnothing came back\n");
+            return format!("--- {server} ---\nno responses\n");
         };
         let [p50, p99] = [50, 99].map(|percent| percentile(&sorted, percent));
         format!(
@@ -60,7 +60,7 @@ mod tests {
         assert!(
             RoundTrips::default()
                 .summary("a:1")
-                .contains("nothing came back")
+                .contains("no responses")
         );
     }
 

@@ -48,7 +48,7 @@ fn accept(listener: &Listener, interrupt: &Interrupt) -> io::Error {
         };
         if active.fetch_add(1, Ordering::Relaxed) >= CLIENTS_MAX {
             active.fetch_sub(1, Ordering::Relaxed);
-            eprintln!("{peer}: turned away, {CLIENTS_MAX} clients are served");
+            eprintln!("{peer}: rejected at the limit of {CLIENTS_MAX} clients");
             continue;
         }
         let (active, interrupt) = (Arc::clone(&active), interrupt.clone());

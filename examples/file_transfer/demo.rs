@@ -32,10 +32,10 @@ pub(crate) struct Options {
     /// Probability that a datagram is lost
     #[arg(long, default_value = "0", value_parser = probability)]
     loss: f64,
-    /// Time added to the way in each direction, such as 20ms
+    /// Delay added in each direction, such as 20ms
     #[arg(long, default_value = "0ms", value_parser = units::parse_duration)]
     delay: Duration,
-    /// Probability that a datagram is held back while later ones pass
+    /// Probability that a datagram is reordered
     #[arg(long, default_value = "0", value_parser = probability)]
     reorder: f64,
     /// Probability that a datagram arrives twice

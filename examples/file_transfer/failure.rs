@@ -25,16 +25,16 @@ pub(crate) enum Failure {
     #[error("cannot write into {}: {source}", .path.display())]
     Directory { path: PathBuf, source: io::Error },
     /// A received file could not be written.
-    #[error("cannot write {}: {source}; what arrived is kept", .path.display())]
+    #[error("cannot write {}: {source}; the partial file is kept", .path.display())]
     Target { path: PathBuf, source: io::Error },
     /// The disk is full.
-    #[error("the disk is full: {}: {source}; what arrived is kept", .path.display())]
+    #[error("the disk is full: {}: {source}; the partial file is kept", .path.display())]
     DiskFull { path: PathBuf, source: io::Error },
     /// The name of the peer means nothing.
     #[error("cannot resolve {name}: {source}")]
     NotResolved { name: String, source: io::Error },
     /// Nobody answers at the address of the peer.
-    #[error("nobody listens at {name}: {source}")]
+    #[error("cannot connect to {name}: {source}")]
     NobodyListens { name: String, source: io::Error },
     /// This side cannot listen.
     #[error("cannot listen on {address}: {source}")]
@@ -43,7 +43,7 @@ pub(crate) enum Failure {
         source: io::Error,
     },
     /// The peer went away.
-    #[error("the peer is gone in the middle of {doing}: {reason}")]
+    #[error("connection lost during {doing}: {reason}")]
     PeerGone { doing: String, reason: String },
     /// What arrived is not what was sent.
     #[error("{name}: the digest does not match: sent {sent}, arrived {arrived}; nothing is kept")]
@@ -56,13 +56,13 @@ pub(crate) enum Failure {
     #[error("{text}")]
     Refused { problem: Problem, text: String },
     /// The peer reported a problem of its own.
-    #[error("the peer says: {text}")]
+    #[error("the peer reports: {text}")]
     AtPeer { problem: Problem, text: String },
     /// The receiver was receiving the file from another sender, and did not stop.
-    #[error("the peer says: {text}, still after {patience:?}; try again later")]
+    #[error("the peer reports: {text}, still after {patience:?}; try again later")]
     StillBusy { text: String, patience: Duration },
     /// The peer speaks something else.
-    #[error("the peer broke the protocol: {0}")]
+    #[error("protocol violation by the peer: {0}")]
     Protocol(&'static str),
     /// Ctrl-C.
     #[error("interrupted")]

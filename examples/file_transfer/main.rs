@@ -1,10 +1,10 @@
-//! Sends files, and proves that they arrived.
+//! Transfers files and verifies their SHA-256 digests.
 //!
 //! * Without arguments: makes 256 MiB of random bytes, sends them to itself over two real UDP
 //!   sockets, and prints what it measured. `--loss 0.05 --delay 20ms --reorder 0.1 --duplicate 0.02
-//!   --corrupt 0.01 --seed 7` puts a relay between the two that does just that.
+//!   --corrupt 0.01 --seed 7` puts a relay with these impairments between them.
 //! * `receive 0.0.0.0:9000 --into DIR` waits for senders.
-//! * `send FILE... HOST:9000` sends files there; `--resume` goes on where an earlier try ended.
+//! * `send FILE... HOST:9000` sends files there; `--resume` continues an interrupted transfer.
 //!
 //! The modules, from the outside in: `demo` is the program without arguments, `send` and
 //! `receive` are the two sides, `inbox` is the receiving directory, `name` and `part` are its file
@@ -45,18 +45,18 @@ mod units;
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0    every file is there, its digest verified
-  1    another problem of the system
-  2    wrong arguments
+  0    every file arrived and its digest was verified
+  1    other system error
+  2    invalid arguments
   3    a file to send is missing or cannot be read
   4    the receiving directory is not writable
   5    the receiving disk is full
-  6    the name of the peer does not resolve
-  7    nobody listens there
-  8    the peer is gone in the middle
+  6    the host name does not resolve
+  7    cannot connect to the receiver
+  8    the connection was lost during a transfer
   9    the digest does not match
-  10   the receiver refused the file (it exists, has a bad name, or another sender sends it)
-  11   the peer speaks another protocol
+  10   the receiver refused the file (it exists, its name is invalid, or it is being received)
+  11   the peer uses another protocol
   130  Ctrl-C";
 
 /// How long the last words to the peer may take when the process ends.
@@ -65,8 +65,8 @@ const DRAIN: Duration = Duration::from_secs(2);
 /// How long either side waits for an acknowledgement before it reports that the peer is gone.
 const USER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends files over aqueduct, and proves that they arrived. Without arguments: a random file, to
-/// itself, over two real UDP sockets on the loopback interface.
+/// Transfer files over aqueduct and verify their SHA-256 digests. Without a command, send a random
+/// file between two UDP sockets on the loopback interface.
 #[derive(Parser)]
 #[command(version, args_conflicts_with_subcommands = true, after_help = EXIT_CODES)]
 struct Arguments {
@@ -78,21 +78,21 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Receives files into a directory, from any number of senders
+    /// Receive files from concurrent senders into a directory
     Receive {
-        /// Where to listen, such as 0.0.0.0:9000
+        /// The UDP address to listen on, such as 0.0.0.0:9000
         address: SocketAddr,
-        /// The directory that gets the files
+        /// The directory to store the files in
         #[arg(long, value_name = "DIR")]
         into: PathBuf,
         /// Overwrite files that exist
         #[arg(long)]
         force: bool,
-        /// End after the first sender, with the exit code of its transfer
+        /// Exit after the first sender, with the exit code of its transfer
         #[arg(long)]
         once: bool,
     },
-    /// Sends files to a receiver
+    /// Send files to a receiver
     Send {
         /// The files; their names are kept
         #[arg(required = true, value_name = "FILE")]
@@ -100,7 +100,7 @@ enum Command {
         /// The receiver
         #[arg(value_name = "HOST:PORT")]
         to: String,
-        /// Go on where an earlier try ended, after both sides compared what is there
+        /// Continue an interrupted transfer if the partial file matches
         #[arg(long)]
         resume: bool,
     },
@@ -182,12 +182,12 @@ fn send(files: &[PathBuf], to: &str, resume: bool, interrupt: &Interrupt) -> Res
     };
     let mut rest = "";
     let result = sender.send(&sources, (to, &addresses), &mut |arrival, repairs| {
-        rest = " and without the files that have arrived";
+        rest = " and without the completed files";
         terminal.line(&arrival.sentence("sent", &format!("to {to}")));
         terminal.line(&arrival.verified(Some(repairs)));
     });
     if result.as_ref().is_err_and(Failure::may_resume) {
-        let how = format!("the same command with --resume{rest} goes on where this ended");
+        let how = format!("to continue, repeat the command with --resume{rest}");
         terminal.problem(&how);
     }
     result

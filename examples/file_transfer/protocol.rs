@@ -208,12 +208,10 @@ impl Frame {
             4 => 1..=DATA_MAX,
             5 | 6 => DIGEST..=DIGEST,
             7 => 1..=1 + TEXT_MAX,
-            _ => return Err(FrameError::Malformed("a frame is of no known kind")),
+            _ => return Err(FrameError::Malformed("unknown frame type")),
         };
         if !allowed.contains(&length) {
-            return Err(FrameError::Malformed(
-                "the length of a frame is out of its bounds",
-            ));
+            return Err(FrameError::Malformed("a frame has an invalid length"));
         }
         if kind == 4 {
             return Ok(Frame::Data { length });

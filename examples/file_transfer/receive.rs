@@ -283,7 +283,7 @@ fn accept(listener: &Listener, events: &Sender<Event>, once: bool) {
 fn unexpected(frame: Frame) -> Failure {
     match frame {
         Frame::Failed { problem, text } => Failure::AtPeer { problem, text },
-        _ => Failure::Protocol("it sent a frame out of turn"),
+        _ => Failure::Protocol("it sent an unexpected frame"),
     }
 }
 

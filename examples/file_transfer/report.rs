@@ -109,7 +109,7 @@ impl Arrival {
         let size = units::size(self.size);
         let resumed = match self.size - self.moved {
             0 => String::new(),
-            there => format!(", {} of it were there already", units::size(there)),
+            there => format!(", resumed after {}", units::size(there)),
         };
         format!("{verb} {} {place}: {size}{resumed}", self.name)
     }

@@ -56,7 +56,7 @@ async fn write(command: Command, client: &KvClient) -> Done {
         }
         Command::Delete { key, .. } => match client.delete(key).await? {
             true => println!("deleted"),
-            false => println!("there was nothing"),
+            false => println!("the key did not exist"),
         },
         Command::Cas {
             key, expect, value, ..
@@ -67,13 +67,19 @@ async fn write(command: Command, client: &KvClient) -> Done {
             };
             match client.cas(key, expect, Some(value.into())).await? {
                 Ok(rev) => println!("written at revision {rev}"),
-                Err(there) => return Err(format!("not as expected: {}", text(there)).into()),
+                Err(there) => {
+                    return Err(
+                        format!("compare-and-swap failed; the key holds {}", text(there)).into(),
+                    );
+                }
             }
         }
         Command::WriteOnce { key, value, .. } => match client.write_once(key, value).await? {
-            WriteOnce::Written(rev) => println!("written for ever, at revision {rev}"),
+            WriteOnce::Written(rev) => println!("written permanently at revision {rev}"),
             WriteOnce::Already(there) => {
-                return Err(format!("written before: {}", text(Some(there))).into());
+                return Err(
+                    format!("the key already exists and holds {}", text(Some(there))).into(),
+                );
             }
         },
         Command::Lock { name, ttl, .. } => {
@@ -85,11 +91,11 @@ async fn write(command: Command, client: &KvClient) -> Done {
         Command::AddLearner { id, address, .. } => learner::add(client, id, &address).await?,
         Command::RemoveLearner { id, .. } => {
             client.remove_learner(id).await?;
-            println!("node {id} has left");
+            println!("node {id} was removed");
         }
         Command::ChangeMembership { voters, .. } => {
             client.change_membership(voters.clone()).await?;
-            println!("these vote now: {voters:?}");
+            println!("the voters are now {voters:?}");
         }
         _ => unreachable!("it needs no session"),
     }
@@ -124,7 +130,7 @@ async fn get(key: String, eventual: bool, nodes: &Nodes) -> Done {
     };
     let found = reader(nodes)?.find(key, consistency).await?;
     let Some((_, record)) = found.records.first() else {
-        return Err(format!("there is nothing, as of revision {}", found.applied_index).into());
+        return Err(format!("key not found at revision {}", found.applied_index).into());
     };
     println!("{}", String::from_utf8_lossy(&record.value));
     let (rev, now) = (record.mod_rev, found.applied_index);
@@ -139,7 +145,7 @@ async fn hold(lock: impl Future<Output = Result<LockGuard, KvError>>) -> Done {
     let guard = match soon.await {
         Ok(guard) => guard?,
         Err(_) => {
-            println!("somebody has it: waiting");
+            println!("waiting for the current holder");
             tokio::select! {
                 guard = lock => guard?,
                 () = &mut interrupted => return Ok(()),
@@ -148,7 +154,7 @@ async fn hold(lock: impl Future<Output = Result<LockGuard, KvError>>) -> Done {
     };
     println!("held, fencing token {}", guard.token());
     tokio::select! {
-        () = guard.lease().lost() => Err("lost".into()),
+        () = guard.lease().lost() => Err("the lease expired, so the lock was lost".into()),
         () = interrupted => {
             guard.release().await?;
             println!("released");

@@ -83,7 +83,7 @@ async fn wait_for(written: &AtomicU64, more: u64) -> Result<(), Box<dyn Error>> 
     let (wanted, end) = (written.load(Ordering::SeqCst) + more, deadline(PATIENCE));
     while written.load(Ordering::SeqCst) < wanted {
         if is_over(end) {
-            return Err("no write is acknowledged any more".into());
+            return Err(format!("writes stopped for {PATIENCE:?}").into());
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -114,7 +114,7 @@ async fn verify(client: &KvClient, written: u64) -> Result<(), Box<dyn Error>> {
         }
     }
     if number < written {
-        return Err(format!("{written} writes were acknowledged, {number} are there").into());
+        return Err(format!("{written} writes were acknowledged, but {number} are stored").into());
     }
     println!("{written} writes were acknowledged; no acknowledged write lost");
     Ok(())
@@ -182,7 +182,7 @@ impl Cluster {
                 }
             }
         }
-        Err("nobody leads".into())
+        Err(format!("no leader was elected within {PATIENCE:?}").into())
     }
 }
 

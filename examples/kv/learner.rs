@@ -27,7 +27,7 @@ pub(crate) async fn add(client: &KvClient, id: u64, address: &str) -> Result<(),
         said = has.or(Some(0));
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    println!("node {id} has caught up, and can vote");
+    println!("node {id} has caught up; make it a voter with change-membership");
     Ok(())
 }
 
@@ -36,7 +36,7 @@ async fn entries(client: &KvClient, id: u64, address: &str) -> Result<Option<u64
     match client.status(address).await {
         Ok(status) if status.id != id => {
             let there = status.id;
-            Err(format!("at {address} is node {there}, not node {id}"))
+            Err(format!("{address} is node {there}, not node {id}"))
         }
         Ok(status) => Ok(Some(status.applied_index)),
         Err(_) => Ok(None),

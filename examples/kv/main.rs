@@ -1,4 +1,4 @@
-//! A replicated key-value store that survives its leader: nodes, clients, and a demonstration that kills leaders.
+//! A replicated key-value store: the node, its command-line client, and a failover demonstration.
 //!
 //! `cargo run --release --features kv --example kv -- node --id 1 --listen 127.0.0.1:7001 --data n1 --join 1=127.0.0.1:7001,2=...,3=...`
 //!
@@ -15,7 +15,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 
-/// Everything of this program is one cluster, as far as others are concerned.
+/// The cluster ID that all nodes and clients of this program use.
 const CLUSTER: u128 = 0x6b76_6578;
 
 #[derive(Parser)]
@@ -25,149 +25,152 @@ struct Arguments {
     command: Command,
 }
 
-/// The nodes that a client asks.
+/// How a client reaches the cluster.
 #[derive(Args, Clone)]
 struct Nodes {
-    /// Addresses of nodes.
+    /// Comma-separated addresses of the cluster's nodes
     #[arg(
         long,
         value_delimiter = ',',
         default_value = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
     )]
     nodes: Vec<String>,
-    /// How long to try, seconds.
+    /// Seconds to keep retrying a request
     #[arg(long, default_value_t = 10)]
     timeout: u64,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs a node until it is interrupted.
+    /// Run a node until Ctrl-C
     Node {
-        /// Its number.
+        /// The node's ID, unique in the cluster
         #[arg(long)]
         id: u64,
-        /// The address of its own that it listens at.
+        /// The UDP address to listen on, such as 127.0.0.1:7001
         #[arg(long)]
         listen: String,
-        /// The folder with its data.
+        /// The directory for the node's log and state; created if missing
         #[arg(long)]
         data: PathBuf,
-        /// The nodes that the cluster begins with, ID=ADDRESS,...; without it the node waits to be added (`add-learner`).
+        /// The cluster's initial members, as ID=ADDRESS,... Without this, the node waits to be
+        /// added with `add-learner`
         #[arg(long, value_delimiter = ',')]
         join: Vec<String>,
-        /// A dead leader is replaced after some 120 ms, not 350: for nodes in one room, with quick disks.
+        /// Replace a failed leader after about 120 ms instead of 350 ms. Needs a LAN and fast disks
         #[arg(long)]
         fast: bool,
     },
-    /// Writes a value.
+    /// Set a key to a value
     Put {
         key: String,
         value: String,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Reads a value.
+    /// Print the value of a key
     Get {
         key: String,
-        /// Take what the node has that is asked first, however old.
+        /// Read from the first node contacted; the value may be stale
         #[arg(long)]
         eventual: bool,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Deletes a record.
+    /// Delete a key
     Delete {
         key: String,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Writes a value if the present one is as expected ("": nothing).
+    /// Set a key only if it has the expected value (compare-and-swap)
     Cas {
         key: String,
+        /// The expected value, or "" if the key must not exist
         expect: String,
         value: String,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Writes a value for ever, if nothing is there.
+    /// Create a key that can never be changed or deleted
     WriteOnce {
         key: String,
         value: String,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Acquires a lock, and holds it until it is interrupted.
+    /// Acquire a lock and hold it until Ctrl-C
     Lock {
         name: String,
-        /// How long the lock outlives its holder, seconds.
+        /// Seconds until the lock is released if this process dies
         #[arg(long, default_value_t = 10)]
         ttl: u64,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Becomes the leader of a group, and stays it until it is interrupted.
+    /// Run for leader of a named election, and lead until Ctrl-C
     Elect {
         name: String,
+        /// The name to publish as the leader
         me: String,
-        /// How long the leadership outlives its holder, seconds.
+        /// Seconds until another candidate takes over if this process dies
         #[arg(long, default_value_t = 10)]
         ttl: u64,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Prints what happens to keys with a prefix.
+    /// Print each change to the keys with a prefix
     Watch {
         prefix: String,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Prints what each node says of itself.
+    /// Print each node's Raft state
     Status {
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Adds a node that gets the log but does not vote, and waits until it has caught up.
+    /// Add a non-voting node, and wait until it has caught up
     AddLearner {
         id: u64,
         address: String,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Has a node leave that does not vote.
+    /// Remove a non-voting node from the cluster
     RemoveLearner {
         id: u64,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Says who votes, of the nodes that are there; voters that are not named leave.
+    /// Choose the voters among the current nodes. Voters not listed leave the cluster
     ChangeMembership {
-        /// Their numbers, as 1,2,4.
+        /// The IDs of the voters, such as 1,2,4
         #[arg(value_delimiter = ',', required = true)]
         voters: Vec<u64>,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Writes as fast as it goes, for some seconds.
+    /// Measure write throughput and latency
     Bench {
-        /// Clients at once.
+        /// Number of concurrent clients
         #[arg(long, default_value_t = 16)]
         clients: usize,
-        /// How long, seconds.
+        /// Duration in seconds
         #[arg(long, default_value_t = 5)]
         seconds: u64,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Starts three nodes, writes, and kills the leader again and again.
+    /// Start three local nodes and kill the leader repeatedly while a client writes
     Demo {
-        /// How many leaders to kill.
+        /// Number of leaders to kill
         #[arg(long, default_value_t = 5)]
         rounds: u32,
-        /// The port of the first node.
+        /// The first of three consecutive UDP ports
         #[arg(long, default_value_t = 7101)]
         port: u16,
-        /// A dead leader is replaced after some 120 ms, not 350.
+        /// Replace a failed leader after about 120 ms instead of 350 ms
         #[arg(long)]
         fast: bool,
     },
@@ -185,7 +188,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// An error and what has caused it: "the database of the state" alone helps nobody.
+/// Formats an error followed by its sources.
 fn with_causes(error: &dyn Error) -> String {
     let causes = std::iter::successors(error.source(), |&cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))

@@ -17,14 +17,17 @@ pub(crate) async fn run(
     join: &[String],
     fast: bool,
 ) -> Result<(), Box<dyn Error>> {
-    std::fs::create_dir_all(&data)?;
-    let endpoint = Endpoint::bind(listen).await?;
+    let members = members(join)?;
+    std::fs::create_dir_all(&data)
+        .map_err(|error| format!("cannot create {}: {error}", data.display()))?;
+    let endpoint = Endpoint::bind(listen)
+        .await
+        .map_err(|error| format!("cannot listen on {listen}: {error}"))?;
     let mut config = NodeConfig::new(CLUSTER, id, data);
     if fast {
         config.profile = RaftProfile::fast();
     }
     let node = KvNode::start(endpoint, config).await?;
-    let members = members(join)?;
     // One node makes the cluster; where there is one, it does nothing.
     if members.keys().next() == Some(&id) {
         node.initialize(members).await?;
@@ -32,7 +35,7 @@ pub(crate) async fn run(
     println!("node {id} listens at {listen}");
     tokio::select! {
         () = interrupted() => {}
-        () = report(&node) => return Err("the node has stopped: its disk has failed, or its log is damaged".into()),
+        () = report(&node) => return Err("the node stopped because its disk failed or its log is corrupt".into()),
     }
     node.shutdown().await?;
     Ok(())
@@ -67,7 +70,10 @@ fn members(join: &[String]) -> Result<BTreeMap<u64, String>, Box<dyn Error>> {
         let (id, address) = member
             .split_once('=')
             .ok_or_else(|| format!("`{member}` is not ID=ADDRESS"))?;
-        members.insert(id.parse()?, address.to_owned());
+        let id = id
+            .parse()
+            .map_err(|error| format!("invalid node ID in `{member}`: {error}"))?;
+        members.insert(id, address.to_owned());
     }
     Ok(members)
 }

@@ -1,9 +1,9 @@
-//! Draws a trace: time-sequence, window, round trip and rate, above each other on one axis of time.
+//! Plots a trace: time-sequence, congestion window, RTT and rate on a shared time axis.
 //!
 //!     cargo run --release --example plot -- TRACE -o out.svg
 //!
-//! TRACE is a file that `Config::with_trace_dir` has written. The picture is an SVG whose size depends on its width and
-//! not on the trace: what falls onto one column of pixels is drawn as its first, last, lowest and highest point.
+//! TRACE is a file that `Config::with_trace_dir` has written. The size of the SVG depends only on
+//! its width, because each pixel column keeps its first, last, lowest and highest point.
 
 mod chart;
 mod history;
@@ -17,24 +17,24 @@ use clap::Parser;
 
 use history::History;
 
-/// Draws a trace.
+/// Plot a connection's qlog trace as an SVG
 #[derive(Parser, Debug)]
 struct Options {
-    /// The trace: qlog 0.3 in JSON-SEQ, as aqueduct writes it.
+    /// A trace written by aqueduct (qlog 0.3, JSON-SEQ)
     trace: PathBuf,
-    /// Where to write the picture, an SVG.
+    /// The SVG file to write
     #[arg(short, long, value_name = "FILE")]
     output: PathBuf,
-    /// Begin at this time, seconds.
+    /// Start of the time range
     #[arg(long, value_name = "SECONDS")]
     from: Option<f64>,
-    /// End at this time, seconds.
+    /// End of the time range
     #[arg(long, value_name = "SECONDS")]
     to: Option<f64>,
-    /// Width of the picture, pixels.
+    /// Width in pixels
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(300..=10_000))]
     width: u32,
-    /// A line above the picture, instead of what the trace calls itself.
+    /// The title of the plot [default: the trace's title]
     #[arg(long)]
     title: Option<String>,
 }
@@ -44,7 +44,7 @@ struct Options {
 enum Failure {
     #[error(transparent)]
     Trace(#[from] trace::TraceError),
-    #[error("nothing happens from {from} s to {to} s: the trace ends at {end:.3} s")]
+    #[error("no events from {from} s to {to} s; the trace ends at {end:.3} s")]
     NothingThere { from: f64, to: f64, end: f64 },
     #[error("{} cannot be written: {what}", .path.display())]
     Output { path: PathBuf, what: String },

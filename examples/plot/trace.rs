@@ -19,7 +19,7 @@ pub(crate) enum TraceError {
     #[error("{} is empty", .0.display())]
     Empty(PathBuf),
     #[error(
-        "{} is no trace: it does not begin with a qlog header in JSON-SEQ", .0.display()
+        "{} is not a trace: it does not begin with a qlog header in JSON-SEQ", .0.display()
     )]
     NoHeader(PathBuf),
     #[error("{} is qlog {version}; only 0.3 can be read", .path.display())]

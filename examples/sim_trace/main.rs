@@ -16,16 +16,16 @@ use clap::Parser;
 
 use scenario::Scenario;
 
-/// Runs a scenario in virtual time and writes a trace of it.
+/// Run a simulated transfer and write the sender's qlog trace
 #[derive(Parser, Debug)]
 struct Options {
-    /// What is to happen.
+    /// The scenario to run
     #[arg(value_enum)]
     scenario: Scenario,
-    /// Where to write the trace.
+    /// The trace file to write
     #[arg(short, long, value_name = "FILE")]
     output: PathBuf,
-    /// All that is random follows from it.
+    /// The random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }

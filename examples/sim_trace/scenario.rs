@@ -17,13 +17,13 @@ const NARROW: usize = 1_252;
 /// What can happen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Scenario {
-    /// CUBIC begins on an empty path: 100 Mbit/s, 40 ms, a queue of 4 BDP, 1.5 s.
+    /// CUBIC's slow start on an idle path: 100 Mbit/s, 40 ms, a queue of 4 BDP, 1.5 s.
     SlowStart,
-    /// CUBIC fills a queue of one BDP again and again: 10 Mbit/s, 40 ms, 25 s.
+    /// CUBIC's sawtooth with a queue of one BDP: 10 Mbit/s, 40 ms, 25 s.
     CubicSawtooth,
-    /// BBR probes for bandwidth and for the round trip: 10 Mbit/s, 40 ms, a queue of 5 BDP, 12 s.
+    /// BBR's bandwidth and RTT probing: 10 Mbit/s, 40 ms, a queue of 5 BDP, 12 s.
     BbrProbeCycle,
-    /// The path carries only packets of 1,280 bytes from 1 s on: 20 Mbit/s, 20 ms, 3 s.
+    /// The path MTU falls to 1,280 bytes after 1 s: 20 Mbit/s, 20 ms, 3 s.
     BlackHole,
 }
 

@@ -61,7 +61,7 @@ pub(crate) fn close(stream: Stream, timeout: Duration) {
 /// Gives what was written the time to arrive before the process ends: nobody sends for it later.
 pub(crate) fn drain(timeout: Duration) {
     if !aqueduct::drain(timeout) {
-        eprintln!("the peer did not confirm the last bytes in {timeout:?}");
+        eprintln!("the peer did not acknowledge the last bytes within {timeout:?}");
         skip_exit_drain();
     }
 }

@@ -286,7 +286,7 @@ impl Tap {
         if awaits && connection.poll_timeout().is_none() {
             return Err(format!("I9: waits without a deadline: {info:?}"));
         }
-        if connection.is_open() && info.cwnd < 1_200 {
+        if connection.is_open() && info.cwnd < info.path_mtu.min(1_200).into() {
             return Err(format!("I19: congestion window {}", info.cwnd));
         }
         Ok(())

@@ -79,7 +79,7 @@
 //!
 //! | verb | meaning |
 //! |---|---|
-//! | `config NAME VALUE` | before the endpoint is used: `receive_window`, `send_buffer`, `user_timeout`, `connect_timeout`, `idle_timeout`, `keepalive IDLE INTERVAL COUNT`, `max_ack_delay`, `max_datagram`, `nodelay`, `abort_on_unread`, `time_wait`, `backlog` |
+//! | `config NAME VALUE` | before the endpoint is used: `receive_window`, `send_buffer`, `user_timeout`, `connect_timeout`, `idle_timeout`, `idle_probe` (off unless set), `keepalive IDLE INTERVAL COUNT`, `max_ack_delay`, `max_datagram`, `nodelay`, `abort_on_unread`, `time_wait`, `backlog` |
 //! | `listen`, `unlisten`, `backlog full` | whether incoming connections are accepted |
 //! | `connect`, `rendezvous TOKEN` | opens a connection to address `a` |
 //! | `write N`, `write N = M` | writes the next N bytes of content; M or `blocked`, `closed`, or an error's kind |

@@ -374,7 +374,8 @@ fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
     let _alone = alone();
     const PEERS: u32 = 300;
     const OWED: usize = 64 << 10;
-    let mut server = Server::new(Config::default().with_user_timeout(None));
+    let config = Config::default().with_idle_probe(None);
+    let mut server = Server::new(config.with_user_timeout(None));
     let before = held();
     let attackers: Vec<_> = (0..PEERS)
         .map(|n| Attacker::open(&mut server, address(n), u64::from(n) + 1, 0))
@@ -434,7 +435,7 @@ fn attack_16_a_closed_window_ends_with_the_user_timeout_when_nobody_answers() {
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, 0);
     send_from_server(&mut server, &attacker, 1_000);
-    server.advance(Duration::from_secs(300));
+    server.advance(Duration::from_secs(20 * 60));
     let connection = server
         .connections
         .get_mut(&attacker.handle)

@@ -9,15 +9,24 @@ use aqueduct::endpoint::DropReason;
 use aqueduct::error::{CloseReason, ResetCode};
 use aqueduct::wire::{AckFields, Body, ConnectionId, Offset, PacketNumber, decode};
 use aqueduct_testkit::memory::{growth_kib, held};
+use aqueduct_testkit::tier;
 
 use crate::alone;
 use crate::attacker::{Attacker, Server, syn};
 
 const WINDOW: u32 = 1 << 20;
-/// The endpoint's budget in these tests, bytes.
-const BUDGET: usize = 64 << 20;
 /// Bytes of data in a packet.
 const PIECE: usize = 1_024;
+
+/// The quick tier runs each attack with an eighth of the peers and of the budget.
+fn scaled(full: u32) -> u32 {
+    tier(full.div_ceil(8), full)
+}
+
+/// The endpoint's budget in bytes.
+fn budget() -> usize {
+    usize::try_from(scaled(64 << 20)).expect("small")
+}
 
 fn address(n: u32) -> SocketAddr {
     let [_, b, c, d] = n.to_be_bytes();
@@ -25,7 +34,7 @@ fn address(n: u32) -> SocketAddr {
 }
 
 fn server(config: Config) -> Server {
-    Server::with(config, EndpointConfig::default().with_memory(BUDGET))
+    Server::with(config, EndpointConfig::default().with_memory(budget()))
 }
 
 fn crowd(server: &mut Server, peers: u32, window: u32) -> Vec<Attacker> {
@@ -56,9 +65,9 @@ fn is_answered(server: &mut Server, n: u32) -> bool {
 #[test]
 fn attack_14_four_thousand_unread_connections_stay_within_the_budget() {
     let _alone = alone();
-    const PEERS: u32 = 4_000;
+    let peers = scaled(4_000);
     let mut server = server(Config::default());
-    let mut attackers = crowd(&mut server, PEERS, WINDOW);
+    let mut attackers = crowd(&mut server, peers, WINDOW);
     let before = held();
     // Each sends a quarter of what its window allows: 250 MiB in all, four times what there is.
     let sent = usize::try_from(Config::default().receive_window() / 4).expect("small");
@@ -66,16 +75,16 @@ fn attack_14_four_thousand_unread_connections_stay_within_the_budget() {
         for attacker in &mut attackers {
             let packet = attacker.data(u64::try_from(offset).expect("small"), &[7; PIECE]);
             server.receive(attacker.addr, &packet);
-            assert!(server.endpoint.budget().held() <= BUDGET);
+            assert!(server.endpoint.budget().held() <= budget());
         }
     }
     let (grown, limit) = (
         growth_kib(before),
-        u64::try_from(BUDGET >> 10).expect("small"),
+        u64::try_from(budget() >> 10).expect("small"),
     );
-    println!("{PEERS} unread connections: {grown} KiB more, budget {limit} KiB");
+    println!("{peers} unread connections: {grown} KiB more, budget {limit} KiB");
     // Beside their data each costs a record of its packets, which another test bounds.
-    assert!(grown <= limit + u64::from(PEERS) * 4, "{grown} KiB");
+    assert!(grown <= limit + u64::from(peers) * 4, "{grown} KiB");
     assert!(
         server.evicted.is_empty(),
         "nobody has stood still for a second yet"
@@ -92,15 +101,15 @@ fn attack_14_four_thousand_unread_connections_stay_within_the_budget() {
         server.drain(attacker.handle);
     }
     server.leap(Duration::from_secs(2));
-    assert!(is_answered(&mut server, PEERS));
+    assert!(is_answered(&mut server, peers));
 }
 
 #[test]
 fn attack_14_strangers_wait_while_memory_is_used_up_and_the_longest_still_make_room() {
     let _alone = alone();
-    const PEERS: u32 = 300;
+    let peers = scaled(300);
     let mut server = server(Config::default());
-    let mut attackers = crowd(&mut server, PEERS, WINDOW);
+    let mut attackers = crowd(&mut server, peers, WINDOW);
     for offset in (0..256 << 10).step_by(PIECE) {
         for attacker in &mut attackers {
             let packet = attacker.data(u64::try_from(offset).expect("small"), &[7; PIECE]);
@@ -108,7 +117,7 @@ fn attack_14_strangers_wait_while_memory_is_used_up_and_the_longest_still_make_r
         }
     }
     assert!(server.endpoint.budget().is_exhausted());
-    assert!(!is_answered(&mut server, PEERS), "no memory, no newcomer");
+    assert!(!is_answered(&mut server, peers), "no memory, no newcomer");
     assert_eq!(server.endpoint.dropped(DropReason::OutOfMemory), 1);
     // One connection's application reads all the while.
     let reader = attackers[0].clone();
@@ -124,13 +133,13 @@ fn attack_14_strangers_wait_while_memory_is_used_up_and_the_longest_still_make_r
         server.receive(reader.addr, &packet);
         server.leap(Duration::from_secs(1));
     }
-    is_answered(&mut server, PEERS + 1);
+    is_answered(&mut server, peers + 1);
     assert!(!server.evicted.is_empty(), "who stood still is given up");
     assert!(server.endpoint.budget().is_relieved());
-    assert!(is_answered(&mut server, PEERS), "and the stranger gets in");
+    assert!(is_answered(&mut server, peers), "and the stranger gets in");
     let freed = u32::try_from(server.evicted.len()).expect("small");
-    println!("{freed} of {PEERS} given up");
-    assert!(freed < PEERS / 2, "no more than needed: {freed}");
+    println!("{freed} of {peers} given up");
+    assert!(freed < peers / 2, "no more than needed: {freed}");
     for (handle, said) in std::mem::take(&mut server.evicted) {
         assert_ne!(handle, reader.handle, "it did not stand still");
         let Body::Rst { code, .. } = decode(said.last().expect("a RST")).expect("a packet").body
@@ -153,14 +162,14 @@ fn attack_14_strangers_wait_while_memory_is_used_up_and_the_longest_still_make_r
 #[test]
 fn attack_16_closed_windows_share_the_budget_and_a_newcomer_is_served() {
     let _alone = alone();
-    const PEERS: u32 = 2_000;
+    let peers = scaled(2_000);
     const OWED: usize = 64 << 10;
     let mut server = server(Config::default().with_user_timeout(None));
     let before = held();
-    let attackers = crowd(&mut server, PEERS, 0);
+    let attackers = crowd(&mut server, peers, 0);
     let (mut owed, mut refused) = (0, 0);
     // The applications write round after round, a second apart: whoever takes nothing is given up in time.
-    for group in attackers.chunks(200) {
+    for group in attackers.chunks(attackers.len() / 10) {
         for attacker in group {
             let connection = server.connections.get_mut(&attacker.handle).expect("live");
             match connection.write(&vec![5; OWED]) {
@@ -173,19 +182,19 @@ fn attack_16_closed_windows_share_the_budget_and_a_newcomer_is_served() {
         }
         server.leap(Duration::from_millis(1_100));
         server.leap(Duration::from_millis(1_100));
-        is_answered(&mut server, PEERS + 7);
+        is_answered(&mut server, peers + 7);
         let held = server.endpoint.budget().held();
-        assert!(held <= BUDGET, "{held} bytes of {BUDGET}");
+        assert!(held <= budget(), "{held} bytes");
     }
     println!(
-        "{PEERS} closed windows: {} MiB owed, {refused} writes put off, {} given up, {} KiB more",
+        "{peers} closed windows: {} MiB owed, {refused} writes put off, {} given up, {} KiB more",
         owed >> 20,
         server.evicted.len(),
         growth_kib(before)
     );
-    assert!(owed > BUDGET, "more was owed in all than there is");
+    assert!(owed > budget(), "more was owed in all than there is");
     assert!(!server.evicted.is_empty());
-    let fresh = Attacker::open(&mut server, address(PEERS), 99_999, WINDOW);
+    let fresh = Attacker::open(&mut server, address(peers), 99_999, WINDOW);
     let connection = server.connections.get_mut(&fresh.handle).expect("live");
     assert_eq!(connection.write(&[5; 10_000]), Ok(10_000));
     let sent = server.drain(fresh.handle);
@@ -195,10 +204,10 @@ fn attack_16_closed_windows_share_the_budget_and_a_newcomer_is_served() {
 #[test]
 fn attack_16_peers_that_take_a_byte_a_second_are_given_up_for_a_newcomer() {
     let _alone = alone();
-    const PEERS: u32 = 1_100;
+    let peers = scaled(1_100);
     const OWED: usize = 64 << 10;
     let mut server = server(Config::default().with_user_timeout(None));
-    let attackers = crowd(&mut server, PEERS, WINDOW);
+    let attackers = crowd(&mut server, peers, WINDOW);
     for attacker in &attackers {
         let connection = server.connections.get_mut(&attacker.handle).expect("live");
         let taken = connection.write(&vec![5; OWED]);
@@ -218,7 +227,7 @@ fn attack_16_peers_that_take_a_byte_a_second_are_given_up_for_a_newcomer() {
         }
     }
     let given_up = server.evicted.len();
-    println!("{given_up} of {PEERS} peers that took a byte a second were given up");
-    assert!(given_up > 0 && server.endpoint.budget().held() <= BUDGET);
-    assert!(is_answered(&mut server, PEERS + 7), "a newcomer is served");
+    println!("{given_up} of {peers} peers that took a byte a second were given up");
+    assert!(given_up > 0 && server.endpoint.budget().held() <= budget());
+    assert!(is_answered(&mut server, peers + 7), "a newcomer is served");
 }

@@ -13,7 +13,7 @@ use crate::protocol::{Frame, PREFACE, Problem};
 use crate::transport::Listener;
 use crate::{Place, content, data, offer, send, sha256};
 
-const RESUMED: &str = "of it were there already";
+const RESUMED: &str = "resumed after";
 
 fn make_fifo(path: &Path) {
     assert!(Command::new("mkfifo").arg(path).status().unwrap().success());

@@ -303,7 +303,7 @@ fn a_broken_transfer_leaves_a_part_and_resume_sends_only_the_rest() {
     receiver
         .process
         .finish()
-        .expect_error(8, "the peer is gone in the middle of a");
+        .expect_error(8, "connection lost during a");
     assert!(!place.has("a"));
     assert_eq!(place.arrived(&Place::partial("a")), whole[..half]);
 
@@ -312,7 +312,7 @@ fn a_broken_transfer_leaves_a_part_and_resume_sends_only_the_rest() {
     let output = send(&[&path], &["--resume"], &receiver.address).finish();
     output.expect(0);
     assert!(
-        output.stdout.contains("976.5 KiB of it were there already"),
+        output.stdout.contains("resumed after 976.5 KiB"),
         "{}",
         output.stdout
     );
@@ -431,7 +431,7 @@ fn a_port_where_nobody_listens_is_reported() {
     let free = Listener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     send(&[&path], &[], &free.to_string())
         .finish()
-        .expect_error(7, "nobody listens");
+        .expect_error(7, "cannot connect to");
 }
 
 #[test]
@@ -442,7 +442,7 @@ fn a_receiver_that_is_killed_ends_the_sender() {
     example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
     receiver.process.kill();
     let output = sender.finish();
-    output.expect_error(8, "the peer is gone in the middle of endless");
+    output.expect_error(8, "connection lost during endless");
     // The cause, not what a write says that comes after it.
     assert!(
         !output.stderr.contains("takes no more data"),
@@ -482,7 +482,7 @@ fn a_sender_that_is_killed_ends_its_transfer_and_leaves_the_part() {
     receiver
         .process
         .finish()
-        .expect_error(8, "the peer is gone in the middle of endless");
+        .expect_error(8, "connection lost during endless");
     assert!(place.has(&Place::partial("endless")) && !place.has("endless"));
 }
 
@@ -504,10 +504,7 @@ fn a_resumed_send_waits_until_the_receiver_notices_that_the_one_before_was_kille
     let output = send(&[&small, &path], &["--resume"], &receiver.address).finish();
     output.expect(0);
     assert_eq!(output.stdout.matches("sent small").count(), 1, "{output:?}");
-    assert!(
-        output.stdout.contains("of it were there already"),
-        "{output:?}"
-    );
+    assert!(output.stdout.contains("resumed after"), "{output:?}");
     let arrived = place.inbox().join("endless").metadata().unwrap();
     assert_eq!(arrived.len(), size);
 }
@@ -536,7 +533,7 @@ fn ctrl_c_ends_a_sender_and_the_receiver_keeps_the_part() {
     sender.interrupt();
     sender
         .finish()
-        .expect_error(130, "--resume goes on where this ended");
+        .expect_error(130, "repeat the command with --resume");
     receiver.process.finish().expect_error(8, "endless");
     assert!(place.has(&Place::partial("endless")) && !place.has("endless"));
 }
@@ -666,7 +663,7 @@ fn a_peer_that_speaks_something_else_is_turned_away() {
         receiver
             .process
             .finish()
-            .expect_error(11, "broke the protocol");
+            .expect_error(11, "protocol violation");
     }
     let broken = [
         &[9, 0, 0, 0, 0][..],
@@ -692,7 +689,7 @@ fn a_peer_that_speaks_something_else_is_turned_away() {
         receiver
             .process
             .finish()
-            .expect_error(11, "broke the protocol");
+            .expect_error(11, "protocol violation");
     }
 }
 

@@ -1,42 +1,17 @@
-//! Who takes the turns, explored: the crate's own runtime (`model/`), compiled over locks, threads, time and sockets of
-//! a world in which a seeded scheduler chooses who goes on at each step.
+//! Explores thread interleavings of the runtime under shuttle's seeded scheduler.
 //!
-//! What is compiled is the source itself: `runtime` with its leader, background thread, waiters, mailbox, backlog and
-//! timers, `net`, and the core. Only what stands below is replaced (`src/runtime/platform.rs` names it). In each
-//! order of steps that is tried, everybody who waits for something that has come gets it, and soon:
+//! The package compiles `src/net` itself, and replaces only its locks, threads, clock and sockets.
+//! Every interleaving must meet three conditions:
 //!
-//! * no deadlock and no lost wake-up: when all threads wait and no time to come is of use to any, the run fails;
-//! * no starvation, no wake-up by luck: time passes only while all wait, and a scenario in which nothing is lost may take
-//!   no longer than [`SOON`], so that a timer that saves a wake-up is a failure, too;
-//! * at the end all connections, sockets and threads are gone.
+//! * No deadlock: a run fails when all threads are blocked and no timer can help.
+//! * No lost wakeup: time passes only while all threads are blocked, and a scenario without packet
+//!   loss must end within [`SOON`]. A timer that hides a missing wakeup therefore fails the run.
+//! * No leak: all connections, sockets and threads are gone at the end.
 //!
-//! `AQUEDUCT_MODEL=20000 cargo test --test model` runs each scenario so often, `AQUEDUCT_SEED` chooses the
-//! orders. A failure prints shuttle's schedule beside the seed; the same seed fails again.
-//!
-//! # That it finds what it looks for
-//!
-//! Each of these lines, broken alone, fails the scenarios beside it within 100 runs:
-//!
-//! | broken | found by |
-//! |---|---|
-//! | `leader.rs`, `obtain`: `asked` stays set | all |
-//! | `give_back`: the background thread tells nobody that it let go | all |
-//! | `take_for_background`: it counts only those who wait, not that nobody leads | all |
-//! | `Drop` of `Waiting`: nobody wakes a background thread that sleeps | `timeouts_end_…` |
-//! | `try_take`: who asks for the turns does not wake the poll of who has them | `timeouts_end_…` |
-//! | `make_way`: who accepts keeps the turns; or lets go and tells nobody | `who_accepts_…` |
-//! | `mailbox.rs`: `take` leaves `woken` set, so that the next wake-up is none; or `wake` is none | `timeouts_end_…` |
-//! | `cell.rs`, `drain`: readers, or writers, are not woken | `many_wait_…`, `one_stream_…` |
-//! | `waiters.rs`, `any`: one waiter is overlooked | `many_wait_…`, `one_stream_…`, `who_accepts_…` |
-//! | `backlog.rs`, `announce`: who accepts is not woken | `who_accepts_…` |
-//! | `Drop` of `Waiting`: who asked and gives up leaves `asked` set | `who_asks_…` |
-//! | `cell.rs`, `wait_as`: nobody knows that this connection's thread sleeps in the poll | `a_shutdown_…` |
-//! | `shard.rs`, `hurry`: an earlier deadline does not wake the loop | `the_background_…` |
-//! | `Drop` of `Waiting`: who asked in the last moment is not told | `a_read_may_…`, within 8,000 runs |
-//!
-//! Not found, as nothing that waits depends on it: the wake-up of the background thread for others who wait when a leader
-//! goes (a tick does the same a millisecond later), and one alone of the wake-ups of a leader's poll in `drain` and in
-//! `wake_all` (either is enough for a shutdown).
+//! `AQUEDUCT_MODEL=20000 cargo test --test model` sets the runs per scenario, and `AQUEDUCT_SEED`
+//! replays a failure. Removing a single wakeup from the driver lock, mailbox, waiters, accept queue
+//! or timers usually fails within 100 runs, and the rarest known case needs 8,000. The model cannot
+//! detect the removal of a wakeup that another one, or the background thread's tick, repeats.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};

@@ -381,15 +381,20 @@ fn loopback_is_found() {
     let _alone = alone();
     each_ip(|addr| {
         let listener = Listener::bind(addr).expect("a free port");
-        let mut client = Stream::connect(listener.local_addr().expect("bound")).expect("open");
+        let client = Stream::connect(listener.local_addr().expect("bound")).expect("open");
         let (mut server, _) = listener.accept().expect("a connection");
         let reader = std::thread::spawn(move || std::io::copy(&mut server, &mut std::io::sink()));
-        client.write_all(&bytes(1, 1 << 20)).expect("open");
-        eventually("the size is found", || client.info().path_mtu == 65_487);
+        // The last step needs queued data and a low RTT, which a busy machine may not have at once.
+        let (block, written) = (bytes(1, 1 << 20), std::cell::Cell::new(0_u64));
+        eventually("the size is found", || {
+            (&client).write_all(&block).expect("open");
+            written.set(written.get() + (1 << 20));
+            client.info().path_mtu == 65_487
+        });
         drop(client);
         assert_eq!(
             reader.join().expect("no panic").expect("a clean end"),
-            1 << 20
+            written.get()
         );
     });
 }

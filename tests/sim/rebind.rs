@@ -319,7 +319,8 @@ fn a_peer_that_was_deaf_for_minutes_is_found_where_it_is_now() {
 #[test]
 fn a_deaf_peer_with_ever_new_ports_puts_no_timeout_off() {
     let mut pair = Pair::new(8, path());
-    let key = running(&mut pair, Config::default(), false, secs(1));
+    let config = Config::default().with_user_timeout(Some(secs(60)));
+    let key = running(&mut pair, config, false, secs(1));
     pair.sim.partition_one_way(pair.server, pair.client);
     let (client, begin) = (pair.client, pair.sim.now());
     for n in 1..100 {
@@ -354,7 +355,11 @@ fn count_probes(pair: &mut Pair) -> Rc<Cell<u64>> {
 #[test]
 fn quiet_connections_are_not_asked_about() {
     // With a window that stays as it is, nobody asks for round trips.
-    let config = || Config::default().with_receive_window(100_000);
+    let config = || {
+        Config::default()
+            .with_idle_probe(None)
+            .with_receive_window(100_000)
+    };
     let server: [fn() -> Transfer; 3] = [
         || Transfer::send(1_000).ending(Ending::Stay),
         || {

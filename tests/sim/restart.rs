@@ -12,7 +12,9 @@ use crate::{Pair, ms, secs};
 fn a_restarted_peer_is_found_out_in_one_round_trip() {
     let mut pair = Pair::new(1, Link::new().delay(ms(20)));
     pair.listen(|| Transfer::sink().ending(Ending::Stay));
-    let key = pair.connect(Transfer::send(1_000).ending(Ending::Stay));
+    let config = Config::default().with_idle_probe(None);
+    let writer = Transfer::send(1_000).ending(Ending::Stay);
+    let key = pair.sim.connect(pair.client, pair.server, config, writer);
     pair.sim.run_for(secs(2));
     pair.sim.restart(pair.server);
     pair.sim.run_for(secs(2));

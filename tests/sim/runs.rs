@@ -27,14 +27,14 @@ fn a_run_that_would_never_end_says_so() {
     pair.sim.run_for(secs(1));
 }
 
-/// The protocol needs 1,200 bytes; an interface that takes less is a path that loses everything.
+/// The protocol needs 548 bytes; an interface that takes less is a path that loses everything.
 #[test]
 fn an_interface_that_takes_no_packet_is_no_fault_of_the_protocol() {
     let mut pair = Pair::new(3, Link::new().delay(ms(5)));
     pair.listen(Transfer::sink);
     let key = pair.connect(Transfer::send(100_000));
     pair.sim.run_for(ms(20));
-    pair.sim.set_interface_mtu(pair.client, 1_100);
+    pair.sim.set_interface_mtu(pair.client, 500);
     pair.sim.run_for(secs(10));
     assert!(!pair.sim.is_delivered(key));
 }

@@ -20,9 +20,12 @@ fn pair_with_window(
             .queue_bytes(100_000)
             .delay(ms(10)),
     );
-    let config = Config::default().with_receive_window(window);
-    pair.sim.listen(pair.server, config, reader);
-    let key = pair.connect(Transfer::send(bytes).label(3));
+    // Without the idle probe, only zero-window probes can recover these connections.
+    let config = Config::default().with_idle_probe(None);
+    let server = config.clone().with_receive_window(window);
+    pair.sim.listen(pair.server, server, reader);
+    let writer = Transfer::send(bytes).label(3);
+    let key = pair.sim.connect(pair.client, pair.server, config, writer);
     (pair, key)
 }
 

@@ -248,7 +248,7 @@ fn bytes_in_any_but_the_one_valid_form_are_refused() {
     bytes.push(0);
     assert_eq!(
         VectorClock::<u8>::from_bytes(&bytes),
-        Err(ClockError::Malformed("bytes follow".into()))
+        Err(ClockError::Malformed("trailing bytes".into()))
     );
 }
 

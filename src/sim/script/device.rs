@@ -51,7 +51,7 @@ impl Device {
     pub(super) fn new() -> Self {
         Device {
             now: START,
-            config: Config::default(),
+            config: Config::default().with_idle_probe(None),
             endpoint_config: EndpointConfig::default(),
             endpoint: None,
             lines: Vec::new(),

@@ -124,6 +124,7 @@ fn configured(
         ["user_timeout", time] => config.with_user_timeout(Some(parse_seconds(time)?)),
         ["connect_timeout", time] => config.with_connect_timeout(parse_seconds(time)?),
         ["idle_timeout", time] => config.with_idle_timeout(Some(parse_seconds(time)?)),
+        ["idle_probe", time] => config.with_idle_probe(Some(parse_seconds(time)?)),
         ["keepalive", times @ ..] => config.with_keepalive(Some(keepalive(times)?)),
         ["max_ack_delay", time] => config.with_max_ack_delay(parse_seconds(time)?),
         ["max_datagram", bytes] => config.with_udp_payload_max(parse(bytes)?),

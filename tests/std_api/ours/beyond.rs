@@ -301,7 +301,8 @@ fn a_cut_that_heals_costs_nothing_but_time() {
 fn the_defaults_are_those_of_the_documentation() {
     let config = Config::default();
     assert_eq!(config.connect_timeout(), Duration::from_secs(20));
-    assert_eq!(config.user_timeout(), Some(Duration::from_secs(60)));
+    assert_eq!(config.user_timeout(), Some(Duration::from_secs(900)));
+    assert_eq!(config.idle_probe(), Some(Duration::from_secs(15)));
     assert_eq!(config.idle_timeout(), None);
     assert_eq!(config.keepalive(), None);
     assert!(!config.nodelay());

@@ -82,7 +82,9 @@ fn the_port_of_closed_streams_is_free_for_another_address() {
 fn the_port_of_a_dropped_client_can_be_bound() {
     each_ip(|address| {
         let listener = Listener::bind(address).expect("a free port");
-        let (client, _server) = pair(&listener, listener.local_addr().expect("bound"));
+        let (client, server) = pair(&listener, listener.local_addr().expect("bound"));
+        // The client needs its port until it has heard from the server.
+        exchange(&server, &client);
         let local = client.local_addr().expect("bound");
         drop(client);
         pair(&Listener::bind(local).expect("its stream is gone"), local);

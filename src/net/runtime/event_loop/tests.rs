@@ -90,8 +90,9 @@ fn connect(client: &mut Host, server: &mut Host, backlog: &Backlog) -> [OwnedCon
 }
 
 impl Rig {
+    /// Disables the idle probe, so that a test can run the timers until none is left.
     fn new() -> Rig {
-        Rig::with(Config::default())
+        Rig::with(Config::default().with_idle_probe(None))
     }
 
     fn with(config: Config) -> Rig {
@@ -274,7 +275,8 @@ fn a_flood_stops_no_timeout() {
 #[test]
 fn a_writer_without_memory_has_a_time_to_try_again() {
     let memory = EndpointConfig::default().with_memory(1 << 20);
-    let mut rig = Rig::from(Host::with(1, memory), Config::default());
+    let config = Config::default().with_idle_probe(None);
+    let mut rig = Rig::from(Host::with(1, memory), config);
     let others: Vec<_> = (0..20).map(|_| rig.another()).collect();
     while let Some(due) = { rig.conn.lock().connection().poll_timeout() } {
         let now = due.at.next_millisecond();

@@ -145,7 +145,7 @@ fn a_fin_passes_a_closed_window() {
 
 #[test]
 fn an_unanswered_flight_ends_the_connection_at_the_user_timeout() {
-    let mut pair = Pair::open(Config::default());
+    let mut pair = Pair::open(Config::default().with_idle_probe(None));
     pair.fate = Box::new(|_, _, _| false);
     pair.client.write(b"anybody?").expect("room");
     pair.run_for(Duration::from_millis(899_999));

@@ -96,7 +96,7 @@ fn more_than_a_window_ends_the_session() {
     frames.extend((0..18).map(|n| chunk(2 * (n / 2) + 1)));
     assert_eq!(
         breach_of(&frames),
-        "more of all bodies than the connection's window allows"
+        "connection flow-control window exceeded"
     );
 }
 

@@ -111,10 +111,7 @@ fn what_was_read_may_be_sent_again_only_once_the_credit_has_left() {
     assert!(victim.0.is_open());
     victim.send(&chunk(1, 1));
     let text = victim.breach();
-    assert_eq!(
-        text,
-        "more of all bodies than the connection's window allows"
-    );
+    assert_eq!(text, "connection flow-control window exceeded");
 }
 
 /// A byte that is kept must not keep the megabyte that came with it.

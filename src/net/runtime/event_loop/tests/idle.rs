@@ -33,6 +33,31 @@ fn an_idle_connection_is_packed_has_no_deadline_and_wakes_for_a_packet() {
 }
 
 #[test]
+fn an_idle_probe_leaves_a_connection_compacted() {
+    let mut rig = Rig::with(Config::default());
+    let sent = |rig: &Rig| {
+        rig.conn
+            .ask(|it| it.connection().info(clock::now()).packets_sent)
+    };
+    for _ in 0..4 {
+        let before = sent(&rig);
+        while sent(&rig) == before {
+            let due = { rig.client.shard.context.timers().sleep() };
+            rig.client
+                .event_loop()
+                .finish(due.expect("a probe is scheduled"));
+        }
+        // The acknowledgement alone compacts it again, without a timer.
+        let is_compacted = (0..100_000).any(|_| {
+            rig.server.iterate();
+            rig.client.iterate();
+            rig.is_packed()
+        });
+        assert!(is_compacted);
+    }
+}
+
+#[test]
 fn a_look_leaves_a_connection_packed() {
     let mut rig = Rig::new();
     rig.wait_out();

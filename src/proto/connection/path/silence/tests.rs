@@ -8,7 +8,8 @@ const LIMIT: u32 = 256 << 10;
 
 /// A pair whose windows stay as they are, so that nobody asks for round trips.
 fn pair() -> Pair {
-    Pair::open(Config::default().with_receive_window(LIMIT))
+    let config = Config::default().with_idle_probe(None);
+    Pair::open(config.with_receive_window(LIMIT))
 }
 
 /// The PROBEs that the server has sent since, their lengths.
