@@ -248,6 +248,10 @@ impl Connection {
             .filter(|_| self.wants.probes == 1)
             .unwrap_or(self.mtu.timeout_probe_size(timeouts));
         let size = usize::from(size.min(self.datagram_size()));
+        // A router that forwards a batch unsegmented drops all of it if its segments are too large.
+        if !batch.is_empty() && size < batch.segment_size() {
+            return false;
+        }
         let in_flight = self.send.snd_una() < self.send.snd_nxt();
         let unsent = self.send.end().min(self.send_credit.limit()) > self.send.snd_nxt();
         let built = if unsent && !(in_flight && self.wants.probes == 1) {

@@ -94,3 +94,19 @@ fn a_reset_code_is_spelled_out_in_both_forms() {
         assert!(text.contains("code 2: closed with unread data"), "{text}");
     }
 }
+
+#[test]
+fn a_small_probe_is_not_sent_in_a_batch_with_a_large_one() {
+    let mut pair = Pair::open(Config::default());
+    pair.client.write(&[7; 2_000]).expect("room");
+    let (mut now, mut batch, mut segments) = (pair.now, Batch::new(), Vec::new());
+    for _ in 0..6 {
+        while pair.client.poll_transmit(now, &mut batch).is_some() {
+            segments.push(batch.segment_size());
+            batch.clear();
+        }
+        now = pair.client.poll_timeout().expect("a probe timeout").at;
+        pair.client.handle_timeout(now);
+    }
+    assert!(segments.contains(&548), "{segments:?}");
+}
