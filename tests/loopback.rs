@@ -169,6 +169,15 @@ fn streams_that_take_turns_all_arrive_beside_some_that_nobody_reads() {
     });
 }
 
+/// Only Linux tells an unconnected socket which peer an ICMP error is about.
+fn closed_port_from_endpoint() -> ErrorKind {
+    if cfg!(target_os = "linux") && std::env::var_os("AQUEDUCT_EMULATE").is_none() {
+        ErrorKind::ConnectionRefused
+    } else {
+        ErrorKind::TimedOut
+    }
+}
+
 #[test]
 fn a_closed_port_refuses_at_once_and_says_who() {
     let free = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))
@@ -188,7 +197,7 @@ fn a_closed_port_refuses_at_once_and_says_who() {
     let error = endpoint.connect(free).unwrap_err();
     assert_eq!(
         error.kind(),
-        ErrorKind::ConnectionRefused,
+        closed_port_from_endpoint(),
         "an unconnected socket, by ICMP"
     );
     let quiet = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -487,7 +496,7 @@ fn an_endpoint_calls_the_other_family_if_its_socket_can() {
         return aqueduct_testkit::skip("IPv6 is unavailable");
     };
     let error = both.connect(nobody).unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{error}");
+    assert_eq!(error.kind(), closed_port_from_endpoint(), "{error}");
     let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let client = both.connect(listener.local_addr().unwrap()).unwrap();
     let (server, _) = listener.accept().unwrap();

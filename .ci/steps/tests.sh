@@ -35,10 +35,13 @@ step_socket_modes() {
 
 # The socket backend of other systems, with their errors injected.
 step_portable() {
-    local system
-    for system in macos windows; do
-        AQUEDUCT_EMULATE=$system timeout 1500 cargo test --features aqueduct-net/_portable \
-            --no-fail-fast --test={loopback,std_api,conformance,tokio_api}
+    local test=(timeout 1500 cargo test --features aqueduct-net/_portable)
+    # `drain` also waits for the streams of other tests, which no ICMP error ends here.
+    local alone=drain_waits_for_what_was_written
+    for AQUEDUCT_EMULATE in macos windows; do
+        export AQUEDUCT_EMULATE
+        "${test[@]}" --test={loopback,std_api,conformance,tokio_api} -- --skip "$alone"
+        "${test[@]}" --test std_api "$alone" | grep '^test result: ok. 1 passed'
     done
 }
 
