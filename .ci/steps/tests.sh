@@ -26,10 +26,9 @@ step_non_root() {
 
 api_suites() { timeout 900 cargo test --test={loopback,std_api,conformance,tokio_api,mio_api}; }
 
-step_plain_sockets() { AQUEDUCT_BUSY_POLL=off AQUEDUCT_OFFLOAD=off api_suites; }
-
 step_socket_modes() {
     AQUEDUCT_BUSY_POLL=off api_suites
+    AQUEDUCT_BUSY_POLL=off AQUEDUCT_OFFLOAD=off api_suites
     AQUEDUCT_BUSY_POLL=always AQUEDUCT_OFFLOAD=off api_suites
 }
 
