@@ -106,13 +106,14 @@ pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), Failur
         terminal: terminal.clone(),
     };
     let way = relay.as_ref().map_or(address, Relay::local_addr);
-    terminal.line(&format!(
-        "sending it to {way} and receiving it on {address}"
-    ));
+    terminal.line(&match relay {
+        Some(_) => format!("sending it to {address} through a relay on {way}"),
+        None => format!("sending it to {address}"),
+    });
     let (arrival, repairs) = transfer(receiver, listener, &file, way)?;
     terminal.line(&arrival.sentence("sent and received", "over the loopback interface"));
     terminal.line(&format!(
-        "sent again: {} packets, {}",
+        "retransmitted: {} packets, {}",
         repairs.packets,
         units::size(repairs.bytes)
     ));

@@ -107,7 +107,7 @@ fn a_steady_flow_fills_its_path_and_leaves_the_queue_short() {
 
 #[test]
 fn losses_of_one_percent_cost_little_more_than_themselves() {
-    for path in cases([(100, 30), (100, 40), (100, 100), (20, 200)]) {
+    for path in cases([(20, 200), (100, 30), (100, 40), (100, 100)]) {
         let whole = with_loss(Congestion::Bbr, path, 0.0).goodput;
         for loss in cases([0.001_f64, 0.005, 0.01]) {
             let share = with_loss(Congestion::Bbr, path, loss).goodput / whole;

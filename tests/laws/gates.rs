@@ -112,10 +112,10 @@ fn a_rate_that_changes_tenfold_is_used_after_ten_seconds() {
 #[test]
 fn its_queue_is_no_longer_than_cubics() {
     for (rate, rtt, bdps) in cases([
+        (20, 200, 1.0),
         (100, 40, 0.5),
         (100, 40, 1.0),
         (100, 40, 5.0),
-        (20, 200, 1.0),
         (10, 10, 4.0),
         (2, 100, 2.0),
     ]) {

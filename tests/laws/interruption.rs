@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::Fate;
+use aqueduct_testkit::cases;
 
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 
@@ -36,7 +37,7 @@ const CUTS: [(bool, bool); 3] = [(true, false), (false, true), (true, true)];
 fn after_a_blackout_of_five_seconds_data_flows_within_one_probe_interval() {
     for congestion in algorithms() {
         for (there, back) in CUTS {
-            for offset in [0, 700, 2_900] {
+            for offset in cases([0, 700, 2_900]) {
                 let (gap, interval) = blackout(congestion.clone(), (there, back), ms(offset));
                 println!("{congestion:?}, there {there}, back {back}: {gap:?} of {interval:?}");
                 assert!(gap <= interval, "{gap:?} after the end");
@@ -72,7 +73,7 @@ fn blackout(congestion: Congestion, cut: (bool, bool), offset: Duration) -> (Dur
 #[test]
 fn a_path_that_narrows_to_1280_stalls_for_three_probe_timeouts_at_most() {
     for congestion in algorithms() {
-        for offset in [0, 333, 1_710] {
+        for offset in cases([0, 333, 1_710]) {
             let (stall, gap, timeout) = narrowing(congestion.clone(), ms(offset));
             println!("{congestion:?}: {stall:?}, {gap:?} at the reader, probe timeout {timeout:?}");
             assert!(stall <= 3 * timeout, "{stall:?}, probe timeout {timeout:?}");
@@ -111,7 +112,7 @@ fn narrowing(congestion: Congestion, offset: Duration) -> (Duration, Duration, D
 #[test]
 fn a_nat_that_forgets_costs_two_round_trips_at_most() {
     for congestion in algorithms() {
-        for offset in [0, 333, 1_710] {
+        for offset in cases([0, 333, 1_710]) {
             let mut lab = running(33, congestion.clone(), secs(5) + ms(offset));
             let sender = lab.flows[0].sender;
             let rtt = lab.info(0).srtt.expect("measured");

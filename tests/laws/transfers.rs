@@ -7,6 +7,7 @@ use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Link, Loss, Sim, seeds};
+use aqueduct_testkit::cases;
 
 use crate::support::{drop_tail, mbit, ms, secs};
 
@@ -85,7 +86,7 @@ fn timers_that_are_late_do_not_take_the_rate_away() {
             late,
         };
         let in_time = transfers(ms(0)).median(3);
-        for late in [5, 10, 20] {
+        for late in cases([5, 10, 20]) {
             let took = transfers(ms(late)).median(3);
             assert!(
                 took <= in_time * 6 / 5,

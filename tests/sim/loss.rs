@@ -8,6 +8,7 @@ use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Fate, Link, Loss, apps, seeds};
 use aqueduct::wire::{Body, Kind};
+use aqueduct_testkit::cases;
 
 use crate::{Pair, ms, secs};
 
@@ -101,7 +102,7 @@ fn a_lost_retransmission_is_found_again() {
 fn lost_acknowledgements_cost_little() {
     for congestion in [Congestion::Cubic, Congestion::Bbr] {
         let (clean, needed) = forty_uploads(&congestion, 0.0);
-        for loss in [0.3, 0.5] {
+        for loss in cases([0.3, 0.5]) {
             let (lossy, bytes) = forty_uploads(&congestion, loss);
             println!(
                 "{congestion:?}: clean {clean:?}, {needed} bytes; without {loss} of the acknowledgements {lossy:?}, {bytes} bytes"

@@ -162,7 +162,7 @@ fn lots(records: &[Value]) -> BTreeMap<u64, (u64, Lot)> {
 
 #[test]
 fn a_trace_agrees_with_the_counters_of_its_connection() {
-    for seed in seeds(1, 8) {
+    for seed in seeds(1, aqueduct_testkit::tier(1, 8)) {
         for congestion in [Congestion::Cubic, Congestion::Bbr, Congestion::NewReno] {
             let run = run(seed, congestion.clone(), true);
             for (text, info) in [(&run.client, &run.infos[0]), (&run.server, &run.infos[1])] {

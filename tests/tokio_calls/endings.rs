@@ -1,7 +1,7 @@
 //! How connections end, and what must not end them: over pipes, in a runtime whose time stands still until everybody waits.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aqueduct::detect::{Deadline, Pinger};
@@ -181,15 +181,15 @@ async fn a_silent_peer_is_found_out_by_nobody_who_calls() {
     let (ours, mut cut) = duplex(PIPE);
     let (theirs, mut far) = duplex(PIPE);
     bench.server.serve_io(theirs).unwrap();
-    let is_cut = Arc::new(AtomicBool::new(false));
-    let cutter = is_cut.clone();
+    let cut_now = Arc::new(tokio::sync::Notify::new());
+    let cutter = cut_now.clone();
     tokio::spawn(async move {
         let mut buffers = ([0; 4_096], [0; 4_096]);
-        while !cutter.load(Ordering::SeqCst) {
+        loop {
             tokio::select! {
                 len = cut.read(&mut buffers.0) => far.write_all(&buffers.0[..len.unwrap()]).await.unwrap(),
                 len = far.read(&mut buffers.1) => cut.write_all(&buffers.1[..len.unwrap()]).await.unwrap(),
-                () = tokio::time::sleep(Duration::from_millis(1)) => {}
+                () = cutter.notified() => break,
             }
         }
         std::future::pending::<()>().await;
@@ -211,7 +211,7 @@ async fn a_silent_peer_is_found_out_by_nobody_who_calls() {
     let theirs = client.clone();
     let call = tokio::spawn(async move { theirs.call(WAIT, Bytes::new()).await });
     bench.begun(1).await;
-    is_cut.store(true, Ordering::SeqCst);
+    cut_now.notify_one();
     let began = Instant::now();
     let error = call.await.unwrap().unwrap_err();
     let took = began.elapsed();
