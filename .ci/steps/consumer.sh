@@ -89,7 +89,7 @@ step_packaging() {
     cp "$root/tests/compat/consumer.rs" src/main.rs
     timeout 600 cargo run | sed 's/^/= from git: /'
 
-    consumer 'version = "*"'
+    consumer 'version = "*", features = ["kv", "mio", "sim", "trace"]'
     echo '[patch.crates-io]' >>Cargo.toml
     for crate in "${crates[@]}"; do
         mkdir "../$crate"
@@ -97,5 +97,4 @@ step_packaging() {
         echo "$crate.path = \"../$crate\"" >>Cargo.toml
     done
     timeout 600 cargo run | sed 's/^/= from packages: /'
-    check_features kv sim trace mio
 }

@@ -129,7 +129,7 @@ impl Driver {
             .with_receive_window(window)
             .with_send_buffer(buffer)
             .with_nodelay(input.nodelay)
-            .with_user_timeout(input.user_timeout.map(|secs| seconds(secs)))
+            .with_user_timeout(input.user_timeout.map(seconds))
             .with_keepalive(input.keepalive.then_some(keepalive));
         let now = Time::from_millis(1_000);
         let config = Arc::new(config);
@@ -194,7 +194,7 @@ impl Driver {
             Op::Fail => connection.fail(CloseReason::LoopEnded),
             Op::TakeError => drop(connection.take_error()),
             Op::UserTimeout(secs) => {
-                connection.set_user_timeout(now, secs.map(|secs| seconds(secs)));
+                connection.set_user_timeout(now, secs.map(seconds));
             }
         }
     }
