@@ -39,6 +39,13 @@ impl Binding {
         let endpoint = prepare(endpoint, config)?;
         dropped::close_excess();
         try_each(addr, |bind| {
+            // Closing the old socket instead would reset the peers of half-closed connections.
+            if dropped::has_connections(bind) {
+                if let Ok(shards) = reclaim_shards(bind, &endpoint, io::ErrorKind::AddrInUse.into())
+                {
+                    return Ok(Binding::new(shards, &endpoint));
+                }
+            }
             let open = || open_shards(bind, &endpoint, start);
             let shards = retry_after_cleanup(Some(bind.port()), open)
                 .or_else(|error| reclaim_shards(bind, &endpoint, error))
@@ -125,9 +132,9 @@ pub(super) fn retry_after_cleanup<T>(
 ) -> io::Result<T> {
     match open() {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            dropped::close_where(usize::MAX, |local| Some(local.port()) == port);
+            dropped::close_where(|local| Some(local.port()) == port);
         }
-        Err(error) if is_exhaustion(&error) => dropped::close_where(usize::MAX, |_| true),
+        Err(error) if is_exhaustion(&error) => dropped::close_where(|_| true),
         opened => return opened,
     }
     for shard in runtime::shards() {

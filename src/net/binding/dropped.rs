@@ -44,6 +44,10 @@ impl Dropped {
         self.shards().iter().any(|shard| shard.has_streams())
     }
 
+    fn has_connections(&self) -> bool {
+        self.shards().iter().any(|shard| shard.has_connections())
+    }
+
     /// Whether the sockets only wait for peers to finish closing.
     fn is_expendable(&self) -> bool {
         !self.has_streams() && !self.shards().iter().any(|shard| shard.is_delivering())
@@ -70,14 +74,21 @@ pub(super) fn close_excess() {
     let lingering = dropped.iter().filter(|it| !it.has_streams()).count();
     drop(dropped);
     let excess = lingering.saturating_sub(lingering_max() / DESCRIPTORS_PER_SHARD);
-    close_where(excess, |_| true);
+    // A peer notices if its half-closed connection disappears, so those go last.
+    let left = excess - close_matching(excess, |it| !it.has_connections());
+    close_matching(left, |_| true);
 }
 
-/// Closes up to `most` expendable bindings whose address matches.
-pub(super) fn close_where(most: usize, matches: impl Fn(SocketAddr) -> bool) {
+/// Closes the expendable bindings whose address matches.
+pub(super) fn close_where(matches: impl Fn(SocketAddr) -> bool) {
+    close_matching(usize::MAX, |it| matches(it.local));
+}
+
+/// Closes up to `most` expendable bindings that match, and returns their number.
+fn close_matching(most: usize, matches: impl Fn(&Dropped) -> bool) -> usize {
     let (mut closing, mut left) = (Vec::new(), most);
     lock(&DROPPED).retain(|dropped| {
-        let closes = left > 0 && matches(dropped.local) && dropped.is_expendable();
+        let closes = left > 0 && matches(dropped) && dropped.is_expendable();
         if closes {
             closing.extend(dropped.shards());
             left -= 1;
@@ -85,6 +96,15 @@ pub(super) fn close_where(most: usize, matches: impl Fn(SocketAddr) -> bool) {
         !closes
     });
     closing.iter().for_each(Shard::close_now);
+    most - left
+}
+
+/// Whether a dropped binding of `local` still has connections, including half-closed ones.
+pub(super) fn has_connections(local: SocketAddr) -> bool {
+    let dropped = lock(&DROPPED);
+    dropped
+        .iter()
+        .any(|it| it.local == local && it.has_connections())
 }
 
 /// Takes over the sockets that are still bound to `local`, if they have the right number of shards.

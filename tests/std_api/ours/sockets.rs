@@ -79,6 +79,20 @@ fn the_port_of_closed_streams_is_free_for_another_address() {
 }
 
 #[test]
+fn binding_again_lets_a_half_closed_peer_finish() {
+    each_ip(|address| {
+        let listener = Listener::bind(address).expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        let (mut client, server) = pair(&listener, address);
+        server.close(LONG).expect("acknowledged");
+        assert_eq!(client.read(&mut [0]).expect("a clean end"), 0);
+        drop(listener);
+        let _listener = Listener::bind(address).expect("its listener is gone");
+        client.close(LONG).expect("the FIN is acknowledged");
+    });
+}
+
+#[test]
 fn the_port_of_a_dropped_client_can_be_bound() {
     each_ip(|address| {
         let listener = Listener::bind(address).expect("a free port");

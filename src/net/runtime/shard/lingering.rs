@@ -116,6 +116,10 @@ impl Shard {
         self.any_connection(|conn| !conn.is_released())
     }
 
+    pub(crate) fn has_connections(&self) -> bool {
+        self.any_connection(|_| true)
+    }
+
     /// Whether closing the sockets now could lose data, a FIN or a reset.
     pub(crate) fn is_delivering(&self) -> bool {
         let is_unacked = |conn: &SharedConnection| conn.ask(|it| !it.connection().is_all_acked());
