@@ -55,7 +55,7 @@ fn accept(listener: &Listener, interrupt: &Interrupt) -> io::Error {
         thread::spawn(move || {
             println!("{peer}: connected");
             match serve(&stream, &interrupt) {
-                Ok(bytes) => println!("{peer}: left after {bytes} bytes"),
+                Ok(bytes) => println!("{peer}: disconnected after {bytes} bytes"),
                 Err(error) => eprintln!("{peer}: {error}"),
             }
             active.fetch_sub(1, Ordering::Relaxed);

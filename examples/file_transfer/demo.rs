@@ -180,7 +180,7 @@ fn make_random_file(path: &Path, options: &Options, interrupt: &Interrupt) -> io
 
 fn describe(counts: &Counts) -> String {
     format!(
-        "relay: {} datagrams came, {} passed, {} lost, {} reordered, {} duplicated, \
+        "relay: {} datagrams received, {} passed, {} lost, {} reordered, {} duplicated, \
          {} corrupted, {} dropped by full queues",
         counts.received,
         counts.passed,

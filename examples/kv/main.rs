@@ -125,14 +125,16 @@ enum Command {
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Print each node's Raft state
+    /// Print the Raft state of each node in --nodes
     Status {
         #[command(flatten)]
         nodes: Nodes,
     },
     /// Add a non-voting node, and wait until it has caught up
     AddLearner {
+        /// The ID that the node was started with
         id: u64,
+        /// The address that it listens on
         address: String,
         #[command(flatten)]
         nodes: Nodes,

@@ -68,6 +68,7 @@ impl Endpoint {
     ///
     /// The socket becomes non-blocking, and gets larger buffers and the options for ECN, offload and
     /// path MTU discovery. Its other options are kept. Nothing else may receive from it afterwards.
+    /// A connected socket stays connected, so it serves only that peer.
     ///
     /// ```
     /// # use aqueduct_net as aqueduct;

@@ -424,11 +424,11 @@ impl Drop for Sim {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let thread = std::thread::current();
-            let test = thread.name().unwrap_or("<test>");
-            eprintln!(
-                "run it again: AQUEDUCT_SEED={} cargo test {test}",
-                self.seed
-            );
+            let seed = self.seed;
+            match thread.name().filter(|name| *name != "main") {
+                Some(test) => eprintln!("run it again: AQUEDUCT_SEED={seed} cargo test {test}"),
+                None => eprintln!("run it again with AQUEDUCT_SEED={seed}"),
+            }
         }
     }
 }

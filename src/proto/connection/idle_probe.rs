@@ -22,7 +22,7 @@ const FIRST_DELAY: Duration = Duration::from_secs(1);
 const BACKOFF_INTERVALS: u32 = 4;
 /// Deadlines are rounded up to this fraction of the delay, so that connections share wakeups. A
 /// coarser grid would make bursts that overflow a default socket buffer.
-const GRID_STEPS: u64 = 256;
+const GRID_STEPS: u64 = 128;
 
 /// The state of the idle probe of one connection.
 #[derive(Debug, Serialize, Deserialize)]

@@ -68,11 +68,16 @@ impl Connection {
     pub fn pack(mut self) -> Packed {
         assert!(self.idle_since().is_some(), "only what is idle is packed");
         self.shrink();
-        let numbers = postcard::to_extend(&self, Vec::with_capacity(USUAL_BYTES_MAX))
-            .expect("an idle connection is nothing but numbers");
+        // An exact copy, because shrinking a vector would leave a hole behind each connection.
+        let numbers = match postcard::to_slice(&self, &mut [0; USUAL_BYTES_MAX]) {
+            Ok(numbers) => Box::from(&*numbers),
+            Err(_) => postcard::to_stdvec(&self)
+                .expect("an idle connection is nothing but numbers")
+                .as_slice()
+                .into(),
+        };
         Packed {
-            // A copy: to shrink the vector would leave a hole behind each connection.
-            numbers: numbers.as_slice().into(),
+            numbers,
             config: self.config,
             account: self.account,
             rendezvous: self.rendezvous,

@@ -1,4 +1,4 @@
-//! A packet is lost, or a deadline comes: what follows for the flight, the controller and the stream.
+//! Loss detection and the probe timeout: declares packets lost and informs congestion control.
 
 use super::Recovery;
 use super::episode::Episode;

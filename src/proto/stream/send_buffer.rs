@@ -245,7 +245,7 @@ impl SendBuffer {
         freed - counted
     }
 
-    /// The packet with the range is lost: repeat what of it is not acknowledged.
+    /// Queues the unacknowledged part of a lost packet's range for retransmission.
     pub fn on_lost(&mut self, range: Range<Offset>) {
         let range = self.in_flight_part(range);
         for hole in self.acked.missing(numbers(&range)) {

@@ -1,4 +1,4 @@
-//! One DATA packet: which bytes it carries, what it says beside them, and who hears that it left.
+//! Builds one DATA packet, with new or retransmitted bytes, and records it for loss detection.
 
 use std::ops::Range;
 

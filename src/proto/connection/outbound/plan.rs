@@ -1,4 +1,4 @@
-//! What the next packet of the stream is for: the candidates, and whether they may leave now.
+//! Chooses what the next packet carries. Retransmissions go before new data.
 
 use super::HEADER;
 use crate::connection::lifecycle::SendHalf;
@@ -13,14 +13,14 @@ const HEADERS_MAX: u64 = HEADER + 28 + 8 * 32 + 12;
 /// So many bytes are worth a packet that could carry more: on loopback one carries 64 KiB, which is all of many a window.
 const WORTH_SENDING: u64 = 16 << 10;
 
-/// What the next packet of the stream is for.
+/// The purpose of the next packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Plan {
-    /// What an expired probe timeout sends: exempt from cwnd and pacing.
+    /// A probe after a probe timeout, exempt from cwnd and pacing.
     TimeoutProbe,
-    /// Lost bytes, again.
+    /// A retransmission of lost data.
     Lost,
-    /// Bytes never sent.
+    /// Data that has never been sent.
     New,
     /// The FIN without data.
     Fin,
@@ -28,12 +28,12 @@ pub(super) enum Plan {
     Datagram,
     /// A PROBE.
     Liveness,
-    /// An acknowledgement alone.
+    /// An ACK without data.
     Ack,
 }
 
 impl Connection {
-    /// The first candidate that has something to send and may send it now.
+    /// Returns the first candidate that has something to send and may send it now.
     pub(super) fn next_plan(&mut self, now: Time, batch: &Batch) -> Option<Plan> {
         if self.is_held_by_path() {
             return None;
@@ -114,8 +114,8 @@ impl Connection {
         self.recovery.admission(now, size, class)
     }
 
-    /// Whether cwnd and pacer let the packet go; otherwise the pacer's timer is set. A repair may be small, and
-    /// need not wait until there is room for a full packet; new data does, or it would leave in crumbs.
+    /// Whether cwnd and the pacer admit the packet; otherwise sets the pacing timer. A
+    /// retransmission may be small, but new data waits until there is room for a full packet.
     pub(super) fn is_admitted(&mut self, now: Time, plan: Plan) -> bool {
         let full = self.datagram_size();
         let size = match plan {
