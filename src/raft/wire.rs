@@ -133,7 +133,7 @@ impl Head {
 
     /// A request with this head.
     pub(super) fn request<T: Serialize>(self, value: &T) -> Result<Bytes, CodecError> {
-        let body = postcard::to_extend(value, self.encode().to_vec())
+        let body = postcard::to_io(value, self.encode().to_vec())
             .map_err(|error| CodecError::new(&error.to_string()))?;
         Ok(body.into())
     }
@@ -149,8 +149,9 @@ impl Head {
 /// An answer.
 pub(super) fn answer<T: Serialize>(response: &Result<T, Fault>) -> Bytes {
     let encoded = match response {
-        Ok(value) => postcard::to_extend(value, vec![0])
-            .map_err(|error| Fault::new(FaultKind::Malformed, error)),
+        Ok(value) => {
+            postcard::to_io(value, vec![0]).map_err(|error| Fault::new(FaultKind::Malformed, error))
+        }
         Err(fault) => Err(fault.clone()),
     };
     let body = encoded.unwrap_or_else(|fault| {

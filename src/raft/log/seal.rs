@@ -29,7 +29,7 @@ impl fmt::Display for Damage {
 }
 
 pub(super) fn seal<T: Serialize>(value: &T) -> Result<Bytes, String> {
-    let body = postcard::to_extend(value, vec![0; SUM_BYTES]).map_err(|error| error.to_string())?;
+    let body = postcard::to_io(value, vec![0; SUM_BYTES]).map_err(|error| error.to_string())?;
     let mut sealed = body;
     let sum = crc32c::crc32c(&sealed[SUM_BYTES..]);
     (&mut sealed[..SUM_BYTES]).put_u32(sum);
