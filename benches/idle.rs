@@ -1,41 +1,62 @@
 //! CPU time and memory of 10,000 idle connections, with and without the idle probe.
 //!
-//! `cargo bench --bench idle` takes about two minutes and needs Linux. Both ends of every
-//! connection are in this process, so one side costs about half of what is printed.
+//! `cargo bench --bench idle` takes about two minutes and needs Linux. The server is this process
+//! and the client is a child process. Each reports its own cost.
 
 use std::io::{self, Read, Write};
+use std::process::Command;
 use std::time::Duration;
-use std::{fs, thread};
+use std::{env, fs, thread};
 
 use aqueduct::{Config, Endpoint, Stream};
 use aqueduct_benchkit::cpu;
 
 const CONNECTIONS: u32 = 10_000;
-/// Three probe intervals.
-const WINDOW: Duration = Duration::from_secs(45);
-/// Lets the last acknowledgements arrive and the connections compact.
-const SETTLE: Duration = Duration::from_secs(2);
+/// Three times the mean interval between probes, including jitter.
+const WINDOW: Duration = Duration::from_millis(46_500);
+/// Lets the connections compact, and puts three whole rounds of probes inside the window.
+const SETTLE: Duration = Duration::from_secs(6);
 
 fn main() -> io::Result<()> {
-    measure("idle probe on", &Config::default())?;
-    measure("idle probe off", &Config::default().with_idle_probe(None))
+    let args: Vec<String> = env::args().collect();
+    match &args[1..] {
+        [role, probe, server] if role == "client" => client(probe, server),
+        _ => ["on", "off"].into_iter().try_for_each(server),
+    }
+}
+
+fn bind(probe: &str) -> io::Result<Endpoint> {
+    let config = match probe {
+        "on" => Config::default(),
+        _ => Config::default().with_idle_probe(None),
+    };
+    Endpoint::builder().config(config).bind("127.0.0.1:0")
+}
+
+fn server(probe: &str) -> io::Result<()> {
+    let endpoint = bind(probe)?;
+    let listener = endpoint.listen()?;
+    let mut client = Command::new(env::current_exe()?)
+        .args(["client", probe, &endpoint.local_addr()?.to_string()])
+        .spawn()?;
+    measure(&format!("server, probe {probe}"), || {
+        Ok(listener.accept()?.0)
+    })?;
+    assert!(client.wait()?.success(), "the client failed");
+    Ok(())
+}
+
+fn client(probe: &str, server: &str) -> io::Result<()> {
+    let endpoint = bind(probe)?;
+    measure(&format!("client, probe {probe}"), || {
+        endpoint.connect(server)
+    })
 }
 
 #[expect(clippy::disallowed_methods, reason = "idle time is what is measured")]
-fn measure(name: &str, config: &Config) -> io::Result<()> {
-    let bind = || {
-        Endpoint::builder()
-            .config(config.clone())
-            .bind("127.0.0.1:0")
-    };
-    let (client, server) = (bind()?, bind()?);
-    let listener = server.listen()?;
-    let open = |_| {
-        let ours = client.connect(server.local_addr()?)?;
-        let (theirs, _) = listener.accept()?;
-        exchange(&ours, &theirs).map(|()| (ours, theirs))
-    };
-    let pairs: Vec<_> = (0..CONNECTIONS).map(open).collect::<io::Result<_>>()?;
+fn measure(name: &str, open: impl Fn() -> io::Result<Stream>) -> io::Result<()> {
+    let open = |_| open().and_then(|stream| exchange(&stream).map(|()| stream));
+    let streams: Vec<_> = (0..CONNECTIONS).map(open).collect::<io::Result<_>>()?;
     thread::sleep(SETTLE);
 
     let (cpu_before, resident_before) = (cpu::time(), resident_kib()?);
@@ -43,19 +64,15 @@ fn measure(name: &str, config: &Config) -> io::Result<()> {
     let percent = 100.0 * (cpu::time() - cpu_before).as_secs_f64() / WINDOW.as_secs_f64();
     let resident = resident_kib()?;
     println!("{name}: {percent:.2}% of a core, resident {resident_before} -> {resident} KiB");
-    pairs
-        .iter()
-        .try_for_each(|(ours, theirs)| exchange(ours, theirs))
+    streams.iter().try_for_each(exchange)
 }
 
-/// Sends one byte in each direction.
-fn exchange(client: &Stream, server: &Stream) -> io::Result<()> {
-    for (mut from, mut to) in [(client, server), (server, client)] {
-        let mut byte = [0];
-        from.write_all(b"x")?;
-        to.read_exact(&mut byte)?;
-        assert_eq!(&byte, b"x");
-    }
+/// Sends one byte and receives one.
+fn exchange(mut stream: &Stream) -> io::Result<()> {
+    let mut byte = [0];
+    stream.write_all(b"x")?;
+    stream.read_exact(&mut byte)?;
+    assert_eq!(&byte, b"x");
     Ok(())
 }
 

@@ -289,7 +289,7 @@ impl Config {
     /// The probe keeps NAT mappings alive and detects a peer whose process has ended. It is sent
     /// sooner while a request awaits its response, and never if there is an idle timeout. Unlike
     /// [keep-alive](Config::with_keepalive), it fails a connection only on an ICMP error or a reset,
-    /// not on silence. The default is 15 s, and the range is 1 ms to 365 days.
+    /// not on silence. The default is 15 s, and the range is 1 ms to 365 days. Jitter adds up to 10%.
     #[must_use]
     pub fn with_idle_probe(mut self, interval: Option<Duration>) -> Self {
         self.idle_probe = interval;

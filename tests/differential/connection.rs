@@ -260,12 +260,9 @@ impl Connection {
         if has_closed_normally {
             let kernel = Outcome::of_unit(handle.kernel.shutdown(how));
             log.require(&Outcome::Error(ErrorKind::NotConnected), &kernel)?;
-            // The results agree if the peer's socket was closed before it acknowledged our FIN.
             let aqueduct = Outcome::of_unit(handle.aqueduct.shutdown(how));
-            if aqueduct != kernel {
-                log.require(&Outcome::Done, &aqueduct)?;
-                log.counts.record(Difference::ShutdownAfterClose);
-            }
+            log.require(&Outcome::Done, &aqueduct)?;
+            log.counts.record(Difference::ShutdownAfterClose);
         } else {
             handle.compare(log, |socket| Outcome::of_unit(socket.shutdown(how)))?;
         }

@@ -62,7 +62,7 @@ fn an_idle_connection_has_one_exchange_about_every_15_seconds() {
         gaps.retain(|gap| *gap > ms(50));
         let (least, most) = (gaps[0], gaps[gaps.len() - 1]);
         assert!(
-            least >= ms(13_400) && most <= ms(16_700),
+            least >= secs(15) && most <= ms(16_700),
             "{least:?} to {most:?}"
         );
         assert!(most - least > secs(1), "no jitter: {least:?} to {most:?}");

@@ -64,7 +64,7 @@ const ALPHA_LATER: Share = (1, 1);
 pub struct Cubic {
     mtu: u16,
     target: Target,
-    /// While the first slow start lasts, and there is something to tell from its round trips.
+    /// Allocated when the RTT is first long enough to judge, until the first slow start ends.
     hystart: Option<Box<HyStart>>,
     rounds: Rounds,
     flight: Flight,
@@ -133,7 +133,10 @@ impl Cubic {
             let hystart = self.hystart.get_or_insert_default();
             hystart.on_ack(sample, begins_round)
         } else {
-            self.hystart = None;
+            // Reset in place: an RTT near the threshold would otherwise allocate at each crossing.
+            if let Some(hystart) = &mut self.hystart {
+                **hystart = HyStart::default();
+            }
             Advice::Grow(sample.growth)
         };
         match advice {

@@ -57,9 +57,9 @@ impl IdleProbe {
         self.unanswered > 0
     }
 
-    /// Scales `interval` by a random factor from 0.9 to 1.1.
+    /// Adds up to 10% to `interval`. RFC 8085 s3.5 makes the default of 15 s a minimum.
     pub(super) fn draw_delay(&mut self, interval: Duration, random: u64) {
-        self.idle_delay = super::handshake::jittered(interval, random.to_be_bytes()[0]);
+        self.idle_delay = interval + interval / 10 * u32::from(random.to_be_bytes()[0]) / 255;
         self.update_delay();
     }
 

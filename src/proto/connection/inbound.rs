@@ -19,6 +19,7 @@
 mod succession;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::ack::{Arrived, Standing};
 use super::path::{Came, PathAction};
@@ -36,6 +37,8 @@ use crate::wire::{
 const NUMBER_AHEAD_MAX: u64 = 1 << 24;
 /// No packet number reaches this: 2^62, as in QUIC (RFC 9000 s12.3).
 const NUMBER_MAX: u64 = 1 << 62;
+/// Bursts of writes that follow each other within this time reuse the send buffer's memory.
+const BURST_GAP_MAX: Duration = Duration::from_millis(20);
 
 /// The packet broke a rule or cannot be taken: it is dropped whole, and not acknowledged.
 struct Rejected;
@@ -214,6 +217,9 @@ impl Connection {
         }
         let snd_una = self.send.snd_una();
         let largest_size = self.outcome.largest_size;
+        let gap_max = BURST_GAP_MAX.saturating_add(self.recovery.rtt().expected());
+        let is_recent = now - self.idle.advanced_at < gap_max;
+        self.send.before_ack(is_recent && !self.account.is_tight());
         self.repair();
         if self.mtu.check_base(largest_size, timeouts) {
             self.recovery.set_mtu(self.mtu.size());

@@ -50,6 +50,21 @@ pub struct SendBuffer {
     acked: RangeSet,
     /// Within `snd_una..snd_nxt`, nothing of it in `acked`: to be sent again.
     lost: RangeSet,
+    #[serde(skip)]
+    bursts: Bursts,
+}
+
+/// Decides whether an empty buffer keeps a large ring. A bulk writer that falls behind the network
+/// empties the buffer again and again, and should not have to regrow it each time.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Bursts {
+    /// The ring is released when the buffer becomes empty.
+    #[default]
+    Isolated,
+    /// A large burst has ended, and nothing has been acknowledged since.
+    Paused,
+    /// This burst closely followed another, so the ring is kept.
+    Continuing,
 }
 
 impl SendBuffer {
@@ -62,6 +77,7 @@ impl SendBuffer {
             snd_nxt: Offset::ZERO,
             acked: RangeSet::new(),
             lost: RangeSet::new(),
+            bursts: Bursts::Isolated,
         }
     }
 
@@ -262,6 +278,17 @@ impl SendBuffer {
         self.lost = RangeSet::new();
     }
 
+    /// Call before data is acknowledged, with whether the previous data was acknowledged recently.
+    pub(crate) fn before_ack(&mut self, is_recent: bool) {
+        if self.bytes.len() > 0 && self.bursts == Bursts::Paused {
+            self.bursts = if is_recent {
+                Bursts::Continuing
+            } else {
+                Bursts::Isolated
+            };
+        }
+    }
+
     /// Bytes of memory held.
     pub fn memory(&self) -> usize {
         self.bytes.memory() + self.acked.memory() + self.lost.memory()
@@ -269,8 +296,9 @@ impl SendBuffer {
 
     /// Gives back the memory of an empty buffer; for a connection that has been quiet for a while.
     ///
-    /// Until then an empty buffer keeps at most 2 KiB, so that small writes do not allocate each time.
+    /// Until then an empty buffer keeps 2 KiB, or its whole ring while large bursts follow closely.
     pub fn shrink(&mut self) {
+        self.bursts = Bursts::Isolated;
         self.bytes.shrink(0);
         self.acked.shrink();
         self.lost.shrink();
@@ -311,7 +339,15 @@ impl SendBuffer {
 
     /// Everything is acknowledged: keeps no more memory than an idle connection may cost.
     fn rest(&mut self) {
-        self.bytes.shrink(IDLE_BYTES_MAX);
+        let was_large = self.bytes.ring_capacity() > IDLE_BYTES_MAX;
+        if self.bursts != Bursts::Continuing {
+            self.bytes.shrink(IDLE_BYTES_MAX);
+        }
+        self.bursts = if was_large {
+            Bursts::Paused
+        } else {
+            Bursts::Isolated
+        };
         self.acked.shrink();
         self.lost.shrink();
     }

@@ -132,7 +132,8 @@ impl Deadlines {
             let slot = &slots[slot_index(*handle)];
             slot.generation == handle.generation && slot.armed == *at
         });
-        self.heap.shrink_to(2 * self.heap.len() + RUBBISH_MIN);
+        // Leave room to reach the next rebuild without growing.
+        self.heap.shrink_to(2 * (2 * self.live + RUBBISH_MIN));
     }
 }
 

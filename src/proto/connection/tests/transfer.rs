@@ -249,3 +249,22 @@ fn who_is_heard_again_after_an_outage_gets_data_at_once() {
     }
     assert!(read == data);
 }
+
+#[test]
+fn the_send_buffer_is_kept_only_between_bursts_that_follow_closely() {
+    let mut pair = Pair::open(Config::default());
+    let mut memory_after_burst = |pause| {
+        pair.run_for(pause);
+        assert_eq!(pair.client.write(&[7; 10_000]), Ok(10_000));
+        while !pair.client.is_all_acked() {
+            pair.run_for(Duration::from_millis(1));
+        }
+        assert_eq!(read_all(pair.server()), [7; 10_000]);
+        pair.client.send.memory()
+    };
+    let (short, long) = (Duration::from_millis(1), Duration::from_millis(100));
+    let held = [long, short, short, long, long, short].map(&mut memory_after_burst);
+    assert_eq!(held, [0, 10_000, 10_000, 0, 0, 10_000]);
+    pair.run_for(Duration::from_secs(2));
+    assert_eq!(pair.client.send.memory(), 0);
+}
