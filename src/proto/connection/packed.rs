@@ -66,6 +66,12 @@ impl Connection {
     /// # Panics
     /// If [`Connection::idle_since`] says that it is not.
     pub fn pack(mut self) -> Packed {
+        self.pack_in_place()
+    }
+
+    /// Like [`Connection::pack`]. Afterwards `self` may only be dropped or overwritten.
+    #[doc(hidden)]
+    pub fn pack_in_place(&mut self) -> Packed {
         assert!(self.idle_since().is_some(), "only what is idle is packed");
         self.shrink();
         // An exact copy, because shrinking a vector would leave a hole behind each connection.
@@ -78,15 +84,16 @@ impl Connection {
         };
         Packed {
             numbers,
-            config: self.config,
-            account: self.account,
-            rendezvous: self.rendezvous,
+            config: self.config.clone(),
+            account: std::mem::take(&mut self.account),
+            rendezvous: self.rendezvous.take(),
         }
     }
 }
 
 impl Packed {
     /// The connection as it was.
+    #[inline]
     pub fn unpack(self) -> Connection {
         let mut connection: Connection =
             postcard::from_bytes(&self.numbers).expect("nobody but `pack` has written them");

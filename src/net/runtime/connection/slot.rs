@@ -1,5 +1,6 @@
 //! Where a cell's connection lies: ready for use, or packed while it is idle. Whoever looks at it unpacks it.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use aqueduct_proto::connection::{Connection, Packed};
@@ -11,6 +12,15 @@ const FIRST_COMPACT_AFTER: Duration = Duration::from_millis(20);
 /// The same for one that has come back: a dialogue with pauses is not packed between its messages. Its buffers are given back
 /// at this time anyway, so it costs no wake-up.
 const COMPACT_AFTER: Duration = Duration::from_secs(1);
+/// Covers the probes that 10,000 idle connections send in one wakeup.
+const SPARES_MAX: usize = 128;
+
+thread_local! {
+    /// The allocations of packed connections, for reuse. They are too large for the allocator's
+    /// per-thread cache, and each idle probe needs one.
+    #[expect(clippy::vec_box, reason = "the boxes are what is reused")]
+    static SPARES: RefCell<Vec<Box<Connection>>> = const { RefCell::new(Vec::new()) };
+}
 
 /// A connection in one of its two forms.
 #[derive(Debug)]
@@ -43,7 +53,7 @@ impl ConnectionSlot {
         if now < due {
             return Some(due);
         }
-        self.packed = self.awake.take().map(|connection| connection.pack());
+        self.packed = self.awake.take().map(pack);
         self.silence = Some(since);
         None
     }
@@ -60,12 +70,26 @@ impl ConnectionSlot {
     }
 }
 
+fn pack(mut connection: Box<Connection>) -> Packed {
+    let packed = connection.pack_in_place();
+    // This fails only while the thread exits.
+    let _ = SPARES.try_with(|spares| {
+        let mut spares = spares.borrow_mut();
+        if spares.len() < SPARES_MAX {
+            spares.push(connection);
+        }
+    });
+    packed
+}
+
 #[cold]
 fn unpack(packed: &mut Option<Packed>) -> Box<Connection> {
-    Box::new(
-        packed
-            .take()
-            .expect("a slot holds one of the two forms")
-            .unpack(),
-    )
+    let packed = packed.take().expect("a slot holds one of the two forms");
+    match SPARES.try_with(|spares| spares.borrow_mut().pop()) {
+        Ok(Some(mut spare)) => {
+            *spare = packed.unpack();
+            spare
+        }
+        _ => Box::new(packed.unpack()),
+    }
 }
