@@ -12,8 +12,7 @@ use aqueduct_kv::{Consistency, KvClient};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::Nodes;
-use crate::commands::{connect, deadline};
+use crate::cli::Nodes;
 
 /// How long anything may take before the demonstration has failed.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -36,7 +35,7 @@ async fn demonstrate(
         nodes: cluster.addresses.values().cloned().collect(),
         timeout: PATIENCE.as_secs(),
     };
-    let client = connect(&nodes).await?;
+    let client = nodes.connect().await?;
     let written = Arc::new(AtomicU64::new(0));
     let writer: JoinHandle<Result<(), aqueduct_kv::KvError>> =
         tokio::spawn(write(client.clone(), Arc::clone(&written)));
@@ -44,7 +43,7 @@ async fn demonstrate(
     for round in 1..=rounds {
         wait_for(&written, 100).await?;
         let leader = cluster.leader(&client).await?;
-        let begin = deadline(Duration::ZERO);
+        let begin = Instant::now();
         cluster.kill(leader)?;
         wait_for(&written, 1).await?;
         let gap = begin.elapsed();
@@ -65,7 +64,7 @@ async fn demonstrate(
             longest.as_millis()
         );
     }
-    verify(&connect(&nodes).await?, written.load(Ordering::SeqCst)).await
+    verify(&nodes.connect().await?, written.load(Ordering::SeqCst)).await
 }
 
 /// Writes `demo/N` for N = 0, 1, ...; counts what was acknowledged.
@@ -80,7 +79,10 @@ async fn write(client: KvClient, written: Arc<AtomicU64>) -> Result<(), aqueduct
 
 /// Waits until `more` further writes were acknowledged.
 async fn wait_for(written: &AtomicU64, more: u64) -> Result<(), Box<dyn Error>> {
-    let (wanted, end) = (written.load(Ordering::SeqCst) + more, deadline(PATIENCE));
+    let (wanted, end) = (
+        written.load(Ordering::SeqCst) + more,
+        Instant::now() + PATIENCE,
+    );
     while written.load(Ordering::SeqCst) < wanted {
         if is_over(end) {
             return Err(format!("writes stopped for {PATIENCE:?}").into());
@@ -173,7 +175,7 @@ impl Cluster {
 
     /// Who leads, as the nodes say.
     async fn leader(&self, client: &KvClient) -> Result<u64, Box<dyn Error>> {
-        let end = deadline(PATIENCE);
+        let end = Instant::now() + PATIENCE;
         while !is_over(end) {
             for (id, address) in &self.addresses {
                 let status = client.status(address).await;

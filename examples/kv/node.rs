@@ -1,48 +1,84 @@
-//! A node, until it is interrupted.
+//! Runs a node until it is interrupted.
 
 use std::collections::BTreeMap;
-use std::error::Error;
-use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
 
 use aqueduct::tokio::Endpoint;
-use aqueduct_kv::{KvNode, NodeConfig};
-use aqueduct_raft::RaftProfile;
+use aqueduct_kv::{KvNode, NodeConfig, NodeError};
+use aqueduct_raft::{RaftProfile, create_directory};
+use serde_json::json;
+use tokio::task::JoinSet;
 
-use crate::CLUSTER;
+use crate::advice::explain;
+use crate::cli::{CLUSTER, NodeArguments, format_members, parse_members};
+use crate::http;
+use crate::output::{Done, Output};
+use crate::signal::interrupted;
 
-pub(crate) async fn run(
-    id: u64,
-    listen: &str,
-    data: PathBuf,
-    join: &[String],
-    fast: bool,
-) -> Result<(), Box<dyn Error>> {
-    let members = members(join)?;
-    std::fs::create_dir_all(&data)
-        .map_err(|error| format!("cannot create {}: {error}", data.display()))?;
-    let endpoint = Endpoint::bind(listen)
-        .await
-        .map_err(|error| format!("cannot listen on {listen}: {error}"))?;
-    let mut config = NodeConfig::new(CLUSTER, id, data);
-    if fast {
+/// How often the node looks for problems to report.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+type Members = BTreeMap<u64, String>;
+
+pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
+    let NodeArguments {
+        directory, listen, ..
+    } = &arguments;
+    let (id, join) = (directory.id, parse_members(&arguments.join)?);
+    let interrupted = pin!(interrupted());
+    let listener = match &arguments.http {
+        Some(address) => Some(http::bind(address).await?),
+        None => None,
+    };
+    let endpoint = Endpoint::bind(listen).await;
+    let endpoint = endpoint.map_err(|error| format!("cannot listen on {listen}: {error}"))?;
+    create_directory(&directory.data)
+        .map_err(|error| format!("cannot create {}: {error}", directory.data.display()))?;
+    let mut config = NodeConfig::new(CLUSTER, id, &directory.data);
+    if arguments.fast {
         config.profile = RaftProfile::fast();
     }
-    let node = KvNode::start(endpoint, config).await?;
-    // One node makes the cluster; where there is one, it does nothing.
-    if members.keys().next() == Some(&id) {
-        node.initialize(members).await?;
+    if arguments.readdress {
+        config.moved = join.clone();
     }
-    println!("node {id} listens at {listen}");
+    let failed = |error: NodeError| explain(&error, directory);
+    let node = Arc::new(KvNode::start(endpoint, config).await.map_err(failed)?);
+    // A node keeps running if its output is closed.
+    let _ = out.print(
+        format!("node {id} listens at {listen}"),
+        json!({ "id": id, "listen": listen }),
+    );
+    if join.keys().next() == Some(&id) {
+        node.initialize(join.clone()).await.map_err(failed)?;
+    }
+
+    let mut tasks = JoinSet::new();
+    tasks.spawn(print_roles(node.clone(), out));
+    tasks.spawn(print_warnings(node.clone(), join, arguments.readdress, out));
+    if let Some(listener) = listener {
+        tasks.spawn(http::serve(listener, Arc::downgrade(&node)));
+    }
     tokio::select! {
-        () = interrupted() => {}
-        () = report(&node) => return Err("the node stopped because its disk failed or its log is corrupt".into()),
+        () = interrupted => {}
+        error = node.stopped() => return Err(failed(error).into()),
     }
-    node.shutdown().await?;
-    Ok(())
+    tasks.shutdown().await;
+    let mut node = node;
+    // An HTTP request holds the node only while it reads the report.
+    let node = loop {
+        match Arc::try_unwrap(node) {
+            Ok(node) => break node,
+            Err(shared) => node = shared,
+        }
+        tokio::task::yield_now().await;
+    };
+    Ok(node.shutdown().await.map_err(failed)?)
 }
 
-/// Says what the node is, each time that this changes, until it is nothing any more.
-async fn report(node: &KvNode) {
+/// Prints the node's role each time that it changes.
+async fn print_roles(node: Arc<KvNode>, out: Output) {
     let mut changes = node.raft().server_metrics();
     let mut said = String::new();
     loop {
@@ -52,45 +88,70 @@ async fn report(node: &KvNode) {
             Some(leader) if leader != status.id => format!(" of node {leader}"),
             _ => String::new(),
         };
-        let now = format!("{}{leader}, term {}", status.state, status.term);
+        let now = format!(
+            "node {}: {}{leader}, term {}",
+            status.id, status.state, status.term
+        );
         if now != said {
-            println!("node {}: {now}", status.id);
+            let object = json!({ "id": status.id, "state": status.state, "leader": status.leader, "term": status.term });
+            let _ = out.print(&now, object);
             said = now;
         }
-        if status.state == "Shutdown" || changes.changed().await.is_err() {
+        if changes.changed().await.is_err() {
             return;
         }
     }
 }
 
-/// `1=127.0.0.1:7001` and so on.
-fn members(join: &[String]) -> Result<BTreeMap<u64, String>, Box<dyn Error>> {
-    let mut members = BTreeMap::new();
-    for member in join {
-        let (id, address) = member
-            .split_once('=')
-            .ok_or_else(|| format!("`{member}` is not ID=ADDRESS"))?;
-        let id = id
-            .parse()
-            .map_err(|error| format!("invalid node ID in `{member}`: {error}"))?;
-        members.insert(id, address.to_owned());
+/// Prints each problem once, when it appears.
+async fn print_warnings(node: Arc<KvNode>, join: Members, readdress: bool, out: Output) {
+    let mut said = Vec::new();
+    let mut wait = Duration::ZERO;
+    loop {
+        tokio::time::sleep(wait).await;
+        let report = node.report();
+        let mut stored: Members = report.status.nodes.into_iter().collect();
+        if readdress {
+            stored
+                .iter_mut()
+                .for_each(|(id, it)| *it = join.get(id).unwrap_or(it).clone());
+        }
+        let mut warnings: Vec<_> = report
+            .problems
+            .iter()
+            .filter(|it| it.is_refused)
+            .map(|it| format!("node {} is {}", it.id, it.text))
+            .collect();
+        if !stored.is_empty() {
+            warnings.extend(contradiction(&join, &stored));
+        } else if !wait.is_zero() {
+            warnings.extend(waiting(report.status.id, &join));
+        }
+        for warning in warnings.iter().filter(|it| !said.contains(*it)) {
+            out.warn(warning);
+        }
+        (said, wait) = (warnings, CHECK_INTERVAL);
     }
-    Ok(members)
 }
 
-/// Waits for SIGINT or SIGTERM.
-pub(crate) async fn interrupted() {
-    let (tell, told) = tokio::sync::oneshot::channel();
-    let mut tell = Some(tell);
-    let set = ctrlc::set_handler(move || {
-        if let Some(tell) = tell.take() {
-            let _ = tell.send(());
-        }
-    });
-    // Without a handler the signal ends the process as it is.
-    if set.is_ok() {
-        let _ = told.await;
+fn contradiction(join: &Members, stored: &Members) -> Option<String> {
+    (!join.is_empty() && join != stored).then(|| format!(
+        "--join {} is ignored, because the cluster's members are {}. Update or remove --join. \
+         To change members, use `kv change-membership`; to move them, `kv set-address` or --readdress",
+        format_members(join),
+        format_members(stored)
+    ))
+}
+
+fn waiting(id: u64, join: &Members) -> Option<String> {
+    let founder = join.keys().next()?;
+    let add = format!("add this node with `kv add-learner {id} ADDRESS`");
+    Some(if join.contains_key(&id) {
+        format!(
+            "not in a cluster yet. Node {founder} creates it once all nodes in --join run, or after 8 s with a majority. \
+             If the cluster exists already, {add}"
+        )
     } else {
-        std::future::pending::<()>().await;
-    }
+        format!("--join does not list this node, so it is ignored; {add}")
+    })
 }

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod ask;
+mod backup;
 mod lease;
 mod members;
 mod places;
@@ -77,7 +78,8 @@ pub enum KvError {
     /// The state machine refused the command.
     #[error(transparent)]
     Refused(Refusal),
-    /// The node no longer has events that old. Read the current state and watch from its revision.
+    /// The prefix may have had events that no node still has. Read the current state and watch from
+    /// its revision.
     #[error("the requested events are no longer available; read again and watch from there")]
     Compacted,
     /// The lease was lost, along with everything attached to it.
@@ -350,15 +352,27 @@ impl KvClient {
         };
         // It may wait for as long as it says, and for an answer as any other call.
         let attempt = wait + self.shared.attempt;
-        match nodes.ask(WATCH, &watch, Who::Watcher, attempt).await? {
-            Watched::Events { events, upto } => {
-                if upto > after {
-                    self.shared.see(upto);
-                }
-                Ok((events, upto))
+        let mut watched = nodes.ask(WATCH, &watch, Who::Watcher, attempt).await?;
+        // A node that has restarted or installed a snapshot remembers less than the others.
+        let at_once = Watch {
+            wait_ms: 0,
+            ..watch
+        };
+        let mut others = nodes.addresses().into_iter();
+        let (events, upto) = loop {
+            if let Watched::Events { events, upto } = watched {
+                break (events, upto);
             }
-            Watched::Compacted => Err(KvError::Compacted),
+            let address = others.next().ok_or(KvError::Compacted)?;
+            watched = match nodes.ask_only(&address, WATCH, &at_once).await {
+                Ok(watched @ Watched::Events { upto, .. }) if upto > after => watched,
+                _ => Watched::Compacted,
+            };
+        };
+        if upto > after {
+            self.shared.see(upto);
         }
+        Ok((events, upto))
     }
 
     /// Closes the session.

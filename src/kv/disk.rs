@@ -6,11 +6,12 @@
 //! | `leases` | number | time to live, ms |
 //! | `sessions` | client | acknowledged below |
 //! | `results` | client, sequence number | answer, by postcard |
-//! | `meta` | a name | `owner`, `limits`, `applied`, `engine` |
+//! | `meta` | a name | `format`, `owner`, `directory`, `limits`, `applied`, `engine`, `summary` |
 //!
 //! Changes are committed without waiting for the disk: after a crash the file is as it was at the last durable commit, and what is
 //! missing comes from the log again. Before a log is purged a snapshot is built, and with it comes a durable commit.
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Bound;
@@ -27,6 +28,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::answer::{Answer, Change, Versioned};
+use super::events::Summary;
 use super::limits::Limits;
 use super::snapshot::{SnapshotError, SnapshotWriter};
 use super::state::{Position, StateMachine};
@@ -39,6 +41,14 @@ const RESULTS: TableDefinition<'static, (u128, u64), &'static [u8]> =
     TableDefinition::new("results");
 const META: TableDefinition<'static, &'static str, &'static [u8]> = TableDefinition::new("meta");
 
+/// The format of the file. One without the `format` record has the same tables.
+const VERSION: u16 = 1;
+/// Unused space that is not worth a compaction.
+const SLACK_BYTES: u64 = 16 << 20;
+
+const FORMAT: &str = "format";
+const DIRECTORY: &str = "directory";
+const SUMMARY: &str = "summary";
 const OWNER: &str = "owner";
 const LIMITS: &str = "limits";
 const APPLIED: &str = "applied";
@@ -78,6 +88,14 @@ pub enum StoreError {
     /// A snapshot newer than the state could not be loaded.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    /// The file was written by a newer release. It is unchanged.
+    #[error(
+        "`state.redb` has format {found}, but this release supports up to {VERSION}; upgrade the program"
+    )]
+    Version {
+        /// The file's format version.
+        found: u16,
+    },
 }
 
 /// redb has an error for each step, and one for all of them.
@@ -93,6 +111,7 @@ macro_rules! from_redb {
 
 from_redb!(
     CommitError,
+    CompactionError,
     DatabaseError,
     SetDurabilityError,
     StorageError,
@@ -119,7 +138,9 @@ fn open_whole(
         {
             Err(damaged(&error.to_string()))
         }
-        Ok(Err(redb::DatabaseError::DatabaseAlreadyOpen)) => Err(StoreError::InUse),
+        Ok(Err(
+            redb::DatabaseError::DatabaseAlreadyOpen | redb::DatabaseError::LockProtocolMismatch,
+        )) => Err(StoreError::InUse),
         Ok(opened) => Ok(opened?),
         Err(_) => Err(damaged("invalid B-tree")),
     }
@@ -131,6 +152,7 @@ pub(super) struct Disk {
     db: Database,
     /// The same file, to have it written without holding up who commits.
     file: Option<File>,
+    has_failed: Cell<bool>,
 }
 
 impl Disk {
@@ -140,13 +162,18 @@ impl Disk {
         Ok(Disk {
             db: open_whole(|builder| builder.create(path))?,
             file: Some(File::options().write(true).open(path)?),
+            has_failed: Cell::new(false),
         })
     }
 
     /// The same on what is no file.
     pub(super) fn open_backend(backend: impl StorageBackend) -> Result<Self, StoreError> {
         let db = open_whole(|builder| builder.create_with_backend(backend))?;
-        Ok(Disk { db, file: None })
+        Ok(Disk {
+            db,
+            file: None,
+            has_failed: Cell::new(false),
+        })
     }
 
     /// What is in it; a new one gets its owner, and an empty state.
@@ -155,6 +182,10 @@ impl Disk {
         owner: &PeerIdentity,
         limits: &Limits,
     ) -> Result<StateMachine, StoreError> {
+        let version = self.meta(FORMAT)?.map(|it| decode(&it)).transpose()?;
+        if let Some(found) = version.filter(|found| *found > VERSION) {
+            return Err(StoreError::Version { found });
+        }
         let owner = encode(&(owner.cluster, &owner.node))?;
         match self.meta(OWNER)? {
             None => self.create(&owner, limits)?,
@@ -166,7 +197,37 @@ impl Disk {
             let found = Box::new(found);
             return Err(StoreError::Limits { found });
         }
-        self.load(limits)
+        let state = self.load(limits)?;
+        if version.is_none() {
+            self.set_meta(FORMAT, &VERSION)?;
+        }
+        Ok(state)
+    }
+
+    /// Records the directory ID. Returns false if another is recorded and may not be replaced.
+    pub(super) fn bind(&self, directory: u128, may_replace: bool) -> Result<bool, StoreError> {
+        match self
+            .meta(DIRECTORY)?
+            .map(|it| decode::<u128>(&it))
+            .transpose()?
+        {
+            Some(found) if found == directory || !may_replace => Ok(found == directory),
+            _ => self.set_meta(DIRECTORY, &directory).map(|()| true),
+        }
+    }
+
+    /// Returns the summary of changes, if the stored one ends at this revision.
+    pub(super) fn summary(&self, rev: u64) -> Result<Option<Summary>, StoreError> {
+        let stored = self.meta(SUMMARY)?.map(|it| decode::<(u64, Summary)>(&it));
+        Ok(stored.transpose()?.filter(|it| it.0 == rev).map(|it| it.1))
+    }
+
+    fn set_meta(&self, name: &str, value: &impl Serialize) -> Result<(), StoreError> {
+        let transaction = self.db.begin_write()?;
+        transaction
+            .open_table(META)?
+            .insert(name, encode(value)?.as_slice())?;
+        Ok(transaction.commit()?)
     }
 
     fn create(&self, owner: &[u8], limits: &Limits) -> Result<(), StoreError> {
@@ -216,29 +277,51 @@ impl Disk {
         is_whole.then_some(state).ok_or_else(|| damaged("tables"))
     }
 
-    /// Commits changes, without waiting for the disk.
+    /// Commits changes. With a summary the commit is durable; without one it does not wait for the disk.
     pub(super) fn save(
         &self,
         changes: &[Change],
         applied: Position,
         engine: &Bytes,
+        summary: Option<&Summary>,
     ) -> Result<(), StoreError> {
-        let mut transaction = self.db.begin_write()?;
-        transaction.set_durability(Durability::None)?;
-        for change in changes {
-            save_change(&transaction, change)?;
+        // The caller has forgotten these changes, so no later ones may follow without them.
+        if self.has_failed.replace(true) {
+            return Err(io::Error::other("an earlier write to `state.redb` failed").into());
         }
+        let mut transaction = self.db.begin_write()?;
+        match summary {
+            Some(summary) => {
+                let summary = encode(&(applied.index, summary))?;
+                transaction
+                    .open_table(META)?
+                    .insert(SUMMARY, summary.as_slice())?;
+            }
+            None => transaction.set_durability(Durability::None)?,
+        }
+        save_changes(&transaction, changes)?;
         save_place(&transaction, applied, engine)?;
         transaction.commit()?;
+        self.has_failed.set(false);
         Ok(())
     }
 
-    /// All that was committed is on the disk. Most of it gets there while others commit: nobody can during the rest.
-    pub(super) fn settle(&self) -> Result<(), StoreError> {
-        if let Some(file) = &self.file {
-            file.sync_data()?;
+    /// Returns another handle to the file, unless this is a custom backend.
+    pub(super) fn file(&self) -> io::Result<Option<File>> {
+        self.file.as_ref().map(File::try_clone).transpose()
+    }
+
+    /// Shrinks the file if it is much larger than a snapshot of `live` bytes.
+    pub(super) fn compact_if_sparse(&mut self, live: u64) -> Result<(), StoreError> {
+        let metadata = self.file.as_ref().map(File::metadata).transpose()?;
+        // redb rounds each value up to a power of two, and grows the file by doubling.
+        if metadata.is_some_and(|file| file.len() > 6 * live + SLACK_BYTES) {
+            match self.db.compact() {
+                // A backup is reading it. The next snapshot tries again.
+                Ok(_) | Err(redb::CompactionError::TransactionInProgress) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
-        self.db.begin_write()?.commit()?;
         Ok(())
     }
 
@@ -373,44 +456,40 @@ fn save_place(
     Ok(())
 }
 
-fn save_change(transaction: &WriteTransaction, change: &Change) -> Result<(), StoreError> {
-    match change {
-        Change::Record { key, record } => {
-            let mut records = transaction.open_table(RECORDS)?;
-            match record {
-                Some(record) => records.insert(&key[..], encode(record)?.as_slice())?,
-                None => records.remove(&key[..])?,
-            };
-        }
-        Change::Lease { id, ttl_ms } => {
-            let mut leases = transaction.open_table(LEASES)?;
-            match ttl_ms {
-                Some(ttl_ms) => leases.insert(id, ttl_ms)?,
-                None => leases.remove(id)?,
-            };
-        }
-        Change::Session { client, ack_below } => {
-            let mut sessions = transaction.open_table(SESSIONS)?;
-            let end = match ack_below {
-                Some(ack_below) => {
-                    sessions.insert(client, ack_below)?;
-                    Bound::Excluded((*client, *ack_below))
-                }
-                None => {
-                    sessions.remove(client)?;
-                    Bound::Included((*client, u64::MAX))
-                }
-            };
-            let mut results = transaction.open_table(RESULTS)?;
-            results.retain_in((Bound::Included((*client, 0)), end), |_, _| false)?;
-        }
-        Change::Result {
-            client,
-            seq,
-            answer,
-        } => {
-            let mut results = transaction.open_table(RESULTS)?;
-            results.insert((*client, *seq), encode(answer)?.as_slice())?;
+fn save_changes(transaction: &WriteTransaction, changes: &[Change]) -> Result<(), StoreError> {
+    let mut records = transaction.open_table(RECORDS)?;
+    let mut leases = transaction.open_table(LEASES)?;
+    let mut sessions = transaction.open_table(SESSIONS)?;
+    let mut results = transaction.open_table(RESULTS)?;
+    for change in changes {
+        match change {
+            Change::Record { key, record } => {
+                match record {
+                    Some(record) => records.insert(&key[..], encode(record)?.as_slice())?,
+                    None => records.remove(&key[..])?,
+                };
+            }
+            Change::Lease { id, ttl_ms } => {
+                match ttl_ms {
+                    Some(ttl_ms) => leases.insert(id, ttl_ms)?,
+                    None => leases.remove(id)?,
+                };
+            }
+            // The responses that remain follow as changes of their own.
+            Change::Session { client, ack_below } => {
+                match ack_below {
+                    Some(ack_below) => sessions.insert(client, ack_below)?,
+                    None => sessions.remove(client)?,
+                };
+                results.retain_in((*client, 0)..=(*client, u64::MAX), |_, _| false)?;
+            }
+            Change::Result {
+                client,
+                seq,
+                answer,
+            } => {
+                results.insert((*client, *seq), encode(answer)?.as_slice())?;
+            }
         }
     }
     Ok(())

@@ -1,5 +1,7 @@
 //! [`EventLog`]: what has changed lately; [`Watchers`]: those who want to know.
 
+mod summary;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -8,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
+pub(super) use self::summary::Summary;
 use super::answer::{Change, Versioned};
 
 /// Events that a node keeps.
@@ -38,7 +41,7 @@ pub enum Watched {
         /// The revision to continue from.
         upto: u64,
     },
-    /// The node no longer has events that old. Read the current state and watch from its revision.
+    /// The prefix may have had events that the node no longer has. Read the current state and watch from its revision.
     Compacted,
 }
 
@@ -47,17 +50,43 @@ pub enum Watched {
 pub(super) struct EventLog {
     events: VecDeque<Event>,
     bytes: usize,
-    /// What was changed up to here is not known any more.
+    /// Changes up to this revision are only in the summary.
     forgotten: u64,
+    summary: Summary,
+    /// The number and size of the events since all watchers were last woken.
+    turnover: (usize, usize),
 }
 
 impl EventLog {
     /// A node that knows of nothing before this revision.
     pub(super) fn since(rev: u64) -> Self {
+        EventLog::resume(rev, Summary::since(rev))
+    }
+
+    /// Continues from a summary of all changes up to `rev`.
+    pub(super) fn resume(rev: u64, summary: Summary) -> Self {
         EventLog {
             forgotten: rev,
+            summary,
             ..EventLog::default()
         }
+    }
+
+    pub(super) fn into_summary(mut self) -> Summary {
+        for event in self.events {
+            self.summary.add(event.key, event.rev);
+        }
+        self.summary
+    }
+
+    /// Returns true once for each half of the log that is replaced. Waiting watchers should then
+    /// advance their revision, so that they need not rely on the summary.
+    pub(super) fn take_turnover(&mut self) -> bool {
+        let is_due = self.turnover.0 >= EVENTS_MAX / 2 || self.turnover.1 >= BYTES_MAX / 2;
+        if is_due {
+            self.turnover = (0, 0);
+        }
+        is_due
     }
 
     pub(super) fn on_change(&mut self, rev: u64, change: &Change) {
@@ -70,6 +99,7 @@ impl EventLog {
             record: record.clone(),
         };
         self.bytes += event.cost();
+        self.turnover = (self.turnover.0 + 1, self.turnover.1 + event.cost());
         self.events.push_back(event);
         while self.events.len() > EVENTS_MAX || self.bytes > BYTES_MAX {
             let Some(oldest) = self.events.pop_front() else {
@@ -77,12 +107,13 @@ impl EventLog {
             };
             self.bytes -= oldest.cost();
             self.forgotten = oldest.rev;
+            self.summary.add(oldest.key, oldest.rev);
         }
     }
 
     /// What keys with this prefix did after the revision `after`; the state is at `applied`.
     pub(super) fn after(&self, prefix: &[u8], after: u64, applied: u64) -> Watched {
-        if after < self.forgotten {
+        if after < self.forgotten && !self.summary.is_quiet(prefix, after) {
             return Watched::Compacted;
         }
         let first = self.events.partition_point(|event| event.rev <= after);
@@ -148,8 +179,7 @@ impl Watchers {
         }
     }
 
-    /// Nothing is as it was.
-    pub(super) fn on_reset(&self) {
+    pub(super) fn wake_all(&self) {
         for notify in self.lock().values() {
             notify.notify_waiters();
         }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-const CURRENT: &str = "current.snap";
+pub(super) const CURRENT: &str = "current.snap";
 const UNFINISHED: &str = "unfinished-";
 
 /// A folder with snapshots.

@@ -15,6 +15,8 @@
 //! Time stays outside the state machine: [`LeaseClock`] tracks deadlines on the leader, and
 //! [`LeaseView`] on the holder. [`Mutex`] builds locks and elections from commands, and [`fence`]
 //! rejects stale holders.
+//!
+//! [`KvClient::backup`], [`restore`] and [`recover`] handle the loss of a cluster.
 
 #![expect(
     clippy::result_large_err,
@@ -23,10 +25,13 @@
 
 #[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod answer;
+mod backup;
 mod client;
 mod clock;
 #[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod command;
+mod config;
+mod directory;
 mod disk;
 mod events;
 pub mod fence;
@@ -36,11 +41,13 @@ mod lease;
 #[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod limits;
 mod machine;
+mod moves;
 mod node;
 mod proposer;
 mod protocol;
 mod purge;
 mod recipe;
+mod restore;
 mod service;
 #[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod session;
@@ -52,17 +59,20 @@ mod state;
 mod transfer;
 
 pub use answer::{Answer, Change, OpAnswer, Refusal, Versioned};
+pub use backup::{Backup, BackupError, read_backup};
 pub use client::{ClientConfig, KvClient, KvError, Lease, LockGuard, WriteOnce};
 pub use clock::{LeaseClock, NotHeld, Renewal, SESSION_TTL, Tenancy};
 pub use command::{Cmd, Compare, Expect, Op, Request, Txn};
+pub use config::{NodeConfig, NodeError};
 pub use disk::StoreError;
 pub use events::{Event, Watched};
 pub use lease::LeaseView;
 pub use limits::Limits;
 pub use machine::{KvStore, KvTypes};
-pub use node::{KvNode, NodeConfig, NodeError};
-pub use protocol::{Consistency, Found, NodeStatus};
+pub use node::KvNode;
+pub use protocol::{Consistency, Found, NodeReport, NodeStatus, PeerProblem};
 pub use recipe::{Mutex, Turn};
+pub use restore::{RestoreError, Restored, recover, restore};
 pub use snapshot::{
     SnapshotError, SnapshotWriter, read_snapshot, read_snapshot_head, write_snapshot,
 };

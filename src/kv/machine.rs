@@ -1,10 +1,13 @@
 //! [`KvStore`]: the state machine as openraft asks for one, in memory and on disk.
 
+mod dirty;
 mod open;
+mod persist;
+mod rebase;
 
 use std::fmt::{self, Debug};
 use std::fs::File;
-use std::io::{self, BufWriter};
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -19,6 +22,8 @@ use openraft::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
+use self::dirty::Dirty;
+pub(super) use self::rebase::{members_of, rebase};
 use super::answer::{Answer, Change};
 use super::clock::{LeaseClock, NotHeld, Renewal, Tenancy};
 use super::command::{Cmd, Request};
@@ -69,14 +74,13 @@ pub struct KvStore {
 struct Shared {
     limits: Limits,
     state: Mutex<Current>,
-    disk: Disk,
+    disk: Mutex<Disk>,
     files: Arc<Files>,
+    /// Declared after `disk`, so that it is dropped after the file is closed.
     applied: watch::Sender<u64>,
     watchers: Arc<Watchers>,
     /// A deadline is earlier than the earliest one was.
     sooner: Notify,
-    /// The index of the last snapshot that was built.
-    built: watch::Sender<u64>,
 }
 
 /// The state, what openraft calls its place, and what follows from the changes alone: deadlines, events.
@@ -85,6 +89,7 @@ struct Current {
     engine: Engine,
     leases: LeaseClock,
     events: EventLog,
+    dirty: Dirty,
 }
 
 /// What a snapshot carries for openraft.
@@ -125,6 +130,12 @@ impl KvStore {
 
 /// For the node that the store belongs to.
 impl KvStore {
+    /// Returns a future that completes once all clones are dropped and the file is closed.
+    pub(super) fn closed(&self) -> impl Future<Output = ()> + use<> {
+        let mut applied = self.shared.applied.subscribe();
+        async move { _ = applied.wait_for(|_| false).await }
+    }
+
     /// This node leads in this term, or does not: what has run out if it does.
     pub(super) fn lead(&self, term: Option<u64>) -> Vec<Cmd> {
         let now = system_clock::boot();
@@ -137,11 +148,6 @@ impl KvStore {
         }
         let expired = std::iter::from_fn(|| current.leases.poll_expired(now));
         expired.take(EXPIRED_MAX).collect()
-    }
-
-    /// What tells of each snapshot that is built: the index of its last entry.
-    pub(super) fn built(&self) -> watch::Receiver<u64> {
-        self.shared.built.subscribe()
     }
 
     /// How long nothing runs out.
@@ -209,16 +215,18 @@ impl Shared {
             current.note(now, &changes[begin..]);
         }
         let engine = current.engine.write().map_err(apply_failed)?;
-        current.state.set_engine(engine.clone());
+        current.state.set_engine(engine);
         let applied = current.state.applied();
         let is_sooner = match (due, current.leases.poll_timeout()) {
             (Some(before), Some(now)) => now < before,
             (before, now) => before.is_none() && now.is_some(),
         };
-        // openraft applies one batch after the other: nobody else writes, and readers need not wait for the file.
+        let (dirty_bytes, wakes_all) = (current.dirty.bytes, current.events.take_turnover());
         drop(current);
-        let saved = self.disk.save(&changes, applied, &engine);
-        saved.map_err(apply_failed)?;
+        self.flush_if_due(dirty_bytes).map_err(apply_failed)?;
+        if wakes_all {
+            self.watchers.wake_all();
+        }
         self.applied.send_replace(applied.index);
         if is_sooner {
             self.sooner.notify_one();
@@ -231,31 +239,18 @@ impl Shared {
         Ok(answers)
     }
 
-    /// Writes the state as it is in the file, while entries go on being applied.
-    fn build(&self) -> Result<Snapshot<KvTypes>, StoreError> {
-        self.disk.settle()?;
-        let copy = self.disk.copy()?;
-        let unfinished = self.files.begin()?;
-        let mut out = BufWriter::new(&unfinished.file);
-        copy.write(&self.limits, &mut out)?;
-        drop(out);
-        let index = copy.applied().index;
-        self.files.publish(&unfinished, index)?;
-        self.built.send_replace(index);
-        let file = unfinished.file.try_clone()?;
-        self.snapshot(Engine::read(&copy.engine)?, file)
-    }
-
     /// Puts a state that came with a snapshot, which counts already, in the place of the one that is here.
     fn install(&self, state: StateMachine) -> Result<(), StoreError> {
         let engine = Engine::read(state.engine())?;
-        self.disk.replace(&state)?;
+        let disk = self.disk();
+        disk.replace(&state)?;
         let applied = state.applied();
         // Who leads installs nothing: no deadline is lost.
         let installed = Current::new(state, engine);
         let before = std::mem::replace(&mut *self.current(), installed);
+        drop(disk);
         self.applied.send_replace(applied.index);
-        self.watchers.on_reset();
+        self.watchers.wake_all();
         // A large one takes its time to go: nobody waits for that.
         drop(before);
         Ok(())
@@ -293,6 +288,7 @@ impl Current {
             engine,
             leases: LeaseClock::new(),
             events,
+            dirty: Dirty::default(),
         }
     }
 
@@ -301,6 +297,7 @@ impl Current {
         for change in changes {
             self.leases.on_change(now, change);
             self.events.on_change(rev, change);
+            self.dirty.on_change(change);
         }
     }
 

@@ -2,35 +2,32 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io;
-use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Listener};
-use aqueduct_raft::{
-    OpenError, PeerIdentity, RaftNet, RaftProfile, RaftService, ReadBatcher, RedbLog, elections,
-};
+use aqueduct_raft::{PeerIdentity, RaftNet, RaftService, ReadBatcher, elections};
 use aqueduct_rpc::msg::tokio::RpcServer;
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard, ServerConfig};
-use openraft::error::{InitializeError, RaftError};
-use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{BasicNode, Raft, ServerState, SnapshotPolicy};
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
 
 use super::command::Request;
-use super::disk::StoreError;
-use super::hearing;
+use super::config::{NodeConfig, NodeError, raft};
 use super::limits::Limits;
 use super::machine::{KvStore, KvTypes};
 use super::proposer::Proposer;
-use super::protocol::{NodeStatus, REQUEST_BYTES_MAX};
-use super::purge;
+use super::protocol::{NodeReport, NodeStatus, REQUEST_BYTES_MAX};
 use super::service::{HANDLERS_MAX, KvService};
 use super::shared::NodeShared;
+use super::{directory, hearing, moves, purge};
 
+/// After this time, `initialize` returns and continues in the background.
+const INITIALIZE_WAIT: Duration = Duration::from_secs(1);
+/// How long `shutdown` waits for the last tasks to release the files.
+const CLOSE_WAIT: Duration = Duration::from_secs(5);
 /// Connections at once: one from each session that there may be, as many from clients without one, and those of other nodes.
 const CONNECTIONS_MAX: usize = 8_192 + 1_024;
 
@@ -38,70 +35,6 @@ const CONNECTIONS_MAX: usize = 8_192 + 1_024;
 const PROPOSAL_MAX: Duration = Duration::from_secs(1);
 /// Leases that run out within so long of each other end in one entry of the log: each may end late, and none early.
 const ENDS_TOGETHER: Duration = Duration::from_millis(50);
-
-/// Settings for a [`KvNode`].
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct NodeConfig {
-    /// The node ID. It must never be reused within the cluster.
-    pub id: u64,
-    /// The cluster ID. Choose it once, at random.
-    pub cluster: u128,
-    /// The data directory.
-    pub folder: PathBuf,
-    /// The timeouts. The default is [`RaftProfile::lan`].
-    pub profile: RaftProfile,
-    /// The store's limits, which must be equal on all nodes and cannot change.
-    pub limits: Limits,
-    /// The number of log entries between snapshots. Default 10,000.
-    pub snapshot_after: u64,
-}
-
-impl NodeConfig {
-    /// Returns the default settings for a cluster ID, node ID and data directory.
-    pub fn new(cluster: u128, id: u64, folder: impl Into<PathBuf>) -> Self {
-        NodeConfig {
-            id,
-            cluster,
-            folder: folder.into(),
-            profile: RaftProfile::lan(),
-            limits: Limits::default(),
-            snapshot_after: 10_000,
-        }
-    }
-}
-
-/// An error from starting or operating a node.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum NodeError {
-    /// The log could not be opened.
-    #[error(transparent)]
-    Log(#[from] OpenError),
-    /// The state could not be opened.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// Entries are missing between the state and the log, because the snapshot that held them is
-    /// lost or corrupt.
-    #[error(
-        "the state ends at entry {applied} but the log starts after {purged}, and the snapshot is missing; remove this node from the cluster, delete its data, and add it with a new ID"
-    )]
-    Gap {
-        /// The index of the last entry applied to the state.
-        applied: u64,
-        /// The index of the last entry purged from the log.
-        purged: u64,
-    },
-    /// The node's identity could not be encoded.
-    #[error(transparent)]
-    Codec(#[from] CodecError),
-    /// An I/O error.
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    /// Raft failed to start or has stopped.
-    #[error("raft: {0}")]
-    Raft(String),
-}
 
 /// A running node of the key-value store.
 ///
@@ -130,7 +63,8 @@ pub enum NodeError {
 /// ```
 pub struct KvNode {
     shared: Arc<NodeShared>,
-    tasks: Vec<JoinHandle<()>>,
+    /// Dropping this aborts them.
+    tasks: Mutex<JoinSet<()>>,
 }
 
 impl KvNode {
@@ -145,8 +79,11 @@ impl KvNode {
         started(endpoint, config).await
     }
 
-    /// Creates a cluster of these nodes. Call it on one node. It has no effect on an existing
-    /// cluster.
+    /// Creates a cluster of these nodes. Call it on one node.
+    ///
+    /// It has no effect if this node or another reachable one belongs to a cluster. If some nodes
+    /// are not running yet, it returns after 1 s and continues in the background, as
+    /// [`RaftNet::initialize`] describes.
     ///
     /// # Errors
     /// [`NodeError::Raft`].
@@ -156,9 +93,14 @@ impl KvNode {
     pub async fn initialize(&self, nodes: BTreeMap<u64, String>) -> Result<(), NodeError> {
         let nodes = nodes.into_iter();
         let nodes: BTreeMap<_, _> = nodes.map(|(id, addr)| (id, BasicNode { addr })).collect();
-        match self.shared.raft.initialize(nodes).await {
-            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(raft(error)),
+        let (shared, (done, result)) = (Arc::clone(&self.shared), oneshot::channel());
+        let initializing = async move {
+            let _ = done.send(shared.net.initialize(&shared.raft, nodes).await);
+        };
+        (self.tasks.lock().unwrap_or_else(PoisonError::into_inner)).spawn(initializing);
+        match tokio::time::timeout(INITIALIZE_WAIT, result).await {
+            Ok(Ok(Err(error))) => Err(self.shared.failure().unwrap_or_else(|| raft(error))),
+            _ => Ok(()),
         }
     }
 
@@ -177,7 +119,34 @@ impl KvNode {
         self.shared.status()
     }
 
-    /// Stops the node. Acknowledged writes are durable.
+    /// Returns the node's status with details for operators.
+    pub fn report(&self) -> NodeReport {
+        self.shared.report()
+    }
+
+    /// Waits until the node stops by itself, and returns the cause.
+    ///
+    /// That happens when its disk fails, or when its data is [refused](NodeError::Refused).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn stopped(&self) -> NodeError {
+        let _ = self.shared.raft.server_metrics().wait_for(|_| false).await;
+        self.shared.failure().unwrap_or_else(|| raft("stopped"))
+    }
+
+    /// Makes another voter the leader if this node leads, and returns its ID.
+    ///
+    /// Writes wait meanwhile. See [`RaftNet::hand_over`].
+    ///
+    /// # Cancel safety
+    /// An election that has started continues.
+    pub async fn hand_over(&self) -> Option<u64> {
+        let _writes_wait = self.shared.writes.write().await;
+        self.shared.net.hand_over(&self.shared.raft).await
+    }
+
+    /// Hands over leadership, stops the node and closes its files. Acknowledged writes are durable.
     ///
     /// # Errors
     /// [`NodeError::Raft`] if Raft had failed.
@@ -185,16 +154,19 @@ impl KvNode {
     /// # Cancel safety
     /// Cancelling drops the node without waiting for Raft.
     pub async fn shutdown(self) -> Result<(), NodeError> {
+        self.hand_over().await;
         let ended = self.shared.raft.shutdown().await;
+        let tasks = self.tasks.into_inner();
+        tasks
+            .unwrap_or_else(PoisonError::into_inner)
+            .shutdown()
+            .await;
+        let (log, store) = (self.shared.log.closed(), self.shared.store.closed());
+        drop(self.shared);
+        let _ = tokio::time::timeout(CLOSE_WAIT, log).await;
+        // The application may still hold a clone of the store.
+        let _ = tokio::time::timeout(CLOSE_WAIT / 5, store).await;
         ended.map_err(raft)
-    }
-}
-
-impl Drop for KvNode {
-    fn drop(&mut self) {
-        for task in &self.tasks {
-            task.abort();
-        }
     }
 }
 
@@ -216,19 +188,34 @@ fn started(
 
 async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeError> {
     let me = PeerIdentity::of(config.cluster, &config.id)?;
-    let (store, log) = open(&config, &me).await?;
+    let (store, mut log) = directory::open(&config)?;
     let listener = endpoint.listen()?;
-    let net = RaftNet::builder(endpoint, me).profile(&config.profile);
+    let net = RaftNet::builder(endpoint, me)
+        .log(&log)
+        .profile(&config.profile);
     let net = net.alike(mark(&config.limits)?).build()?;
+    if !store.bind(net.directory_id().await?.unwrap_or_default())? {
+        return Err(NodeError::Mismatched);
+    }
+    directory::reconcile(&store, &mut log).await?;
+    for (id, address) in &config.moved {
+        net.override_address(*id, Some(address.clone()));
+    }
     let mut times = config.profile.config("kv").map_err(raft)?;
     // openraft adds an index to it.
     let snapshot_after = config.snapshot_after.min(u64::MAX / 2);
     times.snapshot_policy = SnapshotPolicy::LogsSinceLast(snapshot_after);
     times.max_in_snapshot_log_to_keep = u64::MAX;
     let machine = store.clone();
-    let raft = Raft::new(config.id, Arc::new(times), net.clone(), log, machine)
-        .await
-        .map_err(raft_failed)?;
+    let raft = Raft::new(
+        config.id,
+        Arc::new(times),
+        net.clone(),
+        log.clone(),
+        machine,
+    )
+    .await
+    .map_err(raft_failed)?;
     let reads = ReadBatcher::new(raft.clone());
     let proposer = Proposer::start(raft.clone());
     let (cut_off, is_cut_off) = watch::channel(false);
@@ -236,18 +223,26 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         id: config.id,
         raft,
         store,
+        log,
         net,
         reads,
         proposer,
         is_cut_off,
+        writes: tokio::sync::RwLock::new(()),
     });
-    let tasks = vec![
-        tokio::spawn(serve(Arc::clone(&shared), listener)),
-        tokio::spawn(lead(Arc::clone(&shared))),
-        tokio::spawn(hearing::run(shared.raft.clone(), cut_off)),
-        tokio::spawn(elections(shared.raft.clone(), shared.net.clone(), chance())),
-        tokio::spawn(purge::run(Arc::clone(&shared), config.snapshot_after)),
-    ];
+    let mut tasks = JoinSet::new();
+    let service = shared.net.service(shared.raft.clone());
+    tasks.spawn(serve(Arc::clone(&shared), service, listener));
+    tasks.spawn(lead(Arc::clone(&shared)));
+    tasks.spawn(hearing::run(shared.raft.clone(), cut_off));
+    tasks.spawn(elections(shared.raft.clone(), shared.net.clone(), chance()));
+    tasks.spawn(purge::run(
+        Arc::clone(&shared),
+        config.snapshot_after,
+        config.snapshot_after_bytes,
+    ));
+    tasks.spawn(moves::run(Arc::clone(&shared), config.moved));
+    let tasks = Mutex::new(tasks);
     Ok(KvNode { shared, tasks })
 }
 
@@ -257,27 +252,7 @@ fn mark(limits: &Limits) -> Result<String, CodecError> {
     Ok(format!("limits {:08x}", crc32c::crc32c(&bytes)))
 }
 
-/// The node's state, and its log in line with it.
-async fn open(
-    config: &NodeConfig,
-    me: &PeerIdentity,
-) -> Result<(KvStore, RedbLog<KvTypes>), NodeError> {
-    let mut store = KvStore::open(config.folder.join("state"), me, config.limits)?;
-    let mut log = RedbLog::open(config.folder.join("log.redb"), me)?;
-    let (applied, _) = store.applied_state().await.map_err(raft)?;
-    log.follow(applied).await.map_err(raft)?;
-    let purged = log.get_log_state().await.map_err(raft)?.last_purged_log_id;
-    if purged > applied {
-        return Err(NodeError::Gap {
-            applied: applied.map_or(0, |id| id.index),
-            purged: purged.map_or(0, |id| id.index),
-        });
-    }
-    Ok((store, log))
-}
-
-async fn serve(shared: Arc<NodeShared>, listener: Listener) {
-    let raft: RaftService<KvTypes> = shared.net.service(shared.raft.clone());
+async fn serve(shared: Arc<NodeShared>, raft: RaftService<KvTypes>, listener: Listener) {
     let hello = shared.net.hello();
     let config = ServerConfig {
         threads: HANDLERS_MAX,
@@ -328,10 +303,6 @@ async fn lead(shared: Arc<NodeShared>) {
             () = shared.store.sooner() => {}
         }
     }
-}
-
-fn raft(error: impl fmt::Display) -> NodeError {
-    NodeError::Raft(error.to_string())
 }
 
 fn raft_failed(error: openraft::error::Fatal<u64>) -> NodeError {

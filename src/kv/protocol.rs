@@ -1,5 +1,7 @@
 //! What clients and nodes say to each other, by postcard, over [`aqueduct_rpc::msg`].
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +23,10 @@ pub(super) const STATUS: u16 = 0x0205;
 pub(super) const MEMBERS: u16 = 0x0206;
 /// An address, or none; [`Outcome`] of the address of the leader, as soon as it is known and another one.
 pub(super) const LEADER: u16 = 0x0207;
+/// No request body; [`Outcome`] of a [`NodeReport`].
+pub(super) const REPORT: u16 = 0x0208;
+/// A [`Consistency`]; the bytes of a backup file, streamed.
+pub(super) const BACKUP: u16 = 0x0209;
 
 /// Bytes of a request: the greatest transaction, and its comparisons.
 pub(super) const REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -119,6 +125,8 @@ pub(super) enum Members {
     Change { voters: Vec<u64> },
     /// A node that does not vote leaves.
     RemoveLearner { id: u64 },
+    /// A voter or learner has moved.
+    SetAddress { id: u64, addr: String },
 }
 
 /// A node's view of itself and the cluster.
@@ -146,6 +154,44 @@ pub struct NodeStatus {
     pub has_quorum: bool,
     /// The number of records.
     pub records: u64,
+}
+
+/// A node's status, with details for operators.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeReport {
+    /// The Raft state and the membership.
+    pub status: NodeStatus,
+    /// The random ID that the cluster got when it was created, restored or recovered.
+    pub founding_id: Option<u128>,
+    /// Whether the node hears a leader or, as the leader, a majority.
+    pub is_serving: bool,
+    /// Why the node has stopped, if it has.
+    pub failure: Option<String>,
+    /// The members that this node cannot connect to. A follower that has a leader reports none.
+    pub problems: Vec<PeerProblem>,
+    /// The size of all records, as counted for [`Limits::store_bytes`](super::Limits::store_bytes).
+    pub state_bytes: u64,
+    /// The size of the log entries that are kept.
+    pub log_bytes: u64,
+    /// The number of leases.
+    pub leases: usize,
+    /// The number of sessions.
+    pub sessions: usize,
+    /// The p99 latency of recent durable writes to the log.
+    pub commit_p99: Option<Duration>,
+}
+
+/// A member that a node cannot connect to.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PeerProblem {
+    /// The member's ID.
+    pub id: u64,
+    /// Whether the member is running, but its data is not what the cluster knows.
+    pub is_refused: bool,
+    /// The cause. It may contain text from the member.
+    pub text: String,
 }
 
 pub(super) type WriteOutcome = Outcome<Written>;

@@ -1,61 +1,83 @@
-//! How much of the log a node lets go once there is a snapshot of it.
+//! Decides when to take a snapshot and how much of the log to purge, so that disk use follows the
+//! size of the state.
 //!
-//! openraft would keep a fixed number of entries. A follower that is sent a snapshot needs all that comes after it, however long it
-//! travels: with less it needs the next snapshot at once, and the one after that. So nothing is purged that a follower lacks, as long as
-//! it answers. One that does not answer gets a snapshot when it comes back.
+//! A follower that receives a snapshot needs all entries after it, however long the transfer takes.
+//! With fewer it would need the next snapshot at once. So within limits, nothing is purged that a
+//! reachable follower lacks. An unreachable one gets a snapshot when it returns.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::LogId;
+use openraft::{LogId, LogIdOptionExt};
 
 use super::shared::NodeShared;
 
-/// Snapshots' worth of entries that are kept for followers that are behind, at most: whoever is slower than that for good holds up
-/// nobody's disk.
+/// The log that is kept for a slow follower, in snapshot intervals.
 const SNAPSHOTS_MAX: u64 = 64;
-/// A follower of which nothing came for longer does not answer.
+/// The same in bytes, unless the state is so large that its transfer needs more.
+const FOLLOWER_BYTES: u64 = 128 << 20;
+/// The log that is kept before a snapshot, for a follower that misses a few entries.
+const KEPT_BYTES: u64 = 4 << 20;
+/// A follower that has been silent for longer is unreachable.
 const SILENCE: Duration = Duration::from_secs(5);
-/// openraft hears of a new snapshot within it.
-const NEWS: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Purges after each snapshot, for ever. One is built after `every` entries.
-pub(super) async fn run(shared: Arc<NodeShared>, every: u64) {
-    let mut snapshots = shared.store.built();
-    while snapshots.changed().await.is_ok() {
-        let built = *snapshots.borrow_and_update();
-        let index = |id: Option<LogId<u64>>| id.map_or(0, |id| id.index);
-        let wait = shared.raft.wait(Some(NEWS));
-        let known = wait.metrics(|metrics| index(metrics.snapshot) >= built, "a snapshot");
-        let Ok(metrics) = known.await else {
+/// Runs until Raft stops. openraft itself takes a snapshot after `every` entries.
+pub(super) async fn run(shared: Arc<NodeShared>, every: u64, snapshot_after_bytes: u64) {
+    let (log, metrics) = (&shared.log, shared.raft.data_metrics());
+    // The largest that the state has been since the last snapshot.
+    let mut peak = shared.store.snapshot_bytes();
+    let mut snapshot_before = metrics.borrow().snapshot;
+    while !shared.has_stopped() {
+        tokio::time::sleep(INTERVAL).await;
+        let data = metrics.borrow().clone();
+        let state = shared.state_bytes();
+        if std::mem::replace(&mut snapshot_before, data.snapshot) != data.snapshot {
+            peak = peak.min(shared.store.snapshot_bytes());
+        }
+        peak = peak.max(state);
+        let newer = log.bytes_from(data.snapshot.next_index());
+        // A snapshot costs as much as the state is large, so a large state gets fewer.
+        let is_due = newer > snapshot_after_bytes.max(state)
+            || peak > (2 * state).saturating_add(snapshot_after_bytes);
+        if is_due && data.last_applied > data.snapshot {
+            let _ = shared.raft.trigger().snapshot().await;
+        }
+        let Some(snapshot) = data.snapshot else {
             continue;
         };
-        let followers = metrics.replication.unwrap_or_default();
-        let behind = followers
-            .into_iter()
-            .filter(|(id, _)| *id != shared.id && answers(&shared, *id))
-            .map(|(_, matching)| index(matching))
-            .min();
-        if let Some(upto) = upto(built, every, behind) {
-            // A node that has stopped purges nothing.
+        let followers = data.replication.unwrap_or_default().into_iter();
+        let followers = followers.filter(|(id, _)| *id != shared.id && answers(&shared, *id));
+        let behind = followers.map(|(_, matched)| index(matched)).min();
+        let by_bytes = [newer + KEPT_BYTES, FOLLOWER_BYTES.max(4 * state)];
+        let by_bytes = by_bytes.map(|bytes| log.first_within(bytes).saturating_sub(1));
+        let upto = upto(snapshot.index, every, behind, by_bytes);
+        if let Some(upto) = upto.filter(|upto| *upto > index(data.purged)) {
             let _ = shared.raft.trigger().purge_log(upto).await;
         }
     }
 }
 
-/// Whether anything came of a node lately.
+fn index(id: Option<LogId<u64>>) -> u64 {
+    id.map_or(0, |id| id.index)
+}
+
+/// Whether anything came from a node recently.
 pub(super) fn answers(shared: &NodeShared, id: u64) -> bool {
     let health = shared.net.peer_health(&id).unwrap_or_default();
     let heard = [health.control, health.log, health.snapshot].map(|class| class.since_heard);
-    heard.into_iter().flatten().any(|since| since < SILENCE)
+    !health.is_refused && heard.into_iter().flatten().any(|since| since < SILENCE)
 }
 
-/// The last entry to go, if one does.
-fn upto(snapshot: u64, every: u64, behind: Option<u64>) -> Option<u64> {
-    let wanted = behind.map_or(snapshot, |behind| behind.min(snapshot));
-    let least = snapshot.saturating_sub(every.saturating_mul(SNAPSHOTS_MAX));
-    // Some are kept for those who miss a few.
-    let upto = wanted.min(snapshot.saturating_sub(every)).max(least);
+/// Returns the last entry to purge. The byte limits ask to purge up to `usual`, and up to `least`
+/// even if a follower is `behind`.
+fn upto(snapshot: u64, every: u64, behind: Option<u64>, [usual, least]: [u64; 2]) -> Option<u64> {
+    let usual = usual.max(snapshot.saturating_sub(every));
+    let least = least.max(snapshot.saturating_sub(every.saturating_mul(SNAPSHOTS_MAX)));
+    let upto = usual
+        .min(behind.unwrap_or(u64::MAX))
+        .max(least)
+        .min(snapshot);
     (upto > 0).then_some(upto)
 }
 
@@ -64,16 +86,20 @@ mod tests {
     use super::upto;
 
     #[test]
-    fn nothing_goes_that_a_follower_lacks_who_answers() {
-        assert_eq!(upto(30_000, 10_000, None), Some(20_000));
-        assert_eq!(upto(30_000, 10_000, Some(29_990)), Some(20_000));
-        assert_eq!(upto(30_000, 10_000, Some(12_000)), Some(12_000));
-        assert_eq!(upto(30_000, 10_000, Some(0)), None, "its snapshot travels");
-        assert_eq!(
-            upto(900_000, 10_000, Some(0)),
-            Some(260_000),
-            "within reason"
-        );
-        assert_eq!(upto(5_000, 10_000, None), None);
+    fn entries_are_kept_for_a_reachable_follower_within_limits() {
+        for (snapshot, behind, by_bytes, expected) in [
+            (30_000, None, [0, 0], Some(20_000)),
+            (30_000, Some(29_990), [0, 0], Some(20_000)),
+            (30_000, Some(12_000), [0, 0], Some(12_000)),
+            (30_000, Some(0), [0, 0], None),
+            (900_000, Some(0), [0, 0], Some(260_000)),
+            (5_000, None, [0, 0], None),
+            (5_000, None, [4_900, 3_000], Some(4_900)),
+            (5_000, Some(4_000), [4_900, 3_000], Some(4_000)),
+            (5_000, Some(0), [4_900, 3_000], Some(3_000)),
+            (5_000, Some(0), [4_900, 6_000], Some(5_000)),
+        ] {
+            assert_eq!(upto(snapshot, 10_000, behind, by_bytes), expected);
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! [`KvService`]: what clients and other nodes ask of a node.
 
+mod backups;
 mod members;
 mod reads;
 
@@ -21,8 +22,8 @@ use super::clock::{NotHeld, Renewal, Tenancy};
 use super::command::Request;
 use super::machine::{KvStore, KvTypes};
 use super::protocol::{
-    LEADER, MEMBERS, Outcome, READ, READ_INDEX, RENEW, REQUEST_BYTES_MAX, Renew, STATUS, WATCH,
-    WRITE, WriteOutcome, Written,
+    BACKUP, LEADER, MEMBERS, Outcome, READ, READ_INDEX, RENEW, REPORT, REQUEST_BYTES_MAX, Renew,
+    STATUS, WATCH, WRITE, WriteOutcome, Written,
 };
 use super::shared::{Leader, NodeShared};
 
@@ -48,6 +49,8 @@ pub(super) struct KvService {
     leaders: Mutex<BTreeMap<String, RpcClient>>,
     /// One place, for who changes the members.
     changes: Arc<Semaphore>,
+    /// One backup at a time bounds the disk space that they take.
+    backups: Arc<Semaphore>,
     clients: Semaphore,
     long: Semaphore,
     readers: Semaphore,
@@ -59,6 +62,9 @@ impl Service for KvService {
             return self.raft.call(cx, body).await;
         }
         let _place = self.place(cx.method)?;
+        if cx.method == BACKUP {
+            return self.backup(body).await;
+        }
         let patience = cx.time_left().unwrap_or(PATIENCE).min(PATIENCE_MAX);
         let answered = async {
             // The semaphore is never closed.
@@ -85,6 +91,7 @@ impl KvService {
             raft,
             leaders: Mutex::default(),
             changes: Arc::new(Semaphore::new(1)),
+            backups: Arc::new(Semaphore::new(1)),
             clients: Semaphore::new(CLIENTS_MAX),
             long: Semaphore::new(LONG_MAX),
             readers: Semaphore::new(READERS_MAX),
@@ -109,6 +116,7 @@ impl KvService {
             RENEW => encode(&self.renew(decode(body)?).await),
             WATCH => encode(&self.watch(decode(body)?).await),
             STATUS => encode(&Outcome::Done(self.node.status())),
+            REPORT => encode(&Outcome::Done(self.node.report())),
             MEMBERS => encode(&self.change_members(decode(body)?, patience).await),
             LEADER => encode(&self.leader(decode(body)?).await),
             _ => Err(Status::refused(code::UNKNOWN_METHOD, "no such method")),
@@ -120,6 +128,7 @@ impl KvService {
         match self.node.leader() {
             Leader::Here if self.node.net.has_quorum() => None,
             Leader::Here => Some(Outcome::NoQuorum),
+            Leader::At(_) if *self.node.is_cut_off.borrow() => Some(Outcome::NoQuorum),
             Leader::At(address) => Some(Outcome::NotLeader(Some(address))),
             Leader::Unknown => Some(Outcome::NotLeader(None)),
         }
@@ -131,6 +140,7 @@ impl KvService {
             let answer = Answer::Refused(refusal);
             return Outcome::Done(Written { index: 0, answer });
         }
+        drop(self.node.writes.read().await);
         match self.refuse() {
             Some(refused) => refused,
             None => self.node.proposer.execute(request).await,

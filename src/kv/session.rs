@@ -131,6 +131,10 @@ impl Sessions {
         self.open.len()
     }
 
+    pub(super) fn get(&self, client: u128) -> Option<&Session> {
+        self.open.get(&client)
+    }
+
     pub(super) fn has(&self, client: u128) -> bool {
         self.open.contains_key(&client)
     }

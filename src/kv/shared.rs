@@ -1,23 +1,27 @@
 //! The state that a node's handle, RPC service and background tasks share.
 
-use aqueduct_raft::{RaftNet, ReadBatcher};
+use aqueduct_raft::{RaftNet, ReadBatcher, RedbLog};
 use openraft::{BasicNode, Membership, Raft, ServerState};
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
 
+use super::config::{NodeError, raft};
 use super::machine::{KvStore, KvTypes};
 use super::proposer::Proposer;
-use super::protocol::NodeStatus;
+use super::protocol::{NodeReport, NodeStatus, PeerProblem};
 
 /// What the node's tasks and handlers share.
 pub(super) struct NodeShared {
     pub(super) id: u64,
     pub(super) raft: Raft<KvTypes>,
     pub(super) store: KvStore,
+    pub(super) log: RedbLog<KvTypes>,
     pub(super) net: RaftNet<KvTypes>,
     pub(super) reads: ReadBatcher<KvTypes>,
     pub(super) proposer: Proposer,
     /// Others may decide what this node does not get to know.
     pub(super) is_cut_off: watch::Receiver<bool>,
+    /// Held exclusively during a leadership transfer, so that the successor can catch up.
+    pub(super) writes: RwLock<()>,
 }
 
 /// Who leads, as a node sees it.
@@ -57,6 +61,53 @@ impl NodeShared {
             records: self
                 .store
                 .read(|state| u64::try_from(state.records()).unwrap_or(u64::MAX)),
+        }
+    }
+
+    /// Returns why the node has stopped by itself, if it has.
+    pub(super) fn failure(&self) -> Option<NodeError> {
+        if let Some(refusal) = self.net.refusal() {
+            return Some(refusal.into());
+        }
+        if let Some(why) = self.log.failure() {
+            return Some(raft(format!("the log cannot be written: {why}")));
+        }
+        let fatal = self.raft.metrics().borrow().running_state.clone().err();
+        fatal.map(raft)
+    }
+
+    pub(super) fn state_bytes(&self) -> u64 {
+        u64::try_from(self.store.read(|state| state.bytes())).unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn report(&self) -> NodeReport {
+        let status = self.status();
+        let is_cut_off = *self.is_cut_off.borrow();
+        // A follower with a leader calls nobody, so what it last found is outdated.
+        let is_calling = is_cut_off || status.leader == Some(self.id);
+        let peers = status.nodes.iter().filter(|_| is_calling);
+        let problems = peers.filter_map(|(id, _)| {
+            let health = self.net.peer_health(id)?;
+            Some(PeerProblem {
+                id: *id,
+                is_refused: health.is_refused,
+                text: health.problem?,
+            })
+        });
+        let (leases, sessions) = self
+            .store
+            .read(|it| (it.parts().0.lease_count(), it.session_count()));
+        NodeReport {
+            problems: problems.collect(),
+            founding_id: self.net.founding_id(),
+            is_serving: !is_cut_off && status.leader.is_some() && status.has_quorum,
+            failure: self.failure().map(|error| error.to_string()),
+            state_bytes: self.state_bytes(),
+            log_bytes: self.log.bytes_from(0),
+            leases,
+            sessions,
+            commit_p99: self.log.commit_p99(),
+            status,
         }
     }
 

@@ -264,6 +264,23 @@ pub fn read_snapshot_head(
     Ok((applied, loader.state.engine().clone()))
 }
 
+/// Checks a snapshot's framing and checksum without loading it, and returns its position.
+pub(super) fn verify_snapshot(input: &mut impl Read) -> Result<Position, SnapshotError> {
+    /// Above any item: a request has at most 4 MiB.
+    const ITEM_BYTES_MAX: usize = 64 << 20;
+    let mut reader = Reader {
+        input: &mut BufReader::new(input),
+        crc: 0,
+        at: 0,
+        items: 0,
+    };
+    let applied = reader.head()?;
+    while reader.array()? != [END] {
+        reader.body(ITEM_BYTES_MAX, reader.at)?;
+    }
+    reader.end().map(|()| applied)
+}
+
 struct Reader<'r, R> {
     input: &'r mut R,
     crc: u32,

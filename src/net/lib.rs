@@ -36,7 +36,7 @@ pub use stream::Stream;
 #[cfg(not(model))]
 #[doc(hidden)]
 pub mod system_clock {
-    pub use crate::runtime::sys::clock::{boot, now};
+    pub use crate::runtime::sys::clock::{boot, now, wall};
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@
 //! * [`elections`] adds pre-vote, and [`QuorumGuard`] silences a leader without a quorum.
 //! * [`ReadBatcher`] batches linearizable reads.
 //! * [`PeerIdentity`] ties files and connections to one cluster and node.
+//! * [`RaftNetBuilder::log`] keeps out nodes that return with missing, older or foreign data.
+//! * [`RaftNet::initialize`] creates a cluster, and [`RaftNet::hand_over`] transfers leadership.
 //!
 //! openraft's `generic-snapshot-data` and `single-term-leader` features are supported but not
 //! enabled. `singlethreaded` is not supported. See `docs/RAFT.md`.
@@ -16,13 +18,19 @@
     reason = "the errors are openraft's, and their size is its choice"
 )]
 
+mod admission;
 mod elections;
+mod gate;
 mod guard;
+mod identify;
 mod identity;
+mod ledger;
 mod log;
 mod net;
 mod profile;
 mod reads;
+mod refusal;
+mod roster;
 mod server;
 mod settings;
 mod wire;
@@ -32,11 +40,12 @@ pub use elections::quiet_for;
 pub use elections::{Electorate, elections, would_vote};
 pub use guard::QuorumGuard;
 pub use identity::PeerIdentity;
-#[doc(hidden)]
-pub use log::begin_database;
 pub use log::{LogConfig, OpenError, Place, RedbLog};
+#[doc(hidden)]
+pub use log::{begin_database, create_directory, sync_name};
 pub use net::{ClassHealth, NodeAddr, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
 pub use profile::RaftProfile;
 pub use reads::{ReadBatcher, ReadError};
+pub use refusal::{Refusal, RefusalCause};
 pub use server::{RaftServer, RaftService};
 pub use wire::{APPEND, Fault, FaultKind, INSTALL_CHUNK, PRE_VOTE, SNAPSHOT, VOTE, wire_version};

@@ -12,8 +12,12 @@
 
 mod disk;
 mod error;
+mod file;
+mod link;
 mod open;
+mod receipt;
 mod seal;
+mod sizes;
 mod storage;
 mod sweep;
 mod tail;
@@ -21,7 +25,7 @@ mod writer;
 
 use std::fmt::{self, Debug};
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -32,12 +36,14 @@ use openraft::{
     StorageIOError,
 };
 use redb::{Database, StorageBackend};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use self::disk::Write;
 pub use self::error::{OpenError, Place};
+use self::file::{Db, LogFile};
+pub(crate) use self::link::{LogLink, Unflushed};
 use self::open::Contents;
-pub use self::open::begin_database;
+pub use self::open::{begin_database, create_directory, sync_name};
 use self::seal::unseal;
 use self::writer::{Done, Job, Times, Watcher, Writer};
 use super::PeerIdentity;
@@ -94,7 +100,11 @@ struct Shared<C: RaftTypeConfig> {
     order: Mutex<u64>,
     state: Arc<Mutex<State<C>>>,
     times: Arc<Times>,
-    db: Arc<Database>,
+    db: Db,
+    /// This node's ID, if it can be decoded.
+    me: Option<C::NodeId>,
+    /// Dropped after the file is closed.
+    open: watch::Sender<()>,
 }
 
 /// What is known without the disk.
@@ -102,24 +112,26 @@ struct State<C: RaftTypeConfig> {
     contents: Contents<C>,
     /// Bytes of entries that wait for the disk.
     backlog: usize,
+    /// The committed index, until the next transaction takes it along.
+    deferred: Option<Write>,
+    /// Present if a leader's appends may complete before they are durable.
+    unflushed: Option<Unflushed>,
     failed: Option<String>,
 }
 
 type Outcome<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
 
 impl<C: RaftTypeConfig> RedbLog<C> {
-    /// Opens or creates the log at `path`.
+    /// Opens or creates the log at `path`, and a small file at `path` plus `.receipt`.
     ///
     /// This reads and verifies the whole log, which takes a few seconds per gigabyte.
     ///
     /// # Errors
     /// See [`OpenError`]. A corrupt log is not opened.
     pub fn open(path: impl AsRef<Path>, identity: &PeerIdentity) -> Result<Self, OpenError> {
-        Self::start(
-            open::at_path(path.as_ref())?,
-            identity,
-            &LogConfig::default(),
-        )
+        let path = path.as_ref();
+        let db = open::at_path(path)?;
+        Self::start(db, Some(path.to_owned()), identity, &LogConfig::default())
     }
 
     /// Opens or creates a log on a redb backend. A second backend over the same data lets a
@@ -133,38 +145,42 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         identity: &PeerIdentity,
         config: &LogConfig,
     ) -> Result<Self, OpenError> {
-        Self::start(open::over(backend, again)?, identity, config)
+        Self::start(open::over(backend, again)?, None, identity, config)
     }
 
-    fn start(db: Database, identity: &PeerIdentity, config: &LogConfig) -> Result<Self, OpenError> {
+    fn start(
+        db: Database,
+        path: Option<PathBuf>,
+        identity: &PeerIdentity,
+        config: &LogConfig,
+    ) -> Result<Self, OpenError> {
         let mut contents = open::read::<C>(&db, identity)?;
         // Entries leave before this disk has them. So a leader that has restarted must not lead on in the same term, as openraft 0.9 has
         // it: it would give the ids of entries that others have, and it has lost, to new ones. As a candidate of its term it needs another.
+        let me = Postcard.decode::<C::NodeId>(&identity.node).ok();
         if let Some(vote) = &mut contents.vote {
-            let me = Postcard.decode::<C::NodeId>(&identity.node).ok();
             vote.committed &= vote.leader_id().voted_for() != me;
         }
         let sweep = sweep::Sweep::below(next(&contents.purged));
         let state = State {
             contents,
             backlog: 0,
+            deferred: None,
+            unflushed: None,
             failed: None,
         };
-        let (db, state) = (Arc::new(db), Arc::new(Mutex::new(state)));
+        let (db, state) = (Db::new(db), Arc::new(Mutex::new(state)));
         let times = Arc::new(Times::default());
-        let writer = Writer::new(
-            db.clone(),
-            state.clone(),
-            times.clone(),
-            sweep,
-            config.thread,
-        )?;
+        let file = LogFile::new(db.clone(), sweep, path)?;
+        let writer = Writer::new(file, state.clone(), times.clone(), config.thread)?;
         let shared = Shared {
             writer,
             order: Mutex::new(0),
             state,
             times,
             db,
+            me,
+            open: watch::Sender::new(()),
         };
         Ok(RedbLog {
             shared: Arc::new(shared),
@@ -201,6 +217,33 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     /// [`RaftProfile::from_measured`](super::RaftProfile::from_measured).
     pub fn commit_p99(&self) -> Option<Duration> {
         self.shared.times.p99()
+    }
+
+    /// Returns the size in bytes of the entries from `index` on, rounded up by at most 64 KiB.
+    ///
+    /// Use it to take snapshots by size as well as by the number of entries.
+    pub fn bytes_from(&self, index: u64) -> u64 {
+        let contents = &self.lock().contents;
+        if index < next(&contents.last) {
+            contents.sizes.bytes_from(index)
+        } else {
+            0
+        }
+    }
+
+    /// Returns an index from which the entries take at most `bytes`. Purge what precedes it.
+    pub fn first_within(&self, bytes: u64) -> u64 {
+        let contents = &self.lock().contents;
+        let first = contents.sizes.first_within(bytes);
+        first.unwrap_or(next(&contents.last))
+    }
+
+    /// Returns a future that completes once all clones are dropped and the file is closed.
+    ///
+    /// openraft's tasks keep clones for a moment after `Raft::shutdown` has returned.
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + use<C> {
+        let mut open = self.shared.open.subscribe();
+        async move { _ = open.changed().await }
     }
 
     /// Returns the error that stopped the log, if any.
@@ -266,7 +309,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         };
         let mut sealed = Vec::new();
         if !on_disk.is_empty() {
-            sealed = disk::entries(&self.shared.db, on_disk.clone(), bytes_max)
+            sealed = disk::entries(&self.shared.db.get(), on_disk.clone(), bytes_max)
                 .map_err(|error| failure(ErrorSubject::Logs, ErrorVerb::Read, error))?;
         }
         // What the disk did not give whole is not continued from the tail.
@@ -310,7 +353,7 @@ impl<C: RaftTypeConfig> State<C> {
     }
 
     /// The id of the entry at `index`, if it is there or was the last one purged.
-    fn id_at(&self, index: u64, db: &Database) -> Result<Option<LogId<C::NodeId>>, String> {
+    fn id_at(&self, index: u64, db: &Db) -> Result<Option<LogId<C::NodeId>>, String> {
         let purged = &self.contents.purged;
         if index < next(purged) {
             return Ok(purged.clone().filter(|purged| purged.index == index));
@@ -319,7 +362,7 @@ impl<C: RaftTypeConfig> State<C> {
         let sealed = match in_tail {
             Some((_, sealed)) => Some(sealed),
             None if index >= next(&self.contents.last) => None,
-            None => disk::entries(db, index..index + 1, usize::MAX)
+            None => disk::entries(&db.get(), index..index + 1, usize::MAX)
                 .map_err(|error| error.to_string())?
                 .pop()
                 .map(|(_, sealed)| sealed),
@@ -330,7 +373,7 @@ impl<C: RaftTypeConfig> State<C> {
     }
 
     /// The id of the entry before `index`, or of the last one purged.
-    fn id_before(&self, index: u64, db: &Database) -> Result<Option<LogId<C::NodeId>>, String> {
+    fn id_before(&self, index: u64, db: &Db) -> Result<Option<LogId<C::NodeId>>, String> {
         let purged = &self.contents.purged;
         let Some(before) = index.checked_sub(1) else {
             return Ok(None);
@@ -351,6 +394,14 @@ impl<C: RaftTypeConfig> Watcher for Mutex<State<C>> {
 
     fn on_failed(&self, why: &str) {
         lock(self).failed = Some(why.to_owned());
+    }
+
+    fn take_deferred(&self) -> Option<Write> {
+        lock(self).deferred.take()
+    }
+
+    fn live_bytes(&self) -> u64 {
+        lock(self).contents.sizes.bytes_from(0)
     }
 }
 

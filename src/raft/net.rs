@@ -10,8 +10,11 @@ mod budget;
 mod client;
 mod commit;
 mod connection;
+mod founding;
+mod handover;
 mod health;
 mod peer;
+mod protection;
 mod quorum;
 mod snapshot;
 mod verdict;
@@ -24,8 +27,9 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openraft::{BasicNode, Raft, RaftNetworkFactory, RaftTypeConfig};
+use openraft::{BasicNode, LogId, Raft, RaftNetworkFactory, RaftTypeConfig};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
+use tokio::task::JoinSet;
 
 use self::alike::service;
 pub use self::client::RaftPeer;
@@ -33,6 +37,9 @@ use self::connection::Target;
 pub use self::health::{ClassHealth, PeerHealth};
 use self::peer::Peer;
 use self::quorum::Quorum;
+use super::gate::{Gate, IDENTIFIES};
+use super::identify::Identifier;
+use super::log::{LogLink, RedbLog, Unflushed};
 use super::wire::{Head, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
@@ -70,6 +77,7 @@ pub struct RaftNetBuilder<C: RaftTypeConfig> {
     endpoint: Endpoint,
     me: PeerIdentity,
     settings: Settings,
+    log: Option<Arc<dyn LogLink>>,
     types: PhantomData<fn() -> C>,
 }
 
@@ -83,6 +91,16 @@ impl<C: RaftTypeConfig> fmt::Debug for RaftNetBuilder<C> {
 }
 
 impl<C: RaftTypeConfig> RaftNetBuilder<C> {
+    /// Connects the network to the log that the same Raft uses. Do this on every node.
+    ///
+    /// Nodes then remember each other's data directories, and refuse a node that returns with
+    /// missing, older or foreign data; see [`RaftNet::refused`]. A leader also replicates entries
+    /// while its own disk writes them. Build only one network for each opened log.
+    pub fn log(mut self, log: &RedbLog<C>) -> Self {
+        self.log = Some(log.link());
+        self
+    }
+
     /// Sets the group ID, for nodes that run several Raft groups. The default is 0.
     pub fn group(mut self, group: u64) -> Self {
         self.settings.group = group;
@@ -149,11 +167,23 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         if service(&self.settings.alike).len() > NAME_BYTES_MAX {
             return Err(CodecError::new("the `alike` text exceeds 58 bytes"));
         }
+        let clock = TaskClock::start();
+        let unflushed = self.log.as_ref().map(|log| log.overlap_writes());
+        let gate = self
+            .log
+            .map(|log| Gate::new(self.me.node.to_vec(), log, show::<C::NodeId>));
+        let gate = gate
+            .transpose()
+            .map_err(|error| CodecError::new(&error.to_string()))?;
+        let (head, timeout) = (head::<C>(&self.settings), self.settings.election_max * 2);
         let shared = Shared {
+            identifier: gate.map(|gate| Arc::new(Identifier::new(gate, head, clock, timeout))),
+            unflushed,
+            addresses: Mutex::new(BTreeMap::new()),
             guard: Mutex::new(QuorumGuard::new(self.settings.election_max)),
             quorum: Mutex::new(None),
             peers: Mutex::new(BTreeMap::new()),
-            clock: TaskClock::start(),
+            clock,
             endpoint: self.endpoint,
             me: self.me,
             id,
@@ -183,8 +213,8 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 /// let profile = RaftProfile::lan();
 /// let endpoint = Endpoint::bind("0.0.0.0:7001").await?;
 /// let listener = endpoint.listen()?;
-/// let net = RaftNet::<Types>::builder(endpoint, me.clone()).profile(&profile).build()?;
 /// let log = RedbLog::open("n1/log.redb", &me)?;
+/// let net = RaftNet::<Types>::builder(endpoint, me).log(&log).profile(&profile).build()?;
 /// let config = Arc::new(profile.config("orders")?);
 /// let raft = Raft::new(1, config, net.clone(), log, machine).await?;
 /// let _server = net.serve(listener, raft.clone());
@@ -205,6 +235,27 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     /// What this node's own Raft says of its quorum, once it runs.
     quorum: Mutex<Option<Quorum<C>>>,
     peers: Mutex<BTreeMap<C::NodeId, Arc<Peer>>>,
+    /// Addresses that take precedence over those in the membership.
+    addresses: Mutex<BTreeMap<C::NodeId, String>>,
+    /// Both are present if the network is connected to a log.
+    identifier: Option<Arc<Identifier>>,
+    unflushed: Option<Unflushed>,
+}
+
+fn head<C: RaftTypeConfig>(settings: &Settings) -> Head {
+    Head {
+        group: settings.group,
+        wire: wire_version::<C::NodeId>(),
+    }
+}
+
+/// Formats an encoded node ID.
+fn show<N: openraft::NodeId>(name: &[u8]) -> String {
+    let id = Postcard.decode::<N>(name);
+    id.map_or_else(
+        |_| format!("{name:?}"),
+        |id| id.to_string().escape_debug().collect(),
+    )
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -233,6 +284,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
                 seed: u64::from_ne_bytes(seed),
                 alike: String::new(),
             },
+            log: None,
             types: PhantomData,
         }
     }
@@ -247,9 +299,29 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     ///
     /// It handles the methods for which [`RaftService::takes`] is true, so it can share a server
     /// with other services.
+    ///
+    /// # Panics
+    /// If the network has a [log](RaftNetBuilder::log) and this is called outside a tokio runtime.
     pub fn service(&self, raft: Raft<C>) -> RaftService<C> {
         *lock(&self.shared.quorum) = Some(Quorum::of(&raft));
-        RaftService::new(self.shared.settings.clone(), raft)
+        let protection = self.shared.identifier.clone().map(|identifier| {
+            let metrics = raft.data_metrics();
+            let since_quorum = move || {
+                metrics
+                    .borrow()
+                    .millis_since_quorum_ack
+                    .map(Duration::from_millis)
+            };
+            identifier.watch_quorum(Box::new(since_quorum));
+            let mut task = JoinSet::new();
+            task.spawn(protection::supervise(
+                self.clone(),
+                identifier.clone(),
+                raft.clone(),
+            ));
+            (identifier, task)
+        });
+        RaftService::new(self.shared.settings.clone(), raft, protection)
     }
 
     /// Serves Raft requests on a listener until the returned server is dropped.
@@ -281,6 +353,17 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         lock(&self.shared.peers).get(id).map(|peer| peer.health())
     }
 
+    /// Reaches a node at `address` whatever the membership says, or ends that with `None`.
+    ///
+    /// Call it before starting Raft, when too many nodes have moved to commit the new addresses.
+    pub fn override_address(&self, id: C::NodeId, address: Option<String>) {
+        let mut addresses = lock(&self.shared.addresses);
+        match address {
+            Some(address) => addresses.insert(id, address),
+            None => addresses.remove(&id),
+        };
+    }
+
     /// Closes the connections to a removed node after their current calls finish.
     pub fn forget(&self, id: &C::NodeId) {
         lock(&self.shared.peers).remove(id);
@@ -290,6 +373,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
 impl<C: RaftTypeConfig> Shared<C> {
     fn hello(&self) -> Hello {
         Hello {
+            features: self.gate().map_or(0, |_| IDENTIFIES),
             cluster: self.me.cluster,
             node: self.me.node.clone(),
             incarnation: self.settings.seed,
@@ -300,10 +384,11 @@ impl<C: RaftTypeConfig> Shared<C> {
     }
 
     pub(super) fn head(&self) -> Head {
-        Head {
-            group: self.settings.group,
-            wire: wire_version::<C::NodeId>(),
-        }
+        head::<C>(&self.settings)
+    }
+
+    fn matched(&self, id: &C::NodeId) -> Option<LogId<C::NodeId>> {
+        lock(&self.quorum).as_ref()?.matched(id)
     }
 
     /// Whether the quorum guard lets this node speak as a leader.
@@ -318,6 +403,8 @@ impl<C: RaftTypeConfig> Shared<C> {
 
     /// The connections to a node; those to an address where it is no more are dropped.
     fn peer(&self, id: &C::NodeId, addr: &str) -> Arc<Peer> {
+        let moved = lock(&self.addresses).get(id).cloned();
+        let addr = moved.as_deref().unwrap_or(addr);
         let mut peers = lock(&self.peers);
         if let Some(peer) = peers.get(id).filter(|peer| peer.addr() == addr) {
             return peer.clone();
@@ -338,6 +425,8 @@ impl<C: RaftTypeConfig> Shared<C> {
             },
             connect_timeout: self.settings.connect_timeout,
             pause_max: self.settings.pause_max,
+            identifier: self.identifier.clone(),
+            problem: Arc::default(),
             last_found: Arc::default(),
         };
         let seed = self.settings.seed ^ u64::from(crc32c::crc32c(&target.hello.expect_node));

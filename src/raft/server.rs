@@ -1,5 +1,6 @@
 //! [`RaftService`] and [`RaftServer`]: what other nodes say, for this node's Raft.
 
+mod group;
 mod receive;
 
 use std::collections::BTreeMap;
@@ -11,18 +12,24 @@ use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
 use aqueduct_rpc::msg::{Codec, Hello, Postcard, RpcError, ServerConfig, Status, code};
 use bytes::Bytes;
 use openraft::error::{InstallSnapshotError, RaftError};
-use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
-use openraft::{NodeId, Raft, RaftTypeConfig, Vote};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft::{NodeId, Raft, RaftLogId, RaftTypeConfig, Vote};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
+use self::group::{Group, Protection};
+use super::admission::Card;
 use super::elections::would_vote;
 use super::settings::Settings;
 use super::wire::is_torn;
 use super::wire::{
-    APPEND, Fault, FaultKind, Head, INSTALL_CHUNK, PRE_VOTE, SNAPSHOT, VOTE, answer, wire_version,
+    APPEND, CAMPAIGN, Fault, FaultKind, Head, IDENTIFY, INSTALL_CHUNK, PRE_VOTE, SNAPSHOT, VOTE,
+    answer, wire_version,
 };
 
 /// Requests of more than 64 KiB that are held at once; others wait, and hold little more than that.
@@ -58,14 +65,14 @@ const LONG_MAX: usize = 16;
 /// ```
 pub struct RaftService<C: RaftTypeConfig> {
     settings: Settings,
-    groups: Arc<RwLock<BTreeMap<u64, Raft<C>>>>,
+    groups: Arc<RwLock<BTreeMap<u64, Arc<Group<C>>>>>,
     /// Places for requests that are long.
     long: Arc<Semaphore>,
 }
 
 impl<C: RaftTypeConfig> RaftService<C> {
-    pub(super) fn new(settings: Settings, raft: Raft<C>) -> Self {
-        let groups = BTreeMap::from([(settings.group, raft)]);
+    pub(super) fn new(settings: Settings, raft: Raft<C>, protection: Option<Protection>) -> Self {
+        let groups = BTreeMap::from([(settings.group, Group::new(raft, protection))]);
         RaftService {
             settings,
             groups: Arc::new(RwLock::new(groups)),
@@ -82,7 +89,20 @@ impl<C: RaftTypeConfig> RaftService<C> {
     /// [`RaftNetBuilder::group`](super::RaftNetBuilder::group).
     pub fn add_group(&self, group: u64, raft: Raft<C>) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
-        groups.insert(group, raft);
+        groups.insert(group, Group::new(raft, None));
+    }
+
+    /// Serves the groups of another service too. Unlike [`RaftService::add_group`], this keeps the
+    /// protection of [`RaftNetBuilder::log`](super::RaftNetBuilder::log), provided that the network
+    /// whose HELLO the server sends has a log as well.
+    pub fn add_groups_of(&self, other: &RaftService<C>) {
+        let theirs = other
+            .groups
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
+        groups.extend(theirs);
     }
 
     /// Stops serving a group.
@@ -91,16 +111,23 @@ impl<C: RaftTypeConfig> RaftService<C> {
         groups.remove(&group);
     }
 
-    /// The Raft that a request is for.
-    fn raft(&self, head: Head) -> Result<Raft<C>, Fault> {
+    /// Removes the header from a request, and returns the group that it names.
+    fn group(&self, body: &mut Bytes) -> Result<Arc<Group<C>>, Fault> {
+        let short = || {
+            Fault::new(
+                FaultKind::Malformed,
+                "the request is shorter than its header",
+            )
+        };
+        let head = Head::split(body).ok_or_else(short)?;
         let wire = wire_version::<C::NodeId>();
         if head.wire != wire {
             let text = format!("message version {:#x}, expected {wire:#x}", head.wire);
             return Err(Fault::new(FaultKind::WireVersion, text));
         }
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        let raft = groups.get(&head.group).cloned();
-        raft.ok_or_else(|| {
+        let group = groups.get(&head.group).cloned();
+        group.ok_or_else(|| {
             Fault::new(
                 FaultKind::NoGroup,
                 format!("unknown Raft group {}", head.group),
@@ -108,24 +135,20 @@ impl<C: RaftTypeConfig> RaftService<C> {
         })
     }
 
-    /// The Raft, and the request for it, with the vote in whose name it is.
+    /// Decodes a request from an admitted peer, and checks the vote in whose name it is made.
     fn request<T: DeserializeOwned>(
         &self,
+        peer: &Hello,
         mut body: Bytes,
         vote: impl Fn(&T) -> &Vote<C::NodeId>,
-    ) -> Result<(Raft<C>, T), Fault> {
-        let head = Head::split(&mut body).ok_or_else(|| {
-            Fault::new(
-                FaultKind::Malformed,
-                "the request is shorter than its header",
-            )
-        })?;
-        let raft = self.raft(head)?;
+    ) -> Result<(Arc<Group<C>>, T), Fault> {
+        let group = self.group(&mut body)?;
+        group.check_admitted(peer)?;
         let request = Postcard
             .decode(&body)
             .map_err(|error| Fault::new(FaultKind::Malformed, error))?;
         check_vote(vote(&request))?;
-        Ok((raft, request))
+        Ok((group, request))
     }
 }
 
@@ -134,56 +157,87 @@ where
     C: RaftTypeConfig,
     C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
 {
-    async fn append(&self, body: Bytes) -> Bytes {
-        let response = match self.request::<AppendEntriesRequest<C>>(body, |request| &request.vote)
-        {
-            Ok((_, request)) if is_torn(&request) => {
-                let what = "the entries do not follow the previous log ID";
-                Err(Fault::new(FaultKind::Malformed, what))
+    async fn append(
+        &self,
+        peer: &Hello,
+        body: Bytes,
+    ) -> Result<AppendEntriesResponse<C::NodeId>, Fault> {
+        let (group, request) =
+            self.request::<AppendEntriesRequest<C>>(peer, body, |it| &it.vote)?;
+        if is_torn(&request) {
+            let what = "the entries do not follow the previous log ID";
+            return Err(Fault::new(FaultKind::Malformed, what));
+        }
+        let applied = group.applied_index();
+        let mut ids = request.entries.iter().map(RaftLogId::get_log_id);
+        let ids = [
+            request.prev_log_id.as_ref(),
+            request.leader_commit.as_ref(),
+            ids.clone().next_back(),
+            ids.find(|id| Some(id.index) == applied),
+        ];
+        group.check_history(peer, &request.vote, ids).await?;
+        let response = group.raft.append_entries(request).await.map_err(fatal)?;
+        let is_current = !matches!(response, AppendEntriesResponse::HigherVote(_));
+        if let Some(identifier) = group.identifier().filter(|_| is_current) {
+            identifier.on_leader_heard();
+        }
+        Ok(response)
+    }
+
+    async fn vote(&self, peer: &Hello, body: Bytes) -> Result<VoteResponse<C::NodeId>, Fault> {
+        let (group, request) = self.request::<VoteRequest<C::NodeId>>(peer, body, |it| &it.vote)?;
+        group.check_may_vote()?;
+        group.raft.vote(request).await.map_err(fatal)
+    }
+
+    async fn pre_vote(&self, peer: &Hello, body: Bytes) -> Result<VoteResponse<C::NodeId>, Fault> {
+        let (group, request) = self.request::<VoteRequest<C::NodeId>>(peer, body, |it| &it.vote)?;
+        group.check_may_vote()?;
+        would_vote(&group.raft, &request).await.map_err(fatal)
+    }
+
+    async fn identify(&self, peer: &Hello, mut body: Bytes) -> Result<Option<Card>, Fault> {
+        match self.group(&mut body)?.identifier() {
+            Some(identifier) => identifier.answer(peer, &body).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Starts one or two elections, if the sender is still this node's leader.
+    async fn campaign(&self, peer: &Hello, body: Bytes) -> Result<(), Fault> {
+        let (group, (vote, rounds)) =
+            self.request::<(Vote<C::NodeId>, u8)>(peer, body, |it| &it.0)?;
+        group.check_may_vote()?;
+        let current_vote = || group.raft.with_raft_state(|state| state.vote_ref().clone());
+        if current_vote().await.map_err(fatal)? == vote {
+            for _ in 0..rounds.min(2) {
+                group.raft.trigger().elect().await.map_err(fatal)?;
             }
-            Ok((raft, request)) => raft.append_entries(request).await.map_err(fatal),
-            Err(fault) => Err(fault),
-        };
-        answer(&response)
-    }
-
-    async fn vote(&self, body: Bytes) -> Bytes {
-        let response = match self.request::<VoteRequest<C::NodeId>>(body, |request| &request.vote) {
-            Ok((raft, request)) => raft.vote(request).await.map_err(fatal),
-            Err(fault) => Err(fault),
-        };
-        answer(&response)
-    }
-
-    async fn pre_vote(&self, body: Bytes) -> Bytes {
-        let response = match self.request::<VoteRequest<C::NodeId>>(body, |request| &request.vote) {
-            Ok((raft, request)) => would_vote(&raft, &request)
-                .await
-                .map_err(|error| Fault::new(FaultKind::Fatal, error)),
-            Err(fault) => Err(fault),
-        };
-        answer(&response)
+            // Raft handles messages in order, so the lease has ended once this returns.
+            current_vote().await.map_err(fatal)?;
+        }
+        Ok(())
     }
 
     #[allow(
         deprecated,
         reason = "in a build with `generic-snapshot-data` it is, and still answers"
     )]
-    async fn install_chunk(&self, body: Bytes) -> Bytes {
-        let response =
-            match self.request::<InstallSnapshotRequest<C>>(body, |request| &request.vote) {
-                Ok((raft, request)) => {
-                    let installed = raft.install_snapshot(request).await;
-                    installed.map_err(|error| match error {
-                        RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch)) => {
-                            Fault::new(FaultKind::SnapshotMismatch, mismatch)
-                        }
-                        RaftError::Fatal(error) => Fault::new(FaultKind::Fatal, error),
-                    })
-                }
-                Err(fault) => Err(fault),
-            };
-        answer(&response)
+    async fn install_chunk(
+        &self,
+        peer: &Hello,
+        body: Bytes,
+    ) -> Result<InstallSnapshotResponse<C::NodeId>, Fault> {
+        let (group, request) =
+            self.request::<InstallSnapshotRequest<C>>(peer, body, |it| &it.vote)?;
+        let installed = group.raft.install_snapshot(request).await;
+        installed.map_err(|error| match error {
+            RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch)) => {
+                Fault::new(FaultKind::SnapshotMismatch, mismatch)
+            }
+            RaftError::Fatal(error) => fatal(error),
+        })
     }
 
     /// A request that is held whole.
@@ -212,12 +266,15 @@ where
             _ if body.is_here() => None,
             _ => self.long.acquire().await.ok(),
         };
+        let peer = &cx.peer;
         let answer = match cx.method {
-            APPEND => self.append(self.whole(body).await?).await,
-            VOTE => self.vote(self.whole(body).await?).await,
-            PRE_VOTE => self.pre_vote(self.whole(body).await?).await,
-            INSTALL_CHUNK => self.install_chunk(self.whole(body).await?).await,
-            SNAPSHOT => answer(&self.receive(body).await),
+            APPEND => answer(&self.append(peer, self.whole(body).await?).await),
+            VOTE => answer(&self.vote(peer, self.whole(body).await?).await),
+            PRE_VOTE => answer(&self.pre_vote(peer, self.whole(body).await?).await),
+            IDENTIFY => answer(&self.identify(peer, self.whole(body).await?).await),
+            CAMPAIGN => answer(&self.campaign(peer, self.whole(body).await?).await),
+            INSTALL_CHUNK => answer(&self.install_chunk(peer, self.whole(body).await?).await),
+            SNAPSHOT => answer(&self.receive(peer, body).await),
             method => {
                 let text = format!("unknown method {method:#06x}");
                 return Err(Status::refused(code::UNKNOWN_METHOD, text));
@@ -257,7 +314,7 @@ fn check_vote<N: NodeId>(vote: &Vote<N>) -> Result<(), Fault> {
 }
 
 /// A Raft that does not run any more.
-fn fatal<N: NodeId>(error: RaftError<N>) -> Fault {
+fn fatal(error: impl std::error::Error) -> Fault {
     Fault::new(FaultKind::Fatal, error)
 }
 

@@ -25,6 +25,10 @@ pub const INSTALL_CHUNK: u16 = 0x0103;
 pub const SNAPSHOT: u16 = 0x0104;
 /// The method for a pre-vote, which asks how the peer would respond to a `RequestVote`.
 pub const PRE_VOTE: u16 = 0x0105;
+/// The method with which two nodes compare what they know of each other's data.
+pub(crate) const IDENTIFY: u16 = 0x0108;
+/// The method with which a leader asks a follower to start an election.
+pub(crate) const CAMPAIGN: u16 = 0x0109;
 
 /// The messages of openraft 0.9.
 const WIRE_0_9: u16 = 0x0009;
@@ -67,6 +71,10 @@ pub enum FaultKind {
     SnapshotBroken,
     /// A kind that this version does not know.
     Other(u8),
+    /// The peer has not admitted this process. It must reconnect and identify itself.
+    NotAdmitted,
+    /// The peer has rejoined the cluster, and does not vote until it has caught up.
+    CatchingUp,
 }
 
 impl FaultKind {
@@ -78,6 +86,8 @@ impl FaultKind {
             FaultKind::Malformed => 4,
             FaultKind::SnapshotMismatch => 5,
             FaultKind::SnapshotBroken => 6,
+            FaultKind::NotAdmitted => 7,
+            FaultKind::CatchingUp => 8,
             FaultKind::Other(number) => number,
         }
     }
@@ -90,6 +100,8 @@ impl FaultKind {
             4 => FaultKind::Malformed,
             5 => FaultKind::SnapshotMismatch,
             6 => FaultKind::SnapshotBroken,
+            7 => FaultKind::NotAdmitted,
+            8 => FaultKind::CatchingUp,
             number => FaultKind::Other(number),
         }
     }

@@ -124,6 +124,17 @@ impl Nodes {
         self.shared.config.timeout
     }
 
+    /// Returns all known addresses, in the order in which they are tried.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.shared.known().addresses.all()
+    }
+
+    pub(super) async fn connect(&self, address: &str) -> Result<RpcClient, RpcError> {
+        self.shared
+            .connect_within(address, self.shared.config.attempt)
+            .await
+    }
+
     /// Asks until somebody answers, or the time is over. A single node has `attempt` for it.
     pub(super) async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
@@ -234,9 +245,11 @@ impl Nodes {
         &self,
         address: &str,
         method: u16,
+        question: &impl Serialize,
     ) -> Result<A, KvError> {
+        let body = Postcard.encode(question).map_err(|_| KvError::Nonsense)?;
         let wait = self.shared.wait(self.shared.config.attempt);
-        let answer = self.ask_one(address, method, Bytes::new(), Who::Any, wait);
+        let answer = self.ask_one(address, method, body, Who::Any, wait);
         answer.await.unwrap_or_else(|failed| {
             let (tried, why) = (1, failed.why);
             Err(KvError::Unavailable { tried, why })
@@ -283,6 +296,11 @@ impl Nodes {
                 return Ok(Ok(answer));
             }
             Ok(Outcome::Invalid(why)) => return Ok(Err(KvError::Invalid(why))),
+            Ok(Outcome::NotLeader(None)) => {
+                let why =
+                    "knows no leader; a majority is unreachable, or the cluster is not formed";
+                (format!("{address} {why}"), true, None)
+            }
             Ok(Outcome::NotLeader(next)) => (format!("{address} is not the leader"), true, next),
             Ok(Outcome::Superseded(next)) => {
                 (format!("{address} is no longer the leader"), false, next)
@@ -361,11 +379,9 @@ impl Shared {
         body: Bytes,
         wait: Wait,
     ) -> Result<Outcome<A>, RpcError> {
-        let connecting = self.connection(address);
-        let client = match tokio::time::timeout(wait.left(self.clock.now()), connecting).await {
-            Ok(client) => client?,
-            Err(_) => return Err(RpcError::NotSent("connecting timed out".into())),
-        };
+        let client = self
+            .connect_within(address, wait.left(self.clock.now()))
+            .await?;
         let options = CallOptions {
             timeout: Some(wait.left(self.clock.now())),
             ..CallOptions::default()
@@ -373,6 +389,11 @@ impl Shared {
         let answer = client.call_with(method, body, &options).await?;
         let decoded = Postcard.decode(&answer);
         decoded.map_err(|error| RpcError::Protocol(error.to_string()))
+    }
+
+    async fn connect_within(&self, address: &str, limit: Duration) -> Result<RpcClient, RpcError> {
+        let connected = tokio::time::timeout(limit, self.connection(address)).await;
+        connected.unwrap_or_else(|_| Err(RpcError::NotSent("connecting timed out".into())))
     }
 
     async fn connection(&self, address: &str) -> Result<RpcClient, RpcError> {

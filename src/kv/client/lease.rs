@@ -16,6 +16,9 @@ use crate::lease::LeaseView;
 use crate::protocol::{Consistency, Renew};
 use crate::recipe::{Mutex as Recipe, Turn};
 
+/// How soon a lease notices that the system has been asleep.
+const CLOCK_CHECK: Duration = Duration::from_millis(500);
+
 /// A lease that is renewed until it is dropped.
 ///
 /// **It can be lost at any time.** Check [`Lease::is_held`] before acting, and use fencing tokens.
@@ -60,6 +63,18 @@ impl KvClient {
             is_lost,
             task,
         })
+    }
+
+    /// Restarts the TTL of a lease that [`Cmd::LeaseGrant`] created.
+    ///
+    /// # Errors
+    /// [`KvError::NotHeld`] if the lease has ended, or another [`KvError`].
+    ///
+    /// # Cancel safety
+    /// It may have been applied, and is safe to repeat.
+    pub async fn renew_lease(&self, id: u64) -> Result<(), KvError> {
+        let is_renewed = self.shared.renew(Renew::Lease(id)).await?;
+        is_renewed.then_some(()).ok_or(KvError::NotHeld)
     }
 
     /// Acquires a named lock, waiting in first-come order.
@@ -205,7 +220,12 @@ async fn keep(
 ) {
     let look = || *view.lock().unwrap_or_else(PoisonError::into_inner);
     while look().is_held(boot()) {
-        tokio::time::sleep(look().renew_at() - boot()).await;
+        // tokio's timers stop while the system sleeps, and the lease's clock does not.
+        let until_renewal = look().renew_at() - boot();
+        if !until_renewal.is_zero() {
+            tokio::time::sleep(until_renewal.min(CLOCK_CHECK)).await;
+            continue;
+        }
         let sent_at = boot();
         let renew = Renew::Lease(id);
         let renewal = shared.renew(renew);

@@ -2,7 +2,7 @@
 
 use super::ask::Who;
 use super::{KvClient, KvError};
-use crate::protocol::{MEMBERS, Members, NodeStatus, STATUS};
+use crate::protocol::{MEMBERS, Members, NodeReport, NodeStatus, REPORT, STATUS};
 
 impl KvClient {
     /// Refreshes the member addresses. A client with a session does this every 15 s.
@@ -21,11 +21,32 @@ impl KvClient {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn status(&self, address: &str) -> Result<NodeStatus, KvError> {
-        self.shared.nodes.ask_only(address, STATUS).await
+        self.shared.nodes.ask_only(address, STATUS, &()).await
+    }
+
+    /// Returns the status of the node at an address, with details for operators.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn report(&self, address: &str) -> Result<NodeReport, KvError> {
+        self.shared.nodes.ask_only(address, REPORT, &()).await
+    }
+
+    /// Changes the address of a voter or learner.
+    ///
+    /// # Errors
+    /// [`KvError::Invalid`] if the node is unknown, another member has the address, or the other
+    /// reachable voters are no majority. Use [`NodeConfig::moved`](crate::NodeConfig::moved) then.
+    ///
+    /// # Cancel safety
+    /// As [`KvClient::add_learner`].
+    pub async fn set_address(&self, id: u64, addr: &str) -> Result<(), KvError> {
+        let addr = addr.to_owned();
+        self.change_members(Members::SetAddress { id, addr }).await
     }
 
     /// Adds a non-voting node, or changes a learner's address. [`KvClient::status`] shows when it
-    /// has caught up.
+    /// has caught up. A node that was removed may return under its ID with an empty directory.
     ///
     /// # Errors
     /// [`KvError::Invalid`] if a limit is exceeded or the node is a voter at another address.

@@ -1,16 +1,16 @@
 //! How a [`KvStore`] begins: with what its file has, or with its snapshot if that is newer.
 
-use std::fs;
 use std::io::Seek;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use aqueduct_raft::PeerIdentity;
+use aqueduct_raft::{PeerIdentity, create_directory};
 use redb::StorageBackend;
 use tokio::sync::{Notify, watch};
 
 use super::{Current, Engine, KvStore, Shared};
 use crate::disk::{Disk, StoreError};
+use crate::events::EventLog;
 use crate::files::Files;
 use crate::limits::Limits;
 use crate::snapshot::{read_snapshot, read_snapshot_head};
@@ -28,7 +28,7 @@ impl KvStore {
         limits: Limits,
     ) -> Result<Self, StoreError> {
         let folder = folder.as_ref();
-        fs::create_dir_all(folder)?;
+        create_directory(folder)?;
         // First, as it fails where another process has the folder, whose unfinished files are not ours to remove.
         let disk = Disk::open(&folder.join("state.redb"))?;
         KvStore::on(disk, folder, owner, limits)
@@ -45,7 +45,7 @@ impl KvStore {
         owner: &PeerIdentity,
         limits: Limits,
     ) -> Result<Self, StoreError> {
-        fs::create_dir_all(&folder)?;
+        create_directory(folder.as_ref())?;
         KvStore::on(Disk::open_backend(backend)?, folder.as_ref(), owner, limits)
     }
 
@@ -63,16 +63,19 @@ impl KvStore {
         }
         let engine = Engine::read(state.engine())?;
         let (applied, _) = watch::channel(state.applied().index);
-        let state = Mutex::new(Current::new(state, engine));
+        let rev = state.applied().index;
+        let mut current = Current::new(state, engine);
+        if let Some(summary) = disk.summary(rev)? {
+            current.events = EventLog::resume(rev, summary);
+        }
         let shared = Arc::new(Shared {
             limits,
-            state,
-            disk,
+            state: Mutex::new(current),
+            disk: Mutex::new(disk),
             files,
             applied,
             watchers: Arc::default(),
             sooner: Notify::new(),
-            built: watch::Sender::new(0),
         });
         Ok(KvStore { shared })
     }

@@ -47,6 +47,7 @@ impl KvService {
                 self.change_voters(&permit, voters, patience).await
             }
             Members::RemoveLearner { id } => self.remove_learner(&permit, id).await,
+            Members::SetAddress { id, addr } => self.set_address(&permit, id, addr, patience).await,
         };
         changed.map_or_else(|failed| failed, Outcome::Done)
     }
@@ -56,15 +57,73 @@ impl KvService {
         let known = members.get_node(&id).filter(|known| known.addr != addr);
         if let Some(BasicNode { addr }) = known {
             if members.voter_ids().any(|voter| voter == id) {
-                let what = format!("node {id} is a voter, so its address {addr} cannot change");
+                let what = format!(
+                    "node {id} is a voter at {addr}; change its address or replace it instead"
+                );
                 return Err(Outcome::Invalid(what));
             }
             // openraft would keep the old address.
             self.change(permit, ChangeMembers::RemoveNodes([id].into()))
                 .await?;
         }
+        if known.is_some() || members.get_node(&id).is_none() {
+            // The removal of an earlier member with this ID must be committed first.
+            self.await_committed_membership().await?;
+            let readmitted = self.node.net.readmit(&id).await;
+            readmitted.map_err(|error| Outcome::Failed(error.to_string()))?;
+        }
         let learner = ChangeMembers::AddNodes([(id, BasicNode { addr })].into());
         self.change(permit, learner).await
+    }
+
+    async fn await_committed_membership(&self) -> Result<(), Outcome<()>> {
+        let entry = *self
+            .node
+            .raft
+            .server_metrics()
+            .borrow()
+            .membership_config
+            .log_id();
+        self.node
+            .store
+            .wait_applied(entry.map_or(0, |id| id.index))
+            .await;
+        self.refuse().map_or(Ok(()), Err)
+    }
+
+    async fn set_address(
+        &self,
+        permit: &Permit,
+        id: u64,
+        addr: String,
+        patience: Duration,
+    ) -> Result<(), Outcome<()>> {
+        let (node, members) = (&self.node, self.node.members());
+        if members.get_node(&id).is_none() {
+            return Err(Outcome::Invalid(format!("node {id} is not a member")));
+        }
+        if let Some((other, _)) = members
+            .nodes()
+            .find(|(other, it)| **other != id && it.addr == addr)
+        {
+            return Err(Outcome::Invalid(format!(
+                "{addr} is the address of node {other}"
+            )));
+        }
+        // The new address applies before it is committed, and it may be wrong.
+        for voters in members.get_joint_config() {
+            let is_away = |voter| voter != node.id && (voter == id || !answers(node, voter));
+            if let Some(away) = still_missing(voters, is_away, patience).await {
+                return Err(Outcome::Invalid(format!(
+                    "without {away:?}, voters {voters:?} have no majority; restart the nodes with their new addresses instead"
+                )));
+            }
+        }
+        self.change(
+            permit,
+            ChangeMembers::SetNodes([(id, BasicNode { addr })].into()),
+        )
+        .await
     }
 
     async fn change_voters(
@@ -78,12 +137,33 @@ impl KvService {
                 "nodes {silent:?} are unreachable, and the rest are not a majority of {voters:?}"
             )));
         }
+        self.check_caught_up(&voters, patience).await?;
         if !voters.contains(&self.node.id) {
             self.check_unfinished(&voters)?;
             self.check_leaving(patience).await?;
         }
         self.change(permit, ChangeMembers::ReplaceAllVoters(voters))
             .await
+    }
+
+    /// Refuses to promote a readmitted learner that could not vote yet.
+    async fn check_caught_up(
+        &self,
+        voters: &BTreeSet<u64>,
+        patience: Duration,
+    ) -> Result<(), Outcome<()>> {
+        let members = self.node.members();
+        for id in members.learner_ids().filter(|id| voters.contains(id)) {
+            let is_behind = |id| !self.node.net.may_promote(&id);
+            if still_missing(&[id].into(), is_behind, patience)
+                .await
+                .is_some()
+            {
+                let what = format!("node {id} has rejoined the cluster and has not caught up yet");
+                return Err(Outcome::Invalid(what));
+            }
+        }
+        Ok(())
     }
 
     /// Refuses to go on from an unfinished change that leaves this leader out, to other voters without it: it would be no member after the
@@ -186,10 +266,14 @@ fn missing(voters: &BTreeSet<u64>, is_silent: impl Fn(u64) -> bool) -> Option<Ve
 /// large for that must not get into the log.
 fn excess(members: &Members, nodes: usize) -> Option<String> {
     match members {
-        Members::AddLearner { addr, .. } if addr.len() > ADDR_BYTES_MAX => Some(format!(
-            "the member address has {} bytes; the limit is {ADDR_BYTES_MAX}",
-            addr.len()
-        )),
+        Members::AddLearner { addr, .. } | Members::SetAddress { addr, .. }
+            if addr.len() > ADDR_BYTES_MAX =>
+        {
+            Some(format!(
+                "the member address has {} bytes; the limit is {ADDR_BYTES_MAX}",
+                addr.len()
+            ))
+        }
         Members::AddLearner { .. } if nodes >= MEMBERS_MAX => Some(format!(
             "the cluster has {nodes} members; the limit is {MEMBERS_MAX}"
         )),

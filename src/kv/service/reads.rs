@@ -22,10 +22,23 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 impl KvService {
     pub(super) async fn read(&self, read: Read, patience: Duration) -> Outcome<Found> {
+        match self.catch_up(read.consistency, patience).await {
+            Outcome::Done(()) => Outcome::Done(self.find(&read.query)),
+            Outcome::Failed(why) => Outcome::Failed(why),
+            _ => Outcome::NoQuorum,
+        }
+    }
+
+    /// Waits until the local state is as current as `consistency` requires.
+    pub(super) async fn catch_up(
+        &self,
+        consistency: Consistency,
+        patience: Duration,
+    ) -> Outcome<()> {
         if self.node.has_stopped() {
             return stopped();
         }
-        match read.consistency {
+        match consistency {
             Consistency::Linearizable => {
                 // Early enough for the answer to say why there is none.
                 let confirmed = self.confirmed_index();
@@ -38,7 +51,7 @@ impl KvService {
             Consistency::Sequential(token) => self.node.store.wait_applied(token).await,
             Consistency::Eventual => {}
         }
-        Outcome::Done(self.find(&read.query))
+        Outcome::Done(())
     }
 
     fn find(&self, query: &Query) -> Found {
@@ -104,6 +117,10 @@ impl KvService {
         };
         let asked = async {
             let client = self.leader_client(address).await?;
+            if !self.node.net.admits(&client.peer()) {
+                // Another cluster's leader may have taken over the address.
+                return Err(RpcError::NotSent("the node there is not admitted".into()));
+            }
             client.call_with(READ_INDEX, Bytes::new(), &options).await
         };
         match asked.await {

@@ -3,10 +3,7 @@
 //! | table | key | value |
 //! |---|---|---|
 //! | `log` | index u64 | a sealed entry |
-//! | `meta` | a name | `vote`, `committed`, `purged`, `node`, `cluster`, `format`, each sealed |
-//!
-//! A durable commit has two phases (two `fsync`): with one, a page of the newest batch that is damaged later looks like a batch that was
-//! torn by a crash, and would be forgotten although others were told of it.
+//! | `meta` | a name | `vote`, `committed`, `purged`, `node`, `cluster`, `format`, `serial`, `ledger`, each sealed |
 
 use std::ops::Range;
 
@@ -28,6 +25,19 @@ pub(super) const PURGED: &str = "purged";
 pub(super) const NODE: &str = "node";
 pub(super) const CLUSTER: &str = "cluster";
 pub(super) const FORMAT: &str = "format";
+pub(super) const SERIAL: &str = "serial";
+pub(super) const LEDGER: &str = "ledger";
+
+/// How a transaction reaches the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Commit {
+    /// With the next durable commit.
+    Lazy,
+    /// With one `fsync`. Later corruption looks like a torn write, so it needs a receipt.
+    OnePhase,
+    /// With two calls of `fsync`.
+    TwoPhase,
+}
 
 /// A change of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,6 +58,8 @@ pub(super) enum Write {
         id: Bytes,
         truncates: bool,
     },
+    /// Removes some purged entries.
+    Sweep,
     /// Nothing: an answer says that everything before is on the disk.
     Barrier,
 }
@@ -58,7 +70,7 @@ impl Write {
         match self {
             Write::Append(_) | Write::Truncate { .. } | Write::Barrier => true,
             Write::Meta { durable, .. } => *durable,
-            Write::Purge { .. } => false,
+            Write::Purge { .. } | Write::Sweep => false,
         }
     }
 
@@ -78,14 +90,14 @@ impl Write {
 pub(super) fn commit<'w>(
     db: &Database,
     writes: impl Iterator<Item = &'w Write>,
-    durable: bool,
+    mode: Commit,
     sweep: &mut Sweep,
 ) -> Result<(), redb::Error> {
     let mut transaction = db.begin_write()?;
-    if durable {
-        transaction.set_two_phase_commit(true);
-    } else {
-        transaction.set_durability(Durability::None)?;
+    match mode {
+        Commit::Lazy => transaction.set_durability(Durability::None)?,
+        Commit::OnePhase => {}
+        Commit::TwoPhase => transaction.set_two_phase_commit(true),
     }
     {
         let mut log = transaction.open_table(LOG)?;
@@ -114,6 +126,7 @@ pub(super) fn commit<'w>(
                     sweep.step(&mut log, [])?;
                     meta.insert(PURGED, &id[..])?;
                 }
+                Write::Sweep => sweep.step(&mut log, [])?,
                 Write::Barrier => {}
             }
         }

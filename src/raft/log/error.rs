@@ -33,8 +33,7 @@ impl fmt::Display for Place {
 #[non_exhaustive]
 pub enum OpenError {
     /// The log is corrupt. It is not truncated, because the damaged part may have been
-    /// acknowledged. Remove the node from the membership, delete its data, and add it as a learner
-    /// with a new ID.
+    /// acknowledged. Remove the node from the membership, delete its data, and add it as a learner.
     #[error("the log is damaged in {at}: {what}; this node must not start with it")]
     Corrupt {
         /// The location of the damage.

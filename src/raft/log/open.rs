@@ -1,6 +1,5 @@
 //! Opening a log: everything in it is read and checked, and what is damaged is named.
 
-use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::{fs, io};
@@ -10,12 +9,16 @@ use redb::{Builder, Database, DatabaseError, ReadableDatabase, StorageError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::disk::{self, CLUSTER, COMMITTED, FORMAT, NODE, PURGED, VOTE, Write};
+use super::disk::{self, CLUSTER, COMMITTED, Commit, FORMAT, LEDGER, NODE, PURGED, VOTE, Write};
 use super::error::{OpenError, Place};
-use super::seal::{Damage, seal, unseal};
+use super::link::LEDGER_VERSION;
+use super::seal::{Damage, SUM_BYTES, seal, unseal};
+use super::sizes::Sizes;
 use super::sweep::Sweep;
 use super::tail::Tail;
 use crate::PeerIdentity;
+use crate::ledger::Ledger;
+use crate::roster::Mark;
 
 const FORMAT_NOW: u16 = 1;
 /// Entries that are checked at once.
@@ -29,6 +32,45 @@ pub(super) struct Contents<C: RaftTypeConfig> {
     pub(super) purged: Option<LogId<C::NodeId>>,
     pub(super) last: Option<LogId<C::NodeId>>,
     pub(super) tail: Tail,
+    pub(super) sizes: Sizes,
+    /// The ledger and the end of the log when the file was opened.
+    pub(super) ledger: Option<Ledger>,
+    pub(super) opened_at: Mark,
+}
+
+impl<C: RaftTypeConfig> Contents<C> {
+    pub(super) fn end(&self) -> Mark {
+        Mark {
+            term: self
+                .vote
+                .as_ref()
+                .map_or(0, |vote| vote.leader_id().get_term()),
+            entries: self.last.as_ref().map_or(0, |id| id.index + 1),
+        }
+    }
+}
+
+/// Creates a directory and its missing parents, so that they survive a power loss.
+///
+/// # Errors
+/// Those of the file system.
+pub fn create_directory(path: &Path) -> io::Result<()> {
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+    let missing = path.ancestors().take_while(is_missing).count();
+    fs::create_dir_all(path)?;
+    path.ancestors().take(missing).try_for_each(sync_name)
+}
+
+/// Makes the creation, renaming or removal of `path` durable.
+///
+/// # Errors
+/// Those of the file system.
+pub fn sync_name(path: &Path) -> io::Result<()> {
+    if cfg!(unix) {
+        let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+        fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
+    }
+    Ok(())
 }
 
 /// Makes an empty database where there is none, whole from the moment at which it has its name: redb writes a new file in two steps, and
@@ -48,12 +90,11 @@ pub fn begin_database(path: &Path) -> io::Result<()> {
         error => io::Error::other(error),
     })?);
     fs::rename(&unfinished, path)?;
-    if cfg!(unix) {
-        // The name is on the disk before anything in the file counts: without it a vote would be forgotten.
-        let folder = path
-            .parent()
-            .filter(|folder| !folder.as_os_str().is_empty());
-        fs::File::open(folder.unwrap_or(Path::new(".")))?.sync_all()?;
+    // Otherwise a power loss could take the file, and a vote with it. The directory may be new too.
+    sync_name(path)?;
+    if let Some(directory) = path.parent() {
+        // Its parent need not be readable.
+        let _ = sync_name(directory);
     }
     Ok(())
 }
@@ -97,7 +138,13 @@ fn builder(check: bool) -> Builder {
 fn checked(open: impl FnOnce() -> Result<Database, DatabaseError>) -> Result<Database, OpenError> {
     match catch_unwind(AssertUnwindSafe(open)) {
         Ok(Ok(database)) => Ok(database),
-        Ok(Err(DatabaseError::DatabaseAlreadyOpen)) => Err(OpenError::InUse),
+        Ok(Err(DatabaseError::DatabaseAlreadyOpen | DatabaseError::LockProtocolMismatch)) => {
+            Err(OpenError::InUse)
+        }
+        Ok(Err(DatabaseError::UpgradeRequired(version))) => {
+            let text = format!("the log is intact, but has the older redb file format {version}");
+            Err(io::Error::new(io::ErrorKind::Unsupported, text).into())
+        }
         Ok(Err(DatabaseError::Storage(StorageError::Io(error))))
             if error.kind() != std::io::ErrorKind::InvalidData =>
         {
@@ -166,14 +213,37 @@ pub(super) fn read<C: RaftTypeConfig>(
     }
     check_identity(db, identity)?;
     let purged = record::<LogId<C::NodeId>>(db, PURGED)?;
-    let (last, tail) = Scan::<C>::new(purged.clone()).run(db)?;
-    Ok(Contents {
+    let Scan { last, tail, sizes } = Scan::<C>::new(purged.clone()).run(db)?;
+    let mut contents = Contents {
         vote: record(db, VOTE)?,
         committed: record::<Option<LogId<C::NodeId>>>(db, COMMITTED)?.flatten(),
         purged,
         last,
         tail,
-    })
+        sizes,
+        ledger: ledger(db)?,
+        opened_at: Mark::default(),
+    };
+    contents.opened_at = contents.end();
+    Ok(contents)
+}
+
+fn ledger(db: &Database) -> Result<Option<Ledger>, OpenError> {
+    let Some(sealed) = disk::meta(db, LEDGER).map_err(failed)? else {
+        return Ok(None);
+    };
+    let decoded = unseal::<(u16, Ledger)>(&sealed);
+    match (
+        decoded,
+        postcard::from_bytes(sealed.get(SUM_BYTES..).unwrap_or_default()),
+    ) {
+        (Ok((LEDGER_VERSION, ledger)), _) => Ok(Some(ledger)),
+        (Ok(_) | Err(Damage::Form(_)), Ok(got)) if got != LEDGER_VERSION => {
+            let want = LEDGER_VERSION;
+            Err(OpenError::Format { got, want })
+        }
+        _ => Err(corrupt(Place::Meta(LEDGER), "it cannot be decoded")),
+    }
 }
 
 /// Writes down whose log this is.
@@ -192,7 +262,7 @@ fn found(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
         write(CLUSTER, &identity.cluster)?,
         write(NODE, &&identity.node[..])?,
     ];
-    disk::commit(db, writes.iter(), true, &mut Sweep::default()).map_err(failed)
+    disk::commit(db, writes.iter(), Commit::TwoPhase, &mut Sweep::default()).map_err(failed)
 }
 
 fn check_identity(db: &Database, identity: &PeerIdentity) -> Result<(), OpenError> {
@@ -217,7 +287,10 @@ fn check_identity(db: &Database, identity: &PeerIdentity) -> Result<(), OpenErro
     Ok(())
 }
 
-fn record<T: DeserializeOwned>(db: &Database, name: &'static str) -> Result<Option<T>, OpenError> {
+pub(super) fn record<T: DeserializeOwned>(
+    db: &Database,
+    name: &'static str,
+) -> Result<Option<T>, OpenError> {
     let Some(sealed) = disk::meta(db, name).map_err(failed)? else {
         return Ok(None);
     };
@@ -236,7 +309,7 @@ fn failed(error: impl Into<redb::Error>) -> OpenError {
 struct Scan<C: RaftTypeConfig> {
     last: Option<LogId<C::NodeId>>,
     tail: Tail,
-    entries: PhantomData<C>,
+    sizes: Sizes,
 }
 
 impl<C: RaftTypeConfig> Scan<C> {
@@ -246,18 +319,17 @@ impl<C: RaftTypeConfig> Scan<C> {
         Scan {
             last: purged,
             tail,
-            entries: PhantomData,
+            sizes: Sizes::default(),
         }
     }
 
-    #[expect(clippy::type_complexity, reason = "the two halves of what was found")]
-    fn run(mut self, db: &Database) -> Result<(Option<LogId<C::NodeId>>, Tail), OpenError> {
+    fn run(mut self, db: &Database) -> Result<Self, OpenError> {
         // What was purged may not be swept yet.
         let mut from = self.last.as_ref().map_or(0, |id| id.index + 1);
         loop {
             let found = disk::entries(db, from..u64::MAX, CHECK_BYTES).map_err(failed)?;
             let Some((newest, _)) = found.last() else {
-                return Ok((self.last, self.tail));
+                return Ok(self);
             };
             from = newest + 1;
             for (index, sealed) in found {
@@ -280,6 +352,7 @@ impl<C: RaftTypeConfig> Scan<C> {
             return Err(corrupt(Place::Entry(index), what));
         }
         self.last = Some(id);
+        self.sizes.push(index, sealed.len());
         self.tail.push(index, 0, sealed);
         Ok(())
     }

@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-const SUM_BYTES: usize = 4;
+pub(super) const SUM_BYTES: usize = 4;
 
 /// What is wrong with a sealed value.
 #[derive(Clone, PartialEq, Eq, Debug)]

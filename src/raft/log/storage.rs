@@ -78,22 +78,24 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
         Ok(state.contents.vote.clone())
     }
 
-    /// Does not wait for the disk: it goes there with the next entry.
+    /// The index is written with the next entry. This waits only for the entries themselves, which
+    /// a leader may have replicated before its own disk had them.
     async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Outcome<C, ()> {
-        let sealed = seal(&committed);
-        self.submit(|state, _| {
-            state.check(ErrorSubject::Store, ErrorVerb::Write)?;
-            let sealed =
-                sealed.map_err(|what| failure(ErrorSubject::Store, ErrorVerb::Write, what))?;
-            state.contents.committed = committed;
-            let (name, durable) = (disk::COMMITTED, false);
-            let write = Write::Meta {
-                name,
-                sealed,
-                durable,
-            };
-            Ok((write, Box::new(|_| {})))
-        })
+        let failed = |what| failure(ErrorSubject::Store, ErrorVerb::Write, what);
+        let unflushed = self.lock().unflushed.clone();
+        if let Some((unflushed, id)) = unflushed.zip(committed.as_ref()) {
+            unflushed.wait(id.index).await.map_err(failed)?;
+        }
+        let sealed = seal(&committed).map_err(failed)?;
+        let mut state = self.lock();
+        state.check(ErrorSubject::Store, ErrorVerb::Write)?;
+        state.contents.committed = committed;
+        state.deferred = Some(Write::Meta {
+            name: disk::COMMITTED,
+            sealed,
+            durable: false,
+        });
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> Outcome<C, Option<LogId<C::NodeId>>> {
@@ -128,6 +130,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
         self.write(ErrorVerb::Delete, subject, |state| {
             state.contents.last = state.id_before(log_id.index, &db)?;
             state.contents.tail.truncate(log_id.index);
+            state.contents.sizes.truncate(log_id.index);
             let since = log_id.index;
             Ok(Write::Truncate { since })
         })
@@ -150,9 +153,11 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
             };
             let contents = &mut state.contents;
             contents.tail.purge(until);
+            contents.sizes.purge(until);
             if !is_of_this_log {
                 // A snapshot ends with another entry than the log has there: nothing of the log is of any use (Raft, figure 13).
                 contents.tail.truncate(until);
+                contents.sizes.truncate(0);
                 contents.last = Some(log_id.clone());
             }
             contents.purged = Some(log_id.clone());
@@ -173,7 +178,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         sealed: Vec<(LogId<C::NodeId>, Bytes)>,
         callback: LogFlushed<C>,
     ) -> Outcome<C, bool> {
-        let mut is_far_behind = false;
+        let (mut is_far_behind, mut early) = (false, None);
         self.submit(|state, number| {
             state.check(ErrorSubject::Logs, ErrorVerb::Write)?;
             let mut entries = Vec::with_capacity(sealed.len());
@@ -182,18 +187,41 @@ impl<C: RaftTypeConfig> RedbLog<C> {
                 bytes_written += bytes.len();
                 let contents = &mut state.contents;
                 contents.tail.push(id.index, number, bytes.clone());
+                contents.sizes.push(id.index, bytes.len());
                 entries.push((id.index, bytes));
                 contents.last = Some(id);
             }
             state.backlog += bytes_written;
             is_far_behind = state.backlog > BACKLOG_BYTES_MAX;
             let theirs = self.shared.state.clone();
+            let unflushed = state.unflushed.clone().filter(|_| self.leads(state));
+            let report: writer::Done = match unflushed.zip(entries.first()) {
+                Some((unflushed, (first, _))) => {
+                    unflushed.begin(*first);
+                    early = Some(callback);
+                    Box::new(move |result| unflushed.end(result))
+                }
+                None => Box::new(move |result| callback.log_io_completed(result)),
+            };
             let done = move |result: io::Result<()>| {
                 lock(&theirs).backlog -= bytes_written;
-                callback.log_io_completed(result);
+                report(result);
             };
             Ok((Write::Append(entries), Box::new(done)))
         })?;
+        if let Some(callback) = early {
+            callback.log_io_completed(Ok(()));
+        }
         Ok(is_far_behind)
+    }
+
+    fn leads(&self, state: &State<C>) -> bool {
+        let vote = state
+            .contents
+            .vote
+            .as_ref()
+            .filter(|vote| vote.is_committed());
+        let leader = vote.and_then(|vote| vote.leader_id().voted_for());
+        leader.is_some() && leader == self.shared.me
     }
 }

@@ -25,6 +25,10 @@ impl Sweep {
         Sweep { until: Some(until) }
     }
 
+    pub(super) fn is_finished(&self) -> bool {
+        self.until.is_none()
+    }
+
     /// Removes a share, and as much as entries of these lengths take.
     pub(super) fn step(
         &mut self,

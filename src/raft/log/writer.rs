@@ -8,10 +8,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use aqueduct_net::system_clock;
-use redb::Database;
 
-use super::disk::{self, Write};
-use super::sweep::Sweep;
+use super::disk::Write;
+use super::file::LogFile;
 
 /// Entries of one transaction: more would keep the first of them waiting.
 pub(super) const BATCH_ENTRIES_MAX: usize = 4_096;
@@ -19,6 +18,9 @@ pub(super) const BATCH_ENTRIES_MAX: usize = 4_096;
 pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Durable commits whose times are remembered.
 const TIMES: usize = 256;
+
+/// Space is returned after this time without a write.
+const IDLE: Duration = Duration::from_secs(1);
 
 /// Told what became of a write.
 pub(super) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -36,6 +38,10 @@ pub(super) trait Watcher: Send + Sync + 'static {
     fn on_written(&self, number: u64);
     /// Nothing is written any more: the disk failed, and nobody knows what it holds.
     fn on_failed(&self, why: &str);
+    /// Takes the write that waits for the next transaction, if there is one.
+    fn take_deferred(&self) -> Option<Write>;
+    /// Returns the size of the entries that are not purged.
+    fn live_bytes(&self) -> u64;
 }
 
 /// Writes on a thread of its own, or where it is called.
@@ -49,19 +55,18 @@ pub(super) enum Writer {
 
 impl Writer {
     pub(super) fn new(
-        db: Arc<Database>,
+        file: LogFile,
         watcher: Arc<dyn Watcher>,
         times: Arc<Times>,
-        sweep: Sweep,
         thread: bool,
     ) -> io::Result<Self> {
         let mut core = Core {
-            db,
+            file,
             watcher,
             times,
             failed: None,
             unsynced: false,
-            sweep,
+            is_untidy: true,
         };
         if !thread {
             return Ok(Writer::Inline(Mutex::new(core)));
@@ -70,7 +75,7 @@ impl Writer {
         let thread = thread::Builder::new()
             .name("aqueduct-log".to_owned())
             .spawn(move || {
-                while let Ok(job) = waiting.recv() {
+                while let Some(job) = core.next_job(&waiting) {
                     core.run(batch(job, &waiting));
                 }
                 core.close();
@@ -142,24 +147,43 @@ fn batch(first: Job, waiting: &mpsc::Receiver<Job>) -> VecDeque<Job> {
 
 /// What the thread does.
 pub(super) struct Core {
-    db: Arc<Database>,
+    file: LogFile,
     watcher: Arc<dyn Watcher>,
     times: Arc<Times>,
     failed: Option<String>,
     /// Something was committed that is not on the disk.
     unsynced: bool,
-    sweep: Sweep,
+    /// The file may have space to return.
+    is_untidy: bool,
 }
 
 impl Core {
+    /// Waits for a job, and returns unused space while none comes.
+    fn next_job(&mut self, waiting: &mpsc::Receiver<Job>) -> Option<Job> {
+        let mut timeout = IDLE;
+        while self.is_untidy && self.failed.is_none() {
+            match waiting.recv_timeout(timeout) {
+                Err(mpsc::RecvTimeoutError::Timeout) => timeout = Duration::ZERO,
+                received => return received.ok(),
+            }
+            match self.file.tidy(self.watcher.live_bytes()) {
+                Ok(has_more) => self.is_untidy = has_more,
+                Err(error) => self.fail(&error),
+            }
+        }
+        waiting.recv().ok()
+    }
+
     /// One transaction for all of them; then the answers, in order. After a failure nothing is tried again: what an `fsync` that
     /// failed has left on the disk, a second one that succeeds does not say.
     fn run(&mut self, jobs: VecDeque<Job>) {
         if self.failed.is_none() {
             let durable = jobs.iter().any(|job| job.write.is_durable());
             let begun = system_clock::now();
+            let deferred = self.watcher.take_deferred();
             let writes = jobs.iter().map(|job| &job.write);
-            match disk::commit(&self.db, writes, durable, &mut self.sweep) {
+            self.is_untidy |= writes.clone().any(|it| matches!(it, Write::Purge { .. }));
+            match self.file.commit(writes.chain(&deferred), durable) {
                 Ok(()) => {
                     self.unsynced = !durable;
                     if durable {
@@ -189,8 +213,9 @@ impl Core {
 
     /// What needed no sync is synced after all, so that the next start knows it.
     fn close(&mut self) {
-        if self.unsynced && self.failed.is_none() {
-            if let Err(error) = disk::commit(&self.db, std::iter::empty(), true, &mut self.sweep) {
+        let deferred = self.watcher.take_deferred();
+        if (self.unsynced || deferred.is_some()) && self.failed.is_none() {
+            if let Err(error) = self.file.commit(deferred.iter(), true) {
                 self.fail(&error);
             }
         }

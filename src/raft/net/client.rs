@@ -19,8 +19,8 @@ use openraft::raft::{
     SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{
-    AnyError, OptionalSend, RPCTypes, RaftNetwork, RaftTypeConfig, Snapshot, SnapshotSegmentId,
-    Vote,
+    AnyError, LogId, OptionalSend, RPCTypes, RaftLogId, RaftNetwork, RaftTypeConfig, Snapshot,
+    SnapshotSegmentId, Vote,
 };
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
@@ -49,6 +49,8 @@ struct Progress<C: RaftTypeConfig> {
     /// The entries on their way.
     underway: Option<Underway<C>>,
     confirmed: Option<Confirmed<C>>,
+    /// The last entry that the peer has acknowledged to this leader.
+    matched: Option<LogId<C::NodeId>>,
 }
 
 type Outcome<C, T, E> =
@@ -67,6 +69,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
             progress: Mutex::new(Progress {
                 underway: None,
                 confirmed: None,
+                matched: None,
             }),
         }
     }
@@ -136,6 +139,39 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
             target: self.target.clone(),
             timeout,
         }
+    }
+
+    async fn send_append(
+        &mut self,
+        rpc: AppendEntriesRequest<C>,
+        option: RPCOption,
+    ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
+        // openraft counts this node towards the quorum before its disk has the entries.
+        if let (Some(unflushed), Some(committed)) = (&self.shared.unflushed, &rpc.leader_commit) {
+            let flushed = unflushed.wait(committed.index).await;
+            flushed.map_err(|why| RPCError::Unreachable(unreachable(&why)))?;
+        }
+        if !self.shared.may_speak() {
+            return Err(RPCError::Unreachable(unreachable(&Failure::Silent)));
+        }
+        let (patience, now) = (option.soft_ttl(), self.peer.clock.now());
+        if !rpc.entries.is_empty() {
+            let asked = Confirmed::by(&rpc, now);
+            let answer = self.append(rpc, patience).await;
+            self.note_answer(&answer, asked, patience);
+            return answer;
+        }
+        let body = self.shared.head().request(&rpc);
+        let confirmed = &mut self.progress().confirmed;
+        let is_answered = confirmed.as_mut().is_some_and(|it| it.answers(&rpc, now));
+        if let (Ok(body), true) = (&body, is_answered) {
+            self.peer.tell::<C>(body.clone(), patience);
+            return Ok(AppendEntriesResponse::Success);
+        }
+        let kind = (Class::Control, RPCTypes::AppendEntries);
+        let answer = self.call(kind, APPEND, body, patience).await;
+        self.note_answer(&answer, Confirmed::by(&rpc, now), patience);
+        answer
     }
 
     async fn send_snapshot(
@@ -212,27 +248,24 @@ where
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
-        if !self.shared.may_speak() {
-            return Err(RPCError::Unreachable(unreachable(&Failure::Silent)));
-        }
-        let (patience, now) = (option.soft_ttl(), self.peer.clock.now());
-        if !rpc.entries.is_empty() {
-            let asked = Confirmed::by(&rpc, now);
-            let answer = self.append(rpc, patience).await;
-            self.note_answer(&answer, asked, patience);
-            return answer;
-        }
-        let body = self.shared.head().request(&rpc);
-        let confirmed = &mut self.progress().confirmed;
-        let is_answered = confirmed.as_mut().is_some_and(|it| it.answers(&rpc, now));
-        if let (Ok(body), true) = (&body, is_answered) {
-            self.peer.tell::<C>(body.clone(), patience);
-            return Ok(AppendEntriesResponse::Success);
-        }
-        let kind = (Class::Control, RPCTypes::AppendEntries);
-        let answer = self.call(kind, APPEND, body, patience).await;
-        self.note_answer(&answer, Confirmed::by(&rpc, now), patience);
-        answer
+        let prev = rpc.prev_log_id.clone();
+        let last = rpc.entries.last().map(|entry| entry.get_log_id().clone());
+        let matched = self.shared.matched(&self.target);
+        let matched = matched.max(self.progress().matched.clone());
+        let response = self.send_append(rpc, option).await?;
+        let acknowledged = match &response {
+            AppendEntriesResponse::Success => last.or(prev),
+            AppendEntriesResponse::PartialSuccess(upto) => upto.clone(),
+            // openraft assumes that this cannot happen, and panics.
+            AppendEntriesResponse::Conflict if prev.is_some() && prev <= matched => {
+                self.shared.on_lost_entries(&self.target, &self.peer);
+                let why = "the peer has lost entries that it acknowledged";
+                return Err(RPCError::Unreachable(unreachable(&why)));
+            }
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
+        };
+        self.progress().matched = matched.max(acknowledged);
+        Ok(response)
     }
 
     async fn vote(
@@ -240,6 +273,11 @@ where
         rpc: VoteRequest<C::NodeId>,
         option: RPCOption,
     ) -> Outcome<C, VoteResponse<C::NodeId>, RaftFailure<C>> {
+        if !self.shared.may_vote() {
+            return Err(RPCError::Unreachable(unreachable(
+                &"this node is catching up",
+            )));
+        }
         let body = self.shared.head().request(&rpc);
         let body = body.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
         let patience = option.soft_ttl();

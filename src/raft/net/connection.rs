@@ -20,6 +20,7 @@ use tokio::time::MissedTickBehavior;
 use super::alike::difference;
 use super::verdict::{Failure, Track, Verdict};
 use super::{PAUSE_MIN, lock};
+use crate::identify::{Identifier, REFUSED};
 
 /// Handshakes with a silent peer that go on at once.
 const HANDSHAKES_MAX: usize = 8;
@@ -35,6 +36,9 @@ pub(super) struct Target {
     pub(super) connect_timeout: Duration,
     /// The longest pause before it is tried again.
     pub(super) pause_max: Duration,
+    pub(super) identifier: Option<Arc<Identifier>>,
+    /// Why the last attempt to connect failed, unless a later one succeeded.
+    pub(super) problem: Arc<Mutex<Option<String>>>,
     /// Where the name led last.
     pub(super) last_found: Arc<Mutex<Option<Arc<[SocketAddr]>>>>,
 }
@@ -47,6 +51,34 @@ impl Target {
         match difference(&self.hello, &client.peer()) {
             Some(why) => Err(why),
             None => Ok(client),
+        }
+    }
+
+    /// Connects, and has the nodes identify themselves.
+    async fn open(&self) -> Result<RpcClient, String> {
+        let opened = tokio::time::timeout(self.connect_timeout, self.clone().handshake()).await;
+        let client = opened.map_err(|_| "the handshake timed out".to_owned())??;
+        if let Some(identifier) = &self.identifier {
+            identifier.identify(&client, self.connect_timeout).await?;
+        }
+        Ok(client)
+    }
+
+    fn admits(&self, client: &RpcClient) -> bool {
+        let identifier = self.identifier.as_ref();
+        identifier.is_none_or(|identifier| identifier.gate.admits(&client.peer()))
+    }
+
+    fn note(&self, problem: Option<&String>) {
+        let before = std::mem::replace(&mut *lock(&self.problem), problem.cloned());
+        if let Some(why) =
+            problem.filter(|it| it.starts_with(REFUSED) && before.as_ref() != problem)
+        {
+            tracing::warn!(
+                "the node at {} is {}",
+                self.addr.escape_debug(),
+                why.escape_debug()
+            );
         }
     }
 
@@ -174,7 +206,7 @@ impl Connection {
             let is_due = match phase {
                 Phase::Closed { until, .. } => *until <= now,
                 Phase::Opening => false,
-                Phase::Open(client, _) => !client.is_open(),
+                Phase::Open(client, _) => !client.is_open() || !self.target.admits(client),
             };
             if is_due {
                 *phase = Phase::Opening;
@@ -184,9 +216,8 @@ impl Connection {
     }
 
     async fn open(self: Arc<Self>) {
-        let opening = self.target.clone().handshake();
-        let opened = tokio::time::timeout(self.target.connect_timeout, opening).await;
-        let opened = opened.unwrap_or_else(|_| Err("the handshake took too long".to_owned()));
+        let opened = self.target.open().await;
+        self.target.note(opened.as_ref().err());
         let phase = match opened {
             Ok(client) => {
                 let mut state = self.lock();
@@ -205,6 +236,23 @@ impl Connection {
         tracing::debug!(addr = %self.target.addr, %why, ?pause, "cannot connect to a Raft peer");
         let until = self.clock.now() + pause;
         Phase::Closed { until, why }
+    }
+
+    /// Exchanges cards again if the connection is open, and closes it if the peer is refused.
+    pub(super) async fn identify_again(&self) {
+        let phase = self.phase.borrow().clone();
+        if let (Phase::Open(client, number), Some(identifier)) = (phase, &self.target.identifier) {
+            let identified = identifier
+                .identify(&client, self.target.connect_timeout)
+                .await;
+            if let Some(why) = identified.err().filter(|why| why.starts_with(REFUSED)) {
+                self.on_failure(&Failure::Broken(why), Some(number));
+            }
+        }
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        lock(&self.target.problem).clone()
     }
 
     pub(super) fn on_answer(&self) {

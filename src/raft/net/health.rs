@@ -33,4 +33,8 @@ pub struct PeerHealth {
     pub incarnation: Option<u64>,
     /// The number of calls for which the peer returned an error.
     pub faults: u64,
+    /// Why the last attempt to connect failed. It may contain text from the peer.
+    pub problem: Option<String>,
+    /// Whether that attempt failed because the peer's data is not what the cluster knows.
+    pub is_refused: bool,
 }

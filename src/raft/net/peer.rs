@@ -1,6 +1,6 @@
 //! [`RaftPeer`]: calls to one node, and what openraft is told of them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use super::budget::Budget;
 use super::connection::{Connection, Target};
 use super::health::{ClassHealth, PeerHealth};
 use super::verdict::Failure;
+use crate::identify::REFUSED;
 use crate::wire::read_answer;
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesResponse;
@@ -40,6 +41,8 @@ pub(super) struct Peer {
     pub(super) budget: Mutex<Budget>,
     pub(super) commits: Mutex<Commits>,
     faults: AtomicU64,
+    /// The loss of acknowledged entries has been logged.
+    pub(super) has_lost_entries: AtomicBool,
     pub(super) clock: TaskClock,
     pub(super) seed: u64,
 }
@@ -57,6 +60,7 @@ impl Peer {
             budget: Mutex::new(Budget::new(append_max)),
             commits: Mutex::default(),
             faults: AtomicU64::new(0),
+            has_lost_entries: AtomicBool::new(false),
             clock,
             seed,
         }
@@ -85,12 +89,15 @@ impl Peer {
                 rtt: evidence.and_then(|evidence| evidence.srtt),
             }
         });
+        let problem = self.connection(Class::Control).problem();
         PeerHealth {
             control,
             log,
             snapshot,
             incarnation,
             faults: self.faults.load(Ordering::Relaxed),
+            is_refused: problem.as_ref().is_some_and(|why| why.starts_with(REFUSED)),
+            problem,
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
-use openraft::{Raft, RaftTypeConfig, ServerState, Vote};
+use openraft::{LogId, Raft, RaftTypeConfig, ServerState, Vote};
 use tokio::sync::watch;
 
 pub(super) struct Quorum<C: RaftTypeConfig> {
@@ -20,6 +20,11 @@ impl<C: RaftTypeConfig> Quorum<C> {
             server: raft.server_metrics(),
             unanswered: Unanswered(None),
         }
+    }
+
+    /// Returns the last entry that this leader knows a follower to have.
+    pub(super) fn matched(&self, id: &C::NodeId) -> Option<LogId<C::NodeId>> {
+        self.data.borrow().replication.as_ref()?.get(id)?.clone()
     }
 
     /// How long ago one answered, or for how long none has; `None` if this node does not lead.

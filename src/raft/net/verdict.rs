@@ -121,6 +121,10 @@ impl Track {
                 kind: FaultKind::SnapshotBroken,
                 ..
             }) => (Answer::Network, false),
+            Failure::Fault(Fault {
+                kind: FaultKind::NotAdmitted,
+                ..
+            }) => (Answer::Unreachable, true),
             Failure::Fault(_) | Failure::Refused(_) => (Answer::Unreachable, false),
             Failure::Garbled(_) => (Answer::Unreachable, true),
         };

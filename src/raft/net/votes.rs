@@ -49,7 +49,8 @@ where
         node: C::Node,
         request: VoteRequest<C::NodeId>,
     ) -> Option<VoteResponse<C::NodeId>> {
-        let body = self.shared.head().request(&request).ok()?;
+        let body = self.shared.head().request(&request).ok();
+        let body = body.filter(|_| self.shared.may_vote())?;
         let peer = self.shared.peer(&target, &node.addr());
         // Who asks waits no longer than an election: a connection that stands still has to be given up before, or it never is.
         let patience = self.shared.settings.election_max / 4;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 use aqueduct_rpc::msg::tokio::BodyReader;
-use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::msg::{Codec, Hello, Postcard};
 use aqueduct_rpc::task_clock::TaskClock;
 use bytes::{Buf, Bytes};
 use openraft::raft::SnapshotResponse;
@@ -13,7 +13,7 @@ use openraft::{RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncWrite, AsyncWriteExt, BufWriter};
 
 use super::{RaftService, check_vote, fatal};
-use crate::wire::{END_BYTES, End, Fault, FaultKind, HEAD_BYTES, Head, META_BYTES_MAX};
+use crate::wire::{END_BYTES, End, Fault, FaultKind, HEAD_BYTES, META_BYTES_MAX};
 
 /// Bytes of one write: a file has another thread do each, which costs little beside so much. No more is held, whatever length a piece says
 /// it has.
@@ -65,11 +65,13 @@ where
     /// Takes a snapshot. One that does not end well is dropped, and with it what was written of it.
     pub(super) async fn receive(
         &self,
+        peer: &Hello,
         mut body: BodyReader,
     ) -> Result<SnapshotResponse<C::NodeId>, Fault> {
         let mut head = Bytes::from(exactly(&mut body, HEAD_BYTES).await?);
-        let head = Head::split(&mut head).ok_or_else(|| broken("missing snapshot header"))?;
-        let raft = self.raft(head)?;
+        let group = self.group(&mut head)?;
+        group.check_admitted(peer)?;
+        let raft = &group.raft;
         let len = body.read_u32().await.map_err(broken)?;
         let len = usize::try_from(len).map_err(broken)?;
         if len > META_BYTES_MAX {
@@ -91,6 +93,8 @@ where
             // A leader of the past: its snapshot is not wanted, and it learns so before it has sent all of it.
             return Ok(SnapshotResponse::new(ours));
         }
+        let ids = [meta.last_log_id.as_ref(), None, None, None];
+        group.check_history(peer, &vote, ids).await?;
         let begun = raft.begin_receiving_snapshot().await;
         let mut snapshot = begun.map_err(fatal)?;
         tracing::debug!(id = meta.snapshot_id, "receiving a snapshot");

@@ -23,8 +23,8 @@ pub(super) const HELLO_BYTES_MAX: u32 = 4 << 10;
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// The sender's feature flags. A feature is enabled only if both sides set it. None are defined
-    /// yet.
+    /// The sender's feature flags. A feature is enabled only if both sides set it. Raft uses
+    /// bit 0.
     pub features: u32,
     /// The cluster ID, which must match.
     pub cluster: u128,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,7 +11,8 @@ use std::time::Duration;
 use aqueduct::tokio::Endpoint;
 use aqueduct_kv::fence::FencedStore;
 use aqueduct_kv::{
-    ClientConfig, Consistency, Expect, KvClient, KvError, KvNode, Limits, NodeConfig, WriteOnce,
+    ClientConfig, Consistency, Expect, KvClient, KvError, KvNode, Limits, NodeConfig, NodeError,
+    WriteOnce,
 };
 use aqueduct_raft::RaftProfile;
 use aqueduct_testkit::random::Random;
@@ -32,45 +34,87 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) async fn start() -> Self {
-        let mut cluster = Cluster {
+    pub(crate) fn empty() -> Self {
+        Cluster {
             folders: tempfile::tempdir().unwrap(),
             nodes: BTreeMap::new(),
             addresses: BTreeMap::new(),
-        };
-        for id in 1..=3 {
+        }
+    }
+
+    pub(crate) async fn start() -> Self {
+        Cluster::of(3).await
+    }
+
+    pub(crate) async fn of(count: u64) -> Self {
+        let mut cluster = Cluster::empty();
+        for id in 1..=count {
             cluster.start_node(id).await;
         }
-        let members = cluster.addresses.iter();
-        let members = members.map(|(id, address)| (*id, address.to_string()));
         cluster.nodes[&1]
-            .initialize(members.collect())
+            .initialize(cluster.members())
             .await
             .unwrap();
         cluster
     }
 
-    pub(crate) async fn start_node(&mut self, id: u64) {
-        self.start_node_with(id, Limits::default()).await;
+    pub(crate) fn members(&self) -> BTreeMap<u64, String> {
+        let members = self.addresses.iter();
+        members
+            .map(|(id, address)| (*id, address.to_string()))
+            .collect()
     }
 
-    pub(crate) async fn start_node_with(&mut self, id: u64, limits: Limits) {
-        let endpoint = bind(self.addresses.get(&id).copied()).await;
-        self.addresses.insert(id, endpoint.local_addr().unwrap());
-        let folder = self.folders.path().join(id.to_string());
-        std::fs::create_dir_all(&folder).unwrap();
-        let mut config = NodeConfig::new(CLUSTER, id, folder);
+    pub(crate) fn path(&self, name: impl ToString) -> PathBuf {
+        self.folders.path().join(name.to_string())
+    }
+
+    pub(crate) fn config(&self, id: u64) -> NodeConfig {
+        let mut config = NodeConfig::new(CLUSTER, id, self.path(id));
         // For a machine that has other things to do.
         config.profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(60));
         config.snapshot_after = 50;
-        config.limits = limits;
-        let node = KvNode::start(endpoint, config).await.unwrap();
-        self.nodes.insert(id, node);
+        config
     }
 
+    pub(crate) async fn start_node(&mut self, id: u64) {
+        self.try_start(self.config(id)).await.unwrap();
+    }
+
+    pub(crate) async fn start_node_with(&mut self, id: u64, limits: Limits) {
+        let mut config = self.config(id);
+        config.limits = limits;
+        self.try_start(config).await.unwrap();
+    }
+
+    /// Starts a node at its earlier address, if it had one.
+    pub(crate) async fn try_start(&mut self, config: NodeConfig) -> Result<(), NodeError> {
+        let id = config.id;
+        let endpoint = bind(self.addresses.get(&id).copied()).await;
+        self.addresses.insert(id, endpoint.local_addr().unwrap());
+        self.nodes
+            .insert(id, KvNode::start(endpoint, config).await?);
+        Ok(())
+    }
+
+    /// Waits until every running node has applied what this client has seen.
+    pub(crate) async fn catch_up(&self, client: &KvClient) {
+        for node in self.nodes.values() {
+            node.store().wait_applied(client.token()).await;
+        }
+    }
+
+    /// Stops a node without a leadership transfer, and waits until its files are closed.
     pub(crate) async fn stop_node(&mut self, id: u64) {
         let node = self.nodes.remove(&id).unwrap();
+        node.raft().shutdown().await.unwrap();
         node.shutdown().await.unwrap();
+    }
+
+    pub(crate) async fn stop_all(&mut self) {
+        for id in Vec::from_iter(self.nodes.keys().copied()) {
+            self.stop_node(id).await;
+        }
     }
 
     pub(crate) async fn client(&self) -> KvClient {
@@ -78,7 +122,7 @@ impl Cluster {
     }
 
     /// A client that reads at this node, while it answers.
-    async fn client_near(&self, id: Option<u64>) -> KvClient {
+    pub(crate) async fn client_near(&self, id: Option<u64>) -> KvClient {
         let mut config = ClientConfig::new(CLUSTER);
         config.near = id.map(|id| self.addresses[&id].to_string());
         config.timeout = PATIENCE;
@@ -96,6 +140,32 @@ impl Cluster {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
+}
+
+/// Replaces the directory `to` with a copy of `from`.
+pub(crate) fn copy_directory(from: &Path, to: &Path) {
+    let _ = std::fs::remove_dir_all(to);
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            copy_directory(&from, &to);
+        } else {
+            std::fs::copy(from, to).unwrap();
+        }
+    }
+}
+
+pub(crate) async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Reads a key linearizably.
+pub(crate) async fn value(client: &KvClient, key: &'static str) -> Option<Bytes> {
+    let found = client.get(key, Consistency::Linearizable).await.unwrap();
+    found.map(|record| record.value)
 }
 
 async fn bind(address: Option<SocketAddr>) -> Endpoint {

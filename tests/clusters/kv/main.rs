@@ -15,14 +15,16 @@ mod faulty_disk;
 mod histories;
 mod history;
 mod judges;
-#[path = "../../../examples/kv/learner.rs"]
-mod learner;
 mod members;
+mod operations;
 mod processes;
+mod recovery;
 mod register;
 mod scripted;
 mod sim;
 mod store;
+mod stored;
+mod wrong_data;
 
 use aqueduct_raft::PeerIdentity;
 

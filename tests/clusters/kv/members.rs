@@ -7,7 +7,6 @@ use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError, Limits};
 use openraft::{BasicNode, RaftMetrics};
 
 use crate::cluster::{CLUSTER, Cluster, PATIENCE, run};
-use crate::learner;
 
 /// An address at which nobody answers as long as the socket is there.
 pub(crate) fn nowhere() -> (UdpSocket, String) {
@@ -78,20 +77,6 @@ fn a_learner_can_be_corrected_and_removed() {
             let ids = members(&cluster).await.into_iter().map(|(id, _)| id);
             assert_eq!(ids.collect::<Vec<_>>(), [1, 2, 3]);
         }
-    });
-}
-
-/// What the example `kv add-learner` does.
-#[test]
-fn a_learner_is_not_added_at_the_address_of_another_node() {
-    run(async {
-        let cluster = Cluster::start().await;
-        let client = cluster.client().await;
-        let address = cluster.addresses[&2].to_string();
-        let added = learner::add(&client, 4, &address).await;
-        let why = added.map_err(|error| error.to_string()).unwrap_err();
-        assert!(why.contains("is node 2, not node 4"), "{why}");
-        assert_eq!(members(&cluster).await.len(), 3);
     });
 }
 

@@ -208,7 +208,7 @@ fn tell() {
 }
 
 /// The seeds that the environment asks for, or so many.
-fn seeds(count: u64) -> Range<u64> {
+pub(crate) fn seeds(count: u64) -> Range<u64> {
     match from_environment("CLUSTER_SEED") {
         Some(seed) => {
             tell();

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 
 use redb::StorageBackend;
 
@@ -28,6 +28,8 @@ struct Image {
     late: VecDeque<Vec<Change>>,
     syncs: usize,
     faults: Faults,
+    /// The next sync waits until this channel closes.
+    stall: Option<mpsc::Receiver<()>>,
     /// Changes and syncs that still take effect; `None`: all of them. One count for all files of a machine.
     power: Arc<Mutex<Option<usize>>>,
 }
@@ -81,6 +83,13 @@ impl Change {
 impl FaultyDisk {
     pub(crate) fn set_faults(&self, faults: Faults) {
         self.0.lock().unwrap().faults = faults;
+    }
+
+    /// Blocks the next sync until the returned sender is dropped.
+    pub(crate) fn stall(&self) -> mpsc::Sender<()> {
+        let (sender, receiver) = mpsc::channel();
+        self.0.lock().unwrap().stall = Some(receiver);
+        sender
     }
 
     /// Syncs that were asked for.
@@ -203,6 +212,8 @@ impl StorageBackend for FaultyDisk {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        let stall = self.0.lock().unwrap().stall.take();
+        stall.into_iter().flatten().for_each(drop);
         let mut image = self.0.lock().unwrap();
         image.syncs += 1;
         if image.faults.syncs_fail {

@@ -20,6 +20,7 @@ mod faulty_disk;
 mod machine;
 mod network;
 mod node;
+mod protection;
 mod snapshots;
 mod store;
 

@@ -170,12 +170,29 @@ impl Node {
         disk: FaultyDisk,
         cuts: &Cuts,
     ) -> Node {
+        Node::start_with(id, addr, disk, cuts, true).await
+    }
+
+    /// Starts a node whose network is connected to its log only if `is_protected`.
+    pub(crate) async fn start_with(
+        id: u64,
+        addr: Option<SocketAddr>,
+        disk: FaultyDisk,
+        cuts: &Cuts,
+        is_protected: bool,
+    ) -> Node {
         let endpoint = bind(addr).await;
         let addr = endpoint.local_addr().unwrap();
         let listener = endpoint.listen().unwrap();
         let builder = RaftNet::<Types>::builder(endpoint, identity(id)).profile(&profile());
-        let net = builder.build().unwrap();
         let log = RedbLog::open_backend(disk.clone(), None, &identity(id), &LogConfig::default());
+        let log = log.unwrap();
+        let builder = if is_protected {
+            builder.log(&log)
+        } else {
+            builder
+        };
+        let net = builder.build().unwrap();
         let machine = Machine::default();
         let cut_net = CutNet {
             net: net.clone(),
@@ -183,7 +200,7 @@ impl Node {
             cuts: cuts.clone(),
         };
         let electorate = cut_net.clone();
-        let raft = Raft::new(id, config(), cut_net, log.unwrap(), machine.clone());
+        let raft = Raft::new(id, config(), cut_net, log, machine.clone());
         let raft = raft.await.unwrap();
         let server = net.serve(listener, raft.clone());
         let mut standing = JoinSet::new();

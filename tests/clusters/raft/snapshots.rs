@@ -248,6 +248,8 @@ fn r13_a_snapshot_that_is_damaged_or_cut_off_is_not_installed() {
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
         let mut hello = node.net.hello();
         (hello.node, hello.expect_node) = (identity(1).node, identity(2).node);
+        // This client does not send IDENTIFY.
+        hello.features = 0;
         let client = RpcClient::connect(node.addr, hello, ClientConfig::default());
         let client = client.await.unwrap();
         let data = b"not the JSON that the machine reads".repeat(5_000);

@@ -39,26 +39,42 @@ pub fn boot() -> Time {
     Time::ZERO + Duration::from(since_boot)
 }
 
+/// Returns a time that continues during system sleep, unlike `Instant` on these systems.
+#[cfg(all(any(target_os = "android", target_vendor = "apple"), not(model)))]
+pub fn boot() -> Time {
+    use rustix::time::{ClockId, clock_gettime};
+    #[cfg(target_os = "android")]
+    let since_boot = clock_gettime(ClockId::Boottime);
+    #[cfg(target_vendor = "apple")]
+    let since_boot = clock_gettime(ClockId::Monotonic);
+    Time::ZERO + Duration::try_from(since_boot).unwrap_or_default()
+}
+
 /// The time for deadlines that another host counts too.
-#[cfg(all(not(target_os = "linux"), not(model)))]
+#[cfg(not(any(
+    target_os = "linux",
+    target_os = "android",
+    target_vendor = "apple",
+    model
+)))]
 pub fn boot() -> Time {
     now()
 }
 
-/// What people call the time: since the Unix epoch, unless the system's clock is before it. For traces alone.
+/// Returns the time since the Unix epoch, unless the system's clock is before it. It can jump.
 #[cfg(not(model))]
 #[expect(
     clippy::disallowed_methods,
     reason = "this is the one place that reads a clock"
 )]
-pub(crate) fn wall() -> Option<Duration> {
+pub fn wall() -> Option<Duration> {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.ok()
 }
 
 /// A model has no calendar.
 #[cfg(model)]
-pub(crate) fn wall() -> Option<Duration> {
+pub fn wall() -> Option<Duration> {
     None
 }
 

@@ -1,0 +1,48 @@
+//! Tells an operator how to fix a node that cannot run.
+
+use aqueduct_kv::{NodeError, StoreError};
+use aqueduct_raft::{OpenError, RefusalCause};
+
+use crate::cli::Directory;
+use crate::output::with_causes;
+
+/// Returns the cause, and the commands that fix it.
+pub(crate) fn explain(error: &NodeError, directory: &Directory) -> String {
+    let (id, data) = (directory.id, directory.data.display());
+    let replace = format!(
+        "move {data} away, run `kv replace-member {id}`, and meanwhile start this node again. \
+         If a majority has lost its data, see `kv recover --help`"
+    );
+    let right_one_or_replace =
+        format!("Start it with its current directory if that still exists. Otherwise {replace}");
+    let advice = match error {
+        NodeError::Refused(refusal) => match refusal.cause {
+            RefusalCause::Refounded => format!(
+                "If node {0} has the data that you want, stop all nodes, run `kv recover` on its directory, and start the others empty. \
+                 Otherwise move the directory of node {0} away, and start all nodes again",
+                refusal.peer
+            ),
+            RefusalCause::Superseded | RefusalCause::RestoredTwice => format!(
+                "To join the new cluster, move {data} away and start this node again. \
+                 If it is not a member there, add it with `kv add-learner {id} ADDRESS`"
+            ),
+            RefusalCause::OriginalIsRunning => format!(
+                "Stop the original cluster to use the restored data. To rejoin it instead, {replace}"
+            ),
+            RefusalCause::Diverged => format!(
+                "Keep {data}: it may hold the only copy of some writes, which `kv recover` can restore. To rejoin without them, {replace}"
+            ),
+            _ => right_one_or_replace,
+        },
+        NodeError::Log(OpenError::WrongNode { .. } | OpenError::WrongCluster { .. })
+        | NodeError::Store(StoreError::Foreign) => {
+            format!("Check that --id and --data belong together. {right_one_or_replace}")
+        }
+        NodeError::Log(OpenError::Corrupt { .. })
+        | NodeError::Gap { .. }
+        | NodeError::Mismatched => right_one_or_replace,
+        NodeError::Log(OpenError::InUse) => "Another node is using this directory".to_owned(),
+        _ => return format!("node {id} in {data}: {}", with_causes(error)),
+    };
+    format!("node {id} in {data}: {}. {advice}.", with_causes(error))
+}

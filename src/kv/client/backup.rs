@@ -1,0 +1,98 @@
+//! Downloads a backup.
+
+use std::io::{self, Seek};
+use std::path::Path;
+use std::time::Duration;
+
+use aqueduct_rpc::msg::{CallOptions, Codec, Postcard};
+use aqueduct_rpc::task_clock::TaskClock;
+use tokio::io::AsyncWriteExt;
+
+use super::{KvClient, KvError};
+use crate::backup::Draft;
+use crate::protocol::{BACKUP, Consistency};
+
+const PAUSE: Duration = Duration::from_millis(200);
+
+impl KvClient {
+    /// Writes a backup of the running cluster to a file, and returns its revision.
+    ///
+    /// The file is verified and synced before it appears at `path`. It replaces an earlier backup,
+    /// but no other file. [`Consistency::Eventual`] works without a majority. The client's timeout
+    /// limits the search for a node, not the transfer. See [`restore`](crate::restore).
+    ///
+    /// # Errors
+    /// An error of the file system, or one that wraps [`KvError::Unavailable`].
+    ///
+    /// # Cancel safety
+    /// Cancelling leaves either the old file or the complete new one.
+    pub async fn backup(
+        &self,
+        path: impl AsRef<Path>,
+        consistency: Consistency,
+    ) -> io::Result<u64> {
+        let (nodes, clock) = (&self.shared.nodes, TaskClock::start());
+        let end = clock.now() + nodes.patience();
+        let mut draft = Draft::create(path.as_ref())?;
+        let (mut tried, mut why) = (0, Vec::new());
+        for address in nodes.addresses().iter().cycle() {
+            tried += 1;
+            let mut result = self.download(address, &mut draft, consistency).await?;
+            if result.is_ok() {
+                let verify = move || (draft.verify().map_err(|error| error.to_string()), draft);
+                let verified;
+                (verified, draft) = tokio::task::spawn_blocking(verify).await?;
+                match verified {
+                    Ok(revision) => {
+                        tokio::task::spawn_blocking(move || draft.publish()).await??;
+                        return Ok(revision);
+                    }
+                    Err(error) => result = Err(error),
+                }
+            }
+            why.extend(result.err().map(|why| format!("{address}: {why}")));
+            why.sort();
+            why.dedup();
+            if clock.now() >= end {
+                break;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        let why = why.join("; ");
+        Err(io::Error::other(KvError::Unavailable { tried, why }))
+    }
+
+    /// The outer error is a local one. After the inner one, another node may succeed.
+    async fn download(
+        &self,
+        address: &str,
+        draft: &mut Draft,
+        consistency: Consistency,
+    ) -> io::Result<Result<(), String>> {
+        draft.file.set_len(0)?;
+        draft.file.rewind()?;
+        let mut file = tokio::fs::File::from_std(draft.file.try_clone()?);
+        let request = Postcard.encode(&consistency).map_err(io::Error::other)?;
+        let started = async {
+            let client = self.shared.nodes.connect(address).await?;
+            let (mut writer, reader) = client.call_streaming(BACKUP, &CallOptions::default())?;
+            // A failure shows in the response too.
+            let _ = writer.send(request).await;
+            writer.finish();
+            Ok::<_, aqueduct_rpc::msg::RpcError>(reader)
+        };
+        let mut reader = match started.await {
+            Ok(reader) => reader,
+            Err(error) => return Ok(Err(error.to_string())),
+        };
+        loop {
+            match reader.next_piece().await {
+                Ok(Some(piece)) => file.write_all(&piece).await?,
+                ended => {
+                    file.flush().await?;
+                    return Ok(ended.map(drop).map_err(|error| error.to_string()));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! A node's settings and errors.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::{fmt, io};
+
+use aqueduct_raft::{OpenError, RaftProfile, Refusal};
+use aqueduct_rpc::msg::CodecError;
+
+use super::disk::StoreError;
+use super::limits::Limits;
+
+/// Settings for a [`KvNode`](crate::KvNode).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeConfig {
+    /// The node ID, which is unique in the cluster.
+    pub id: u64,
+    /// The cluster ID. Choose it once, at random.
+    pub cluster: u128,
+    /// The data directory.
+    pub folder: PathBuf,
+    /// The timeouts. The default is [`RaftProfile::lan`].
+    pub profile: RaftProfile,
+    /// The store's limits, which must be equal on all nodes and cannot change.
+    pub limits: Limits,
+    /// The number of log entries between snapshots. Default 10,000.
+    pub snapshot_after: u64,
+    /// The bytes of log entries after which a snapshot is taken sooner. A larger state raises this
+    /// to its own size. Default 16 MiB.
+    pub snapshot_after_bytes: u64,
+    /// New addresses of members, for when too many have moved to change them online. The node uses
+    /// them at once, and stores them in the membership when it leads. Empty by default.
+    pub moved: BTreeMap<u64, String>,
+}
+
+impl NodeConfig {
+    /// Returns the default settings for a cluster ID, node ID and data directory.
+    pub fn new(cluster: u128, id: u64, folder: impl Into<PathBuf>) -> Self {
+        NodeConfig {
+            id,
+            cluster,
+            folder: folder.into(),
+            profile: RaftProfile::lan(),
+            limits: Limits::default(),
+            snapshot_after: 10_000,
+            snapshot_after_bytes: 16 << 20,
+            moved: BTreeMap::new(),
+        }
+    }
+}
+
+/// An error from starting or operating a node.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeError {
+    /// The log could not be opened.
+    #[error(transparent)]
+    Log(#[from] OpenError),
+    /// The state could not be opened.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// Entries are missing between the state and the log, because the snapshot that held them is
+    /// lost or corrupt. Replace the member.
+    #[error(
+        "the state ends at entry {applied} but the log starts after {purged}, and the snapshot is missing"
+    )]
+    Gap {
+        /// The index of the last entry applied to the state.
+        applied: u64,
+        /// The index of the last entry purged from the log.
+        purged: u64,
+    },
+    /// The node's identity could not be encoded.
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    /// An I/O error.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// Raft failed to start or has stopped.
+    #[error("raft: {0}")]
+    Raft(String),
+    /// The node's data is not what the cluster knows, so the node has stopped.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The log is missing, or does not belong to the state next to it. Replace the member.
+    #[error("`log.redb` is missing, or does not belong to the `state` directory next to it")]
+    Mismatched,
+    /// A restore or recovery of this directory was interrupted. Repeat it.
+    #[error("a restore or recovery of this directory was interrupted; run it again")]
+    Unfinished,
+}
+
+pub(super) fn raft(error: impl fmt::Display) -> NodeError {
+    NodeError::Raft(error.to_string())
+}

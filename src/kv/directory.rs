@@ -1,0 +1,49 @@
+//! The layout of a node's data directory, and the checks when it is opened.
+
+use aqueduct_raft::{PeerIdentity, RedbLog};
+use openraft::LogIdOptionExt;
+use openraft::storage::{RaftLogStorage, RaftStateMachine};
+
+use super::config::{NodeConfig, NodeError, raft};
+use super::machine::{KvStore, KvTypes};
+
+pub(super) const LOG: &str = "log.redb";
+pub(super) const STATE: &str = "state";
+/// Exists while a restore writes the other files.
+pub(super) const UNFINISHED: &str = "restore.unfinished";
+
+pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), NodeError> {
+    if config.folder.join(UNFINISHED).exists() {
+        return Err(NodeError::Unfinished);
+    }
+    let me = PeerIdentity::of(config.cluster, &config.id)?;
+    let log = config.folder.join(LOG);
+    // An existing log comes first, so that another node's directory gets no new files.
+    let existing = log
+        .try_exists()?
+        .then(|| RedbLog::open(&log, &me))
+        .transpose()?;
+    let store = KvStore::open(config.folder.join(STATE), &me, config.limits)?;
+    match existing {
+        Some(log) => Ok((store, log)),
+        None if store.applied_index() > 0 => Err(NodeError::Mismatched),
+        None => Ok((store, RedbLog::open(log, &me)?)),
+    }
+}
+
+/// Brings the log in line with the state, and returns the index of the next entry to apply.
+pub(super) async fn reconcile(
+    store: &KvStore,
+    log: &mut RedbLog<KvTypes>,
+) -> Result<u64, NodeError> {
+    let (applied, _) = store.clone().applied_state().await.map_err(raft)?;
+    log.follow(applied).await.map_err(raft)?;
+    let purged = log.get_log_state().await.map_err(raft)?.last_purged_log_id;
+    if purged > applied {
+        return Err(NodeError::Gap {
+            applied: applied.map_or(0, |id| id.index),
+            purged: purged.map_or(0, |id| id.index),
+        });
+    }
+    Ok(applied.next_index())
+}

@@ -1,0 +1,106 @@
+//! Writes the state to its file, and snapshots from that file.
+
+use std::io::{BufWriter, Write};
+use std::sync::{MutexGuard, PoisonError};
+
+use openraft::storage::Snapshot;
+
+use super::{Engine, KvStore, KvTypes, Shared, on_disk};
+use crate::disk::{Disk, StoreError};
+use crate::files::Unfinished;
+
+/// The size of a batch for the state file.
+const BATCH_BYTES: usize = 2 << 20;
+/// With this much unwritten, applying entries waits for a snapshot or compaction to release the
+/// file.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
+
+impl Shared {
+    /// Lock this before `current`.
+    pub(super) fn disk(&self) -> MutexGuard<'_, Disk> {
+        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes a batch if `dirty_bytes` are enough for one.
+    pub(super) fn flush_if_due(&self, dirty_bytes: usize) -> Result<(), StoreError> {
+        let disk = match dirty_bytes {
+            ..BATCH_BYTES => None,
+            BACKLOG_BYTES_MAX.. => Some(self.disk()),
+            _ => self.disk.try_lock().ok(),
+        };
+        disk.map_or(Ok(()), |disk| self.flush(&disk, false))
+    }
+
+    fn flush(&self, disk: &Disk, durable: bool) -> Result<(), StoreError> {
+        let mut current = self.current();
+        let changes = std::mem::take(&mut current.dirty).into_changes(&current.state);
+        let (applied, engine) = (current.state.applied(), current.state.engine().clone());
+        let events = durable.then(|| current.events.clone());
+        drop(current);
+        let summary = events.map(|events| events.into_summary());
+        disk.save(&changes, applied, &engine, summary.as_ref())
+    }
+
+    /// Builds a snapshot while entries continue to be applied.
+    pub(super) fn build(&self) -> Result<Snapshot<KvTypes>, StoreError> {
+        // Most of the file reaches the disk here, without the lock.
+        let file = self.disk().file()?;
+        file.map_or(Ok(()), |file| file.sync_data())?;
+        let copy = {
+            let disk = self.disk();
+            self.flush(&disk, true)?;
+            disk.copy()?
+        };
+        let unfinished = self.files.begin()?;
+        let bytes = copy.write(&self.limits, &mut BufWriter::new(&unfinished.file))?;
+        self.files.publish(&unfinished, copy.applied().index)?;
+        let engine = Engine::read(&copy.engine)?;
+        drop(copy);
+        self.disk().compact_if_sparse(bytes)?;
+        self.snapshot(engine, unfinished.file.try_clone()?)
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        // A panic may have left an entry half applied. The log has everything in either case.
+        if !self.state.is_poisoned() {
+            if let Err(error) = self.flush(&self.disk(), true) {
+                tracing::debug!(%error, "the state was not saved on close");
+            }
+        }
+    }
+}
+
+impl KvStore {
+    /// Writes `header` and a snapshot of the current state to a temporary file.
+    pub(crate) async fn export(&self, header: Vec<u8>) -> Result<Unfinished, String> {
+        let exported = on_disk(&self.shared, move |shared| {
+            let copy = {
+                let disk = shared.disk();
+                shared.flush(&disk, false)?;
+                disk.copy()?
+            };
+            let unfinished = shared.files.begin()?;
+            let mut out = BufWriter::new(&unfinished.file);
+            out.write_all(&header)?;
+            copy.write(&shared.limits, &mut out)?;
+            drop(out);
+            Ok(unfinished)
+        });
+        exported.await.map_err(|error| error.to_string())
+    }
+
+    /// Ties the state to a log's directory ID. Returns false if it has data from another one.
+    pub(crate) fn bind(&self, directory: u128) -> Result<bool, StoreError> {
+        let is_empty = self.applied_index() == 0;
+        self.shared.disk().bind(directory, is_empty)
+    }
+
+    /// Returns the size of the current snapshot in bytes, or 0.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        let file = self.shared.files.current().ok().flatten();
+        let metadata = file.and_then(|file| file.metadata().ok());
+        metadata.map_or(0, |file| file.len())
+    }
+}

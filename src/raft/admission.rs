@@ -1,0 +1,180 @@
+//! Decides whether two nodes may exchange Raft messages, and which of them must stop if not.
+//!
+//! Both nodes evaluate the same two [`Card`]s, so they reach the same result.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ledger::Ledger;
+use crate::refusal::RefusalCause;
+use crate::roster::{Holder, Name};
+
+/// What a node says about itself in IDENTIFY.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Card {
+    pub(crate) name: Name,
+    pub(crate) ledger: Ledger,
+    /// The log has an entry from an elected leader.
+    pub(crate) has_data: bool,
+    pub(crate) activity: Activity,
+    /// When the node started, in milliseconds since the Unix epoch.
+    pub(crate) started_at: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Activity {
+    Leaderless,
+    Following,
+    /// The node is the leader, and a quorum responds.
+    Leading,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Decision {
+    Admit,
+    /// This node is at fault and must stop.
+    Stop(RefusalCause),
+    /// The peer is at fault, or it is not clear yet which node is.
+    Reject(RefusalCause),
+}
+
+impl Card {
+    /// Whether the node belongs to a cluster. Until then its records of peers are provisional.
+    pub(crate) fn is_established(&self) -> bool {
+        self.has_data || self.ledger.founding.is_some() || self.ledger.predecessor.is_some()
+    }
+
+    fn knows(&self, other: &Card) -> bool {
+        self.ledger.peers.contains_key(&other.name)
+    }
+
+    /// Whether this node's cluster was restored or recovered from the other's.
+    fn replaces(&self, other: &Card) -> bool {
+        let id = self
+            .ledger
+            .predecessor
+            .and_then(|predecessor| predecessor.id);
+        id.is_some() && id == other.ledger.founding_id()
+    }
+
+    /// Whether this node has kept running since before `other` was restored.
+    fn outlived_restore_of(&self, other: &Card) -> bool {
+        (other.ledger.predecessor).is_some_and(|predecessor| self.started_at < predecessor.at)
+    }
+}
+
+pub(crate) fn decide(me: &Card, peer: &Card) -> Decision {
+    let (mine, theirs) = (fault(me, peer), fault(peer, me));
+    if are_foreign(me, peer, mine.or(theirs).is_some()) {
+        return match yields(me, peer) {
+            Some(cause) => Decision::Stop(cause),
+            None => Decision::Reject(yields(peer, me).unwrap_or(RefusalCause::Foreign)),
+        };
+    }
+    match (mine, theirs) {
+        (Some(cause), _) => Decision::Stop(cause),
+        (None, Some(cause)) => Decision::Reject(cause),
+        (None, None) => Decision::Admit,
+    }
+}
+
+/// Compares a node's directory with the record that a witness has of it.
+fn fault(node: &Card, witness: &Card) -> Option<RefusalCause> {
+    let own = &node.ledger;
+    let record = witness.ledger.peers.get(&node.name);
+    let record = record.filter(|record| witness.is_established() && record.since >= own.since);
+    if own.is_stale && record.is_none_or(|record| record.since == own.since) {
+        return Some(RefusalCause::Stale);
+    }
+    match &record?.holder {
+        Holder::Anyone => None,
+        Holder::Known(known) if own.history.continues(known) => None,
+        Holder::Known(known) if known.directory != own.history.directory => {
+            Some(RefusalCause::Replaced)
+        }
+        Holder::Nobody if !node.is_established() => Some(RefusalCause::Replaced),
+        Holder::Known(_) | Holder::Nobody => Some(RefusalCause::Stale),
+    }
+}
+
+/// Whether the nodes belong to different foundings.
+///
+/// A cluster briefly has two founding IDs if its first leader fails before announcing one. The
+/// nodes then know a directory in common, because their quorums overlap.
+fn are_foreign(a: &Card, b: &Card, has_fault: bool) -> bool {
+    if !a.is_established() || !b.is_established() {
+        return false;
+    }
+    let (one, other) = (&a.ledger, &b.ledger);
+    let differ = match (one.founding_id(), other.founding_id()) {
+        (Some(one), Some(other)) if one == other => return false,
+        (Some(_), Some(_)) => true,
+        _ => has_fault,
+    };
+    let restores_differ = one
+        .predecessor
+        .zip(other.predecessor)
+        .is_some_and(|(a, b)| a != b);
+    let is_suspect = differ || restores_differ || a.replaces(b) || b.replaces(a);
+    is_suspect && one.directories().is_disjoint(&other.directories())
+}
+
+/// Returns why `node` must give way to `rival`, which belongs to another founding.
+fn yields(node: &Card, rival: &Card) -> Option<RefusalCause> {
+    let (own, theirs) = (&node.ledger, &rival.ledger);
+    let is_served = node.activity != Activity::Leaderless;
+    let rival_leads = rival.activity == Activity::Leading;
+    if node.replaces(rival) {
+        return (rival_leads && rival.outlived_restore_of(node))
+            .then_some(RefusalCause::OriginalIsRunning);
+    }
+    if rival.replaces(node) {
+        return (!is_served || !node.outlived_restore_of(rival))
+            .then_some(RefusalCause::Superseded);
+    }
+    if let Some((mine, other)) = own.predecessor.zip(theirs.predecessor) {
+        let is_later = theirs.founding.is_some() || other.at < mine.at;
+        if mine.id == other.id && own.founding.is_none() && is_later {
+            return Some(RefusalCause::RestoredTwice);
+        }
+    }
+    // Data from before founding IDs existed is older than any founding.
+    let is_younger = theirs.founding < own.founding;
+    let assumed_empty = (own.founding.as_ref()).is_some_and(|it| it.absent.contains(&rival.name));
+    if is_younger && assumed_empty && own.predecessor.is_none() && !node.knows(rival) {
+        return Some(RefusalCause::Refounded);
+    }
+    let is_weaker = !is_served || is_younger || !node.knows(rival);
+    (rival_leads && rival.knows(node) && is_weaker).then_some(RefusalCause::Foreign)
+}
+
+/// Adds what an admitted peer knows to this node's ledger.
+pub(crate) fn learn(me: &mut Card, peer: &Card) {
+    let is_provisional = !me.is_established();
+    let (ledger, theirs) = (&mut me.ledger, &peer.ledger);
+    if is_provisional {
+        ledger.peers.remove(&peer.name);
+    }
+    if peer.is_established() {
+        if is_provisional {
+            ledger.peers.clear();
+        }
+        for (name, record) in &theirs.peers {
+            if *name != me.name {
+                ledger.merge(name, record);
+            } else if record.since > ledger.since {
+                (ledger.since, ledger.is_stale) = (record.since, false);
+            }
+        }
+        let foundings = [ledger.founding.take(), theirs.founding.clone()];
+        ledger.founding = foundings.into_iter().flatten().min();
+        ledger.predecessor = ledger.predecessor.or(theirs.predecessor);
+    }
+    // The peer takes on the `since` of our record when it reads our card.
+    let mut record = theirs.own_record();
+    let known = ledger.peers.get(&peer.name);
+    record.since = known.map_or(0, |known| known.since).max(record.since);
+    ledger.merge(&peer.name, &record);
+}
+
+#[cfg(test)]
+mod tests;

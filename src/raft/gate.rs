@@ -1,0 +1,304 @@
+//! [`Gate`]: keeps a node's ledger in its log, and tracks which peers are admitted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use aqueduct_net::system_clock;
+use aqueduct_rpc::msg::{Codec, Hello, Postcard};
+use openraft::RaftTypeConfig;
+use tokio::sync::{Notify, watch};
+
+use crate::admission::{Activity, Card, Decision, decide, learn};
+use crate::ledger::{Founding, Ledger, Predecessor};
+use crate::log::{LogLink, RedbLog};
+use crate::refusal::{Refusal, RefusalCause};
+use crate::roster::{History, Holder, Name, RECORDS_MAX, Record};
+
+/// The HELLO feature bit of a node that sends and answers IDENTIFY.
+pub(crate) const IDENTIFIES: u32 = 1;
+
+pub(crate) struct Gate {
+    pub(crate) log: Arc<dyn LogLink>,
+    /// Formats an encoded node ID.
+    show: fn(&[u8]) -> String,
+    state: Mutex<State>,
+    /// The ledger has changed in a way that peers should learn at once.
+    pub(crate) news: Notify,
+    pub(crate) refusal: watch::Sender<Option<Refusal>>,
+}
+
+struct State {
+    card: Card,
+    /// The ledger as it is on disk, if it has been written in this run.
+    saved: Option<Ledger>,
+    /// The HELLO incarnation and the run of each admitted peer.
+    admitted: BTreeMap<Name, (u64, u64)>,
+    /// The incarnation of each peer that keeps no ledger for this Raft group.
+    exempt: BTreeMap<Name, u64>,
+}
+
+impl Gate {
+    /// Starts a new run of the log's directory. It reaches the disk with the first card.
+    pub(crate) fn new(
+        name: Name,
+        log: Arc<dyn LogLink>,
+        show: fn(&[u8]) -> String,
+    ) -> io::Result<Self> {
+        let (stored, found) = log.as_opened();
+        let nonce = getrandom::u64().map_err(random_failed)?;
+        let ledger = match stored {
+            Some(mut ledger) => {
+                ledger.history.restart(nonce, found);
+                ledger
+            }
+            None => Ledger::new(History::new(random_id()?, nonce)),
+        };
+        let card = Card {
+            name,
+            ledger,
+            has_data: false,
+            activity: Activity::Leaderless,
+            started_at: unix_millis(),
+        };
+        Ok(Gate {
+            log,
+            show,
+            state: Mutex::new(State {
+                card,
+                saved: None,
+                admitted: BTreeMap::new(),
+                exempt: BTreeMap::new(),
+            }),
+            news: Notify::new(),
+            refusal: watch::Sender::new(None),
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the state, and updates it from the log.
+    fn current(&self) -> MutexGuard<'_, State> {
+        let mut state = self.lock();
+        let (mark, has_data) = self.log.progress();
+        state.card.ledger.history.advance(mark);
+        state.card.has_data |= has_data;
+        state
+    }
+
+    pub(crate) fn read<T>(&self, look: impl FnOnce(&Card) -> T) -> T {
+        look(&self.current().card)
+    }
+
+    /// Returns this node's card, once everything on it is durable.
+    pub(crate) async fn card(&self, activity: Activity) -> Result<Card, String> {
+        let (card, written) = {
+            let state = self.current();
+            let is_saved = state.saved.as_ref() == Some(&state.card.ledger);
+            let written = (!is_saved).then(|| self.log.save(&state.card.ledger));
+            (state.card.clone(), written)
+        };
+        if let Some(written) = written {
+            written.await?;
+            self.lock().saved = Some(card.ledger.clone());
+        }
+        Ok(Card { activity, ..card })
+    }
+
+    /// Decides on a peer's card. Returns this node's card, and the decision.
+    pub(crate) async fn meet(
+        &self,
+        hello: &Hello,
+        theirs: &Card,
+        activity: Activity,
+    ) -> Result<(Card, Decision), String> {
+        if theirs.name != hello.node || !theirs.ledger.is_bounded() {
+            return Err("the peer's identity is invalid".to_owned());
+        }
+        let decision = self.review(theirs, activity);
+        let card = self.card(activity).await?;
+        match decision {
+            Decision::Admit => {
+                let mut state = self.lock();
+                let run = (hello.incarnation, theirs.ledger.history.nonce());
+                state.admitted.insert(theirs.name.clone(), run);
+                state.expel_outdated();
+            }
+            Decision::Stop(cause) => self.stop(cause, &theirs.name),
+            Decision::Reject(_) => {}
+        }
+        Ok((card, decision))
+    }
+
+    fn review(&self, theirs: &Card, activity: Activity) -> Decision {
+        let mut decision = Decision::Admit;
+        self.change(|card| {
+            card.activity = activity;
+            decision = decide(card, theirs);
+            match decision {
+                Decision::Admit => learn(card, theirs),
+                // Otherwise enough restarts would push the evidence out of the history.
+                Decision::Stop(RefusalCause::Stale) => card.ledger.is_stale = true,
+                Decision::Stop(_) | Decision::Reject(_) => {}
+            }
+        });
+        decision
+    }
+
+    /// Changes the ledger in memory. The next card makes the change durable.
+    fn change(&self, change: impl FnOnce(&mut Card)) {
+        let outline = |ledger: &Ledger| {
+            let peers: Vec<_> = ledger.peers.values().map(Record::outline).collect();
+            (ledger.founding_id(), peers)
+        };
+        let mut state = self.current();
+        let before = outline(&state.card.ledger);
+        change(&mut state.card);
+        state.expel_outdated();
+        let is_news = outline(&state.card.ledger) != before;
+        drop(state);
+        if is_news {
+            self.news.notify_one();
+        }
+    }
+
+    /// Admits a member that has no card to show.
+    pub(crate) fn exempt(&self, hello: &Hello) {
+        (self.lock().exempt).insert(hello.node.to_vec(), hello.incarnation);
+    }
+
+    /// Returns whether Raft messages may be exchanged with the process that sent this HELLO.
+    pub(crate) fn admits(&self, hello: &Hello) -> bool {
+        let is_admitted = || {
+            let state = self.lock();
+            let admitted = state.admitted.get(&hello.node[..]).map(|run| &run.0);
+            [admitted, state.exempt.get(&hello.node[..])].contains(&Some(&hello.incarnation))
+        };
+        self.refusal.borrow().is_none() && (hello.features & IDENTIFIES == 0 || is_admitted())
+    }
+
+    /// A readmitted node has forgotten its votes. It may vote again once it has the entries that
+    /// removed it, because it then refuses every candidate of the earlier membership.
+    pub(crate) fn may_vote(&self) -> bool {
+        self.read(|card| card.ledger.history.mark().entries >= card.ledger.since)
+    }
+
+    pub(crate) fn stop(&self, cause: RefusalCause, peer: &[u8]) {
+        let peer = (self.show)(peer);
+        self.refusal.send_modify(|refusal| {
+            refusal.get_or_insert(Refusal { cause, peer });
+        });
+    }
+
+    /// Refuses a node's ID until it is readmitted.
+    pub(crate) fn bar(&self, name: &[u8]) {
+        self.change(|card| {
+            if let Some(record) = card.ledger.peers.get_mut(name) {
+                record.holder = Holder::Nobody;
+            }
+        });
+    }
+
+    /// Lets any directory take over the ID of a former member.
+    pub(crate) fn readmit(&self, name: &[u8]) {
+        self.change(|card| {
+            let committed = card.ledger.history.mark().entries;
+            let record = card.ledger.peers.get_mut(name);
+            if let Some(record) = record.filter(|record| record.holder != Holder::Anyone) {
+                record.since = committed.max(record.since.saturating_add(1));
+                record.holder = Holder::Anyone;
+            }
+        });
+    }
+
+    /// Gives the cluster a founding ID, if it has none and this leader has met most voters.
+    pub(crate) fn found(&self, voters: &BTreeSet<Name>) {
+        self.change(|card| {
+            if card.ledger.founding.is_some() {
+                return;
+            }
+            let is_absent =
+                |name: &&Name| **name != card.name && !card.ledger.peers.contains_key(*name);
+            let absent: BTreeSet<_> = voters.iter().filter(is_absent).cloned().collect();
+            if let Some(id) = random_id().ok().filter(|_| absent.len() * 2 < voters.len()) {
+                let at = unix_millis();
+                card.ledger.founding = Some(Founding { at, id, absent });
+            }
+        });
+    }
+
+    /// Makes room in a full roster by forgetting former members.
+    pub(crate) fn prune(&self, members: &BTreeSet<Name>) {
+        self.change(|card| {
+            if card.ledger.peers.len() >= RECORDS_MAX {
+                card.ledger.peers.retain(|name, _| members.contains(name));
+            }
+        });
+    }
+}
+
+impl State {
+    /// Ends the admission of peers whose record no longer shows the run that was admitted.
+    fn expel_outdated(&mut self) {
+        let peers = &self.card.ledger.peers;
+        self.admitted.retain(|name, (_, nonce)| {
+            let history = peers.get(name).and_then(Record::history);
+            history.is_some_and(|history| history.nonce() == *nonce)
+        });
+    }
+}
+
+impl fmt::Debug for Gate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gate").finish_non_exhaustive()
+    }
+}
+
+impl<C: RaftTypeConfig> RedbLog<C> {
+    /// Returns the founding ID that the log had when it was opened.
+    pub fn founding_id(&self) -> Option<u128> {
+        self.link().as_opened().0?.founding_id()
+    }
+
+    /// Marks a new log as the start of a cluster that replaces the one with this founding ID.
+    ///
+    /// Use it to restore a backup, and reopen the log before starting Raft. Nodes of the replaced
+    /// cluster stop when they meet a node of the new one.
+    ///
+    /// # Errors
+    /// If the log cannot be written.
+    ///
+    /// # Cancel safety
+    /// A write that has started still completes.
+    pub async fn supersede(&self, founding_id: Option<u128>) -> io::Result<()> {
+        let mut ledger = Ledger::new(History::new(random_id()?, 0));
+        ledger.predecessor = Some(Predecessor {
+            id: founding_id,
+            at: unix_millis(),
+        });
+        self.link().save(&ledger).await.map_err(io::Error::other)
+    }
+}
+
+/// Encodes a node ID. One that cannot be encoded matches no node.
+pub(crate) fn name_of(id: &impl serde::Serialize) -> Name {
+    Postcard.encode(id).map(Vec::from).unwrap_or_default()
+}
+
+fn random_id() -> io::Result<u128> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(random_failed)?;
+    Ok(u128::from_be_bytes(bytes))
+}
+
+fn random_failed(error: getrandom::Error) -> io::Error {
+    io::Error::other(format!("the random number generator failed: {error}"))
+}
+
+fn unix_millis() -> u64 {
+    let since_epoch = system_clock::wall().unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,126 @@
+//! Connects a node's [`Gate`] to its running Raft, and performs the IDENTIFY exchange.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use aqueduct_proto::time::Time;
+use aqueduct_rpc::msg::tokio::RpcClient;
+use aqueduct_rpc::msg::{CallOptions, Codec, Hello, Postcard};
+use aqueduct_rpc::task_clock::TaskClock;
+use bytes::Bytes;
+
+use crate::admission::{Activity, Card, Decision};
+use crate::gate::{Gate, IDENTIFIES};
+use crate::wire::{Fault, FaultKind, Head, IDENTIFY, read_answer};
+
+/// The version of the card, which precedes it in IDENTIFY.
+const CARD_VERSION: u8 = 1;
+
+/// Returns how long ago a quorum responded, if this node is the leader.
+type SinceQuorum = Box<dyn Fn() -> Option<Duration> + Send>;
+
+pub(crate) struct Identifier {
+    pub(crate) gate: Gate,
+    head: Head,
+    clock: TaskClock,
+    /// After this time without a leader or quorum, the node counts as leaderless.
+    timeout: Duration,
+    since_quorum: Mutex<Option<SinceQuorum>>,
+    leader_heard_at: Mutex<Option<Time>>,
+}
+
+impl Identifier {
+    pub(crate) fn new(gate: Gate, head: Head, clock: TaskClock, timeout: Duration) -> Self {
+        Identifier {
+            gate,
+            head,
+            clock,
+            timeout,
+            since_quorum: Mutex::new(None),
+            leader_heard_at: Mutex::new(None),
+        }
+    }
+
+    pub(crate) fn watch_quorum(&self, since_quorum: SinceQuorum) {
+        *lock(&self.since_quorum) = Some(since_quorum);
+    }
+
+    pub(crate) fn on_leader_heard(&self) {
+        *lock(&self.leader_heard_at) = Some(self.clock.now());
+    }
+
+    pub(crate) fn activity(&self) -> Activity {
+        let since_quorum = lock(&self.since_quorum).as_ref().and_then(|since| since());
+        let since_leader = lock(&self.leader_heard_at).map(|at| self.clock.now() - at);
+        match (since_quorum, since_leader) {
+            (Some(since), _) if since <= self.timeout => Activity::Leading,
+            (_, Some(since)) if since <= self.timeout => Activity::Following,
+            _ => Activity::Leaderless,
+        }
+    }
+
+    /// Exchanges cards with a peer, and fails with the reason if it is not admitted.
+    pub(crate) async fn identify(
+        &self,
+        client: &RpcClient,
+        timeout: Duration,
+    ) -> Result<(), String> {
+        if let Some(refusal) = &*self.gate.refusal.borrow() {
+            return Err(refusal.to_string());
+        }
+        let hello = client.peer();
+        if hello.features & IDENTIFIES == 0 {
+            return Ok(());
+        }
+        let activity = self.activity();
+        let card = self.gate.card(activity).await?;
+        let request = self.head.request(&(CARD_VERSION, card));
+        let request = request.map_err(|error| error.to_string())?;
+        let options = CallOptions {
+            timeout: Some(timeout),
+            ..CallOptions::default()
+        };
+        let response = client.call_with(IDENTIFY, request, &options).await;
+        let response = response.map_err(|error| error.to_string())?;
+        let response = read_answer::<Option<Card>>(response).map_err(|error| error.to_string())?;
+        let Some(theirs) = response.map_err(|fault| fault.text)? else {
+            self.gate.exempt(&hello);
+            return Ok(());
+        };
+        match self.gate.meet(&hello, &theirs, activity).await?.1 {
+            Decision::Admit => Ok(()),
+            Decision::Stop(cause) => Err(format!("this node is refused: {cause}")),
+            Decision::Reject(cause) => Err(format!("{REFUSED}{cause}")),
+        }
+    }
+
+    /// Answers IDENTIFY. The body follows the request header.
+    pub(crate) async fn answer(&self, hello: &Hello, body: &Bytes) -> Result<Card, Fault> {
+        if body.first() != Some(&CARD_VERSION) {
+            let text = format!("this node supports only version {CARD_VERSION} of IDENTIFY");
+            return Err(Fault::new(FaultKind::WireVersion, text));
+        }
+        if let Some(refusal) = &*self.gate.refusal.borrow() {
+            let text = format!("{REFUSED}{}", refusal.cause);
+            return Err(Fault::new(FaultKind::Fatal, text));
+        }
+        let decoded = Postcard.decode::<(u8, Card)>(body);
+        let (_, theirs) = decoded.map_err(|error| Fault::new(FaultKind::Malformed, error))?;
+        let met = self.gate.meet(hello, &theirs, self.activity()).await;
+        met.map(|(card, _)| card)
+            .map_err(|why| Fault::new(FaultKind::Fatal, why))
+    }
+}
+
+/// Starts the message of a peer whose data is at fault.
+pub(crate) const REFUSED: &str = "refused because ";
+
+impl std::fmt::Debug for Identifier {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Identifier").finish_non_exhaustive()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

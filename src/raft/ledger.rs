@@ -1,0 +1,94 @@
+//! A node's persistent knowledge of itself, its cluster and its peers.
+
+use std::collections::BTreeSet;
+
+use aqueduct_rpc::msg::NAME_BYTES_MAX;
+use serde::{Deserialize, Serialize};
+
+use crate::roster::{History, Holder, Name, RECORDS_MAX, Record, Roster};
+
+/// One creation of a cluster. Older foundings sort first.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Founding {
+    /// Milliseconds since the Unix epoch.
+    pub(crate) at: u64,
+    pub(crate) id: u128,
+    /// Voters that had not been seen, and were assumed to have no data.
+    pub(crate) absent: BTreeSet<Name>,
+}
+
+/// The founding that a restored or recovered cluster replaces.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Predecessor {
+    /// The founding ID, unless the data came from a release that had none.
+    pub(crate) id: Option<u128>,
+    /// When it was replaced, in milliseconds since the Unix epoch.
+    pub(crate) at: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Ledger {
+    pub(crate) history: History,
+    /// See [`Record::since`].
+    pub(crate) since: u64,
+    /// A peer has shown that this directory is an older copy.
+    pub(crate) is_stale: bool,
+    pub(crate) founding: Option<Founding>,
+    pub(crate) predecessor: Option<Predecessor>,
+    pub(crate) peers: Roster,
+}
+
+impl Ledger {
+    pub(crate) fn new(history: History) -> Self {
+        Ledger {
+            history,
+            since: 0,
+            is_stale: false,
+            founding: None,
+            predecessor: None,
+            peers: Roster::new(),
+        }
+    }
+
+    pub(crate) fn founding_id(&self) -> Option<u128> {
+        self.founding.as_ref().map(|founding| founding.id)
+    }
+
+    /// Returns the record that peers keep of this node.
+    pub(crate) fn own_record(&self) -> Record {
+        Record {
+            since: self.since,
+            holder: Holder::Known(self.history.clone()),
+        }
+    }
+
+    /// Returns the IDs of all directories that this node knows, including its own.
+    pub(crate) fn directories(&self) -> BTreeSet<u128> {
+        let peers = self.peers.values().filter_map(Record::history);
+        let all = peers.chain([&self.history]);
+        all.map(|history| history.directory).collect()
+    }
+
+    /// Merges a peer's record. A full roster accepts no further nodes.
+    pub(crate) fn merge(&mut self, name: &Name, record: &Record) {
+        let is_full = self.peers.len() >= RECORDS_MAX;
+        match self.peers.get_mut(name) {
+            Some(known) => known.merge(record),
+            None if is_full => {}
+            None => _ = self.peers.insert(name.clone(), record.clone()),
+        }
+    }
+
+    /// Returns whether a ledger from a peer is within the size limits.
+    pub(crate) fn is_bounded(&self) -> bool {
+        let absent = self.founding.iter().flat_map(|founding| &founding.absent);
+        let mut histories = self.peers.values().filter_map(Record::history);
+        self.peers.len() <= RECORDS_MAX
+            && absent.clone().count() <= RECORDS_MAX
+            && absent
+                .chain(self.peers.keys())
+                .all(|name| name.len() <= NAME_BYTES_MAX)
+            && self.history.is_bounded()
+            && histories.all(History::is_bounded)
+    }
+}

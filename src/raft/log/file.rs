@@ -1,0 +1,155 @@
+//! [`LogFile`]: commits to the database, and returns unused space to the file system.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use redb::Database;
+
+use super::disk::{self, Commit, Write};
+use super::error::{OpenError, Place};
+use super::open::record;
+use super::receipt::{Receipt, Serial};
+use super::seal::seal;
+use super::sweep::Sweep;
+
+/// Unused space that is not worth a compaction.
+const SLACK_BYTES: u64 = 16 << 20;
+/// A larger log is not compacted, because appends would wait too long.
+const COMPACT_BYTES_MAX: u64 = 64 << 20;
+
+/// The database. Only compaction needs exclusive access.
+#[derive(Clone, Debug)]
+pub(super) struct Db(Arc<RwLock<Database>>);
+
+impl Db {
+    pub(super) fn new(db: Database) -> Self {
+        Db(Arc::new(RwLock::new(db)))
+    }
+
+    pub(super) fn get(&self) -> RwLockReadGuard<'_, Database> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct LogFile {
+    db: Db,
+    sweep: Sweep,
+    /// Absent on a custom backend, whose commits then take two phases.
+    on_disk: Option<OnDisk>,
+}
+
+#[derive(Debug)]
+struct OnDisk {
+    path: PathBuf,
+    receipt: Receipt,
+    serial: Serial,
+}
+
+impl LogFile {
+    /// Fails if the log at `path` is behind its receipt.
+    pub(super) fn new(db: Db, sweep: Sweep, path: Option<PathBuf>) -> Result<Self, OpenError> {
+        let mut file = LogFile {
+            db,
+            sweep,
+            on_disk: None,
+        };
+        let Some(path) = path else {
+            return Ok(file);
+        };
+        let mut receipt = Receipt::beside(&path)?;
+        let stored: Option<Serial> = record(&file.db.get(), disk::SERIAL)?;
+        let pair = stored.zip(receipt.read());
+        if pair.is_some_and(|(log, receipt)| log.log == receipt.log && log.commit < receipt.commit)
+        {
+            let what = format!(
+                "it lacks its latest commit, which {} records; it is corrupt or an older copy",
+                receipt.path.display()
+            );
+            return Err(OpenError::Corrupt {
+                at: Place::File,
+                what,
+            });
+        }
+        let serial = stored.unwrap_or_else(|| Serial {
+            log: getrandom::u64().unwrap_or(0),
+            commit: 0,
+        });
+        if stored.is_none() {
+            // In two phases, so that no later fallback reaches a state without a serial.
+            let writes = [serial_record(serial)?];
+            let written = disk::commit(
+                &file.db.get(),
+                writes.iter(),
+                Commit::TwoPhase,
+                &mut Sweep::default(),
+            );
+            written.map_err(std::io::Error::other)?;
+        }
+        file.on_disk = Some(OnDisk {
+            path,
+            receipt,
+            serial,
+        });
+        Ok(file)
+    }
+
+    pub(super) fn commit<'w>(
+        &mut self,
+        writes: impl Iterator<Item = &'w Write>,
+        durable: bool,
+    ) -> Result<(), redb::Error> {
+        let (db, sweep) = (self.db.get(), &mut self.sweep);
+        let Some(on_disk) = self.on_disk.as_mut().filter(|_| durable) else {
+            let mode = if durable {
+                Commit::TwoPhase
+            } else {
+                Commit::Lazy
+            };
+            return disk::commit(&db, writes, mode, sweep);
+        };
+        on_disk.serial.commit += 1;
+        let serial = serial_record(on_disk.serial)?;
+        let writes: Vec<_> = writes.collect();
+        disk::commit(
+            &db,
+            writes.into_iter().chain([&serial]),
+            Commit::OnePhase,
+            sweep,
+        )?;
+        Ok(on_disk.receipt.write(on_disk.serial)?)
+    }
+
+    /// Does one step of returning space, and returns whether there is more to do. The entries take
+    /// `live` bytes.
+    pub(super) fn tidy(&mut self, live: u64) -> Result<bool, redb::Error> {
+        let Some(on_disk) = &self.on_disk else {
+            return Ok(false);
+        };
+        if !self.sweep.is_finished() {
+            disk::commit(
+                &self.db.get(),
+                [&Write::Sweep].into_iter(),
+                Commit::Lazy,
+                &mut self.sweep,
+            )?;
+            return Ok(true);
+        }
+        let len = fs::metadata(&on_disk.path).map_or(0, |file| file.len());
+        // redb rounds each value up to a power of two, and grows the file by doubling.
+        if live <= COMPACT_BYTES_MAX && len > 4 * live + SLACK_BYTES {
+            let mut db = self.db.0.write().unwrap_or_else(PoisonError::into_inner);
+            db.compact()?;
+        }
+        Ok(false)
+    }
+}
+
+fn serial_record(serial: Serial) -> std::io::Result<Write> {
+    Ok(Write::Meta {
+        name: disk::SERIAL,
+        sealed: seal(&serial).map_err(std::io::Error::other)?,
+        durable: true,
+    })
+}

@@ -1,0 +1,127 @@
+//! [`LogLink`]: what the network layer needs from a node's log.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, Weak};
+
+use openraft::RaftTypeConfig;
+use tokio::sync::{oneshot, watch};
+
+use super::disk::{self, Write};
+use super::seal::seal;
+use super::{RedbLog, Shared, State, lock, next};
+use crate::ledger::Ledger;
+use crate::roster::Mark;
+
+/// The version of the stored ledger, which precedes it.
+pub(super) const LEDGER_VERSION: u16 = 1;
+
+type Saved = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
+
+/// A handle to a log that does not keep its file open.
+pub(crate) trait LogLink: Send + Sync {
+    /// Returns the stored ledger, and where the log ended when it was opened.
+    fn as_opened(&self) -> (Option<Ledger>, Mark);
+    /// Returns what is committed, and whether the log has an entry from an elected leader. The
+    /// mark is durable once a later `save` has completed.
+    fn progress(&self) -> (Mark, bool);
+    /// Queues a durable write of the ledger behind all earlier writes.
+    fn save(&self, ledger: &Ledger) -> Saved;
+    /// Lets a leader replicate entries while its own disk writes them (Ongaro's thesis, section
+    /// 10.2.1). The caller must wait for [`Unflushed::wait`] before it tells a peer of a commit.
+    fn overlap_writes(&self) -> Unflushed;
+}
+
+/// The first index of each append that openraft believes to be durable, but is not yet.
+#[derive(Clone, Debug)]
+pub(crate) struct Unflushed(watch::Sender<Result<VecDeque<u64>, String>>);
+
+impl Default for Unflushed {
+    fn default() -> Self {
+        Unflushed(watch::Sender::new(Ok(VecDeque::new())))
+    }
+}
+
+impl Unflushed {
+    pub(super) fn begin(&self, first: u64) {
+        self.0.send_if_modified(|appends| {
+            appends.iter_mut().for_each(|it| it.push_back(first));
+            false
+        });
+    }
+
+    /// Completes the oldest append.
+    pub(super) fn end(&self, result: std::io::Result<()>) {
+        self.0.send_modify(|appends| match result {
+            Ok(()) => appends.iter_mut().for_each(|it| _ = it.pop_front()),
+            Err(error) => *appends = Err(error.to_string()),
+        });
+    }
+
+    /// Waits until the entries up to `index` are durable.
+    pub(crate) async fn wait(&self, index: u64) -> Result<(), String> {
+        let mut appends = self.0.subscribe();
+        let is_done = |appends: &Result<VecDeque<u64>, String>| {
+            let oldest = appends.as_ref().ok().and_then(VecDeque::front);
+            oldest.is_none_or(|first| *first > index)
+        };
+        let done = appends.wait_for(is_done).await;
+        let done = done.map_err(|error| error.to_string())?;
+        done.as_ref().map(drop).map_err(String::clone)
+    }
+}
+
+struct Link<C: RaftTypeConfig> {
+    log: Weak<Shared<C>>,
+    state: Arc<Mutex<State<C>>>,
+}
+
+impl<C: RaftTypeConfig> RedbLog<C> {
+    pub(crate) fn link(&self) -> Arc<dyn LogLink> {
+        Arc::new(Link {
+            log: Arc::downgrade(&self.shared),
+            state: self.shared.state.clone(),
+        })
+    }
+}
+
+impl<C: RaftTypeConfig> LogLink for Link<C> {
+    fn as_opened(&self) -> (Option<Ledger>, Mark) {
+        let contents = &lock(&self.state).contents;
+        (contents.ledger.clone(), contents.opened_at)
+    }
+
+    fn progress(&self) -> (Mark, bool) {
+        let contents = &lock(&self.state).contents;
+        let committed = next(&contents.committed).max(next(&contents.purged));
+        let mark = Mark {
+            entries: committed.min(next(&contents.last)),
+            ..contents.end()
+        };
+        (mark, next(&contents.last) > 1)
+    }
+
+    fn save(&self, ledger: &Ledger) -> Saved {
+        let (done, result) = oneshot::channel();
+        let submitted = seal(&(LEDGER_VERSION, ledger)).and_then(|sealed| {
+            let shared = self.log.upgrade().ok_or("the log is closed")?;
+            let write = Write::Meta {
+                name: disk::LEDGER,
+                sealed,
+                durable: true,
+            };
+            let done = Box::new(move |result| _ = done.send(result));
+            let submitted = RedbLog { shared }.submit(|_, _| Ok((write, done)));
+            submitted.map_err(|error| error.to_string())
+        });
+        Box::pin(async move {
+            submitted?;
+            let result = result.await.map_err(|_| "the log is closed")?;
+            result.map_err(|error| error.to_string())
+        })
+    }
+
+    fn overlap_writes(&self) -> Unflushed {
+        lock(&self.state).unflushed.get_or_insert_default().clone()
+    }
+}

@@ -1,0 +1,65 @@
+//! The receipt file, which lets a commit take one `fsync` instead of two.
+//!
+//! After a crash, redb discards a one-phase commit whose checksums fail, as a torn write. That is
+//! wrong if the commit was completed and corrupted later. Each durable commit therefore has a
+//! number, which is written to this file *after* the `fsync`. A log that is behind its receipt has
+//! lost acknowledged data. The receipt is not synced: losing it only loses this check.
+//!
+//! The file holds `crc32c u32 | version u8 | log ID u64 | commit number u64`, big-endian.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+use std::path::{Path, PathBuf};
+
+use super::seal::{seal, unseal};
+
+const VERSION: u8 = 1;
+
+/// A durable commit of one log file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub(super) struct Serial {
+    /// Distinguishes a new log from the deleted one that left a receipt.
+    pub(super) log: u64,
+    pub(super) commit: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Receipt {
+    file: File,
+    pub(super) path: PathBuf,
+}
+
+impl Receipt {
+    pub(super) fn beside(log: &Path) -> io::Result<Self> {
+        let mut path = log.as_os_str().to_owned();
+        path.push(".receipt");
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(false);
+        Ok(Receipt {
+            file: options.open(&path)?,
+            path: path.into(),
+        })
+    }
+
+    /// Returns the last commit that is known to be durable, unless the file is empty or corrupt.
+    pub(super) fn read(&mut self) -> Option<Serial> {
+        let mut bytes = [0; 21];
+        self.file.read_exact(&mut bytes).ok()?;
+        let (version, log, commit): (u8, [u8; 8], [u8; 8]) = unseal(&bytes).ok()?;
+        (version == VERSION).then_some(Serial {
+            log: u64::from_be_bytes(log),
+            commit: u64::from_be_bytes(commit),
+        })
+    }
+
+    pub(super) fn write(&mut self, serial: Serial) -> io::Result<()> {
+        let fields = (
+            VERSION,
+            serial.log.to_be_bytes(),
+            serial.commit.to_be_bytes(),
+        );
+        self.file.rewind()?;
+        self.file
+            .write_all(&seal(&fields).map_err(io::Error::other)?)
+    }
+}

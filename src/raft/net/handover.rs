@@ -1,0 +1,123 @@
+//! Transfers leadership, which openraft 0.9 cannot do by itself.
+//!
+//! A follower refuses to vote during its leader's lease, unless it has campaigned since. With up
+//! to three voters, the votes of the successor and the old leader suffice. With more, the leader
+//! first has enough other followers campaign, and the successor then campaigns in a later term.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use openraft::{Raft, RaftMetrics, RaftTypeConfig, ServerState};
+use tokio::time::timeout;
+
+use super::peer::Class;
+use super::{NodeAddr, RaftNet};
+use crate::wire::CAMPAIGN;
+
+type Metrics<C> = RaftMetrics<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
+
+impl<C: RaftTypeConfig> RaftNet<C>
+where
+    C::Node: NodeAddr,
+{
+    /// Makes another voter the leader, and returns its ID. Call it before a planned shutdown.
+    ///
+    /// Stop proposing entries first, and keep serving Raft requests until this returns. The result
+    /// is `None` if this node is not the leader, or no successor is elected within twice the
+    /// maximum election timeout.
+    ///
+    /// # Cancel safety
+    /// An election that has started continues.
+    pub async fn hand_over(&self, raft: &Raft<C>) -> Option<C::NodeId> {
+        let (mut metrics, me) = (raft.server_metrics(), &self.shared.id);
+        {
+            let metrics = metrics.borrow();
+            let mut voters = metrics.membership_config.membership().voter_ids();
+            if metrics.state != ServerState::Leader || voters.all(|id| id == *me) {
+                return None;
+            }
+        }
+        let successor =
+            metrics.wait_for(|it| it.current_leader.as_ref().is_some_and(|id| id != me));
+        let elected = async {
+            tokio::select! {
+                metrics = successor => metrics.ok()?.current_leader.clone(),
+                () = self.nominate_while_leading(raft) => None,
+            }
+        };
+        let limit = self.shared.settings.election_max * 2;
+        timeout(limit, elected).await.ok().flatten()
+    }
+
+    /// Never returns.
+    async fn nominate_while_leading(&self, raft: &Raft<C>) {
+        let pause = Duration::from_millis(raft.config().heartbeat_interval);
+        loop {
+            let is_ready = |metrics: &Metrics<C>| self.up_to_date(metrics).is_some();
+            let ready = raft.metrics().wait_for(is_ready).await.map(|it| it.clone());
+            if let Ok(metrics) = ready {
+                self.nominate(&metrics).await;
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Returns the connected voters, most advanced first, if the first has every entry.
+    fn up_to_date(&self, metrics: &Metrics<C>) -> Option<Vec<C::NodeId>> {
+        let matched = |id: &C::NodeId| {
+            metrics
+                .replication
+                .as_ref()?
+                .get(id)?
+                .as_ref()
+                .map(|it| it.index)
+        };
+        let is_connected =
+            |id: &C::NodeId| self.peer_health(id).is_some_and(|it| it.control.is_open);
+        let voters = metrics.membership_config.membership().voter_ids();
+        let mut voters: Vec<_> = voters.filter(is_connected).collect();
+        voters.sort_by_key(|id| Reverse(matched(id)));
+        let is_ready = metrics.state == ServerState::Leader
+            && matched(voters.first()?) >= metrics.last_log_index;
+        is_ready.then_some(voters)
+    }
+
+    async fn nominate(&self, metrics: &Metrics<C>) {
+        let voters = self.up_to_date(metrics).unwrap_or_default();
+        let quorum = metrics.membership_config.membership().voter_ids().count() / 2 + 1;
+        let helpers = quorum.saturating_sub(2);
+        if voters.len() <= helpers {
+            return;
+        }
+        for helper in &voters[voters.len() - helpers..] {
+            self.ask_to_campaign(metrics, helper, 1).await;
+        }
+        let rounds = if helpers == 0 { 1 } else { 2 };
+        for successor in &voters[..voters.len() - helpers] {
+            // A node of an older release does not know the request.
+            if self
+                .ask_to_campaign(metrics, successor, rounds)
+                .await
+                .is_some()
+            {
+                return;
+            }
+        }
+    }
+
+    /// Asks a follower to raise its term by `rounds`.
+    async fn ask_to_campaign(
+        &self,
+        metrics: &Metrics<C>,
+        id: &C::NodeId,
+        rounds: u8,
+    ) -> Option<()> {
+        let node = metrics.membership_config.membership().get_node(id)?;
+        let request = self.shared.head().request(&(&metrics.vote, rounds)).ok()?;
+        let peer = self.shared.peer(id, &node.addr());
+        let limit = self.shared.settings.election_max / 2;
+        peer.call(Class::Control, CAMPAIGN, request, limit)
+            .await
+            .ok()
+    }
+}

@@ -1,0 +1,163 @@
+//! The part of [`RaftNet`] that keeps nodes with missing, stale or foreign data out.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aqueduct_rpc::msg::Hello;
+use openraft::{Raft, RaftTypeConfig, ServerState};
+use tokio::task::JoinSet;
+
+use super::peer::{Class, Peer};
+use super::{RaftNet, Shared, lock};
+use crate::admission::Activity;
+use crate::gate::{Gate, name_of};
+use crate::identify::Identifier;
+use crate::refusal::Refusal;
+
+/// How often a leader collects and distributes the marks of its followers.
+const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
+
+impl<C: RaftTypeConfig> RaftNet<C> {
+    /// Waits until a peer shows that this node's data is not what the cluster knows.
+    ///
+    /// The node then exchanges no more Raft messages, and its Raft is shut down. This never
+    /// completes without [`RaftNetBuilder::log`](super::RaftNetBuilder::log).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn refused(&self) -> Refusal {
+        if let Some(gate) = self.shared.gate() {
+            let _ = gate.refusal.subscribe().wait_for(Option::is_some).await;
+        }
+        match self.refusal() {
+            Some(refusal) => refusal,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Returns the result of [`RaftNet::refused`], if there is one yet.
+    pub fn refusal(&self) -> Option<Refusal> {
+        self.shared.gate()?.refusal.borrow().clone()
+    }
+
+    /// Returns whether the process that sent this HELLO has been admitted as a peer.
+    ///
+    /// Check it before trusting a node's answer to a call of your own, such as a read index.
+    pub fn admits(&self, hello: &Hello) -> bool {
+        self.shared.gate().is_none_or(|gate| gate.admits(hello))
+    }
+
+    /// Lets a removed node return under its ID, with an empty or older directory.
+    ///
+    /// Call it on the leader after the removal is committed, and then add the node as a learner.
+    /// Make it a voter only once [`RaftNet::may_promote`] allows it.
+    ///
+    /// # Errors
+    /// If the log cannot be written.
+    ///
+    /// # Cancel safety
+    /// It may have taken effect, and is safe to repeat until the node is added.
+    pub async fn readmit(&self, id: &C::NodeId) -> io::Result<()> {
+        self.forget(id);
+        if let Some(gate) = self.shared.gate() {
+            gate.readmit(&name_of(id));
+        }
+        self.directory_id().await.map(drop)
+    }
+
+    /// Returns false on the leader while a readmitted learner lacks the entries that removed it.
+    /// Such a node does not vote.
+    pub fn may_promote(&self, id: &C::NodeId) -> bool {
+        let since = self.shared.gate().and_then(|gate| {
+            gate.read(|card| card.ledger.peers.get(&name_of(id)).map(|it| it.since))
+        });
+        let entries = self.shared.matched(id).map_or(0, |id| id.index + 1);
+        entries >= since.unwrap_or(0)
+    }
+
+    /// Returns the ID of this node's data directory, after making it durable. It is `None` without
+    /// [`RaftNetBuilder::log`](super::RaftNetBuilder::log).
+    ///
+    /// # Errors
+    /// If the log cannot be written.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn directory_id(&self) -> io::Result<Option<u128>> {
+        let Some(gate) = self.shared.gate() else {
+            return Ok(None);
+        };
+        let card = gate
+            .card(Activity::Leaderless)
+            .await
+            .map_err(io::Error::other)?;
+        Ok(Some(card.ledger.history.directory))
+    }
+
+    /// Returns the random ID that the cluster's first leader chose, once this node knows it.
+    pub fn founding_id(&self) -> Option<u128> {
+        self.shared.gate()?.read(|card| card.ledger.founding_id())
+    }
+}
+
+impl<C: RaftTypeConfig> Shared<C> {
+    pub(super) fn gate(&self) -> Option<&Gate> {
+        self.identifier.as_ref().map(|identifier| &identifier.gate)
+    }
+
+    pub(super) fn may_vote(&self) -> bool {
+        self.gate().is_none_or(Gate::may_vote)
+    }
+
+    pub(super) fn on_lost_entries(&self, id: &C::NodeId, peer: &Peer) {
+        if !peer.has_lost_entries.swap(true, Ordering::Relaxed) {
+            tracing::warn!("node {id} has lost entries that it acknowledged, and must be replaced");
+        }
+        if let Some(gate) = self.gate() {
+            gate.bar(&name_of(id));
+        }
+    }
+}
+
+/// Spreads the ledger while this node leads, and shuts Raft down if this node is refused.
+pub(super) async fn supervise<C: RaftTypeConfig>(
+    net: RaftNet<C>,
+    identifier: Arc<Identifier>,
+    raft: Raft<C>,
+) {
+    tokio::select! {
+        () = gossip(&net.shared, &identifier, &raft) => {}
+        _ = net.refused() => drop(raft.shutdown().await),
+    }
+}
+
+async fn gossip<C: RaftTypeConfig>(shared: &Shared<C>, identifier: &Identifier, raft: &Raft<C>) {
+    let (gate, mut metrics) = (&identifier.gate, raft.server_metrics());
+    // An exchange with a silent peer must not delay the others. Each ends within its timeout.
+    let mut exchanges = JoinSet::new();
+    loop {
+        let server = metrics.borrow_and_update().clone();
+        let membership = server.membership_config.membership();
+        let members: BTreeSet<_> = membership.nodes().map(|(id, _)| name_of(id)).collect();
+        gate.prune(&members);
+        if server.state == ServerState::Leader {
+            gate.found(&membership.voter_ids().map(|id| name_of(&id)).collect());
+            // A single voter has no exchange that would save the founding.
+            let _ = gate.card(Activity::Leading).await;
+            let peers = lock(&shared.peers).clone();
+            for peer in membership.nodes().filter_map(|(id, _)| peers.get(id)) {
+                let connection = peer.connection(Class::Control).clone();
+                exchanges.spawn(async move { connection.identify_again().await });
+            }
+        }
+        while exchanges.try_join_next().is_some() {}
+        tokio::select! {
+            changed = metrics.changed() => if changed.is_err() { return },
+            () = gate.news.notified() => {}
+            () = tokio::time::sleep(GOSSIP_INTERVAL) => {}
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! What nodes remember about each other's data directories.
+//!
+//! A directory has a random ID and a history of *runs*, one for each time that a node opened it.
+//! Peers keep a copy of that history. An empty directory has another ID, and an older copy of the
+//! right directory lacks a run or ended one too early.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+/// Runs that a history keeps.
+pub(crate) const RUNS_MAX: usize = 16;
+/// Nodes that a roster keeps, including former members.
+pub(crate) const RECORDS_MAX: usize = 1_024;
+
+/// An encoded node ID.
+pub(crate) type Name = Vec<u8>;
+
+/// How far a log has come. A node that keeps its data never falls behind a mark.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Mark {
+    pub(crate) term: u64,
+    /// The number of entries, including purged ones.
+    pub(crate) entries: u64,
+}
+
+impl Mark {
+    fn reaches(self, other: Mark) -> bool {
+        self.term >= other.term && self.entries >= other.entries
+    }
+
+    fn join(self, other: Mark) -> Mark {
+        Mark {
+            term: self.term.max(other.term),
+            entries: self.entries.max(other.entries),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Run {
+    nonce: u64,
+    /// Where the run ended or, for the latest run, what it has durably committed.
+    mark: Mark,
+}
+
+/// The identity and latest runs of one data directory.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct History {
+    pub(crate) directory: u128,
+    /// The number of runs before `latest`.
+    count: u64,
+    /// The last of those runs, oldest first.
+    earlier: VecDeque<Run>,
+    latest: Run,
+}
+
+impl History {
+    /// Starts the first run of a new directory.
+    pub(crate) fn new(directory: u128, nonce: u64) -> Self {
+        let mark = Mark::default();
+        History {
+            directory,
+            count: 0,
+            earlier: VecDeque::new(),
+            latest: Run { nonce, mark },
+        }
+    }
+
+    /// Starts another run. The log was at `found` when it was opened.
+    pub(crate) fn restart(&mut self, nonce: u64, found: Mark) {
+        self.earlier.push_back(Run {
+            mark: found,
+            ..self.latest
+        });
+        if self.earlier.len() > RUNS_MAX {
+            self.earlier.pop_front();
+        }
+        self.count = self.count.saturating_add(1);
+        self.latest.nonce = nonce;
+    }
+
+    pub(crate) fn mark(&self) -> Mark {
+        self.latest.mark
+    }
+
+    pub(crate) fn advance(&mut self, mark: Mark) {
+        self.latest.mark = self.latest.mark.join(mark);
+    }
+
+    /// Identifies the latest run.
+    pub(crate) fn nonce(&self) -> u64 {
+        self.latest.nonce
+    }
+
+    /// Returns whether this history includes everything that `older` says has happened.
+    pub(crate) fn continues(&self, older: &History) -> bool {
+        let Some(distance) = self.count.checked_sub(older.count) else {
+            return false;
+        };
+        let includes = match usize::try_from(distance).unwrap_or(usize::MAX) {
+            0 => self.latest.nonce == older.latest.nonce,
+            // A run that is too old to be listed proves nothing.
+            distance => self
+                .earlier
+                .iter()
+                .nth_back(distance - 1)
+                .is_none_or(|run| {
+                    run.nonce == older.latest.nonce && run.mark.reaches(older.latest.mark)
+                }),
+        };
+        self.directory == older.directory && includes
+    }
+
+    pub(crate) fn is_bounded(&self) -> bool {
+        self.earlier.len() <= RUNS_MAX
+    }
+}
+
+/// Which directory may act under a node ID.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Holder {
+    /// The next one that connects.
+    Anyone,
+    Known(History),
+    /// None, because data that the node acknowledged is gone.
+    Nobody,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// The number of committed entries when the ID was last readmitted, or 0. A record with a
+    /// greater number replaces one with a smaller number.
+    pub(crate) since: u64,
+    pub(crate) holder: Holder,
+}
+
+impl Record {
+    pub(crate) fn history(&self) -> Option<&History> {
+        match &self.holder {
+            Holder::Known(history) => Some(history),
+            Holder::Anyone | Holder::Nobody => None,
+        }
+    }
+
+    /// Returns the record without its marks, which change too often to announce each change.
+    pub(crate) fn outline(&self) -> (u64, bool, Option<u64>) {
+        let nonce = self.history().map(History::nonce);
+        (self.since, self.holder == Holder::Nobody, nonce)
+    }
+
+    /// Adds what another node knows. Two histories that contradict each other bar both.
+    pub(crate) fn merge(&mut self, other: &Record) {
+        if other.since != self.since {
+            if other.since > self.since {
+                self.clone_from(other);
+            }
+            return;
+        }
+        match (&mut self.holder, &other.holder) {
+            (Holder::Nobody, _) | (_, Holder::Anyone) => {}
+            (Holder::Known(mine), Holder::Known(theirs)) if mine.continues(theirs) => {
+                if mine.count == theirs.count {
+                    mine.advance(theirs.mark());
+                }
+            }
+            (Holder::Known(mine), Holder::Known(theirs)) if !theirs.continues(mine) => {
+                self.holder = Holder::Nobody;
+            }
+            _ => self.holder = other.holder.clone(),
+        }
+    }
+}
+
+pub(crate) type Roster = BTreeMap<Name, Record>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(entries: u64) -> Mark {
+        Mark { term: 1, entries }
+    }
+
+    fn restarted(history: &History, nonce: u64, found: u64) -> History {
+        let mut history = history.clone();
+        history.restart(nonce, at(found));
+        history
+    }
+
+    fn record(since: u64, history: &History) -> Record {
+        let holder = Holder::Known(history.clone());
+        Record { since, holder }
+    }
+
+    #[test]
+    fn a_copy_of_a_stopped_node_never_continues_the_original() {
+        let stopped = History::new(7, 1);
+        let original = restarted(&stopped, 2, 10);
+        assert!(original.continues(&stopped));
+        let mut copy = stopped;
+        for nonce in 10..20 {
+            copy.restart(nonce, at(10));
+            assert!(!copy.continues(&original), "run {nonce}");
+        }
+        assert!(!History::new(8, 2).continues(&original));
+    }
+
+    #[test]
+    fn a_copy_of_a_running_node_is_found_by_its_marks() {
+        let mut seen = History::new(7, 1);
+        let copy = seen.clone();
+        seen.advance(at(50));
+        assert!(restarted(&copy, 2, 50).continues(&seen));
+        let stale = restarted(&copy, 2, 49);
+        assert!(!stale.continues(&seen));
+        assert!(
+            !restarted(&stale, 3, 90).continues(&seen),
+            "catching up hides nothing"
+        );
+    }
+
+    #[test]
+    fn a_node_may_restart_any_number_of_times_while_a_peer_is_away() {
+        let seen = History::new(7, 0);
+        let mut history = seen.clone();
+        for nonce in 1..100 {
+            history.restart(nonce, at(nonce));
+            assert!(history.continues(&seen) && history.is_bounded());
+        }
+    }
+
+    #[test]
+    fn merging_gives_the_same_record_in_any_order() {
+        let first = History::new(7, 1);
+        let mut advanced = first.clone();
+        advanced.advance(at(5));
+        let (second, fork) = (restarted(&first, 2, 9), restarted(&first, 3, 9));
+        let bare = |since, holder| Record { since, holder };
+        let barred = bare(0, Holder::Nobody);
+        for (a, b, merged) in [
+            (
+                record(0, &first),
+                record(0, &advanced),
+                record(0, &advanced),
+            ),
+            (record(0, &advanced), record(0, &second), record(0, &second)),
+            (record(0, &second), record(0, &fork), barred.clone()),
+            (
+                record(0, &first),
+                record(0, &History::new(8, 1)),
+                barred.clone(),
+            ),
+            (record(0, &first), barred.clone(), barred.clone()),
+            (
+                barred.clone(),
+                bare(4, Holder::Anyone),
+                bare(4, Holder::Anyone),
+            ),
+            (record(4, &fork), bare(4, Holder::Anyone), record(4, &fork)),
+            (record(4, &fork), record(0, &second), record(4, &fork)),
+        ] {
+            for (mut mine, theirs) in [(a.clone(), &b), (b.clone(), &a)] {
+                mine.merge(theirs);
+                assert_eq!(mine, merged, "{a:?} and {b:?}");
+            }
+        }
+    }
+}

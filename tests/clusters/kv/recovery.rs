@@ -1,0 +1,174 @@
+//! Backup, restore and recovery from one node.
+
+use std::fs;
+use std::time::Duration;
+
+use aqueduct_kv::{Consistency, KvError, NodeError, RestoreError, recover, restore};
+use aqueduct_raft::RefusalCause;
+
+use crate::cluster::{Cluster, run, value};
+
+const TTL: Duration = Duration::from_secs(600);
+
+#[test]
+fn a_restored_cluster_has_the_data_and_never_reuses_a_revision() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let client = cluster.client().await;
+        cluster.settle(&client).await;
+        let lease = client.lease(TTL).await.unwrap();
+        let kept = client.put("a", vec![7; 300_000]).await.unwrap();
+        let file = cluster.path("backup");
+        let revision = client
+            .backup(&file, Consistency::Linearizable)
+            .await
+            .unwrap();
+        assert!(revision >= kept);
+        client.put("later", "lost").await.unwrap();
+        let mut token = client.lock("job", TTL).await.unwrap().token();
+        cluster.stop_all().await;
+        fs::rename(cluster.path(3), cluster.path("old")).unwrap();
+
+        for first in [2, 1] {
+            for id in 1..=3 {
+                let _ = fs::remove_dir_all(cluster.path(id));
+            }
+            let restored = restore(&file, &cluster.config(first), cluster.members()).await;
+            assert_eq!(restored.unwrap().source_revision, revision);
+            for id in [1, 2] {
+                cluster.start_node(id).await;
+            }
+            cluster.nodes[&1]
+                .initialize(cluster.members())
+                .await
+                .unwrap();
+            assert_eq!(client.put("a", "").await, Err(KvError::SessionExpired));
+            let client = cluster.client().await;
+            let found = client
+                .get("a", Consistency::Linearizable)
+                .await
+                .unwrap()
+                .unwrap();
+            assert_eq!(
+                (found.mod_rev, found.value),
+                (kept, vec![7; 300_000].into())
+            );
+            assert_eq!(value(&client, "later").await, None);
+            client.renew_lease(lease.id()).await.unwrap();
+            assert_eq!(
+                client.watch("", revision + 1).await,
+                Err(KvError::Compacted)
+            );
+            let next = client.lock("job", TTL).await.unwrap().token();
+            assert!(next > std::mem::replace(&mut token, next));
+            if first == 2 {
+                fs::rename(cluster.path("old"), cluster.path(3)).unwrap();
+                cluster.start_node(3).await;
+                assert_eq!(cluster.refusal(3).await, RefusalCause::Superseded);
+            }
+            cluster.stop_all().await;
+        }
+    });
+}
+
+#[test]
+fn a_damaged_backup_is_refused_before_anything_is_written() {
+    run(async {
+        let cluster = Cluster::of(1).await;
+        let client = cluster.client().await;
+        client.put("a", "1").await.unwrap();
+        let (file, notes) = (cluster.path("backup"), cluster.path("notes"));
+        for _ in 0..2 {
+            client
+                .backup(&file, Consistency::Linearizable)
+                .await
+                .unwrap();
+        }
+        fs::write(&notes, "mine").unwrap();
+        client
+            .backup(&notes, Consistency::Linearizable)
+            .await
+            .unwrap_err();
+        assert_eq!(fs::read(&notes).unwrap(), b"mine");
+
+        let (whole, config) = (fs::read(&file).unwrap(), cluster.config(9));
+        let members = || [(9, "127.0.0.1:9".to_owned())].into();
+        for at in 0..whole.len() {
+            let mut flipped = whole.clone();
+            flipped[at] ^= 1 << (at % 8);
+            for damaged in [&flipped, &whole[..at], &[&whole, &whole[..=at]].concat()] {
+                fs::write(&notes, damaged).unwrap();
+                let result = restore(&notes, &config, members()).await;
+                assert!(
+                    matches!(result, Err(RestoreError::Backup { .. })),
+                    "byte {at}: {result:?}"
+                );
+                assert!(!config.folder.exists());
+            }
+        }
+        let result = restore(&file, &cluster.config(1), cluster.members()).await;
+        assert!(
+            matches!(result, Err(RestoreError::NotEmpty(_))),
+            "{result:?}"
+        );
+    });
+}
+
+#[test]
+fn one_survivor_recovers_everything_that_it_received() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let client = cluster.client().await;
+        cluster.settle(&client).await;
+        let survivor = cluster.leader().await % 3 + 1;
+        let (other, config) = (survivor % 3 + 1, cluster.config(survivor));
+        cluster.stop_node(survivor).await;
+        let result = recover(&config, None).await;
+        assert!(
+            matches!(result, Err(RestoreError::ClusterIsRunning(_))),
+            "{result:?}"
+        );
+        cluster.start_node(survivor).await;
+        // The survivor is now needed for a majority. It may not learn of the commit.
+        cluster.stop_node(other).await;
+        let revision = client.put("last", "kept").await.unwrap();
+        cluster.stop_all().await;
+
+        assert!(recover(&config, None).await.unwrap().source_revision >= revision);
+        cluster.start_node(survivor).await;
+        cluster.start_node(other).await;
+        assert_eq!(cluster.refusal(other).await, RefusalCause::Superseded);
+        let client = cluster.client().await;
+        assert_eq!(value(&client, "last").await, Some("kept".into()));
+        fs::remove_dir_all(cluster.path(other)).unwrap();
+        cluster.start_node(other).await;
+        client
+            .add_learner(other, &cluster.members()[&other])
+            .await
+            .unwrap();
+        cluster.settle(&client).await;
+    });
+}
+
+#[test]
+fn an_interrupted_recovery_is_refused_until_it_is_repeated() {
+    run(async {
+        let mut cluster = Cluster::of(1).await;
+        let client = cluster.client().await;
+        client.put("a", "1").await.unwrap();
+        let saved = cluster.path("1/recovery.backup");
+        client
+            .backup(&saved, Consistency::Linearizable)
+            .await
+            .unwrap();
+        cluster.stop_all().await;
+        fs::write(cluster.path("1/restore.unfinished"), "").unwrap();
+        fs::remove_file(cluster.path("1/log.redb")).unwrap();
+        let started = cluster.try_start(cluster.config(1)).await;
+        assert!(matches!(started, Err(NodeError::Unfinished)), "{started:?}");
+        recover(&cluster.config(1), None).await.unwrap();
+        cluster.start_node(1).await;
+        assert_eq!(value(&client, "a").await, Some("1".into()));
+        assert!(!saved.exists());
+    });
+}

@@ -1,0 +1,240 @@
+//! Nodes that return with missing, older or foreign data.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use aqueduct_kv::{Consistency, KvClient, NodeError};
+use aqueduct_raft::RefusalCause;
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::tier;
+
+use crate::cluster::{Cluster, copy_directory, run, until, value, work};
+use crate::history::Recorder;
+use crate::judges::is_linearizable;
+
+impl Cluster {
+    /// Starts a node as a service manager would: the first one tries to create the cluster.
+    async fn start_as_usual(&mut self, id: u64) {
+        self.start_node(id).await;
+        if id == 1 {
+            // This fails if the node is refused first.
+            let _ = self.nodes[&1].initialize(self.members()).await;
+        }
+    }
+
+    pub(crate) async fn refusal(&mut self, id: u64) -> RefusalCause {
+        let error = self.nodes[&id].stopped().await;
+        self.stop_node(id).await;
+        match error {
+            NodeError::Refused(refusal) => refusal.cause,
+            error => panic!("node {id}: {error}"),
+        }
+    }
+
+    /// Writes a key, and waits until all nodes have it and know each other's current run.
+    pub(crate) async fn settle(&self, client: &KvClient) {
+        client.put("settled", "yes").await.unwrap();
+        self.catch_up(client).await;
+        until(|| {
+            self.nodes
+                .values()
+                .all(|it| it.report().founding_id.is_some())
+        })
+        .await;
+    }
+
+    async fn replace(&mut self, client: &KvClient, id: u64) {
+        let mut voters = self.nodes[&self.leader().await].status().voters;
+        voters.retain(|voter| *voter != id);
+        client.change_membership(voters.clone()).await.unwrap();
+        client.add_learner(id, &self.members()[&id]).await.unwrap();
+        let _ = fs::remove_dir_all(self.path(id));
+        self.start_as_usual(id).await;
+        self.nodes[&id]
+            .store()
+            .wait_applied(client.token() + 1)
+            .await;
+        voters.push(id);
+        client.change_membership(voters).await.unwrap();
+    }
+
+    fn assert_healthy(&self) {
+        for node in self.nodes.values() {
+            assert_eq!(node.report().failure, None, "{node:?}");
+        }
+    }
+}
+
+#[test]
+fn an_emptied_voter_does_not_elect_a_node_that_lacks_a_write() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let client = cluster.client().await;
+        cluster.settle(&client).await;
+        let leader = cluster.leader().await;
+        let (emptied, behind) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        cluster.stop_node(behind).await;
+        client.put("precious", "kept").await.unwrap();
+        cluster.stop_all().await;
+        fs::remove_dir_all(cluster.path(emptied)).unwrap();
+        cluster.start_as_usual(behind).await;
+        cluster.start_as_usual(emptied).await;
+        assert_eq!(cluster.refusal(emptied).await, RefusalCause::Replaced);
+        cluster.start_as_usual(leader).await;
+        assert_eq!(value(&client, "precious").await, Some("kept".into()));
+
+        cluster.replace(&client, emptied).await;
+        cluster.stop_node(leader).await;
+        client.put("precious", "again").await.unwrap();
+        cluster.assert_healthy();
+    });
+}
+
+#[test]
+fn a_cluster_founded_again_by_emptied_nodes_stops_when_the_survivor_returns() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        cluster.settle(&cluster.client().await).await;
+        cluster.stop_all().await;
+        for id in [1, 2] {
+            fs::remove_dir_all(cluster.path(id)).unwrap();
+            cluster.start_node(id).await;
+        }
+        // This skips the wait for node 3.
+        let nodes = cluster
+            .members()
+            .into_iter()
+            .map(|(id, addr)| (id, openraft::BasicNode { addr }));
+        let nodes: std::collections::BTreeMap<_, _> = nodes.collect();
+        cluster.nodes[&1].raft().initialize(nodes).await.unwrap();
+        cluster.settle(&cluster.client().await).await;
+        cluster.start_node(3).await;
+        for id in [1, 2] {
+            assert_eq!(cluster.refusal(id).await, RefusalCause::Refounded);
+        }
+        cluster.assert_healthy();
+        assert!(
+            cluster.nodes[&3]
+                .store()
+                .read(|it| it.record(b"settled").is_some())
+        );
+    });
+}
+
+#[test]
+fn a_directory_with_only_some_of_its_files_does_not_start() {
+    run(async {
+        let (mut cluster, mut other) = tokio::join!(Cluster::of(1), Cluster::of(1));
+        for cluster in [&mut cluster, &mut other] {
+            cluster.client().await.put("a", "1").await.unwrap();
+            cluster.stop_all().await;
+        }
+        copy_directory(&other.path("1/state"), &cluster.path("1/state"));
+        fs::remove_file(other.path("1/log.redb")).unwrap();
+        for cluster in [&mut cluster, &mut other] {
+            let started = cluster.try_start(cluster.config(1)).await;
+            assert!(matches!(started, Err(NodeError::Mismatched)), "{started:?}");
+        }
+    });
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Empty,
+    Older,
+    Foreign,
+}
+
+/// Any number of nodes but one return with wrong data while clients work. Each is refused, and then
+/// gets its own directory back or is replaced.
+async fn survive_wrong_data(seed: u64) {
+    let mut random = Random::new(seed);
+    let count = 3 + seed % 2 * 2;
+    let (mut cluster, mut other) = tokio::join!(Cluster::of(count), Cluster::of(count));
+    other.settle(&other.client().await).await;
+    other.stop_all().await;
+    let client = cluster.client().await;
+    let (recorder, ends) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
+    let working = tokio::spawn(work(
+        cluster.client().await,
+        recorder.clone(),
+        ends.clone(),
+        seed,
+    ));
+    for round in 0..3 {
+        let fault = [Fault::Empty, Fault::Older, Fault::Foreign][round];
+        // Only a cluster with a leader can tell which of two foundings is the right one.
+        let most = if let Fault::Foreign = fault {
+            count / 2
+        } else {
+            count - 1
+        };
+        let mut any = |end: u64| 1 + random.next() % end;
+        let faulty: BTreeSet<_> = (0..any(most)).map(|_| any(count)).collect();
+        println!("{fault:?}: nodes {faulty:?} of {count}");
+        cluster.settle(&client).await;
+        for id in &faulty {
+            cluster.stop_node(*id).await;
+            copy_directory(&cluster.path(id), &cluster.path(format!("older{id}")));
+            cluster.start_as_usual(*id).await;
+            cluster.settle(&client).await;
+        }
+        client.put("round", round.to_string()).await.unwrap();
+        for id in &faulty {
+            cluster.stop_node(*id).await;
+            copy_directory(&cluster.path(id), &cluster.path(format!("right{id}")));
+            match fault {
+                Fault::Empty => fs::remove_dir_all(cluster.path(id)).unwrap(),
+                Fault::Older => {
+                    copy_directory(&cluster.path(format!("older{id}")), &cluster.path(id))
+                }
+                Fault::Foreign => copy_directory(&other.path(id), &cluster.path(id)),
+            }
+        }
+        for id in &faulty {
+            cluster.start_as_usual(*id).await;
+        }
+        for id in &faulty {
+            let expected = [
+                RefusalCause::Replaced,
+                RefusalCause::Stale,
+                RefusalCause::Foreign,
+            ];
+            assert_eq!(cluster.refusal(*id).await, expected[round], "node {id}");
+        }
+        cluster.assert_healthy();
+        let replaced = faulty.first().filter(|_| random.happens(0.5));
+        for id in faulty.iter().filter(|id| Some(*id) != replaced) {
+            copy_directory(&cluster.path(format!("right{id}")), &cluster.path(id));
+            cluster.start_as_usual(*id).await;
+        }
+        if let Some(id) = replaced {
+            cluster.settle(&client).await;
+            cluster.replace(&client, *id).await;
+        }
+        assert_eq!(
+            value(&client, "round").await,
+            Some(round.to_string().into())
+        );
+    }
+    ends.store(true, Ordering::Relaxed);
+    working.await.unwrap();
+    client
+        .find("round", Consistency::Linearizable)
+        .await
+        .unwrap();
+    cluster.catch_up(&client).await;
+    cluster.assert_healthy();
+    for (key, history) in &recorder.histories() {
+        assert!(is_linearizable(history), "{key}: {history:#?}");
+    }
+}
+
+#[test]
+fn histories_stay_linearizable_while_nodes_return_with_wrong_data() {
+    for seed in crate::sim::seeds(tier(1, 20)) {
+        run(survive_wrong_data(seed));
+    }
+}

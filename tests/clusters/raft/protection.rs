@@ -1,0 +1,176 @@
+//! What a program gets from the Raft layer when disks lose data or lag.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use aqueduct_raft::{OpenError, RedbLog, RefusalCause};
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+use openraft::{BasicNode, ServerState};
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::{cluster, leader, write};
+use crate::faulty_disk::FaultyDisk;
+use crate::node::{Cuts, Node, PATIENCE};
+use crate::store::{content, entry};
+use crate::{Types, block_on, identity};
+
+async fn until(condition: impl Fn() -> bool) {
+    let poll = async {
+        while !condition() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(PATIENCE, poll).await.expect("the condition holds");
+}
+
+#[test]
+fn a_leader_survives_a_follower_that_lost_entries_with_or_without_protection() {
+    for is_protected in [false, true] {
+        block_on(async {
+            let (cuts, mut nodes, mut written) = (Cuts::default(), Vec::new(), Vec::new());
+            for id in 1..=3 {
+                nodes.push(
+                    Node::start_with(id, None, FaultyDisk::default(), &cuts, is_protected).await,
+                );
+            }
+            let members: BTreeMap<_, _> = nodes
+                .iter()
+                .map(|it| (it.id, BasicNode::new(it.addr)))
+                .collect();
+            assert!(
+                nodes[0]
+                    .net
+                    .initialize(&nodes[0].raft, members)
+                    .await
+                    .unwrap()
+            );
+            write(&nodes, 3, &mut written).await;
+            let follower = nodes.remove((leader(&nodes).await + 1) % 3);
+            // A copy of a running node has the same history of runs.
+            let (id, copy) = (follower.id, FaultyDisk::holding(follower.disk.bytes()));
+            write(&nodes, 3, &mut written).await;
+            let at = leader(&nodes).await;
+            let has_all = || {
+                let metrics = nodes[at].raft.metrics().borrow().clone();
+                metrics.replication.unwrap()[&id].map(|it| it.index) == metrics.last_log_index
+            };
+            until(has_all).await;
+            let (addr, _) = follower.stop().await;
+            let back = Node::start_with(id, Some(addr), copy, &cuts, is_protected).await;
+            if is_protected {
+                let refusal = timeout(PATIENCE, back.net.refused()).await.unwrap();
+                assert_eq!(refusal.cause, RefusalCause::Stale);
+                until(|| back.raft.metrics().borrow().state == ServerState::Shutdown).await;
+            } else {
+                let heard = back.raft.with_raft_state(|it| it.vote_last_modified());
+                let started = heard.await.unwrap();
+                while back
+                    .raft
+                    .with_raft_state(|it| it.vote_last_modified())
+                    .await
+                    .unwrap()
+                    == started
+                {
+                    sleep(Duration::from_millis(5)).await;
+                }
+            }
+            write(&nodes, 10, &mut written).await;
+            assert!(
+                nodes
+                    .iter()
+                    .all(|it| it.raft.metrics().borrow().running_state.is_ok())
+            );
+        });
+    }
+}
+
+#[test]
+fn a_leader_replicates_during_its_own_sync_but_nothing_commits_before_it_ends() {
+    block_on(async {
+        let nodes = cluster(3, &Cuts::default()).await;
+        let mut written = Vec::new();
+        write(&nodes, 1, &mut written).await;
+        let at = leader(&nodes).await;
+        let (lead, behind, other) = (&nodes[at], &nodes[(at + 1) % 3], &nodes[(at + 2) % 3]);
+        let before = lead.machine.strings();
+        other.has(&before).await;
+        let last = lead.raft.metrics().borrow().last_log_index;
+        // With one follower stalled, a quorum needs the leader's own disk.
+        let stalls = [lead.disk.stall(), behind.disk.stall()];
+        let response = lead.raft.client_write_ff("unsynced".into()).await.unwrap();
+        until(|| other.raft.metrics().borrow().last_log_index > last).await;
+        sleep(Duration::from_millis(200)).await;
+        assert!(
+            nodes
+                .iter()
+                .all(|node| node.machine.strings().len() <= before.len())
+        );
+        drop(stalls);
+        response.await.unwrap().unwrap();
+        other.has(&[before, vec!["unsynced".into()]].concat()).await;
+    });
+}
+
+#[test]
+fn leadership_is_handed_over_without_an_election_timeout() {
+    for count in [2, 3, 5] {
+        block_on(async {
+            let nodes = cluster(count, &Cuts::default()).await;
+            let mut written = Vec::new();
+            write(&nodes, 2, &mut written).await;
+            let old = &nodes[leader(&nodes).await];
+            // The old leader keeps sending heartbeats, so no timeout can be the cause.
+            let successor = old.net.hand_over(&old.raft).await.expect("a successor");
+            assert_ne!(successor, old.id);
+            assert_eq!(
+                old.net.hand_over(&old.raft).await,
+                None,
+                "it no longer leads"
+            );
+            write(&nodes, 2, &mut written).await;
+        });
+    }
+}
+
+/// Returns a log as a crash leaves it after three commits, with its receipt.
+fn crashed_log(directory: &Path) -> [Vec<u8>; 2] {
+    let path = directory.join("running.redb");
+    let mut log = RedbLog::<Types>::open(&path, &identity(1)).unwrap();
+    for index in 0..3 {
+        block_on(log.blocking_append([entry(index)])).unwrap();
+    }
+    [path, directory.join("running.redb.receipt")].map(|path| fs::read(path).unwrap())
+}
+
+#[test]
+fn a_corrupt_last_commit_is_not_mistaken_for_a_torn_write() {
+    let directory = tempfile::tempdir().unwrap();
+    let [whole, receipt] = crashed_log(directory.path());
+    let last_index = |log: &[u8], receipt: &[u8]| {
+        let path = directory.path().join("log.redb");
+        fs::write(&path, log).unwrap();
+        fs::write(directory.path().join("log.redb.receipt"), receipt).unwrap();
+        let mut log = RedbLog::<Types>::open(&path, &identity(1))?;
+        Ok(block_on(log.get_log_state())
+            .unwrap()
+            .last_log_id
+            .map(|id| id.index))
+    };
+    let needle = content(2).into_bytes();
+    let mut corrupt = whole.clone();
+    corrupt[whole
+        .windows(needle.len())
+        .position(|it| it == needle)
+        .unwrap()] ^= 1;
+    assert!(matches!(
+        last_index(&corrupt, &receipt),
+        Err(OpenError::Corrupt { .. })
+    ));
+    // A write that was torn by a power loss has no receipt, and a receipt may be lost itself.
+    assert_eq!(last_index(&corrupt, &[]).unwrap(), Some(1));
+    for receipt in [&receipt[..], &receipt[..9], &[0xff; 40]] {
+        assert_eq!(last_index(&whole, receipt).unwrap(), Some(2));
+    }
+}
