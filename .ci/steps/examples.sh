@@ -18,7 +18,11 @@ step_examples() {
         case $name in
         echo) echo_between "$bin" "$bin" ;;
         file_transfer) file_between "$bin" "$bin" ;;
-        kv) timeout 120 "$bin/kv" demo --rounds 3 ;;
+        kv)
+            need_apt curl curl
+            timeout 120 "$bin/kv" demo --rounds 3
+            timeout 300 tests/kv_cli.sh "$bin/kv"
+            ;;
         sim_trace) timeout 120 "$bin/sim_trace" slow-start -o "$scratch/start.sqlog" ;;
         plot)
             timeout 120 "$bin/sim_trace" black-hole -o "$scratch/trace.sqlog"

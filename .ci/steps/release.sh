@@ -22,6 +22,12 @@ step_interop() {
     done
 }
 
+step_upgrade() {
+    release_cargo build --locked --features kv --example kv
+    cargo build --example kv
+    timeout 600 tests/kv_upgrade.sh {"$tools/$release/",}target/debug/examples/kv | sed 's/^/= /'
+}
+
 # cargo-semver-checks does not follow re-exports into other crates, so each crate is compared with
 # the part of the release that it now holds. tests/compat covers the facade.
 step_semver() {

@@ -176,5 +176,19 @@ pub(crate) fn learn(me: &mut Card, peer: &Card) {
     ledger.merge(&peer.name, &record);
 }
 
+/// Checks that two nodes agree on admission, whatever their cards say.
+#[cfg(fuzzing)]
+pub fn check_cards(bytes: &[u8]) {
+    let Ok((mut a, b)) = postcard::from_bytes::<(Card, Card)>(bytes) else {
+        return;
+    };
+    if a.ledger.is_bounded() && b.ledger.is_bounded() && b.name.len() <= 64 {
+        let is_admitted = decide(&a, &b) == Decision::Admit;
+        assert_eq!(is_admitted, decide(&b, &a) == Decision::Admit);
+        learn(&mut a, &b);
+        assert!(a.ledger.is_bounded());
+    }
+}
+
 #[cfg(test)]
 mod tests;

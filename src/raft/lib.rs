@@ -35,6 +35,8 @@ mod server;
 mod settings;
 mod wire;
 
+#[cfg(fuzzing)]
+pub use admission::check_cards;
 #[doc(hidden)]
 pub use elections::quiet_for;
 pub use elections::{Electorate, elections, would_vote};

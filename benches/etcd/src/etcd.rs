@@ -57,7 +57,8 @@ impl EtcdClient {
 impl Client for EtcdClient {
     async fn put(&mut self, key: String) -> Outcome<()> {
         let value = VALUE.to_vec();
-        self.call("/etcdserverpb.KV/Put", PutRequest { key, value }).await
+        self.call("/etcdserverpb.KV/Put", PutRequest { key, value })
+            .await
     }
 }
 
@@ -69,8 +70,14 @@ fn peer_url(id: u64) -> String {
     format!("http://127.0.0.1:2393{id}")
 }
 
-pub async fn start(binary: &Path, directory: &Path, count: usize) -> Outcome<(Vec<Child>, Vec<EtcdClient>)> {
-    let members = [1, 2, 3].map(|id| format!("n{id}={}", peer_url(id))).join(",");
+pub async fn start(
+    binary: &Path,
+    directory: &Path,
+    count: usize,
+) -> Outcome<(Vec<Child>, Vec<EtcdClient>)> {
+    let members = [1, 2, 3]
+        .map(|id| format!("n{id}={}", peer_url(id)))
+        .join(",");
     let (mut nodes, mut clients) = (Vec::new(), Vec::new());
     for id in 1..=3 {
         let mut node = Command::new(binary);
@@ -106,5 +113,7 @@ async fn leader() -> u64 {
 async fn is_leader(id: u64) -> Outcome<bool> {
     let mut client = EtcdClient::connect(id).await?;
     let status: StatusResponse = client.call("/etcdserverpb.Maintenance/Status", ()).await?;
-    Ok(status.header.is_some_and(|it| it.member_id == status.leader))
+    Ok(status
+        .header
+        .is_some_and(|it| it.member_id == status.leader))
 }

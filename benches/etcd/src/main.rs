@@ -93,7 +93,9 @@ async fn writes_per_second(clients: Vec<impl Client>, duration: Duration) -> Out
         writers.spawn(async move {
             let mut counted = 0_u32;
             for sequence in 0_u64.. {
-                client.put(format!("bench/{number}/{}", sequence % 1_000)).await?;
+                client
+                    .put(format!("bench/{number}/{}", sequence % 1_000))
+                    .await?;
                 match Instant::now().checked_duration_since(start) {
                     Some(elapsed) if elapsed >= duration => break,
                     Some(_) => counted += 1,

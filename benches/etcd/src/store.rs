@@ -19,7 +19,8 @@ pub async fn run_node(id: u64, directory: &Path) -> Outcome<()> {
     let config = NodeConfig::new(CLUSTER, id, directory.join(format!("kv{id}")));
     let node = KvNode::start(endpoint, config).await?;
     if id == 1 {
-        node.initialize((1..=3).map(|id| (id, address(id))).collect()).await?;
+        node.initialize((1..=3).map(|id| (id, address(id))).collect())
+            .await?;
     }
     Err(node.stopped().await.into())
 }
@@ -28,7 +29,8 @@ pub async fn start(directory: &Path, count: usize) -> Outcome<(Vec<Child>, Vec<K
     let (mut nodes, mut clients) = (Vec::new(), Vec::new());
     for id in 1..=3 {
         let mut node = Command::new(std::env::current_exe()?);
-        node.args(["--node", &id.to_string(), "--data"]).arg(directory);
+        node.args(["--node", &id.to_string(), "--data"])
+            .arg(directory);
         nodes.push(node.kill_on_drop(true).spawn()?);
     }
     for _ in 0..count {

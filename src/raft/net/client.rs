@@ -30,7 +30,7 @@ use super::commit::Confirmed;
 use super::peer::{Class, Peer};
 use super::snapshot::{self, Sending, Stopped};
 use super::verdict::{Answer, Failure, Verdict};
-use super::{NodeAddr, PAUSE_MIN, Shared};
+use super::{NodeAddr, PAUSE_MIN, Shared, lock};
 use crate::wire::{APPEND, Fault, FaultKind, INSTALL_CHUNK, VOTE};
 
 /// A client for one node, which implements openraft's `RaftNetwork`.
@@ -156,6 +156,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         }
         let (patience, now) = (option.soft_ttl(), self.peer.clock.now());
         if !rpc.entries.is_empty() {
+            lock(&self.peer.commits).next = None;
             let asked = Confirmed::by(&rpc, now);
             let answer = self.append(rpc, patience).await;
             self.note_answer(&answer, asked, patience);

@@ -171,10 +171,16 @@ pub(super) fn was_heard(client: &RpcClient, within: Duration) -> bool {
     since_heard.is_some_and(|since| since <= within)
 }
 
-/// What a peer is still to hear of commits: one message is on its way at a time, and only the latest follows.
+/// The least time between two commit notifications. Under load, the next append carries the news
+/// sooner, and no notification is needed.
+const NOTIFY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The commit notification that a peer has not been sent yet. Only the latest is kept.
 #[derive(Debug, Default)]
 pub(super) struct Commits {
-    next: Option<Bytes>,
+    pub(super) next: Option<Bytes>,
+    /// Something was committed during the current interval.
+    is_busy: bool,
     is_telling: bool,
 }
 
@@ -182,24 +188,29 @@ impl Peer {
     /// Tells the peer, some time soon. If it does not get there, the next heartbeat says the same.
     pub(super) fn tell<C: RaftTypeConfig>(self: &Arc<Self>, body: Bytes, patience: Duration) {
         let mut commits = lock(&self.commits);
-        commits.next = Some(body);
+        (commits.next, commits.is_busy) = (Some(body), true);
         if !std::mem::replace(&mut commits.is_telling, true) {
             tokio::spawn(self.clone().tell_all::<C>(patience));
         }
     }
 
     async fn tell_all<C: RaftTypeConfig>(self: Arc<Self>, patience: Duration) {
-        while let Some(body) = self.next_commit() {
-            // Whoever does not answer is judged by his heartbeats.
-            let told = self.call(Class::Control, APPEND, body, patience).await;
-            let _: Result<AppendEntriesResponse<C::NodeId>, _> = told;
+        loop {
+            let next = {
+                let mut commits = lock(&self.commits);
+                commits.is_telling = std::mem::take(&mut commits.is_busy);
+                if !commits.is_telling {
+                    return;
+                }
+                commits.next.take()
+            };
+            let pause = tokio::time::sleep(NOTIFY_INTERVAL);
+            if let Some(body) = next {
+                // Heartbeats find out if the peer does not answer.
+                let told = self.call(Class::Control, APPEND, body, patience).await;
+                let _: Result<AppendEntriesResponse<C::NodeId>, _> = told;
+            }
+            pause.await;
         }
-    }
-
-    fn next_commit(&self) -> Option<Bytes> {
-        let mut commits = lock(&self.commits);
-        let next = commits.next.take();
-        commits.is_telling = next.is_some();
-        next
     }
 }

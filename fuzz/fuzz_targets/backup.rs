@@ -1,0 +1,27 @@
+//! A backup file, and so the snapshot in it. What is accepted must survive a round trip.
+
+#![no_main]
+
+use aqueduct::kv::{Limits, read_backup, read_snapshot, write_snapshot};
+
+const HEADER_BYTES: usize = 26;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    // Random changes would otherwise fail at the snapshot's checksum.
+    let mut corrected = bytes.to_vec();
+    if let Some((content, sum)) = corrected
+        .get_mut(HEADER_BYTES..)
+        .and_then(|it| it.split_last_chunk_mut())
+    {
+        *sum = crc32c::crc32c(content).to_be_bytes();
+    }
+    let limits = Limits::default();
+    for mut file in [bytes, &corrected] {
+        if let Ok(backup) = read_backup(&mut file, &limits) {
+            let mut snapshot = Vec::new();
+            write_snapshot(&backup.state, &mut snapshot).expect("writing to memory succeeds");
+            let state = read_snapshot(&mut &snapshot[..], &limits).expect("it is valid");
+            assert_eq!(state, backup.state);
+        }
+    }
+});

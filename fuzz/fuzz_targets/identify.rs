@@ -1,0 +1,13 @@
+//! The cards that Raft nodes exchange in IDENTIFY.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    #[cfg(fuzzing)]
+    aqueduct::raft::check_cards(bytes);
+    #[cfg(not(fuzzing))]
+    panic!(
+        "run this with cargo-fuzz; {} bytes were not checked",
+        bytes.len()
+    );
+});

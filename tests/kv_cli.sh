@@ -1,0 +1,73 @@
+#!/usr/bin/env bash
+# Tests the command line of the `kv` example. Usage: tests/kv_cli.sh KV_BINARY
+binary=$(realpath "$1")
+source "$(dirname "$0")/kv_nodes.sh"
+kv() { timeout 90 "$binary" "$@" --nodes "$all"; }
+local_kv() { timeout 90 "$binary" "$@"; }
+has() { timeout 9 "$binary" get "$2" --eventual --nodes "$(at "$1")"; }
+http() { curl -sS --noproxy '*' --max-time 9 -w ' %{http_code}' "http://$(at 1)$1"; }
+
+refuses '*no node answers*' kv status
+refuses '*repeats an ID*' local_kv node --id 1 --listen "$(at 1)" --data n1 --join 1=a:1,1=b:2
+start "$binary" 1 --http "$(at 1)"
+eventually grep -q listens out1
+prints '*"healthy":false* 503' http /health
+refuses '*knows no leader*' kv put a 1 --timeout 1
+start "$binary" 2
+start "$binary" 3
+eventually kv health
+
+prints 'written at revision *' kv put color red --timeout 30
+prints red kv get color
+head -c 200000 /dev/urandom >value
+prints '{"revision":*}' kv put blob --json <value
+kv get blob --raw | cmp - value
+prints '{*"value_hex":"*' kv get blob --json
+head -c 1048577 /dev/zero | refuses '*exceeds the limit*' kv put big
+printf 'one\ntwo\033[0m' | kv put dir/b >/dev/null
+lease=$(kv lease grant 600)
+kv put dir/a leased --lease "$lease" >/dev/null
+prints 'dir/a = leased?dir/b = one\\ntwo\\u{1b}\[0m' kv list dir/
+prints renewed kv lease renew "$lease"
+prints revoked kv lease revoke "$lease"
+refuses '{"error":"the lease has expired*' kv lease renew "$lease" --json
+prints dir/b kv list dir/ --keys
+refuses '*is node 2, not node 4*' kv add-learner 4 "$(at 2)"
+[[ $(kv status --json) != *'"id":4'* ]] || fail "node 4 was added"
+prints '*"healthy":true* 200' http /health
+prints '*aqueduct_kv_records 3*# EOF* 200' http /metrics
+echo "reads, writes, leases and HTTP work"
+
+eventually has 3 color
+stop 3
+rm -r n3
+refuses '*empty or new*`kv replace-member 3`*' local_kv node --id 3 --listen "$(at 3)" --data n3
+kv replace-member 3 >replaced &
+replacing=$!
+eventually grep -q 'is added' replaced
+start "$binary" 3
+wait "$replacing"
+prints '*the voters are now \[1, 2, 3\]' cat replaced
+stop 3
+join=$join,4=$(at 4) start "$binary" 3
+eventually grep -q -- '--join .* is ignored' out3
+echo "an emptied node is refused and replaced"
+
+prints 'saved holds revision *' kv backup saved
+stop 2
+stop 3
+refuses '*cluster unavailable*majority*' kv put a 1 --timeout 3
+stop 1
+head -c 1000 saved >cut
+refuses '*truncated*' local_kv restore cut --id 1 --data new --join "$join"
+[ ! -e new ] || fail "a damaged backup created a directory"
+for step in 'recover' 'restore saved'; do
+    rm -r n1 n3
+    [ "$step" = recover ] || rm -r n2
+    prints '*new cluster with the 3 records*' local_kv $step --id 2 --data n2 --join "$join"
+    for id in 1 2 3; do start "$binary" $id; done
+    prints red kv get color --timeout 30
+    for id in 1 2 3; do eventually has $id color; done
+    for id in 1 2 3; do stop $id; done
+done
+echo "recover and restore work"

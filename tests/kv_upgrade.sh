@@ -1,0 +1,38 @@
+#!/usr/bin/env bash
+# Upgrades a cluster one node at a time while a client of the old release writes, rolls one node
+# back, and reads every acknowledged write. Usage: tests/kv_upgrade.sh OLD_BINARY NEW_BINARY
+old=$(realpath "$1") new=$(realpath "$2")
+source "$(dirname "$0")/kv_nodes.sh"
+
+write() {
+    local number=0
+    until [ -e done ]; do
+        "$old" put "key/$((++number))" "$number" --nodes "$all" --timeout 30 >/dev/null
+        echo "key/$number = $number" >>acknowledged
+    done
+}
+has_written() { (($(wc -l <acknowledged) >= $1)); }
+restart() {
+    stop "$2"
+    start "$1" "$2"
+    eventually has_written $(($(wc -l <acknowledged) + 100))
+    eventually "$new" get "key/$(wc -l <acknowledged)" --eventual --nodes "$(at "$2")"
+}
+
+touch acknowledged
+for id in 1 2 3; do start "$old" $id; done
+write &
+writer=$!
+eventually has_written 100
+for id in 1 2 3; do restart "$new" $id; done
+restart "$old" 2
+restart "$new" 2
+touch done
+wait "$writer" || fail "a write failed"
+for id in 1 2 3; do
+    "$new" list key/ --nodes "$(at $id)" | sort | diff - <(sort acknowledged)
+done
+stop 3
+rm -r n3
+refuses '*empty or new*' timeout 60 "$new" node --id 3 --listen "$(at 3)" --data n3
+echo "upgraded under load; all $(wc -l <acknowledged) acknowledged writes are there"
