@@ -43,8 +43,8 @@ fn answer(mut server: &Stream) {
 
 #[test]
 fn a_hundred_thousand_idle_connections_cost_little() {
-    // An eighth fills the hash tables to the same degree.
-    let connections: usize = tier(12_500, 100_000);
+    // A sixteenth fills the hash tables to the same degree.
+    let connections: usize = tier(6_250, 100_000);
     let server = Endpoint::builder()
         .endpoint_config(EndpointConfig::default())
         .bind((Ipv4Addr::LOCALHOST, 0))

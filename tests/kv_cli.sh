@@ -32,14 +32,17 @@ prints renewed kv lease renew "$lease"
 prints revoked kv lease revoke "$lease"
 refuses '{"error":"the lease has expired*' kv lease renew "$lease" --json
 prints dir/b kv list dir/ --keys
+eventually has 3 color
+refuses '*node 3 is running and healthy*' kv replace-member 3
+refuses '*node 3 is running; stop it first*' local_kv recover --id 3 --data n3
 refuses '*is node 2, not node 4*' kv add-learner 4 "$(at 2)"
 [[ $(kv status --json) != *'"id":4'* ]] || fail "node 4 was added"
 prints '*"healthy":true* 200' http /health
 prints '*aqueduct_kv_records 3*# EOF* 200' http /metrics
 echo "reads, writes, leases and HTTP work"
 
-eventually has 3 color
 stop 3
+refuses '*n3 belongs to node 3, not to node 4*' local_kv node --id 4 --listen "$(at 4)" --data n3
 rm -r n3
 refuses '*empty or new*`kv replace-member 3`*' local_kv node --id 3 --listen "$(at 3)" --data n3
 kv replace-member 3 >replaced &
@@ -65,7 +68,7 @@ for step in 'recover' 'restore saved'; do
     rm -r n1 n3
     [ "$step" = recover ] || rm -r n2
     prints '*new cluster with the 3 records*' local_kv $step --id 2 --data n2 --join "$join"
-    for id in 1 2 3; do start "$binary" $id; done
+    for id in 2 1 3; do join= start "$binary" $id; done
     prints red kv get color --timeout 30
     for id in 1 2 3; do eventually has $id color; done
     for id in 1 2 3; do stop $id; done

@@ -18,7 +18,7 @@ fail() {
 
 # start BINARY ID [FLAG...]
 start() {
-    "$1" node --id "$2" --listen "$(at "$2")" --data "n$2" --join "$join" "${@:3}" >"out$2" 2>&1 &
+    "$1" node --id "$2" --listen "$(at "$2")" --data "n$2" ${join:+--join "$join"} "${@:3}" >"out$2" 2>&1 &
     pid[$2]=$!
 }
 

@@ -10,14 +10,13 @@ use std::sync::Arc;
 
 use aqueduct::tokio::{Endpoint, Listener, Stream};
 use aqueduct_testkit::memory::{growth_kib, held};
+use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::{assert_bytes, bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Builder;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Connections that are open at the same time.
-const CROWD: usize = 10_000;
 /// Handshakes under way at a time, fewer than may wait for `accept`.
 const OPENING: usize = 200;
 /// Echoes of each connection, all of them at the same time as the others'.
@@ -48,6 +47,7 @@ async fn echo(stream: &mut Stream, seed: u64) {
 }
 
 async fn crowd() {
+    let crowd: usize = tier(2_500, 10_000);
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let server = listener.local_addr().unwrap();
     let serving = tokio::spawn(serve(listener));
@@ -57,7 +57,7 @@ async fn crowd() {
 
     let opening = Arc::new(Semaphore::new(OPENING));
     let mut connecting = JoinSet::new();
-    for _ in 0..CROWD {
+    for _ in 0..crowd {
         let (endpoint, opening) = (endpoint.clone(), opening.clone());
         connecting.spawn(async move {
             let _turn = opening.acquire().await.unwrap();
@@ -65,7 +65,7 @@ async fn crowd() {
         });
     }
     let streams = connecting.join_all().await;
-    assert_eq!(streams.len(), CROWD);
+    assert_eq!(streams.len(), crowd);
 
     let mut echoing = JoinSet::new();
     for (seed, mut stream) in (0..).zip(streams) {
@@ -76,9 +76,9 @@ async fn crowd() {
     }
     let streams = echoing.join_all().await;
     let after = held();
-    let each = growth_kib(before) / CROWD as u64;
+    let each = growth_kib(before) / crowd as u64;
     println!(
-        "{CROWD} connections, {ROUNDS} echoes of {MESSAGE} bytes each: {each} KiB for each, both ends"
+        "{crowd} connections, {ROUNDS} echoes of {MESSAGE} bytes each: {each} KiB for each, both ends"
     );
     assert!(each <= KIB_EACH_MAX, "{each} KiB for each connection");
     if let Some((before, after)) = before.zip(after) {

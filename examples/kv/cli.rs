@@ -13,7 +13,7 @@ pub(crate) const CLUSTER: u128 = 0x6b76_6578;
 #[derive(Parser)]
 #[command(about = "A replicated key-value store on Raft over aqueduct")]
 pub(crate) struct Arguments {
-    /// Print results and errors as JSON, one object per line
+    /// Print results and errors as JSON, one object per line. Usage errors stay text
     #[arg(long, global = true)]
     pub(crate) json: bool,
     #[command(subcommand)]
@@ -221,7 +221,8 @@ pub(crate) enum Write {
         nodes: Nodes,
     },
     /// Create a key that can never be changed or deleted
-    WriteOnce {
+    #[command(name = "write-once")]
+    Once {
         key: String,
         /// The value. Without it, standard input is read
         value: Option<String>,

@@ -20,7 +20,12 @@ pub(crate) async fn run(command: Members, out: Output) -> Done {
             cluster.report_learner(id)
         }
         Members::RemoveLearner { id, nodes } => {
-            nodes.without_session()?.remove_learner(id).await?;
+            let cluster = Cluster::new(nodes, out)?;
+            let members = cluster.current().await.map(|status| status.nodes);
+            if members.is_ok_and(|members| members.iter().all(|(it, _)| *it != id)) {
+                out.warn(&format!("node {id} is not a member"));
+            }
+            cluster.client.remove_learner(id).await?;
             out.print(format!("node {id} was removed"), json!({ "removed": id }))
         }
         Members::ChangeMembership { voters, nodes } => {
@@ -33,6 +38,9 @@ pub(crate) async fn run(command: Members, out: Output) -> Done {
             let cluster = Cluster::new(nodes, out)?;
             cluster.check_destination(id, &address).await?;
             cluster.client.set_address(id, &address).await?;
+            if cluster.client.status(&address).await.is_err() {
+                out.warn(&format!("nothing answers at {address} yet"));
+            }
             out.print(
                 format!("node {id} is now at {address}"),
                 json!({ "id": id, "address": address }),
@@ -185,6 +193,11 @@ impl Cluster {
             }
         }
         let was_voter = status.voters.contains(&id);
+        let report = self.client.report(&address).await;
+        if was_voter && report.is_ok_and(|it| it.is_serving) && self.is_same_cluster(&address).await
+        {
+            return Err(format!("node {id} is running and healthy; stop it first").into());
+        }
         let mut voters: Vec<_> = status
             .voters
             .iter()

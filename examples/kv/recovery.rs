@@ -1,6 +1,7 @@
 //! Commands that back up, restore and recover a cluster.
 
-use aqueduct_kv::{NodeConfig, Restored, recover, restore};
+use aqueduct_kv::{NodeConfig, NodeError, RestoreError, Restored, recover, restore};
+use aqueduct_raft::OpenError;
 use serde_json::json;
 
 use crate::cli::{CLUSTER, Directory, Recovery, format_members, parse_members};
@@ -35,11 +36,12 @@ pub(crate) async fn run(command: Recovery, out: Output) -> Done {
         }
         Recovery::Recover { directory, join } => {
             let members = Some(parse_members(&join)?).filter(|members| !members.is_empty());
-            report(
-                &recover(&config(&directory), members).await?,
-                directory.id,
-                out,
-            )
+            match recover(&config(&directory), members).await {
+                Err(RestoreError::Node(NodeError::Log(OpenError::InUse))) => {
+                    Err(format!("node {} is running; stop it first", directory.id).into())
+                }
+                recovered => report(&recovered?, directory.id, out),
+            }
         }
     }
 }
@@ -55,11 +57,13 @@ fn report(restored: &Restored, id: u64, out: Output) -> Done {
     let join = format_members(members);
     let others = match members.len() {
         1 => "add members with `kv add-learner`",
-        _ => "start the other members with empty directories",
+        _ => "the other members with empty directories and without --join",
     };
+    let plural = if *records == 1 { "" } else { "s" };
     let text = format!(
-        "node {id} now holds a new cluster with the {records} records of revision {source_revision}, and continues at revision {revision}\n\
-         start it with --join {join}, and {others}"
+        "node {id} now holds a new cluster with the {records} record{plural} of revision {source_revision}, and continues at revision {revision}\n\
+         its members are {join}\n\
+         start node {id} first, then {others}"
     );
     out.print(text, json!({ "source_revision": source_revision, "revision": revision, "records": records, "join": join }))
 }

@@ -12,7 +12,7 @@ pub(crate) async fn status(nodes: &Nodes, out: Output) -> Done {
     if !out.json {
         out.print(line_of_heads(), Value::Null)?;
     }
-    let (mut answered, mut warnings) = (0, Vec::new());
+    let (mut answered, mut warnings) = (Vec::new(), Vec::new());
     for address in &nodes.nodes {
         let status = match client.status(address).await {
             Ok(status) => status,
@@ -29,7 +29,6 @@ pub(crate) async fn status(nodes: &Nodes, out: Output) -> Done {
                 continue;
             }
         };
-        answered += 1;
         // A node of an older release has no report.
         let report = client.report(address).await.ok();
         let mut object = report
@@ -38,11 +37,13 @@ pub(crate) async fn status(nodes: &Nodes, out: Output) -> Done {
         object["address"] = address.as_str().into();
         out.print(format!("{address:<22}{}", line(&status)), object)?;
         warnings.extend(report.iter().flat_map(troubles));
+        answered.push(status);
     }
+    warnings.extend(answered.iter().filter_map(|it| outsider(it, &answered)));
     if !out.json {
         warnings.iter().for_each(|warning| out.warn(warning));
     }
-    if answered == 0 {
+    if answered.is_empty() {
         return Err("no node answers".into());
     }
     Ok(())
@@ -58,6 +59,19 @@ pub(crate) async fn health(nodes: &Nodes, out: Output) -> Done {
         format!("healthy at revision {revision}"),
         json!({ "healthy": true, "revision": revision }),
     )
+}
+
+/// Explains why a node that answers takes no part in the cluster, if it does not.
+fn outsider(node: &NodeStatus, all: &[NodeStatus]) -> Option<String> {
+    let id = node.id;
+    let leader = all.iter().find(|it| majority(it) == "yes");
+    match leader {
+        Some(leader) if leader.nodes.iter().all(|(member, _)| *member != id) => Some(format!(
+            "node {id} is not a member of the cluster that node {} leads",
+            leader.id
+        )),
+        _ => (node.nodes.is_empty()).then(|| format!("node {id} is not in a cluster yet")),
+    }
 }
 
 fn troubles(report: &NodeReport) -> impl Iterator<Item = String> {

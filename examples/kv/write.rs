@@ -62,7 +62,7 @@ pub(crate) async fn run(command: Write, out: Output) -> Done {
                 }
             }
         }
-        Write::WriteOnce { key, value, nodes } => {
+        Write::Once { key, value, nodes } => {
             let value = value_or_stdin(value)?;
             match in_session(&nodes, async |it| Ok(it.write_once(key, value).await?)).await? {
                 WriteOnce::Written(rev) => written(rev, "permanently "),

@@ -63,7 +63,6 @@ const ENDS_TOGETHER: Duration = Duration::from_millis(50);
 /// ```
 pub struct KvNode {
     shared: Arc<NodeShared>,
-    /// Dropping this aborts them.
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -86,7 +85,7 @@ impl KvNode {
     /// [`RaftNet::initialize`] describes.
     ///
     /// # Errors
-    /// [`NodeError::Raft`].
+    /// [`NodeError::Raft`] or [`NodeError::Refused`].
     ///
     /// # Cancel safety
     /// It is safe to call again.
@@ -100,7 +99,11 @@ impl KvNode {
         (self.tasks.lock().unwrap_or_else(PoisonError::into_inner)).spawn(initializing);
         match tokio::time::timeout(INITIALIZE_WAIT, result).await {
             Ok(Ok(Err(error))) => Err(self.shared.failure().unwrap_or_else(|| raft(error))),
-            _ => Ok(()),
+            _ => self
+                .shared
+                .net
+                .refusal()
+                .map_or(Ok(()), |it| Err(it.into())),
         }
     }
 
@@ -153,20 +156,26 @@ impl KvNode {
     ///
     /// # Cancel safety
     /// Cancelling drops the node without waiting for Raft.
-    pub async fn shutdown(self) -> Result<(), NodeError> {
+    pub async fn shutdown(mut self) -> Result<(), NodeError> {
         self.hand_over().await;
         let ended = self.shared.raft.shutdown().await;
-        let tasks = self.tasks.into_inner();
-        tasks
-            .unwrap_or_else(PoisonError::into_inner)
-            .shutdown()
-            .await;
+        self.tasks().shutdown().await;
         let (log, store) = (self.shared.log.closed(), self.shared.store.closed());
-        drop(self.shared);
+        drop(self);
         let _ = tokio::time::timeout(CLOSE_WAIT, log).await;
         // The application may still hold a clone of the store.
         let _ = tokio::time::timeout(CLOSE_WAIT / 5, store).await;
         ended.map_err(raft)
+    }
+
+    fn tasks(&mut self) -> &mut JoinSet<()> {
+        self.tasks.get_mut().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for KvNode {
+    fn drop(&mut self) {
+        self.tasks().abort_all();
     }
 }
 

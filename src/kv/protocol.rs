@@ -162,6 +162,8 @@ pub struct NodeStatus {
 pub struct NodeReport {
     /// The Raft state and the membership.
     pub status: NodeStatus,
+    /// The term of the last log entry. Logs compare by this term, and then by their last index.
+    pub last_log_term: u64,
     /// The random ID that the cluster got when it was created, restored or recovered.
     pub founding_id: Option<u128>,
     /// Whether the node hears a leader or, as the leader, a majority.

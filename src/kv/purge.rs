@@ -26,20 +26,22 @@ const INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn run(shared: Arc<NodeShared>, every: u64, snapshot_after_bytes: u64) {
     let (log, metrics) = (&shared.log, shared.raft.data_metrics());
     // The largest that the state has been since the last snapshot.
-    let mut peak = shared.store.snapshot_bytes();
+    let mut peak = 0;
+    // Stands in for the peak before this start.
+    let mut inherited = shared.store.snapshot_bytes();
     let mut snapshot_before = metrics.borrow().snapshot;
     while !shared.has_stopped() {
         tokio::time::sleep(INTERVAL).await;
         let data = metrics.borrow().clone();
         let state = shared.state_bytes();
         if std::mem::replace(&mut snapshot_before, data.snapshot) != data.snapshot {
-            peak = peak.min(shared.store.snapshot_bytes());
+            (peak, inherited) = (shared.store.snapshot_bytes().min(peak), 0);
         }
         peak = peak.max(state);
         let newer = log.bytes_from(data.snapshot.next_index());
         // A snapshot costs as much as the state is large, so a large state gets fewer.
         let is_due = newer > snapshot_after_bytes.max(state)
-            || peak > (2 * state).saturating_add(snapshot_after_bytes);
+            || peak.max(inherited) > (2 * state).saturating_add(snapshot_after_bytes);
         if is_due && data.last_applied > data.snapshot {
             let _ = shared.raft.trigger().snapshot().await;
         }

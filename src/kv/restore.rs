@@ -50,7 +50,7 @@ pub enum RestoreError {
     /// The cluster has a working leader, so it needs no recovery. Nothing was written.
     #[error("the cluster is working, with leader {0}; replace members instead, or stop it first")]
     ClusterIsRunning(u64),
-    /// A running node has a longer log. Nothing was written.
+    /// A running node has a newer log. Nothing was written.
     #[error("node {0} has newer data than this one; stop it, and recover from its directory")]
     NewerSurvivor(u64),
     /// The node's files could not be opened or written.
@@ -111,7 +111,8 @@ pub async fn restore(
 /// This blocks the calling thread while it reads and writes files.
 ///
 /// # Errors
-/// See [`RestoreError`]. It first asks the other members whether recovery is needed.
+/// See [`RestoreError`]. Leave the other survivors running: this asks them whether recovery is
+/// needed, and whether one of them has newer data.
 ///
 /// # Cancel safety
 /// A node refuses to start in a directory whose recovery was interrupted. Repeat the call.
@@ -131,7 +132,7 @@ pub async fn recover(
     let members = members.unwrap_or(alone);
     check_member(config, &members)?;
     if !is_resumed {
-        check_needed(config, old, content.state.applied().index).await?;
+        check_needed(config, old, content.state.applied()).await?;
         let draft = Draft::create(&saved)?;
         let mut out = BufWriter::new(&draft.file);
         out.write_all(&header(content.founding_id))?;
@@ -173,22 +174,25 @@ async fn salvage(config: &NodeConfig) -> Result<Backup, RestoreError> {
 async fn check_needed(
     config: &NodeConfig,
     others: BTreeMap<u64, String>,
-    last_index: u64,
+    last: Position,
 ) -> Result<(), RestoreError> {
     let client = KvClient::without_session(Vec::new(), ClientConfig::new(config.cluster));
     let client = client.map_err(io::Error::other)?;
     let mut newer = None;
     for (id, address) in others {
-        let status = client.status(&address).await.ok();
-        match status.filter(|status| status.id == id && status.has_quorum) {
-            Some(status) if status.leader == Some(id) => {
-                return Err(RestoreError::ClusterIsRunning(id));
-            }
-            Some(status) if status.last_log_index > Some(last_index) => newer = Some(id),
-            _ => {}
+        let Ok(report) = client.report(&address).await else {
+            continue;
+        };
+        let status = report.status;
+        let theirs = (report.last_log_term, status.last_log_index.unwrap_or(0));
+        if status.id == id && status.leader == Some(id) && status.has_quorum {
+            return Err(RestoreError::ClusterIsRunning(id));
+        }
+        if status.id == id && theirs > (last.term, last.index) {
+            newer = newer.max(Some((theirs, id)));
         }
     }
-    newer.map_or(Ok(()), |id| Err(RestoreError::NewerSurvivor(id)))
+    newer.map_or(Ok(()), |(_, id)| Err(RestoreError::NewerSurvivor(id)))
 }
 
 fn check_member(config: &NodeConfig, members: &BTreeMap<u64, String>) -> Result<(), RestoreError> {

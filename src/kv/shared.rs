@@ -82,6 +82,7 @@ impl NodeShared {
 
     pub(super) fn report(&self) -> NodeReport {
         let status = self.status();
+        let last_log = self.raft.data_metrics().borrow().last_log;
         let is_cut_off = *self.is_cut_off.borrow();
         // A follower with a leader calls nobody, so what it last found is outdated.
         let is_calling = is_cut_off || status.leader == Some(self.id);
@@ -99,6 +100,7 @@ impl NodeShared {
             .read(|it| (it.parts().0.lease_count(), it.session_count()));
         NodeReport {
             problems: problems.collect(),
+            last_log_term: last_log.map_or(0, |id| id.leader_id.term),
             founding_id: self.net.founding_id(),
             is_serving: !is_cut_off && status.leader.is_some() && status.has_quorum,
             failure: self.failure().map(|error| error.to_string()),
@@ -136,7 +138,7 @@ impl NodeShared {
     /// The address of whoever leads, this node if it does and reaches a majority.
     pub(super) fn leader_address(&self) -> Option<String> {
         match self.leader() {
-            Leader::At(address) => Some(address),
+            Leader::At(address) => (!*self.is_cut_off.borrow()).then_some(address),
             Leader::Here if self.net.has_quorum() => {
                 let metrics = self.raft.server_metrics();
                 let metrics = metrics.borrow();

@@ -28,15 +28,6 @@ pub(crate) enum Activity {
     Leading,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Decision {
-    Admit,
-    /// This node is at fault and must stop.
-    Stop(RefusalCause),
-    /// The peer is at fault, or it is not clear yet which node is.
-    Reject(RefusalCause),
-}
-
 impl Card {
     /// Whether the node belongs to a cluster. Until then its records of peers are provisional.
     pub(crate) fn is_established(&self) -> bool {
@@ -56,10 +47,27 @@ impl Card {
         id.is_some() && id == other.ledger.founding_id()
     }
 
-    /// Whether this node has kept running since before `other` was restored.
-    fn outlived_restore_of(&self, other: &Card) -> bool {
-        (other.ledger.predecessor).is_some_and(|predecessor| self.started_at < predecessor.at)
+    /// Whether this node has been running since before the other's cluster first had a leader.
+    fn predates(&self, other: &Card) -> bool {
+        let founding = other.ledger.founding.as_ref();
+        founding.is_none_or(|founding| self.started_at < founding.at)
     }
+
+    /// Whether the peer's ID is vacant, and no member has offered it to that peer. A removed node
+    /// may still be calling, so only the node at the member's address may take it.
+    pub(crate) fn withholds_id_of(&self, peer: &Card) -> bool {
+        let record = self.ledger.peers.get(&peer.name);
+        record.is_some_and(|it| it.holder == Holder::Anyone && peer.ledger.since < it.since)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Decision {
+    Admit,
+    /// This node is at fault and must stop.
+    Stop(RefusalCause),
+    /// The peer is at fault, or it is not clear yet which node is.
+    Reject(RefusalCause),
 }
 
 pub(crate) fn decide(me: &Card, peer: &Card) -> Decision {
@@ -110,10 +118,12 @@ fn are_foreign(a: &Card, b: &Card, has_fault: bool) -> bool {
         (Some(_), Some(_)) => true,
         _ => has_fault,
     };
-    let restores_differ = one
-        .predecessor
-        .zip(other.predecessor)
-        .is_some_and(|(a, b)| a != b);
+    let restores_differ = match (one.predecessor, other.predecessor) {
+        (Some(one), Some(other)) => one != other,
+        (Some(_), None) => other.founding.is_some(),
+        (None, Some(_)) => one.founding.is_some(),
+        (None, None) => false,
+    };
     let is_suspect = differ || restores_differ || a.replaces(b) || b.replaces(a);
     is_suspect && one.directories().is_disjoint(&other.directories())
 }
@@ -124,15 +134,19 @@ fn yields(node: &Card, rival: &Card) -> Option<RefusalCause> {
     let is_served = node.activity != Activity::Leaderless;
     let rival_leads = rival.activity == Activity::Leading;
     if node.replaces(rival) {
-        return (rival_leads && rival.outlived_restore_of(node))
-            .then_some(RefusalCause::OriginalIsRunning);
+        let is_outdated = own.is_stale || (rival_leads && rival.predates(node));
+        return is_outdated.then_some(RefusalCause::OriginalIsRunning);
     }
     if rival.replaces(node) {
-        return (!is_served || !node.outlived_restore_of(rival))
-            .then_some(RefusalCause::Superseded);
+        let is_outdated = !theirs.is_stale && (!is_served || !node.predates(rival));
+        return is_outdated.then_some(RefusalCause::Superseded);
     }
     if let Some((mine, other)) = own.predecessor.zip(theirs.predecessor) {
-        let is_later = theirs.founding.is_some() || other.at < mine.at;
+        let is_later = match &theirs.founding {
+            // A leftover of an earlier restore does not count.
+            Some(founding) => rival.activity != Activity::Leaderless || founding.at > mine.at,
+            None => other.at < mine.at,
+        };
         if mine.id == other.id && own.founding.is_none() && is_later {
             return Some(RefusalCause::RestoredTwice);
         }

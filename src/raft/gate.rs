@@ -140,8 +140,10 @@ impl Gate {
             decision = decide(card, theirs);
             match decision {
                 Decision::Admit => learn(card, theirs),
-                // Otherwise enough restarts would push the evidence out of the history.
-                Decision::Stop(RefusalCause::Stale) => card.ledger.is_stale = true,
+                // A later start may no longer have the evidence.
+                Decision::Stop(RefusalCause::Stale | RefusalCause::OriginalIsRunning) => {
+                    card.ledger.is_stale = true;
+                }
                 Decision::Stop(_) | Decision::Reject(_) => {}
             }
         });
@@ -258,9 +260,11 @@ impl fmt::Debug for Gate {
 }
 
 impl<C: RaftTypeConfig> RedbLog<C> {
-    /// Returns the founding ID that the log had when it was opened.
+    /// Returns the founding ID that the log had when it was opened or, if its cluster has not had
+    /// a leader yet, the one that it [supersedes](RedbLog::supersede).
     pub fn founding_id(&self) -> Option<u128> {
-        self.link().as_opened().0?.founding_id()
+        let ledger = self.link().as_opened().0?;
+        ledger.founding_id().or_else(|| ledger.predecessor?.id)
     }
 
     /// Marks a new log as the start of a cluster that replaces the one with this founding ID.

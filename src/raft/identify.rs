@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::admission::{Activity, Card, Decision};
 use crate::gate::{Gate, IDENTIFIES};
+use crate::roster::Name;
 use crate::wire::{Fault, FaultKind, Head, IDENTIFY, read_answer};
 
 /// The version of the card, which precedes it in IDENTIFY.
@@ -27,6 +28,15 @@ pub(crate) struct Identifier {
     timeout: Duration,
     since_quorum: Mutex<Option<SinceQuorum>>,
     leader_heard_at: Mutex<Option<Time>>,
+    reservation: Mutex<Option<Reservation>>,
+}
+
+/// An empty node's promise to take part in one new cluster only.
+struct Reservation {
+    founder: Name,
+    /// A checksum of the voters' IDs.
+    voters: u32,
+    at: Time,
 }
 
 impl Identifier {
@@ -38,6 +48,7 @@ impl Identifier {
             timeout,
             since_quorum: Mutex::new(None),
             leader_heard_at: Mutex::new(None),
+            reservation: Mutex::new(None),
         }
     }
 
@@ -47,6 +58,25 @@ impl Identifier {
 
     pub(crate) fn on_leader_heard(&self) {
         *lock(&self.leader_heard_at) = Some(self.clock.now());
+    }
+
+    /// Reserves this node for a new cluster. Fails with the name of another founder that has
+    /// recently reserved it for other voters.
+    pub(crate) fn reserve(&self, founder: &[u8], voters: u32) -> Result<(), Name> {
+        let (mut reservation, at) = (lock(&self.reservation), self.clock.now());
+        let rival = reservation.as_ref().filter(|it| {
+            it.founder != founder && it.voters != voters && at - it.at < self.timeout * 2
+        });
+        if let Some(rival) = rival {
+            return Err(rival.founder.clone());
+        }
+        let founder = founder.to_vec();
+        *reservation = Some(Reservation {
+            founder,
+            voters,
+            at,
+        });
+        Ok(())
     }
 
     pub(crate) fn activity(&self) -> Activity {
@@ -106,6 +136,10 @@ impl Identifier {
         }
         let decoded = Postcard.decode::<(u8, Card)>(body);
         let (_, theirs) = decoded.map_err(|error| Fault::new(FaultKind::Malformed, error))?;
+        if self.gate.read(|card| card.withholds_id_of(&theirs)) {
+            let text = "this node ID was readmitted; wait for the leader to connect";
+            return Err(Fault::new(FaultKind::NotAdmitted, text));
+        }
         let met = self.gate.meet(hello, &theirs, self.activity()).await;
         met.map(|(card, _)| card)
             .map_err(|why| Fault::new(FaultKind::Fatal, why))

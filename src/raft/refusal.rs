@@ -6,7 +6,7 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum RefusalCause {
-    /// The directory is empty or new, but the cluster knows this node ID with another one.
+    /// The cluster knows this node ID with another directory.
     Replaced,
     /// The directory is an older copy, or has lost entries that the node acknowledged.
     Stale,
@@ -22,13 +22,15 @@ pub enum RefusalCause {
     RestoredTwice,
     /// The leader's log lacks entries that this node has applied.
     Diverged,
+    /// Another node is creating the cluster with other members.
+    Contradicted,
 }
 
 impl fmt::Display for RefusalCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Replaced => {
-                "its data directory is empty or new, but the cluster knows this node ID with other data"
+                "its data directory is empty or new, or was replaced; the cluster knows this node ID with other data"
             }
             Self::Stale => "its data directory is an older copy, or has lost acknowledged data",
             Self::Foreign => "its data directory belongs to another founding of the cluster",
@@ -40,6 +42,7 @@ impl fmt::Display for RefusalCause {
                 "it was restored or recovered, but the original cluster is still running"
             }
             Self::RestoredTwice => "it was restored or recovered separately from another member",
+            Self::Contradicted => "another node is creating the cluster with other members",
             Self::Diverged => {
                 "it has applied entries that the leader lacks, so other members have lost data"
             }

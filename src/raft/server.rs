@@ -25,11 +25,12 @@ use tokio::task::JoinHandle;
 use self::group::{Group, Protection};
 use super::admission::Card;
 use super::elections::would_vote;
+use super::roster::Name;
 use super::settings::Settings;
 use super::wire::is_torn;
 use super::wire::{
-    APPEND, CAMPAIGN, Fault, FaultKind, Head, IDENTIFY, INSTALL_CHUNK, PRE_VOTE, SNAPSHOT, VOTE,
-    answer, wire_version,
+    APPEND, CAMPAIGN, Fault, FaultKind, Head, IDENTIFY, INSTALL_CHUNK, PRE_VOTE, RESERVE, SNAPSHOT,
+    VOTE, answer, wire_version,
 };
 
 /// Requests of more than 64 KiB that are held at once; others wait, and hold little more than that.
@@ -87,22 +88,11 @@ impl<C: RaftTypeConfig> RaftService<C> {
 
     /// Serves another group, whose network was built with
     /// [`RaftNetBuilder::group`](super::RaftNetBuilder::group).
+    ///
+    /// The data of the nodes is checked only for the group that created this service.
     pub fn add_group(&self, group: u64, raft: Raft<C>) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         groups.insert(group, Group::new(raft, None));
-    }
-
-    /// Serves the groups of another service too. Unlike [`RaftService::add_group`], this keeps the
-    /// protection of [`RaftNetBuilder::log`](super::RaftNetBuilder::log), provided that the network
-    /// whose HELLO the server sends has a log as well.
-    pub fn add_groups_of(&self, other: &RaftService<C>) {
-        let theirs = other
-            .groups
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
-        let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
-        groups.extend(theirs);
     }
 
     /// Stops serving a group.
@@ -204,6 +194,18 @@ where
         }
     }
 
+    /// Returns the name of a rival founder, if one has reserved this node.
+    fn reserve(&self, peer: &Hello, mut body: Bytes) -> Result<Option<Name>, Fault> {
+        let group = self.group(&mut body)?;
+        group.check_admitted(peer)?;
+        let voters = Postcard
+            .decode(&body)
+            .map_err(|error| Fault::new(FaultKind::Malformed, error))?;
+        Ok(group
+            .identifier()
+            .and_then(|it| it.reserve(&peer.node, voters).err()))
+    }
+
     /// Starts one or two elections, if the sender is still this node's leader.
     async fn campaign(&self, peer: &Hello, body: Bytes) -> Result<(), Fault> {
         let (group, (vote, rounds)) =
@@ -272,6 +274,7 @@ where
             VOTE => answer(&self.vote(peer, self.whole(body).await?).await),
             PRE_VOTE => answer(&self.pre_vote(peer, self.whole(body).await?).await),
             IDENTIFY => answer(&self.identify(peer, self.whole(body).await?).await),
+            RESERVE => answer(&self.reserve(peer, self.whole(body).await?)),
             CAMPAIGN => answer(&self.campaign(peer, self.whole(body).await?).await),
             INSTALL_CHUNK => answer(&self.install_chunk(peer, self.whole(body).await?).await),
             SNAPSHOT => answer(&self.receive(peer, body).await),

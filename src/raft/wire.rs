@@ -29,6 +29,8 @@ pub const PRE_VOTE: u16 = 0x0105;
 pub(crate) const IDENTIFY: u16 = 0x0108;
 /// The method with which a leader asks a follower to start an election.
 pub(crate) const CAMPAIGN: u16 = 0x0109;
+/// The method with which a node that creates a cluster claims an empty member.
+pub(crate) const RESERVE: u16 = 0x010a;
 
 /// The messages of openraft 0.9.
 const WIRE_0_9: u16 = 0x0009;

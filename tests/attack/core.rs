@@ -15,6 +15,7 @@ use aqueduct::wire::{
 };
 use aqueduct_testkit::memory::{growth_kib, held};
 use aqueduct_testkit::random::Random;
+use aqueduct_testkit::tier;
 
 use crate::alone;
 use crate::attacker::{Attacker, Server, syn};
@@ -372,12 +373,12 @@ fn attack_14_nothing_beyond_the_window_is_kept() {
 #[test]
 fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
     let _alone = alone();
-    const PEERS: u32 = 300;
+    let peers: u32 = tier(100, 300);
     const OWED: usize = 64 << 10;
     let config = Config::default().with_idle_probe(None);
     let mut server = Server::new(config.with_user_timeout(None));
     let before = held();
-    let attackers: Vec<_> = (0..PEERS)
+    let attackers: Vec<_> = (0..peers)
         .map(|n| Attacker::open(&mut server, address(n), u64::from(n) + 1, 0))
         .collect();
     for attacker in &attackers {
@@ -401,13 +402,13 @@ fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
             server.receive(attacker.addr, &ack);
         }
     }
-    let (each, grown) = (probes / u64::from(PEERS), growth_kib(before));
-    println!("{PEERS} closed windows: {each} probes each in ten minutes, {grown} KiB more");
+    let (each, grown) = (probes / u64::from(peers), growth_kib(before));
+    println!("{peers} closed windows: {each} probes each in ten minutes, {grown} KiB more");
     assert!(
         (5..=60).contains(&each),
         "probes back off to one a minute: {each}"
     );
-    assert!(grown < u64::from(PEERS) * 200, "{grown} KiB");
+    assert!(grown < u64::from(peers) * 200, "{grown} KiB");
     assert!(
         server
             .connections
@@ -416,7 +417,7 @@ fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
         "RFC 9293 MUST-37"
     );
     // An honest one among them is served.
-    let honest = Attacker::open(&mut server, address(PEERS), 9_999, WINDOW);
+    let honest = Attacker::open(&mut server, address(peers), 9_999, WINDOW);
     let sent = send_from_server(&mut server, &honest, 10_000);
     assert!(sent.iter().map(Vec::len).sum::<usize>() > 9_000);
     // And whoever opens his window gets what he is owed.

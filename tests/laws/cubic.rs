@@ -39,15 +39,15 @@ fn hold(every: u64, rtt: Duration, expected: f64, packets: u64) {
         packets,
     };
     let ours = trial(Congestion::Cubic).run(5);
-    let twin = trial(reference_cubic()).run(5);
     println!(
-        "one of {every}, {rtt:?}: window {:.1} ({:+.1} %), used {:.1}; the reference's {:.1} and {:.1}",
+        "one of {every}, {rtt:?}: window {:.1} ({:+.1} %), used {:.1}",
         ours.window,
         100.0 * (ours.window / law - 1.0),
         ours.used,
-        twin.window,
-        twin.used
     );
+    if tier(false, true) {
+        println!("the reference: {:?}", trial(reference_cubic()).run(5));
+    }
     assert!((ours.window / law - 1.0).abs() <= TOLERANCE, "{ours:?}");
 }
 

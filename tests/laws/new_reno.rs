@@ -32,17 +32,17 @@ fn hold(every: u64, packets: u64) {
                 packets,
             };
             let ours = trial(Congestion::NewReno).run(3);
-            let twin = trial(reference_reno()).run(3);
             // The law at the loss that there was: chance is not what is tested.
             let expected = law(ours.loss);
             println!(
-                "{loss:?}, {rtt} ms: window {:.2} ({:+.1} %), used {:.2}; the reference's {:.2} and {:.2}",
+                "{loss:?}, {rtt} ms: window {:.2} ({:+.1} %), used {:.2}",
                 ours.window,
                 100.0 * (ours.window / expected - 1.0),
                 ours.used,
-                twin.window,
-                twin.used,
             );
+            if tier(false, true) {
+                println!("the reference: {:?}", trial(reference_reno()).run(3));
+            }
             let apart = (ours.window / expected - 1.0).abs();
             assert!(apart <= TOLERANCE, "{ours:?}, law {expected}");
             assert!(ours.used >= USED * ours.window, "{rtt} ms: {ours:?}");

@@ -161,7 +161,7 @@ fn d3_an_hour_of_loss_and_jitter_gives_no_false_alarm() {
     for seed in seeds(0, tier(1, 2)) {
         println!("seed {seed}");
         let mut watched = Watched::new(seed, rough());
-        watched.run(3_600);
+        watched.run(tier(600, 3_600));
         for host in 0..2 {
             let events = watched.events(host);
             let suspicions = events

@@ -280,7 +280,11 @@ impl LockGuard {
     /// After cancelling, it is released when its lease expires.
     pub async fn release(self) -> Result<(), KvError> {
         let release = self.recipe.release(self.token);
-        self.lease.client.execute(release).await?;
+        match self.lease.client.execute(release).await {
+            // Revoking the lease deletes the key as well.
+            Ok(_) | Err(KvError::SessionExpired) => {}
+            Err(error) => return Err(error),
+        }
         self.lease.revoke().await
     }
 }

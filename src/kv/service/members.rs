@@ -54,7 +54,15 @@ impl KvService {
 
     async fn add_learner(&self, permit: &Permit, id: u64, addr: String) -> Result<(), Outcome<()>> {
         let members = self.node.members();
-        let known = members.get_node(&id).filter(|known| known.addr != addr);
+        // A refused learner starts over too.
+        let is_refused = self
+            .node
+            .net
+            .peer_health(&id)
+            .is_some_and(|it| it.is_refused);
+        let known = members
+            .get_node(&id)
+            .filter(|known| known.addr != addr || is_refused);
         if let Some(BasicNode { addr }) = known {
             if members.voter_ids().any(|voter| voter == id) {
                 let what = format!(

@@ -163,14 +163,20 @@ impl KvService {
     /// Where the leader is, as soon as that is another address than this one: where a client got no answer.
     pub(super) async fn leader(&self, except: Option<String>) -> Outcome<String> {
         let mut changes = self.node.raft.server_metrics();
+        let mut is_cut_off = self.node.is_cut_off.clone();
         loop {
             changes.mark_unchanged();
+            is_cut_off.mark_unchanged();
             if let Some(address) = self.node.leader_address() {
                 if Some(&address) != except.as_ref() {
                     return Outcome::Done(address);
                 }
             }
-            if changes.changed().await.is_err() {
+            let changed = tokio::select! {
+                changed = changes.changed() => changed,
+                changed = is_cut_off.changed() => changed,
+            };
+            if changed.is_err() {
                 return stopped();
             }
         }

@@ -218,6 +218,7 @@ impl Connection {
         let snd_una = self.send.snd_una();
         let largest_size = self.outcome.largest_size;
         let gap_max = BURST_GAP_MAX.saturating_add(self.recovery.rtt().expected());
+        #[expect(clippy::arithmetic_side_effects, reason = "it saturates")]
         let is_recent = now - self.idle.advanced_at < gap_max;
         self.send.before_ack(is_recent && !self.account.is_tight());
         self.repair();

@@ -101,6 +101,7 @@ fn an_older_copy_is_refused_until_its_id_is_readmitted() {
 
     let (since, holder) = (40, Holder::Anyone);
     one.ledger.merge(&copy.name, &Record { since, holder });
+    assert!(one.withholds_id_of(&copy), "until the leader calls it");
     assert_eq!(meet(&mut copy, &mut one), ADMITTED);
     assert_eq!((copy.ledger.since, copy.ledger.is_stale), (40, false));
     assert_eq!(meet(&mut copy, &mut two), ADMITTED);
@@ -172,7 +173,32 @@ fn nodes_of_a_replaced_cluster_stop_unless_it_never_went_down() {
         first_stops(OriginalIsRunning)
     );
     two.started_at = 60;
+    assert_eq!(
+        meet(&mut recovered, &mut two),
+        first_stops(OriginalIsRunning)
+    );
+    found(&mut recovered, 55, &[]);
     assert_eq!(meet(&mut two, &mut recovered), first_stops(Superseded));
+}
+
+#[test]
+fn a_restore_that_was_refused_supersedes_nothing() {
+    let [one, two, _] = cluster(1, &[]);
+    let mut refused = restored(1, &one, 50);
+    refused.ledger.is_stale = true;
+    assert_eq!(
+        meet(&mut refused, &mut restarted(&two, 2)),
+        first_stops(OriginalIsRunning)
+    );
+}
+
+#[test]
+fn a_cluster_founded_while_the_restored_node_was_down_stops() {
+    let [source] = cluster(1, &[]);
+    let mut late = restored(3, &source, 50);
+    for mut node in cluster::<2>(60, &[3]) {
+        assert_eq!(meet(&mut node, &mut late), first_stops(Refounded));
+    }
 }
 
 #[test]
@@ -180,6 +206,12 @@ fn only_the_first_of_several_restored_nodes_remains() {
     let [source] = cluster(1, &[]);
     let [mut first, mut second] = [(1, 50), (2, 51)].map(|(id, at)| restored(id, &source, at));
     assert_eq!(meet(&mut second, &mut first), first_stops(RestoredTwice));
+    let mut leftover = restored(3, &source, 20);
+    found(&mut leftover, 21, &[]);
+    assert_eq!(
+        meet(&mut restarted(&leftover, 2), &mut first),
+        [Decision::Reject(Foreign); 2]
+    );
     let mut joined = empty(2, 9);
     assert_eq!(meet(&mut joined, &mut first), ADMITTED);
     assert_eq!(

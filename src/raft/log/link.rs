@@ -1,6 +1,7 @@
 //! [`LogLink`]: what the network layer needs from a node's log.
 
 use std::collections::VecDeque;
+use std::panic::RefUnwindSafe;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 
@@ -19,7 +20,7 @@ pub(super) const LEDGER_VERSION: u16 = 1;
 type Saved = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// A handle to a log that does not keep its file open.
-pub(crate) trait LogLink: Send + Sync {
+pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
     /// Returns the stored ledger, and where the log ended when it was opened.
     fn as_opened(&self) -> (Option<Ledger>, Mark);
     /// Returns what is committed, and whether the log has an entry from an elected leader. The
@@ -84,6 +85,9 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         })
     }
 }
+
+// It changes the log only under its lock, and never leaves it half updated.
+impl<C: RaftTypeConfig> RefUnwindSafe for Link<C> {}
 
 impl<C: RaftTypeConfig> LogLink for Link<C> {
     fn as_opened(&self) -> (Option<Ledger>, Mark) {

@@ -9,9 +9,14 @@ use openraft::raft::VoteRequest;
 use openraft::{Raft, RaftTypeConfig, Vote};
 use tokio::task::JoinSet;
 
+use super::verdict::Failure as CallFailure;
 use super::{NodeAddr, PAUSE_MIN, RaftNet};
 use crate::admission::Card;
 use crate::elections::Electorate;
+use crate::gate::name_of;
+use crate::refusal::RefusalCause;
+use crate::roster::Name;
+use crate::wire::RESERVE;
 
 /// How long to wait for all members, before a majority is enough.
 const WAIT_FOR_ALL: Duration = Duration::from_secs(8);
@@ -31,6 +36,9 @@ where
     /// members whether they have data, and gives an existing leader time to make contact. It waits
     /// 8 s for all members, and after that for a majority. The node must be serving Raft requests.
     ///
+    /// If another node is creating a cluster with different but overlapping voters, at least one of
+    /// the two is [refused](RaftNet::refused).
+    ///
     /// # Errors
     /// If Raft has stopped, or this node is not among `nodes`.
     ///
@@ -44,7 +52,6 @@ where
         let shared = &self.shared;
         let begun = shared.clock.now();
         let contacted_by = Time::ZERO + shared.settings.pause_max * 4;
-        let mut empty = BTreeSet::from([shared.id.clone()]);
         // If this node is not listed, openraft reports the error.
         while nodes.contains_key(&shared.id) {
             let is_established = shared
@@ -53,13 +60,22 @@ where
             if is_established || raft.is_initialized().await? {
                 return Ok(false);
             }
-            let now = shared.clock.now();
-            let is_overdue = now - begun >= WAIT_FOR_ALL && empty.len() * 2 > nodes.len();
-            if now >= contacted_by && (empty.len() == nodes.len() || is_overdue) {
-                break;
-            }
-            if self.survey(&nodes, &mut empty).await {
+            let Some(empty) = self.survey(&nodes).await else {
                 return Ok(false);
+            };
+            let reserved = match self.reserve(&nodes, &empty).await {
+                Ok(reserved) => reserved,
+                Err(rival) => {
+                    if let Some(gate) = shared.gate() {
+                        gate.stop(RefusalCause::Contradicted, &rival);
+                    }
+                    return Ok(false);
+                }
+            };
+            let now = shared.clock.now();
+            let is_overdue = now - begun >= WAIT_FOR_ALL && reserved * 2 > nodes.len();
+            if now >= contacted_by && (reserved == nodes.len() || is_overdue) {
+                break;
             }
             tokio::time::sleep(PAUSE_MIN / 2).await;
         }
@@ -69,25 +85,47 @@ where
         }
     }
 
-    /// Adds the nodes that report an empty log to `empty`. Returns whether any node has a log.
-    async fn survey(
-        &self,
-        nodes: &BTreeMap<C::NodeId, C::Node>,
-        empty: &mut BTreeSet<C::NodeId>,
-    ) -> bool {
+    /// Returns the other nodes that report an empty log, or `None` if any node has a log.
+    async fn survey(&self, nodes: &BTreeMap<C::NodeId, C::Node>) -> Option<BTreeSet<C::NodeId>> {
         let mut responses = JoinSet::new();
-        for (id, node) in nodes.iter().filter(|(id, _)| !empty.contains(id)) {
+        for (id, node) in nodes.iter().filter(|(id, _)| **id != self.shared.id) {
             let (net, id, node) = (self.clone(), id.clone(), node.clone());
             let request = VoteRequest::new(Vote::new(1, self.shared.id.clone()), None);
-            responses.spawn(async move { (id.clone(), net.ask(id, node, request).await) });
+            responses.spawn(async move { Some((id.clone(), net.ask(id, node, request).await?)) });
         }
-        for (id, response) in responses.join_all().await {
+        let responses = responses.join_all().await.into_iter().flatten();
+        responses
+            .map(|(id, response)| response.last_log_id.is_none().then_some(id))
+            .collect()
+    }
+
+    /// Reserves this node and the empty ones. Returns how many agreed, or a rival founder's name.
+    async fn reserve(
+        &self,
+        nodes: &BTreeMap<C::NodeId, C::Node>,
+        empty: &BTreeSet<C::NodeId>,
+    ) -> Result<usize, Name> {
+        let shared = &self.shared;
+        let voters = crc32c::crc32c(&name_of(&nodes.keys().collect::<Vec<_>>()));
+        let (Some(identifier), Ok(request)) = (&shared.identifier, shared.head().request(&voters))
+        else {
+            return Ok(empty.len() + 1);
+        };
+        identifier.reserve(&name_of(&shared.id), voters)?;
+        let (mut responses, patience) = (JoinSet::new(), shared.settings.election_max / 4);
+        for (id, node) in nodes.iter().filter(|(id, _)| empty.contains(id)) {
+            let (peer, request) = (shared.peer(id, &node.addr()), request.clone());
+            responses.spawn(async move { peer.ask(RESERVE, request, patience).await });
+        }
+        let mut reserved = 1;
+        for response in responses.join_all().await {
             match response {
-                Some(response) if response.last_log_id.is_some() => return true,
-                Some(_) => _ = empty.insert(id),
-                None => {}
+                Ok(Some(rival)) => return Err(rival),
+                // A node of an older release does not know the request.
+                Ok(None) | Err((CallFailure::Refused(_), _)) => reserved += 1,
+                Err(_) => {}
             }
         }
-        false
+        Ok(reserved)
     }
 }

@@ -134,7 +134,17 @@ fn one_survivor_recovers_everything_that_it_received() {
         let revision = client.put("last", "kept").await.unwrap();
         cluster.stop_all().await;
 
-        assert!(recover(&config, None).await.unwrap().source_revision >= revision);
+        cluster.start_node(survivor).await;
+        let result = recover(&cluster.config(other), None).await;
+        assert!(
+            matches!(result, Err(RestoreError::NewerSurvivor(id)) if id == survivor),
+            "{result:?}"
+        );
+        cluster.stop_all().await;
+
+        for _ in 0..2 {
+            assert!(recover(&config, None).await.unwrap().source_revision >= revision);
+        }
         cluster.start_node(survivor).await;
         cluster.start_node(other).await;
         assert_eq!(cluster.refusal(other).await, RefusalCause::Superseded);

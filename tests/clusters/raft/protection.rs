@@ -87,6 +87,34 @@ fn a_leader_survives_a_follower_that_lost_entries_with_or_without_protection() {
 }
 
 #[test]
+fn two_founders_with_different_members_do_not_both_create_a_cluster() {
+    block_on(async {
+        let (cuts, mut nodes) = (Cuts::default(), Vec::new());
+        for id in 1..=3 {
+            nodes.push(Node::start_with(id, None, FaultyDisk::default(), &cuts, true).await);
+        }
+        // Each founder lists only itself and the third node.
+        let found = async |founder: &Node| {
+            let members = [founder, &nodes[2]].map(|it| (it.id, BasicNode::new(it.addr)));
+            let created = founder.net.initialize(&founder.raft, members.into()).await;
+            let refusal = founder.net.refusal();
+            (created.unwrap(), refusal.map(|it| (it.cause, it.peer)))
+        };
+        let (one, two) = tokio::join!(found(&nodes[0]), found(&nodes[1]));
+        let (winner, loser, rival) = if one.0 {
+            (one, two, "1")
+        } else {
+            (two, one, "2")
+        };
+        assert_eq!(winner, (true, None));
+        assert_eq!(
+            loser,
+            (false, Some((RefusalCause::Contradicted, rival.into())))
+        );
+    });
+}
+
+#[test]
 fn a_leader_replicates_during_its_own_sync_but_nothing_commits_before_it_ends() {
     block_on(async {
         let nodes = cluster(3, &Cuts::default()).await;
