@@ -2,7 +2,7 @@
 
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::Loss;
-use aqueduct_testkit::cases;
+use aqueduct_testkit::{cases, tier};
 
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 use crate::twin::{Pair, beside};
@@ -22,7 +22,7 @@ fn compare(choice: &Congestion, tolerance: &Tolerance) {
         ("bursts of 8", Loss::bursts(0.002, 8.0)),
         ("every 500th", Loss::EveryNth(500)),
     ];
-    for (name, loss) in patterns {
+    for (name, loss) in patterns.into_iter().take(tier(2, usize::MAX)) {
         for (rate, rtt) in cases([(20, 20), (50, 100)]) {
             let (congestion, log) = beside(choice.clone());
             let mut lab = Lab::new(7, drop_tail(mbit(rate), ms(rtt), 1.0));

@@ -81,7 +81,7 @@ fn a_round_trip_of_a_second_is_used_after_ten_seconds() {
 #[test]
 fn a_round_trip_of_fifty_microseconds_is_used() {
     let rtt = Duration::from_micros(50);
-    for congestion in [Congestion::Auto, Congestion::Bbr] {
+    for congestion in cases([Congestion::Auto, Congestion::Bbr]) {
         let mut lab = Lab::new(79, drop_tail(mbit(200), ms(1), 1.0));
         let used = used(&mut lab, congestion, rtt, mbit(200));
         assert!(used >= 0.9, "{used}");
