@@ -13,7 +13,6 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 use aqueduct_testkit::relay::{Impairments, Relay};
-use aqueduct_testkit::tier;
 use digest::{Digest, Hasher};
 use example_program::Running;
 use protocol::{Frame, PREFACE, Problem};
@@ -451,13 +450,10 @@ fn a_receiver_that_is_killed_ends_the_sender() {
     );
 }
 
-/// Runs only in the full tier, because it waits for the user timeout of 60 s. The library's default
-/// timeout is longer than `finish` waits.
+/// The library's default timeout is longer than `finish` waits.
 #[test]
+#[ignore = "waits for the user timeout of 60 s; `.ci/full sweeps` runs it"]
 fn a_path_that_fails_silently_ends_both_sides() {
-    if tier(true, false) {
-        return;
-    }
     let place = Place::new();
     let receiver = place.receiver(&["--once"]);
     let relay = Relay::start(receiver.address.parse().unwrap(), Impairments::default());
@@ -465,11 +461,13 @@ fn a_path_that_fails_silently_ends_both_sides() {
     let sender = send(&[&place.endless_source()], &[], &address);
     example_program::wait_for_bytes(&place.inbox().join(Place::partial("endless")));
     relay.cut(true);
-    sender.finish().expect_error(8, "the peer is gone");
+    sender
+        .finish()
+        .expect_error(8, "the peer acknowledged nothing for 60s");
     receiver
         .process
         .finish()
-        .expect_error(8, "the peer is gone");
+        .expect_error(8, "the peer did not answer 5 keep-alive probes");
 }
 
 #[test]
