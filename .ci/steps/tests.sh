@@ -9,7 +9,6 @@ step_tests() {
 step_sweeps() {
     need_apt ip iproute2
     AQUEDUCT_FULL=1 timeout 3600 cargo test --no-fail-fast
-    timeout 300 cargo test --test file_transfer -- --ignored | grep '^test result: ok. 1 passed'
 }
 
 step_model() { AQUEDUCT_MODEL=20000 timeout 3600 cargo test --test model; }

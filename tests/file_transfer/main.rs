@@ -450,9 +450,8 @@ fn a_receiver_that_is_killed_ends_the_sender() {
     );
 }
 
-/// The library's default timeout is longer than `finish` waits.
+/// Takes 60 s. The library's default timeout is longer than `finish` waits.
 #[test]
-#[ignore = "waits for the user timeout of 60 s; `.ci/full sweeps` runs it"]
 fn a_path_that_fails_silently_ends_both_sides() {
     let place = Place::new();
     let receiver = place.receiver(&["--once"]);
