@@ -220,8 +220,8 @@ async fn install(
     create_directory(&config.folder)?;
     File::create(&marker)?;
     sync_name(&marker)?;
-    absent(fs::remove_file(config.folder.join(LOG)))?;
-    absent(fs::remove_dir_all(config.folder.join(STATE)))?;
+    ignore_not_found(fs::remove_file(config.folder.join(LOG)))?;
+    ignore_not_found(fs::remove_dir_all(config.folder.join(STATE)))?;
 
     write_state(&state, &config.folder.join(STATE))?;
     let me = PeerIdentity::of(config.cluster, &config.id).map_err(NodeError::from)?;
@@ -274,7 +274,7 @@ fn write_state(state: &StateMachine, folder: &Path) -> io::Result<()> {
     sync_name(&path)
 }
 
-fn absent(removed: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,

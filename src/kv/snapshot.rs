@@ -214,12 +214,7 @@ pub fn read_snapshot(
     input: &mut impl Read,
     limits: &Limits,
 ) -> Result<StateMachine, SnapshotError> {
-    let mut reader = Reader {
-        input: &mut BufReader::new(input),
-        crc: 0,
-        at: 0,
-        items: 0,
-    };
+    let mut reader = Reader::new(input);
     let applied = reader.head()?;
     let mut loader = Loader::new(*limits, applied);
     loop {
@@ -243,12 +238,7 @@ pub fn read_snapshot_head(
     input: &mut impl Read,
     limits: &Limits,
 ) -> Result<(Position, Bytes), SnapshotError> {
-    let mut reader = Reader {
-        input: &mut BufReader::new(input),
-        crc: 0,
-        at: 0,
-        items: 0,
-    };
+    let mut reader = Reader::new(input);
     let applied = reader.head()?;
     let mut loader = Loader::new(*limits, applied);
     for expected in [LIMITS, ENGINE] {
@@ -268,12 +258,7 @@ pub fn read_snapshot_head(
 pub(super) fn verify_snapshot(input: &mut impl Read) -> Result<Position, SnapshotError> {
     /// Above any item: a request has at most 4 MiB.
     const ITEM_BYTES_MAX: usize = 64 << 20;
-    let mut reader = Reader {
-        input: &mut BufReader::new(input),
-        crc: 0,
-        at: 0,
-        items: 0,
-    };
+    let mut reader = Reader::new(input);
     let applied = reader.head()?;
     while reader.array()? != [END] {
         reader.body(ITEM_BYTES_MAX, reader.at)?;
@@ -281,14 +266,23 @@ pub(super) fn verify_snapshot(input: &mut impl Read) -> Result<Position, Snapsho
     reader.end().map(|()| applied)
 }
 
-struct Reader<'r, R> {
-    input: &'r mut R,
+struct Reader<R> {
+    input: BufReader<R>,
     crc: u32,
     at: u64,
     items: u64,
 }
 
-impl<R: Read> Reader<'_, R> {
+impl<R: Read> Reader<R> {
+    fn new(input: R) -> Self {
+        Reader {
+            input: BufReader::new(input),
+            crc: 0,
+            at: 0,
+            items: 0,
+        }
+    }
+
     fn head(&mut self) -> Result<Position, SnapshotError> {
         if &self.array()? != MAGIC {
             return Err(SnapshotError::NotASnapshot);

@@ -125,18 +125,28 @@ impl<C: RaftTypeConfig> RaftService<C> {
         })
     }
 
-    /// Decodes a request from an admitted peer, and checks the vote in whose name it is made.
-    fn request<T: DeserializeOwned>(
+    /// Decodes a request from an admitted peer.
+    fn admitted_request<T: DeserializeOwned>(
         &self,
         peer: &Hello,
         mut body: Bytes,
-        vote: impl Fn(&T) -> &Vote<C::NodeId>,
     ) -> Result<(Arc<Group<C>>, T), Fault> {
         let group = self.group(&mut body)?;
         group.check_admitted(peer)?;
         let request = Postcard
             .decode(&body)
             .map_err(|error| Fault::new(FaultKind::Malformed, error))?;
+        Ok((group, request))
+    }
+
+    /// Also checks the vote in whose name the request is made.
+    fn request<T: DeserializeOwned>(
+        &self,
+        peer: &Hello,
+        body: Bytes,
+        vote: impl Fn(&T) -> &Vote<C::NodeId>,
+    ) -> Result<(Arc<Group<C>>, T), Fault> {
+        let (group, request) = self.admitted_request(peer, body)?;
         check_vote(vote(&request))?;
         Ok((group, request))
     }
@@ -195,12 +205,8 @@ where
     }
 
     /// Returns the name of a rival founder, if one has reserved this node.
-    fn reserve(&self, peer: &Hello, mut body: Bytes) -> Result<Option<Name>, Fault> {
-        let group = self.group(&mut body)?;
-        group.check_admitted(peer)?;
-        let voters = Postcard
-            .decode(&body)
-            .map_err(|error| Fault::new(FaultKind::Malformed, error))?;
+    fn reserve(&self, peer: &Hello, body: Bytes) -> Result<Option<Name>, Fault> {
+        let (group, voters) = self.admitted_request(peer, body)?;
         Ok(group
             .identifier()
             .and_then(|it| it.reserve(&peer.node, voters).err()))

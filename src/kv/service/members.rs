@@ -104,7 +104,7 @@ impl KvService {
         permit: &Permit,
         id: u64,
         addr: String,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), Outcome<()>> {
         let (node, members) = (&self.node, self.node.members());
         if members.get_node(&id).is_none() {
@@ -121,7 +121,7 @@ impl KvService {
         // The new address applies before it is committed, and it may be wrong.
         for voters in members.get_joint_config() {
             let is_away = |voter| voter != node.id && (voter == id || !answers(node, voter));
-            if let Some(away) = still_missing(voters, is_away, patience).await {
+            if let Some(away) = still_missing(voters, is_away, timeout).await {
                 return Err(Outcome::Invalid(format!(
                     "without {away:?}, voters {voters:?} have no majority; restart the nodes with their new addresses instead"
                 )));
@@ -158,12 +158,12 @@ impl KvService {
     async fn check_caught_up(
         &self,
         voters: &BTreeSet<u64>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), Outcome<()>> {
         let members = self.node.members();
         for id in members.learner_ids().filter(|id| voters.contains(id)) {
             let is_behind = |id| !self.node.net.may_promote(&id);
-            if still_missing(&[id].into(), is_behind, patience)
+            if still_missing(&[id].into(), is_behind, timeout)
                 .await
                 .is_some()
             {

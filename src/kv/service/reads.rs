@@ -33,7 +33,7 @@ impl KvService {
     pub(super) async fn catch_up(
         &self,
         consistency: Consistency,
-        patience: Duration,
+        timeout: Duration,
     ) -> Outcome<()> {
         if self.node.has_stopped() {
             return stopped();
@@ -42,7 +42,7 @@ impl KvService {
             Consistency::Linearizable => {
                 // Early enough for the answer to say why there is none.
                 let confirmed = self.confirmed_index();
-                match tokio::time::timeout(patience * 3 / 4, confirmed).await {
+                match tokio::time::timeout(timeout * 3 / 4, confirmed).await {
                     Ok(Outcome::Done(index)) => self.node.store.wait_applied(index).await,
                     Ok(Outcome::Failed(why)) => return Outcome::Failed(why),
                     Ok(_) | Err(_) => return Outcome::NoQuorum,

@@ -154,24 +154,24 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         if !self.shared.may_speak() {
             return Err(RPCError::Unreachable(unreachable(&Failure::Silent)));
         }
-        let (patience, now) = (option.soft_ttl(), self.peer.clock.now());
+        let (timeout, now) = (option.soft_ttl(), self.peer.clock.now());
         if !rpc.entries.is_empty() {
             lock(&self.peer.commits).next = None;
             let asked = Confirmed::by(&rpc, now);
-            let answer = self.append(rpc, patience).await;
-            self.note_answer(&answer, asked, patience);
+            let answer = self.append(rpc, timeout).await;
+            self.note_answer(&answer, asked, timeout);
             return answer;
         }
         let body = self.shared.head().request(&rpc);
         let confirmed = &mut self.progress().confirmed;
         let is_answered = confirmed.as_mut().is_some_and(|it| it.answers(&rpc, now));
         if let (Ok(body), true) = (&body, is_answered) {
-            self.peer.tell::<C>(body.clone(), patience);
+            self.peer.tell::<C>(body.clone(), timeout);
             return Ok(AppendEntriesResponse::Success);
         }
         let kind = (Class::Control, RPCTypes::AppendEntries);
-        let answer = self.call(kind, APPEND, body, patience).await;
-        self.note_answer(&answer, Confirmed::by(&rpc, now), patience);
+        let answer = self.call(kind, APPEND, body, timeout).await;
+        self.note_answer(&answer, Confirmed::by(&rpc, now), timeout);
         answer
     }
 

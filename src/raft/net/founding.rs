@@ -112,10 +112,10 @@ where
             return Ok(empty.len() + 1);
         };
         identifier.reserve(&name_of(&shared.id), voters)?;
-        let (mut responses, patience) = (JoinSet::new(), shared.settings.election_max / 4);
+        let (mut responses, timeout) = (JoinSet::new(), shared.settings.election_max / 4);
         for (id, node) in nodes.iter().filter(|(id, _)| empty.contains(id)) {
             let (peer, request) = (shared.peer(id, &node.addr()), request.clone());
-            responses.spawn(async move { peer.ask(RESERVE, request, patience).await });
+            responses.spawn(async move { peer.ask(RESERVE, request, timeout).await });
         }
         let mut reserved = 1;
         for response in responses.join_all().await {
