@@ -43,7 +43,7 @@ enum Command {
         #[arg(long)]
         out: PathBuf,
         /// Seconds of a flow alone on its path
-        #[arg(long, default_value_t = 20)]
+        #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(plan::START + 1..))]
         seconds: u64,
         /// Measurements at a time that carry at most 100 Mbit/s; of those with at most 15, four times as many
         #[arg(long, default_value_t = 1)]

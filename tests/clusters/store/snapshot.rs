@@ -36,8 +36,8 @@ const JOINS: [(u64, u16); 2] = [(4, 17_344), (5, 17_345)];
 
 /// Who tells of a snapshot that leaves, and of one that comes.
 const TELLERS: [&str; 2] = [
-    "aqueduct::layers::raft::net::snapshot",
-    "aqueduct::layers::raft::server::receive",
+    "aqueduct_raft::net::snapshot",
+    "aqueduct_raft::server::receive",
 ];
 
 /// Says how fast each snapshot came, in the process that it came to; knows when it travelled, in the one that it left.
@@ -66,7 +66,7 @@ impl Travels {
     /// When the last one was sent.
     fn last(&self) -> Option<Range<Instant>> {
         let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        Some(*said.get("a snapshot leaves")?..*said.get("a snapshot has left")?)
+        Some(*said.get("sending a snapshot")?..*said.get("sent a snapshot")?)
     }
 }
 
@@ -75,7 +75,7 @@ impl<S: Subscriber> Layer<S> for Travels {
         let mut text = Text(String::new());
         event.record(&mut text);
         let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        if let ("a snapshot has come", Some(began)) = (&*text.0, said.get("a snapshot comes")) {
+        if let ("received a snapshot", Some(began)) = (&*text.0, said.get("receiving a snapshot")) {
             show("the snapshot came", self.bytes, began.elapsed());
         }
         said.insert(text.0, now());
