@@ -93,7 +93,7 @@ fn outcome(
 
 /// Whether the connection is open, or why it will never be.
 pub(super) fn is_opened(state: &mut ConnectionState) -> Option<Result<(), CloseReason>> {
-    if let Some(reason) = state.failure.clone() {
+    if let Some(reason) = state.failure() {
         return Some(Err(reason));
     }
     state.connection().is_open().then_some(Ok(()))

@@ -42,5 +42,5 @@ pub(super) fn delivery(
     }
     // After an orderly end no report can come of what the peer's application reads.
     let ended = state.connection().is_over().then_some(CloseReason::Ended);
-    state.failure.clone().or(ended).map(Err)
+    state.failure().or(ended).map(Err)
 }

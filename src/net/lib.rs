@@ -7,6 +7,7 @@
 mod binding;
 mod close;
 mod connect;
+mod copy;
 mod datagrams;
 mod delivery;
 mod endpoint;

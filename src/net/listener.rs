@@ -149,6 +149,7 @@ impl Listener {
             config,
         } = &*self.listening;
         binding.check_process()?;
+        binding.shards().for_each(|shard| shard.expect_tasks());
         let (owner, was_full) = ready!(backlog.poll_accept(slot, cx))
             .map_err(|blocked| of_blocked(binding.local(), blocked))?;
         if was_full {

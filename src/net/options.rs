@@ -56,16 +56,22 @@ impl Stream {
         Ok(())
     }
 
-    /// Stores the value of `nodelay`. It has no effect, because there is no Nagle algorithm.
+    /// Sends every write at once if `nodelay` is true.
+    ///
+    /// Otherwise, from the fifth write of a rapid series on, small writes are combined for up to
+    /// 250 µs. A flush or a read sends them at once. Unlike with Nagle's algorithm, nothing waits
+    /// for an acknowledgement.
     ///
     /// # Errors
     /// Never fails.
     pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
-        self.conn().lock().options.nodelay = nodelay;
+        let mut state = self.conn().lock();
+        state.options.nodelay = nodelay;
+        self.conn().send_held(state);
         Ok(())
     }
 
-    /// Returns the stored value of `nodelay`.
+    /// Returns the value of `nodelay`.
     ///
     /// # Errors
     /// Never fails.
@@ -122,7 +128,7 @@ impl Stream {
     /// Returns why the connection failed, if it has. The next read or write still reports the
     /// error.
     pub fn failure(&self) -> Option<CloseReason> {
-        self.conn().lock().failure.clone()
+        self.conn().lock().failure()
     }
 
     /// Enables keep-alive probes, or disables them with `None`.

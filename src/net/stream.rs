@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::binding::retry_after_cleanup;
 use super::connect::{is_opened, open_first};
+use super::copy::{WriteStep, read_rest, read_step};
 use super::error::{StreamError, check_process, failed, of_blocked, of_read, of_write};
 use super::exit::drain_at_exit;
 use crate::runtime::{self, ConnectionRef, Limit, OwnedConnection, Shard, Side, SocketOptions};
@@ -251,16 +252,15 @@ impl Stream {
         }
     }
 
-    /// Writes `len` bytes, all of them unless the stream is non-blocking, a timeout passes or the connection fails: so
-    /// does the kernel, and programs lean on it. `write` is told how many were taken before.
-    fn write_whole(
-        &self,
-        len: usize,
-        mut write: impl FnMut(&mut Connection, usize) -> Result<usize, WriteError>,
-    ) -> io::Result<usize> {
+    /// Writes everything unless the stream is non-blocking, a timeout passes or the connection
+    /// fails. The kernel does the same, and programs rely on it.
+    fn write_whole(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
+        let len: usize = bufs.iter().map(|buf| buf.len()).sum();
         let began = runtime::now();
-        let mut taken = self.write_with(|connection| write(connection, 0))?;
+        let step = WriteStep::new(self.conn(), bufs, 0);
+        let mut taken = self.write_with(|connection| step.write(connection))?;
         while taken < len {
+            let step = WriteStep::new(self.conn(), bufs, taken);
             let more = self.conn().block_on(
                 Side::Write,
                 |options| match options.limit(options.write_timeout) {
@@ -269,13 +269,9 @@ impl Stream {
                     }
                     limit => limit,
                 },
-                |state| match state.connection().is_failed() {
-                    // Why, the next call is to say.
-                    true => Some(Ok(0)),
-                    false => match write(state.connection(), taken) {
-                        Err(WriteError::Blocked) => None,
-                        outcome => Some(outcome),
-                    },
+                |state| match step.write_more(state.connection()) {
+                    Err(WriteError::Blocked) => None,
+                    outcome => Some(outcome),
                 },
             );
             match more {
@@ -294,7 +290,7 @@ impl Stream {
         let outcome = conn.block_on(
             Side::Write,
             |options| options.limit(options.write_timeout),
-            |state| match write(state.connection()) {
+            |state| match state.write(&mut write) {
                 Err(WriteError::Blocked) => None,
                 outcome => Some(outcome),
             },
@@ -381,86 +377,35 @@ impl Write for Stream {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        (&*self).flush()
     }
 }
 
 impl Read for &Stream {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        self.read_with(|connection| connection.read(buf))
+        self.read_vectored(&mut [IoSliceMut::new(buf)])
     }
 
     fn read_vectored(&mut self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
-        self.read_with(|connection| read_vectored(connection, bufs))
+        let first = self.read_with(|connection| read_step(connection, bufs, 0))?;
+        Ok(read_rest(self.conn(), bufs, first))
     }
 }
 
 impl Write for &Stream {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        self.write_whole(buf.len(), |connection, from| connection.write(&buf[from..]))
+        self.write_whole(&[IoSlice::new(buf)])
     }
 
     fn write_vectored(&mut self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
-        let len = bufs.iter().map(|buf| buf.len()).sum();
-        self.write_whole(len, |connection, from| {
-            write_vectored(connection, bufs, from)
-        })
+        self.write_whole(bufs)
     }
 
+    /// Sends small writes that are being coalesced. It does not wait for their delivery.
     fn flush(&mut self) -> io::Result<()> {
+        self.conn().send_held(self.conn().lock());
         Ok(())
     }
-}
-
-/// Fills one buffer after another, as far as data is there.
-pub(super) fn read_vectored(
-    connection: &mut Connection,
-    bufs: &mut [IoSliceMut<'_>],
-) -> Result<usize, ReadError> {
-    let mut filled = 0;
-    for buf in bufs.iter_mut().filter(|buf| !buf.is_empty()) {
-        // An error is reported once: leave it to the next call, as this one returns data.
-        if filled > 0 && (connection.is_failed() || !connection.is_readable()) {
-            break;
-        }
-        let len = connection.read(buf)?;
-        filled += len;
-        if len < buf.len() {
-            break;
-        }
-    }
-    Ok(filled)
-}
-
-/// Takes one buffer after another, but for the first `from` bytes of them; an error counts only if nothing was taken
-/// before it.
-pub(super) fn write_vectored(
-    connection: &mut Connection,
-    bufs: &[IoSlice<'_>],
-    mut from: usize,
-) -> Result<usize, WriteError> {
-    let mut taken = 0;
-    let rests = bufs.iter().map(|buf| {
-        let skipped = from.min(buf.len());
-        from -= skipped;
-        &buf[skipped..]
-    });
-    for buf in rests.filter(|buf| !buf.is_empty()) {
-        match connection.write(buf) {
-            Ok(len) => {
-                taken += len;
-                if len < buf.len() {
-                    break;
-                }
-            }
-            Err(_) if taken > 0 => break,
-            Err(error) => return Err(error),
-        }
-    }
-    if taken == 0 {
-        return connection.write(&[]);
-    }
-    Ok(taken)
 }
 
 impl fmt::Debug for Stream {

@@ -407,9 +407,9 @@ impl Config {
         self.datagram_max
     }
 
-    /// Sets the initial result of `nodelay`, which is `false` as in `std`.
+    /// Sets the initial value of `nodelay`, which is `false` as in `std`.
     ///
-    /// The value has no effect, because aqueduct has no Nagle algorithm.
+    /// While it is `false`, a stream combines a rapid series of small writes for up to 250 µs.
     #[must_use]
     pub fn with_nodelay(mut self, nodelay: bool) -> Self {
         self.nodelay = nodelay;

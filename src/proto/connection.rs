@@ -33,6 +33,7 @@ mod outstanding;
 mod packed;
 mod path;
 mod random;
+mod receive_limit;
 mod stats;
 mod timers;
 mod trace;
@@ -53,6 +54,7 @@ use crate::wire::{ConnectionId, Ecn, Offset, PacketNumber, TruncatedNumber, Wind
 
 use ack::Acks;
 use ack::imm::Imm;
+use crowd::Turn;
 use datagrams::Datagrams;
 use event::Pending;
 use handshake::open::Rendezvous;
@@ -67,6 +69,7 @@ use mtu::Mtu;
 use path::Path;
 use path::silence::Silence;
 use random::Random;
+use receive_limit::ReceiveLimit;
 use stats::info::Counters;
 use stats::limits::Limits;
 use timers::Timers;
@@ -74,12 +77,15 @@ use timers::Timers;
 pub use self::lifecycle::TcpState;
 pub use application::{ReadError, WriteError};
 pub use close::Linger;
+#[expect(deprecated, reason = "it is a released path")]
 pub use crowd::Crowd;
 pub use datagrams::DatagramError;
 pub use event::{Event, Farewell, LastAck};
 pub(crate) use memory::autotune::SMALL_WINDOW;
 pub use memory::budget::Budget;
 pub use packed::Packed;
+#[doc(hidden)]
+pub use receive_limit::Inflow;
 pub use stats::info::Info;
 #[doc(hidden)]
 pub use stats::info::Load;
@@ -191,6 +197,7 @@ pub struct Connection {
     assembler: Assembler,
     recv_half: RecvHalf,
     recv_credit: RecvCredit,
+    receive_limit: ReceiveLimit,
     datagrams: Datagrams,
     tuner: WindowTuner,
     #[serde(skip)]
@@ -249,7 +256,7 @@ pub struct Connection {
     /// The latest write was not taken whole: its writer has more to say.
     write_is_cut: bool,
     /// Whether other connections leave room for what this one sends.
-    crowd: Crowd,
+    turn: Turn,
     /// The send buffer is small because of them.
     is_crowded: bool,
     #[serde(skip)]
@@ -358,6 +365,7 @@ impl Connection {
             assembler: Assembler::new(),
             recv_half: RecvHalf::Open,
             recv_credit: RecvCredit::new(config.receive_window()),
+            receive_limit: ReceiveLimit::default(),
             datagrams: Datagrams::default(),
             tuner: WindowTuner::new(now, &config),
             account: Account::default(),
@@ -404,7 +412,7 @@ impl Connection {
             reset_at_end: false,
             writer_waits: false,
             write_is_cut: false,
-            crowd: Crowd::None,
+            turn: Turn::Any,
             is_crowded: false,
             pending: Pending::default(),
             counters: Counters::default(),

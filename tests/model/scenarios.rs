@@ -11,13 +11,13 @@
 //! `AQUEDUCT_MODEL=20000 cargo test --test model` sets the runs per scenario, and `AQUEDUCT_SEED`
 //! replays a failure. Removing a single wakeup from the driver lock, mailbox, waiters, accept queue
 //! or timers usually fails within 100 runs, and the rarest known case needs 8,000. The model cannot
-//! detect the removal of a wakeup that another one, or the background thread's tick, repeats.
+//! detect the removal of a wakeup that another one repeats.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
-use aqueduct_model::model::{SOON, elapsed, explore, finish, lose, refuse, sleep, spawn};
+use aqueduct_model::model::{SOON, blocked, elapsed, explore, finish, lose, refuse, sleep, spawn};
 use aqueduct_model::{Delivered, Endpoint, Listener, Stream};
 use aqueduct_proto::config::{BusyPoll, Config};
 use aqueduct_testkit::tier;
@@ -51,6 +51,13 @@ fn explored(scenario: impl Fn() + Send + Sync + Clone + 'static) {
             finish();
         },
     );
+}
+
+/// Runs `exchange`, which must not wait for any timer, not even the background thread's tick.
+fn without_timers(exchange: impl FnOnce()) {
+    let before = blocked();
+    exchange();
+    assert_eq!(blocked(), before, "a waiter depended on a timer");
 }
 
 fn endpoint(config: &Config) -> Endpoint {
@@ -101,6 +108,59 @@ fn a_ping_pong_of_two_threads() {
             server.join();
         });
     }
+}
+
+#[test]
+fn a_thread_per_connection_server_with_a_backend_never_waits_for_a_timer() {
+    explored(|| {
+        let config = with(BusyPoll::Off);
+        let (backend, backend_address) = listener(&config);
+        let (service, address) = listener(&config);
+        let serve = |listener: Listener, handle: Box<dyn Fn(Stream) + Send + Sync>| {
+            let handle = std::sync::Arc::new(handle);
+            spawn(move || {
+                let threads = [(); 2].map(|()| {
+                    let (stream, handle) = (listener.accept().expect("it comes").0, handle.clone());
+                    spawn(move || handle(stream))
+                });
+                threads.into_iter().for_each(|thread| thread.join());
+            })
+        };
+        let ask = move |address| {
+            let config = with(BusyPoll::Off);
+            let mut stream = Stream::connect_with(address, &config).expect("it answers");
+            stream.write_all(b"ping").expect("open");
+            receive(&mut stream, b"ping");
+        };
+        let forward = move |mut stream: Stream| {
+            receive(&mut stream, b"ping");
+            ask(backend_address);
+            stream.write_all(b"ping").expect("open");
+            echo(&mut stream);
+        };
+        let servers = [
+            serve(backend, Box::new(|mut stream| echo(&mut stream))),
+            serve(service, Box::new(forward)),
+        ];
+        without_timers(|| (0..2).for_each(|_| ask(address)));
+        servers.into_iter().for_each(|server| server.join());
+    });
+}
+
+#[test]
+fn a_shard_without_waiters_answers_at_once() {
+    explored(|| {
+        let config = with(BusyPoll::Off);
+        let (listener, address) = listener(&config);
+        without_timers(|| {
+            for _ in 0..2 {
+                // Each `accept` may drive the listener's loop, and leaves it to the next connect.
+                let mut client = Stream::connect_with(address, &config).expect("it answers");
+                client.write_all(b"x").expect("open");
+                receive(&mut listener.accept().expect("it comes").0, b"x");
+            }
+        });
+    });
 }
 
 #[test]

@@ -14,9 +14,10 @@ use mio::{Interest, Registry, Token};
 use super::notifier::{Sign, Signs};
 use crate::Stream as Blocking;
 use crate::connect::is_opened;
+use crate::copy::{WriteStep, read_rest, read_step, write_rest};
 use crate::error::{StreamError, of_blocked, of_read, of_write};
 use crate::runtime::{self, Blocked, ConnectionRef, ConnectionState, Side};
-use crate::stream::{begin, read_vectored, write_vectored};
+use crate::stream::begin;
 
 /// A non-blocking stream, like `mio::net::TcpStream`.
 ///
@@ -98,7 +99,7 @@ impl Stream {
         self.inner.shutdown(how)
     }
 
-    /// Stores the value of `nodelay`. It has no effect, because there is no Nagle algorithm.
+    /// Sends every write at once if `nodelay` is true. See [`crate::Stream::set_nodelay`].
     ///
     /// # Errors
     /// Never fails.
@@ -106,7 +107,7 @@ impl Stream {
         self.inner.set_nodelay(nodelay)
     }
 
-    /// Returns the stored value of `nodelay`.
+    /// Returns the value of `nodelay`.
     ///
     /// # Errors
     /// Never fails.
@@ -171,7 +172,7 @@ impl Stream {
         mut write: impl FnMut(&mut Connection) -> Result<usize, WriteError>,
     ) -> io::Result<usize> {
         let outcome = self.attempt(Side::Write, &self.write, |state| {
-            let outcome = write(state.connection());
+            let outcome = state.write(&mut write);
             (outcome != Err(WriteError::Blocked)).then_some(outcome)
         });
         let peer = self.conn().peer;
@@ -217,11 +218,12 @@ impl Read for Stream {
 
 impl Read for &Stream {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        self.reading(|connection| connection.read(buf))
+        self.read_vectored(&mut [IoSliceMut::new(buf)])
     }
 
     fn read_vectored(&mut self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
-        self.reading(|connection| read_vectored(connection, bufs))
+        let first = self.reading(|connection| read_step(connection, bufs, 0))?;
+        Ok(read_rest(self.conn(), bufs, first))
     }
 }
 
@@ -235,21 +237,23 @@ impl Write for Stream {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        (&self.inner).flush()
     }
 }
 
 impl Write for &Stream {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        self.writing(|connection| connection.write(buf))
+        self.write_vectored(&[IoSlice::new(buf)])
     }
 
     fn write_vectored(&mut self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.writing(|connection| write_vectored(connection, bufs, 0))
+        let step = WriteStep::new(self.conn(), bufs, 0);
+        let first = self.writing(|connection| step.write(connection))?;
+        Ok(write_rest(self.conn(), bufs, first))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        (&self.inner).flush()
     }
 }
 

@@ -3,8 +3,8 @@
 //! Whoever changes the connection drains it before he lets go: sends what it wants to send, on his own
 //! thread, tells the waiters, and moves its deadline. So a write needs no other thread to leave.
 
+mod coalesce;
 pub(super) mod flush;
-pub(super) mod loopback;
 mod slot;
 
 use std::net::SocketAddr;
@@ -12,17 +12,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use aqueduct_proto::connection::Connection;
+use aqueduct_proto::connection::{Connection, WriteError};
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
 
-use self::loopback::{LoopbackScheduler, SendQuota};
+use self::coalesce::Coalescer;
 use self::slot::ConnectionSlot;
 use super::context::ShardContext;
 use super::sys::{Mutex, MutexGuard, ThreadId, clock, current_id, lock};
 use super::udp::UdpIo;
+use super::udp::credit::{Grant, Share};
 use super::waiters::{Limit, Waiters};
 
 /// Bytes that a waiting thread takes before the connection is drained: a message, not a part of a flow.
@@ -48,9 +49,9 @@ pub(crate) struct SharedConnection {
     /// Whether the application has dropped its last handle.
     is_released: AtomicBool,
     context: Arc<ShardContext>,
-    /// Where it meets other streams to the same address, if that is on this machine and this side called.
-    pub(super) scheduler: Option<Arc<LoopbackScheduler<SharedConnection>>>,
     state: Mutex<ConnectionState>,
+    /// Held by a thread that waits for `state`, so that a long copy can let it go first.
+    turnstile: Mutex<()>,
     readers: Waiters,
     /// Writers, and whoever waits for the connection to open.
     writers: Waiters,
@@ -64,7 +65,7 @@ pub(crate) struct ConnectionState {
     pub(super) slot: ConnectionSlot,
     pub(crate) options: Options,
     /// Why the connection failed, if it did; reported or not.
-    pub(crate) failure: Option<CloseReason>,
+    failure: Option<Box<CloseReason>>,
     /// The latest time that the connection was told.
     latest: Time,
     /// The deadline that the shard knows.
@@ -77,8 +78,9 @@ pub(crate) struct ConnectionState {
     parked: bool,
     /// Waiting for a queue below it.
     congested: bool,
-    /// What it has at its crossing.
-    quota: SendQuota,
+    /// Its part of the socket's receive buffer. Boxed, because most connections never need one.
+    share: Option<Box<Share>>,
+    pub(super) coalescer: Coalescer,
     /// The thread that waits for this connection by taking the shard's turns.
     pub(super) driver: Option<ThreadId>,
     /// The endpoint has forgotten it: no more deadlines.
@@ -123,7 +125,6 @@ impl SharedConnection {
             moved_to: OnceLock::new(),
             is_released: AtomicBool::new(false),
             context,
-            scheduler: None,
             state: Mutex::new(ConnectionState {
                 slot: ConnectionSlot::new(connection),
                 options: Options::default(),
@@ -134,12 +135,14 @@ impl SharedConnection {
                 touched: false,
                 parked: false,
                 congested: false,
-                quota: SendQuota::default(),
+                share: None,
+                coalescer: Coalescer::default(),
                 driver: None,
                 closed: false,
                 orphaned: false,
                 tracer,
             }),
+            turnstile: Mutex::default(),
             readers: Waiters::default(),
             writers: Waiters::default(),
             watchers: Waiters::default(),
@@ -167,7 +170,18 @@ impl SharedConnection {
 
     /// Locks the connection. Drain it afterwards if anything was changed.
     pub(crate) fn lock(&self) -> MutexGuard<'_, ConnectionState> {
-        lock(&self.state)
+        self.state.try_lock().unwrap_or_else(|error| {
+            // A poisoned mutex is locked at this point.
+            drop(error);
+            let _turnstile = lock(&self.turnstile);
+            lock(&self.state)
+        })
+    }
+
+    /// Returns once a thread that waits for the lock has had it. Call this between the steps of a
+    /// long copy, because the mutex is not fair.
+    pub(crate) fn let_others_lock(&self) {
+        drop(lock(&self.turnstile));
     }
 
     /// Asks the connection something that leaves nothing to drain; one that was packed stays so.
@@ -233,11 +247,10 @@ impl SharedConnection {
         state
     }
 
-    /// Locks the connection and starts its send quantum in the loopback scheduler.
-    pub(crate) fn begin_quantum(&self) -> MutexGuard<'_, ConnectionState> {
+    /// Locks the connection and hands it receive credit.
+    pub(crate) fn admit(&self, grant: Grant) -> MutexGuard<'_, ConnectionState> {
         let mut state = self.lock();
-        let sent = state.connection().sent();
-        state.quota.begin_quantum(sent);
+        state.share.get_or_insert_default().admit(grant);
         state
     }
 
@@ -252,7 +265,8 @@ impl SharedConnection {
     pub(crate) fn orphan(&self) {
         let mut state = self.lock();
         state.orphaned = true;
-        state.failure.get_or_insert(CloseReason::LoopEnded);
+        let ended = || Box::new(CloseReason::LoopEnded);
+        state.failure.get_or_insert_with(ended);
         drop(state);
         self.wake_waiters();
     }
@@ -298,6 +312,16 @@ impl ConnectionState {
         self.slot.unpacked()
     }
 
+    /// Runs a write of the application, whose data may then wait for further small writes.
+    pub(crate) fn write(
+        &mut self,
+        write: impl FnOnce(&mut Connection) -> Result<usize, WriteError>,
+    ) -> Result<usize, WriteError> {
+        let written = write(self.connection());
+        self.coalescer.has_written = written.is_ok();
+        written
+    }
+
     /// The time to tell the connection: it never runs backwards, whichever thread read its clock first.
     pub(crate) fn now(&mut self, now: Time) -> Time {
         self.latest = self.latest.max(now);
@@ -331,6 +355,11 @@ impl ConnectionState {
     /// Whether the connection is queued on its socket because of send backpressure.
     pub(super) fn is_waiting_for_socket(&self) -> bool {
         self.parked || self.congested
+    }
+
+    /// Returns why the connection failed, whether or not that has been reported.
+    pub(crate) fn failure(&self) -> Option<CloseReason> {
+        self.failure.as_deref().cloned()
     }
 
     /// Whether the connection ended by a reset or an error.

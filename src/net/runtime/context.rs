@@ -3,6 +3,7 @@
 pub(super) mod mailbox;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use self::mailbox::Mailbox;
@@ -18,7 +19,7 @@ pub(crate) const WAKER: Token = Token(0);
 pub(crate) struct ShardContext {
     timers: Mutex<Timers>,
     pub(crate) mailbox: Mailbox,
-    pub(crate) registry: Registry,
+    pub(crate) registry: Arc<Registry>,
     pub(crate) batches: Batches,
     ended: AtomicBool,
 }
@@ -26,9 +27,9 @@ pub(crate) struct ShardContext {
 impl ShardContext {
     pub(crate) fn new(registry: &Registry) -> io::Result<Self> {
         Ok(ShardContext {
-            timers: Mutex::default(),
+            timers: Mutex::new(Timers::new(registry)?),
             mailbox: Mailbox::new(Waker::new(registry, WAKER)?),
-            registry: registry.try_clone()?,
+            registry: Arc::new(registry.try_clone()?),
             batches: Batches::default(),
             ended: AtomicBool::new(false),
         })

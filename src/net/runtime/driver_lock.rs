@@ -1,66 +1,72 @@
-//! Who takes the turns of a shard: its own thread, or a thread of the application that waits anyway.
+//! Decides which thread or task runs the event loop of a shard.
 //!
-//! A thread that blocks in `read` and sleeps until another thread has received its data pays for two
-//! wake-ups where the kernel's TCP pays for one. So a waiting thread takes the turns itself: it leads.
-//! The shard's own thread lets go when it is asked to, and takes over again when nobody leads.
+//! A thread that sleeps in `read` until another thread has received its data pays for two wakeups
+//! where kernel TCP pays for one. So a blocked thread runs the loop itself if it can.
 //!
 //! ```text
-//!                   asks                       leaves
-//!   background  ---------->  a waiting thread ---------->  nobody
-//!        ^                                                    |
-//!        +------- at once if others wait, else after a tick --+
+//!                 requests or finds it free                leaves
+//!   background  ----------------------------> application ---------> nobody
+//!        ^                                                              |
+//!        +------------------- on the loop's next event -----------------+
 //! ```
-//! Only the sole waiting thread of a shard leads: where many wait, passing the turns on would cost as
-//! much as it spares. A thread in `accept` leads too, but makes way for one that reads or writes.
 //!
-//! Invariant: when nobody holds the turns, the background thread looks again within two ticks;
-//! when the application holds them, the holder looks at every event and deadline of the shard.
+//! While the lock is free, the background thread watches the loop from its [`Standby`]. The one
+//! exception is [`Handover::Deferred`], which never applies while anything waits on the shard.
 
 use std::io;
-use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
 use aqueduct_proto::endpoint::Handle;
 
-use super::sys::{Condvar, Mutex, MutexGuard, lock};
+use super::sys::{AtomicBool, Condvar, Mutex, MutexGuard, Registry, Standby, lock};
 
-/// How long nobody needs to have led before the background thread takes over. It bounds what others pay
-/// while the application leads now and then: the peers of a thread that waits for another shard, or does
-/// not wait at all, are served one or two ticks late. Longer ticks spare nothing that can be measured.
-const TICK: Duration = Duration::from_millis(1);
-/// Ticks of one and the same lead after which the background thread sleeps until it is called.
-const TICKS_BEFORE_PARK: u32 = 5;
+/// After a deferred handover, the background thread takes the lock within two of these.
+pub(crate) const TICK: Duration = Duration::from_millis(1);
+/// How often the background thread returns to standby after an application thread has driven. After
+/// that it keeps the lock, which saves two system calls per event.
+const STANDBY_ROUNDS: u8 = 8;
+/// Waits of readers and writers that a thread in `accept` serves before it must hand over. A
+/// connection for a single request ends before a handover would pay off.
+const WAITS_SERVED_BY_ACCEPTOR: u8 = 4;
 
-/// The right to take turns, and who has it.
+/// Guards the state of an event loop.
 #[derive(Debug)]
 pub(crate) struct DriverLock<T> {
     state: Mutex<State<T>>,
-    /// The background thread waits here while it does not hold the turns.
-    background: Condvar,
-    /// A thread that asked for the turns waits here.
+    /// Set when the background thread starts.
+    standby: OnceLock<Standby>,
+    /// A thread that has requested the lock waits here.
     asking: Condvar,
+    /// A task has waited on the shard. Tasks cannot drive, so no handover is deferred from then on.
+    has_tasks: AtomicBool,
 }
 
 #[derive(Debug)]
 struct State<T> {
-    /// The turns, while nobody holds them. Boxed: they change hands at every wait.
+    /// The guarded value, while the lock is free. Boxed, because it moves at every wait.
     loop_state: Option<Box<T>>,
     holder: Holder,
-    /// Somebody waits for the holder to let go.
+    /// How the lock was last released.
+    handover: Handover,
+    /// A thread waits for the holder to release the lock.
     asked: bool,
-    /// Threads that wait to read or to write, the leader included.
+    /// Threads that wait to read or to write, including the holder.
     waiting: usize,
     /// Threads that wait in `accept`.
     accepting: usize,
-    /// How often the application let go of the turns.
+    /// Readers and writers that have waited since a thread last entered `accept`.
+    waits_since_accept: u8,
+    /// How often application threads have released the lock.
     releases: u64,
-    /// The background thread sleeps without a tick.
+    /// What is left of [`STANDBY_ROUNDS`].
+    standby_rounds: u8,
+    /// The background thread sleeps without a timeout.
     asleep: bool,
-    /// There is a background thread.
-    has_thread: bool,
-    /// A runtime's task takes the turns when nobody else has them; there is no background thread then.
+    /// A tokio task takes the place of the background thread.
     driven: bool,
-    /// The task wanted the turns while somebody had them.
+    /// The task found the lock taken.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     missed: bool,
     /// The loop is to end, or has ended.
@@ -72,6 +78,29 @@ enum Holder {
     Nobody,
     Background,
     Application(Rank),
+}
+
+/// When the background thread takes a lock that has been released.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Handover {
+    /// Now, because work is left.
+    Immediate,
+    /// As soon as the loop has an event.
+    OnEvent,
+    /// After a [`TICK`] in which no application thread has driven. This is for a sole waiter that
+    /// is about to return, and which a second thread would only slow down.
+    Deferred,
+}
+
+/// What the background thread does next while it holds the lock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Step {
+    /// Release the lock, which a thread has requested.
+    Yield,
+    /// Handle the pending events, and return to standby.
+    Poll,
+    /// Wait for events with the lock held.
+    Block,
 }
 
 /// What a thread of the application waits for.
@@ -93,25 +122,27 @@ impl Rank {
 }
 
 impl<T> DriverLock<T> {
-    /// Nobody holds the turns yet, and there are none: see [`DriverLock::begin`].
     pub(crate) fn new(loop_state: T) -> Self {
         DriverLock {
             state: Mutex::new(State {
                 loop_state: Some(Box::new(loop_state)),
                 holder: Holder::Nobody,
+                handover: Handover::Immediate,
                 asked: false,
                 waiting: 0,
                 accepting: 0,
+                waits_since_accept: 0,
                 releases: 0,
+                standby_rounds: STANDBY_ROUNDS,
                 asleep: false,
-                has_thread: false,
                 driven: false,
                 #[cfg(all(feature = "tokio", target_os = "linux"))]
                 missed: false,
                 ended: false,
             }),
-            background: Condvar::new(),
+            standby: OnceLock::new(),
             asking: Condvar::new(),
+            has_tasks: AtomicBool::new(false),
         }
     }
 
@@ -119,72 +150,106 @@ impl<T> DriverLock<T> {
         lock(&self.state)
     }
 
+    fn wake_background(&self) {
+        if let Some(standby) = self.standby.get() {
+            standby.wake();
+        }
+    }
+
+    /// Tells the background thread when to take the lock, which has just become free.
+    fn hand_over(&self, state: &mut State<T>, handover: Handover) {
+        let is_unwatched =
+            handover == Handover::OnEvent && !self.standby.get().is_some_and(Standby::watch);
+        state.handover = match is_unwatched {
+            true => Handover::Immediate,
+            false => handover,
+        };
+        let must_wake = match state.handover {
+            Handover::Immediate => true,
+            Handover::OnEvent => false,
+            Handover::Deferred => std::mem::take(&mut state.asleep),
+        };
+        if must_wake {
+            self.wake_background();
+        }
+    }
+
     // --- the background thread --------------------------------------------------------------------
 
-    /// Waits until the background thread is needed; `None` when the loop is to end.
+    /// Waits until the background thread is needed. Returns `None` when the loop is to end.
     pub(crate) fn take_for_background(&self) -> Option<Box<T>> {
         let mut state = self.lock();
-        let (mut seen, mut same) = (state.releases, 0);
+        // Whether a whole tick has passed without a release.
+        let (mut is_quiet, mut has_event) = (false, false);
         loop {
             if state.ended {
                 return None;
             }
-            let is_free = state.holder == Holder::Nobody && !state.asked;
-            let is_needed = state.waiting > 0 || state.releases == seen;
-            if is_free && is_needed && state.loop_state.is_some() {
+            let is_needed = match state.handover {
+                Handover::Immediate => true,
+                Handover::OnEvent => has_event,
+                Handover::Deferred => is_quiet,
+            };
+            if is_needed && state.is_free() {
                 state.holder = Holder::Background;
                 return state.loop_state.take();
             }
-            same = if state.releases == seen { same + 1 } else { 0 };
-            seen = state.releases;
-            state = self.park(state, same);
-        }
-    }
-
-    /// Sleeps for a tick, or, while one lead lasts, until it ends.
-    fn park<'s>(&self, mut state: MutexGuard<'s, State<T>>, same: u32) -> MutexGuard<'s, State<T>> {
-        let is_led = state.holder != Holder::Nobody || state.asked;
-        if is_led && same >= TICKS_BEFORE_PARK {
-            state.asleep = true;
-            let woken = self.background.wait(state);
-            let mut state = woken.unwrap_or_else(PoisonError::into_inner);
+            let ticks = state.handover == Handover::Deferred && !is_quiet;
+            let seen = state.releases;
+            state.asleep = !ticks;
+            drop(state);
+            has_event = self.standby.get()?.wait(ticks.then_some(TICK));
+            state = self.lock();
             state.asleep = false;
-            return state;
+            is_quiet = ticks && state.releases == seen;
         }
-        let woken = self.background.wait_timeout(state, TICK);
-        woken.unwrap_or_else(PoisonError::into_inner).0
     }
 
-    /// Whether somebody waits for the turns.
-    pub(crate) fn is_asked(&self) -> bool {
-        self.lock().asked
+    pub(crate) fn next_step(&self) -> Step {
+        let state = self.lock();
+        if state.asked {
+            Step::Yield
+        } else if Standby::CAN_WATCH && state.standby_rounds > 0 && state.waiting < 2 {
+            Step::Poll
+        } else {
+            Step::Block
+        }
     }
 
-    /// The background thread lets go.
-    pub(crate) fn give_back(&self, loop_state: Box<T>) {
-        self.lock().put(loop_state);
-        self.asking.notify_all();
+    /// Releases the lock. `handover` applies unless a thread has requested it.
+    pub(crate) fn give_back(&self, loop_state: Box<T>, handover: Handover) {
+        let mut state = self.lock();
+        state.put(loop_state);
+        if state.asked {
+            self.asking.notify_all();
+        } else {
+            state.standby_rounds = state.standby_rounds.saturating_sub(1);
+            self.hand_over(&mut state, handover);
+        }
     }
 
-    /// There is to be a background thread, and no task: `spawn` starts it, unless there is one. While it does, nobody else looks.
+    /// Replaces the task, if any, with a background thread. Calls `spawn` unless there is one.
     pub(crate) fn begin_background(
         &self,
+        registry: &Arc<Registry>,
         spawn: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         let mut state = self.lock();
-        if !state.has_thread {
+        if self.standby.get().is_none() {
+            let standby = Standby::new(registry)?;
+            // The new thread needs the mutex first, so it finds the standby set.
             spawn()?;
-            state.has_thread = true;
+            self.standby.get_or_init(|| standby);
         }
         state.driven = false;
         Ok(())
     }
 
-    /// The loop has ended: nobody leads any more. Returns the turns, to be dropped.
+    /// Ends the loop. Returns its state, unless a thread holds it, for the caller to drop.
     pub(crate) fn end(&self) -> Option<Box<T>> {
         let mut state = self.lock();
         state.ended = true;
-        self.background.notify_one();
+        self.wake_background();
         self.asking.notify_all();
         state.loop_state.take()
     }
@@ -207,7 +272,7 @@ impl<T> DriverLock<T> {
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn take_for_driver(&self) -> Option<Box<T>> {
         let mut state = self.lock();
-        let is_free = state.driven && state.holder == Holder::Nobody && !state.asked;
+        let is_free = state.driven && state.is_free();
         state.missed = !is_free;
         let loop_state = if is_free {
             state.loop_state.take()
@@ -228,9 +293,9 @@ impl<T> DriverLock<T> {
         // A system call, whether or not anybody waits.
         if state.asked {
             self.asking.notify_all();
-        } else if state.asleep {
+        } else if !state.driven {
             // A thread has taken over from the task, and found it at work.
-            self.background.notify_one();
+            self.hand_over(&mut state, Handover::Immediate);
         }
         std::mem::take(&mut state.missed)
     }
@@ -240,27 +305,40 @@ impl<T> DriverLock<T> {
     /// Registers a waiting thread. Calls `interrupt` if the holder must be woken to hand over.
     pub(crate) fn enter(&self, target: WaitTarget, interrupt: impl FnOnce()) -> Ticket<T> {
         let rank = Rank::of(target);
+        let mut state = self.lock();
+        *state.count(rank) += 1;
+        state.waits_since_accept = match rank {
+            Rank::Accept => 0,
+            Rank::Stream => state.waits_since_accept.saturating_add(1),
+        };
         let mut ticket = Ticket {
             rank,
             loop_state: None,
             has_asked: false,
+            is_alone: state.waiting <= 1,
         };
-        let mut state = self.lock();
-        *state.count(rank) += 1;
-        if state.ended || state.asked || !state.is_best(rank) {
+        if state.ended || state.asked {
             return ticket;
         }
-        match state.holder {
+        let may_ask = match state.holder {
             Holder::Nobody => {
+                if state.handover == Handover::OnEvent {
+                    self.standby.get().inspect(|standby| standby.unwatch());
+                }
                 state.holder = Holder::Application(rank);
                 ticket.loop_state = state.loop_state.take();
+                false
             }
-            Holder::Background | Holder::Application(Rank::Accept) => {
-                state.asked = true;
-                ticket.has_asked = true;
-                interrupt();
+            Holder::Background => true,
+            Holder::Application(Rank::Accept) => {
+                state.waits_since_accept > WAITS_SERVED_BY_ACCEPTOR
             }
-            Holder::Application(Rank::Stream) => {}
+            Holder::Application(Rank::Stream) => false,
+        };
+        if may_ask && state.is_best(rank) {
+            state.asked = true;
+            ticket.has_asked = true;
+            interrupt();
         }
         ticket
     }
@@ -300,36 +378,64 @@ impl<T> DriverLock<T> {
         state.ended = true;
         let is_driven = state.driven;
         drop(state);
-        self.background.notify_one();
+        self.wake_background();
         ticket.loop_state = None;
         is_driven
     }
 
-    /// Deregisters a thread and releases the lock if it holds it. Calls `wake_task` if a tokio
+    /// Whether the calling thread is the only one that waits on the shard.
+    pub(crate) fn is_sole_waiter(&self) -> bool {
+        let state = self.lock();
+        state.waiting + state.accepting == 1 && !self.has_tasks.load(Ordering::Relaxed)
+    }
+
+    /// Records that a task may wait on the shard.
+    #[cfg(feature = "_tasks")]
+    pub(crate) fn expect_tasks(&self) {
+        if !self.has_tasks.load(Ordering::Relaxed) {
+            let mut state = self.lock();
+            self.has_tasks.store(true, Ordering::Relaxed);
+            if state.is_free() && state.handover == Handover::Deferred {
+                self.hand_over(&mut state, Handover::Immediate);
+            }
+        }
+    }
+
+    /// Deregisters a thread, and releases the lock if it holds it. Calls `wake_task` if a tokio
     /// task must resume driving.
-    pub(crate) fn leave(&self, ticket: &mut Ticket<T>, has_driven: bool, wake_task: impl FnOnce()) {
+    pub(crate) fn leave(
+        &self,
+        ticket: &mut Ticket<T>,
+        mut handover: Handover,
+        wake_task: impl FnOnce(),
+    ) {
         let mut state = self.lock();
         *state.count(ticket.rank) -= 1;
         if ticket.has_asked {
             state.asked = false;
         }
-        let was_holder = ticket.loop_state.is_some();
-        if let Some(loop_state) = ticket.loop_state.take() {
-            state.put(loop_state);
-            state.releases += u64::from(has_driven);
-        }
         if state.driven {
             wake_task();
         }
-        if state.holder != Holder::Nobody {
+        if let Some(loop_state) = ticket.loop_state.take() {
+            state.put(loop_state);
+            state.releases += 1;
+            state.standby_rounds = STANDBY_ROUNDS;
+        } else if ticket.has_asked && state.holder == Holder::Nobody {
+            // The lock was released for this thread, perhaps with work left.
+            handover = Handover::Immediate;
+        } else {
             return;
         }
-        // A thread that requested the lock and leaves without it must also wake a parked
-        // background thread, which released the lock for that request.
+        let has_waiters =
+            state.waiting + state.accepting > 0 || self.has_tasks.load(Ordering::Relaxed);
+        if handover == Handover::Deferred && has_waiters {
+            handover = Handover::Immediate;
+        }
         if state.asked {
             self.asking.notify_all();
-        } else if state.asleep || (was_holder && state.waiting > 0) {
-            self.background.notify_one();
+        } else if !state.driven {
+            self.hand_over(&mut state, handover);
         }
     }
 }
@@ -342,7 +448,11 @@ impl<T> State<T> {
         }
     }
 
-    /// Whether a thread that has just begun to wait should lead.
+    fn is_free(&self) -> bool {
+        self.holder == Holder::Nobody && !self.asked
+    }
+
+    /// Whether a thread that has just begun to wait is worth a handover.
     fn is_best(&self, rank: Rank) -> bool {
         match rank {
             Rank::Stream => self.waiting == 1,
@@ -374,9 +484,15 @@ pub(crate) struct Ticket<T> {
     /// The guarded value, while this thread holds the lock.
     loop_state: Option<Box<T>>,
     has_asked: bool,
+    is_alone: bool,
 }
 
 impl<T> Ticket<T> {
+    /// Whether at most one reader or writer was waiting on entry. Others would need the CPU.
+    pub(crate) fn may_spin(&self) -> bool {
+        self.is_alone
+    }
+
     pub(crate) fn role(&self) -> Role {
         match (&self.loop_state, self.has_asked) {
             (Some(_), _) => Role::Driver,

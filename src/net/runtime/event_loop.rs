@@ -30,6 +30,12 @@ use super::sys::socket::{RecvBatch, is_packet_error};
 /// Datagrams that one turn receives, empty and broken ones included; the train that reaches it is
 /// finished.
 const DATAGRAMS_PER_ITERATION: usize = 64;
+/// Connections for which one iteration receives. Their applications can respond within the shortest
+/// ACK delay, so the responses carry the ACKs.
+pub(crate) const CONNECTIONS_PER_ITERATION: usize = 32;
+/// Deadlines that one iteration fires. Without a bound, an overloaded loop would send probes instead
+/// of reading the responses that make them unnecessary.
+const DEADLINES_PER_ITERATION: usize = 64;
 /// A longer datagram counts as several. On loopback 64 are more than a window: the sender would stand still while all of it is
 /// received, and its beginning would have left the processor's cache before it is read.
 const DATAGRAM_BYTES: usize = 8 << 10;
@@ -58,6 +64,8 @@ pub(crate) enum HotPoll {
     Something,
     /// What a task waits for, and how its connection wants to be waited for.
     Data(BusyPoll),
+    /// A batch of a bulk transfer.
+    Bulk,
 }
 
 /// How a thread wants to wait in its turns.
@@ -107,19 +115,24 @@ impl<'a> EventLoop<'a> {
     }
 
     /// Receives from the socket that had something last, and asks for no events: of all that a wake-up costs, only what its data needs.
-    /// A whole turn must follow before anybody sleeps.
+    /// A whole turn must follow before anybody sleeps. With `bulk_is_data`, it never reports `Bulk`.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn poll_hot(&mut self) -> (Flow, HotPoll) {
+    pub(crate) fn poll_hot(&mut self, bulk_is_data: bool) -> (Flow, HotPoll) {
         let Some(hot) = self.state.hot.clone() else {
             return (Flow::Continue, HotPoll::Nothing);
         };
         self.mark_ready(&hot);
         let now = clock::now();
-        if self.receive(now, DATAGRAMS_PER_ITERATION, WaitTarget::Data) == 0 {
+        let received = self.receive(now, DATAGRAMS_PER_ITERATION, WaitTarget::Data);
+        if received == 0 {
             return (Flow::Continue, HotPoll::Nothing);
         }
         self.shard.context.timers().awake();
-        let found = self.data().map_or(HotPoll::Something, HotPoll::Data);
+        let found = match self.data() {
+            Some(_) if !bulk_is_data && received >= SHORT_BATCH => HotPoll::Bulk,
+            Some(mode) => HotPoll::Data(mode),
+            None => HotPoll::Something,
+        };
         (self.finish(now), found)
     }
 
@@ -130,6 +143,19 @@ impl<'a> EventLoop<'a> {
             .touched
             .iter()
             .find_map(|conn| conn.data_for_task())
+    }
+
+    /// Finishes the work that the poll would not report again, and arms the timer. Returns false if
+    /// some of it is left.
+    pub(crate) fn settle(&mut self) -> bool {
+        if self.state.has_consumed_event {
+            let now = clock::now();
+            if self.receive(now, DATAGRAMS_PER_ITERATION, WaitTarget::Nothing) > 0 {
+                self.announce();
+                self.flush_remaining();
+            }
+        }
+        !self.state.has_consumed_event && self.state.erring.is_empty() && self.arm_timer()
     }
 
     /// All of a turn but its wait.
@@ -173,6 +199,7 @@ impl<'a> EventLoop<'a> {
             let Some(udp) = state.udp(event.token()) else {
                 continue;
             };
+            self.state.has_consumed_event = true;
             let is_new = !udp.is_ready.swap(true, Ordering::Relaxed);
             if is_new {
                 self.state.ready.push_back(udp.clone());
@@ -211,9 +238,10 @@ impl<'a> EventLoop<'a> {
                 self.state.erring.push(udp);
             }
         }
-        let mut datagrams = 0;
+        let (mut datagrams, touched) = (0, self.state.touched.len());
         while datagrams < most {
             let Some(udp) = self.state.ready.pop_front() else {
+                self.state.has_consumed_event = false;
                 break;
             };
             match udp.receive(&mut self.state.receiver) {
@@ -232,7 +260,9 @@ impl<'a> EventLoop<'a> {
                         self.state.hot = Some(udp.clone());
                     }
                     self.state.ready.push_back(udp);
-                    if came < SHORT_BATCH && self.is_granted(target) {
+                    let is_enough = most == DATAGRAMS_PER_ITERATION
+                        && self.state.touched.len() >= touched + CONNECTIONS_PER_ITERATION;
+                    if is_enough || (came < SHORT_BATCH && self.is_granted(target)) {
                         break;
                     }
                 }
@@ -302,7 +332,7 @@ impl<'a> EventLoop<'a> {
 
     /// Fires the deadlines that have come: the connections', then the shard's own.
     fn fire(&mut self, now: Time) -> Flow {
-        loop {
+        for _ in 0..DEADLINES_PER_ITERATION {
             let due = self.shard.context.timers().pop_due(now);
             let Some(handle) = due else {
                 break;

@@ -7,6 +7,8 @@ pub(super) mod group;
 mod idle;
 pub(super) mod lingering;
 pub(super) mod loop_state;
+#[cfg(all(feature = "tokio", target_os = "linux"))]
+pub(super) mod task_state;
 
 use std::collections::VecDeque;
 use std::io;
@@ -24,7 +26,6 @@ use self::group::ShardGroup;
 use self::loop_state::LoopState;
 use super::accept_queue::AcceptQueue;
 use super::connection::flush::FlushOutcome;
-use super::connection::loopback::{LoopbackScheduler, LoopbackSchedulers};
 use super::connection::{ConnectionState, SharedConnection, Udp};
 use super::context::ShardContext;
 use super::context::mailbox::Command;
@@ -54,9 +55,9 @@ pub(crate) struct Shard {
     idle: Waiters,
     /// The process that it serves: one that was forked off has its memory and its sockets, but nobody who serves them.
     process: Process,
-    /// Waits of tasks since a look before one found something, if a runtime drives the shard.
+    /// Set if a runtime drives the shard, or has done so.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(super) empty_polls: OnceLock<std::sync::atomic::AtomicU32>,
+    pub(super) task: OnceLock<Arc<task_state::TaskState>>,
 }
 
 /// What the shard's mutex guards.
@@ -75,8 +76,6 @@ pub(crate) struct ShardState {
     shared_sockets: [Option<Arc<Udp>>; 2],
     /// The earliest deadline of a task that waits in `idle`.
     wake_idle_at: Option<Time>,
-    /// Where streams to the same address of this machine meet.
-    schedulers: LoopbackSchedulers<SharedConnection>,
     /// Sockets that hold what they, or a queue below them, did not take, each once, and when to try it again, in that order.
     retries: Vec<(Time, Arc<Udp>)>,
     pub(crate) backlog: Option<Arc<Backlog>>,
@@ -100,25 +99,30 @@ impl Shard {
                 orphans: VecDeque::new(),
                 shared_sockets: [None, None],
                 wake_idle_at: None,
-                schedulers: LoopbackSchedulers::default(),
                 retries: Vec::new(),
                 backlog: None,
                 owned: true,
                 quiet_at: Time::ZERO,
             }),
             context: Arc::new(ShardContext::new(poll.registry())?),
-            driver_lock: DriverLock::new(LoopState::new(poll)?),
+            driver_lock: DriverLock::new(LoopState::new(poll)),
             group: OnceLock::new(),
             idle: Waiters::default(),
             process: Process::current()?,
             #[cfg(all(feature = "tokio", target_os = "linux"))]
-            empty_polls: OnceLock::new(),
+            task: OnceLock::new(),
         })
     }
 
     /// Whether this is another process, which was forked off: what it did here its parent's peers would hear.
     pub(crate) fn is_inherited(&self) -> bool {
         self.process.is_parent()
+    }
+
+    /// Records that a task may wait on this shard.
+    #[cfg(feature = "_tasks")]
+    pub(crate) fn expect_tasks(&self) {
+        self.driver_lock.expect_tasks();
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, ShardState> {
@@ -179,10 +183,8 @@ impl Shard {
                 return Err(error);
             }
         };
-        let remote = begun.1.remote();
         udp.set_owner(begun.0);
-        let scheduler = state.schedulers.toward(remote, udp.receive_buffer);
-        let conn = state.insert(self, udp, begun, udp.local, scheduler);
+        let conn = state.insert(self, udp, begun, udp.local);
         let conn = ConnectionRef::new(self, conn);
         let orphan = self.context.has_ended();
         if orphan {
@@ -204,7 +206,7 @@ impl Shard {
         }
     }
 
-    /// Flushes a connection, then any others that the loopback scheduler can now release.
+    /// Flushes a connection, then any others that can now be granted receive credit.
     ///
     /// Starts no new batch after `quantum` bytes. In that case it returns true, and the connection
     /// must be flushed again before the loop sleeps.
@@ -217,12 +219,8 @@ impl Shard {
     ) -> bool {
         let outcome = conn.flush(state, now, quantum);
         self.settle(conn, now, &outcome);
-        while let Some(next) = conn
-            .scheduler
-            .as_ref()
-            .and_then(|scheduler| scheduler.next())
-        {
-            let mut state = next.begin_quantum();
+        while let Some((next, grant)) = conn.udp().credit.next(now) {
+            let mut state = next.admit(grant);
             let now = state.now(now);
             self.settle(&next, now, &next.flush(state, now, usize::MAX));
         }
@@ -459,17 +457,15 @@ impl ShardState {
         udp: &Arc<Udp>,
         (handle, mut connection): (Handle, Connection),
         local: SocketAddr,
-        scheduler: Option<Arc<LoopbackScheduler<SharedConnection>>>,
     ) -> Arc<SharedConnection> {
         connection.set_socket_buffer(udp.receive_buffer);
-        let mut conn = SharedConnection::new(
+        let conn = SharedConnection::new(
             shard.context.clone(),
             udp.clone(),
             handle,
             connection,
             local,
         );
-        conn.scheduler = scheduler;
         let conn = Arc::new(conn);
         let index = slot_index(handle);
         if index >= self.connections.len() {

@@ -9,8 +9,15 @@ pub(super) mod process;
 #[cfg(not(model))]
 mod slabs;
 pub(super) mod socket;
-#[cfg_attr(any(not(target_os = "linux"), model), path = "sys/no_timer_fd.rs")]
-pub(super) mod timer_fd;
+#[cfg(not(model))]
+#[cfg_attr(
+    any(not(target_os = "linux"), feature = "_portable"),
+    path = "sys/portable_standby.rs"
+)]
+mod standby;
+#[cfg(not(model))]
+#[cfg_attr(not(target_os = "linux"), path = "sys/no_timer_fd.rs")]
+mod timer_fd;
 
 use std::io;
 use std::sync::PoisonError;
@@ -27,12 +34,17 @@ pub(crate) use std::{
 };
 
 #[cfg(not(model))]
-pub(super) use mio::{Events, Interest, Poll, Registry, Token, Waker};
+pub(super) use {
+    mio::{Events, Interest, Poll, Registry, Token, Waker},
+    standby::Standby,
+    timer_fd::TimerFd,
+};
 
 #[cfg(model)]
 pub(crate) use model::{
     AtomicBool, AtomicU64, AtomicUsize, Builder, Condvar, Events, Interest, Mutex, MutexGuard,
-    Poll, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard, ThreadId, Token, Waker, current_id,
+    Poll, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard, Standby, ThreadId, TimerFd, Token,
+    Waker, current_id,
 };
 
 /// In the model any thread may go on at any step.

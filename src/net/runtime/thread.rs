@@ -6,6 +6,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use aqueduct_proto::time::Time;
+
+use super::driver_lock::{Handover, Step};
 use super::event_loop::{EventLoop, Flow, WaitOptions};
 use super::shard::Shard;
 use super::sys::Builder;
@@ -13,7 +16,8 @@ use super::sys::Builder;
 /// Has a thread serve the shard from here on, `aqueduct-0`, `aqueduct-1` and so on, if none does.
 pub(crate) fn serve(shard: &Arc<Shard>) -> io::Result<()> {
     static NUMBER: AtomicUsize = AtomicUsize::new(0);
-    shard.driver_lock.begin_background(|| {
+    let registry = &shard.context.registry;
+    shard.driver_lock.begin_background(registry, || {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let served = shard.clone();
         spawn(format!("aqueduct-{number}"), move || run(served))
@@ -61,8 +65,16 @@ fn run(shard: Arc<Shard>) {
     // Its drop tells every stream, also when a panic unwinds past it.
     let _ending = Ending(shard.clone());
     while let Some(mut loop_state) = shard.driver_lock.take_for_background() {
-        while !shard.driver_lock.is_asked() {
-            match EventLoop::new(&shard, &mut loop_state).iterate(&mut WaitOptions::default()) {
+        loop {
+            let step = shard.driver_lock.next_step();
+            let mut options = WaitOptions {
+                limit: (step != Step::Block).then_some(Time::ZERO),
+                ..WaitOptions::default()
+            };
+            if step == Step::Yield {
+                break shard.driver_lock.give_back(loop_state, Handover::Immediate);
+            }
+            match EventLoop::new(&shard, &mut loop_state).iterate(&mut options) {
                 Ok(Flow::Continue) => {}
                 Ok(Flow::Stop) => return,
                 Err(error) => {
@@ -70,8 +82,11 @@ fn run(shard: Arc<Shard>) {
                     return;
                 }
             }
+            let is_done = step == Step::Poll && !loop_state.has_more();
+            if is_done && EventLoop::new(&shard, &mut loop_state).arm_timer() {
+                break shard.driver_lock.give_back(loop_state, Handover::OnEvent);
+            }
         }
-        shard.driver_lock.give_back(loop_state);
     }
 }
 

@@ -2,23 +2,38 @@
 
 mod deadlines;
 
-use self::deadlines::Deadlines;
+use std::io;
+use std::time::Duration;
+
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
+
+use self::deadlines::Deadlines;
+use super::sys::{Registry, TimerFd, clock};
 
 pub(super) use deadlines::slot_index;
 
 /// The deadlines, and until when the loop sleeps.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Timers {
     deadlines: Deadlines,
     /// When the shard itself has something to do.
     housekeeping: Option<Time>,
     /// Until when the loop sleeps; `Time::ZERO`: it is awake.
     asleep_until: Time,
+    timer: TimerFd,
 }
 
 impl Timers {
+    pub(crate) fn new(registry: &Registry) -> io::Result<Self> {
+        Ok(Timers {
+            deadlines: Deadlines::default(),
+            housekeeping: None,
+            asleep_until: Time::ZERO,
+            timer: TimerFd::new(registry)?,
+        })
+    }
+
     /// Sets a connection's deadline; true if the loop must be woken to know.
     pub(crate) fn set(&mut self, handle: Handle, at: Option<Time>) -> bool {
         self.deadlines.set(handle, at);
@@ -51,6 +66,15 @@ impl Timers {
         next
     }
 
+    /// Requests an event for the end of the sleep, or for `limit` if that is earlier. If there will
+    /// be none, returns the timeout to use instead.
+    pub(crate) fn arm(&mut self, now: Time, limit: Option<Time>) -> Option<Duration> {
+        let until = self.asleep_until.min(limit.unwrap_or(Time::MAX));
+        // Setting the timer again for a later deadline would discard its expiry.
+        self.asleep_until = until;
+        (until != Time::MAX && !self.timer.set(now, until)).then(|| until - now)
+    }
+
     /// The loop is awake, and will look at every deadline before it sleeps.
     pub(crate) fn awake(&mut self) {
         self.asleep_until = Time::ZERO;
@@ -61,12 +85,32 @@ impl Timers {
         self.housekeeping.is_some_and(|at| at <= now)
     }
 
-    /// Whether `at` is before the loop wakes; asked once, as the loop is woken then.
+    /// Shortens the loop's sleep to end by `at`. Returns true if that requires waking it.
     fn hurry(&mut self, at: Time) -> bool {
-        let hurry = at < self.asleep_until;
-        if hurry {
-            self.asleep_until = at;
+        if at >= self.asleep_until {
+            return false;
         }
-        hurry
+        self.asleep_until = at;
+        !self.timer.set(clock::now(), at)
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use mio::{Events, Poll};
+
+    use super::*;
+
+    #[test]
+    fn a_later_deadline_does_not_swallow_the_end_of_a_wait() {
+        let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
+        let mut timers = Timers::new(poll.registry()).unwrap();
+        let (now, hour) = (clock::now(), Duration::from_secs(3_600));
+        let limit = now + Duration::from_micros(100);
+        assert_eq!((timers.sleep(), timers.arm(now, Some(limit))), (None, None));
+        while clock::now() <= limit {}
+        assert!(!timers.set_housekeeping(Some(now + hour)));
+        poll.poll(&mut events, Some(hour / 360)).unwrap();
+        assert!(!events.is_empty());
     }
 }

@@ -5,6 +5,8 @@ mod driver;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 mod fallback;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
+mod reactor;
+#[cfg(all(feature = "tokio", target_os = "linux"))]
 mod sleep;
 #[cfg(all(feature = "_tasks", not(all(feature = "tokio", target_os = "linux"))))]
 mod unsupported;

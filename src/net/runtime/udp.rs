@@ -5,6 +5,7 @@
 //! of a slow device, say, concerns only those who send by that way: they wait ([`retry_queue`]), and the others go on.
 
 pub(super) mod batches;
+pub(super) mod credit;
 mod gather;
 mod offload;
 pub(super) mod pool;
@@ -21,11 +22,12 @@ use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Transmit};
 
+use self::credit::SharedCredit;
 use self::retry_queue::RetryQueue;
 use super::sys::socket::{IcmpReport, Receiver, RecvBatch, SendFailure, Socket, SocketOptions};
 use super::sys::{
     AtomicBool, AtomicU64, Interest, Mutex, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard,
-    Token, lock,
+    Token, clock, lock,
 };
 
 /// A UDP socket of a shard.
@@ -35,6 +37,8 @@ pub(crate) struct UdpIo<W> {
     pub(crate) local: SocketAddr,
     /// Bytes of the socket's receive buffer, as the system counts them; 0 if it does not say.
     pub(crate) receive_buffer: usize,
+    /// Divides that buffer after it has overflowed, unless the socket is `single`.
+    pub(crate) credit: SharedCredit<W>,
     /// Whether it serves one stream alone and goes with it.
     pub(crate) single: bool,
     /// How it was opened.
@@ -140,10 +144,12 @@ impl<W> UdpIo<W> {
     ) -> io::Result<Self> {
         let local = socket.local_addr()?;
         registry.register(&mut socket, token, Interest::READABLE)?;
+        let receive_buffer = socket.receive_buffer();
         Ok(UdpIo {
             token,
             local,
-            receive_buffer: socket.receive_buffer(),
+            receive_buffer,
+            credit: SharedCredit::new(receive_buffer),
             single: options.peer.is_some(),
             options: *options,
             owner: Mutex::default(),
@@ -325,8 +331,11 @@ impl<W> UdpIo<W> {
     /// Receives one train of datagrams; `WouldBlock` when there is none.
     pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
         let batch = self.with_socket(|socket| socket.receive(into))?;
-        if let Some(drops) = batch.drops {
-            self.drops.store(drops.into(), Ordering::Relaxed);
+        if let Some(drops) = batch.drops.map(u64::from).filter(|it| *it != self.drops()) {
+            self.drops.store(drops, Ordering::Relaxed);
+            if !self.single {
+                self.credit.on_overflow(clock::now());
+            }
         }
         Ok(batch)
     }

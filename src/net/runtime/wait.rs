@@ -11,11 +11,14 @@ use std::time::Duration;
 use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::time::Time;
 
-use super::driver_lock::{Role, Ticket, WaitTarget};
+use super::driver_lock::{Handover, Role, TICK, Ticket, WaitTarget};
 use super::event_loop::{EventLoop, Flow, WaitOptions};
 use super::shard::Shard;
 use super::shard::loop_state::LoopState;
-use super::sys::clock;
+use super::sys::{Standby, clock};
+
+/// Brief waits in a row after which the thread is expected back at once.
+const HOT_STREAK: u8 = 8;
 
 /// A blocked thread, which drives the event loop while it holds the driver lock.
 #[derive(Debug)]
@@ -24,20 +27,27 @@ pub(crate) struct Waiting<'s> {
     ticket: Ticket<LoopState>,
     target: WaitTarget,
     busy_poll: BusyPoll,
-    /// Set by the first iteration. Only then may the background thread rely on this thread.
+    /// Set by the first iteration.
     driving: Option<Driving>,
+    /// The thread is in the middle of a bulk transfer.
+    is_streaming: bool,
 }
 
 impl<'s> Waiting<'s> {
     pub(crate) fn enter(shard: &'s Arc<Shard>, target: WaitTarget, busy_poll: BusyPoll) -> Self {
+        let ticket = shard
+            .driver_lock
+            .enter(target, || shard.context.mailbox.wake());
         Waiting {
             shard,
-            ticket: shard
-                .driver_lock
-                .enter(target, || shard.context.mailbox.wake()),
             target,
-            busy_poll: super::busy_poll::mode(busy_poll),
+            busy_poll: match super::busy_poll::mode(busy_poll) {
+                BusyPoll::Adaptive if !ticket.may_spin() => BusyPoll::Off,
+                mode => mode,
+            },
+            ticket,
             driving: None,
+            is_streaming: false,
         }
     }
 
@@ -76,25 +86,47 @@ impl<'s> Waiting<'s> {
             self.shard.end();
         }
     }
+
+    /// Prepares the loop, if this thread holds it, for a time without a driver.
+    fn wind_down(&mut self) -> Handover {
+        let Some(loop_state) = self.ticket.held() else {
+            return Handover::Immediate;
+        };
+        let mut is_hot = false;
+        if let Some(driving) = &self.driving {
+            let (waited, slept) = (clock::now() - driving.began, driving.options.slept);
+            loop_state.spin.on_wait(driving.budget, waited, slept);
+            let is_brief = !slept || (self.is_streaming && waited < TICK);
+            loop_state.brief_waits = match is_brief {
+                true => loop_state.brief_waits.saturating_add(1),
+                false => 0,
+            };
+            is_hot = loop_state.brief_waits >= HOT_STREAK;
+        }
+        let mut event_loop = EventLoop::new(self.shard, loop_state);
+        event_loop.flush_remaining();
+        let may_defer = is_hot || !Standby::CAN_WATCH;
+        if may_defer && self.shard.driver_lock.is_sole_waiter() {
+            Handover::Deferred
+        } else if Standby::CAN_WATCH && event_loop.settle() {
+            Handover::OnEvent
+        } else {
+            Handover::Immediate
+        }
+    }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if let (Some(loop_state), Some(driving)) = (self.ticket.held(), &self.driving) {
-            let waited = clock::now() - driving.began;
-            loop_state
-                .spin
-                .on_wait(driving.budget, waited, driving.options.slept);
-            // This flushes other connections, so a panic ends the loop as it does in `drive`.
-            let mut event_loop = EventLoop::new(self.shard, loop_state);
-            if catch_unwind(AssertUnwindSafe(|| event_loop.leave())).is_err() {
-                self.stop();
-            }
+        // This flushes other connections, so a panic ends the loop as it does in `drive`.
+        let handover = catch_unwind(AssertUnwindSafe(|| self.wind_down()));
+        if handover.is_err() {
+            self.stop();
         }
-        let (shard, has_driven) = (self.shard, self.driving.is_some());
-        shard.driver_lock.leave(&mut self.ticket, has_driven, || {
-            shard.context.mailbox.ring()
-        });
+        let (shard, handover) = (self.shard, handover.unwrap_or(Handover::Immediate));
+        shard
+            .driver_lock
+            .leave(&mut self.ticket, handover, || shard.context.mailbox.ring());
     }
 }
 

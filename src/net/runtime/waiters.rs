@@ -6,6 +6,8 @@
 //! Where a thousand threads sleep, a wake-up walks past scores of them in the kernel's table, and to its end unless it asks for one
 //! thread and finds it. So a [`Wakeup`] is for those alone who were not called yet, and for one where there is one.
 
+#[cfg(all(feature = "tokio", target_os = "linux"))]
+pub(super) mod batch;
 #[cfg(feature = "_tasks")]
 pub(super) mod tasks;
 

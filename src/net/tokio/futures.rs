@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use futures_io::{AsyncRead, AsyncWrite};
 
 use super::Stream;
-use crate::stream::{read_vectored, write_vectored};
+use crate::copy::{read_rest, read_step};
 
 impl AsyncRead for Stream {
     fn poll_read(
@@ -15,7 +15,7 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_reading(cx, |connection| connection.read(buf))
+        self.poll_read_vectored(cx, &mut [IoSliceMut::new(buf)])
     }
 
     fn poll_read_vectored(
@@ -23,7 +23,8 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         bufs: &mut [IoSliceMut<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.poll_reading(cx, |connection| read_vectored(connection, bufs))
+        let first = self.poll_reading(cx, |connection| read_step(connection, bufs, 0));
+        first.map_ok(|first| read_rest(self.conn(), bufs, first))
     }
 }
 
@@ -33,7 +34,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_writing(cx, |connection| connection.write(buf))
+        self.poll_write_in(cx, buf)
     }
 
     fn poll_write_vectored(
@@ -41,12 +42,12 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.poll_writing(cx, |connection| write_vectored(connection, bufs, 0))
+        self.poll_write_vectored_in(cx, bufs)
     }
 
-    /// Nothing to do: whatever was taken leaves by itself.
+    /// Sends small writes that are being coalesced. It does not wait for their delivery.
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+        self.poll_flush_in()
     }
 
     /// Ends the writing side: FIN after everything written. Does not wait for the peer to have it.

@@ -34,7 +34,7 @@ impl Stream {
         self.blocking().take_error()
     }
 
-    /// Stores the value of `nodelay`. It has no effect, because there is no Nagle algorithm.
+    /// Sends every write at once if `nodelay` is true. See [`crate::Stream::set_nodelay`].
     ///
     /// # Errors
     /// Never fails.
@@ -42,7 +42,7 @@ impl Stream {
         self.blocking().set_nodelay(nodelay)
     }
 
-    /// Returns the stored value of `nodelay`.
+    /// Returns the value of `nodelay`.
     ///
     /// # Errors
     /// Never fails.

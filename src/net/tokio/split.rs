@@ -190,12 +190,12 @@ macro_rules! writing_half {
                 true
             }
 
-            /// Nothing to do: whatever was taken leaves by itself.
+            /// Sends small writes that are being coalesced.
             fn poll_flush(
                 self: std::pin::Pin<&mut Self>,
                 _cx: &mut std::task::Context<'_>,
             ) -> std::task::Poll<std::io::Result<()>> {
-                std::task::Poll::Ready(Ok(()))
+                self.stream.poll_flush_in()
             }
 
             /// Ends the writing side: FIN after everything written.

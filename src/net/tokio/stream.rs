@@ -18,10 +18,11 @@ use super::connect::open_first;
 use super::direction::Direction;
 use crate::Stream as Blocking;
 use crate::close::{CloseError, Closed, how_it_ended};
+use crate::copy::{STEP_MAX, WriteStep, read_rest, read_step, write_rest};
 use crate::delivery::{Delivered, delivery};
 use crate::error::{failed, invalid, of_blocked, of_read, of_write};
 use crate::runtime::{self, Blocked, ConnectionRef, Side};
-use crate::stream::{begin, read_vectored, write_vectored};
+use crate::stream::begin;
 
 /// Bytes that [`Stream::try_read_buf`] takes at most in one call: they pass through memory of its own.
 const TRY_READ_BUF_MAX: usize = 1 << 14;
@@ -149,7 +150,7 @@ impl Stream {
     /// # Errors
     /// `WouldBlock` if there is none, or the connection's error.
     pub fn try_read(&self, buf: &mut [u8]) -> io::Result<usize> {
-        self.try_reading(|connection| connection.read(buf))
+        self.try_read_vectored(&mut [IoSliceMut::new(buf)])
     }
 
     /// Like `try_read`, but fills several buffers in order.
@@ -157,7 +158,8 @@ impl Stream {
     /// # Errors
     /// As `try_read`.
     pub fn try_read_vectored(&self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
-        self.try_reading(|connection| read_vectored(connection, bufs))
+        let first = self.try_reading(|connection| read_step(connection, bufs, 0))?;
+        Ok(read_rest(self.conn(), bufs, first))
     }
 
     /// Like `try_read`, but advances `buf`. Reads at most 16 KiB.
@@ -185,7 +187,7 @@ impl Stream {
     /// # Errors
     /// `WouldBlock` if the buffer is full, or the connection's error.
     pub fn try_write(&self, buf: &[u8]) -> io::Result<usize> {
-        self.try_writing(|connection| connection.write(buf))
+        self.try_write_vectored(&[IoSlice::new(buf)])
     }
 
     /// Like `try_write`, but writes from several buffers in order.
@@ -193,7 +195,11 @@ impl Stream {
     /// # Errors
     /// As `try_write`.
     pub fn try_write_vectored(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.try_writing(|connection| write_vectored(connection, bufs, 0))
+        let conn = self.conn();
+        let step = WriteStep::new(conn, bufs, 0);
+        let outcome = conn.try_on(|state| answer_of_write(state.write(|it| step.write(it))));
+        self.write.note(outcome.is_ok());
+        Ok(write_rest(conn, bufs, of_writing(conn, outcome)?))
     }
 
     fn try_reading(
@@ -204,16 +210,6 @@ impl Stream {
         let outcome = conn.try_on(|state| answer_of_read(read(state.connection())));
         self.read.note(outcome.is_ok());
         of_reading(conn, outcome)
-    }
-
-    fn try_writing(
-        &self,
-        mut write: impl FnMut(&mut Connection) -> Result<usize, WriteError>,
-    ) -> io::Result<usize> {
-        let conn = self.conn();
-        let outcome = conn.try_on(|state| answer_of_write(write(state.connection())));
-        self.write.note(outcome.is_ok());
-        of_writing(conn, outcome)
     }
 
     // --- peeking ------------------------------------------------------------------------------------
@@ -246,7 +242,7 @@ impl Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<usize>> {
-        let len = ready!(self.poll_filling(cx, buf, Connection::peek))?;
+        let len = ready!(self.poll_filling(cx, buf, usize::MAX, Connection::peek))?;
         buf.advance(len);
         Poll::Ready(Ok(len))
     }
@@ -297,8 +293,11 @@ impl Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let len = ready!(self.poll_filling(cx, buf, Connection::read))?;
+        let len = ready!(self.poll_filling(cx, buf, STEP_MAX, Connection::read))?;
         buf.advance(len);
+        if len == STEP_MAX {
+            self.conn().let_others_lock();
+        }
         Poll::Ready(Ok(()))
     }
 
@@ -307,11 +306,12 @@ impl Stream {
         &self,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
+        max: usize,
         read: impl Fn(&mut Connection, &mut [u8]) -> Result<usize, ReadError>,
     ) -> Poll<io::Result<usize>> {
         self.poll_reading(cx, |connection| {
             // Memory that was never written to is cleared first: no more of it than there is to put into it.
-            let most = buf.remaining().min(connection.unread().max(1));
+            let most = buf.remaining().min(connection.unread().clamp(1, max));
             read(connection, buf.initialize_unfilled_to(most))
         })
     }
@@ -333,29 +333,12 @@ impl Stream {
         Poll::Ready(of_reading(conn, outcome))
     }
 
-    /// Polls `write` until it has an answer.
-    pub(super) fn poll_writing(
-        &self,
-        cx: &mut Context<'_>,
-        mut write: impl FnMut(&mut Connection) -> Result<usize, WriteError>,
-    ) -> Poll<io::Result<usize>> {
-        let turn = ready!(coop::poll_proceed(cx));
-        let conn = self.conn();
-        let polled = conn.poll_on(&[(Side::Write, &self.write.slot)], cx, |state| {
-            answer_of_write(write(state.connection()))
-        });
-        self.write.note(polled.is_ready());
-        let outcome = ready!(polled);
-        turn.made_progress();
-        Poll::Ready(of_writing(conn, outcome))
-    }
-
     pub(super) fn poll_write_in(
         &self,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_writing(cx, |connection| connection.write(buf))
+        self.poll_write_vectored_in(cx, &[IoSlice::new(buf)])
     }
 
     pub(super) fn poll_write_vectored_in(
@@ -363,7 +346,20 @@ impl Stream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.poll_writing(cx, |connection| write_vectored(connection, bufs, 0))
+        let turn = ready!(coop::poll_proceed(cx));
+        let conn = self.conn();
+        let step = WriteStep::new(conn, bufs, 0);
+        let polled = conn.poll_on(&[(Side::Write, &self.write.slot)], cx, |state| {
+            answer_of_write(state.write(|connection| step.write(connection)))
+        });
+        self.write.note(polled.is_ready());
+        let outcome = ready!(polled);
+        turn.made_progress();
+        Poll::Ready(of_writing(conn, outcome).map(|first| write_rest(conn, bufs, first)))
+    }
+
+    pub(super) fn poll_flush_in(&self) -> Poll<io::Result<()>> {
+        Poll::Ready(io::Write::flush(&mut &self.inner))
     }
 
     /// Ends the writing side; of a connection that is over this is no error, as in tokio.
@@ -434,9 +430,9 @@ impl AsyncWrite for Stream {
         true
     }
 
-    /// Nothing to do: whatever was taken leaves by itself.
+    /// Sends small writes that are being coalesced. It does not wait for their delivery.
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+        self.poll_flush_in()
     }
 
     /// Ends the writing side: FIN after everything written. Does not wait for the peer to have it.

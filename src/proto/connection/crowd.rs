@@ -4,11 +4,14 @@
 //! gigabyte. So in a crowd the send buffer holds one turn, unless its size was fixed. But a peer that does not read is no
 //! matter of turns: a program that writes all before it reads has the whole buffer, crowd or not.
 
+#![expect(deprecated, reason = "this module implements the deprecated API")]
+
 use serde::{Deserialize, Serialize};
 
 use super::Connection;
 
-/// The loopback scheduler's decision on whether a connection may send new data.
+/// A driver's decision on whether a connection may send new data.
+#[deprecated(note = "the receiver now shares its socket buffer among senders")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Crowd {
     /// There is room for all.
@@ -23,6 +26,14 @@ pub enum Crowd {
     Wait,
 }
 
+/// What a [`Crowd`] means for new data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum Turn {
+    Any,
+    Last,
+    Wait,
+}
+
 impl Crowd {
     fn takes_turns(self) -> bool {
         matches!(self, Crowd::Turn | Crowd::Last | Crowd::Wait)
@@ -31,8 +42,13 @@ impl Crowd {
 
 impl Connection {
     /// Tells whether there is room for new data beside other connections to the same peer.
+    #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn set_crowd(&mut self, crowd: Crowd) {
-        self.crowd = crowd;
+        self.turn = match crowd {
+            Crowd::None | Crowd::Pass | Crowd::Turn => Turn::Any,
+            Crowd::Last => Turn::Last,
+            Crowd::Wait => Turn::Wait,
+        };
         // Between two turns it may have nothing left; who never had to wait is left alone.
         let is_among_them = crowd.takes_turns() || (crowd == Crowd::Pass && self.is_crowded);
         let is_tuned = self.config.send_buffer() < self.config.send_buffer_max();
@@ -47,11 +63,13 @@ impl Connection {
     /// Another connection has found the peer to be near ([`Connection::is_near`]). What this one measures beyond that is the
     /// wait for a processor: no reason to pace, or to keep datagrams small (RFC 9040 s7). It holds only in a crowd, whose turns
     /// bound what is under way.
+    #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn set_near(&mut self) {
         self.recovery.set_near(self.latest, self.is_crowded);
     }
 
     /// Whether its writer waits for others' turns rather than for the peer: then a little room is no reason to wake him.
+    #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn is_crowded(&self) -> bool {
         self.is_crowded
     }

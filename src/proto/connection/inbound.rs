@@ -307,6 +307,10 @@ impl Connection {
         if self.fin_ever_sent && fields.ack_offset == self.send.end().plus(1) {
             self.on_fin_acked();
         }
+        self.note_peer_short(fields.dropped);
+        if fields.dropped {
+            self.send_credit.withdraw(fields.ack_offset, fields.window);
+        }
         if self.send_credit.update(fields.ack_offset, fields.window) {
             self.window_probes = 0;
             self.timers.stop(Timer::ZeroWindow);

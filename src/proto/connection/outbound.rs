@@ -16,7 +16,7 @@ pub(super) mod succession;
 use super::handshake::Handshake;
 use super::lifecycle::SendHalf;
 use super::path::Route;
-use super::{Connection, Crowd, Phase};
+use super::{Connection, Phase, Turn};
 use plan::Plan;
 
 use crate::limits::DATAGRAM_MIN;
@@ -95,7 +95,7 @@ impl Connection {
         if !self.send.has_lost() && !fin && !self.may_send_new() {
             return Some(Limit::Window);
         }
-        let waits = self.crowd == Crowd::Wait || self.gathers();
+        let waits = self.turn == Turn::Wait || self.gathers();
         if !self.send.has_lost() && !fin && waits {
             return Some(Limit::Application);
         }
@@ -189,8 +189,10 @@ impl Connection {
 
     fn wants_window_update(&self) -> bool {
         let (rcv_nxt, read) = (self.assembler.rcv_nxt(), self.assembler.read_offset());
+        let (highest, edge) = (self.assembler.highest(), self.recv_credit.edge());
         self.recv_half.final_size().is_none()
-            && self.recv_credit.wants_update(rcv_nxt, read, self.mss())
+            && (self.recv_credit.wants_update(rcv_nxt, read, self.mss())
+                || self.receive_limit.wants_update(highest, edge))
     }
 
     /// Bytes of the stream that were sent at least once.
@@ -221,7 +223,9 @@ impl Connection {
 
     /// The application has read all that the peer was told to be unread: the peer may wait to hear it.
     fn owe_read_report(&mut self, now: Time) {
-        if self.reported_unread > 0 && self.assembler.never_read() == 0 {
+        // A peer that waits for its turn learns it from the next grant.
+        let is_waiting = self.receive_limit.is_applied() && self.peer_has_more();
+        if self.reported_unread > 0 && self.assembler.never_read() == 0 && !is_waiting {
             self.reported_unread = 0;
             self.acks.owe_by(now + self.config.max_ack_delay());
         }
@@ -332,15 +336,19 @@ impl Connection {
         let edge = self
             .recv_credit
             .advertise(self.assembler.read_offset(), self.mss());
+        let offered = self.receive_limit.offer(edge);
         if was_shut_out && !self.is_peer_shut_out() {
             self.expect_data(now);
         }
+        // The flag stays on throughout a turn, but not for a peer that waits for the application.
+        let has_window = edge.since(ack_offset) >= self.recv_credit.window() / 2;
+        let is_rationed = offered < edge || (self.receive_limit.is_set() && has_window);
         let unread = u32::try_from(self.assembler.never_read()).unwrap_or(u32::MAX);
         let fields = AckFields {
             delay: self.acks.age_of_largest(now),
-            dropped: self.acks.has_dropped(),
+            dropped: self.acks.has_dropped() || is_rationed,
             ack_offset,
-            window: Window::saturating(edge.since(ack_offset)),
+            window: Window::saturating(offered.since(ack_offset)),
             unread,
             ecn: self.acks.ecn_counts().filter(|_| self.counts_marks),
         };

@@ -5,6 +5,7 @@ use crate::wire::{Batch, Body, ConnectionId, Ecn, Meta, Packet, decode};
 
 mod closing;
 mod conformance;
+#[expect(deprecated, reason = "the deprecated API must keep working")]
 mod crowd;
 mod datagrams;
 mod gather;
@@ -12,6 +13,7 @@ mod hollow;
 mod hostile;
 mod opening;
 mod packed;
+mod receive_limit;
 mod sizes;
 mod succession;
 mod transfer;

@@ -1,7 +1,7 @@
 //! Flow control: how far we may send, and how far we let the peer send (RFC 9293 s3.8.6).
 //!
-//! Both edges are absolute offsets that only grow: an acknowledgement that comes late, or a peer that
-//! shrinks its window, moves nothing back (RFC 9293 s3.8.6, "shrinking the window").
+//! Both edges are absolute offsets. A late acknowledgement, or a peer that shrinks its window, moves
+//! nothing back (RFC 9293 s3.8.6), unless that peer reports that it is short of buffer.
 //!
 //! Both sides keep out of the silly window (RFC 9293 s3.8.6.2): the receiver does not offer crumbs, and the
 //! sender does not send into them. Data that no window holds back is never delayed here.
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire::{Offset, Window};
 
-/// How far the peer lets us send. The right edge never moves back.
+/// How far the peer lets us send.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -26,6 +26,8 @@ use crate::wire::{Offset, Window};
 pub struct SendCredit {
     limit: Offset,
     largest_window: u64,
+    /// The highest `ack_offset` seen.
+    acked: Offset,
 }
 
 impl SendCredit {
@@ -35,6 +37,7 @@ impl SendCredit {
         SendCredit {
             limit: Offset::ZERO.plus(bytes),
             largest_window: bytes,
+            acked: Offset::ZERO,
         }
     }
 
@@ -45,7 +48,17 @@ impl SendCredit {
         let edge = ack_offset.plus(bytes);
         let moved = edge > self.limit;
         self.limit = self.limit.max(edge);
+        self.acked = self.acked.max(ack_offset);
         moved
+    }
+
+    /// Moves the right edge back for a peer that is short of buffer. Call it before `update`.
+    ///
+    /// Only a block that advances `ack_offset` counts, because any other may have been overtaken.
+    pub(crate) fn withdraw(&mut self, ack_offset: Offset, window: Window) {
+        if ack_offset > self.acked {
+            self.limit = self.limit.min(ack_offset.plus(window.get().into()));
+        }
     }
 
     /// The right edge: no byte at or beyond it may be sent.

@@ -300,7 +300,7 @@ impl Link {
                 Err(error) => return Err(error),
             }
         }
-        Ok(())
+        stream.flush()
     }
 
     /// Waits for something to write; false when all is said and the session has ended.

@@ -16,14 +16,14 @@ use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::{Config, MaxSteps, Runner};
 
 pub(crate) use network::{Receiver, Socket};
-pub(crate) use poll::{Events, Interest, Poll, Registry, Token, Waker};
+pub(crate) use poll::{Events, Interest, Poll, Registry, Standby, TimerFd, Token, Waker};
 pub(crate) use sync::{
     AtomicBool, AtomicU64, AtomicUsize, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard,
     RwLockWriteGuard,
 };
 pub(crate) use thread::{Builder, ThreadId, current_id};
 pub use thread::{JoinHandle, sleep, spawn};
-pub use world::{elapsed, finish, lose, refuse};
+pub use world::{blocked, elapsed, finish, lose, refuse};
 pub(crate) use world::{now, seed};
 
 /// Steps of one run after which it counts as one that never ends.

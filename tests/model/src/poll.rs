@@ -6,8 +6,11 @@ use std::ops::BitOr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
+
 use super::network::Socket;
-use super::sync::{Condvar, Mutex, held};
+use super::sync::{Condvar, Mutex, MutexGuard, held};
+use super::world::now;
 
 /// As `mio::Token`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -76,8 +79,114 @@ impl Events {
 /// Events that nobody has taken, and who waits for them.
 #[derive(Debug, Default)]
 struct Edges {
-    pending: Mutex<BTreeMap<Token, Interest>>,
+    state: Mutex<EdgeState>,
     came: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct EdgeState {
+    pending: BTreeMap<Token, Interest>,
+    /// When the [`TimerFd`] expires.
+    timer: Option<Time>,
+    /// Whether the [`Standby`] waits for events, and whether it has been woken.
+    is_watched: bool,
+    is_woken: bool,
+}
+
+impl Edges {
+    /// Sleeps until `is_done`, or for `timeout`. The timer becomes an event when it expires.
+    fn wait(
+        &self,
+        timeout: Option<Duration>,
+        is_done: impl Fn(&EdgeState) -> bool,
+    ) -> MutexGuard<'_, EdgeState> {
+        let until = timeout.map(|timeout| now() + timeout);
+        let mut state = held(self.state.lock());
+        loop {
+            let now = now();
+            if state.timer.take_if(|at| *at <= now).is_some() {
+                state.pending.insert(TIMER, Interest::READABLE);
+            }
+            if is_done(&state) || until.is_some_and(|until| until <= now) {
+                return state;
+            }
+            state = match until.into_iter().chain(state.timer).min() {
+                None => held(self.came.wait(state)),
+                Some(until) => held(self.came.wait_timeout(state, until - now)).0,
+            };
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut EdgeState)) {
+        let mut state = held(self.state.lock());
+        change(&mut state);
+        drop(state);
+        self.came.notify_all();
+    }
+}
+
+const TIMER: Token = Token(usize::MAX);
+
+/// As the runtime's timer on Linux.
+#[derive(Debug)]
+pub(crate) struct TimerFd {
+    edges: Arc<Edges>,
+    at: Time,
+}
+
+impl TimerFd {
+    pub(crate) fn new(registry: &Registry) -> io::Result<Self> {
+        let (edges, at) = (registry.0.clone(), Time::ZERO);
+        Ok(TimerFd { edges, at })
+    }
+
+    pub(crate) fn set(&mut self, now: Time, until: Time) -> bool {
+        if now < until && !(now < self.at && self.at <= until) {
+            self.at = until;
+            // As in the kernel, setting the timer discards an expiry that nobody has seen.
+            self.edges.change(|state| {
+                state.pending.remove(&TIMER);
+                state.timer = Some(until);
+            });
+        }
+        now < until
+    }
+}
+
+/// As the runtime's standby on Linux.
+#[derive(Debug)]
+pub(crate) struct Standby(Arc<Edges>);
+
+impl Standby {
+    pub(crate) const CAN_WATCH: bool = true;
+
+    pub(crate) fn new(registry: &Arc<Registry>) -> io::Result<Self> {
+        Ok(Standby(registry.0.clone()))
+    }
+
+    pub(crate) fn watch(&self) -> bool {
+        self.0.change(|state| state.is_watched = true);
+        true
+    }
+
+    pub(crate) fn unwatch(&self) {
+        self.0.change(|state| state.is_watched = false);
+    }
+
+    pub(crate) fn wake(&self) {
+        self.0.change(|state| state.is_woken = true);
+    }
+
+    pub(crate) fn wait(&self, timeout: Option<Duration>) -> bool {
+        let has_event = |state: &EdgeState| state.is_watched && !state.pending.is_empty();
+        let mut state = self
+            .0
+            .wait(timeout, |state| state.is_woken || has_event(state));
+        let has_event = has_event(&state);
+        state.is_watched &= !has_event;
+        state.is_woken = false;
+        has_event
+    }
 }
 
 /// As `mio::Registry`.
@@ -118,11 +227,10 @@ impl Registry {
 
     /// An edge.
     pub(super) fn tell(&self, token: Token, what: Interest) {
-        let mut pending = held(self.0.pending.lock());
-        let known = pending.entry(token).or_insert(what);
-        *known = *known | what;
-        drop(pending);
-        self.0.came.notify_all();
+        self.0.change(|state| {
+            let known = state.pending.entry(token).or_insert(what);
+            *known = *known | what;
+        });
     }
 }
 
@@ -140,15 +248,8 @@ impl Poll {
     }
 
     pub(crate) fn poll(&mut self, events: &mut Events, wait: Option<Duration>) -> io::Result<()> {
-        let edges = &self.0.0;
-        let mut pending = held(edges.pending.lock());
-        if pending.is_empty() && wait.is_none_or(|wait| !wait.is_zero()) {
-            pending = match wait {
-                None => held(edges.came.wait(pending)),
-                Some(wait) => held(edges.came.wait_timeout(pending, wait)).0,
-            };
-        }
-        let taken = std::mem::take(&mut *pending);
+        let mut state = self.0.0.wait(wait, |state| !state.pending.is_empty());
+        let taken = std::mem::take(&mut state.pending);
         events.0 = taken
             .into_iter()
             .map(|(token, what)| Event { token, what })

@@ -23,6 +23,8 @@ shuttle::lazy_static! {
 /// What all threads of a run share.
 pub(super) struct World {
     now: Time,
+    /// The part of `now` in which every thread was blocked.
+    blocked: Duration,
     /// Threads that have begun and not ended, the one that runs the scenario included.
     threads: usize,
     sleepers: Vec<Sleeper>,
@@ -57,6 +59,7 @@ impl World {
     fn new() -> Self {
         World {
             now: Time::from_millis(1),
+            blocked: Duration::ZERO,
             threads: 1,
             sleepers: Vec::new(),
             next_ticket: 1,
@@ -84,6 +87,7 @@ impl World {
         }
         let until = self.asleep().filter_map(|sleeper| sleeper.until).min();
         let until = until.expect("somebody waits for what will never come: nobody can go on");
+        self.blocked += until - self.now;
         self.now = self.now.max(until);
         for sleeper in &mut self.sleepers {
             let is_over = sleeper.until.is_some_and(|until| until <= self.now);
@@ -192,6 +196,11 @@ pub fn refuse(sends: u32) {
 /// How much time has passed in this run.
 pub fn elapsed() -> Duration {
     world().now - Time::from_millis(1)
+}
+
+/// Returns how long all threads have been blocked at once, so that only a timer could continue.
+pub fn blocked() -> Duration {
+    world().blocked
 }
 
 /// Waits until all other threads have ended, however long that takes in the model.

@@ -35,6 +35,11 @@ impl TaskSpin {
         }
     }
 
+    /// Whether the next wait would busy-poll.
+    pub(crate) fn is_active(&self) -> bool {
+        !self.spin.budget(super::mode(self.mode)).is_zero()
+    }
+
     /// Nothing was there: whether to look again at once.
     pub(crate) fn goes_on(&mut self, now: Time) -> bool {
         let wait = *self.wait.get_or_insert_with(|| Wait {

@@ -6,7 +6,6 @@ use aqueduct_proto::connection::{Connection, Event, Farewell, TcpState};
 use aqueduct_proto::time::{Deadline, Time, Timer};
 use aqueduct_proto::wire::{Batch, ConnectionId, Transmit};
 
-use super::loopback::Traffic;
 use super::{ConnectionState, SharedConnection};
 use crate::runtime::sys::MutexGuard;
 use crate::runtime::sys::socket::route_error;
@@ -36,7 +35,7 @@ pub(crate) struct FlushOutcome {
 }
 
 impl SharedConnection {
-    /// Drains this connection, and leaves those to the same address that wait for their turn.
+    /// Flushes this connection. The caller serves those that wait for its receive credit.
     pub(crate) fn flush(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, ConnectionState>,
@@ -47,9 +46,11 @@ impl SharedConnection {
         if state.connection().is_readable() && self.readers.any() {
             state.connection().await_answer(now);
         }
+        state.coalescer.on_flush();
         let mut batch = self.context.batches.take();
         let mut rounds = 1..FLUSH_ROUNDS_MAX;
         let due = loop {
+            self.share_credit(&mut state, now);
             outcome.more = self.transmit(&mut state, now, &mut batch, quantum, &mut outcome);
             state.take_events(&mut outcome);
             let due = state.connection().poll_timeout();
@@ -61,10 +62,9 @@ impl SharedConnection {
             state.connection().handle_timeout(now);
         };
         state.touched = outcome.more;
-        let is_crowded = state.connection().is_crowded();
         state.write_trace();
         self.move_deadline(&mut state, due, &mut outcome);
-        let calls = self.calls(&outcome, is_crowded);
+        let calls = self.calls(&outcome);
         let told = outcome.readers || outcome.writers || outcome.delivered;
         outcome.wake_loop |= told && state.is_driven_by_another();
         drop(state);
@@ -77,12 +77,12 @@ impl SharedConnection {
     }
 
     /// Whom the news concern.
-    fn calls(&self, outcome: &FlushOutcome, is_crowded: bool) -> [Option<Wakeup<'_>>; 3] {
+    fn calls(&self, outcome: &FlushOutcome) -> [Option<Wakeup<'_>>; 3] {
         let writers = match outcome.writers {
             true => Some(self.writers.call()),
             // Though there may be little room: to wake them for a third of the buffer alone spares wake-ups, but over
             // loopback a bulk transfer lost a sixth of its rate by it.
-            false => (outcome.delivered && !is_crowded).then(|| self.writers.call_threads()),
+            false => outcome.delivered.then(|| self.writers.call_threads()),
         };
         let readers = outcome.readers.then(|| self.readers.call());
         let watchers = outcome.delivered.then(|| self.watchers.call());
@@ -109,7 +109,6 @@ impl SharedConnection {
                 continue;
             }
             batch.clear();
-            self.cross(state);
             let Some(to) = state.connection().poll_transmit(now, batch) else {
                 return false;
             };
@@ -155,19 +154,19 @@ impl SharedConnection {
         self.udp().send(now, to, batch)
     }
 
-    /// Tells the others at the crossing what is under way, and the connection whether it must wait for them.
-    fn cross(self: &Arc<Self>, state: &mut ConnectionState) {
-        if let Some(scheduler) = &self.scheduler {
-            let traffic = Traffic {
-                in_flight: state.connection().bytes_in_flight(),
-                unsent: state.connection().unsent(),
-                sent: state.connection().sent(),
-            };
-            let crowd = scheduler.admit(self, &mut state.quota, traffic);
-            state.connection().set_crowd(crowd);
-            if scheduler.is_near(state.connection().is_near()) {
-                state.connection().set_near();
-            }
+    /// Limits what the peer is offered to this connection's share of the socket buffer.
+    fn share_credit(self: &Arc<Self>, state: &mut ConnectionState, now: Time) {
+        let credit = &self.udp().credit;
+        if !credit.is_active() && state.share.is_none() {
+            return;
+        }
+        let (connection, share) = (state.slot.unpacked(), state.share.get_or_insert_default());
+        let inflow = connection.inflow();
+        connection.limit_inflow(credit.update(now, self, share, inflow));
+        if !credit.is_active() && share.is_unused() {
+            state.share = None;
+        } else if inflow.is_some_and(|inflow| share.take_rtt_probe(now, inflow)) {
+            connection.probe();
         }
     }
 
@@ -194,7 +193,9 @@ impl SharedConnection {
         let timer = due.map(rounded);
         let packing = state.slot.compact(state.latest);
         let packing = packing.map(Time::next_millisecond);
-        let deadline = timer.into_iter().chain(packing).min();
+        let lease = state.share.as_ref().and_then(|share| share.deadline());
+        let lease = lease.map(Time::next_millisecond);
+        let deadline = [timer, packing, lease].into_iter().flatten().min();
         if deadline != state.deadline && !state.closed {
             state.deadline = deadline;
             outcome.wake_loop = self.context.timers().set(self.handle, deadline);
@@ -220,7 +221,7 @@ impl ConnectionState {
                 Event::Delivered => outcome.delivered = true,
                 Event::Stalled(since) => outcome.stalled = Some(since),
                 Event::Failed(reason) => {
-                    self.failure = Some(reason);
+                    self.failure = Some(Box::new(reason));
                     outcome.tell_everybody();
                 }
                 Event::Closed(farewell) => {

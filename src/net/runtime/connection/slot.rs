@@ -1,6 +1,6 @@
 //! Where a cell's connection lies: ready for use, or packed while it is idle. Whoever looks at it unpacks it.
 
-use std::cell::RefCell;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use aqueduct_proto::connection::{Connection, Packed};
@@ -15,12 +15,10 @@ const COMPACT_AFTER: Duration = Duration::from_secs(1);
 /// Covers the probes that 10,000 idle connections send in one wakeup.
 const SPARES_MAX: usize = 128;
 
-thread_local! {
-    /// The allocations of packed connections, for reuse. They are too large for the allocator's
-    /// per-thread cache, and each idle probe needs one.
-    #[expect(clippy::vec_box, reason = "the boxes are what is reused")]
-    static SPARES: RefCell<Vec<Box<Connection>>> = const { RefCell::new(Vec::new()) };
-}
+/// The allocations of packed connections, for reuse. They are too large for the allocator's
+/// per-thread cache, and each idle probe needs one. Nobody waits for this lock.
+#[expect(clippy::vec_box, reason = "the boxes are what is reused")]
+static SPARES: Mutex<Vec<Box<Connection>>> = Mutex::new(Vec::new());
 
 /// A connection in one of its two forms.
 #[derive(Debug)]
@@ -72,24 +70,23 @@ impl ConnectionSlot {
 
 fn pack(mut connection: Box<Connection>) -> Packed {
     let packed = connection.pack_in_place();
-    // This fails only while the thread exits.
-    let _ = SPARES.try_with(|spares| {
-        let mut spares = spares.borrow_mut();
+    if let Ok(mut spares) = SPARES.try_lock() {
         if spares.len() < SPARES_MAX {
             spares.push(connection);
         }
-    });
+    }
     packed
 }
 
 #[cold]
 fn unpack(packed: &mut Option<Packed>) -> Box<Connection> {
     let packed = packed.take().expect("a slot holds one of the two forms");
-    match SPARES.try_with(|spares| spares.borrow_mut().pop()) {
-        Ok(Some(mut spare)) => {
+    let spare = SPARES.try_lock().ok().and_then(|mut spares| spares.pop());
+    match spare {
+        Some(mut spare) => {
             *spare = packed.unpack();
             spare
         }
-        _ => Box::new(packed.unpack()),
+        None => Box::new(packed.unpack()),
     }
 }

@@ -12,16 +12,23 @@ use crate::runtime::sys::{MutexGuard, clock};
 /// breaks none up.
 pub(super) const QUANTUM: usize = 64 << 10;
 
+/// A stale send time would inflate the RTT, and could expire a probe timeout at once.
+const FLUSHES_PER_CLOCK_READING: usize = 16;
+
 impl EventLoop<'_> {
     /// Sends what the touched connections want to send, and tells their waiters: each in its turn and in the mean
     /// [`QUANTUM`] of each, if there are several. What is left waits for the next turn, which comes without a sleep.
-    pub(super) fn flush(&mut self, now: Time) {
+    pub(super) fn flush(&mut self, mut now: Time) {
+        self.state.served = self.state.served.wrapping_add(self.state.touched.len());
         let quantum = if self.state.touched.len() > 1 {
             QUANTUM
         } else {
             usize::MAX
         };
-        for _ in 0..self.state.touched.len() {
+        for count in 1..=self.state.touched.len() {
+            if count % FLUSHES_PER_CLOCK_READING == 0 {
+                now = now.max(clock::now());
+            }
             let Some(conn) = self.state.touched.pop_front() else {
                 return;
             };
@@ -50,7 +57,7 @@ impl EventLoop<'_> {
     }
 
     /// Sends what is left of the last turn: nobody may take the next one soon.
-    pub(crate) fn leave(&mut self) {
+    pub(crate) fn flush_remaining(&mut self) {
         while !self.state.touched.is_empty() {
             self.flush(clock::now());
         }

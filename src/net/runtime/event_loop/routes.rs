@@ -195,9 +195,7 @@ impl<'a, 'd> Routes<'a, 'd> {
             .endpoint
             .accept(self.now, arrival, backlog.config.clone());
         let local = reached_at(self.udp.local, self.meta);
-        let conn = self
-            .state
-            .insert(self.shard, self.udp, accepted, local, None);
+        let conn = self.state.insert(self.shard, self.udp, accepted, local);
         let mut held = conn.lock();
         let now = held.now(self.now);
         held.connection().handle_packet(now, self.meta, packet, len);

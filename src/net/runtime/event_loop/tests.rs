@@ -1,6 +1,9 @@
 //! Turns taken by hand, over sockets of this machine, at times of the test's choice.
 
+mod coalesce;
 mod idle;
+#[cfg(all(target_os = "linux", not(feature = "_portable")))]
+mod incast;
 mod room;
 
 use std::net::UdpSocket;
@@ -44,9 +47,13 @@ impl Host {
     }
 
     fn with(seed: u8, config: EndpointConfig) -> Host {
+        Host::with_buffer(seed, config, 1 << 20)
+    }
+
+    fn with_buffer(seed: u8, config: EndpointConfig, buffer: usize) -> Host {
         let endpoint = Endpoint::new(Arc::new(config), [seed; 32]);
         let shard = Arc::new(Shard::new(endpoint).unwrap());
-        let options = SocketOptions::at("127.0.0.1:0".parse().unwrap(), 1 << 20);
+        let options = SocketOptions::at("127.0.0.1:0".parse().unwrap(), buffer);
         let udp = shard.open_socket(&options).unwrap();
         let loop_state = shard.driver_lock.take_for_background().unwrap();
         Host {
@@ -399,47 +406,4 @@ fn nobody_rests_before_all_sockets_were_asked() {
     assert!(!side.loop_state.has_more());
     let left = other.receive(&mut Receiver::new());
     assert!(left.is_err(), "the other was read");
-}
-
-/// Over loopback nothing but a lost packet tells a sender that the buffer over there is full.
-#[test]
-fn streams_to_one_address_of_this_machine_take_turns_and_lose_nothing() {
-    const STREAMS: usize = 8;
-    const LENGTH: usize = 600_000;
-    const TURN: u64 = 4 * 65_507;
-    // Who is held up asks after what he sent, and waits for no turn: two datagrams of each.
-    const PROBES: u64 = 8 * 2 * 1_200;
-    let config = Config::new()
-        .with_congestion(Congestion::custom(|_| Box::new(Wide)))
-        // The search for larger ones takes no turns.
-        .with_udp_payload_max(1_200)
-        .with_receive_window(1 << 20);
-    let mut rig = Rig::with(config);
-    let mut connections = vec![rig.conn.clone()];
-    connections.extend((1..STREAMS).map(|_| rig.another()));
-    for conn in &connections {
-        let written = conn.with(|state, _| state.connection().write(&[5; LENGTH]));
-        assert_eq!(written, Ok(LENGTH));
-    }
-    let info = |conn: &ConnectionRef| conn.lock().connection().info(clock::now());
-    let room = u64::try_from(rig.client.udp.receive_buffer / 2).unwrap();
-    let mut late: Vec<_> = connections.iter().collect();
-    late.retain(|conn| info(conn).bytes_sent == 0);
-    assert!(late.len() >= STREAMS / 2, "{} wait", late.len());
-    while connections
-        .iter()
-        .any(|conn| !conn.lock().connection().is_all_acked())
-    {
-        let in_flight: u64 = connections
-            .iter()
-            .map(|conn| info(conn).bytes_in_flight)
-            .sum();
-        assert!(in_flight <= room + TURN + PROBES, "{in_flight} in flight");
-        let sent: Vec<u64> = late.iter().map(|conn| info(conn).bytes_sent).collect();
-        let ahead = sent.iter().max().unwrap() - sent.iter().min().unwrap();
-        assert!(ahead <= TURN, "{sent:?}");
-        rig.client.iterate();
-        rig.server.iterate();
-    }
-    assert!(connections.iter().all(|conn| info(conn).packets_lost == 0));
 }

@@ -66,8 +66,7 @@ impl EventLoop<'_> {
             return Ok(0);
         }
         options.slept = true;
-        let unwatched = until.filter(|until| !self.state.timer.set(now, *until));
-        let timeout = unwatched.map(|until| until - now);
+        let timeout = self.shard.context.timers().arm(now, options.limit);
         self.state.poll.poll(&mut self.state.events, timeout)?;
         Ok(0)
     }
@@ -109,10 +108,9 @@ impl EventLoop<'_> {
             .poll(&mut self.state.events, Some(Duration::ZERO))
     }
 
-    /// Has the next deadline reported as an event, to a runtime's reactor; false if another turn must follow at once.
-    #[cfg(all(feature = "tokio", target_os = "linux"))]
+    /// Requests an event for the next deadline. Returns false if another iteration must follow now.
     pub(crate) fn arm_timer(&mut self) -> bool {
-        let until = self.shard.context.timers().sleep();
-        until.is_none_or(|until| self.state.timer.set(clock::now(), until))
+        let mut timers = self.shard.context.timers();
+        timers.sleep().is_none() || timers.arm(clock::now(), None).is_none()
     }
 }

@@ -54,10 +54,23 @@ impl ConnectionRef {
         });
     }
 
+    /// Sends the small writes that wait for more, and releases the lock.
+    pub(crate) fn send_held(&self, mut state: MutexGuard<'_, ConnectionState>) {
+        if state.coalescer.end_burst() && !self.shard.is_inherited() {
+            let now = state.now(clock::now());
+            self.flush(state, now);
+        }
+    }
+
     /// Lets go of the connection after a call of the application that has its answer, and drains it if there is a reason.
     pub(crate) fn conclude(&self, mut state: MutexGuard<'_, ConnectionState>) {
-        if state.touched || !state.connection().is_quiet() {
+        let has_written = std::mem::take(&mut state.coalescer.has_written);
+        let must_send = !has_written && state.coalescer.end_burst();
+        if must_send || state.touched || !state.connection().is_quiet() {
             let now = state.now(clock::now());
+            if has_written && self.hold_write(&mut state, now) {
+                return;
+            }
             state.connection().await_answer(now);
             self.flush(state, now);
         } else {

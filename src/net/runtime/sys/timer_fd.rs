@@ -20,7 +20,7 @@ const TIMER: Token = Token(usize::MAX);
 /// What is further away is reached by steps: `time_t` may have 32 bits.
 const FURTHEST: Duration = Duration::from_secs(86_400);
 
-/// The timer of one shard; who holds the turns sets it.
+/// The timer of one shard.
 #[derive(Debug)]
 pub(crate) struct TimerFd {
     timer: timerfd::TimerFd,

@@ -14,14 +14,12 @@
 
 use std::future::Future;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Wake, Waker};
 
-use tokio::io::unix::AsyncFd;
 use tokio::runtime::{self, Handle};
 use tokio::task::yield_now;
 
@@ -29,13 +27,18 @@ use aqueduct_proto::endpoint::Endpoint;
 use aqueduct_proto::time::Time;
 
 use super::fallback::Watch;
+use super::reactor::Registration;
 use crate::runtime::busy_poll::task_spin::TaskSpin;
-use crate::runtime::event_loop::{EventLoop, Flow, HotPoll, WaitOptions};
+use crate::runtime::event_loop::{
+    CONNECTIONS_PER_ITERATION, EventLoop, Flow, HotPoll, WaitOptions,
+};
 use crate::runtime::shard::Shard;
 use crate::runtime::shard::loop_state::LoopState;
+use crate::runtime::shard::task_state::TaskState;
 use crate::runtime::sys::{Mutex, clock, lock, seed};
 use crate::runtime::thread;
 use crate::runtime::thread::shards;
+use crate::runtime::waiters::batch;
 
 /// Turns that one poll of the task takes before it lets other tasks run.
 const ITERATIONS_PER_POLL: usize = 4;
@@ -114,8 +117,10 @@ enum ShardOwner {
 #[derive(Debug)]
 struct Driver {
     shard: Arc<Shard>,
-    /// All that the loop waits for.
-    epoll: AsyncFd<OwnedFd>,
+    reactor: Registration,
+    shared: Arc<TaskState>,
+    /// Whether the runtime has other worker threads, which events would wake.
+    has_other_workers: bool,
     owner: ShardOwner,
     /// A turn is due, whatever the reactor says.
     due: Option<PollScope>,
@@ -135,22 +140,28 @@ enum PollScope {
     HotOnly,
 }
 
+/// Whether the task yields as soon as it has woken a reader, and finishes its work afterwards.
+///
+/// That shortens the response time. But when a task yields on a worker that has nothing else to do,
+/// tokio wakes another worker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Yielding {
+    /// There is no other worker.
+    Free,
+    /// Only for a short message, after which the task would yield anyway to busy-poll.
+    WhileSpinning,
+    Avoided,
+}
+
 impl Driver {
-    #[expect(
-        deprecated,
-        reason = "its successor is unsafe to call; an owned descriptor keeps what that one asks for"
-    )]
     fn new(shard: &Arc<Shard>, owner: ShardOwner) -> io::Result<Self> {
-        let epoll = AsyncFd::with_interest(
-            shard.context.registry.as_fd().try_clone_to_owned()?,
-            tokio::io::Interest::READABLE,
-        )?;
-        // Nobody else knows the shard yet.
-        let _ = shard.empty_polls.set(AtomicU32::new(0));
+        let reactor = Registration::new(&shard.context.registry)?;
         shard.driver_lock.begin_task();
         Ok(Driver {
             shard: shard.clone(),
-            epoll,
+            reactor,
+            shared: shard.task.get_or_init(Arc::default).clone(),
+            has_other_workers: Handle::current().metrics().num_workers() > 1,
             owner,
             due: Some(PollScope::Whole),
             spin: TaskSpin::new(),
@@ -177,26 +188,41 @@ impl Driver {
         loop {
             let scope = match self.due.take() {
                 Some(scope) => scope,
-                None => match self.epoll.poll_read_ready(cx) {
+                None => match self.reactor.poll_event(cx) {
                     Poll::Pending => return Poll::Pending,
                     // The runtime shuts down: the drop of this task sees to the rest.
                     Poll::Ready(Err(_)) => return Poll::Ready(()),
-                    Poll::Ready(Ok(mut ready)) => {
-                        ready.clear_ready();
-                        PollScope::HotFirst
-                    }
+                    Poll::Ready(Ok(())) => PollScope::HotFirst,
                 },
             };
-            let (advance, found) = advance(&self.shard, scope);
+            let yielding = match self.has_other_workers {
+                false => Yielding::Free,
+                true if self.spin.is_active() => Yielding::WhileSpinning,
+                true => Yielding::Avoided,
+            };
+            let ((advance, found), woken) = batch::collect(
+                || advance(&self.shard, scope, yielding),
+                |wakers| self.shared.hold(wakers),
+            );
+            let is_loaded = woken > 1 && advance != Advance::Ended;
+            self.shared.is_loaded.store(is_loaded, Ordering::Relaxed);
+            if woken > 1 {
+                // The worker wakes them when it polls for I/O, as it would for TCP sockets.
+                let waker = Waker::from(self.shared.clone());
+                let _ = pin!(yield_now()).poll(&mut Context::from_waker(&waker));
+            }
             self.due = match advance {
                 Advance::Ended => return Poll::Ready(()),
-                Advance::Busy => Some(PollScope::HotFirst),
-                Advance::Idle => None,
+                Advance::Idle if !is_loaded => None,
+                Advance::Idle | Advance::Busy => Some(PollScope::Whole),
             };
-            if self.watches(found) && self.due.is_none() {
+            if self.watches(found) {
                 self.due = Some(PollScope::HotOnly);
             }
             if self.due.is_some() {
+                if self.has_other_workers {
+                    self.reactor.mute();
+                }
                 // Once others were polled: a runtime of one thread polls the future of `block_on`, which may be who waits for the data,
                 // only when no task is left, and one of several wakes another thread for a task that calls itself.
                 let _ = pin!(yield_now()).poll(cx);
@@ -207,19 +233,26 @@ impl Driver {
 
     /// Takes note of what a look has found; whether to look again although there was nothing.
     fn watches(&mut self, found: HotPoll) -> bool {
-        let mode = match found {
-            HotPoll::Nothing => return self.spin.goes_on(clock::now()),
-            HotPoll::Something => None,
-            HotPoll::Data(mode) => Some(mode),
-        };
-        self.spin.on_arrival(clock::now(), mode);
-        false
+        let now = clock::now();
+        match found {
+            HotPoll::Nothing => {}
+            HotPoll::Data(mode) => self.spin.on_arrival(now, Some(mode)),
+            HotPoll::Something | HotPoll::Bulk => {
+                self.spin.on_arrival(now, None);
+                return false;
+            }
+        }
+        self.due.is_none() && self.spin.goes_on(now)
     }
 }
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        if self.shard.context.has_ended() || self.shard.is_inherited() {
+        if self.shard.is_inherited() {
+            return;
+        }
+        self.shared.wake_by_ref();
+        if self.shard.context.has_ended() {
             return;
         }
         if self.owner == ShardOwner::Runtime {
@@ -247,13 +280,16 @@ enum Advance {
 
 /// Takes a turn if the shard is a runtime's and nobody holds the turns: what a socket holds then counts as here.
 pub(crate) fn poll_now(shard: &Arc<Shard>) {
-    if shard.driver_lock.is_driven() && advance(shard, PollScope::Whole).0 == Advance::Busy {
+    let advance = || advance(shard, PollScope::Whole, Yielding::Avoided).0;
+    if shard.driver_lock.is_driven() && advance() == Advance::Busy {
         shard.context.mailbox.ring();
     }
 }
 
 /// Runs the loop for the fallback thread. Returns false if another thread holds the driver lock.
 fn serve(shard: &Arc<Shard>) -> bool {
+    // The worker that was to deliver these may be blocked.
+    shard.task.get().inspect(|task| task.wake_by_ref());
     let Some(loop_state) = shard.driver_lock.take_for_driver() else {
         return false;
     };
@@ -265,23 +301,25 @@ fn serve(shard: &Arc<Shard>) -> bool {
 
 /// Whether who finds nothing should look before it waits: seldom while such looks find nothing.
 pub(crate) fn is_poll_due(shard: &Shard) -> bool {
-    shard.empty_polls.get().is_some_and(|empty_polls| {
-        let dry = empty_polls.load(Ordering::Relaxed);
-        dry < EMPTY_POLLS_MAX || dry % EMPTY_POLLS_PAUSE == 0
+    shard.task.get().is_some_and(|task| {
+        let dry = task.empty_polls.load(Ordering::Relaxed);
+        // Under load, receiving more would only lengthen the runtime's queue.
+        !task.is_loaded.load(Ordering::Relaxed)
+            && (dry < EMPTY_POLLS_MAX || dry % EMPTY_POLLS_PAUSE == 0)
     })
 }
 
 /// Somebody found nothing and waits, or has looked and found what it waited for.
 pub(crate) fn on_poll(shard: &Shard, has_found: bool) {
-    if let Some(empty_polls) = shard.empty_polls.get() {
-        let dry = empty_polls.load(Ordering::Relaxed);
+    if let Some(task) = shard.task.get() {
+        let dry = task.empty_polls.load(Ordering::Relaxed);
         let dry = if has_found { 0 } else { dry.wrapping_add(1) };
-        empty_polls.store(dry, Ordering::Relaxed);
+        task.empty_polls.store(dry, Ordering::Relaxed);
     }
 }
 
 /// Serves what there is to serve, without sleeping; what a glance has found, if that was asked for.
-fn advance(shard: &Arc<Shard>, scope: PollScope) -> (Advance, HotPoll) {
+fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance, HotPoll) {
     let Some(mut loop_state) = shard.driver_lock.take_for_driver() else {
         let is_over = shard.context.has_ended() || !shard.driver_lock.is_driven();
         let advance = if is_over {
@@ -294,13 +332,13 @@ fn advance(shard: &Arc<Shard>, scope: PollScope) -> (Advance, HotPoll) {
     let mut found = HotPoll::Nothing;
     if scope != PollScope::Whole {
         let glanced = catch_unwind(AssertUnwindSafe(|| {
-            EventLoop::new(shard, &mut loop_state).poll_hot()
+            EventLoop::new(shard, &mut loop_state).poll_hot(yielding == Yielding::Free)
         }));
         let Ok((Flow::Continue, poll_hot)) = glanced else {
             return (stop(shard, loop_state), found);
         };
         found = poll_hot;
-        let has_data = matches!(found, HotPoll::Data(_));
+        let has_data = matches!(found, HotPoll::Data(_)) && yielding != Yielding::Avoided;
         if has_data || (scope == PollScope::HotOnly && found == HotPoll::Nothing) {
             // Who waits for it comes first; the rest is done while the answer is on its way.
             let was_missed = shard.driver_lock.give_back_by_driver(loop_state);
@@ -317,6 +355,7 @@ fn advance(shard: &Arc<Shard>, scope: PollScope) -> (Advance, HotPoll) {
 }
 
 fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance {
+    loop_state.served = 0;
     for _ in 0..ITERATIONS_PER_POLL {
         // It neither sleeps nor looks twice: the reactor waits.
         let mut passing = WaitOptions {
@@ -329,7 +368,7 @@ fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance
         if !matches!(turned, Ok(Ok(Flow::Continue))) {
             return stop(shard, loop_state);
         }
-        if !loop_state.has_more() {
+        if !loop_state.has_more() || loop_state.served >= CONNECTIONS_PER_ITERATION {
             break;
         }
     }

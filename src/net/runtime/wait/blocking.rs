@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use aqueduct_proto::config::BusyPoll;
+use aqueduct_proto::connection::Connection;
 use aqueduct_proto::time::Time;
 
 use super::Waiting;
@@ -12,6 +14,17 @@ use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
 use crate::runtime::shard::{Backlog, Shard};
 use crate::runtime::sys::{MutexGuard, clock, current_id};
 use crate::runtime::waiters::{Blocked, Limit};
+
+/// Buffered bytes from which a wait counts as part of a bulk transfer.
+const STREAMING_MIN: u64 = 16 << 10;
+
+fn is_streaming(side: Side, connection: &Connection) -> bool {
+    match side {
+        Side::Read => connection.unread() as u64 >= STREAMING_MIN,
+        Side::Write => connection.unsent() + connection.bytes_in_flight() >= STREAMING_MIN,
+        Side::Delivery => false,
+    }
+}
 
 impl ConnectionRef {
     /// Tries `attempt` until it has an answer, sleeping between the tries.
@@ -34,11 +47,14 @@ impl ConnectionRef {
             if state.orphaned {
                 return Err(Blocked::LoopEnded);
             }
+            if let Some(waiting) = &mut waiting {
+                waiting.is_streaming = is_streaming(side, state.connection());
+            }
             if let Some(answer) = attempt(&mut state) {
                 self.conclude(state);
                 return Ok(answer);
             }
-            if state.touched {
+            if state.coalescer.end_burst() || state.touched {
                 let now = state.now(clock::now());
                 self.flush(state, now);
                 state = self.lock();
@@ -51,7 +67,11 @@ impl ConnectionRef {
                 Limit::After(wait) => Some(*deadline.get_or_insert_with(|| clock::now() + wait)),
             };
             let waiting = waiting.get_or_insert_with(|| {
-                let busy_poll = state.connection().config().busy_poll();
+                let connection = state.connection();
+                let busy_poll = match connection.config().busy_poll() {
+                    BusyPoll::Adaptive if connection.is_peer_overloaded() => BusyPoll::Off,
+                    mode => mode,
+                };
                 Waiting::enter(&self.shard, WaitTarget::Packet(self.handle), busy_poll)
             });
             let (again, in_time) = self.wait_as(waiting, side, state, until);

@@ -23,6 +23,7 @@ impl ConnectionRef {
         cx: &mut Context<'_>,
         mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Poll<Result<T, Blocked>> {
+        self.shard.expect_tasks();
         // Dropped on return, when the connection's lock has been released.
         let mut replaced = [const { None }; N];
         let enter = |state: &mut ConnectionState| {
@@ -74,6 +75,7 @@ impl ConnectionRef {
         let Some(answer) = attempt(&mut state) else {
             self.remember_to_try_again(&mut state);
             or_else(&mut state);
+            self.send_held(state);
             return None;
         };
         self.conclude(state);

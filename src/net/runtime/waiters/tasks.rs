@@ -94,7 +94,12 @@ impl Tasks {
         drop(rows);
         let woken = usize::from(first.is_some()) + others.len();
         self.count.fetch_sub(woken, Ordering::Relaxed);
-        first.into_iter().chain(others).for_each(Waker::wake);
+        for waker in first.into_iter().chain(others) {
+            #[cfg(all(feature = "tokio", target_os = "linux"))]
+            super::batch::wake(waker);
+            #[cfg(not(all(feature = "tokio", target_os = "linux")))]
+            waker.wake();
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Whether a packet asks for its acknowledgement at once: what is known of it here, for `imm.rs` to decide.
 
 use crate::connection::ack::imm::Leaving;
-use crate::connection::{Connection, Crowd};
+use crate::connection::{Connection, Turn};
 
 impl Connection {
     /// Whether the packet asks for an acknowledgement at once. `ends`: the stream, or a turn.
@@ -11,7 +11,7 @@ impl Connection {
             must: ends || self.is_probing_timeout(),
             is_first: !self.is_in_flight(),
             has_more: self.send.snd_nxt() < self.send.end(),
-            is_held_back: self.is_last_admitted() || self.crowd == Crowd::Wait || is_gathering,
+            is_held_back: self.is_last_admitted() || self.turn == Turn::Wait || is_gathering,
             ..self.midst()
         };
         self.imm.wants(leaving)

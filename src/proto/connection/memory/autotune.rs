@@ -42,7 +42,7 @@ const LOCAL_WINDOW_MAX: u64 = 1 << 20;
 /// it is sent costs more than a writer who waits (loopback, processor seconds for 1 GiB: 1.69 without a limit, 1.45 with
 /// 1 MiB, measured).
 const LOCAL_SEND_MAX: usize = 1 << 20;
-/// The send buffer while streams take turns (`crowd.rs`): what leaves in one of them, and a rest that is more than a message.
+/// The send buffer while senders take turns: what leaves in one of them, and a rest that is more than a message.
 /// A buffer that runs empty gives its memory back, and has to ask for it again.
 const CROWDED_SEND_MAX: usize = (256 + 8) << 10;
 /// A round on a local path, at the least: the round trip of a handshake says nothing of one whose ends are busy.
@@ -264,7 +264,7 @@ impl Connection {
         self.recovery.is_near() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)
     }
 
-    fn is_loopback(&self) -> bool {
+    pub(in crate::connection) fn is_loopback(&self) -> bool {
         self.path.current().remote.ip().is_loopback()
     }
 
@@ -303,7 +303,8 @@ impl Connection {
         if self.account.is_tight() {
             return self.narrow_send();
         }
-        if self.is_crowded() {
+        let is_tuned = self.config.send_buffer() < self.config.send_buffer_max();
+        if self.is_crowded || (self.receive_limit.is_peer_short && is_tuned) {
             return self
                 .send
                 .set_capacity(self.config.send_buffer().min(CROWDED_SEND_MAX));

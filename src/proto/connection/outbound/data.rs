@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::plan::Plan;
 use super::{ack_reserve, whole_room};
 use crate::connection::lifecycle::SendHalf;
-use crate::connection::{Connection, Crowd};
+use crate::connection::{Connection, Turn};
 use crate::recovery::Contents;
 use crate::time::Time;
 use crate::wire::{Batch, Flags, Kind, Offset, len_u64, range_len};
@@ -52,7 +52,7 @@ impl Connection {
         packet.offset(range.start.get());
         let fin = self.fin_rides_on(&range);
         let is_repeated = plan != Plan::New && range.start < range.end;
-        let ends_turn = self.crowd == Crowd::Last
+        let ends_turn = self.turn == Turn::Last
             && plan == Plan::New
             && (is_last_of_batch || self.is_last_admitted());
         let imm = self.wants_imm(fin || ends_turn, is_last_of_batch);

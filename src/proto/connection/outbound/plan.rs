@@ -2,7 +2,7 @@
 
 use super::HEADER;
 use crate::connection::lifecycle::SendHalf;
-use crate::connection::{Connection, Crowd, HEADER_BYTES};
+use crate::connection::{Connection, HEADER_BYTES, Turn};
 use crate::recovery::{Admission, SendClass};
 use crate::time::{Time, Timer};
 use crate::wire::Batch;
@@ -69,7 +69,7 @@ impl Connection {
     /// New data, within the peer's window and its silly-window rule (RFC 9293 s3.8.6.2.1).
     pub(super) fn new_plan(&mut self, now: Time, batch: &Batch) -> Option<Plan> {
         let has_none = self.send.snd_nxt() == self.send.end();
-        if has_none || self.crowd == Crowd::Wait || (batch.is_empty() && self.gathers()) {
+        if has_none || self.turn == Turn::Wait || (batch.is_empty() && self.gathers()) {
             return None;
         }
         if self.may_send_new() {

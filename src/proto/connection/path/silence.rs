@@ -129,14 +129,20 @@ impl Connection {
     /// Whether the peer has data that it may send.
     fn is_data_due(&self) -> bool {
         let (highest, next) = (self.assembler.highest(), self.assembler.rcv_nxt());
-        let has_more = highest > self.silence.pushed && !self.is_peer_shut_out();
+        let has_more = self.peer_has_more() && !self.is_peer_shut_out();
         !self.recv_half.is_complete() && (next < highest || has_more)
+    }
+
+    /// Whether the highest data received was not the end of what the peer had queued.
+    pub(in crate::connection) fn peer_has_more(&self) -> bool {
+        self.assembler.highest() > self.silence.pushed
     }
 
     /// Whether our window may keep the peer from sending more: below a quarter it is told anew as soon as the application
     /// reads, and a sender does not use crumbs (RFC 9293 s3.8.6.2).
     pub(in crate::connection) fn is_peer_shut_out(&self) -> bool {
-        let room = self.recv_credit.edge().since(self.assembler.highest());
+        let edge = self.receive_limit.offered_or(self.recv_credit.edge());
+        let room = edge.since(self.assembler.highest());
         room < self.recv_credit.window() / 4
     }
 }

@@ -12,6 +12,9 @@ use crate::time::{Time, Timer};
 
 /// Silence after which buffers are given back: long against any round trip in use.
 const REST: Duration = Duration::from_secs(1);
+/// The shortest wait before a window probe to a peer that is short of buffer. Such a peer serves
+/// many senders in turn, and their probes would add to its load.
+const OVERLOADED_PROBE_MIN: Duration = Duration::from_millis(200);
 
 impl Connection {
     /// The deadline of [`Connection::poll_timeout`] has come.
@@ -223,10 +226,11 @@ impl Connection {
 
     /// Sets the zero-window timer, unless it runs: probe timeouts that double (RFC 9293 s3.8.6.1).
     pub(in crate::connection) fn arm_zero_window(&mut self, now: Time) {
-        let wait = self
-            .recovery
-            .pto()
-            .saturating_mul(1 << self.window_probes.min(16));
+        let first = match self.receive_limit.is_peer_short {
+            true => self.recovery.pto().max(OVERLOADED_PROBE_MIN),
+            false => self.recovery.pto(),
+        };
+        let wait = first.saturating_mul(1 << self.window_probes.min(16));
         self.timers
             .set_if_stopped(Timer::ZeroWindow, now + wait.min(BACKOFF_MAX));
     }

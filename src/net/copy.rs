@@ -1,0 +1,173 @@
+//! Copies between the application's buffers and a connection, in bounded steps.
+//!
+//! A copy holds the connection's lock. If the event loop needs that lock, every other connection of
+//! the shard waits too. So one step is at most [`STEP_MAX`] bytes, and the pages of a source, which
+//! may have to come from a disk, are touched before the lock is taken.
+
+use std::io::{IoSlice, IoSliceMut};
+
+use aqueduct_proto::connection::{Connection, ReadError, WriteError};
+
+use crate::runtime::ConnectionRef;
+
+/// The most bytes that are copied under the lock at a time: some tens of microseconds.
+pub(crate) const STEP_MAX: usize = 256 << 10;
+const PAGE: usize = 4 << 10;
+
+/// One step of a write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteStep<'a> {
+    bufs: &'a [IoSlice<'a>],
+    from: usize,
+}
+
+impl<'a> WriteStep<'a> {
+    /// Prepares to write from byte `from` of `bufs`. The caller must not hold the lock.
+    pub(crate) fn new(conn: &ConnectionRef, bufs: &'a [IoSlice<'a>], from: usize) -> Self {
+        let step = WriteStep { bufs, from };
+        let mut len = 0;
+        for piece in step.pieces() {
+            len += piece.len();
+            for byte in piece.iter().step_by(PAGE).chain(piece.last()) {
+                std::hint::black_box(*byte);
+            }
+        }
+        if len == STEP_MAX {
+            conn.let_others_lock();
+        }
+        step
+    }
+
+    fn pieces(self) -> impl Iterator<Item = &'a [u8]> {
+        let (mut skip, mut left) = (self.from, STEP_MAX);
+        let pieces = self.bufs.iter().map(move |buf| {
+            let start = skip.min(buf.len());
+            let len = left.min(buf.len() - start);
+            (skip, left) = (skip - start, left - len);
+            &buf[start..start + len]
+        });
+        pieces.filter(|piece| !piece.is_empty())
+    }
+
+    /// Writes what fits. An error counts only if nothing was accepted before it.
+    pub(crate) fn write(self, connection: &mut Connection) -> Result<usize, WriteError> {
+        let mut taken = 0;
+        for piece in self.pieces() {
+            match connection.write(piece) {
+                Ok(len) => {
+                    taken += len;
+                    if len < piece.len() {
+                        break;
+                    }
+                }
+                Err(_) if taken > 0 => break,
+                Err(error) => return Err(error),
+            }
+        }
+        if taken == 0 {
+            return connection.write(&[]);
+        }
+        Ok(taken)
+    }
+
+    /// Like `write`, for a step after the first. It leaves an error to the application's next call.
+    pub(crate) fn write_more(self, connection: &mut Connection) -> Result<usize, WriteError> {
+        match connection.is_failed() {
+            true => Ok(0),
+            false => self.write(connection),
+        }
+    }
+}
+
+/// Reads one step into `bufs`, from their byte `from` on.
+pub(crate) fn read_step(
+    connection: &mut Connection,
+    bufs: &mut [IoSliceMut<'_>],
+    mut from: usize,
+) -> Result<usize, ReadError> {
+    let (is_first, mut filled) = (from == 0, 0);
+    for buf in bufs {
+        let start = from.min(buf.len());
+        let end = buf.len().min(start + STEP_MAX - filled);
+        from -= start;
+        if start == end {
+            continue;
+        }
+        // An error is reported once: leave it to the next call, as this one returns data.
+        if !(is_first && filled == 0) && connection.unread() == 0 {
+            break;
+        }
+        let len = connection.read(&mut buf[start..end])?;
+        filled += len;
+        if len < end - start {
+            break;
+        }
+    }
+    Ok(filled)
+}
+
+/// Continues a read whose first step returned `first` bytes, while data is available.
+pub(crate) fn read_rest(conn: &ConnectionRef, bufs: &mut [IoSliceMut<'_>], first: usize) -> usize {
+    let (mut total, mut last) = (first, first);
+    while last == STEP_MAX {
+        conn.let_others_lock();
+        last = conn.with(|state, _| read_step(state.connection(), bufs, total).unwrap_or(0));
+        total += last;
+    }
+    total
+}
+
+/// Continues a write whose first step accepted `first` bytes, while there is room.
+#[cfg(feature = "_tasks")]
+pub(crate) fn write_rest(conn: &ConnectionRef, bufs: &[IoSlice<'_>], first: usize) -> usize {
+    let (mut total, mut last) = (first, first);
+    while last == STEP_MAX {
+        let step = WriteStep::new(conn, bufs, total);
+        last = conn.with(|state, _| step.write_more(state.connection()).unwrap_or(0));
+        total += last;
+    }
+    total
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+
+    use aqueduct_proto::config::Config;
+    use aqueduct_testkit::random::Random;
+
+    use super::*;
+    use crate::{Delivered, Endpoint, Stream};
+
+    #[test]
+    fn a_step_is_bounded_and_a_call_is_not() {
+        const LEN: usize = 3 * STEP_MAX + 17;
+        let config = Config::new().with_receive_window(4 << 20);
+        let endpoint = Endpoint::builder().config(config).bind("127.0.0.1:0");
+        let listener = endpoint.unwrap().listen().unwrap();
+        let mut client = Stream::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut server, _) = listener.accept().unwrap();
+        let data = Random::new(30).bytes(LEN);
+
+        let (head, tail) = data.split_at(1_000);
+        let source = [IoSlice::new(head), IoSlice::new(&[]), IoSlice::new(tail)];
+        let step = WriteStep::new(client.conn(), &source, 0);
+        let first = client
+            .conn()
+            .with(|state, _| step.write(state.connection()));
+        assert_eq!(first, Ok(STEP_MAX));
+        assert_eq!(client.write(&data[STEP_MAX..]).unwrap(), LEN - STEP_MAX);
+        let timeout = std::time::Duration::from_secs(60);
+        client.wait_delivered(Delivered::Acked, timeout).unwrap();
+
+        let mut received = vec![0; LEN + 1];
+        let (head, tail) = received.split_at_mut(1_000);
+        let mut target = [IoSliceMut::new(head), IoSliceMut::new(tail)];
+        let conn = server.conn();
+        let first = conn.with(|state, _| read_step(state.connection(), &mut target, 0));
+        assert_eq!(first, Ok(STEP_MAX));
+        let rest = server.read(&mut received[STEP_MAX..]).unwrap();
+        assert_eq!(rest, LEN - STEP_MAX);
+        assert!(received[..LEN] == data);
+    }
+}

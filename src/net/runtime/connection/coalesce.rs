@@ -1,0 +1,73 @@
+//! Sends a burst of small writes in few packets, unless `nodelay` is set.
+//!
+//! Unlike Nagle's algorithm (RFC 896), this never waits for an acknowledgement. Held data leaves
+//! with the next flush of the connection, whatever causes it, and after [`HOLD_MAX`] at the latest.
+
+use std::time::Duration;
+
+use aqueduct_proto::time::Time;
+
+use super::{ConnectionState, SharedConnection};
+
+/// The longest time between two writes of one burst. It includes sending the first.
+const GAP_MAX: Duration = Duration::from_micros(100);
+/// Writes at the start of a burst that are sent at once, such as a header and its body.
+const IMMEDIATE_WRITES: u8 = 4;
+/// The longest time that data is held.
+const HOLD_MAX: Duration = Duration::from_micros(250);
+/// Unsent bytes that are worth a system call.
+const HELD_BYTES_MAX: u64 = 32 << 10;
+
+/// Detects bursts of writes.
+#[derive(Debug, Default)]
+pub(crate) struct Coalescer {
+    /// The operation that is about to conclude was a successful write.
+    pub(crate) has_written: bool,
+    last_write: Time,
+    /// Writes in the current burst.
+    writes: u8,
+    is_holding: bool,
+}
+
+impl Coalescer {
+    /// Counts a write, and returns true if its data should wait for more.
+    fn on_write(&mut self, now: Time) -> bool {
+        if now - std::mem::replace(&mut self.last_write, now) > GAP_MAX {
+            self.writes = 0;
+        }
+        self.writes = self.writes.saturating_add(1);
+        self.writes > IMMEDIATE_WRITES
+    }
+
+    /// Ends the burst, because the application did something else. Returns true if data is held.
+    pub(crate) fn end_burst(&mut self) -> bool {
+        self.writes = 0;
+        self.is_holding
+    }
+
+    pub(super) fn on_flush(&mut self) {
+        self.is_holding = false;
+    }
+}
+
+impl SharedConnection {
+    /// Decides whether the data of a write waits. If so, the caller does not flush.
+    pub(in crate::runtime) fn hold_write(&self, state: &mut ConnectionState, now: Time) -> bool {
+        let holds = !state.options.nodelay
+            && state.coalescer.on_write(now)
+            && !state.touched
+            && state.connection().unsent() < HELD_BYTES_MAX
+            && state.connection().is_writable();
+        if holds && !std::mem::replace(&mut state.coalescer.is_holding, true) {
+            let until = now + HOLD_MAX;
+            if state.deadline.is_none_or(|deadline| until < deadline) {
+                state.deadline = Some(until);
+                let must_wake = self.context.timers().set(self.handle, state.deadline);
+                if must_wake {
+                    self.context.mailbox.wake();
+                }
+            }
+        }
+        holds
+    }
+}

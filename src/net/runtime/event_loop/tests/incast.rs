@@ -1,0 +1,43 @@
+//! Many senders whose windows add up to far more than the receiver's socket buffer.
+
+use aqueduct_testkit::random::Random;
+
+use super::*;
+
+const SENDERS: usize = 48;
+const UPLOAD: usize = 1 << 20;
+
+#[test]
+fn senders_share_a_stock_socket_buffer_with_little_loss() {
+    let config = Config::default().with_udp_payload_max(1_472);
+    let mut server = Host::with_buffer(2, EndpointConfig::default(), 212_992);
+    let backlog = Arc::new(Backlog::new(8, Arc::new(config)));
+    assert!(server.shard.listen(&backlog));
+    let mut clients: Vec<_> = (10..).take(SENDERS).map(Host::new).collect();
+    let open = |client| connect(client, &mut server, &backlog);
+    let pairs: Vec<_> = clients.iter_mut().map(open).collect();
+    let data = Random::new(30).bytes(UPLOAD);
+    for [sender, _] in &pairs {
+        let written = sender.0.with(|state, _| state.connection().write(&data));
+        assert_eq!(written, Ok(UPLOAD));
+    }
+
+    let (mut received, mut buffer) = ([0; SENDERS], vec![0; UPLOAD]);
+    while received.iter().any(|len| *len < UPLOAD) {
+        // The receiver runs only after every sender has, as on a busy machine.
+        clients.iter_mut().for_each(Host::iterate);
+        (0..8).for_each(|_| server.iterate());
+        for ([_, receiver], offset) in pairs.iter().zip(&mut received) {
+            let read = (receiver.0).with(|state, _| state.connection().read(&mut buffer));
+            let part = &buffer[..read.unwrap_or(0)];
+            assert!(data[*offset..].starts_with(part), "wrong data at {offset}");
+            *offset += part.len();
+        }
+    }
+    let info = |conn: &OwnedConnection| conn.0.lock().connection().info(clock::now());
+    let lost: u64 = pairs.iter().map(|it| info(&it[0]).packets_lost).sum();
+    let sent: u64 = pairs.iter().map(|it| info(&it[0]).packets_sent).sum();
+    assert!(server.udp.drops() > 0, "the first flights fit the buffer");
+    println!("lost {lost} of {sent} packets");
+    assert!(lost * 100 <= sent * 3);
+}

@@ -1,0 +1,43 @@
+//! What a shard's driver task shares with the application's tasks and the fallback thread.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::task::{Wake, Waker};
+
+use crate::runtime::sys::{Mutex, lock};
+
+#[derive(Debug, Default)]
+pub(crate) struct TaskState {
+    /// Waits since polling the sockets before a wait last found something.
+    pub(crate) empty_polls: AtomicU32,
+    /// The driver has woken several tasks, and runs again after them.
+    pub(crate) is_loaded: AtomicBool,
+    /// Tasks that the driver has yet to wake.
+    held: Mutex<Vec<Waker>>,
+}
+
+impl TaskState {
+    /// Takes wakers, to be woken when this value is.
+    pub(crate) fn hold(&self, wakers: &mut Vec<Waker>) {
+        lock(&self.held).append(wakers);
+    }
+}
+
+impl Wake for TaskState {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        let mut wakers = std::mem::take(&mut *lock(&self.held));
+        for waker in wakers.drain(..) {
+            // The caller may be the runtime's scheduler. The panic hook has reported the panic.
+            let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
+        }
+        let mut held = lock(&self.held);
+        if held.is_empty() {
+            *held = wakers;
+        }
+    }
+}

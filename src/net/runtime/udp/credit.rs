@@ -1,0 +1,232 @@
+//! Divides a socket's receive buffer among the connections that share it.
+//!
+//! Each connection has its own receive window, and together they can promise far more than the
+//! socket holds. On a short path all of that arrives at once, and congestion control cannot help:
+//! the minimum windows of a hundred senders already overflow a stock buffer.
+//!
+//! So once the kernel has dropped a datagram, senders with a backlog take turns. The credit that is
+//! granted and not yet received stays within a *pool* that fits the buffer. The pool is lifted when
+//! no sender has had to wait for some seconds.
+//!
+//! Invariant: while a connection is queued, another one holds a grant with a deadline. Whoever
+//! flushes that one calls [`SharedCredit::next`].
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use aqueduct_proto::connection::Inflow;
+use aqueduct_proto::time::Time;
+
+use crate::runtime::sys::{AtomicBool, Mutex, lock};
+
+/// The size of a grant while others wait is half of the pool, within these bounds. Each grant costs
+/// several wakeups, and a larger one than the initial receive window would be unfair.
+const GRANT_MIN: u64 = 60 << 10;
+const GRANT_MAX: u64 = 256 << 10;
+/// What a sender without a backlog may send at any time. It is not charged to the pool.
+const ALLOWANCE: u64 = 32 << 10;
+/// How long a grant counts against the pool. A dead or slow sender delays others by at most this.
+const LEASE: Duration = Duration::from_millis(20);
+/// A longer path holds its data in flight outside the socket buffer, so its sender is exempt.
+const NEAR_RTT: Duration = Inflow::NEAR_RTT;
+/// A busy machine can inflate the RTT up to this. Such a path is measured again before it is exempt.
+const DOUBTFUL_RTT: Duration = Duration::from_millis(30);
+/// The number of those measurements, which are a [`LEASE`] apart.
+const RTT_PROBES: u8 = 8;
+/// The time without a drop or a waiting sender after which the pool is lifted.
+const LIFT_AFTER: Duration = Duration::from_secs(4);
+/// A larger pool would only lengthen the queue in the socket, until senders retransmit.
+const POOL_MAX: u64 = 2 << 20;
+
+/// The pool of one socket, and the connections `W` that wait for it.
+#[derive(Debug)]
+pub(crate) struct SharedCredit<W> {
+    pool: u64,
+    /// Whether the pool applies. It changes only under the lock, and saves taking it.
+    is_active: AtomicBool,
+    state: Mutex<State<W>>,
+}
+
+#[derive(Debug)]
+struct State<W> {
+    /// When a datagram was last dropped, or a sender left the queue.
+    contended_at: Time,
+    /// The sum of [`Share::charged`], and of grants on their way to a share.
+    charged: u64,
+    queue: VecDeque<Weak<W>>,
+}
+
+/// One connection's part of the pool.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Share {
+    /// The stream offset up to which the peer may send, or 0 without a limit.
+    limit: u64,
+    /// The bytes below `limit` that count against the pool.
+    charged: u64,
+    /// The size of the last grant.
+    granted: u64,
+    expires: Time,
+    place: Place,
+    rtt_probes: u8,
+    probed_at: Time,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Place {
+    #[default]
+    Outside,
+    Queued,
+    /// It has left the queue, and a turn is reserved for it.
+    Admitted,
+}
+
+/// A turn that [`SharedCredit::next`] has reserved.
+#[derive(Debug)]
+#[must_use = "pass it to `Share::admit`"]
+pub(crate) struct Grant(());
+
+impl Share {
+    /// Accepts a grant. [`SharedCredit::update`] must follow.
+    pub(crate) fn admit(&mut self, _grant: Grant) {
+        self.place = Place::Admitted;
+    }
+
+    /// Whether it has neither a limit nor a place in the queue, and so may be dropped.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.limit == 0 && self.charged == 0 && self.place == Place::Outside
+    }
+
+    /// Returns the time by which [`SharedCredit::update`] must be called again.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        (self.charged > 0).then_some(self.expires)
+    }
+
+    /// Whether to send a PROBE now, because the peer may be nearer than it seems.
+    pub(crate) fn take_rtt_probe(&mut self, now: Time, inflow: Inflow) -> bool {
+        let is_due = inflow.has_more && self.is_in_doubt(inflow) && now - self.probed_at >= LEASE;
+        if is_due {
+            (self.rtt_probes, self.probed_at) = (self.rtt_probes + 1, now);
+        }
+        is_due
+    }
+
+    fn is_in_doubt(&self, inflow: Inflow) -> bool {
+        let doubtful = NEAR_RTT..DOUBTFUL_RTT;
+        self.rtt_probes < RTT_PROBES && inflow.min_rtt.is_none_or(|rtt| doubtful.contains(&rtt))
+    }
+
+    fn takes_turns(&self, inflow: Inflow) -> bool {
+        inflow.min_rtt.is_some_and(|rtt| rtt < NEAR_RTT) || self.is_in_doubt(inflow)
+    }
+
+    fn grant(&mut self, now: Time, inflow: Inflow, bytes: u64) {
+        self.granted = bytes.min(inflow.window_end.saturating_sub(inflow.received));
+        self.limit = inflow.received + self.granted;
+        self.charged = self.granted;
+        self.expires = now + LEASE;
+    }
+}
+
+impl<W> SharedCredit<W> {
+    pub(crate) fn new(receive_buffer: usize) -> Self {
+        // The kernel charges about 2,300 bytes for an Ethernet frame.
+        let payload = u64::try_from(receive_buffer / 5 * 3).unwrap_or(u64::MAX);
+        SharedCredit {
+            pool: payload.clamp(GRANT_MIN, POOL_MAX),
+            is_active: AtomicBool::new(false),
+            state: Mutex::new(State {
+                contended_at: Time::ZERO,
+                charged: 0,
+                queue: VecDeque::new(),
+            }),
+        }
+    }
+
+    /// Records that the kernel has dropped datagrams because the buffer was full.
+    pub(crate) fn on_overflow(&self, now: Time) {
+        let mut state = lock(&self.state);
+        state.contended_at = now;
+        self.is_active.store(true, Ordering::Release);
+    }
+
+    /// Whether the pool applies.
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Acquire)
+    }
+
+    /// Returns the size of a grant while others wait.
+    fn turn(&self) -> u64 {
+        (self.pool / 2).clamp(GRANT_MIN, GRANT_MAX)
+    }
+
+    /// Accounts for what a connection has received, and returns the limit to advertise. If the
+    /// connection needs credit and there is none, it is queued.
+    pub(crate) fn update(
+        &self,
+        now: Time,
+        waiter: &Arc<W>,
+        share: &mut Share,
+        inflow: Option<Inflow>,
+    ) -> Option<u64> {
+        let mut state = lock(&self.state);
+        let reserved = match share.place {
+            Place::Admitted => {
+                share.place = Place::Outside;
+                Some(self.turn())
+            }
+            Place::Outside | Place::Queued => None,
+        };
+        state.charged -= share.charged + reserved.unwrap_or(0);
+        if state.queue.is_empty() && now - state.contended_at >= LIFT_AFTER {
+            self.is_active.store(false, Ordering::Release);
+        }
+        let is_active = self.is_active();
+        let Some(inflow) = inflow.filter(|it| is_active && share.takes_turns(*it)) else {
+            (share.limit, share.charged) = (0, 0);
+            return None;
+        };
+        let left = share.limit.saturating_sub(inflow.received);
+        share.charged = match now < share.expires {
+            true => share.charged.min(left),
+            false => 0,
+        };
+        let is_short = left <= share.granted.max(GRANT_MIN) / 2 && share.limit < inflow.window_end;
+        if !inflow.has_more {
+            // Short messages never wait. A longer one shows its backlog within this allowance.
+            (share.limit, share.charged) = (inflow.received + ALLOWANCE, 0);
+        } else if let Some(bytes) = reserved {
+            share.grant(now, inflow, bytes);
+        } else if is_short && share.place == Place::Outside {
+            let free = self.pool.saturating_sub(state.charged);
+            if state.queue.is_empty() && free >= self.turn() {
+                share.grant(now, inflow, free);
+            } else {
+                state.queue.push_back(Arc::downgrade(waiter));
+                share.place = Place::Queued;
+            }
+        }
+        state.charged += share.charged;
+        share.limit = share.limit.max(inflow.received);
+        Some(share.limit)
+    }
+
+    /// Takes the first connection from the queue if the pool has room for it.
+    pub(crate) fn next(&self, now: Time) -> Option<(Arc<W>, Grant)> {
+        if !self.is_active() {
+            return None;
+        }
+        let mut state = lock(&self.state);
+        if state.charged + self.turn() > self.pool {
+            return None;
+        }
+        let waiter = std::iter::from_fn(|| state.queue.pop_front()).find_map(|it| it.upgrade())?;
+        state.charged += self.turn();
+        state.contended_at = state.contended_at.max(now);
+        Some((waiter, Grant(())))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,76 @@
+//! Collects the wakeups of tasks, so that they can be delivered together.
+//!
+//! When a tokio task wakes a second task, the runtime also wakes an idle worker thread. That thread
+//! often runs the one task and sleeps again, which costs more than a small request does.
+
+use std::cell::{Cell, RefCell};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::task::Waker;
+
+thread_local! {
+    /// The number of wakeups so far, while this thread is inside [`collect`].
+    static COUNT: Cell<Option<usize>> = const { Cell::new(None) };
+    static HELD: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Wakes a task, or holds the waker if it is not the first inside [`collect`].
+pub(super) fn wake(waker: Waker) {
+    let count = COUNT.get();
+    COUNT.set(count.map(|count| count + 1));
+    match count {
+        None | Some(0) => waker.wake(),
+        Some(_) => HELD.with_borrow_mut(|held| held.push(waker)),
+    }
+}
+
+/// Runs `work`, and returns its result and the number of tasks that it woke.
+///
+/// All but the first of those are passed to `deliver` instead, which must take them.
+pub(crate) fn collect<T>(
+    work: impl FnOnce() -> T,
+    deliver: impl FnOnce(&mut Vec<Waker>),
+) -> (T, usize) {
+    let outer = COUNT.replace(Some(0));
+    let result = catch_unwind(AssertUnwindSafe(work));
+    let count = COUNT.replace(outer).unwrap_or(0);
+    if count > 1 {
+        HELD.with_borrow_mut(deliver);
+    }
+    (result.unwrap_or_else(|panic| resume_unwind(panic)), count)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::Wake;
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Counter(AtomicUsize);
+
+    impl Wake for Counter {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn all_wakeups_but_the_first_are_handed_over_even_after_a_panic() {
+        let (counter, mut held) = (Arc::new(Counter::default()), Vec::new());
+        let wake_three = || (0..3).for_each(|_| wake(counter.clone().into()));
+        let woken = || counter.0.load(Ordering::Relaxed);
+        let ((), count) = collect(wake_three, |wakers| held.append(wakers));
+        assert_eq!((count, woken(), held.len()), (3, 1, 2));
+
+        let fail = || {
+            wake_three();
+            panic!("a waker has failed");
+        };
+        let failing = || collect(fail, |wakers| held.append(wakers));
+        assert!(catch_unwind(AssertUnwindSafe(failing)).is_err());
+        wake_three();
+        assert_eq!((woken(), held.len()), (5, 4));
+    }
+}

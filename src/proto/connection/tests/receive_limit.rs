@@ -1,0 +1,50 @@
+//! A receiver that offers less than its window.
+
+use super::*;
+use crate::stream::SendCredit;
+use crate::wire::{Offset, Window};
+
+const UPLOAD: usize = 200_000;
+
+fn uploading(limit: u64) -> Pair {
+    let mut pair = Pair::open(Config::new());
+    assert_eq!(pair.client.write(&bytes_of(1, 0, UPLOAD)), Ok(UPLOAD));
+    pair.server().limit_inflow(Some(limit));
+    pair.run_for(Duration::from_secs(5));
+    pair
+}
+
+#[test]
+fn a_limit_withdraws_the_initial_window_until_it_is_raised_or_lifted() {
+    let mut pair = uploading(60_000);
+    assert_eq!(pair.client.sent(), 60_000);
+    // The sender's window probes have backed off, so only an update can explain progress.
+    pair.server().limit_inflow(Some(120_000));
+    pair.run_for(Duration::from_millis(200));
+    // The sender keeps back what would not fill a packet.
+    assert_eq!((120_000 - pair.client.sent()) / pair.client.mss(), 0);
+    pair.server().limit_inflow(None);
+    pair.run_for(Duration::from_millis(200));
+    assert_eq!(read_all(pair.server()), bytes_of(1, 0, UPLOAD));
+}
+
+#[test]
+fn data_beyond_the_limit_is_accepted() {
+    let mut pair = uploading(1);
+    let sent = usize::try_from(pair.client.sent()).unwrap();
+    assert!((2..30_000).contains(&sent), "the first flight: {sent}");
+    assert_eq!(pair.client.info(pair.now).bytes_retransmitted, 0);
+    assert_eq!(read_all(pair.server()), bytes_of(1, 0, sent));
+}
+
+#[test]
+fn an_overtaken_block_withdraws_nothing() {
+    let mut credit = SendCredit::new(Window::new(0));
+    credit.update(Offset::new(500), Window::new(1_000));
+    for stale in [400, 500] {
+        credit.withdraw(Offset::new(stale), Window::new(0));
+        assert_eq!(credit.limit(), Offset::new(1_500));
+    }
+    credit.withdraw(Offset::new(501), Window::new(9));
+    assert_eq!(credit.limit(), Offset::new(510));
+}
