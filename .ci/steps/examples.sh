@@ -81,3 +81,5 @@ step_benchmarks() {
     find "$scratch" -path '*/ci/estimates.json' -printf '= saved %P\n' | grep .
     timeout 600 cargo test --locked --release --manifest-path benches/linkem/Cargo.toml
 }
+
+step_soak() { timeout 2400 cargo bench --bench soak | sed 's/^/= /'; }

@@ -2,12 +2,14 @@
 
 use crate::results::{Results, median};
 use crate::run::name;
-use crate::scenarios::Scenario::{self, Bulk, Connects, Connects64, Idle, Many, PingPong, Veth};
+use crate::scenarios::Scenario::{self, *};
 
 use Bound::{AtLeast, AtMost};
 use Unit::{Itself, Of, Peer};
 
 const TCP: &str = "kernel TCP, cubic";
+const TOKIO: &str = "aqueduct, tokio";
+const STOCK: &str = "aqueduct, stock";
 const CEILING: &str = "bare UDP, CRC, copy";
 
 /// A scenario, one of the compared, and a figure.
@@ -30,6 +32,18 @@ enum Unit {
 
 #[rustfmt::skip]
 const GOALS: &[(Measure, Bound, Unit)] = &[
+    ((ThreadPerConnection, "aqueduct", "us per request"), AtMost(2.0), Peer(TCP)),
+    ((Incast, STOCK, "CPU s/GiB"), AtMost(6.0), Peer(TCP)),
+    ((Incast, STOCK, "retransmitted, %"), AtMost(3.0), Itself),
+    ((Incast, STOCK, "Jain"), AtLeast(0.9), Itself),
+    ((Echo64, TOKIO, "a second"), AtLeast(0.75), Peer("tokio TCP")),
+    ((Echo1000, TOKIO, "a second"), AtLeast(0.7), Peer("tokio TCP")),
+    ((Echo10000, TOKIO, "server CPU us"), AtMost(2.0), Of((Echo1000, TOKIO, "server CPU us"))),
+    ((Echo10000, TOKIO, "server KiB"), AtMost(2.0), Of((Echo1000, TOKIO, "server KiB"))),
+    ((SmallWrites, "aqueduct", "CPU us"), AtMost(2.0), Peer(TCP)),
+    ((Paced1000, "aqueduct", "CPU us"), AtMost(2.0), Peer(TCP)),
+    ((Paced10000, "aqueduct", "CPU us"), AtMost(2.0), Peer(TCP)),
+    ((Veth, TOKIO, "MB/s"), AtLeast(0.9), Peer("aqueduct")),
     ((Bulk, "aqueduct", "MB/s"), AtLeast(1.0), Peer(TCP)),
     ((Bulk, "aqueduct", "MB/s"), AtLeast(0.6), Peer(CEILING)),
     ((Bulk, "aqueduct", "MB/s"), AtLeast(4.0), Peer("quinn")),

@@ -7,11 +7,12 @@
 //! * `ping-pong`: the p50 and p99 of 64 bytes to and fro;
 //! * `connects`: connect, one byte each way, close; `connects-64`: the same, 64 at once;
 //! * `idle`: 10,000 connections that rest: memory of processes and kernel, and processor time;
-//! * `many`: 1,000 connections that send at once: their sum, and Jain's index of fairness.
+//! * `many`: 1,000 connections that send at once: their sum, and Jain's index of fairness;
+//! * server workloads over veth, from `thread-per-connection` on in `--help`.
 //!
 //! The compared take turns within each round, each measurement has two fresh processes, every byte is
 //! compared where it arrives, and every figure is the median of the rounds with its range. All of it takes
-//! a quarter of an hour; `--scenario`, `--only`, `--rounds` and `--short` make it less. Results are kept in
+//! 20 minutes; `--scenario`, `--only`, `--rounds` and `--short` make it less. Results are kept in
 //! a file, and a run goes on where one that was interrupted stopped: `--results`. QUIC encrypts, and
 //! aqueduct does not: the comparison says what each costs, not which is better.
 
@@ -121,6 +122,8 @@ fn follow(Arguments { mut options, role }: Arguments) -> io::Result<()> {
             milliseconds: 200,
             idle: 500,
             many: 50,
+            senders: 16,
+            sender: None,
         };
     }
     fs::create_dir_all(&options.out)?;

@@ -4,6 +4,7 @@ mod aqueduct;
 mod bare_udp;
 mod kcp;
 mod kernel;
+mod on_tokio;
 mod quic;
 mod s2n;
 
@@ -26,6 +27,8 @@ const SOCKET_BUFFER: usize = 4 << 20;
 pub(crate) struct Variant {
     pub(crate) name: &'static str,
     pub(crate) scenarios: &'static [Scenario],
+    /// The server workloads that it takes part in.
+    pub(crate) loads: &'static [Scenario],
     make: Make,
 }
 
@@ -33,6 +36,11 @@ pub(crate) struct Variant {
 type Make = fn(&Path) -> io::Result<Box<dyn Works>>;
 
 impl Variant {
+    const fn under(mut self, loads: &'static [Scenario]) -> Variant {
+        self.loads = loads;
+        self
+    }
+
     /// Makes it ready to serve or to be a client.
     ///
     /// # Errors
@@ -76,10 +84,25 @@ const SHARED: &[Scenario] = &[
     Scenario::Many,
 ];
 
+const THREAD_LOADS: &[Scenario] = &[
+    Scenario::ThreadPerConnection,
+    Scenario::Incast,
+    Scenario::SmallWrites,
+    Scenario::Paced1000,
+    Scenario::Paced10000,
+];
+const TASK_LOADS: &[Scenario] = &[
+    Scenario::Echo64,
+    Scenario::Echo1000,
+    Scenario::Echo10000,
+    Scenario::Http,
+];
+
 /// What is compared. The first of a scenario is what the others are compared with.
 #[rustfmt::skip]
 pub(crate) const VARIANTS: &[Variant] = &[
-    variant("kernel TCP, cubic", ALL, |_| streams(kernel::Kernel::new("cubic"))),
+    variant("kernel TCP, cubic", ALL, |_| streams(kernel::Kernel::new("cubic"))).under(THREAD_LOADS),
+    variant("tokio TCP", &[Scenario::Veth], |_| streams(on_tokio::Tcp::new()?)).under(TASK_LOADS),
     variant("kernel TCP, bbr", SINGLE, |_| streams(kernel::Kernel::new("bbr"))),
     variant("bare UDP", SINGLE, |_| boxed(BareUdp::default())),
     variant("bare UDP, CRC", BULK, |_| boxed(BareUdp { crc: true, ..BareUdp::default() })),
@@ -87,12 +110,15 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("bare UDP, CRC, copy, 64 KB", &[Scenario::Bulk], |_| boxed(BareUdp { crc: true, copy: true, whole: true, spin: false })),
     variant("the same, spinning", &[Scenario::Bulk], |_| boxed(BareUdp { crc: true, copy: true, whole: true, spin: true })),
     variant("bare UDP, spinning", SINGLE, |_| boxed(BareUdp { spin: true, ..BareUdp::default() })),
-    variant("aqueduct", ALL, |_| streams(aqueduct::copying(Config::new()))),
+    variant("aqueduct", ALL, |_| streams(aqueduct::copying(Config::new()))).under(THREAD_LOADS),
+    variant("aqueduct, stock", &[], |_| streams(aqueduct::on_stock_machine(Config::new()))).under(&[Scenario::Incast]),
+    variant("aqueduct, tokio", &[Scenario::Veth], |_| streams(on_tokio::Aqueduct::new(aqueduct::endpoint())?)).under(TASK_LOADS),
+    variant("aqueduct, tokio, stock", &[], |_| streams(on_tokio::Aqueduct::new(aqueduct::stock_endpoint())?)).under(&[Scenario::Echo1000]),
     variant("aqueduct, no spin", IN_TURN, |_| streams(aqueduct::copying(Config::new().with_busy_poll(BusyPoll::Off)))),
     variant("aqueduct, Bytes", BULK, |_| streams(aqueduct::sharing(Config::new()))),
     variant("aqueduct, BBR", BULK, |_| streams(aqueduct::copying(Config::new().with_congestion(Congestion::Bbr)))),
     variant("aqueduct, one socket", SHARED, |_| streams(aqueduct::on_one_socket(Config::new())?)),
-    variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)),
+    variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)).under(&[Scenario::Echo64, Scenario::Echo1000]),
     variant("quinn, one thread", IN_TURN, |at| streams(quic::Quic::on_one_thread(at)?)),
     variant("s2n-quic", ALL, |at| streams(s2n::S2n::new(at)?)),
     // It has no handshake and no end of a connection: nothing to count, and nothing that rests.
@@ -103,6 +129,7 @@ const fn variant(name: &'static str, scenarios: &'static [Scenario], make: Make)
     Variant {
         name,
         scenarios,
+        loads: &[],
         make,
     }
 }

@@ -22,6 +22,7 @@ pub(crate) struct Table {
     pub(crate) lower_is_better: bool,
 }
 
+const ECHO: &[&str] = &["a second", "server CPU us", "client CPU us", "server KiB"];
 const IDLE: &[&str] = &[
     "server, B",
     "server, user B",
@@ -34,6 +35,15 @@ const IDLE: &[&str] = &[
 
 #[rustfmt::skip]
 pub(crate) const TABLES: &[Table] = &[
+    table(Scenario::Echo64, "Echo of 256 B, 64 connections", ECHO, 1, false),
+    table(Scenario::Echo1000, "Echo of 256 B, 1,000 connections", ECHO, 1, false),
+    table(Scenario::Echo10000, "Echo of 256 B, 10,000 connections", ECHO, 1, false),
+    table(Scenario::Http, "axum, HTTP/1.1, 64 connections", &["a second"], 0, false),
+    table(Scenario::ThreadPerConnection, "A thread and a connection per request", &["us per request"], 0, true),
+    table(Scenario::Incast, "128 processes upload (or `--senders`)", &["CPU s/GiB", "MB/s", "retransmitted, %", "Jain"], 2, true),
+    table(Scenario::SmallWrites, "Unbuffered writes of 20 B, for each", &["CPU us"], 2, true),
+    table(Scenario::Paced1000, "1,000 requests per second, for each", &["CPU us"], 0, true),
+    table(Scenario::Paced10000, "10,000 requests per second, for each", &["CPU us"], 0, true),
     table(Scenario::Bulk, "Bulk, loopback, writes of 64 KiB", &["MB/s", "CPU s/GiB"], 2, false),
     table(Scenario::Veth, "Bulk, veth with MTU 1500, writes of 64 KiB", &["MB/s", "CPU s/GiB"], 2, false),
     table(Scenario::PingPong, "Ping-pong of 64 B, loopback", &["p50 us", "p99 us"], 1, true),
@@ -143,7 +153,7 @@ fn write_table(results: &Results, table: &Table, text: &mut String) -> std::fmt:
 /// Whole megabytes, other figures with the digits of the table.
 fn digits(table: &Table, figure: &str) -> usize {
     match figure {
-        "MB/s" => 0,
+        "MB/s" | "a second" => 0,
         "CPU while idle, %" => 2,
         _ => table.digits,
     }

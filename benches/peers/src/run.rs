@@ -27,15 +27,13 @@ pub(crate) fn run(options: &Options, results: &mut Results) -> io::Result<()> {
     let certificate = tempfile::tempdir()?;
     peers::make_certificate(certificate.path())?;
     for &scenario in &options.scenarios() {
-        let veth = match scenario {
-            Scenario::Veth => match Veth::new() {
-                Ok(veth) => Some(veth),
-                Err(error) => {
-                    println!("veth: SKIPPED, it needs root and the command ip: {error}");
-                    continue;
-                }
-            },
-            _ => None,
+        let veth = match scenario.uses_veth().then(Veth::new).transpose() {
+            Ok(veth) => veth,
+            Err(error) => {
+                let name = name(scenario);
+                println!("{name}: SKIPPED, it needs root and the command ip: {error}");
+                continue;
+            }
         };
         let bench = Bench {
             options,
@@ -73,7 +71,8 @@ impl Bench<'_> {
     fn takes(&self, variant: &Variant) -> bool {
         let only = &self.options.only;
         let is_wanted = only.is_empty() || only.iter().any(|name| name == variant.name);
-        is_wanted && variant.scenarios.contains(&self.scenario)
+        let mut scenarios = variant.scenarios.iter().chain(variant.loads);
+        is_wanted && scenarios.any(|scenario| *scenario == self.scenario)
     }
 
     fn outcome(&self, variant: &Variant, round: u64) -> Outcome {
@@ -116,7 +115,8 @@ impl Bench<'_> {
             .arg(self.certificate)
             .arg(format!("--milliseconds={}", amount.milliseconds))
             .arg(format!("--idle={}", amount.idle))
-            .arg(format!("--many={}", amount.many));
+            .arg(format!("--many={}", amount.many))
+            .arg(format!("--senders={}", amount.senders));
         if side == Side::Server {
             let at = place::listen_at(self.veth.as_ref());
             command.arg(format!("--at={at}"));

@@ -3,8 +3,12 @@
 pub(crate) mod bulk;
 mod connects;
 mod idle;
+mod incast;
 mod many;
 pub(crate) mod ping_pong;
+mod requests;
+mod small_writes;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -17,6 +21,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::requests::Protocol;
 use crate::pattern::Pattern;
 use crate::stream::{Buffer, Peer, READ_MAX, Stream, Tasks, read_exact};
 use crate::system;
@@ -42,6 +47,41 @@ pub(crate) enum Scenario {
     Idle,
     /// Connections that send at once
     Many,
+    /// A thread per connection, and a connection per request
+    ThreadPerConnection,
+    /// Client processes that upload at once
+    Incast,
+    /// Echo of 256 bytes on 64 connections
+    #[value(name = "echo-64")]
+    Echo64,
+    /// The same on 1,000 connections
+    #[value(name = "echo-1000")]
+    Echo1000,
+    /// The same on 10,000 connections
+    #[value(name = "echo-10000")]
+    Echo10000,
+    /// HTTP/1.1 requests to axum on 64 connections
+    Http,
+    /// Unbuffered writes of 20 bytes, without `nodelay`
+    SmallWrites,
+    /// 1,000 requests per second on one connection
+    #[value(name = "paced-1000")]
+    Paced1000,
+    /// 10,000 requests per second on one connection
+    #[value(name = "paced-10000")]
+    Paced10000,
+}
+
+impl Scenario {
+    /// Whether the two processes run in separate network namespaces.
+    pub(crate) fn uses_veth(self) -> bool {
+        self == Scenario::Veth || self.is_server_load()
+    }
+
+    /// Whether the server starts a thread or task for each connection.
+    fn is_server_load(self) -> bool {
+        self >= Scenario::ThreadPerConnection
+    }
 }
 
 /// How much of it.
@@ -56,6 +96,12 @@ pub(crate) struct Amount {
     /// Connections that send at once
     #[arg(long, default_value_t = 1_000)]
     pub(crate) many: u64,
+    /// Client processes that upload at once
+    #[arg(long, default_value_t = 128)]
+    pub(crate) senders: u64,
+    /// Be this one of them.
+    #[arg(long, hide = true)]
+    pub(crate) sender: Option<u64>,
 }
 
 impl Amount {
@@ -107,6 +153,9 @@ mod request {
     pub(super) const MANY: u8 = b'm';
     pub(super) const COUNTS: u8 = b'n';
     pub(super) const REPORT: u8 = b'r';
+    pub(super) const ECHO: u8 = b'e';
+    pub(super) const SMALL_WRITES: u8 = b's';
+    pub(super) const USAGE: u8 = b'u';
 }
 
 /// The works of a transport of streams.
@@ -130,10 +179,10 @@ struct Served<S> {
 impl<P: Peer> Works for Streams<P> {
     fn serve(&self, scenario: Scenario, at: SocketAddr, amount: &Amount) -> io::Result<()> {
         let (listener, address) = self.0.listen(at)?;
-        let many = if scenario == Scenario::Many {
-            amount.many
-        } else {
-            0
+        let many = match scenario {
+            Scenario::Many => amount.many,
+            Scenario::Incast => amount.senders,
+            _ => 0,
         };
         let served = Arc::new(Served {
             pattern: Pattern::new(),
@@ -141,15 +190,25 @@ impl<P: Peer> Works for Streams<P> {
             counts: (0..many).map(|_| AtomicU64::new(0)).collect(),
         });
         system::announce(address)?;
+        let (peer, tasks) = (self.0.clone(), self.0.tasks());
+        if scenario == Scenario::Http {
+            return tasks.run(P::serve_http(listener, requests::router()));
+        }
+        if scenario.is_server_load() {
+            let read_max = match scenario {
+                Scenario::Incast | Scenario::SmallWrites => READ_MAX,
+                _ => requests::READ_MAX,
+            };
+            return tasks.run(spawn_for_each(peer, listener, served, read_max));
+        }
         // One thread or task for each connection that there is at a time, but one for all that rest.
         let at_once = match scenario {
             Scenario::Connects64 => connects::AT_ONCE,
             Scenario::Many => amount.many + 1,
             _ => 1,
         };
-        let (peer, listener) = (self.0.clone(), Arc::new(listener));
+        let listener = Arc::new(listener);
         let work = || accept_for_ever(peer.clone(), listener.clone(), served.clone());
-        let tasks = self.0.tasks();
         let others: Vec<_> = (1..at_once)
             .map(|_| tasks.start(work()))
             .collect::<Result<_, _>>()?;
@@ -174,6 +233,15 @@ impl<P: Peer> Works for Streams<P> {
             Scenario::Connects64 => connects::make(&peer, server, connects::AT_ONCE, time),
             Scenario::Idle => tasks.run(idle::rest(peer, server, amount.idle)),
             Scenario::Many => many::send(&peer, server, amount.many, time),
+            Scenario::ThreadPerConnection => tasks.run(requests::reconnect(peer, server, time)),
+            Scenario::Incast => incast::run(&peer, server, amount),
+            Scenario::Echo64 => requests::saturate(&peer, server, Protocol::Echo, 64, time),
+            Scenario::Echo1000 => requests::saturate(&peer, server, Protocol::Echo, 1_000, time),
+            Scenario::Echo10000 => requests::saturate(&peer, server, Protocol::Echo, 10_000, time),
+            Scenario::Http => requests::saturate(&peer, server, Protocol::Http, 64, time),
+            Scenario::SmallWrites => tasks.run(small_writes::send(peer, server, time)),
+            Scenario::Paced1000 => tasks.run(requests::pace(peer, server, 1_000, time)),
+            Scenario::Paced10000 => tasks.run(requests::pace(peer, server, 10_000, time)),
         }
     }
 }
@@ -187,13 +255,32 @@ async fn accept_for_ever<P: Peer>(
     let mut buffer = Buffer::new(READ_MAX);
     loop {
         let stream = peer.accept(&listener).await?;
-        match serve_one(stream, &mut buffer, &served).await {
-            // A client that has its figures leaves as it is; one that is reset before says so itself.
-            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => {
-                eprintln!("the server: {error}")
-            }
-            _ => {}
+        report_failure(serve_one(stream, &mut buffer, &served).await);
+    }
+}
+
+/// Starts a thread or task for each connection.
+async fn spawn_for_each<P: Peer>(
+    peer: Arc<P>,
+    listener: P::Listener,
+    served: Arc<Served<P::Stream>>,
+    read_max: usize,
+) -> io::Result<()> {
+    loop {
+        let (stream, served) = (peer.accept(&listener).await?, served.clone());
+        peer.tasks().start(async move {
+            report_failure(serve_one(stream, &mut Buffer::new(read_max), &served).await);
+        })?;
+    }
+}
+
+fn report_failure(served: io::Result<()>) {
+    match served {
+        // A client that has its figures leaves as it is; one that is reset before says so itself.
+        Err(error) if error.kind() != io::ErrorKind::ConnectionReset => {
+            eprintln!("the server: {error}")
         }
+        _ => {}
     }
 }
 
@@ -212,6 +299,9 @@ async fn serve_one<S: Stream>(
         [request::REPORT] => idle::report(stream, buffer).await,
         [request::MANY] => many::serve(stream, buffer, served).await,
         [request::COUNTS] => many::report(stream, buffer, served).await,
+        [request::ECHO] => requests::echo(stream, buffer).await,
+        [request::SMALL_WRITES] => small_writes::serve(stream, buffer, &served.pattern).await,
+        [request::USAGE] => usage::serve(stream, buffer).await,
         _ => Err(wrong("a client asked for no work that there is")),
     }
 }

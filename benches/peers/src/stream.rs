@@ -35,6 +35,13 @@ pub(crate) trait Peer: Send + Sync + 'static {
     fn connect(&self, server: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send;
     /// Who runs its tasks.
     fn tasks(&self) -> &Tasks;
+    /// Serves HTTP with axum, if the transport can.
+    fn serve_http(
+        _listener: Self::Listener,
+        _router: axum::Router,
+    ) -> impl Future<Output = io::Result<()>> + Send {
+        async { Err(io::ErrorKind::Unsupported.into()) }
+    }
 }
 
 /// One connection; dropping it closes it.
@@ -47,6 +54,14 @@ pub(crate) trait Stream: Send + 'static {
     ) -> impl Future<Output = io::Result<&'b [u8]>> + Send;
     /// Writes all of `data`.
     fn write(&mut self, data: Bytes) -> impl Future<Output = io::Result<()>> + Send;
+    /// Turns `nodelay` off, if the transport has that option. Streams start with it on.
+    fn allow_delay(&self) -> io::Result<()> {
+        Ok(())
+    }
+    /// Returns the bytes sent more than once, if the transport reports them.
+    fn retransmitted(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Where a read puts its bytes: copies them into `space`, or hands out `bytes`.

@@ -10,10 +10,23 @@ use crate::stream::{Buffer, Peer, Stream, Tasks};
 
 /// Room for a thousand clients that connect at once.
 const BACKLOG: usize = 4_096;
+/// The default `net.core.rmem_max` of most Linux distributions.
+const STOCK_BUFFER: usize = 212_992;
+
+/// The listener's configuration with the largest socket buffer that this machine grants.
+pub(crate) fn endpoint() -> EndpointConfig {
+    EndpointConfig::new().with_backlog(BACKLOG)
+}
+
+/// The same with the buffer that a stock machine grants.
+pub(crate) fn stock_endpoint() -> EndpointConfig {
+    endpoint().with_socket_buffer(STOCK_BUFFER)
+}
 
 /// aqueduct with a configuration.
 pub(crate) struct Aqueduct {
     config: Config,
+    endpoint: EndpointConfig,
     /// Streams by `read_bytes` and `write_bytes` instead of `read` and `write`.
     shares: bool,
     /// The socket of all connections of this client; otherwise each has its own.
@@ -24,8 +37,17 @@ pub(crate) struct Aqueduct {
 pub(crate) fn copying(config: Config) -> Aqueduct {
     Aqueduct {
         config,
+        endpoint: endpoint(),
         shares: false,
         client: None,
+    }
+}
+
+/// Like [`copying`], with a listener on a stock machine.
+pub(crate) fn on_stock_machine(config: Config) -> Aqueduct {
+    Aqueduct {
+        endpoint: stock_endpoint(),
+        ..copying(config)
     }
 }
 
@@ -68,7 +90,7 @@ impl Peer for Aqueduct {
 
     fn listen(&self, at: SocketAddr) -> io::Result<(Listener, SocketAddr)> {
         let listener = Endpoint::builder()
-            .endpoint_config(EndpointConfig::new().with_backlog(BACKLOG))
+            .endpoint_config(self.endpoint.clone())
             .config(self.config.clone())
             .bind(at)?
             .listen()?;
@@ -117,5 +139,13 @@ impl Stream for Shared {
             data.advance(taken);
         }
         Ok(())
+    }
+
+    fn allow_delay(&self) -> io::Result<()> {
+        self.connection.set_nodelay(false)
+    }
+
+    fn retransmitted(&self) -> Option<u64> {
+        Some(self.connection.info().bytes_retransmitted)
     }
 }

@@ -26,7 +26,7 @@ impl Kernel {
     }
 
     /// The algorithm is chosen before the handshake: where the system's is bbr, its pacing would stay on after a change.
-    fn socket(&self, address: SocketAddr) -> io::Result<Socket> {
+    pub(super) fn socket(&self, address: SocketAddr) -> io::Result<Socket> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
         socket.set_tcp_congestion(self.0.as_bytes())?;
         socket.set_tcp_nodelay(true)?;
@@ -71,5 +71,9 @@ impl Stream for TcpStream {
 
     async fn write(&mut self, data: Bytes) -> io::Result<()> {
         self.write_all(&data)
+    }
+
+    fn allow_delay(&self) -> io::Result<()> {
+        self.set_nodelay(false)
     }
 }

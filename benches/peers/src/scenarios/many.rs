@@ -17,7 +17,7 @@ use crate::pattern::Pattern;
 use crate::stream::{Buffer, Peer, READ_MAX, Stream, read_numbers, write_numbers};
 use crate::system::{nanos, now};
 
-const WRITE: usize = 64 << 10;
+pub(super) const WRITE: usize = 64 << 10;
 /// Until the first sends: beside those that do already, it takes a minute to start the threads of the others.
 const MUSTER: Duration = Duration::from_secs(2);
 /// Sent before the first count, in parts of the time that is measured.
@@ -89,15 +89,24 @@ async fn watch(
         .map(|(before, after)| (after - before) as f64)
         .collect();
     let sum: f64 = moved.iter().sum();
-    let squares: f64 = moved.iter().map(|one| one * one).sum();
     Ok(figures([
         ("MB/s", sum / seconds / 1e6),
-        ("Jain", sum * sum / (moved.len() as f64 * squares)),
+        ("Jain", jain(&moved)),
     ]))
 }
 
+/// Jain's fairness index: 1 if all shares are equal.
+pub(super) fn jain(shares: &[f64]) -> f64 {
+    let sum: f64 = shares.iter().sum();
+    let squares: f64 = shares.iter().map(|one| one * one).sum();
+    sum * sum / (shares.len() as f64 * squares)
+}
+
 /// When the server counted, by its clock, and what.
-async fn counts(stream: &mut impl Stream, count: u64) -> io::Result<(Duration, Vec<u64>)> {
+pub(super) async fn counts(
+    stream: &mut impl Stream,
+    count: u64,
+) -> io::Result<(Duration, Vec<u64>)> {
     stream.write(Bytes::from_static(&[request::COUNTS])).await?;
     let mut buffer = Buffer::new(8);
     let mut counts = Vec::new();
