@@ -8,8 +8,8 @@
 //! granted and not yet received stays within a *pool* that fits the buffer. The pool is lifted when
 //! no sender has had to wait for some seconds.
 //!
-//! Invariant: while a connection is queued, another one holds a grant with a deadline. Whoever
-//! flushes that one calls [`SharedCredit::next`].
+//! Invariant: while a connection is queued, another one holds a grant with a deadline. The
+//! thread that flushes that connection calls [`SharedCredit::next`].
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
