@@ -85,6 +85,7 @@
 //! | `rpc` | `aqueduct::{msg, detect, clock, discovery}`: RPC, failure detection, logical clocks |
 //! | `raft` | `aqueduct::raft`, a log store and network for openraft (Rust 1.90) |
 //! | `kv` | `aqueduct::kv`, a replicated key-value store (Rust 1.90) |
+//! | `chain` | `aqueduct::chain`, chain replication with `kv` as its control plane (Rust 1.90) |
 //!
 //! # Protocol internals
 //!
@@ -94,6 +95,9 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+#[cfg(feature = "chain")]
+#[doc(inline)]
+pub use aqueduct_chain as chain;
 #[cfg(feature = "kv")]
 #[doc(inline)]
 pub use aqueduct_kv as kv;

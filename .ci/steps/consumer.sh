@@ -50,7 +50,7 @@ step_feature_pairs() {
     check_features raft
 }
 
-# Leaves out `raft` and `kv`, because redb needs a newer compiler.
+# Leaves out `raft`, `kv` and `chain`, because redb needs a newer compiler.
 step_msrv() {
     local version
     version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
@@ -81,7 +81,7 @@ step_other_targets() {
 
 # Transfers data with aqueduct from a git URL (the last commit) and from `cargo package`.
 step_packaging() {
-    local crates=(aqueduct aqueduct-{proto,net,sim,rpc,raft,kv}) crate
+    local crates=(aqueduct aqueduct-{proto,net,sim,rpc,raft,kv,chain}) crate
     use_scratch
     cargo package --no-verify --allow-dirty --target-dir "$scratch" "${crates[@]/#/--package=}"
 
@@ -89,7 +89,7 @@ step_packaging() {
     cp "$root/tests/compat/consumer.rs" src/main.rs
     timeout 600 cargo run | sed 's/^/= from git: /'
 
-    consumer 'version = "*", features = ["kv", "mio", "sim", "trace"]'
+    consumer 'version = "*", features = ["chain", "mio", "sim", "trace"]'
     echo '[patch.crates-io]' >>Cargo.toml
     for crate in "${crates[@]}"; do
         mkdir "../$crate"

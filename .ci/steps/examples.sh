@@ -23,6 +23,10 @@ step_examples() {
             timeout 120 "$bin/kv" demo --rounds 3
             timeout 300 tests/kv_cli.sh "$bin/kv"
             ;;
+        chain)
+            timeout 120 "$bin/chain" demo --rounds 3
+            timeout 300 tests/chain_cli.sh "$bin/chain"
+            ;;
         sim_trace) timeout 120 "$bin/sim_trace" slow-start -o "$scratch/start.sqlog" ;;
         plot)
             timeout 120 "$bin/sim_trace" black-hole -o "$scratch/trace.sqlog"

@@ -50,6 +50,12 @@ step_several_leaders() {
         -- r3_ r4_ r9_ r19_
 }
 
+step_chain_mutations() { tests/chain_mutations.sh | sed 's/^/= /'; }
+
+step_chain_kills() {
+    timeout 1800 cargo run --release --example chain -- demo --rounds 100 | tail -n 2 | sed 's/^/= /'
+}
+
 step_std_suite() { tests/std_suite.sh | sed 's/^/= /'; }
 
 step_tokio_suite() { tests/tokio_suite.sh | sed 's/^/= /'; }

@@ -66,6 +66,7 @@ impl Options {
             reorder: self.reorder,
             duplicate: self.duplicate,
             corrupt: self.corrupt,
+            rate: 0,
             seed: self.seed,
         })
     }

@@ -7,6 +7,8 @@ use std::io::{self, IsTerminal, Write};
 use aqueduct_kv::Versioned;
 use serde_json::{Value, json};
 
+const PROGRAM: &str = env!("CARGO_CRATE_NAME");
+
 pub(crate) type Done = Result<(), Box<dyn Error>>;
 
 #[derive(Clone, Copy)]
@@ -53,8 +55,8 @@ impl Output {
     fn note(self, kind: &str, text: &str) {
         let line = match kind {
             _ if self.json => escape_json(&json!({ kind: text })),
-            "error" => format!("kv: {}", for_terminal(text.as_bytes())),
-            _ => format!("kv: {kind}: {}", for_terminal(text.as_bytes())),
+            "error" => format!("{PROGRAM}: {}", for_terminal(text.as_bytes())),
+            _ => format!("{PROGRAM}: {kind}: {}", for_terminal(text.as_bytes())),
         };
         let _ = writeln!(io::stderr(), "{line}");
     }

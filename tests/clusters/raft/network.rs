@@ -202,6 +202,7 @@ fn r16_doubled_reordered_and_damaged_packets_do_no_harm() {
                 duplicate: 0.1,
                 reorder: 0.1,
                 corrupt: 0.02,
+                rate: 0,
                 seed: 16,
             },
         );

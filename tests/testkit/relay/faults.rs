@@ -23,6 +23,8 @@ pub struct Impairments {
     pub duplicate: f64,
     /// Probability that one bit of a datagram flips.
     pub corrupt: f64,
+    /// The payload bytes per second that pass in each direction, or 0 for no limit. Others queue.
+    pub rate: u32,
     /// Where the RNG start.
     pub seed: u64,
 }

@@ -47,6 +47,8 @@ pub(super) struct Worker {
     ready: BTreeSet<Token>,
     held: BinaryHeap<Reverse<Held>>,
     held_ever: u64,
+    /// When the rate limit lets the next datagram go to a client, and to the target.
+    free_at: [Instant; 2],
 }
 
 struct Client {
@@ -94,6 +96,7 @@ impl Worker {
             ready: BTreeSet::new(),
             held: BinaryHeap::new(),
             held_ever: 0,
+            free_at: [now(); 2],
         })
     }
 
@@ -257,11 +260,18 @@ impl Worker {
         if fate.extra > Duration::ZERO {
             count(&self.shared.reordered);
         }
+        let mut delay = self.impairments.delay;
+        if self.impairments.rate > 0 {
+            let free_at = &mut self.free_at[usize::from(to_target)];
+            let sending = Duration::from_secs(datagram.len() as u64) / self.impairments.rate;
+            *free_at = now.max(*free_at) + sending;
+            delay += *free_at - now;
+        }
         if fate.twice {
             count(&self.shared.duplicated);
-            self.forward(exit.clone(), datagram, now, self.impairments.delay);
+            self.forward(exit.clone(), datagram, now, delay);
         }
-        self.forward(exit, datagram, now, self.impairments.delay + fate.extra);
+        self.forward(exit, datagram, now, delay + fate.extra);
     }
 
     fn forward(&mut self, exit: Exit, datagram: &[u8], now: Instant, delay: Duration) {

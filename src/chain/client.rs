@@ -1,0 +1,383 @@
+//! The client, which follows the membership and retries across failovers.
+
+use std::marker::PhantomData;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use aqueduct_kv::KvClient;
+use aqueduct_rpc::msg::{Codec, IdemKey, Postcard, RpcError, Sequencer, code};
+use aqueduct_rpc::task_clock::TaskClock;
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::control::Control;
+use crate::error::ChainError;
+use crate::machine::{MESSAGE_BYTES_MAX, Outcome, StateMachine, Write};
+use crate::membership::{Chain, Member};
+use crate::peers::Peers;
+use crate::replica::Rejection;
+use crate::wire::{ChainName, NodeStatus, READ, STATUS, WRITE};
+
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Reads in flight, and writes in flight. Together they stay within what one connection allows.
+const CALLS_MAX: usize = 120;
+
+/// Settings for a [`ChainClient`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ClientConfig {
+    /// The cluster ID of the control plane.
+    pub cluster: u128,
+    /// The chain's name.
+    pub chain: String,
+    /// The total timeout of a call, including retries. Default 10 s.
+    pub timeout: Duration,
+}
+
+impl ClientConfig {
+    /// Returns the default settings for a chain.
+    pub fn new(cluster: u128, chain: impl Into<String>) -> Self {
+        ClientConfig {
+            cluster,
+            chain: chain.into(),
+            timeout: Duration::from_secs(10),
+        }
+    }
+}
+
+/// The replica to send a read to. Every choice is linearizable.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum ReadFrom {
+    /// The tail, which answers in one round trip.
+    #[default]
+    Tail,
+    /// All members in rotation. A member asks the tail if a write in flight affects the answer.
+    Any,
+    /// The member with this ID, such as the nearest. If it fails, the others are used.
+    Replica(u64),
+}
+
+/// A client of one chain. Each write is applied at most once, across retries and failovers.
+///
+/// Clones share the connections and the session. See [`ChainNode`](crate::ChainNode) for an example.
+#[derive(Debug)]
+pub struct ChainClient<S> {
+    shared: Arc<Shared>,
+    machine: PhantomData<fn() -> S>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    chain: watch::Receiver<Arc<Chain>>,
+    peers: Arc<Peers>,
+    timeout: Duration,
+    clock: TaskClock,
+    session: tokio::sync::Mutex<Option<Arc<Session>>>,
+    reads: Semaphore,
+    writes: Semaphore,
+    rotation: AtomicUsize,
+    _follower: JoinSet<()>,
+}
+
+#[derive(Debug)]
+struct Session(Mutex<Sequencer>);
+
+/// A command's number. Dropping it lets the chain forget the response.
+struct Ticket {
+    session: Arc<Session>,
+    key: IdemKey,
+}
+
+/// What the attempts of one call have found.
+#[derive(Default)]
+struct Attempts {
+    maybe_applied: bool,
+    why: Option<String>,
+}
+
+impl<S> Clone for ChainClient<S> {
+    fn clone(&self) -> Self {
+        ChainClient {
+            shared: self.shared.clone(),
+            machine: PhantomData,
+        }
+    }
+}
+
+impl<S: StateMachine> ChainClient<S> {
+    /// Looks up a chain, given the addresses of the control plane.
+    ///
+    /// # Errors
+    /// [`ChainError::UnknownChain`], [`ChainError::Control`], [`ChainError::Incompatible`], or
+    /// [`ChainError::Invalid`] for a malformed name.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn connect(control: Vec<String>, config: ClientConfig) -> Result<Self, ChainError> {
+        let shared = Shared::connect(control, config, S::NAME).await?;
+        Ok(ChainClient {
+            shared: Arc::new(shared),
+            machine: PhantomData,
+        })
+    }
+
+    /// Applies a command, and returns once it is on the disk of every member.
+    ///
+    /// # Errors
+    /// After [`ChainError::Unknown`], it may have been applied. After other errors it was not.
+    ///
+    /// # Cancel safety
+    /// A cancelled command is applied once or not at all.
+    pub async fn execute(&self, command: &S::Command) -> Result<S::Response, ChainError> {
+        let response = self.shared.execute(encode(command)?).await?;
+        let response = Postcard.decode(&response);
+        response.map_err(|error| ChainError::Unknown(format!("invalid response: {error}")))
+    }
+
+    /// Reads the state. The answer reflects every write that completed before the call.
+    ///
+    /// # Errors
+    /// [`ChainError::Unavailable`] or [`ChainError::Invalid`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn query(&self, query: &S::Query, from: ReadFrom) -> Result<S::Answer, ChainError> {
+        let (shared, body) = (&self.shared, encode(query)?);
+        let first = shared.rotation.fetch_add(1, Ordering::Relaxed);
+        let choose = |chain: &Chain, attempt: usize| {
+            let start = match from {
+                ReadFrom::Tail => None,
+                ReadFrom::Any => Some(first),
+                ReadFrom::Replica(id) => chain.members.iter().position(|it| it.id == id),
+            };
+            let start = start.unwrap_or(chain.members.len() - 1);
+            start.wrapping_add(attempt) % chain.members.len()
+        };
+        let mut attempts = Attempts::default();
+        let reading = async {
+            let _permit = shared.reads.acquire().await;
+            shared.call(READ, body, choose, &mut attempts).await
+        };
+        let answer = timeout(shared.timeout, reading).await;
+        answer.unwrap_or_else(|_| Err(ChainError::Unavailable(attempts.why())))
+    }
+
+    /// Returns the latest membership that this client has seen.
+    pub fn chain(&self) -> Chain {
+        Chain::clone(&self.shared.chain.borrow())
+    }
+
+    /// Asks one replica for its status, once.
+    ///
+    /// # Errors
+    /// [`ChainError::Unavailable`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn status(&self, replica: &Member) -> Result<NodeStatus, ChainError> {
+        let call = self.shared.peers.call(replica, STATUS, Bytes::new());
+        let why = match timeout(self.shared.timeout / 4, call).await {
+            Ok(Ok(Ok(status))) => return Ok(status),
+            Ok(Ok(Err(rejection))) => rejection.to_string(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => Attempts::default().why(),
+        };
+        Err(ChainError::Unavailable(why))
+    }
+}
+
+impl Shared {
+    async fn connect(
+        control: Vec<String>,
+        config: ClientConfig,
+        machine: &'static str,
+    ) -> Result<Self, ChainError> {
+        let name = ChainName::new(config.cluster, &config.chain).map_err(ChainError::Invalid)?;
+        let mut kv = aqueduct_kv::ClientConfig::new(config.cluster);
+        kv.timeout = config.timeout;
+        let kv = KvClient::without_session(control, kv).map_err(ChainError::Control)?;
+        let control = Control::new(kv, &config.chain);
+        let view = control.read().await.map_err(ChainError::Control)?;
+        let chain = view.chain(machine).map_err(ChainError::Incompatible)?;
+        let chain = chain.ok_or(ChainError::UnknownChain(config.chain))?;
+        let (publish, chain) = watch::channel(Arc::new(chain));
+        let (peers, mut follower) = (Arc::new(Peers::new(name)), JoinSet::new());
+        follower.spawn(follow(control, view.rev, machine, publish, peers.clone()));
+        Ok(Shared {
+            chain,
+            peers,
+            timeout: config.timeout,
+            clock: TaskClock::start(),
+            session: tokio::sync::Mutex::default(),
+            reads: Semaphore::new(CALLS_MAX),
+            writes: Semaphore::new(CALLS_MAX),
+            rotation: AtomicUsize::new(getrandom::u32().unwrap_or(0) as usize),
+            _follower: follower,
+        })
+    }
+
+    async fn execute(&self, command: Bytes) -> Result<Bytes, ChainError> {
+        let (mut opening, mut attempts) = (Attempts::default(), Attempts::default());
+        let executing = async {
+            let _permit = self.writes.acquire().await;
+            loop {
+                let session = self.session(&mut opening).await?;
+                let key = session.sequencer().next_key();
+                let ticket = Ticket { session, key };
+                let write = Write::Command {
+                    session: key.client,
+                    seq: key.seq,
+                    ack_below: key.ack_below,
+                    command: command.clone(),
+                };
+                if let Outcome::Applied(response) = self.write(&write, &mut attempts).await? {
+                    return Ok(response);
+                }
+                let mut current = self.session.lock().await;
+                current.take_if(|current| Arc::ptr_eq(current, &ticket.session));
+                if attempts.maybe_applied {
+                    return Err(ChainError::Unknown("the session has expired".into()));
+                }
+            }
+        };
+        match timeout(self.timeout, executing).await {
+            Ok(Err(ChainError::Invalid(why))) if attempts.maybe_applied => {
+                Err(ChainError::Unknown(why))
+            }
+            Ok(result) => result,
+            Err(_) if attempts.maybe_applied => Err(ChainError::Unknown(attempts.why())),
+            Err(_) => Err(ChainError::Unavailable(
+                attempts.why.unwrap_or(opening.why()),
+            )),
+        }
+    }
+
+    async fn session(&self, attempts: &mut Attempts) -> Result<Arc<Session>, ChainError> {
+        let mut current = self.session.lock().await;
+        if let Some(session) = &*current {
+            return Ok(session.clone());
+        }
+        // The index makes the ID unique. The nonce covers a chain that was recovered from old data.
+        let open = Write::Open(getrandom::u64().unwrap_or(0));
+        let Outcome::Opened(id) = self.write(&open, attempts).await? else {
+            return Err(ChainError::Incompatible("no session was opened".into()));
+        };
+        let session = Session(Mutex::new(Sequencer::new(id)));
+        Ok(current.insert(Arc::new(session)).clone())
+    }
+
+    async fn write(&self, write: &Write, attempts: &mut Attempts) -> Result<Outcome, ChainError> {
+        let body = Postcard.encode(write).map_err(invalid)?;
+        self.call(WRITE, body, |_, _| 0, attempts).await
+    }
+
+    /// Calls the member at the position that `choose` returns for each attempt, until one answers.
+    async fn call<A: DeserializeOwned>(
+        &self,
+        method: u16,
+        body: Bytes,
+        choose: impl Fn(&Chain, usize) -> usize,
+        attempts: &mut Attempts,
+    ) -> Result<A, ChainError> {
+        let (mut chains, mut pause) = (self.chain.clone(), PAUSE_MIN);
+        for attempt in 0.. {
+            let chain = chains.borrow_and_update().clone();
+            let member = &chain.members[choose(&chain, attempt)];
+            let began = self.clock.now();
+            // If this future is cancelled, the request may have been sent.
+            let before = std::mem::replace(&mut attempts.maybe_applied, true);
+            let has_left = |chain: &Arc<Chain>| !chain.role(member.lease).is_member();
+            let result = tokio::select! {
+                biased;
+                result = self.peers.call(member, method, body.clone()) => result,
+                _ = chains.wait_for(has_left) => Err(RpcError::Unknown("it was removed".into())),
+                () = sleep(self.timeout / 3), if method == READ => {
+                    Err(RpcError::Deadline { maybe_executed: false })
+                }
+            };
+            attempts.maybe_applied = before || result.as_ref().is_err_and(RpcError::maybe_executed);
+            let why = match result {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(Rejection::Invalid(why))) => return Err(ChainError::Invalid(why)),
+                Ok(Err(rejection)) => rejection.to_string(),
+                Err(RpcError::Remote(it))
+                    if matches!(it.code, code::TOO_LARGE | code::MALFORMED) =>
+                {
+                    return Err(ChainError::Invalid(it.text));
+                }
+                Err(error) => error.to_string(),
+            };
+            attempts.why = Some(format!(
+                "replica {} at {}: {why}",
+                member.id, member.address
+            ));
+            let left = (began + pause) - self.clock.now();
+            let _ = timeout(left, chains.wait_for(|it| it.epoch != chain.epoch)).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+        Err(ChainError::Unavailable(attempts.why()))
+    }
+}
+
+/// Publishes each new membership.
+async fn follow(
+    control: Control,
+    mut rev: u64,
+    machine: &str,
+    publish: watch::Sender<Arc<Chain>>,
+    peers: Arc<Peers>,
+) {
+    loop {
+        control.changed(rev).await;
+        match control.read().await {
+            Ok(view) => {
+                rev = view.rev;
+                if let Ok(Some(chain)) = view.chain(machine) {
+                    peers.retain(&chain);
+                    publish.send_replace(Arc::new(chain));
+                }
+                sleep(PAUSE_MIN).await;
+            }
+            Err(_) => sleep(PAUSE_MAX).await,
+        }
+    }
+}
+
+impl Session {
+    fn sequencer(&self) -> MutexGuard<'_, Sequencer> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.session.sequencer().on_answer(&self.key);
+    }
+}
+
+impl Attempts {
+    fn why(&self) -> String {
+        self.why.clone().unwrap_or("no response in time".into())
+    }
+}
+
+fn encode(request: &impl Serialize) -> Result<Bytes, ChainError> {
+    let bytes = Postcard.encode(request).map_err(invalid)?;
+    match bytes.len() {
+        0..=MESSAGE_BYTES_MAX => Ok(bytes),
+        len => Err(invalid(format!(
+            "the request has {len} bytes; the limit is {MESSAGE_BYTES_MAX}"
+        ))),
+    }
+}
+
+fn invalid(why: impl ToString) -> ChainError {
+    ChainError::Invalid(why.to_string())
+}

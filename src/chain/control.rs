@@ -1,0 +1,123 @@
+//! A chain's keys in the control plane.
+//!
+//! `chain/NAME/config` is the membership record. `chain/NAME/live/LEASE` exists from before a
+//! replica is listed there until its lease ends.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use aqueduct_kv::{Answer, Cmd, Consistency, Expect, KvClient, KvError, Versioned};
+use bytes::Bytes;
+
+use crate::membership::Chain;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Control {
+    pub(crate) kv: KvClient,
+    prefix: String,
+}
+
+/// A chain's keys as of one revision.
+#[derive(Debug, Default)]
+pub(crate) struct View {
+    pub(crate) rev: u64,
+    pub(crate) record: Option<Versioned>,
+    pub(crate) live: BTreeSet<u64>,
+}
+
+impl View {
+    /// Returns the membership, or why it does not suit this state machine.
+    pub(crate) fn chain(&self, machine: &str) -> Result<Option<Chain>, String> {
+        let chain = self.record.as_ref().map(|it| Chain::decode(&it.value));
+        match chain.transpose() {
+            Err(error) => Err(format!(
+                "cannot read its record in the control plane: {error}"
+            )),
+            Ok(Some(chain)) if chain.machine != machine => Err(format!(
+                "its state machine is {:?}, not {machine:?}",
+                chain.machine
+            )),
+            Ok(chain) => Ok(chain),
+        }
+    }
+}
+
+impl Control {
+    pub(crate) fn new(kv: KvClient, name: &str) -> Self {
+        let prefix = format!("chain/{name}/");
+        Control { kv, prefix }
+    }
+
+    pub(crate) async fn read(&self) -> Result<View, KvError> {
+        let (mut view, mut after) = (View::default(), None);
+        loop {
+            let is_first = after.is_none();
+            let page = self
+                .kv
+                .range(self.prefix.clone(), after, Consistency::Linearizable);
+            let page = page.await?;
+            // The record sorts first, so a later page cannot lack a lease that is yet to be listed.
+            if is_first {
+                view.rev = page.applied_index;
+            }
+            after = page.records.last().map(|(key, _)| key.clone());
+            for (key, record) in page.records {
+                if key == self.record_key() {
+                    view.record = Some(record);
+                } else {
+                    view.live.extend(record.lease);
+                }
+            }
+            if !page.has_more || after.is_none() {
+                return Ok(view);
+            }
+        }
+    }
+
+    /// Waits until a key may have changed after a revision. It can return early.
+    pub(crate) async fn changed(&self, mut rev: u64) {
+        loop {
+            match self.kv.watch(self.prefix.clone(), rev).await {
+                Ok((events, upto)) if events.is_empty() => rev = upto,
+                _ => return,
+            }
+        }
+    }
+
+    /// Replaces the record that `view` has. The next view shows whether that succeeded.
+    pub(crate) async fn propose(&self, view: &View, chain: &Chain) -> Result<(), KvError> {
+        let expect = view.record.as_ref();
+        let expect = expect.map_or(Expect::Absent, |it| Expect::Rev(it.mod_rev));
+        let swap = self.kv.cas(self.record_key(), expect, Some(chain.encode()));
+        swap.await.map(drop)
+    }
+
+    /// Takes a lease for a replica, and returns its ID.
+    pub(crate) async fn register(&self, id: u64, ttl: Duration) -> Result<u64, KvError> {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let Answer::Granted { id: lease } = self.kv.execute(Cmd::LeaseGrant { ttl_ms }).await?
+        else {
+            return Err(KvError::Nonsense);
+        };
+        let put = Cmd::Put {
+            key: format!("{}live/{lease}", self.prefix).into(),
+            value: id.to_string().into(),
+            lease: Some(lease),
+        };
+        self.kv.execute(put).await.map(|_| lease)
+    }
+
+    /// Ends a lease and the session, which would otherwise expire by themselves.
+    pub(crate) async fn deregister(self, lease: u64) -> Result<(), KvError> {
+        let revoke = Cmd::LeaseRevoke {
+            id: lease,
+            term: None,
+        };
+        self.kv.execute(revoke).await?;
+        self.kv.close().await
+    }
+
+    fn record_key(&self) -> Bytes {
+        format!("{}config", self.prefix).into()
+    }
+}

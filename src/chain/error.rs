@@ -1,0 +1,92 @@
+//! The errors of clients, nodes and stored formats.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use aqueduct_kv::KvError;
+
+/// The reason why a client's call failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChainError {
+    /// The control plane has no chain of this name.
+    #[error("no chain is named {0:?}; check the name, or start its first replica")]
+    UnknownChain(String),
+    /// The control plane could not be read.
+    #[error("control plane: {0}")]
+    Control(KvError),
+    /// No replica could serve the call in time. It was not applied.
+    #[error("chain unavailable: {0}")]
+    Unavailable(String),
+    /// The write was applied once or not at all, and may still be applied.
+    #[error("the write may or may not have been applied: {0}")]
+    Unknown(String),
+    /// The request is invalid or exceeds a limit. It was not applied.
+    #[error("{0}")]
+    Invalid(String),
+    /// The chain runs another state machine, or a release that this one cannot talk to.
+    #[error("incompatible chain: {0}")]
+    Incompatible(String),
+}
+
+/// The reason why a node did not start, or has stopped.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeError {
+    /// A setting is invalid.
+    #[error("{0}")]
+    Config(String),
+    /// A file is corrupt or missing. The directory is left as it is.
+    #[error("{} is damaged: {what}", path.display())]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        what: String,
+    },
+    /// The directory belongs to another replica, chain, cluster or release, or is in use.
+    #[error("cannot use {}: {why}", path.display())]
+    WrongDirectory {
+        /// The directory.
+        path: PathBuf,
+        /// Why it cannot be used.
+        why: String,
+    },
+    /// The directory holds data, but the control plane has no record of the chain.
+    #[error("this replica has data, but the control plane has no record of its chain")]
+    Unregistered,
+    /// The chain runs another state machine, or a release that this one cannot talk to.
+    #[error("incompatible chain: {0}")]
+    Incompatible(String),
+    /// The disk or the socket failed.
+    #[error(transparent)]
+    Io(Arc<io::Error>),
+    /// A task of the node panicked, for example in the state machine.
+    #[error("the node has panicked: {0}")]
+    Panicked(String),
+}
+
+impl From<io::Error> for NodeError {
+    fn from(error: io::Error) -> Self {
+        NodeError::Io(Arc::new(error))
+    }
+}
+
+/// The reason why a snapshot or a membership record could not be decoded.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FormatError {
+    /// Another release wrote it.
+    #[error("it has format version {0}, and this release reads version 1")]
+    Version(u8),
+    /// It is corrupt.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl FormatError {
+    pub(crate) fn invalid(what: impl ToString) -> Self {
+        FormatError::Invalid(what.to_string())
+    }
+}

@@ -1,0 +1,39 @@
+//! Chain replication (van Renesse and Schneider, 2004) with CRAQ reads (Terrace and Freedman, 2009).
+//!
+//! ```text
+//!   writes --> head --> middle --> tail      every replica serves reads
+//!                   <--  acks  <--
+//! ```
+//!
+//! Run a [`ChainNode`] on each server and connect with a [`ChainClient`]. Both are generic over a
+//! [`StateMachine`]; [`Store`] is a key-value map. The membership and the replicas' leases are kept
+//! in an [`aqueduct_kv`] cluster. `docs/CHAIN.md` has a quick start and the guarantees.
+//!
+//! [`Replica`] and [`Chain::next_step`] are the sans-I/O protocol, for simulations and custom
+//! drivers.
+
+mod client;
+mod control;
+mod error;
+mod machine;
+mod membership;
+mod node;
+mod peers;
+mod replica;
+mod sessions;
+mod snapshot;
+mod storage;
+mod store;
+mod wire;
+
+pub use client::{ChainClient, ClientConfig, ReadFrom};
+pub use error::{ChainError, FormatError, NodeError};
+pub use machine::{Outcome, State, StateMachine, Write};
+pub use membership::{Candidate, Chain, MEMBERS_MAX, Member, Role, Stamp, Step, Wait};
+pub use node::{ChainNode, NodeConfig};
+pub use replica::{Ack, Append, Read, Rejection, Replica};
+pub use snapshot::Snapshot;
+pub use store::{Command, KEY_BYTES_MAX, Response, STORE_BYTES_MAX, Store, VALUE_BYTES_MAX};
+pub use wire::NodeStatus;
+#[doc(hidden)]
+pub use wire::{Frame, FrameBuffer};

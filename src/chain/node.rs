@@ -1,0 +1,215 @@
+//! The tokio driver of a replica: its tasks, and how they start and stop.
+
+mod config;
+mod disk;
+mod downstream;
+mod frames;
+mod lease;
+mod service;
+mod shared;
+mod upstream;
+
+use std::fmt;
+use std::sync::Arc;
+
+use aqueduct_net::tokio::Endpoint;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinHandle, JoinSet};
+
+pub use self::config::NodeConfig;
+use self::shared::Shared;
+use crate::error::NodeError;
+use crate::machine::StateMachine;
+use crate::replica::Replica;
+use crate::storage::Storage;
+use crate::wire::NodeStatus;
+
+/// A running replica. It serves clients and other replicas on one address.
+///
+/// The first replica of a name creates the chain, and later ones join it at the tail. Dropping the
+/// node stops it like a crash; [`ChainNode::shutdown`] spares the chain the wait for its lease.
+///
+/// ```
+/// # mod aqueduct { pub use {aqueduct_chain as chain, aqueduct_kv as kv, aqueduct_net::*}; }
+/// use aqueduct::chain::{ChainClient, ChainNode, ClientConfig, NodeConfig, ReadFrom, Store};
+/// use aqueduct::tokio::Endpoint;
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (kv_directory, directory) = (tempfile::tempdir()?, tempfile::tempdir()?);
+/// # let endpoint = Endpoint::bind("127.0.0.1:0").await?;
+/// # let control = vec![endpoint.local_addr()?.to_string()];
+/// # let config = aqueduct::kv::NodeConfig::new(0xA9, 1, kv_directory.path());
+/// # let kv = aqueduct::kv::KvNode::start(endpoint, config).await?;
+/// # kv.initialize([(1, control[0].clone())].into()).await?;
+/// // `control` lists the addresses of the `aqueduct::kv` cluster with the ID 0xA9.
+/// let config = NodeConfig::new(0xA9, control.clone(), "colors", 1, directory.path());
+/// let node = ChainNode::<Store>::start(Endpoint::bind("127.0.0.1:0").await?, config).await?;
+/// node.serving().await?;
+///
+/// let client = ChainClient::<Store>::connect(control, ClientConfig::new(0xA9, "colors")).await?;
+/// client.put("sky", "blue").await?;
+/// let found = client.get("sky", ReadFrom::Any).await?;
+/// assert_eq!(found.map(|record| record.value), Some("blue".into()));
+/// node.shutdown().await?;
+/// # Ok(())
+/// # }
+/// ```
+pub struct ChainNode<S: StateMachine> {
+    shared: Arc<Shared<S>>,
+    stop: watch::Sender<Stop>,
+    failure: watch::Receiver<Option<NodeError>>,
+    supervisor: Option<JoinHandle<()>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    No,
+    Gracefully,
+    Abruptly,
+}
+
+impl<S: StateMachine> ChainNode<S> {
+    /// Opens the data directory and starts the replica, without waiting for the control plane.
+    ///
+    /// # Errors
+    /// If a setting is invalid, or the directory is damaged or belongs to another replica.
+    ///
+    /// # Cancel safety
+    /// Cancelling leaves nothing running.
+    pub async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<Self, NodeError> {
+        let (name, address) = config.check(endpoint.local_addr()?)?;
+        let identity = name.identity(config.id);
+        let (storage, contents) = Storage::open::<S>(&config.directory, identity).await?;
+        let replica = Replica::new(contents.state, contents.writes);
+        let replica = replica.map_err(|error| storage.damaged_log(error))?;
+        if config.recover && storage.stamp().chain == 0 {
+            let why = format!("{} has no data to recover from", config.directory.display());
+            return Err(NodeError::Config(why));
+        }
+        let listener = endpoint.listen()?;
+        let (jobs, job_queue) = mpsc::channel(1);
+        let shared = Arc::new(Shared::new(config, name, replica, storage.stamp(), jobs));
+        let (links, link_queue) = mpsc::channel(1);
+        let (stop, stopping) = watch::channel(Stop::No);
+        let (fail, failure) = watch::channel(None);
+
+        let mut network = JoinSet::new();
+        network.spawn(service::serve(shared.clone(), listener, links));
+        network.spawn(upstream::run(shared.clone(), link_queue));
+        network.spawn(downstream::run(shared.clone()));
+        network.spawn(lease::run(shared.clone(), address));
+        let mut disk = JoinSet::new();
+        disk.spawn(disk::run(shared.clone(), storage, job_queue));
+        let supervisor = supervise(shared.clone(), [network, disk], stopping, fail);
+        Ok(ChainNode {
+            shared,
+            stop,
+            failure,
+            supervisor: Some(tokio::spawn(supervisor)),
+        })
+    }
+
+    /// Returns the replica's status.
+    pub fn status(&self) -> NodeStatus {
+        self.shared.status()
+    }
+
+    /// Calls `read` with the committed local state, which may be stale.
+    pub fn inspect<T>(&self, read: impl FnOnce(&S) -> T) -> T {
+        read(self.shared.lock().replica.state().machine())
+    }
+
+    /// Waits until the replica is a member of its chain.
+    ///
+    /// # Errors
+    /// The cause, if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn serving(&self) -> Result<(), NodeError> {
+        tokio::select! {
+            biased;
+            error = self.stopped() => Err(error),
+            () = self.shared.until(|core| core.replica.role().is_member()) => Ok(()),
+        }
+    }
+
+    /// Waits until the node stops by itself, such as when its disk fails, and returns the cause.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn stopped(&self) -> NodeError {
+        let mut failure = self.failure.clone();
+        let error = failure.wait_for(Option::is_some).await.ok();
+        let error = error.and_then(|error| error.clone());
+        error.unwrap_or_else(|| NodeError::Panicked("the runtime has shut down".into()))
+    }
+
+    /// Leaves the chain and closes the files.
+    ///
+    /// # Errors
+    /// The cause, if the node had stopped by itself.
+    ///
+    /// # Cancel safety
+    /// The shutdown continues in the background.
+    pub async fn shutdown(mut self) -> Result<(), NodeError> {
+        self.stop.send_replace(Stop::Gracefully);
+        if let Some(supervisor) = self.supervisor.take() {
+            let _ = supervisor.await;
+        }
+        self.failure.borrow().clone().map_or(Ok(()), Err)
+    }
+}
+
+impl<S: StateMachine> Drop for ChainNode<S> {
+    fn drop(&mut self) {
+        if self.supervisor.is_some() {
+            self.stop.send_replace(Stop::Abruptly);
+        }
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for ChainNode<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ChainNode").field(&self.status()).finish()
+    }
+}
+
+/// Waits for a stop or a failure, and then ends all tasks.
+async fn supervise<S: StateMachine>(
+    shared: Arc<Shared<S>>,
+    [mut network, mut disk]: [JoinSet<Result<(), NodeError>>; 2],
+    mut stopping: watch::Receiver<Stop>,
+    fail: watch::Sender<Option<NodeError>>,
+) {
+    let ended = tokio::select! {
+        biased;
+        ended = disk.join_next() => ended,
+        ended = network.join_next() => ended,
+        () = shared.until(|core| core.has_panicked) => {
+            Some(Ok(Err(NodeError::Panicked("the state machine has failed".into()))))
+        }
+        _ = stopping.changed() => None,
+    };
+    network.shutdown().await;
+    let registration = shared.with(|core| {
+        core.is_closed = true;
+        core.leave()
+    });
+    if *stopping.borrow() != Stop::Abruptly {
+        lease::release(registration).await;
+    }
+    let closed = disk.join_next().await;
+    let error = [ended, closed]
+        .into_iter()
+        .flatten()
+        .find_map(|ended| match ended {
+            Ok(result) => result.err(),
+            Err(error) => Some(NodeError::Panicked(error.to_string())),
+        });
+    if let Some(error) = &error {
+        tracing::warn!(%error, "the chain replica has stopped");
+    }
+    fail.send_replace(error);
+}

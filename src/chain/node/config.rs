@@ -1,0 +1,101 @@
+//! A replica's settings.
+
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::error::NodeError;
+use crate::wire::ChainName;
+
+const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
+
+/// Settings for a [`ChainNode`](crate::ChainNode).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeConfig {
+    /// The cluster ID of the control plane.
+    pub cluster: u128,
+    /// The addresses of the control plane's nodes.
+    pub control: Vec<String>,
+    /// The chain's name: 1 to 48 ASCII letters, digits, `-`, `_` or `.`.
+    pub chain: String,
+    /// The replica ID, which is unique in the chain.
+    pub id: u64,
+    /// The data directory. It is created if it is missing.
+    pub directory: PathBuf,
+    /// The `HOST:PORT` at which others reach this replica. The default is the endpoint's address.
+    pub advertise: Option<String>,
+    /// The duration of its lease, from 100 ms to 1 h. Default 1 s.
+    ///
+    /// Writes pause for about this long when a replica fails. It should be at least ten RTTs to the
+    /// control plane, and the same on all replicas.
+    pub lease: Duration,
+    /// The bytes of writes after which a snapshot replaces the log. A larger state raises this to
+    /// its own size. Default 16 MiB.
+    pub snapshot_after_bytes: u64,
+    /// The largest snapshot that it accepts when it joins. Default 2 GiB.
+    pub snapshot_bytes_max: u64,
+    /// Restarts a chain without a running member from this directory, although that may be out of
+    /// date. **Writes that it lacks are lost.** Default false.
+    pub recover: bool,
+}
+
+impl NodeConfig {
+    /// Returns the default settings for replica `id` of a chain.
+    pub fn new(
+        cluster: u128,
+        control: Vec<String>,
+        chain: impl Into<String>,
+        id: u64,
+        directory: impl Into<PathBuf>,
+    ) -> Self {
+        NodeConfig {
+            cluster,
+            control,
+            chain: chain.into(),
+            id,
+            directory: directory.into(),
+            advertise: None,
+            lease: Duration::from_secs(1),
+            snapshot_after_bytes: 16 << 20,
+            snapshot_bytes_max: 2 << 30,
+            recover: false,
+        }
+    }
+
+    /// Returns the chain's name and the address to publish.
+    pub(super) fn check(&self, local: SocketAddr) -> Result<(ChainName, String), NodeError> {
+        let name = ChainName::new(self.cluster, &self.chain).map_err(NodeError::Config)?;
+        let address = self.advertise.clone().unwrap_or_else(|| local.to_string());
+        let malformed = self
+            .control
+            .iter()
+            .chain([&address])
+            .find(|it| !is_address(it));
+        let why = if let Some(malformed) = malformed {
+            format!("{malformed:?} is not HOST:PORT")
+        } else if address
+            .parse()
+            .is_ok_and(|it: SocketAddr| it.ip().is_unspecified())
+        {
+            format!("others cannot reach {address}; set an address to advertise")
+        } else if self.control.is_empty() {
+            "no address of the control plane is given".to_owned()
+        } else if !LEASES.contains(&self.lease) {
+            format!(
+                "the lease is {:?}; it must be from 100 ms to 1 h",
+                self.lease
+            )
+        } else {
+            return Ok((name, address));
+        };
+        Err(NodeError::Config(why))
+    }
+}
+
+fn is_address(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, port)| {
+        (1..=255).contains(&host.len()) && port.parse::<u16>().is_ok_and(|port| port > 0)
+    })
+}

@@ -1,0 +1,221 @@
+//! The task that talks to the control plane: holds a lease, and follows and changes the membership.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aqueduct_kv::{ClientConfig, KvClient, KvError, LeaseView};
+use aqueduct_rpc::detect::{Detector, Liveness};
+use tokio::time::{sleep, sleep_until, timeout};
+
+use super::frames::HEARTBEAT;
+use super::shared::{Job, Registration, Shared};
+use crate::control::{Control, View};
+use crate::error::NodeError;
+use crate::machine::StateMachine;
+use crate::membership::{Candidate, Chain, Role, Stamp, Step};
+
+const RETRY: Duration = Duration::from_millis(50);
+/// Short enough to report an unreachable control plane soon. Every call is retried.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+struct Participant<'a, S: StateMachine> {
+    shared: &'a Shared<S>,
+    control: &'a Control,
+    lease: u64,
+    address: &'a str,
+    recover: &'a mut bool,
+}
+
+/// Takes one lease after another. Returns only if the replica can never be part of the chain.
+pub(super) async fn run<S: StateMachine>(
+    shared: Arc<Shared<S>>,
+    address: String,
+) -> Result<(), NodeError> {
+    let mut recover = shared.config.recover;
+    loop {
+        let (control, lease) = match register(&shared).await {
+            Ok(registration) => registration,
+            Err(error) => {
+                shared.set_problem(Some(format!("control plane: {error}")));
+                sleep(RETRY).await;
+                continue;
+            }
+        };
+        shared.set_problem(None);
+        let participant = Participant {
+            shared: &shared,
+            control: &control,
+            lease,
+            address: &address,
+            recover: &mut recover,
+        };
+        let why = tokio::select! {
+            () = renew(&shared, &control, lease) => "its lease has ended",
+            ended = participant.follow() => ended?,
+            () = watch_predecessor(&shared) => "it cannot hear its predecessor",
+        };
+        tracing::warn!(why, "the replica leaves its chain, and will join again");
+        let registration = shared.with(|core| core.leave());
+        shared.membership.send_replace(None);
+        release(registration).await;
+    }
+}
+
+/// Ends a lease early. The replica must have stopped serving.
+pub(super) async fn release(registration: Option<Registration>) {
+    if let Some((control, lease)) = registration {
+        let _ = timeout(CALL_TIMEOUT, control.deregister(lease)).await;
+    }
+}
+
+async fn register<S: StateMachine>(shared: &Shared<S>) -> Result<Registration, KvError> {
+    let config = &shared.config;
+    let mut kv = ClientConfig::new(config.cluster);
+    kv.attempt = kv.attempt.max(config.lease / 2);
+    kv.timeout = CALL_TIMEOUT.max(kv.attempt * 2);
+    let kv = KvClient::connect(config.control.clone(), kv).await?;
+    let control = Control::new(kv, &config.chain);
+    let sent_at = shared.now();
+    let lease = control.register(config.id, config.lease).await?;
+    shared.with(|core| {
+        core.replica
+            .extend_lease(LeaseView::new(config.lease, sent_at).lost_at());
+        core.registration = Some((control.clone(), lease));
+    });
+    Ok((control, lease))
+}
+
+/// Returns when the control plane says that the lease has ended.
+///
+/// A lease that has only lapsed locally is usable again after a renewal, which proves that it never
+/// ended at the control plane.
+async fn renew<S: StateMachine>(shared: &Shared<S>, control: &Control, lease: u64) {
+    loop {
+        let view = LeaseView::new(shared.config.lease, shared.now());
+        match control.kv.renew_lease(lease).await {
+            Ok(()) => {
+                shared.with(|core| core.replica.extend_lease(view.lost_at()));
+                sleep_until(shared.clock.instant(view.renew_at())).await;
+            }
+            Err(KvError::NotHeld) => return,
+            Err(_) => sleep(RETRY).await,
+        }
+    }
+}
+
+/// Returns when the predecessor keeps its lease but stays silent, as in a partial partition.
+async fn watch_predecessor<S: StateMachine>(shared: &Shared<S>) {
+    loop {
+        sleep(HEARTBEAT).await;
+        let (mut core, now) = (shared.lock(), shared.now());
+        let expects = matches!(
+            core.replica.role(),
+            Role::Joining | Role::Middle | Role::Tail
+        );
+        if !expects || !core.replica.has_lease(now) {
+            core.predecessor.heard(now);
+        } else if matches!(core.predecessor.liveness(now), Liveness::Dead { .. }) {
+            return;
+        }
+    }
+}
+
+impl<S: StateMachine> Participant<'_, S> {
+    /// Returns why the replica needs a new lease.
+    async fn follow(mut self) -> Result<&'static str, NodeError> {
+        let shared = self.shared;
+        loop {
+            let Ok(view) = self.control.read().await else {
+                sleep(RETRY).await;
+                continue;
+            };
+            if !view.live.contains(&self.lease) {
+                return Ok("its lease has ended");
+            }
+            let chain = match self.step(&view)? {
+                Step::Propose(chain) => chain,
+                Step::Claim(chain) => {
+                    let stamp = Stamp {
+                        chain: chain.id,
+                        epoch: chain.epoch,
+                    };
+                    if !shared.run_job(|done| Job::Claim(stamp, done)).await {
+                        return Ok("its disk has failed");
+                    }
+                    chain
+                }
+                idle => {
+                    if let Step::Wait(wait) = idle {
+                        shared.set_problem(Some(wait.to_string()));
+                    }
+                    tokio::select! {
+                        () = self.control.changed(view.rev) => {}
+                        () = shared.wake_control.notified() => {}
+                        // The watch may be stuck on a node that has failed.
+                        () = sleep(shared.config.lease / 2) => {}
+                    }
+                    continue;
+                }
+            };
+            match self.control.propose(&view, &chain).await {
+                Ok(()) => {}
+                Err(KvError::SessionExpired) => return Ok("its session has expired"),
+                Err(error) => {
+                    shared.set_problem(Some(format!("control plane: {error}")));
+                    sleep(RETRY).await;
+                }
+            }
+        }
+    }
+
+    /// Adopts the membership, and decides how to change it.
+    fn step(&mut self, view: &View) -> Result<Step, NodeError> {
+        let shared = self.shared;
+        let chain = view.chain(S::NAME).map_err(NodeError::Incompatible)?;
+        let (stamp, has_data) = {
+            let core = shared.lock();
+            (core.stamp, core.replica.last() > 0)
+        };
+        if let Some(chain) = &chain {
+            if has_data && stamp.chain != chain.id {
+                return Err(NodeError::WrongDirectory {
+                    path: shared.config.directory.clone(),
+                    why: "it holds data of an earlier chain with this name".into(),
+                });
+            }
+            self.adopt(chain);
+        }
+        let me = Candidate {
+            id: shared.config.id,
+            address: self.address.to_owned(),
+            lease: self.lease,
+            stamp,
+            may_promote: shared.lock().replica.may_promote(),
+            recover: *self.recover,
+        };
+        let id = match chain {
+            Some(chain) => return Ok(chain.next_step(&view.live, &me)),
+            None if has_data && !me.recover => return Err(NodeError::Unregistered),
+            None if has_data => stamp.chain,
+            None => getrandom::u64().map_err(std::io::Error::other)?.max(1),
+        };
+        Ok(Step::Claim(Chain::of(&me, id, S::NAME, stamp.epoch + 1)))
+    }
+
+    fn adopt(&mut self, chain: &Chain) {
+        let shared = self.shared;
+        if chain.epoch <= shared.lock().replica.epoch() {
+            return;
+        }
+        let role = chain.role(self.lease);
+        tracing::info!(chain.epoch, %role, "the chain's membership has changed");
+        *self.recover &= role == Role::Waiting;
+        shared.heard();
+        shared.set_problem(None);
+        shared.with(|core| core.replica.configure(chain, self.lease));
+        shared.peers.retain(chain);
+        shared
+            .membership
+            .send_replace(Some((Arc::new(chain.clone()), self.lease)));
+    }
+}

@@ -1,0 +1,205 @@
+//! The RPC service of a replica.
+
+use std::sync::Arc;
+
+use aqueduct_net::tokio::Listener;
+use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
+use aqueduct_rpc::msg::{Codec, Hello, Postcard, ServerConfig, Status, code};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::frames::FrameReader;
+use super::shared::Shared;
+use super::upstream::Link;
+use crate::error::NodeError;
+use crate::machine::{MESSAGE_BYTES_MAX, Outcome, StateMachine, Write};
+use crate::membership::Stamp;
+use crate::replica::{Ack, Read, Rejection};
+use crate::wire::{BODY_BYTES_MAX, Frame, LINK, READ, STATUS, VERSION, WRITE};
+
+const HANDLERS_MAX: usize = 4_096;
+const CONNECTIONS_MAX: usize = 8_192;
+/// Requests above 64 KiB that are held in memory at once. Others wait under flow control.
+const LARGE_REQUESTS_MAX: usize = 32;
+/// Acknowledgements are cumulative, so few need to be queued.
+const ACK_BUFFER_BYTES: usize = 256;
+
+struct ReplicaService<S: StateMachine> {
+    shared: Arc<Shared<S>>,
+    links: mpsc::Sender<Link>,
+    large_requests: Semaphore,
+}
+
+pub(super) async fn serve<S: StateMachine>(
+    shared: Arc<Shared<S>>,
+    listener: Listener,
+    links: mpsc::Sender<Link>,
+) -> Result<(), NodeError> {
+    let hello = Hello {
+        node: shared.name.identity(shared.config.id).node,
+        ..shared.name.hello()
+    };
+    let config = ServerConfig {
+        threads: HANDLERS_MAX,
+        connections: CONNECTIONS_MAX,
+        ..ServerConfig::default()
+    };
+    let large_requests = Semaphore::new(LARGE_REQUESTS_MAX);
+    let service = ReplicaService {
+        shared,
+        links,
+        large_requests,
+    };
+    Ok(RpcServer::with_service(hello, config, service)
+        .serve(&listener)
+        .await?)
+}
+
+impl<S: StateMachine> Service for ReplicaService<S> {
+    async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
+        tokio::select! {
+            biased;
+            reply = self.dispatch(cx.method, body) => reply,
+            () = cx.cancelled() => Err(Status::new(code::DEADLINE, "the call was cancelled")),
+        }
+    }
+}
+
+impl<S: StateMachine> ReplicaService<S> {
+    async fn dispatch(&self, method: u16, body: BodyReader) -> Result<Reply, Status> {
+        let _permit = match body.is_here() || method == LINK {
+            true => None,
+            false => self.large_requests.acquire().await.ok(),
+        };
+        match method {
+            WRITE => respond(&match request(body).await? {
+                Ok(write) => self.write(write).await?,
+                Err(rejection) => Err(rejection),
+            }),
+            READ => respond(&match request(body).await? {
+                Ok(query) => self.read(&query).await,
+                Err(rejection) => Err(rejection),
+            }),
+            VERSION => respond(&request(body).await?.and_then(|chain| self.version(chain))),
+            STATUS => respond(&Ok(self.shared.status())),
+            LINK => {
+                // This also bounds the memory of links that have yet to identify themselves.
+                let _permit = self.large_requests.acquire().await;
+                let link = timeout(self.shared.config.lease, self.link(body)).await;
+                link.unwrap_or_else(|_| Err(refused("the replica is in an earlier epoch")))
+            }
+            _ => Err(Status::refused(code::UNKNOWN_METHOD, "unknown method")),
+        }
+    }
+
+    async fn write(&self, write: Write) -> Result<Result<Outcome, Rejection>, Status> {
+        let shared = &self.shared;
+        let outcome = loop {
+            let proposed = shared.with(|core| {
+                let index = core.replica.propose(shared.now(), write.clone())?;
+                let (writer, outcome) = oneshot::channel();
+                core.writers.insert(index, writer);
+                Ok(outcome)
+            });
+            match proposed {
+                Ok(outcome) => break outcome,
+                Err(Rejection::Full) => shared.until(|core| core.replica.has_room()).await,
+                Err(rejection) => return Ok(Err(rejection)),
+            }
+        };
+        let left = |_| Status::new(code::GOING_AWAY, "the replica has left the chain");
+        outcome.await.map(Ok).map_err(left)
+    }
+
+    async fn read(&self, query: &S::Query) -> Result<S::Answer, Rejection> {
+        let shared = &self.shared;
+        let (index, epoch) = {
+            let replica = &shared.lock().replica;
+            match replica.read(shared.now(), query)? {
+                Read::Now => return Ok(replica.state().machine().query(query)),
+                Read::After(index) => (index, replica.epoch()),
+            }
+        };
+        tokio::select! {
+            biased;
+            () = shared.until(|core| core.replica.committed() >= index) => {}
+            () = shared.until(|core| core.replica.epoch() != epoch) => {
+                return Err(Rejection::Epoch(shared.lock().replica.epoch()));
+            }
+            Some(()) = self.query_version() => {}
+        }
+        let core = shared.lock();
+        match core.has_panicked {
+            true => Err(Rejection::Role(core.replica.role())),
+            false => Ok(core.replica.state().machine().query(query)),
+        }
+    }
+
+    /// Commits all that the tail has committed. Returns `None` if the tail cannot say.
+    async fn query_version(&self) -> Option<()> {
+        let shared = &self.shared;
+        let (chain, lease) = shared.membership.borrow().clone()?;
+        let tail = chain.members.last().filter(|tail| tail.lease != lease)?;
+        let call = shared
+            .peers
+            .call(tail, VERSION, Postcard.encode(&chain.id).ok()?);
+        let ack = call.await.ok()?.ok()?;
+        shared.with(|core| core.replica.handle_version(ack)).ok()
+    }
+
+    fn version(&self, chain: u64) -> Result<Ack, Rejection> {
+        let core = self.shared.lock();
+        match core.stamp.chain == chain {
+            true => core.replica.version(self.shared.now()),
+            false => Err(Rejection::Invalid("the replica is in another chain".into())),
+        }
+    }
+
+    async fn link(&self, body: BodyReader) -> Result<Reply, Status> {
+        let (shared, mut reader) = (&self.shared, FrameReader::new(body));
+        let Frame::Open { chain, epoch } = reader.next(|| ()).await.map_err(refused)? else {
+            return Err(refused("the link was not opened"));
+        };
+        if shared.lock().replica.epoch() < epoch {
+            shared.wake_control.notify_one();
+        }
+        let mut memberships = shared.membership.subscribe();
+        let adopted = memberships.wait_for(|it| it.as_ref().is_some_and(|it| it.0.epoch >= epoch));
+        let adopted = adopted.await.ok().and_then(|it| it.clone());
+        if adopted.is_none_or(|(it, _)| (it.id, it.epoch) != (chain, epoch)) {
+            return Err(refused("the replica is in a later epoch"));
+        }
+        let (writer, acks) = tokio::io::duplex(ACK_BUFFER_BYTES);
+        let stamp = Stamp { chain, epoch };
+        let link = Link {
+            stamp,
+            reader,
+            writer,
+        };
+        self.links.send(link).await.map_err(refused)?;
+        Ok(Reply::stream(acks))
+    }
+}
+
+async fn request<T: DeserializeOwned>(body: BodyReader) -> Result<Result<T, Rejection>, Status> {
+    let body = body.read_whole(BODY_BYTES_MAX).await.map_err(refused)?;
+    let request = Postcard.decode(&body);
+    Ok(request.map_err(|error| Rejection::Invalid(format!("invalid request: {error}"))))
+}
+
+fn respond<T: Serialize>(result: &Result<T, Rejection>) -> Result<Reply, Status> {
+    match Postcard.encode(result) {
+        Ok(body) if body.len() <= BODY_BYTES_MAX => Ok(body.into()),
+        Ok(_) => {
+            let text = format!("the response exceeds {MESSAGE_BYTES_MAX} bytes");
+            Err(Status::new(code::TOO_LARGE, text))
+        }
+        Err(error) => Err(Status::new(code::MALFORMED, error.to_string())),
+    }
+}
+
+fn refused(why: impl ToString) -> Status {
+    Status::refused(code::APPLICATION, why.to_string())
+}

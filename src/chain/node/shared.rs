@@ -1,0 +1,201 @@
+//! The state that a node's tasks share, and the wakeups between them.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use aqueduct_proto::time::Time;
+use aqueduct_rpc::detect::{Deadline, Detector};
+use aqueduct_rpc::task_clock::TaskClock;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+
+use super::config::NodeConfig;
+use crate::control::Control;
+use crate::machine::{Outcome, State, StateMachine};
+use crate::membership::{Chain, Stamp};
+use crate::peers::Peers;
+use crate::replica::Replica;
+use crate::wire::{ChainName, NodeStatus};
+
+/// The leases of silence after which a replica gives up on its predecessor. The control plane would
+/// have removed a dead one by then, even across its own failover.
+const SILENT_LEASES: u32 = 4;
+
+pub(super) struct Shared<S: StateMachine> {
+    pub(super) config: NodeConfig,
+    pub(super) name: ChainName,
+    pub(super) clock: TaskClock,
+    pub(super) peers: Peers,
+    pub(super) jobs: mpsc::Sender<Job<S>>,
+    /// The membership that the replica has adopted, and its lease.
+    pub(super) membership: watch::Sender<Option<(Arc<Chain>, u64)>>,
+    pub(super) wake_disk: Notify,
+    pub(super) wake_downstream: Notify,
+    pub(super) wake_upstream: Notify,
+    /// Makes the node read the membership again.
+    pub(super) wake_control: Notify,
+    progress: Notify,
+    core: Mutex<Core<S>>,
+}
+
+pub(super) struct Core<S: StateMachine> {
+    pub(super) replica: Replica<S>,
+    pub(super) stamp: Stamp,
+    /// The clients that wait for the write at each index.
+    pub(super) writers: BTreeMap<u64, oneshot::Sender<Outcome>>,
+    pub(super) predecessor: Deadline,
+    pub(super) registration: Option<Registration>,
+    pub(super) problem: Option<String>,
+    pub(super) is_closed: bool,
+    pub(super) has_panicked: bool,
+}
+
+/// A session with the control plane, and the ID of its lease.
+pub(super) type Registration = (Control, u64);
+
+/// Disk work besides appending. The sender is told when it is durable.
+pub(super) enum Job<S> {
+    /// Stamps the current data.
+    Claim(Stamp, oneshot::Sender<()>),
+    /// Replaces the data with a snapshot, given both decoded and encoded.
+    Install(Stamp, State<S>, Vec<u8>, oneshot::Sender<()>),
+}
+
+impl<S: StateMachine> Core<S> {
+    /// Stops serving. Returns the lease, which may now be revoked.
+    pub(super) fn leave(&mut self) -> Option<Registration> {
+        self.replica.leave();
+        self.writers.clear();
+        self.registration.take()
+    }
+
+    /// Returns all that [`Shared::until`] can wait for.
+    fn progress(&self) -> impl PartialEq + use<S> {
+        let replica = &self.replica;
+        let flags = [replica.has_room(), self.is_closed, self.has_panicked];
+        (replica.epoch(), replica.committed(), flags)
+    }
+}
+
+impl<S: StateMachine> Shared<S> {
+    pub(super) fn new(
+        config: NodeConfig,
+        name: ChainName,
+        replica: Replica<S>,
+        stamp: Stamp,
+        jobs: mpsc::Sender<Job<S>>,
+    ) -> Self {
+        Shared {
+            core: Mutex::new(Core {
+                replica,
+                stamp,
+                writers: BTreeMap::new(),
+                predecessor: Deadline::new(config.lease * SILENT_LEASES),
+                registration: None,
+                problem: None,
+                is_closed: false,
+                has_panicked: false,
+            }),
+            config,
+            peers: Peers::new(name.clone()),
+            name,
+            clock: TaskClock::start(),
+            jobs,
+            membership: watch::Sender::new(None),
+            wake_disk: Notify::new(),
+            wake_downstream: Notify::new(),
+            wake_upstream: Notify::new(),
+            wake_control: Notify::new(),
+            progress: Notify::new(),
+        }
+    }
+
+    pub(super) fn now(&self) -> Time {
+        self.clock.now()
+    }
+
+    /// Locks the state for reading. Use [`Shared::with`] to change the replica.
+    pub(super) fn lock(&self) -> MutexGuard<'_, Core<S>> {
+        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the state, and wakes the tasks that have work as a result.
+    pub(super) fn with<T>(&self, change: impl FnOnce(&mut Core<S>) -> T) -> T {
+        let mut core = self.lock();
+        let (before, could_promote) = (core.progress(), core.replica.may_promote());
+        let result = catch_unwind(AssertUnwindSafe(|| change(&mut core)));
+        if result.is_err() {
+            // The state machine may be half updated, so it must be neither read nor stored.
+            core.replica.leave();
+            core.has_panicked = true;
+        }
+        while let Some((index, outcome)) = core.replica.poll_outcome() {
+            if let Some(writer) = core.writers.remove(&index) {
+                let _ = writer.send(outcome);
+            }
+        }
+        let replica = &core.replica;
+        let wakeups = [
+            (replica.wants_persist() || core.is_closed, &self.wake_disk),
+            (replica.wants_append(), &self.wake_downstream),
+            (replica.wants_ack(), &self.wake_upstream),
+            (replica.may_promote() && !could_promote, &self.wake_control),
+        ];
+        let has_progressed = core.progress() != before;
+        drop(core);
+        for (_, task) in wakeups.into_iter().filter(|(is_due, _)| *is_due) {
+            task.notify_one();
+        }
+        if has_progressed {
+            self.progress.notify_waiters();
+        }
+        result.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    /// Waits for a condition on the epoch, the role, the committed index or the window.
+    pub(super) async fn until(&self, condition: impl Fn(&Core<S>) -> bool) {
+        loop {
+            let progress = self.progress.notified();
+            if condition(&self.lock()) {
+                return;
+            }
+            progress.await;
+        }
+    }
+
+    /// Records a sign of life from the predecessor.
+    pub(super) fn heard(&self) {
+        self.lock().predecessor.heard(self.now());
+    }
+
+    /// Runs disk work. Returns false if the disk task has ended.
+    pub(super) async fn run_job(&self, job: impl FnOnce(oneshot::Sender<()>) -> Job<S>) -> bool {
+        let (done, is_done) = oneshot::channel();
+        self.jobs.send(job(done)).await.is_ok() && is_done.await.is_ok()
+    }
+
+    pub(super) fn set_problem(&self, problem: Option<String>) {
+        let before = std::mem::replace(&mut self.lock().problem, problem.clone());
+        if let Some(problem) = problem.filter(|it| Some(it) != before.as_ref()) {
+            tracing::info!(problem, "the chain replica is not serving");
+        }
+    }
+
+    pub(super) fn status(&self) -> NodeStatus {
+        let core = self.lock();
+        let replica = &core.replica;
+        let has_lease = replica.has_lease(self.now());
+        let is_serving = replica.role().is_member() && has_lease;
+        let lapsed = (core.registration.is_some() && !has_lease)
+            .then(|| "cannot renew the lease with the control plane".to_owned());
+        NodeStatus {
+            id: self.config.id,
+            role: replica.role(),
+            epoch: replica.epoch(),
+            last: replica.last(),
+            committed: replica.committed(),
+            is_serving,
+            problem: lapsed.or(core.problem.clone()).filter(|_| !is_serving),
+        }
+    }
+}

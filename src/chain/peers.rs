@@ -1,0 +1,76 @@
+//! Connections to the replicas of a chain.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use aqueduct_proto::Config;
+use aqueduct_rpc::msg::tokio::{Pool, RpcClient};
+use aqueduct_rpc::msg::{Class, ClientConfig, Codec, Hello, PoolConfig, Postcard, RpcError};
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+
+use crate::membership::{Chain, Member};
+use crate::replica::Rejection;
+use crate::wire::{BODY_BYTES_MAX, ChainName};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(crate) struct Peers {
+    name: ChainName,
+    /// By lease, so that a restarted replica inherits neither a connection nor a backoff.
+    pools: Mutex<BTreeMap<u64, Pool>>,
+}
+
+impl Peers {
+    pub(crate) fn new(name: ChainName) -> Self {
+        let pools = Mutex::default();
+        Peers { name, pools }
+    }
+
+    /// Closes the connections to replicas that have left.
+    pub(crate) fn retain(&self, chain: &Chain) {
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        pools.retain(|lease, _| chain.replicas().any(|it| it.lease == *lease));
+    }
+
+    pub(crate) async fn connect(&self, to: &Member, class: Class) -> Result<RpcClient, RpcError> {
+        self.pool(to).client(class).await
+    }
+
+    /// Calls a method, without a timeout.
+    pub(crate) async fn call<A: DeserializeOwned>(
+        &self,
+        to: &Member,
+        method: u16,
+        body: Bytes,
+    ) -> Result<Result<A, Rejection>, RpcError> {
+        let client = self.connect(to, Class::NORMAL).await?;
+        let response = Postcard.decode(&client.call(method, body).await?);
+        response.map_err(|error| RpcError::Protocol(error.to_string()))
+    }
+
+    fn pool(&self, member: &Member) -> Pool {
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let pool = pools.entry(member.lease).or_insert_with(|| {
+            let hello = Hello {
+                expect_node: self.name.identity(member.id).node,
+                ..self.name.hello()
+            };
+            let client = ClientConfig {
+                call_timeout: None,
+                answer_max: BODY_BYTES_MAX,
+                ..ClientConfig::default()
+            };
+            let stream = Config::default().with_connect_timeout(CONNECT_TIMEOUT);
+            Pool::to(
+                member.address.clone(),
+                stream,
+                hello,
+                PoolConfig::fail_fast(client, 1),
+            )
+        });
+        pool.clone()
+    }
+}

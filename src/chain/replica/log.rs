@@ -1,0 +1,89 @@
+//! The writes that a replica keeps in memory.
+
+use std::collections::VecDeque;
+
+use aqueduct_rpc::msg::CodecError;
+
+use crate::machine::{StateMachine, Write};
+
+/// The writes after `base`, each with its decoded command until that is applied.
+#[derive(Clone, Hash, Debug)]
+pub(super) struct Log<C> {
+    base: u64,
+    slots: VecDeque<Slot<C>>,
+    /// The bytes of all writes ever pushed.
+    end: u64,
+}
+
+#[derive(Clone, Hash, Debug)]
+struct Slot<C> {
+    write: Write,
+    command: Option<C>,
+    /// The value of `end` before this write.
+    start: u64,
+}
+
+impl<C> Log<C> {
+    pub(super) fn after(base: u64) -> Self {
+        Log {
+            base,
+            slots: VecDeque::new(),
+            end: 0,
+        }
+    }
+
+    pub(super) fn base(&self) -> u64 {
+        self.base
+    }
+
+    pub(super) fn last(&self) -> u64 {
+        self.base + self.slots.len() as u64
+    }
+
+    pub(super) fn push<S: StateMachine<Command = C>>(
+        &mut self,
+        write: Write,
+    ) -> Result<(), CodecError> {
+        let (command, start) = (write.decode::<S>()?, self.end);
+        self.end += write.bytes() as u64;
+        self.slots.push_back(Slot {
+            write,
+            command,
+            start,
+        });
+        Ok(())
+    }
+
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        let first = self.slots.get(self.position(index));
+        first.map_or(0, |slot| self.end - slot.start)
+    }
+
+    pub(super) fn writes_after(&self, index: u64) -> impl Iterator<Item = &Write> {
+        self.slots.range(self.position(index)..).map(|it| &it.write)
+    }
+
+    pub(super) fn commands_after(&self, index: u64) -> impl Iterator<Item = &C> {
+        let slots = self.slots.range(self.position(index)..);
+        slots.filter_map(|it| it.command.as_ref())
+    }
+
+    /// Returns the write after `index`, and takes its command.
+    pub(super) fn take_after(&mut self, index: u64) -> Option<(&Write, Option<C>)> {
+        let slot = self.slots.get_mut(self.position(index))?;
+        Some((&slot.write, slot.command.take()))
+    }
+
+    /// Drops the writes up to `index`.
+    pub(super) fn trim(&mut self, index: u64) {
+        let count = self.position(index);
+        self.slots.drain(..count);
+        self.base += count as u64;
+    }
+
+    /// Returns the position of the write after `index`.
+    fn position(&self, index: u64) -> usize {
+        let position = usize::try_from(index.saturating_sub(self.base));
+        position.unwrap_or(usize::MAX).min(self.slots.len())
+    }
+}

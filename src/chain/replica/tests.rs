@@ -1,0 +1,131 @@
+use bytes::Bytes;
+
+use super::*;
+use crate::membership::Member;
+use crate::store::{Command, Store};
+use aqueduct_rpc::msg::{Codec, Postcard};
+
+const NOW: Time = Time::ZERO;
+
+fn replica(lease: u64, members: &[u64], joiner: Option<u64>) -> Replica<Store> {
+    let member = |id| Member {
+        id,
+        address: String::new(),
+        lease: id,
+        since: 1,
+    };
+    let chain = Chain {
+        id: 1,
+        machine: Store::NAME.into(),
+        epoch: 1,
+        members: members.iter().copied().map(member).collect(),
+        joiner: joiner.map(member),
+    };
+    let mut replica = Replica::new(State::default(), Vec::new()).unwrap();
+    replica.configure(&chain, lease);
+    replica.extend_lease(Time::MAX);
+    replica
+}
+
+fn put(key: &'static str, len: usize) -> Write {
+    let (key, value) = (key.into(), Some(Bytes::from(vec![0; len])));
+    let command = Postcard
+        .encode(&Command {
+            key,
+            expect: None,
+            value,
+        })
+        .unwrap();
+    Write::Command {
+        session: 1,
+        seq: 1,
+        ack_below: 1,
+        command,
+    }
+}
+
+fn persist(replica: &mut Replica<Store>) {
+    while replica.poll_persist().is_some() {}
+    replica.on_persisted();
+}
+
+/// Proposes until the head refuses, and returns the number of accepted writes.
+fn fill(head: &mut Replica<Store>, write: &Write) -> usize {
+    let accept = |_: &usize| {
+        persist(head);
+        head.propose(NOW, write.clone()).is_ok()
+    };
+    (0..10_000).take_while(accept).count()
+}
+
+#[test]
+fn a_slow_successor_closes_the_window_and_an_ack_opens_it() {
+    let mut head = replica(1, &[1, 2], None);
+    assert_eq!(fill(&mut head, &put("k", 100_000)), 11);
+    assert_eq!(head.propose(NOW, Write::Open(1)), Err(Rejection::Full));
+    head.handle_ack(Ack {
+        epoch: 1,
+        committed: 4,
+    })
+    .unwrap();
+    assert_eq!(fill(&mut head, &put("k", 100_000)), 4);
+}
+
+#[test]
+fn a_slow_joiner_delays_writes_once_its_backlog_is_full() {
+    let mut source = replica(1, &[1], Some(2));
+    assert!(source.open_downstream().is_some());
+    assert_eq!(fill(&mut source, &put("k", 1 << 20)), 65);
+    assert!(!source.may_promote());
+    source
+        .handle_ack(Ack {
+            epoch: 1,
+            committed: 64,
+        })
+        .unwrap();
+    assert!(source.may_promote());
+    assert_eq!((source.committed(), source.log.base()), (64, 64));
+    source
+        .handle_ack(Ack {
+            epoch: 1,
+            committed: 65,
+        })
+        .unwrap();
+    assert!(source.has_room());
+}
+
+#[test]
+fn a_faulty_neighbor_can_neither_fill_memory_nor_corrupt_the_log() {
+    let mut middle = replica(2, &[1, 2, 3], None);
+    let append = |after, write| Append {
+        epoch: 1,
+        after,
+        writes: vec![write],
+        stable: 0,
+    };
+    let is_invalid = |result| matches!(result, Err(Rejection::Invalid(_)));
+    assert!(is_invalid(middle.handle_append(append(1, Write::Open(1)))));
+    let command = "not a command".into();
+    let malformed = Write::Command {
+        session: 1,
+        seq: 1,
+        ack_below: 1,
+        command,
+    };
+    assert!(is_invalid(middle.handle_append(append(0, malformed))));
+    assert!(is_invalid(middle.handle_ack(Ack {
+        epoch: 1,
+        committed: 1
+    })));
+    let accepted = (0..100).map(|after| middle.handle_append(append(after, put("k", 1 << 20))));
+    assert_eq!(accepted.take_while(Result::is_ok).count(), 10);
+}
+
+#[test]
+fn only_a_read_that_a_write_in_flight_affects_needs_the_tail() {
+    let mut head = replica(1, &[1, 2], None);
+    head.propose(NOW, put("dirty", 1)).unwrap();
+    assert_eq!(head.read(NOW, &"clean".into()), Ok(Read::Now));
+    assert_eq!(head.read(NOW, &"dirty".into()), Ok(Read::After(1)));
+    assert_eq!(head.version(NOW), Err(Rejection::Role(Role::Head)));
+}

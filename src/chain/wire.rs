@@ -1,0 +1,162 @@
+//! The RPC methods of a replica, and the framing of the link between two replicas.
+//!
+//! Bodies are postcard. Each unary method responds with a `Result<_, Rejection>`.
+
+use aqueduct_raft::PeerIdentity;
+use aqueduct_rpc::msg::{Codec, CodecError, Hello, Postcard};
+use bytes::{Buf, Bytes, BytesMut};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::machine::MESSAGE_BYTES_MAX;
+use crate::membership::Role;
+use crate::replica::{Append, BATCH_BYTES};
+
+/// `Write` to `Outcome`.
+pub(crate) const WRITE: u16 = 1;
+/// The state machine's query to its answer.
+pub(crate) const READ: u16 = 2;
+/// A chain ID to the tail's `Ack`.
+pub(crate) const VERSION: u16 = 3;
+/// `()` to [`NodeStatus`].
+pub(crate) const STATUS: u16 = 4;
+/// A stream of [`Frame`]s to a stream of `Ack`s.
+pub(crate) const LINK: u16 = 5;
+
+/// The version of these messages, apart from the range that Raft uses.
+const WIRE_VERSION: u16 = 0x4301;
+/// The largest request, response or frame.
+pub(crate) const BODY_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 2 * BATCH_BYTES;
+const NAME_BYTES_MAX: usize = 48;
+
+/// What a replica reports about itself.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// The replica ID.
+    pub id: u64,
+    /// Its position in the chain.
+    pub role: Role,
+    /// Its epoch, or 0 if it knows none.
+    pub epoch: u64,
+    /// The index of the last write that it has received.
+    pub last: u64,
+    /// The index of the last write that it knows to be committed.
+    pub committed: u64,
+    /// Whether it is a member with a valid lease.
+    pub is_serving: bool,
+    /// What keeps it from serving, if that is known.
+    pub problem: Option<String>,
+}
+
+/// A message from a replica to its successor.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Frame {
+    /// The first frame.
+    Open {
+        /// The chain ID.
+        chain: u64,
+        /// The sender's epoch.
+        epoch: u64,
+    },
+    /// A sign of life.
+    Heartbeat,
+    /// The next part of a snapshot.
+    Chunk(Bytes),
+    /// The snapshot is complete.
+    Install,
+    /// Writes, or a new stable index.
+    Append(Append),
+}
+
+/// Encodes a message after its length, which has 4 bytes in network order.
+pub(crate) fn frame(message: &impl Serialize) -> Bytes {
+    let encoded = postcard::to_extend(message, vec![0; 4]);
+    let mut bytes = encoded.expect("postcard encodes numbers, bytes and lists");
+    let len = u32::try_from(bytes.len() - 4).expect("batches and commands are bounded");
+    bytes[..4].copy_from_slice(&len.to_be_bytes());
+    bytes.into()
+}
+
+/// Splits a byte stream into messages.
+#[derive(Default, Debug)]
+pub struct FrameBuffer(BytesMut);
+
+impl FrameBuffer {
+    /// Adds received bytes. Call it only when [`FrameBuffer::pop`] has nothing.
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    /// Returns the next message if it is complete.
+    ///
+    /// # Errors
+    /// If it is malformed or too long.
+    pub fn pop<T: DeserializeOwned>(&mut self) -> Result<Option<T>, CodecError> {
+        let Some((len, rest)) = self.0.split_first_chunk() else {
+            return Ok(None);
+        };
+        let len = usize::try_from(u32::from_be_bytes(*len)).unwrap_or(usize::MAX);
+        if len > BODY_BYTES_MAX {
+            return Err(CodecError::new("the frame is too long"));
+        }
+        let Some(message) = rest.get(..len).map(|it| Postcard.decode(it)).transpose()? else {
+            return Ok(None);
+        };
+        self.0.advance(4 + len);
+        Ok(Some(message))
+    }
+}
+
+/// A chain's name and the ID of its control plane's cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct ChainName {
+    pub(crate) cluster: u128,
+    pub(crate) name: String,
+}
+
+impl ChainName {
+    pub(crate) fn new(cluster: u128, name: &str) -> Result<Self, String> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
+            return Err(format!(
+                "invalid chain name {name:?}: use 1 to {NAME_BYTES_MAX} ASCII letters, digits, \
+                 '-', '_' or '.'"
+            ));
+        }
+        let name = name.to_owned();
+        Ok(ChainName { cluster, name })
+    }
+
+    /// Returns the identity of a replica's directory and connections.
+    pub(crate) fn identity(&self, id: u64) -> PeerIdentity {
+        let identity = PeerIdentity::of(self.cluster, &(&self.name, id));
+        identity.expect("a name and an ID take less than 64 bytes")
+    }
+
+    pub(crate) fn hello(&self) -> Hello {
+        Hello {
+            cluster: self.cluster,
+            wire: WIRE_VERSION,
+            service: "chain".into(),
+            ..Hello::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_are_reassembled_and_an_oversized_one_is_refused_by_its_length() {
+        let (mut buffer, mut received) = (FrameBuffer::default(), Vec::<String>::new());
+        for byte in [frame(&"one"), frame(&"two")].concat() {
+            buffer.push(&[byte]);
+            received.extend(buffer.pop().unwrap());
+        }
+        assert_eq!(received, ["one", "two"]);
+        buffer.push(&u32::try_from(BODY_BYTES_MAX + 1).unwrap().to_be_bytes());
+        assert!(buffer.pop::<String>().is_err());
+    }
+}

@@ -1,0 +1,54 @@
+#!/usr/bin/env bash
+# Tests the command line of the `chain` example. Usage: tests/chain_cli.sh CHAIN_BINARY
+binary=$(realpath "$1")
+source "$(dirname "$0")/kv_nodes.sh"
+chain() { timeout 90 "$binary" "$@" --control "$(at 9)"; }
+members() { [[ $(chain status --json | grep -c '"serving":true') == "$1" ]]; }
+replica() {
+    "$binary" node --id "$1" --listen "$(at "$1")" --data "r$1" --control "$(at 9)" >"out$1" 2>&1 &
+    pid[$1]=$!
+}
+
+replica 1
+eventually grep -q 'warning: control plane' out1
+refuses '*control plane*' chain get a --timeout 1
+"$binary" control --id 1 --data control --control "$(at 9)" >out9 2>&1 &
+eventually members 1
+replica 2
+replica 3
+eventually members 3
+
+prints 'written at revision *' chain put color red
+for from in tail any 1 2 3; do prints red chain get color --from $from; done
+refuses '*holds "red"' chain cas color green blue
+prints 'written at revision *' chain cas color red green
+head -c 1048576 /dev/urandom >value
+prints '{"revision":*}' chain put blob --json <value
+chain get blob --raw | cmp - value
+prints deleted chain delete blob
+refuses '*does not exist' chain get blob
+head -c 1048577 /dev/zero | refuses '*exceeds the limit*' chain put big
+refuses '*no chain is named "other"*' chain get color --chain other
+refuses '*replica 7 is not a member*' chain get color --from 7
+prints '* reads/s, *' chain bench --seconds 1 --clients 2 --read any
+
+# A paused replica is replaced, and joins again with the new value.
+kill -STOP "${pid[1]}"
+prints 'written at revision *' chain put color blue --timeout 60
+kill -CONT "${pid[1]}"
+eventually members 3
+prints blue chain get color --from 1
+
+node3=(chain node --id 3 --listen "$(at 4)" --data r3)
+refuses '*another process is using it*' "${node3[@]}"
+stop 3
+refuses '*belongs to replica 3 of chain "default"*' "${node3[@]}" --chain other
+printf x >>r3/snapshot
+refuses '*r3/snapshot is damaged*Move the directory away*' "${node3[@]}"
+rm -r r3
+replica 3
+eventually members 3
+stop 1
+stop 2
+prints blue chain get color
+echo "the chain command line works"

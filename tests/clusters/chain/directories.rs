@@ -1,0 +1,133 @@
+//! Replicas that start with missing, old or foreign data.
+
+use std::fs;
+use std::path::Path;
+
+use aqueduct_chain::{ChainNode, NodeError, Store, Wait};
+
+use crate::cluster::{Cluster, endpoint, run, until, value};
+
+fn copy(from: &Path, to: &Path) {
+    let _ = fs::remove_dir_all(to);
+    fs::create_dir(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+    }
+}
+
+async fn expect_wait(cluster: &mut Cluster, id: u64, wait: Wait) {
+    let node = cluster.launch(cluster.config(id)).await;
+    until(|| node.status().problem == Some(wait.to_string())).await;
+    assert!(!node.status().is_serving);
+    cluster.stop(id).await;
+}
+
+#[test]
+fn h7_only_the_last_member_with_its_current_data_restarts_the_chain() {
+    run(async {
+        let mut cluster = Cluster::new(1).await;
+        cluster.add(1..=2).await;
+        let client = cluster.client().await;
+        client.put("k", "on both").await.unwrap();
+        cluster.stop(1).await;
+        client.put("k", "on the last").await.unwrap();
+        cluster.stop(2).await;
+        expect_wait(&mut cluster, 1, Wait::NoSource(vec![2])).await;
+
+        let [last, old, current] = [2, 8, 9].map(|id| cluster.directory(id));
+        copy(&last, &old);
+        cluster.add([2]).await;
+        assert_eq!(value(&client, "k").await.unwrap(), "on the last");
+        client.put("k", "newest").await.unwrap();
+        cluster.stop(2).await;
+        copy(&last, &current);
+        copy(&old, &last);
+        expect_wait(&mut cluster, 2, Wait::DataLost).await;
+        fs::remove_dir_all(&last).unwrap();
+        expect_wait(&mut cluster, 2, Wait::DataLost).await;
+
+        copy(&current, &last);
+        cluster.add([2, 1]).await;
+        cluster.stop(2).await;
+        assert_eq!(value(&client, "k").await.unwrap(), "newest");
+    });
+}
+
+#[test]
+fn a_snapshot_above_the_limit_is_refused_and_the_chain_continues() {
+    run(async {
+        let mut cluster = Cluster::<Store>::new(1).await;
+        cluster.add([1]).await;
+        let client = cluster.client().await;
+        client.put("large", vec![0; 2_000]).await.unwrap();
+        let mut config = cluster.config(2);
+        config.snapshot_bytes_max = 1_000;
+        let node = cluster.launch(config).await;
+        until(|| {
+            node.status()
+                .problem
+                .is_some_and(|it| it.contains("limit of 1000 bytes"))
+        })
+        .await;
+        client.put("k", "v").await.unwrap();
+        assert_eq!(node.status().committed, 0);
+    });
+}
+
+#[test]
+fn an_operator_can_recover_from_an_older_replica_but_not_by_accident() {
+    run(async {
+        let mut cluster = Cluster::new(1).await;
+        cluster.add(1..=2).await;
+        let client = cluster.client().await;
+        client.put("k", "kept").await.unwrap();
+        cluster.stop(1).await;
+        client.put("k", "lost").await.unwrap();
+        cluster.stop(2).await;
+
+        let mut empty = cluster.config(3);
+        empty.recover = true;
+        let refused = ChainNode::<Store>::start(endpoint().await, empty).await;
+        assert!(matches!(refused, Err(NodeError::Config(_))));
+        let mut config = cluster.config(1);
+        config.recover = true;
+        cluster.launch(config).await.serving().await.unwrap();
+        assert_eq!(value(&client, "k").await.unwrap(), "kept");
+    });
+}
+
+#[test]
+fn a_new_control_plane_never_causes_data_to_be_overwritten() {
+    run(async {
+        let (mut old, mut new) = (Cluster::new(1).await, Cluster::<Store>::new(1).await);
+        old.add([1]).await;
+        old.client().await.put("k", "v").await.unwrap();
+        old.stop(1).await;
+        copy(&old.directory(1), &new.directory(1));
+        let error = new.launch(new.config(1)).await.stopped().await;
+        assert!(matches!(error, NodeError::Unregistered), "{error}");
+
+        let mut config = new.config(1);
+        config.recover = true;
+        new.launch(config).await.serving().await.unwrap();
+        assert_eq!(value(&new.client().await, "k").await.unwrap(), "v");
+
+        let mut other = Cluster::<Store>::new(1).await;
+        other.add([2]).await;
+        copy(&old.directory(1), &other.directory(1));
+        let error = other.launch(other.config(1)).await.stopped().await;
+        assert!(error.to_string().contains("an earlier chain"), "{error}");
+
+        let mut config = old.config(2);
+        config.directory = old.directory(1);
+        let error = ChainNode::<Store>::start(endpoint().await, config)
+            .await
+            .unwrap_err();
+        assert!(
+            error
+                .to_string()
+                .contains("belongs to replica 1 of chain \"test\""),
+            "{error}"
+        );
+    });
+}

@@ -1,0 +1,169 @@
+//! Crashes and partitions of real replicas, under load.
+
+use std::time::Duration;
+
+use aqueduct_chain::{ChainClient, ChainError, ChainNode, ReadFrom, Role, Store, VALUE_BYTES_MAX};
+use aqueduct_testkit::relay::{Impairments, Relay};
+
+use crate::cluster::{Cluster, Load, client_config, endpoint, run, until, value};
+
+const LEASE: Duration = Duration::from_secs(1);
+
+async fn with_short_leases(control_nodes: u64) -> Cluster {
+    let mut cluster = Cluster::new(control_nodes).await;
+    cluster.lease = LEASE;
+    cluster
+}
+
+#[test]
+fn h2_h8_histories_are_linearizable_while_replicas_crash_and_return() {
+    use Role::{Head, Middle, Tail};
+    run(async {
+        let mut cluster = with_short_leases(1).await;
+        cluster.add(1..=3).await;
+        let load = Load::start(&cluster).await;
+        let cases: [&[Role]; 5] = [
+            &[Head],
+            &[Middle],
+            &[Tail],
+            &[Head, Tail],
+            &[Head, Middle, Tail],
+        ];
+        for roles in cases {
+            until(|| cluster.nodes.values().all(|it| it.status().is_serving)).await;
+            let mut crashed = Vec::new();
+            for role in roles {
+                crashed.push(cluster.find(*role).await);
+            }
+            crashed.dedup();
+            cluster.nodes.retain(|id, _| !crashed.contains(id));
+            if !cluster.nodes.is_empty() {
+                load.progress().await;
+            }
+            for id in crashed {
+                cluster.launch(cluster.config(id)).await;
+            }
+        }
+        load.finish(&cluster).await;
+    });
+}
+
+#[test]
+fn h3_h5_a_replica_cut_off_from_the_control_plane_stops_serving_before_it_is_replaced() {
+    run(async {
+        let mut cluster = with_short_leases(1).await;
+        let relay = Relay::start(
+            cluster.addresses[0].parse().unwrap(),
+            Impairments::default(),
+        );
+        let relayed = vec![relay.local_addr().to_string()];
+        cluster.add([1]).await;
+        for role in [Role::Tail, Role::Head] {
+            if role == Role::Tail {
+                let mut config = cluster.config(2);
+                config.control = relayed.clone();
+                cluster.launch(config).await;
+            }
+            cluster.nodes[&2].serving().await.unwrap();
+            if role == Role::Head {
+                cluster.stop(1).await;
+                cluster.add([1]).await;
+            }
+            let (client, timeout) = (cluster.client().await, Duration::from_secs(2));
+            client.put("k", "old").await.unwrap();
+            let stale = ChainClient::<Store>::connect(relayed.clone(), client_config(timeout));
+            let stale = stale.await.unwrap();
+            relay.cut(true);
+            cluster.find(Role::Sole).await;
+            assert!(!cluster.nodes[&2].status().is_serving);
+            client.put("k", "new").await.unwrap();
+            let found = stale.get("k", ReadFrom::Replica(2)).await.unwrap();
+            assert_eq!(found.unwrap().value, "new");
+            if role == Role::Head {
+                let refused = stale.put("k", "late").await;
+                assert!(
+                    matches!(refused, Err(ChainError::Unavailable(_))),
+                    "{refused:?}"
+                );
+            }
+            relay.cut(false);
+            until(|| cluster.nodes[&2].status().is_serving).await;
+            assert_eq!(value(&client, "k").await.unwrap(), "new");
+        }
+    });
+}
+
+#[test]
+fn h4_replicas_join_under_load_although_their_source_crashes() {
+    run(async {
+        let mut cluster = with_short_leases(1).await;
+        cluster.add(1..=2).await;
+        let (client, large) = (cluster.client().await, vec![7; VALUE_BYTES_MAX]);
+        client.put("large", large.clone()).await.unwrap();
+        let load = Load::start(&cluster).await;
+        // The transfer cannot finish while the relay is cut.
+        let (endpoint, mut config) = (endpoint().await, cluster.config(3));
+        let relay = Relay::start(endpoint.local_addr().unwrap(), Impairments::default());
+        relay.cut(true);
+        config.advertise = Some(relay.local_addr().to_string());
+        cluster
+            .nodes
+            .insert(3, ChainNode::start(endpoint, config).await.unwrap());
+        cluster.find(Role::Joining).await;
+        load.progress().await;
+        let source = cluster.find(Role::Tail).await;
+        cluster.nodes.remove(&source);
+        relay.cut(false);
+        cluster.nodes[&3].serving().await.unwrap();
+        load.finish(&cluster).await;
+        cluster.stop(3 - source).await;
+        assert!(value(&client, "large").await.unwrap() == large);
+    });
+}
+
+#[test]
+fn h6_a_failover_completes_although_the_control_plane_loses_its_leader() {
+    run(async {
+        let mut cluster = with_short_leases(3).await;
+        cluster.add(1..=3).await;
+        let load = Load::start(&cluster).await;
+        let head = cluster.find(Role::Head).await;
+        cluster.nodes.remove(&head);
+        let leader = || {
+            cluster
+                .control
+                .iter()
+                .position(|it| it.status().state == "Leader")
+        };
+        until(|| leader().is_some()).await;
+        let leader = cluster.control.remove(leader().unwrap_or(0));
+        leader.raft().shutdown().await.unwrap();
+        drop(leader);
+        load.progress().await;
+        cluster.add([head]).await;
+        load.finish(&cluster).await;
+    });
+}
+
+#[test]
+fn a_replica_that_only_the_control_plane_can_hear_leaves_the_chain() {
+    run(async {
+        let mut cluster = with_short_leases(1).await;
+        cluster.add([1]).await;
+        let (endpoint, mut config) = (endpoint().await, cluster.config(2));
+        let relay = Relay::start(endpoint.local_addr().unwrap(), Impairments::default());
+        config.advertise = Some(relay.local_addr().to_string());
+        let node = ChainNode::<Store>::start(endpoint, config).await.unwrap();
+        node.serving().await.unwrap();
+        relay.cut(true);
+        let client = cluster.client().await;
+        client.put("k", "v").await.unwrap();
+        assert!(!node.status().is_serving);
+        relay.cut(false);
+        node.serving().await.unwrap();
+        assert_eq!(
+            node.inspect(Store::clone),
+            cluster.nodes[&1].inspect(Store::clone)
+        );
+    });
+}

@@ -1,0 +1,19 @@
+//! Chain replication: a model check and a simulation of the protocol, and clusters on loopback.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod cluster;
+mod directories;
+mod failover;
+#[path = "../kv/history.rs"]
+mod history;
+mod invariants;
+mod journal;
+#[path = "../kv/judges.rs"]
+mod judges;
+mod model;
+#[path = "../kv/register.rs"]
+#[expect(dead_code, reason = "a chain has no write-once keys")]
+mod register;
+mod requests;
+mod simulation;
+mod world;

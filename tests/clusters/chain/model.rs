@@ -1,0 +1,131 @@
+//! H1: every interleaving of three replicas, two writes, one failure and one broken link.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use aqueduct_testkit::tier;
+
+use crate::invariants::check;
+use crate::journal::Set;
+use crate::world::{Action, LEASE, SESSION, World};
+
+const NODES: usize = 3;
+
+#[derive(Clone, Hash)]
+struct Search {
+    world: World,
+    /// What is left to happen.
+    writes: u64,
+    failures: u8,
+    breaks: u8,
+}
+
+impl Search {
+    fn successors(&self) -> Vec<Search> {
+        let mut next = Vec::new();
+        let mut branch = |change: &dyn Fn(&mut Search)| {
+            next.push(self.clone());
+            let next = next.last_mut().unwrap();
+            change(next);
+            // Starting later would only resemble a slower disk or link.
+            next.world.start_work();
+        };
+        for action in self.world.routine_actions() {
+            if !matches!(
+                action,
+                Action::Forward(_) | Action::Propose(_) | Action::DeliverAck(_)
+            ) {
+                branch(&|it| it.act(action));
+            }
+        }
+        for at in 0..NODES {
+            if self.writes > 0 {
+                branch(&|it| it.write(at));
+            }
+            if self.failures > 0 {
+                branch(&|it| it.fail(at, true));
+                branch(&|it| it.fail(at, false));
+            }
+        }
+        for at in (0..self.world.links.len()).filter(|_| self.breaks > 0) {
+            branch(&|it| {
+                it.breaks -= 1;
+                it.act(Action::Break(at));
+            });
+        }
+        next
+    }
+
+    /// Merges each action with the next where the state between them allows nothing new.
+    fn act(&mut self, action: Action) {
+        self.world.act(action);
+        match action {
+            Action::Observe(at) => self.world.act(Action::Propose(at)),
+            Action::Acknowledge(at) => self.world.act(Action::DeliverAck(at)),
+            _ => {}
+        }
+        for replica in self.world.nodes.iter_mut().flat_map(|it| &mut it.replica) {
+            while replica.poll_outcome().is_some() {}
+        }
+    }
+
+    fn write(&mut self, at: usize) {
+        let write = Set {
+            id: self.writes,
+            key: 0,
+            expect: None,
+        }
+        .write(SESSION);
+        let (now, replica) = (self.world.now, self.world.nodes[at].replica.as_mut());
+        if replica.is_some_and(|it| it.propose(now, write).is_ok()) {
+            self.writes -= 1;
+        }
+    }
+
+    /// Lets a node's lease end. Unless it crashes, it goes on without noticing.
+    fn fail(&mut self, at: usize, crashes: bool) {
+        self.failures -= 1;
+        if crashes {
+            self.world.act(Action::Crash(at));
+        }
+        for _ in 0..2 {
+            self.world.pass(LEASE / 2);
+            (0..NODES)
+                .filter(|it| *it != at)
+                .for_each(|it| self.world.act(Action::Renew(it)));
+        }
+    }
+}
+
+#[test]
+fn h1_every_interleaving_keeps_the_invariants_and_commits_what_the_head_has() {
+    let world = World::new(NODES);
+    let (writes, breaks) = tier((1, 0), (2, 1));
+    let mut open = vec![Search {
+        world,
+        writes,
+        failures: 1,
+        breaks,
+    }];
+    let fingerprint = |it: &Search| BuildHasherDefault::<DefaultHasher>::new().hash_one(it);
+    let (mut seen, mut ends) = (HashSet::new(), 0);
+    while let Some(search) = open.pop() {
+        check(&search.world, &[0]);
+        let (own, mut is_end) = (fingerprint(&search), true);
+        for next in search.successors() {
+            let fingerprint = fingerprint(&next);
+            is_end &= fingerprint == own || next.breaks < search.breaks;
+            if seen.insert(fingerprint) {
+                open.push(next);
+            }
+        }
+        if is_end {
+            let head = usize::try_from(search.world.record.members[0].id).unwrap();
+            let head = search.world.nodes[head].replica.as_ref().unwrap();
+            assert_eq!(head.committed(), head.last(), "a write is stuck");
+            ends += 1;
+        }
+    }
+    println!("{} states, {ends} of them final", seen.len());
+    assert!(ends > 0);
+}
