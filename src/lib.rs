@@ -65,7 +65,7 @@
 //!
 //! # Before you deploy
 //!
-//! * The stream is **not encrypted or authenticated**.
+//! * The stream is **not encrypted or authenticated** unless you call [`Config::with_security`].
 //! * A normal exit delivers written data, but a crash does not. Windows needs an [`ExitGuard`].
 //! * `docs/GUIDE.md` covers deployment, and `docs/SEMANTICS.md` lists the differences from TCP.
 //!
@@ -80,6 +80,7 @@
 //! | `futures` | The `futures-io` traits for those streams |
 //! | `axum`, `hyper`, `tonic` | Adapters for these libraries, in `aqueduct::tokio` |
 //! | `mio` | `aqueduct::mio`, which follows `mio::net` (Linux) |
+//! | `secure` | `aqueduct::secure`: authentication and encryption, by rustls |
 //! | `sim` | `aqueduct::sim`, a deterministic network simulator |
 //! | `trace` | qlog traces, enabled by `Config::with_trace_dir` |
 //! | `rpc` | `aqueduct::{msg, detect, clock, discovery}`: RPC, failure detection, logical clocks |
@@ -90,8 +91,8 @@
 //! # Protocol internals
 //!
 //! The sans-I/O core is public for custom drivers, controllers and fuzzers: [`connection`],
-//! [`endpoint`], [`wire`], [`stream`], [`recovery`], [`congestion`], [`range_set`], [`limits`] and
-//! [`time`]. Most applications do not need these modules.
+//! [`endpoint`], [`wire`], [`stream`], [`recovery`], [`congestion`], [`crypto`], [`range_set`],
+//! [`limits`] and [`time`]. Most applications do not need these modules.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -122,8 +123,8 @@ pub use aqueduct_proto::{
 };
 #[doc(inline)]
 pub use aqueduct_proto::{
-    config, congestion, connection, endpoint, error, limits, range_set, recovery, stream, time,
-    wire,
+    config, congestion, connection, crypto, endpoint, error, limits, range_set, recovery, stream,
+    time, wire,
 };
 #[cfg(feature = "raft")]
 #[doc(inline)]
@@ -131,6 +132,9 @@ pub use aqueduct_raft as raft;
 #[cfg(feature = "rpc")]
 #[doc(inline)]
 pub use aqueduct_rpc::{clock, detect, discovery, msg};
+#[cfg(feature = "secure")]
+#[doc(inline)]
+pub use aqueduct_secure as secure;
 #[cfg(feature = "sim")]
 #[doc(inline)]
 pub use aqueduct_sim as sim;

@@ -44,7 +44,7 @@ refuses '*another process is using it*' "${node3[@]}"
 stop 3
 refuses '*belongs to replica 3 of chain "default"*' "${node3[@]}" --chain other
 printf x >>r3/snapshot
-refuses '*r3/snapshot is damaged*Move the directory away*' "${node3[@]}"
+refuses '*r3/snapshot is corrupted*Move the directory away*' "${node3[@]}"
 rm -r r3
 replica 3
 eventually members 3

@@ -57,7 +57,7 @@ step_msrv() {
     need_conda "rust-$version" "rust=$version.0"
     rustc --version | grep -F "rustc $version." | sed 's/^/= /'
     path_consumer
-    CARGO_TARGET_DIR=$root/target/msrv check_features trace rpc futures mio sim axum tonic
+    CARGO_TARGET_DIR=$root/target/msrv check_features trace rpc futures mio sim axum tonic secure
 }
 
 # Compiles, but does not link or run, for other systems.
@@ -81,7 +81,7 @@ step_other_targets() {
 
 # Transfers data with aqueduct from a git URL (the last commit) and from `cargo package`.
 step_packaging() {
-    local crates=(aqueduct aqueduct-{proto,net,sim,rpc,raft,kv,chain}) crate
+    local crates=(aqueduct aqueduct-{proto,net,secure,sim,rpc,raft,kv,chain}) crate
     use_scratch
     cargo package --no-verify --allow-dirty --target-dir "$scratch" "${crates[@]/#/--package=}"
 
@@ -89,7 +89,7 @@ step_packaging() {
     cp "$root/tests/compat/consumer.rs" src/main.rs
     timeout 600 cargo run | sed 's/^/= from git: /'
 
-    consumer 'version = "*", features = ["chain", "mio", "sim", "trace"]'
+    consumer 'version = "*", features = ["chain", "mio", "secure", "sim", "trace"]'
     echo '[patch.crates-io]' >>Cargo.toml
     for crate in "${crates[@]}"; do
         mkdir "../$crate"

@@ -27,6 +27,7 @@ step_examples() {
             timeout 120 "$bin/chain" demo --rounds 3
             timeout 300 tests/chain_cli.sh "$bin/chain"
             ;;
+        keygen) continue ;; # step_secure_examples runs it.
         sim_trace) timeout 120 "$bin/sim_trace" slow-start -o "$scratch/start.sqlog" ;;
         plot)
             timeout 120 "$bin/sim_trace" black-hole -o "$scratch/trace.sqlog"
@@ -37,6 +38,12 @@ step_examples() {
         esac
         echo "= $name ran"
     done
+}
+
+step_secure_examples() {
+    need_apt openssl openssl
+    cargo build --features secure --example={keygen,echo,file_transfer,kv,chain}
+    timeout 300 tests/secure_cli.sh target/debug/examples | sed 's/^/= /'
 }
 
 # Starts a server in the background, and sets $address to the address that it prints.

@@ -50,6 +50,8 @@ step_several_leaders() {
         -- r3_ r4_ r9_ r19_
 }
 
+step_secure_suites() { tests/secure_suites.sh | sed -n 's/^test result/= &/p'; }
+
 step_chain_mutations() { tests/chain_mutations.sh | sed 's/^/= /'; }
 
 step_chain_kills() {

@@ -4,7 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aqueduct_chain::{ChainClient, ChainError, ClientConfig, ReadFrom, Store};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Parser, Subcommand, value_parser};
+
+use crate::keys::{ClientKeys, NodeKeys};
 
 /// The cluster ID of the `kv` example, so that its nodes can be the control plane.
 pub(crate) const CLUSTER: u128 = 0x6b76_6578;
@@ -51,7 +54,7 @@ pub(crate) struct Chain {
     #[command(flatten)]
     pub(crate) plane: ControlPlane,
     /// The chain's name. One control plane can manage many
-    #[arg(long = "chain", default_value = "default")]
+    #[arg(long = "chain", default_value = "default", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) name: String,
 }
 
@@ -62,12 +65,18 @@ pub(crate) struct Target {
     /// Seconds to keep retrying a request
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..=86_400))]
     pub(crate) timeout: u64,
+    #[command(flatten)]
+    pub(crate) keys: ClientKeys,
 }
 
 impl Target {
     pub(crate) async fn connect(&self) -> Result<ChainClient<Store>, ChainError> {
         let mut config = ClientConfig::new(CLUSTER, &self.chain.name);
         config.timeout = Duration::from_secs(self.timeout);
+        config.transport = self
+            .keys
+            .config()
+            .map_err(|it| ChainError::Invalid(it.to_string()))?;
         ChainClient::connect(self.chain.plane.control.clone(), config).await
     }
 }
@@ -82,6 +91,11 @@ pub(crate) struct ControlArguments {
     pub(crate) data: PathBuf,
     #[command(flatten)]
     pub(crate) plane: ControlPlane,
+    #[command(flatten)]
+    pub(crate) keys: NodeKeys,
+    /// Files of the replicas' public keys. Unlike clients, they may change the membership of chains
+    #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
+    pub(crate) replicas: Vec<PathBuf>,
 }
 
 #[derive(Args)]
@@ -106,6 +120,11 @@ pub(crate) struct NodeArguments {
     pub(crate) recover: bool,
     #[command(flatten)]
     pub(crate) chain: Chain,
+    #[command(flatten)]
+    pub(crate) keys: NodeKeys,
+    /// Files of the control nodes' public keys
+    #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
+    pub(crate) peer: Vec<PathBuf>,
 }
 
 #[derive(Args, Clone, Copy)]
@@ -119,6 +138,7 @@ pub(crate) struct Lease {
 pub(crate) enum ClientCommand {
     /// Set a key to a value
     Put {
+        /// The key
         key: String,
         /// The value. Without it, standard input is read
         value: Option<String>,
@@ -127,6 +147,7 @@ pub(crate) enum ClientCommand {
     },
     /// Print the value of a key. Fails if it does not exist
     Get {
+        /// The key
         key: String,
         /// The replica to read from: tail, any, or an ID. Every choice is linearizable
         #[arg(long, default_value = "tail", value_parser = read_from)]
@@ -139,12 +160,14 @@ pub(crate) enum ClientCommand {
     },
     /// Delete a key
     Delete {
+        /// The key
         key: String,
         #[command(flatten)]
         target: Target,
     },
     /// Set a key only if it has the expected value
     Cas {
+        /// The key
         key: String,
         /// The expected value. An empty one means that the key must not exist
         expect: String,

@@ -117,10 +117,6 @@ async fn status(client: &ChainClient<Store>, out: Output) -> Done {
     }
     match failed {
         0 => Ok(()),
-        _ => Err(format!(
-            "{failed} of {} members are not serving",
-            chain.members.len()
-        )
-        .into()),
+        _ => Err(format!("members not serving: {failed} of {}", chain.members.len()).into()),
     }
 }

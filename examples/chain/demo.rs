@@ -44,7 +44,11 @@ pub(crate) async fn run(arguments: DemoArguments, out: Output) -> Done {
     let timeout = TIMEOUT.as_secs() + arguments.lease.lease_ms / 500;
     let mut demo = Demo {
         arguments,
-        target: Target { chain, timeout },
+        target: Target {
+            chain,
+            timeout,
+            keys: Default::default(),
+        },
         processes: BTreeMap::new(),
         writers: JoinSet::new(),
         counts: Counts::default(),

@@ -8,6 +8,8 @@ mod bench;
 mod cli;
 mod client;
 mod demo;
+#[path = "../kv/keys.rs"]
+mod keys;
 mod node;
 #[path = "../kv/output.rs"]
 mod output;
@@ -16,7 +18,8 @@ mod signal;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
 
 use crate::cli::{Arguments, Command};
 use crate::output::Output;
@@ -25,6 +28,15 @@ use crate::output::Output;
 async fn main() -> ExitCode {
     let Arguments { json, command } = Arguments::parse();
     let out = Output { json };
+    if let Command::Control(control) = &command {
+        let nodes = control.plane.control.len() as u64;
+        if !(1..=nodes).contains(&control.id) {
+            let message = format!("--id must be from 1 to {nodes}");
+            Arguments::command()
+                .error(ErrorKind::ValueValidation, message)
+                .exit();
+        }
+    }
     let result = match command {
         Command::Control(arguments) => node::control(arguments, out).await,
         Command::Node(arguments) => node::replica(arguments, out).await,

@@ -5,13 +5,13 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
-use aqueduct::tokio::Endpoint;
 use aqueduct_chain::{ChainNode, NodeConfig, NodeError, Store, Wait};
 use aqueduct_kv::KvNode;
 use aqueduct_raft::create_directory;
 use serde_json::json;
 
 use crate::cli::{CLUSTER, ControlArguments, NodeArguments};
+use crate::keys::{self, read_all};
 use crate::output::{Done, Output, with_causes};
 use crate::signal::interrupted;
 
@@ -19,17 +19,19 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Shorter problems, such as waiting for another replica to join, are not worth a warning.
 const CHECKS_BEFORE_WARNING: u32 = 15;
 
-async fn bind(address: &str) -> Result<Endpoint, String> {
-    let endpoint = Endpoint::bind(address).await;
-    endpoint.map_err(|error| format!("cannot listen on {address}: {error}"))
-}
-
 pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
-    let ControlArguments { id, data, plane } = arguments;
+    let ControlArguments {
+        id,
+        data,
+        plane,
+        keys,
+        replicas,
+    } = arguments;
     let members: BTreeMap<u64, String> = (1..).zip(plane.control).collect();
     let listen = members.get(&id);
-    let listen = listen.ok_or(format!("--id must be from 1 to {}", members.len()))?;
-    let (interrupted, endpoint) = (pin!(interrupted()), bind(listen).await?);
+    let listen = listen.ok_or("--id is not a position in --control")?;
+    let (interrupted, replicas) = (pin!(interrupted()), read_all(&replicas)?);
+    let (endpoint, nodes) = keys.bind((id, listen), replicas.clone(), out).await?;
     create_directory(&data)
         .map_err(|error| format!("cannot create {}: {error}", data.display()))?;
     let failed = |error| {
@@ -39,7 +41,9 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
             with_causes(&error)
         )
     };
-    let config = aqueduct_kv::NodeConfig::new(CLUSTER, id, &data);
+    let mut config = aqueduct_kv::NodeConfig::new(CLUSTER, id, &data);
+    (config.access.nodes, config.access.readers) = (nodes, read_all(&keys.allow)?);
+    config.access.readers.retain(|key| !replicas.contains(key));
     let node = KvNode::start(endpoint, config).await.map_err(failed)?;
     // A node keeps running if its output is closed.
     let _ = out.print(
@@ -59,9 +63,19 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
     let NodeArguments {
         id, chain, data, ..
     } = arguments;
-    let (interrupted, endpoint) = (pin!(interrupted()), bind(&arguments.listen).await?);
+    if arguments.keys.key.is_some() && arguments.peer.is_empty() {
+        return Err("--key needs --peer, with the control nodes' public keys".into());
+    }
+    let interrupted = pin!(interrupted());
+    let (endpoint, replica_keys) = arguments
+        .keys
+        .bind((id, &arguments.listen), [], out)
+        .await?;
     let listen = endpoint.local_addr()?;
     let mut config = NodeConfig::new(CLUSTER, chain.plane.control, chain.name, id, data);
+    config.replica_keys = replica_keys;
+    config.control_transport =
+        keys::config(arguments.keys.key.as_ref(), read_all(&arguments.peer)?)?;
     config.lease = Duration::from_millis(arguments.lease.lease_ms);
     (config.advertise, config.recover) = (arguments.advertise, arguments.recover);
     if listen.ip().is_unspecified() && config.advertise.is_none() {
@@ -99,7 +113,9 @@ async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
         let kind = problem.split(':').next().map(str::to_owned);
         if checks == CHECKS_BEFORE_WARNING && std::mem::replace(&mut warned, kind) != warned {
             let advice = match problem == Wait::DataLost.to_string() {
-                true => ". Restore its directory, or start the next best replica with --recover",
+                true => {
+                    ". Restore its directory, or use --recover on the replica whose data is from the highest epoch"
+                }
                 false => "",
             };
             out.warn(&format!("{problem}{advice}"));

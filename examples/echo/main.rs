@@ -18,6 +18,8 @@ mod server;
 
 #[path = "../support/interrupt.rs"]
 mod interrupt;
+#[path = "../support/keys.rs"]
+mod keys;
 #[path = "../support/transport.rs"]
 #[allow(
     dead_code,
@@ -37,6 +39,8 @@ const DRAIN: Duration = Duration::from_secs(2);
 struct Arguments {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    keys: keys::Keys,
 }
 
 #[derive(Subcommand)]
@@ -52,13 +56,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let result = match Interrupt::install() {
-        Err(error) => Err(format!("cannot handle Ctrl-C: {error}")),
-        Ok(interrupt) => match arguments.command {
-            Command::Server { address } => server::run(address, &interrupt),
-            Command::Client(options) => client::run(&options, &interrupt),
-        },
-    };
+    let result = run(arguments);
     transport::drain(DRAIN);
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -66,5 +64,15 @@ fn main() -> ExitCode {
             eprintln!("error: {problem}");
             ExitCode::FAILURE
         }
+    }
+}
+
+fn run(arguments: Arguments) -> Result<(), String> {
+    transport::configure(arguments.keys.config()?);
+    let interrupt =
+        Interrupt::install().map_err(|error| format!("cannot handle Ctrl-C: {error}"))?;
+    match arguments.command {
+        Command::Server { address } => server::run(address, &interrupt),
+        Command::Client(options) => client::run(&options, &interrupt),
     }
 }

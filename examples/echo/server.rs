@@ -7,7 +7,7 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use crate::interrupt::Interrupt;
-use crate::transport::{Listener, Stream};
+use crate::transport::{self, Listener, Stream};
 
 /// Clients served at the same time; a further one is turned away.
 const CLIENTS_MAX: usize = 4_096;
@@ -20,8 +20,8 @@ const PIECE_MAX: usize = 64 << 10;
 ///
 /// A sentence, if the address cannot be used, or clients cannot be accepted any more.
 pub(crate) fn run(address: SocketAddr, interrupt: &Interrupt) -> Result<(), String> {
-    let listener =
-        Listener::bind(address).map_err(|error| format!("cannot listen on {address}: {error}"))?;
+    let listener = transport::listen(address)
+        .map_err(|error| format!("cannot listen on {address}: {error}"))?;
     let bound = listener.local_addr().map_err(|error| error.to_string())?;
     println!("listening on {bound}");
     let (end, ended) = mpsc::channel();

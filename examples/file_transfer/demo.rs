@@ -18,7 +18,7 @@ use crate::interrupt::Interrupt;
 use crate::receive::Receiver;
 use crate::report::{Arrival, Stopwatch, Terminal};
 use crate::send::{Sender, Source};
-use crate::transport::{Listener, Repairs};
+use crate::transport::{self, Listener, Repairs};
 use crate::units;
 
 const NAME: &str = "random.bin";
@@ -95,7 +95,7 @@ pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), Failur
     ));
     let into = directory.path().join("received");
     fs::create_dir(&into).map_err(setup)?;
-    let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(setup)?;
+    let listener = transport::listen((Ipv4Addr::LOCALHOST, 0).into()).map_err(setup)?;
     let address = listener.local_addr().map_err(setup)?;
     let relay = options
         .impairments()

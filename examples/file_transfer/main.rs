@@ -23,7 +23,6 @@ use crate::interrupt::Interrupt;
 use crate::receive::Receiver;
 use crate::report::{Terminal, escaped};
 use crate::send::{Sender, Source};
-use crate::transport::Listener;
 
 mod demo;
 mod digest;
@@ -38,6 +37,8 @@ mod send;
 
 #[path = "../support/interrupt.rs"]
 mod interrupt;
+#[path = "../support/keys.rs"]
+mod keys;
 #[path = "../support/transport.rs"]
 mod transport;
 #[path = "../support/units.rs"]
@@ -72,6 +73,8 @@ const USER_TIMEOUT: Duration = Duration::from_secs(60);
 struct Arguments {
     #[command(flatten)]
     demo: demo::Options,
+    #[command(flatten)]
+    keys: keys::Keys,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -125,6 +128,13 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    match arguments.keys.config() {
+        Ok(config) => transport::configure(config),
+        Err(error) => {
+            eprintln!("error: {}", escaped(error));
+            return ExitCode::from(2);
+        }
+    }
     let result = match arguments.command {
         None => demo::run(&arguments.demo, &interrupt),
         Some(Command::Receive {
@@ -159,7 +169,7 @@ fn receive(
 ) -> Result<(), Failure> {
     let inbox = Inbox::open(into, force)?;
     let cannot_listen = |source| Failure::Listen { address, source };
-    let listener = Listener::bind(address).map_err(cannot_listen)?;
+    let listener = transport::listen(address).map_err(cannot_listen)?;
     let terminal = Terminal::default();
     let bound = listener.local_addr().map_err(cannot_listen)?;
     terminal.line(&format!("listening on {bound}"));

@@ -7,6 +7,8 @@ use std::time::Duration;
 use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError};
 use clap::{Args, Parser, Subcommand};
 
+use crate::keys::{ClientKeys, NodeKeys};
+
 /// The cluster ID that all nodes and clients of this program use.
 pub(crate) const CLUSTER: u128 = 0x6b76_6578;
 
@@ -33,18 +35,21 @@ pub(crate) struct Nodes {
     /// Seconds to keep retrying a request
     #[arg(long, default_value_t = 10)]
     pub(crate) timeout: u64,
+    #[command(flatten)]
+    pub(crate) keys: ClientKeys,
 }
 
 impl Nodes {
-    fn config(&self) -> ClientConfig {
+    fn config(&self) -> Result<ClientConfig, String> {
         let mut config = ClientConfig::new(CLUSTER);
         config.timeout = Duration::from_secs(self.timeout);
-        config
+        config.transport = self.keys.config().map_err(|error| error.to_string())?;
+        Ok(config)
     }
 
     /// Opens a session, which writes need.
     pub(crate) async fn connect(&self) -> Result<KvClient, String> {
-        let connected = KvClient::connect(self.nodes.clone(), self.config()).await;
+        let connected = KvClient::connect(self.nodes.clone(), self.config()?).await;
         connected.map_err(|error| match error {
             // Only the opening of the session is in doubt.
             KvError::Unknown => {
@@ -54,8 +59,9 @@ impl Nodes {
         })
     }
 
-    pub(crate) fn without_session(&self) -> Result<KvClient, KvError> {
-        KvClient::without_session(self.nodes.clone(), self.config())
+    pub(crate) fn without_session(&self) -> Result<KvClient, String> {
+        KvClient::without_session(self.nodes.clone(), self.config()?)
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -106,6 +112,14 @@ pub(crate) struct NodeArguments {
     /// Replace a failed leader after about 120 ms instead of 350 ms. Needs a LAN and fast disks
     #[arg(long)]
     pub(crate) fast: bool,
+    #[command(flatten)]
+    pub(crate) keys: NodeKeys,
+    /// Files of the public keys that may also change the membership and take backups
+    #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
+    pub(crate) admin: Vec<PathBuf>,
+    /// Files of the public keys that may only read
+    #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
+    pub(crate) reader: Vec<PathBuf>,
 }
 
 #[derive(Subcommand)]

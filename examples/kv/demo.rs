@@ -34,6 +34,7 @@ async fn demonstrate(
     let nodes = Nodes {
         nodes: cluster.addresses.values().cloned().collect(),
         timeout: PATIENCE.as_secs(),
+        keys: Default::default(),
     };
     let client = nodes.connect().await?;
     let written = Arc::new(AtomicU64::new(0));

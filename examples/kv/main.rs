@@ -9,6 +9,7 @@ mod bench;
 mod cli;
 mod demo;
 mod http;
+mod keys;
 mod members;
 mod node;
 mod output;

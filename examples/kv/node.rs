@@ -5,7 +5,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aqueduct::tokio::Endpoint;
 use aqueduct_kv::{KvNode, NodeConfig, NodeError};
 use aqueduct_raft::{RaftProfile, create_directory};
 use serde_json::json;
@@ -14,6 +13,7 @@ use tokio::task::JoinSet;
 use crate::advice::explain;
 use crate::cli::{CLUSTER, NodeArguments, format_members, parse_members};
 use crate::http;
+use crate::keys::read_all;
 use crate::output::{Done, Output};
 use crate::signal::interrupted;
 
@@ -32,11 +32,17 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
         Some(address) => Some(http::bind(address).await?),
         None => None,
     };
-    let endpoint = Endpoint::bind(listen).await;
-    let endpoint = endpoint.map_err(|error| format!("cannot listen on {listen}: {error}"))?;
+    let (admins, readers) = (read_all(&arguments.admin)?, read_all(&arguments.reader)?);
+    let others = admins.iter().chain(&readers).cloned();
+    let (endpoint, nodes) = arguments.keys.bind((id, listen), others, out).await?;
     create_directory(&directory.data)
         .map_err(|error| format!("cannot create {}: {error}", directory.data.display()))?;
     let mut config = NodeConfig::new(CLUSTER, id, &directory.data);
+    (
+        config.access.nodes,
+        config.access.admins,
+        config.access.readers,
+    ) = (nodes, admins, readers);
     if arguments.fast {
         config.profile = RaftProfile::fast();
     }

@@ -5,9 +5,10 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use aqueduct::config::Keepalive;
+use aqueduct::config::{Config, Keepalive};
 
 pub(crate) use aqueduct::{Listener, Stream};
 
@@ -30,9 +31,28 @@ pub(crate) struct Repairs {
     pub(crate) bytes: u64,
 }
 
+static CONFIG: OnceLock<Config> = OnceLock::new();
+
+/// Sets the configuration of all connections. Call it before the first.
+pub(crate) fn configure(config: Config) {
+    CONFIG.get_or_init(|| config);
+}
+
+/// Listens, with a warning if other hosts can connect without a key.
+pub(crate) fn listen(address: SocketAddr) -> io::Result<Listener> {
+    let config = CONFIG.get_or_init(Config::new);
+    let listener = Listener::bind_with(address, config)?;
+    if !config.is_secure() && !address.ip().to_canonical().is_loopback() {
+        eprintln!(
+            "warning: without --key, anyone who can reach {address} can connect, and nothing is encrypted"
+        );
+    }
+    Ok(listener)
+}
+
 /// Connects to the first of `addresses` that answers, and watches that the peer stays there.
 pub(crate) fn connect(addresses: &[SocketAddr]) -> io::Result<Stream> {
-    let stream = Stream::connect(addresses)?;
+    let stream = Stream::connect_with(addresses, CONFIG.get_or_init(Config::new))?;
     watch(&stream)?;
     Ok(stream)
 }

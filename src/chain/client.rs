@@ -38,6 +38,8 @@ pub struct ClientConfig {
     pub chain: String,
     /// The total timeout of a call, including retries. Default 10 s.
     pub timeout: Duration,
+    /// The settings of its connections to replicas and to the control plane, such as secure mode.
+    pub transport: aqueduct_proto::Config,
 }
 
 impl ClientConfig {
@@ -47,6 +49,7 @@ impl ClientConfig {
             cluster,
             chain: chain.into(),
             timeout: Duration::from_secs(10),
+            transport: aqueduct_proto::Config::default(),
         }
     }
 }
@@ -201,14 +204,15 @@ impl Shared {
     ) -> Result<Self, ChainError> {
         let name = ChainName::new(config.cluster, &config.chain).map_err(ChainError::Invalid)?;
         let mut kv = aqueduct_kv::ClientConfig::new(config.cluster);
-        kv.timeout = config.timeout;
+        (kv.timeout, kv.transport) = (config.timeout, config.transport.clone());
         let kv = KvClient::without_session(control, kv).map_err(ChainError::Control)?;
         let control = Control::new(kv, &config.chain);
         let view = control.read().await.map_err(ChainError::Control)?;
         let chain = view.chain(machine).map_err(ChainError::Incompatible)?;
         let chain = chain.ok_or(ChainError::UnknownChain(config.chain))?;
         let (publish, chain) = watch::channel(Arc::new(chain));
-        let (peers, mut follower) = (Arc::new(Peers::new(name)), JoinSet::new());
+        let peers = Arc::new(Peers::new(name, config.transport, Vec::new()));
+        let mut follower = JoinSet::new();
         follower.spawn(follow(control, view.rev, machine, publish, peers.clone()));
         Ok(Shared {
             chain,

@@ -38,7 +38,7 @@ pub enum NodeError {
     #[error("{0}")]
     Config(String),
     /// A file is corrupt or missing. The directory is left as it is.
-    #[error("{} is damaged: {what}", path.display())]
+    #[error("{} is corrupted: {what}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

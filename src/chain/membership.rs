@@ -140,7 +140,7 @@ pub enum Step {
 #[non_exhaustive]
 pub enum Wait {
     /// Only these replicas have all writes, and none of them is running.
-    #[error("waiting for one of the replicas {0:?}, because only they have all writes")]
+    #[error("waiting for a replica that has all writes (IDs {0:?})")]
     NoSource(Vec<u64>),
     /// This replica is the only member, but its directory is empty or out of date.
     #[error("this replica was the last member, but its directory is empty or an older copy")]

@@ -20,6 +20,7 @@ pub use self::config::NodeConfig;
 use self::shared::Shared;
 use crate::error::NodeError;
 use crate::machine::StateMachine;
+use crate::peers::Peers;
 use crate::replica::Replica;
 use crate::storage::Storage;
 use crate::wire::NodeStatus;
@@ -78,7 +79,7 @@ impl<S: StateMachine> ChainNode<S> {
     /// # Cancel safety
     /// Cancelling leaves nothing running.
     pub async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<Self, NodeError> {
-        let (name, address) = config.check(endpoint.local_addr()?)?;
+        let (name, address) = config.check(&endpoint)?;
         let identity = name.identity(config.id);
         let (storage, contents) = Storage::open::<S>(&config.directory, identity).await?;
         let replica = Replica::new(contents.state, contents.writes);
@@ -89,7 +90,18 @@ impl<S: StateMachine> ChainNode<S> {
         }
         let listener = endpoint.listen()?;
         let (jobs, job_queue) = mpsc::channel(1);
-        let shared = Arc::new(Shared::new(config, name, replica, storage.stamp(), jobs));
+        let peers = Peers::new(
+            name.clone(),
+            endpoint.config().clone(),
+            config.replica_keys.clone(),
+        );
+        let shared = Arc::new(Shared::new(
+            config,
+            (name, peers),
+            replica,
+            storage.stamp(),
+            jobs,
+        ));
         let (links, link_queue) = mpsc::channel(1);
         let (stop, stopping) = watch::channel(Stop::No);
         let (fail, failure) = watch::channel(None);

@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_proto::Config;
+use aqueduct_proto::crypto::PeerKey;
 use aqueduct_rpc::msg::tokio::{Pool, RpcClient};
 use aqueduct_rpc::msg::{Class, ClientConfig, Codec, Hello, PoolConfig, Postcard, RpcError};
 use bytes::Bytes;
@@ -19,14 +20,22 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub(crate) struct Peers {
     name: ChainName,
+    transport: Config,
+    /// If there are any, a replica must have the key of its ID.
+    keys: Vec<(u64, PeerKey)>,
     /// By lease, so that a restarted replica inherits neither a connection nor a backoff.
     pools: Mutex<BTreeMap<u64, Pool>>,
 }
 
 impl Peers {
-    pub(crate) fn new(name: ChainName) -> Self {
+    pub(crate) fn new(name: ChainName, transport: Config, keys: Vec<(u64, PeerKey)>) -> Self {
         let pools = Mutex::default();
-        Peers { name, pools }
+        Peers {
+            name,
+            transport,
+            keys,
+            pools,
+        }
     }
 
     /// Closes the connections to replicas that have left.
@@ -36,7 +45,17 @@ impl Peers {
     }
 
     pub(crate) async fn connect(&self, to: &Member, class: Class) -> Result<RpcClient, RpcError> {
-        self.pool(to).client(class).await
+        let client = self.pool(to).client(class).await?;
+        match self.is_key_of(to, client.peer_key()) {
+            true => Ok(client),
+            false => Err(RpcError::NotSent(
+                "the key does not belong to that replica ID".into(),
+            )),
+        }
+    }
+
+    pub(crate) fn is_key_of(&self, member: &Member, key: Option<PeerKey>) -> bool {
+        self.keys.is_empty() || key.is_some_and(|key| self.keys.contains(&(member.id, key)))
     }
 
     /// Calls a method, without a timeout.
@@ -63,7 +82,7 @@ impl Peers {
                 answer_max: BODY_BYTES_MAX,
                 ..ClientConfig::default()
             };
-            let stream = Config::default().with_connect_timeout(CONNECT_TIMEOUT);
+            let stream = self.transport.clone().with_connect_timeout(CONNECT_TIMEOUT);
             Pool::to(
                 member.address.clone(),
                 stream,

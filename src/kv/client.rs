@@ -43,6 +43,8 @@ pub struct ClientConfig {
     /// The node to try first for reads and watches. The default is the last known leader. Every
     /// node can serve linearizable reads.
     pub near: Option<String>,
+    /// The settings of its connections, such as secure mode.
+    pub transport: aqueduct_proto::Config,
 }
 
 impl ClientConfig {
@@ -53,6 +55,7 @@ impl ClientConfig {
             timeout: Duration::from_secs(10),
             attempt: Duration::from_secs(1),
             near: None,
+            transport: aqueduct_proto::Config::default(),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::{fmt, io};
 use aqueduct_raft::{OpenError, RaftProfile, Refusal};
 use aqueduct_rpc::msg::CodecError;
 
+use super::access::Access;
 use super::disk::StoreError;
 use super::limits::Limits;
 
@@ -32,6 +33,8 @@ pub struct NodeConfig {
     /// New addresses of members, for when too many have moved to change them online. The node uses
     /// them at once, and stores them in the membership when it leads. Empty by default.
     pub moved: BTreeMap<u64, String>,
+    /// The roles of the keys. A secure endpoint requires at least those of the nodes.
+    pub access: Access,
 }
 
 impl NodeConfig {
@@ -46,6 +49,7 @@ impl NodeConfig {
             snapshot_after: 10_000,
             snapshot_after_bytes: 16 << 20,
             moved: BTreeMap::new(),
+            access: Access::default(),
         }
     }
 }

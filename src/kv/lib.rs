@@ -23,6 +23,7 @@
     reason = "the errors are openraft's, and their size is its choice"
 )]
 
+mod access;
 #[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod answer;
 mod backup;
@@ -58,6 +59,7 @@ mod snapshot;
 mod state;
 mod transfer;
 
+pub use access::Access;
 pub use answer::{Answer, Change, OpAnswer, Refusal, Versioned};
 pub use backup::{Backup, BackupError, read_backup};
 pub use client::{ClientConfig, KvClient, KvError, Lease, LockGuard, WriteOnce};

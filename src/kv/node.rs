@@ -199,7 +199,9 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     let me = PeerIdentity::of(config.cluster, &config.id)?;
     let (store, mut log) = directory::open(&config)?;
     let listener = endpoint.listen()?;
+    let transport = endpoint.config().clone();
     let net = RaftNet::builder(endpoint, me)
+        .node_keys(config.access.nodes.clone())
         .log(&log)
         .profile(&config.profile);
     let net = net.alike(mark(&config.limits)?).build()?;
@@ -230,6 +232,8 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     let (cut_off, is_cut_off) = watch::channel(false);
     let shared = Arc::new(NodeShared {
         id: config.id,
+        access: config.access,
+        transport,
         raft,
         store,
         log,

@@ -61,6 +61,18 @@ impl Service for KvService {
         if RaftService::<KvTypes>::takes(cx.method) {
             return self.raft.call(cx, body).await;
         }
+        let access = &self.node.access;
+        match cx
+            .peer_key
+            .as_ref()
+            .and_then(|key| access.refusal(key, cx.method))
+        {
+            Some(why) if cx.method == BACKUP => {
+                return Err(Status::refused(code::APPLICATION, why));
+            }
+            Some(why) => return encode(&Outcome::<()>::Invalid(why.into())).map(Reply::Whole),
+            None => {}
+        }
         let _place = self.place(cx.method)?;
         if cx.method == BACKUP {
             return self.backup(body).await;

@@ -4,6 +4,7 @@ use aqueduct_raft::{RaftNet, ReadBatcher, RedbLog};
 use openraft::{BasicNode, Membership, Raft, ServerState};
 use tokio::sync::{RwLock, watch};
 
+use super::access::Access;
 use super::config::{NodeError, raft};
 use super::machine::{KvStore, KvTypes};
 use super::proposer::Proposer;
@@ -12,6 +13,9 @@ use super::protocol::{NodeReport, NodeStatus, PeerProblem};
 /// What the node's tasks and handlers share.
 pub(super) struct NodeShared {
     pub(super) id: u64,
+    pub(super) access: Access,
+    /// For connections to the leader.
+    pub(super) transport: aqueduct_proto::Config,
     pub(super) raft: Raft<KvTypes>,
     pub(super) store: KvStore,
     pub(super) log: RedbLog<KvTypes>,

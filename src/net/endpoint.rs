@@ -112,9 +112,8 @@ impl Endpoint {
             .map_err(connect_error)
     }
 
-    /// How its connections behave.
-    #[cfg(feature = "tokio")]
-    pub(super) fn config(&self) -> &Config {
+    /// Returns the configuration of its connections.
+    pub fn config(&self) -> &Config {
         &self.config
     }
 

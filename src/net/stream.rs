@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use aqueduct_proto::config::{Config, EndpointConfig, TIMEOUT_MAX, TIMEOUT_MIN};
 use aqueduct_proto::connection::{Connection, Info, ReadError, WriteError};
+use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::endpoint::ConnectError;
 use aqueduct_proto::error::ResetCode;
 use bytes::Bytes;
@@ -221,6 +222,12 @@ impl Stream {
         let code = ResetCode::from_application(code);
         self.conn().with(|state, _| state.connection().abort(code));
         self.conn().wake_all();
+    }
+
+    /// Returns the key that the peer has authenticated with, in secure mode.
+    pub fn peer_key(&self) -> Option<PeerKey> {
+        self.conn()
+            .ask(|state| state.connection().peer_key().cloned())
     }
 
     /// Returns the connection's statistics, like `TCP_INFO`.

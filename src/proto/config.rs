@@ -8,6 +8,8 @@ mod endpoint;
 mod error;
 mod keepalive;
 
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use busy_poll::BusyPoll;
@@ -17,6 +19,7 @@ use error::{Value, check};
 pub use keepalive::Keepalive;
 
 use crate::congestion::Congestion;
+use crate::crypto::Provider;
 use crate::limits::{BURST_SEGMENTS, DATAGRAM_MAX_V4, DATAGRAM_MIN};
 #[cfg(feature = "trace")]
 use crate::trace::Traces;
@@ -87,6 +90,8 @@ pub struct Config {
     #[cfg(feature = "trace")]
     pub(crate) traces: Option<Traces>,
     pub(crate) busy_poll: BusyPoll,
+    /// A provider is never modified, so a panic cannot leave it inconsistent.
+    pub(crate) security: Option<Arc<AssertUnwindSafe<Box<dyn Provider>>>>,
 }
 
 impl Default for Config {
@@ -112,6 +117,7 @@ impl Default for Config {
             #[cfg(feature = "trace")]
             traces: None,
             busy_poll: BusyPoll::default(),
+            security: None,
         }
     }
 }
@@ -531,6 +537,20 @@ impl Config {
     /// See [`Config::with_busy_poll`].
     pub fn busy_poll(&self) -> BusyPoll {
         self.busy_poll
+    }
+
+    /// Authenticates and encrypts connections, and refuses plaintext peers. Default: plaintext.
+    ///
+    /// Pass an `aqueduct::secure::Security`, from the `secure` feature.
+    #[must_use]
+    pub fn with_security(mut self, security: impl Provider) -> Self {
+        self.security = Some(Arc::new(AssertUnwindSafe(Box::new(security))));
+        self
+    }
+
+    /// Returns whether [`Config::with_security`] was called.
+    pub fn is_secure(&self) -> bool {
+        self.security.is_some()
     }
 }
 

@@ -34,11 +34,13 @@ mod packed;
 mod path;
 mod random;
 mod receive_limit;
+mod secure;
 mod stats;
 mod timers;
 mod trace;
 
 use std::net::{IpAddr, SocketAddr};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,6 +72,7 @@ use path::Path;
 use path::silence::Silence;
 use random::Random;
 use receive_limit::ReceiveLimit;
+use secure::Secure;
 use stats::info::Counters;
 use stats::limits::Limits;
 use timers::Timers;
@@ -180,6 +183,8 @@ pub struct Connection {
     handshake: Handshake,
     #[serde(skip)]
     rendezvous: Option<Box<Rendezvous>>,
+    #[serde(skip)]
+    secure: Option<AssertUnwindSafe<Box<Secure>>>,
     local_cid: ConnectionId,
     local_first: PacketNumber,
     peer: Option<Peer>,
@@ -300,6 +305,7 @@ impl Connection {
         );
         connection.rendezvous = Rendezvous::of(&open);
         connection.idle_probe = IdleProbe::new(true);
+        connection.set_incarnation(open.incarnation);
         connection.handshake = Handshake::SynSent(Box::new(SynSent::new(now, &open)));
         connection
             .timers
@@ -320,7 +326,7 @@ impl Connection {
             seed,
         );
         connection.recv_credit = RecvCredit::new(open.promised_window.get());
-        connection.establish(
+        connection.on_terms(
             now,
             handshake::open::PeerTerms {
                 cid: open.peer_cid,
@@ -354,6 +360,7 @@ impl Connection {
             phase: Phase::Opening,
             handshake: Handshake::Done,
             rendezvous: None,
+            secure: config.is_secure().then(AssertUnwindSafe::default),
             local_cid,
             local_first,
             peer: None,

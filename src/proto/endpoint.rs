@@ -329,10 +329,23 @@ impl Endpoint {
         config: Arc<Config>,
     ) -> (Handle, Connection) {
         let (handle, open, seed) = self.admit(arrival);
-        (
-            handle,
-            self.shared(Connection::accept(now, open, config, seed)),
-        )
+        let mut connection = Connection::accept(now, open, config, seed);
+        connection.set_incarnation(self.incarnation);
+        (handle, self.shared(connection))
+    }
+
+    /// Returns the connection that an encrypted datagram is addressed to.
+    ///
+    /// A driver that supports secure mode calls this first, and passes such a datagram to
+    /// [`Connection::handle_sealed`] instead of [`Endpoint::handle_datagram`]. An accepted secure
+    /// connection has an authenticated peer only once it [is open](Connection::is_open).
+    pub fn find_sealed(&mut self, datagram: &[u8]) -> Option<Handle> {
+        self.find(wire::sealed::destination(datagram)?)
+    }
+
+    /// Gives a TIME_WAIT entry the result of [`Connection::take_sealed_ack`].
+    pub fn set_sealed_ack(&mut self, local_cid: ConnectionId, ack: Box<[u8]>) {
+        self.time_wait.set_sealed_ack(local_cid, ack);
     }
 
     /// Finds the connection of a packet of ours that an ICMP error quotes (as much of it as there is).

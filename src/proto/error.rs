@@ -101,6 +101,62 @@ pub enum PeerFault {
     FinalSize,
 }
 
+/// The reason why a secure connection could not be opened or continued.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SecureError {
+    /// The peer does not use secure mode.
+    #[error("the peer uses plaintext, and this side requires secure mode")]
+    PlaintextPeer,
+    /// This side does not trust the peer's key or certificate, for this reason.
+    #[error("the peer is not trusted: {0}")]
+    Untrusted(Box<str>),
+    /// The peer does not accept this side's key or certificate.
+    #[error("the peer does not allow this side's key")]
+    NotAllowed,
+    /// The handshake was modified in transit.
+    #[error("the handshake was modified in transit")]
+    Tampered,
+    /// The peer answered the SYN, but did not complete the TLS handshake.
+    #[error("the TLS handshake timed out")]
+    TimedOut,
+    /// The peer ended the handshake with this TLS alert (RFC 8446 s6).
+    #[error("the peer ended the TLS handshake with alert {0}")]
+    Alert(u8),
+    /// Any other failure.
+    #[error("secure mode failed: {0}")]
+    Failed(Box<str>),
+}
+
+impl SecureError {
+    /// `decrypt_error`.
+    pub(crate) const TAMPERED_ALERT: u8 = 51;
+    /// `internal_error`.
+    pub(crate) const INTERNAL_ALERT: u8 = 80;
+    /// `user_canceled`.
+    pub(crate) const CANCELED_ALERT: u8 = 90;
+
+    pub(crate) fn from_alert(alert: u8) -> Self {
+        match alert {
+            // The certificate alerts, `access_denied` and `certificate_required`.
+            42..=46 | 48 | 49 | 116 => SecureError::NotAllowed,
+            Self::TAMPERED_ALERT => SecureError::Tampered,
+            _ => SecureError::Alert(alert),
+        }
+    }
+
+    /// Returns the kind of the `io::Error`.
+    pub fn kind(&self) -> io::ErrorKind {
+        match self {
+            Self::PlaintextPeer => io::ErrorKind::ConnectionRefused,
+            Self::Untrusted(_) | Self::NotAllowed => io::ErrorKind::PermissionDenied,
+            Self::TimedOut => io::ErrorKind::TimedOut,
+            Self::Alert(Self::CANCELED_ALERT) => io::ErrorKind::ConnectionReset,
+            Self::Tampered | Self::Alert(_) | Self::Failed(_) => io::ErrorKind::InvalidData,
+        }
+    }
+}
+
 /// The reason why a connection ended without an orderly close.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -176,6 +232,9 @@ pub enum CloseReason {
     /// The handle was inherited through `fork`, and only the parent process can use it.
     #[error("the handle belongs to the parent process and cannot be used after fork")]
     Forked,
+    /// Secure mode has failed.
+    #[error(transparent)]
+    Secure(SecureError),
 }
 
 impl CloseReason {
@@ -196,6 +255,7 @@ impl CloseReason {
             Self::LoopEnded | Self::Forked => Other,
             Self::Unreachable(Unreachable::Host) => HostUnreachable,
             Self::Unreachable(Unreachable::Network) => NetworkUnreachable,
+            Self::Secure(error) => error.kind(),
         }
     }
 }

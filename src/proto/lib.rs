@@ -12,6 +12,7 @@
 pub mod config;
 pub mod congestion;
 pub mod connection;
+pub mod crypto;
 pub mod endpoint;
 pub mod error;
 pub mod limits;

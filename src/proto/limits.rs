@@ -74,3 +74,7 @@ pub const FIN_WAIT_2_LIFE: Duration = Duration::from_secs(60);
 /// Events of a traced connection that wait for its driver, which takes them after every input: more than one
 /// acknowledgement or timeout of 200,000 packets in flight makes.
 pub const TRACE_RECORDS_MAX: usize = 1 << 18;
+/// How long the TLS handshake may take, at either side.
+pub const TLS_HANDSHAKE_LIFE: Duration = Duration::from_secs(30);
+/// TLS handshakes in progress on one shard of a listener.
+pub const TLS_HANDSHAKES_MAX: usize = 1_024;

@@ -41,6 +41,7 @@ pub mod integrity;
 mod layout;
 mod packet;
 mod reader;
+pub(crate) mod sealed;
 mod seq;
 mod slab;
 mod steering;
@@ -56,6 +57,7 @@ pub use handshake::{Opening, Options};
 pub use layout::Kind;
 pub use packet::{Body, Data, Flags, Packet, PathMessage, ProbeKind, VERSION};
 pub use reader::{DecodeError, ForeignSyn};
+pub use sealed::is_sealed;
 pub use seq::{
     ConnectionId, Offset, PacketNumber, TruncatedNumber, Window, len_u64, low_u32, range_len,
 };

@@ -24,6 +24,7 @@ mod gate;
 mod guard;
 mod identify;
 mod identity;
+mod keys;
 mod ledger;
 mod log;
 mod net;
@@ -50,4 +51,7 @@ pub use profile::RaftProfile;
 pub use reads::{ReadBatcher, ReadError};
 pub use refusal::{Refusal, RefusalCause};
 pub use server::{RaftServer, RaftService};
-pub use wire::{APPEND, Fault, FaultKind, INSTALL_CHUNK, PRE_VOTE, SNAPSHOT, VOTE, wire_version};
+pub use wire::{
+    APPEND, Fault, FaultKind, INSTALL_CHUNK, PRE_VOTE, SNAPSHOT, VOTE, is_same_for_clients,
+    wire_version,
+};

@@ -39,10 +39,12 @@ use self::peer::Peer;
 use self::quorum::Quorum;
 use super::gate::{Gate, IDENTIFIES};
 use super::identify::Identifier;
+use super::keys::NodeKeys;
 use super::log::{LogLink, RedbLog, Unflushed};
 use super::wire::{Head, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
+use aqueduct_proto::crypto::PeerKey;
 use aqueduct_rpc::msg::{
     ClientConfig, Codec, CodecError, Hello, NAME_BYTES_MAX, Postcard, ServerConfig,
 };
@@ -150,6 +152,14 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         self
     }
 
+    /// Lists the key of each node, which a secure endpoint requires. Only the holder of a node's key
+    /// can then vote or replicate under its ID. An ID may have several keys, for rotation.
+    pub fn node_keys(mut self, keys: impl IntoIterator<Item = (C::NodeId, PeerKey)>) -> Self {
+        let encode = |(id, key)| Some((PeerIdentity::of(self.me.cluster, &id).ok()?.node, key));
+        self.settings.keys = NodeKeys(Arc::new(keys.into_iter().filter_map(encode).collect()));
+        self
+    }
+
     /// Seeds the backoff jitter and the incarnation, for simulations. By default they are random.
     pub fn seed(mut self, seed: u64) -> Self {
         self.settings.seed = seed;
@@ -166,6 +176,11 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         let id: C::NodeId = Postcard.decode(&self.me.node)?;
         if service(&self.settings.alike).len() > NAME_BYTES_MAX {
             return Err(CodecError::new("the `alike` text exceeds 58 bytes"));
+        }
+        if self.endpoint.config().is_secure() == self.settings.keys.0.is_empty() {
+            return Err(CodecError::new(
+                "node keys and a secure endpoint require each other",
+            ));
         }
         let clock = TaskClock::start();
         let unflushed = self.log.as_ref().map(|log| log.overlap_writes());
@@ -283,6 +298,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
                 pause_max: pause_max(&lan),
                 seed: u64::from_ne_bytes(seed),
                 alike: String::new(),
+                keys: NodeKeys::default(),
             },
             log: None,
             types: PhantomData,
@@ -426,6 +442,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             connect_timeout: self.settings.connect_timeout,
             pause_max: self.settings.pause_max,
             identifier: self.identifier.clone(),
+            keys: self.settings.keys.clone(),
             problem: Arc::default(),
             last_found: Arc::default(),
         };

@@ -268,6 +268,8 @@ where
             let text = "Raft methods require a node name in HELLO";
             return Err(Status::refused(code::UNKNOWN_METHOD, text));
         }
+        let checked = self.settings.keys.check(&cx.peer.node, cx.peer_key.clone());
+        checked.map_err(|why| Status::refused(code::UNKNOWN_METHOD, why))?;
         // Until it is answered: that long its bytes are held. The semaphore is never closed.
         let _place = match cx.method {
             SNAPSHOT => None,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::keys::NodeKeys;
+
 /// How a net behaves.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
@@ -16,4 +18,5 @@ pub(super) struct Settings {
     pub(super) seed: u64,
     /// What all nodes must have alike.
     pub(super) alike: String,
+    pub(super) keys: NodeKeys,
 }

@@ -55,6 +55,12 @@ pub fn wire_version<N: NodeId>() -> u16 {
     WIRE_0_9 | if is_single { WIRE_SINGLE_TERM } else { 0 }
 }
 
+/// Returns whether two message versions differ at most in openraft's `single-term-leader` feature,
+/// which affects only the messages between nodes.
+pub fn is_same_for_clients(one: u16, other: u16) -> bool {
+    one | WIRE_SINGLE_TERM == other | WIRE_SINGLE_TERM
+}
+
 /// The kind of a peer's error. Its encoding is independent of openraft's error types.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]

@@ -264,6 +264,9 @@ impl Io<'_> {
     }
 
     fn on_failed(&mut self, reason: CloseReason) {
+        if self.seat.report.failure.as_ref() == Some(&reason) && self.connection.is_secure() {
+            return;
+        }
         if self.seat.report.failure.is_some() {
             return self.violate(format!("an error reported twice: {reason}"));
         }

@@ -107,6 +107,11 @@ impl Tap {
         }
     }
 
+    /// Accounts for a SYN that only the endpoint has seen.
+    pub(super) fn on_syn_window(&mut self, window: u32) {
+        self.credit = self.credit.max(window.into());
+    }
+
     /// A transmit begins: remember what the congestion controller allows.
     pub(super) fn before_sending(&mut self, connection: &Connection) {
         self.cwnd = connection.flight_limit();
@@ -143,9 +148,6 @@ impl Tap {
         ledger: &mut Ledger,
     ) -> Result<(), String> {
         let packet = wire::decode(bytes).map_err(|error| format!("I18: sent garbage: {error}"))?;
-        if !wire::integrity::is_intact(bytes) {
-            return Err("I18: sent a wrong checksum".to_owned());
-        }
         self.check_address(to, bytes.len())?;
         let is_mtu_probe = matches!(packet.body, Body::Probe(ProbeKind::Mtu));
         let path_mtu = usize::from(self.load.path_mtu);

@@ -128,6 +128,7 @@ impl Sim {
             timer: None,
             wake: None,
             is_removed: false,
+            is_unauthenticated: false,
         });
         self.hosts[host.0].seat(handle, Some(key));
         key

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use aqueduct_proto::connection::{Connection, IcmpError};
 use aqueduct_proto::endpoint::Route;
+use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{self, Ecn, Kind, Meta, Packet, Transmit};
 
 use super::app::Io;
-use super::host::Process;
+use super::host::{Occupied, Process};
 use super::network::Happening;
 use super::parcel::Parcel;
 use super::trace::Step;
@@ -112,6 +113,11 @@ impl Sim {
             ecn,
         };
         let state = &mut self.hosts[host.0];
+        if let Some(handle) = state.endpoint.find_sealed(bytes) {
+            let key = state.connection(handle)?;
+            self.connections[key].receive_sealed(now, &meta, bytes);
+            return Some(key);
+        }
         self.batch.clear();
         match state
             .endpoint
@@ -131,7 +137,10 @@ impl Sim {
                 let app = (listener.make)();
                 let (handle, connection) = state.endpoint.accept(now, arrival, Arc::clone(&config));
                 let key = self.add_connection(host, handle, connection, (&config, app));
-                self.hosts[host.0].accepted.push(key);
+                if !config.is_secure() {
+                    self.hosts[host.0].accepted.push(key);
+                }
+                self.connections[key].is_unauthenticated = config.is_secure();
                 self.deliver(key, &meta, &packet, bytes.len());
                 self.wake_application(key);
                 Some(key)
@@ -292,6 +301,9 @@ impl Sim {
     // --- applications ---------------------------------------------------------------------------
 
     pub(super) fn wake_application(&mut self, key: usize) {
+        if self.connections[key].is_unauthenticated {
+            return;
+        }
         let Some(mut app) = self.connections[key].app.take() else {
             return;
         };
@@ -357,5 +369,20 @@ impl Sim {
 
     fn violate(&mut self, what: String) {
         self.violation.get_or_insert(what);
+    }
+}
+
+impl Occupied {
+    /// Does what `Connection::handle_sealed` does, and shows the tap the plaintext.
+    fn receive_sealed(&mut self, now: Time, meta: &Meta, bytes: &[u8]) {
+        let (Some(connection), mut bytes) = (&mut self.connection, bytes.to_vec()) else {
+            return;
+        };
+        if connection.open_sealed(&mut bytes) {
+            if let Ok(packet) = wire::decode(&bytes) {
+                self.tap.on_received(meta.from, &packet, bytes.len());
+            }
+            connection.handle_opened(now, meta, &bytes, bytes.len());
+        }
     }
 }

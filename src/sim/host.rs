@@ -204,6 +204,8 @@ pub(super) struct Occupied {
     pub(super) wake: Option<Time>,
     /// Whether the endpoint no longer knows it.
     pub(super) is_removed: bool,
+    /// An incoming secure connection that the application cannot see yet.
+    pub(super) is_unauthenticated: bool,
 }
 
 #[cfg(test)]

@@ -9,7 +9,9 @@ use aqueduct_proto::wire::ConnectionId;
 pub(super) struct Flow {
     /// Bytes that `write` took.
     pub(super) written: u64,
-    /// Of these, bytes that the peer's application read.
+    /// The window in the SYN of a secure connection that writes this flow.
+    pub(super) syn_window: u32,
+    /// Of the written bytes, those that the peer's application read.
     pub(super) read: u64,
     /// Written and not read: what must come next.
     pending: VecDeque<u8>,

@@ -29,6 +29,7 @@ fn two_hundred_connections_at_once_survive_a_lossy_relay() {
             reorder: 0.05,
             corrupt: 0.01,
             seed: 7,
+            rate: 0,
         };
         let relay = Relay::start(listener.local_addr().expect("bound"), impairment);
         let to = relay.local_addr();
@@ -96,6 +97,7 @@ fn a_megabyte_passes_a_bad_network_in_both_families() {
             reorder: 0.1,
             corrupt: 0.02,
             seed: 11,
+            rate: 0,
         };
         let relay = Relay::start(listener.local_addr().expect("bound"), impairment);
         let mut client =

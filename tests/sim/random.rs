@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use aqueduct::config::{Config, Keepalive};
 use aqueduct::congestion::{AckSample, Congested, Congestion, Controller};
-use aqueduct::error::{CloseReason, ResetCode};
+use aqueduct::error::{CloseReason, ResetCode, SecureError};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{
     Bottleneck, BottleneckId, ConnectionKey, EcnFault, HostId, Link, Loss, Reorder, Rng, Sim, seeds,
 };
+use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 
 use crate::{ms, secs};
@@ -55,6 +56,7 @@ struct Scenario {
     windows: (u32, u32),
     disturbances: Vec<(Duration, Disturbance)>,
     conditions: Conditions,
+    security: Option<Security>,
 }
 
 /// What is drawn beside the path and the applications.
@@ -105,6 +107,7 @@ impl Scenario {
             windows,
             disturbances,
             conditions,
+            security: None,
         }
     }
 
@@ -454,12 +457,16 @@ fn config(scenario: &Scenario, end: usize) -> Config {
         count: 30,
     };
     let windows = [scenario.windows.0, scenario.windows.1];
-    Config::default()
+    let config = Config::default()
         .with_connect_timeout(CONNECT_TIMEOUT)
         .with_user_timeout(Some(secs(400)))
         .with_keepalive(Some(keepalive))
         .with_receive_window(windows[end])
-        .with_congestion(scenario.conditions.congestion[end].clone())
+        .with_congestion(scenario.conditions.congestion[end].clone());
+    match scenario.security.clone() {
+        Some(security) => config.with_security(security),
+        None => config,
+    }
 }
 
 /// Everything that was written was read, where both applications wanted it.
@@ -471,7 +478,11 @@ fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
             // its handshake could not be proved in time.
             let explained = !scenario.is_orderly() || report.written + report.read == 0;
             // Its handshake may take too long: 30 s from the SYNACK to the first word of the server.
-            let timed_out = matches!(report.failure, Some(CloseReason::TimedOut { .. }));
+            // A TLS server that gives up says so, with the alert `user_canceled`.
+            let timed_out = matches!(
+                report.failure,
+                Some(CloseReason::TimedOut { .. } | CloseReason::Secure(SecureError::Alert(90)))
+            );
             let unproved = sim.peer(key).is_none() || timed_out && report.read == 0;
             if !explained && !unproved {
                 sim.fail(&format!(
@@ -524,6 +535,18 @@ impl Tally {
 
 #[test]
 fn random_scenarios_lose_nothing_and_stall_never() {
+    run_all(None);
+}
+
+#[test]
+fn random_scenarios_in_secure_mode() {
+    let key = PrivateKey::generate().unwrap();
+    run_all(Some(
+        &Security::new(&key, [key.public_key()]).with_packets_per_key(256),
+    ));
+}
+
+fn run_all(security: Option<&Security>) {
     let wanted = std::env::var("AQUEDUCT_SCENARIOS")
         .ok()
         .and_then(|count| count.parse().ok());
@@ -538,7 +561,10 @@ fn random_scenarios_lose_nothing_and_stall_never() {
                 scope.spawn(move || {
                     let mut tally = Tally::default();
                     for seed in all.iter().skip(part).step_by(threads) {
-                        tally.add(run(&Scenario::random(*seed)));
+                        tally.add(run(&Scenario {
+                            security: security.cloned(),
+                            ..Scenario::random(*seed)
+                        }));
                     }
                     tally
                 })

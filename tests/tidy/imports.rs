@@ -25,7 +25,7 @@ const RUNTIME: &[&str] = &[
 ];
 
 /// Modules of the protocol core that any of `PROTO` may import.
-const PROTO_BASE: &[&str] = &["time", "range_set", "config", "limits", "error"];
+const PROTO_BASE: &[&str] = &["time", "range_set", "config", "limits", "error", "crypto"];
 
 /// The other modules of the protocol core, with what else each may import.
 const PROTO: &[(&str, &[&str])] = &[
@@ -66,7 +66,11 @@ fn core_modules_import_only_what_lies_below_them() {
     assert_layers("src/proto", "", |from, to| {
         match PROTO.iter().find(|(name, _)| *name == from) {
             Some((_, below)) => PROTO_BASE.contains(&to) || below.contains(&to),
-            None => from == "config" && ["time", "limits", "congestion", "trace"].contains(&to),
+            None if from == "crypto" => to == "error",
+            None => {
+                from == "config"
+                    && ["time", "limits", "congestion", "trace", "crypto"].contains(&to)
+            }
         }
     });
 }

@@ -10,6 +10,7 @@ use Unit::{Itself, Of, Peer};
 const TCP: &str = "kernel TCP, cubic";
 const TOKIO: &str = "aqueduct, tokio";
 const STOCK: &str = "aqueduct, stock";
+const SECURE: &str = "aqueduct, secure";
 const CEILING: &str = "bare UDP, CRC, copy";
 
 /// A scenario, one of the compared, and a figure.
@@ -44,6 +45,11 @@ const GOALS: &[(Measure, Bound, Unit)] = &[
     ((Paced1000, "aqueduct", "CPU us"), AtMost(2.0), Peer(TCP)),
     ((Paced10000, "aqueduct", "CPU us"), AtMost(2.0), Peer(TCP)),
     ((Veth, TOKIO, "MB/s"), AtLeast(0.9), Peer("aqueduct")),
+    ((Veth, SECURE, "MB/s"), AtLeast(1.8), Peer("quinn")),
+    ((Veth, SECURE, "MB/s"), AtLeast(1.8), Peer("quinn, one thread")),
+    ((Veth, SECURE, "MB/s"), AtLeast(0.8), Peer("rustls over TCP")),
+    ((PingPong, SECURE, "p50 us"), AtMost(0.6), Peer("quinn, one thread")),
+    ((Idle, SECURE, "server, B"), AtMost(8_000.0), Itself),
     ((Bulk, "aqueduct", "MB/s"), AtLeast(1.0), Peer(TCP)),
     ((Bulk, "aqueduct", "MB/s"), AtLeast(0.6), Peer(CEILING)),
     ((Bulk, "aqueduct", "MB/s"), AtLeast(4.0), Peer("quinn")),

@@ -7,6 +7,7 @@ mod kernel;
 mod on_tokio;
 mod quic;
 mod s2n;
+mod tls;
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -70,6 +71,7 @@ const ALL: &[Scenario] = &[
 ];
 const BULK: &[Scenario] = &[Scenario::Bulk, Scenario::Veth];
 const SINGLE: &[Scenario] = &[Scenario::Bulk, Scenario::Veth, Scenario::PingPong];
+const SECURE: &[Scenario] = &[Scenario::Veth, Scenario::PingPong, Scenario::Connects, Scenario::Idle];
 const IN_TURN: &[Scenario] = &[
     Scenario::Bulk,
     Scenario::Veth,
@@ -118,6 +120,8 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("aqueduct, Bytes", BULK, |_| streams(aqueduct::sharing(Config::new()))),
     variant("aqueduct, BBR", BULK, |_| streams(aqueduct::copying(Config::new().with_congestion(Congestion::Bbr)))),
     variant("aqueduct, one socket", SHARED, |_| streams(aqueduct::on_one_socket(Config::new())?)),
+    variant("aqueduct, secure", SECURE, |at| streams(aqueduct::copying(tls::Tls::new(at)?.for_aqueduct()))),
+    variant("rustls over TCP", SECURE, |at| streams(tls::Tls::new(at)?)),
     variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)).under(&[Scenario::Echo64, Scenario::Echo1000]),
     variant("quinn, one thread", IN_TURN, |at| streams(quic::Quic::on_one_thread(at)?)),
     variant("s2n-quic", ALL, |at| streams(s2n::S2n::new(at)?)),

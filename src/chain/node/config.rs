@@ -5,6 +5,10 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aqueduct_net::tokio::Endpoint;
+use aqueduct_proto::Config;
+use aqueduct_proto::crypto::PeerKey;
+
 use crate::error::NodeError;
 use crate::wire::ChainName;
 
@@ -39,6 +43,12 @@ pub struct NodeConfig {
     /// Restarts a chain without a running member from this directory, although that may be out of
     /// date. **Writes that it lacks are lost.** Default false.
     pub recover: bool,
+    /// The key of each replica, which a secure endpoint requires. Only the holder of a replica's key
+    /// can replicate under its ID. An ID may have several keys, for rotation.
+    pub replica_keys: Vec<(u64, PeerKey)>,
+    /// The settings of the connections to the control plane. In secure mode, they should trust only
+    /// its nodes' keys.
+    pub control_transport: Config,
 }
 
 impl NodeConfig {
@@ -61,11 +71,14 @@ impl NodeConfig {
             snapshot_after_bytes: 16 << 20,
             snapshot_bytes_max: 2 << 30,
             recover: false,
+            replica_keys: Vec::new(),
+            control_transport: Config::default(),
         }
     }
 
     /// Returns the chain's name and the address to publish.
-    pub(super) fn check(&self, local: SocketAddr) -> Result<(ChainName, String), NodeError> {
+    pub(super) fn check(&self, endpoint: &Endpoint) -> Result<(ChainName, String), NodeError> {
+        let (local, is_secure) = (endpoint.local_addr()?, endpoint.config().is_secure());
         let name = ChainName::new(self.cluster, &self.chain).map_err(NodeError::Config)?;
         let address = self.advertise.clone().unwrap_or_else(|| local.to_string());
         let malformed = self
@@ -80,6 +93,10 @@ impl NodeConfig {
             .is_ok_and(|it: SocketAddr| it.ip().is_unspecified())
         {
             format!("others cannot reach {address}; set an address to advertise")
+        } else if is_secure == self.replica_keys.is_empty() {
+            "replica keys and a secure endpoint require each other".to_owned()
+        } else if is_secure && !self.control_transport.is_secure() {
+            "a secure replica needs secure connections to the control plane".to_owned()
         } else if self.control.is_empty() {
             "no address of the control plane is given".to_owned()
         } else if !LEASES.contains(&self.lease) {

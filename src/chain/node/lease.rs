@@ -4,15 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_kv::{ClientConfig, KvClient, KvError, LeaseView};
+use aqueduct_net::tokio::Stream;
 use aqueduct_rpc::detect::{Detector, Liveness};
+use aqueduct_rpc::msg::tokio::RpcClient;
+use aqueduct_rpc::msg::{self, Hello, Mismatch, RpcError};
 use tokio::time::{sleep, sleep_until, timeout};
 
+use super::config::NodeConfig;
 use super::frames::HEARTBEAT;
 use super::shared::{Job, Registration, Shared};
 use crate::control::{Control, View};
 use crate::error::NodeError;
 use crate::machine::StateMachine;
-use crate::membership::{Candidate, Chain, Role, Stamp, Step};
+use crate::membership::{Candidate, Chain, Role, Stamp, Step, Wait};
 
 const RETRY: Duration = Duration::from_millis(50);
 /// Short enough to report an unreachable control plane soon. Every call is retried.
@@ -32,15 +36,20 @@ pub(super) async fn run<S: StateMachine>(
     address: String,
 ) -> Result<(), NodeError> {
     let mut recover = shared.config.recover;
+    let mut has_registered = false;
     loop {
         let (control, lease) = match register(&shared).await {
             Ok(registration) => registration,
             Err(error) => {
                 shared.set_problem(Some(format!("control plane: {error}")));
+                if !has_registered {
+                    check_cluster(&shared.config).await?;
+                }
                 sleep(RETRY).await;
                 continue;
             }
         };
+        has_registered = true;
         shared.set_problem(None);
         let participant = Participant {
             shared: &shared,
@@ -61,6 +70,32 @@ pub(super) async fn run<S: StateMachine>(
     }
 }
 
+/// Fails if every address of the control plane belongs to another cluster, which no retry changes.
+async fn check_cluster(config: &NodeConfig) -> Result<(), NodeError> {
+    let mut wrong = None;
+    for address in &config.control {
+        let hello = Hello {
+            cluster: config.cluster,
+            ..Hello::default()
+        };
+        let greet = async {
+            let stream = Stream::connect_with(address, &config.control_transport)
+                .await
+                .ok()?;
+            RpcClient::over(stream, hello, msg::ClientConfig::default())
+                .await
+                .err()
+        };
+        match timeout(config.lease, greet).await {
+            Ok(Some(RpcError::WrongPeer(why @ Mismatch::Cluster { .. }))) => {
+                wrong = Some(NodeError::Config(format!("control plane {address}: {why}")));
+            }
+            _ => return Ok(()),
+        }
+    }
+    wrong.map_or(Ok(()), Err)
+}
+
 /// Ends a lease early. The replica must have stopped serving.
 pub(super) async fn release(registration: Option<Registration>) {
     if let Some((control, lease)) = registration {
@@ -71,6 +106,7 @@ pub(super) async fn release(registration: Option<Registration>) {
 async fn register<S: StateMachine>(shared: &Shared<S>) -> Result<Registration, KvError> {
     let config = &shared.config;
     let mut kv = ClientConfig::new(config.cluster);
+    kv.transport = config.control_transport.clone();
     kv.attempt = kv.attempt.max(config.lease / 2);
     kv.timeout = CALL_TIMEOUT.max(kv.attempt * 2);
     let kv = KvClient::connect(config.control.clone(), kv).await?;
@@ -146,7 +182,13 @@ impl<S: StateMachine> Participant<'_, S> {
                 }
                 idle => {
                     if let Step::Wait(wait) = idle {
-                        shared.set_problem(Some(wait.to_string()));
+                        let problem = match (&wait, shared.lock().stamp.epoch) {
+                            (Wait::NoSource(_), epoch @ 1..) => {
+                                format!("{wait}; this replica's data is from epoch {epoch}")
+                            }
+                            _ => wait.to_string(),
+                        };
+                        shared.set_problem(Some(problem));
                     }
                     tokio::select! {
                         () = self.control.changed(view.rev) => {}

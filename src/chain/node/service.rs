@@ -61,14 +61,15 @@ impl<S: StateMachine> Service for ReplicaService<S> {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
         tokio::select! {
             biased;
-            reply = self.dispatch(cx.method, body) => reply,
+            reply = self.dispatch(&cx, body) => reply,
             () = cx.cancelled() => Err(Status::new(code::DEADLINE, "the call was cancelled")),
         }
     }
 }
 
 impl<S: StateMachine> ReplicaService<S> {
-    async fn dispatch(&self, method: u16, body: BodyReader) -> Result<Reply, Status> {
+    async fn dispatch(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
+        let method = cx.method;
         let _permit = match body.is_here() || method == LINK {
             true => None,
             false => self.large_requests.acquire().await.ok(),
@@ -87,7 +88,7 @@ impl<S: StateMachine> ReplicaService<S> {
             LINK => {
                 // This also bounds the memory of links that have yet to identify themselves.
                 let _permit = self.large_requests.acquire().await;
-                let link = timeout(self.shared.config.lease, self.link(body)).await;
+                let link = timeout(self.shared.config.lease, self.link(cx, body)).await;
                 link.unwrap_or_else(|_| Err(refused("the replica is in an earlier epoch")))
             }
             _ => Err(Status::refused(code::UNKNOWN_METHOD, "unknown method")),
@@ -157,7 +158,7 @@ impl<S: StateMachine> ReplicaService<S> {
         }
     }
 
-    async fn link(&self, body: BodyReader) -> Result<Reply, Status> {
+    async fn link(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
         let (shared, mut reader) = (&self.shared, FrameReader::new(body));
         let Frame::Open { chain, epoch } = reader.next(|| ()).await.map_err(refused)? else {
             return Err(refused("the link was not opened"));
@@ -168,8 +169,11 @@ impl<S: StateMachine> ReplicaService<S> {
         let mut memberships = shared.membership.subscribe();
         let adopted = memberships.wait_for(|it| it.as_ref().is_some_and(|it| it.0.epoch >= epoch));
         let adopted = adopted.await.ok().and_then(|it| it.clone());
-        if adopted.is_none_or(|(it, _)| (it.id, it.epoch) != (chain, epoch)) {
-            return Err(refused("the replica is in a later epoch"));
+        let adopted = adopted.filter(|(it, _)| (it.id, it.epoch) == (chain, epoch));
+        let (adopted, lease) = adopted.ok_or_else(|| refused("the replica is in a later epoch"))?;
+        let predecessor = adopted.replicas().take_while(|it| it.lease != lease).last();
+        if predecessor.is_none_or(|it| !shared.peers.is_key_of(it, cx.peer_key.clone())) {
+            return Err(refused("only the predecessor's key may replicate"));
         }
         let (writer, acks) = tokio::io::duplex(ACK_BUFFER_BYTES);
         let stamp = Stamp { chain, epoch };

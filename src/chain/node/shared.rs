@@ -80,7 +80,7 @@ impl<S: StateMachine> Core<S> {
 impl<S: StateMachine> Shared<S> {
     pub(super) fn new(
         config: NodeConfig,
-        name: ChainName,
+        (name, peers): (ChainName, Peers),
         replica: Replica<S>,
         stamp: Stamp,
         jobs: mpsc::Sender<Job<S>>,
@@ -97,7 +97,7 @@ impl<S: StateMachine> Shared<S> {
                 has_panicked: false,
             }),
             config,
-            peers: Peers::new(name.clone()),
+            peers,
             name,
             clock: TaskClock::start(),
             jobs,

@@ -90,7 +90,8 @@ async fn damage_is_reported_with_the_file() {
             .for_each(|it| *it ^= u8::from(*it == 3));
         fs::write(path, bytes).unwrap();
     };
-    let damages: [(&str, fn(&Path)); 6] = [
+    type Damage = fn(&Path);
+    let damages: [(&str, Damage); 6] = [
         (SNAPSHOT, flip),
         (SNAPSHOT, |path| fs::remove_file(path).unwrap()),
         (SNAPSHOT, |path| fs::write(path, encoded(1)).unwrap()),

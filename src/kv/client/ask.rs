@@ -5,14 +5,16 @@
 //! the client no longer than the cluster.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::Stream;
 use aqueduct_proto::config::Keepalive;
 use aqueduct_proto::time::Time;
+use aqueduct_raft::is_same_for_clients;
 use aqueduct_rpc::msg::tokio::RpcClient;
-use aqueduct_rpc::msg::{self, CallOptions, Codec, Hello, Postcard, RpcError};
+use aqueduct_rpc::msg::{self, CallOptions, Codec, Hello, Mismatch, Postcard, RpcError};
 use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
 use serde::Serialize;
@@ -58,7 +60,8 @@ pub(super) struct Nodes {
 #[derive(Debug)]
 struct Shared {
     config: ClientConfig,
-    wire: u16,
+    /// The message version that the nodes expect.
+    wire: AtomicU16,
     clock: TaskClock,
     known: Mutex<Known>,
 }
@@ -110,7 +113,7 @@ impl Nodes {
         });
         let shared = Shared {
             config,
-            wire,
+            wire: AtomicU16::new(wire),
             clock: TaskClock::start(),
             known,
         };
@@ -401,9 +404,23 @@ impl Shared {
         if let Some(open) = open.filter(RpcClient::is_open) {
             return Ok(open);
         }
+        let client = match self.open(address).await {
+            Err(RpcError::WrongPeer(Mismatch::Wire { got, want }))
+                if is_same_for_clients(got, want) =>
+            {
+                self.wire.store(got, Ordering::Relaxed);
+                self.open(address).await?
+            }
+            opened => opened?,
+        };
+        self.known().open.insert(address.to_owned(), client.clone());
+        Ok(client)
+    }
+
+    async fn open(&self, address: &str) -> Result<RpcClient, RpcError> {
         let hello = Hello {
             cluster: self.config.cluster,
-            wire: self.wire,
+            wire: self.wire.load(Ordering::Relaxed),
             service: "kv client".into(),
             ..Hello::default()
         };
@@ -412,12 +429,11 @@ impl Shared {
             ..msg::ClientConfig::default()
         };
         let not_sent = |error: std::io::Error| RpcError::NotSent(error.to_string());
-        let stream = Stream::connect(address).await.map_err(not_sent)?;
+        let stream = Stream::connect_with(address, &self.config.transport)
+            .await
+            .map_err(not_sent)?;
         stream.set_keepalive(Some(KEEPALIVE)).map_err(not_sent)?;
-        let client = RpcClient::over(stream, hello, config).await?;
-        let mut known = self.known();
-        known.open.insert(address.to_owned(), client.clone());
-        Ok(client)
+        RpcClient::over(stream, hello, config).await
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {

@@ -3,6 +3,7 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use aqueduct_net::tokio::Stream;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{CallOptions, ClientConfig, RpcError, Status};
 use bytes::Bytes;
@@ -144,7 +145,17 @@ impl KvService {
             return Ok(known);
         }
         let hello = self.node.net.hello();
-        let client = RpcClient::connect(leader, hello, ClientConfig::default()).await?;
+        let stream = Stream::connect_with(leader, &self.node.transport).await;
+        let stream = stream.map_err(|error| RpcError::NotSent(error.to_string()))?;
+        if stream
+            .peer_key()
+            .is_some_and(|key| !self.node.access.is_node(&key))
+        {
+            return Err(RpcError::NotSent(
+                "the leader's address has no node's key".into(),
+            ));
+        }
+        let client = RpcClient::over(stream, hello, ClientConfig::default()).await?;
         let mut leaders = self.leaders.lock().unwrap_or_else(PoisonError::into_inner);
         leaders.insert(leader.to_owned(), client.clone());
         Ok(client)

@@ -32,6 +32,14 @@ impl Listener {
         Listener::from_std(Blocking::bind(addr)?)
     }
 
+    /// Like [`Listener::bind`], with a configuration for accepted streams.
+    ///
+    /// # Errors
+    /// As [`Listener::bind`], or `InvalidInput` for an invalid configuration.
+    pub fn bind_with(addr: SocketAddr, config: &aqueduct_proto::Config) -> io::Result<Listener> {
+        Listener::from_std(Blocking::bind_with(addr, config)?)
+    }
+
     /// Converts from the blocking type. Other handles are unaffected.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use aqueduct_proto::config::Config;
 use aqueduct_proto::connection::{Connection, Info, ReadError, WriteError};
+use aqueduct_proto::crypto::PeerKey;
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
 
@@ -37,7 +38,15 @@ impl Stream {
     /// # Errors
     /// If the address is invalid or no socket can be opened.
     pub fn connect(addr: SocketAddr) -> io::Result<Stream> {
-        let config = Arc::new(Config::default());
+        Stream::connect_with(addr, &Config::default())
+    }
+
+    /// Like [`Stream::connect`], with a configuration.
+    ///
+    /// # Errors
+    /// As [`Stream::connect`], or `InvalidInput` for an invalid configuration.
+    pub fn connect_with(addr: SocketAddr, config: &Config) -> io::Result<Stream> {
+        let config = Arc::new(config.clone());
         let owner = begin(&runtime::common()?, addr, &config)?;
         let stream = Stream::from_std(Blocking::from_owner(owner, &config))?;
         stream.read.quiet();
@@ -137,6 +146,11 @@ impl Stream {
     /// Never fails.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
         self.inner.take_error()
+    }
+
+    /// Returns the key that the peer has authenticated with, in secure mode.
+    pub fn peer_key(&self) -> Option<PeerKey> {
+        self.inner.peer_key()
     }
 
     /// Returns the connection's statistics, like `TCP_INFO`.

@@ -7,6 +7,7 @@ mod errors;
 mod flush;
 mod forwarded;
 mod routes;
+mod sealed;
 mod wait;
 
 use std::io;
@@ -16,8 +17,10 @@ use std::sync::atomic::Ordering;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::is_sealed;
 
 use self::routes::Routes;
+use self::sealed::SealedBatch;
 use super::connection::{SharedConnection, Udp};
 use super::context::WAKER;
 use super::context::mailbox::Command;
@@ -308,8 +311,23 @@ impl<'a> EventLoop<'a> {
             return 1;
         }
         let now = state.now(now);
-        let mut routes = Routes::new(shard, &mut state, udp, now, batch, &self.state.receiver);
-        self.state.admitted += routes.deliver(&mut self.state.touched);
+        let LoopState {
+            receiver, touched, ..
+        } = &mut *self.state;
+        let (meta, stride) = (&batch.meta, batch.stride.max(1));
+        self.state.admitted += if receiver.bytes(batch.len).chunks(stride).any(is_sealed) {
+            let (bytes, group) = (receiver.bytes_mut(batch.len), shard.group());
+            SealedBatch {
+                udp,
+                meta,
+                bytes,
+                stride,
+                group,
+            }
+            .deliver((shard, &mut state), now, touched)
+        } else {
+            Routes::new(shard, &mut state, udp, now, batch, receiver).deliver(touched)
+        };
         self.evict_stalled(&mut state, now);
         batch.len.div_ceil(batch.stride.clamp(1, DATAGRAM_BYTES))
     }

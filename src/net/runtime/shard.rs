@@ -4,6 +4,7 @@
 
 pub(super) mod connection_ref;
 pub(super) mod group;
+pub(super) mod handshakes;
 mod idle;
 pub(super) mod lingering;
 pub(super) mod loop_state;
@@ -18,11 +19,13 @@ use std::time::Duration;
 
 use aqueduct_proto::connection::{Connection, Farewell};
 use aqueduct_proto::endpoint::{self, ConnectError, Handle, Listening};
+use aqueduct_proto::error::ResetCode;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Batch;
 
 use self::connection_ref::{ConnectionRef, OwnedConnection};
 use self::group::ShardGroup;
+use self::handshakes::Handshakes;
 use self::loop_state::LoopState;
 use super::accept_queue::AcceptQueue;
 use super::connection::flush::FlushOutcome;
@@ -79,6 +82,7 @@ pub(crate) struct ShardState {
     /// Sockets that hold what they, or a queue below them, did not take, each once, and when to try it again, in that order.
     retries: Vec<(Time, Arc<Udp>)>,
     pub(crate) backlog: Option<Arc<Backlog>>,
+    pub(crate) handshakes: Handshakes,
     /// Whether new connections can still come: somebody holds the endpoint, or it is the process's own.
     owned: bool,
     /// Until when the last connections' peers may still need an answer.
@@ -101,6 +105,7 @@ impl Shard {
                 wake_idle_at: None,
                 retries: Vec::new(),
                 backlog: None,
+                handshakes: Handshakes::default(),
                 owned: true,
                 quiet_at: Time::ZERO,
             }),
@@ -244,6 +249,9 @@ impl Shard {
         if let Some(farewell) = outcome.closed {
             self.context.timers().remove(conn.handle);
             state.remove(now, conn, farewell);
+            if let Some((cid, ack)) = outcome.sealed_ack.clone() {
+                state.endpoint.set_sealed_ack(cid, ack);
+            }
             if state.live == 0 && !state.owned && !conn.udp().single {
                 self.retire(&mut state);
             }
@@ -406,7 +414,15 @@ impl Shard {
         let mut state = self.lock();
         state.backlog = None;
         state.endpoint.set_listening(Listening::No, &backlog.config);
+        let handshakes = state.handshakes.take_all().into_iter();
+        let handshakes = Vec::from_iter(handshakes.filter_map(|it| state.conn(it).cloned()));
         drop(state);
+        for conn in handshakes {
+            let mut state = conn.lock();
+            let now = state.now(clock::now());
+            state.connection().abort(ResetCode::ABORTED);
+            self.flush(&conn, state, now, usize::MAX);
+        }
         for owner in backlog.close() {
             owner.reject();
         }
@@ -443,6 +459,14 @@ impl ShardState {
     pub(crate) fn conn(&self, handle: Handle) -> Option<&Arc<SharedConnection>> {
         let conn = self.connections.get(slot_index(handle))?.as_ref();
         conn.filter(|conn| conn.handle == handle)
+    }
+
+    /// Aborts a handshake for lack of room. Returns the connection if it must be flushed.
+    pub(crate) fn abort_handshake(&self, handle: Handle) -> Option<Arc<SharedConnection>> {
+        let conn = self.conn(handle)?;
+        let mut held = conn.lock();
+        held.connection().abort(ResetCode::RESOURCES);
+        SharedConnection::touch(&mut held).then(|| conn.clone())
     }
 
     /// The socket whose events have this token.
@@ -482,6 +506,7 @@ impl ShardState {
         }
         self.connections[slot_index(conn.handle)] = None;
         self.live -= 1;
+        self.handshakes.remove(conn.handle);
         self.endpoint.remove(now, conn.handle, farewell);
         let quiet_at = match farewell {
             Farewell::TimeWait(last) => now + last.three_pto,

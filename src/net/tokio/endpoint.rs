@@ -178,6 +178,11 @@ impl Endpoint {
         Listener::from_std(self.inner.listen()?)
     }
 
+    /// Returns the configuration of its connections.
+    pub fn config(&self) -> &aqueduct_proto::Config {
+        self.inner.config()
+    }
+
     /// Returns the local address.
     ///
     /// # Errors

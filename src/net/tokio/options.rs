@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use aqueduct_proto::config::Keepalive;
 use aqueduct_proto::connection::Info;
+use aqueduct_proto::crypto::PeerKey;
 
 use super::Stream;
 
@@ -116,6 +117,11 @@ impl Stream {
     /// Never fails.
     pub fn user_timeout(&self) -> io::Result<Option<Duration>> {
         self.blocking().user_timeout()
+    }
+
+    /// Returns the key that the peer has authenticated with, in secure mode.
+    pub fn peer_key(&self) -> Option<PeerKey> {
+        self.blocking().peer_key()
     }
 
     /// Returns the connection's statistics, like `TCP_INFO`.

@@ -178,9 +178,12 @@ impl Connection {
             return Ok(0);
         }
         if self.failed {
+            // An attacker can cause a failure, which must never read as the end of the stream.
+            let lasting = self.secure.as_ref().and_then(|it| it.failure.clone());
             return self
                 .failure
                 .take()
+                .or(lasting)
                 .map_or(Ok(0), |reason| Err(ReadError::Failed(reason)));
         }
         if self.read_shut_at.is_some() {

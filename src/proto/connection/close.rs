@@ -71,6 +71,7 @@ impl Connection {
         }
         self.failed = true;
         self.note_failure(&reason);
+        self.on_secure_failure(&reason);
         self.failure = Some(reason.clone());
         self.phase = Phase::Over;
         self.handshake = Handshake::Done;
@@ -179,6 +180,9 @@ impl Connection {
             FinOrder::OursFirst => Farewell::TimeWait(self.last_ack()),
             FinOrder::TheirsFirst | FinOrder::None => Farewell::Spent,
         };
+        if self.is_secure() && farewell != Farewell::Spent {
+            self.prepare_sealed_ack();
+        }
         self.pending.closed = Some(Box::new(farewell));
     }
 

@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::handshake::Handshake;
-use super::{Connection, HEADER_BYTES, Phase};
+use super::{Connection, Phase};
 use crate::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAMS_QUEUED_MAX};
 
 /// A datagram cannot be sent, or there is none to receive.
@@ -165,11 +165,11 @@ impl Datagrams {
 impl Connection {
     /// The longest datagram that fits into one packet now, bytes; `None` if the peer takes none, or is not known yet.
     ///
-    /// It grows while the search for the path MTU goes on, and is at least 1,168 unless the
+    /// It grows while the search for the path MTU goes on, and is at least 1,168 (1,152 in secure mode) unless the
     /// peer or the path takes less.
     pub fn datagram_len_max(&self) -> Option<usize> {
         let peer = usize::from(self.datagrams.peer_max);
-        let packet = usize::from(self.mtu.datagram_limit()).saturating_sub(HEADER_BYTES);
+        let packet = usize::from(self.mtu.datagram_limit()).saturating_sub(self.overhead());
         (self.phase == Phase::Open && peer > 0).then(|| peer.min(packet))
     }
 
@@ -238,7 +238,7 @@ impl Connection {
 
     /// Whether a datagram is to leave next. None does before the peer is heard: it would need room for the cookie.
     pub(super) fn is_datagram_next(&mut self, has_stream_data: bool) -> bool {
-        let max = usize::from(self.mtu.datagram_limit()).saturating_sub(HEADER_BYTES);
+        let max = usize::from(self.mtu.datagram_limit()).saturating_sub(self.overhead());
         matches!(self.handshake, Handshake::Done)
             && self.datagrams.is_next(max, has_stream_data)
             && self.fits_path(self.datagram_packet_max())
@@ -253,7 +253,7 @@ impl Connection {
 
     /// Bytes of the packet of the next datagram, at most: an acknowledgement joins it if both fit into a full packet.
     pub(super) fn datagram_packet_max(&self) -> u16 {
-        let alone = u16::try_from(HEADER_BYTES + self.datagrams.next_len()).unwrap_or(u16::MAX);
+        let alone = u16::try_from(self.overhead() + self.datagrams.next_len()).unwrap_or(u16::MAX);
         self.datagram_size().max(alone)
     }
 }

@@ -12,6 +12,8 @@ const UNREACHABLES_MAX: u8 = 4;
 /// The shortest time between the probes that confirm a port-unreachable error. A reader whose NAT
 /// port changed probes after this much silence, and must be heard before the last error counts.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(10);
+/// The same in secure mode, where forged errors must not end a connection whose peer is only slow.
+const SECURE_LIVENESS_INTERVAL: Duration = Duration::from_millis(300);
 
 impl Connection {
     /// Handles an ICMP error that quotes the packet with this number, or a SYN if it is `None`.
@@ -25,18 +27,33 @@ impl Connection {
         self.advance(now);
         match (self.phase, quoted) {
             (Phase::Opening, None) => self.fail(CloseReason::Refused),
-            (Phase::Open, Some(number)) if self.is_next_unreachable(number) => {
-                self.unreachables += 1;
-                if self.unreachables >= UNREACHABLES_MAX {
-                    self.fail(self.reset_reason(CloseReason::Gone));
-                } else {
-                    let interval = self.recovery.pto().max(LIVENESS_INTERVAL);
-                    self.timers.set(Timer::Liveness, now + interval);
-                }
-            }
+            (Phase::Open, Some(number)) => self.on_absence_reported(now, number, CloseReason::Gone),
             _ => {}
         }
         self.settle(now);
+    }
+
+    /// Counts an unauthenticated report that a packet found no connection, and probes again.
+    pub(super) fn on_absence_reported(
+        &mut self,
+        now: Time,
+        number: TruncatedNumber,
+        reason: CloseReason,
+    ) {
+        if !self.is_next_unreachable(number) {
+            return;
+        }
+        self.unreachables += 1;
+        if self.unreachables >= UNREACHABLES_MAX {
+            return self.fail(self.reset_reason(reason));
+        }
+        let least = if self.is_secure() {
+            SECURE_LIVENESS_INTERVAL
+        } else {
+            LIVENESS_INTERVAL
+        };
+        self.timers
+            .set(Timer::Liveness, now + self.recovery.pto().max(least));
     }
 
     /// Handles a routing error for the packet with this number, or for a SYN if it is `None`.

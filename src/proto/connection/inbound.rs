@@ -62,8 +62,16 @@ impl Connection {
         self.assembler.end_train();
     }
 
-    /// A datagram of `len` bytes for this connection, whose checksum is right.
+    /// Handles an unencrypted datagram of `len` bytes whose checksum is right.
+    #[inline]
     pub fn handle_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
+        if !(self.is_secure() && self.on_unsealed(now, meta, packet)) {
+            self.take_packet(now, meta, packet, len);
+        }
+    }
+
+    /// Handles a packet that is as authentic as the connection's mode requires.
+    pub(super) fn take_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
         self.advance(now);
         if self.phase == Phase::Over {
             return;

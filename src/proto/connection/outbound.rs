@@ -27,12 +27,18 @@ use crate::wire::{
     len_u64,
 };
 
-/// Bytes of the base header.
-const HEADER: u64 = 32;
+/// The base header, an ACK block with ECN counters, and a tag.
+const SEALED_ACK_BYTES: usize = 32 + 28 + 12 + 16;
 
 impl Connection {
     /// Fills an empty batch with datagrams for one destination; `None` when nothing may leave now.
     pub fn poll_transmit(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+        self.poll_unsealed(now, batch).filter(|_| self.seal(batch))
+    }
+
+    /// The first half of [`Connection::poll_transmit`]. [`Connection::seal`] must follow.
+    #[doc(hidden)]
+    pub fn poll_unsealed(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         debug_assert!(
             batch.is_empty(),
             "the driver sends or clears a batch before the next"
@@ -43,13 +49,16 @@ impl Connection {
         self.batch_from = self.recovery.next_number();
         let probes = self.wants.probes;
         self.recovery.begin_batch(now);
-        let transmit = self
-            .poll_reset(now, batch)
-            .or_else(|| self.poll_syn(now, batch))
+        let clear = self
+            .poll_syn(now, batch)
             .or_else(|| self.poll_syn_ack(now, batch))
+            .or_else(|| self.poll_tls(batch));
+        let transmit = clear
+            .or_else(|| self.poll_reset(now, batch))
             .or_else(|| self.poll_path(now, batch))
             .or_else(|| self.poll_mtu_probe(now, batch))
             .or_else(|| self.poll_stream(now, batch));
+        batch.set_wants_seal(self.is_secure() && clear.is_none());
         self.note_limit(now, transmit.is_some());
         self.settle(now);
         let timeout_probes = usize::from(probes.saturating_sub(self.wants.probes));
@@ -143,6 +152,9 @@ impl Connection {
     ) -> PacketBuilder<'b> {
         let dcid = self.peer.map(|peer| peer.cid);
         let mut packet = PacketBuilder::new(room, kind, dcid, number);
+        if self.is_secure() {
+            packet.reserve_tag();
+        }
         // One bit that receivers must ignore, at random, from the number: it needs no secrecy.
         packet.reserved_bit(number.get().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 63 == 1);
         packet
@@ -318,6 +330,19 @@ impl Connection {
         self.path.on_sent(len_u64(len));
         self.acks.on_reported();
         true
+    }
+
+    /// Seals an ACK in advance, because TIME_WAIT keeps no keys.
+    pub(super) fn prepare_sealed_ack(&mut self) {
+        let (mut room, number) = ([0; SEALED_ACK_BYTES], self.acks.take_ack_number());
+        let mut packet = self.builder(&mut room, Kind::Ack);
+        packet.offset(number);
+        self.put_ack(self.latest, &mut packet, 0, true);
+        let len = packet.finish();
+        let is_sealed = self.seal_datagram(&mut room[..len]);
+        if let Some(secure) = self.secure.as_mut().filter(|_| is_sealed) {
+            secure.last_ack = Some(room[..len].into());
+        }
     }
 
     /// Writes the ACK block if one is owed or `always`; whether it did. It leaves `reserve` bytes, if it can.

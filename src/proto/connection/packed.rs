@@ -6,12 +6,14 @@
 //! Invariant: nothing is lost. A field that serde skips is carried beside the numbers, or [`Connection::idle_since`]
 //! makes sure that it has its default. The peer sees nothing of it.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use super::event::Pending;
 use super::handshake::Handshake;
 use super::handshake::open::Rendezvous;
 use super::memory::budget::Account;
+use super::secure::Secure;
 use super::{Connection, Phase};
 use crate::config::Config;
 use crate::time::Time;
@@ -43,6 +45,7 @@ pub struct Packed {
     config: Arc<Config>,
     account: Account,
     rendezvous: Option<Box<Rendezvous>>,
+    secure: Option<AssertUnwindSafe<Box<Secure>>>,
 }
 
 impl Connection {
@@ -87,6 +90,7 @@ impl Connection {
             config: self.config.clone(),
             account: std::mem::take(&mut self.account),
             rendezvous: self.rendezvous.take(),
+            secure: self.secure.take(),
         }
     }
 }
@@ -102,6 +106,7 @@ impl Packed {
         connection.config = self.config;
         connection.account = self.account;
         connection.rendezvous = self.rendezvous;
+        connection.secure = self.secure;
         connection
     }
 }

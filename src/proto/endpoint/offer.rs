@@ -22,11 +22,15 @@ impl Offer {
                 max_ack_delay: Some(config.max_ack_delay),
                 idle_timeout: config.idle_timeout,
                 dgram_max: Some(config.datagram_max).filter(|max| *max > 0),
-                features: Some(Options::ECN_FEEDBACK),
+                features: Some(Options::features(config.is_secure())),
                 incarnation: Some(incarnation),
                 ..Options::default()
             },
         }
+    }
+
+    pub(super) fn is_secure(&self) -> bool {
+        self.options.features.unwrap_or(0) & Options::SECURE != 0
     }
 
     /// The offer to a newcomer, when memory `is_tight` or not.

@@ -48,12 +48,17 @@ impl<'d> Arrived<'_, 'd> {
             len <= self.datagram.len() || max == ACK_BYTES,
             "no answer to a stranger is longer than what it answers"
         );
+        Ok(self.reply_with(len))
+    }
+
+    /// Sends the `len` bytes that were written to the batch back to the source.
+    fn reply_with(&mut self, len: usize) -> Route<'d> {
         self.reply.push(len);
-        Ok(Route::Reply(Transmit {
+        Route::Reply(Transmit {
             to: self.meta.from,
             from_ip: self.meta.to_ip,
             ecn: None,
-        }))
+        })
     }
 }
 
@@ -79,6 +84,9 @@ impl Endpoint {
         if let Some(handle) = handle {
             return Ok(Route::Connection(handle, arrived.packet()?));
         }
+        if wire::is_sealed(arrived.datagram) {
+            return self.sealed(arrived, dcid);
+        }
         if glance.kind.is_numbered() {
             return self.numbered(arrived, dcid);
         }
@@ -90,7 +98,7 @@ impl Endpoint {
     }
 
     /// The connection with this id.
-    fn find(&mut self, dcid: ConnectionId) -> Option<Handle> {
+    pub(super) fn find(&mut self, dcid: ConnectionId) -> Option<Handle> {
         let is_its = |handle: &Handle| {
             let entry = self.table.get(*handle);
             entry.is_some_and(|entry| entry.cid == dcid)
@@ -143,7 +151,12 @@ impl Endpoint {
             let unsupported = Answer::Reset(ResetCode::UNSUPPORTED);
             return self.answer(arrived, unsupported, opening.cid, widen(packet.pn));
         }
+        let is_secure = packet.options.features.unwrap_or(0) & Options::SECURE != 0;
         match rendezvous {
+            None if self.offer.is_secure() && !is_secure => {
+                let refused = Answer::Reset(ResetCode::MODE);
+                self.answer(arrived, refused, opening.cid, widen(packet.pn))
+            }
             Some(handle) => Ok(Route::Connection(handle, packet)),
             None => self.syn_ack(arrived, &packet, &opening),
         }
@@ -181,6 +194,38 @@ impl Endpoint {
             });
             Some(packet.finish())
         })
+    }
+
+    /// Answers an encrypted packet for an ID that no connection has. It cannot be verified.
+    fn sealed<'d>(
+        &mut self,
+        arrived: &mut Arrived<'_, 'd>,
+        dcid: ConnectionId,
+    ) -> Result<Route<'d>, DropReason> {
+        let number = wire::sealed::number(arrived.datagram).ok_or(DropReason::NoConnection)?;
+        if !self.time_wait.contains(arrived.now, dcid) {
+            return self.answer(arrived, Answer::Unknown, dcid, widen(number));
+        }
+        may_answer(arrived.meta)?;
+        let len = arrived.datagram.len();
+        let late = Late {
+            from: arrived.meta.from.ip(),
+            len,
+            fin: false,
+        };
+        let verdict = self.time_wait.on_late(arrived.now, dcid, late);
+        let ack = self
+            .time_wait
+            .sealed_ack(dcid)
+            .filter(|_| verdict == Verdict::Answer);
+        let ack = ack.ok_or(DropReason::TimeWait)?;
+        arrived.reply.clear();
+        let room = arrived
+            .reply
+            .room(ack.len())
+            .ok_or(DropReason::Unanswerable)?;
+        room.copy_from_slice(ack);
+        Ok(arrived.reply_with(ack.len()))
     }
 
     /// A numbered packet for an id that no connection has.

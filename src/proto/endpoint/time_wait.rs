@@ -65,6 +65,8 @@ pub(super) enum Verdict {
 pub(super) struct TimeWait {
     life: Duration,
     entries: HashMap<ConnectionId, Entry, Keyed>,
+    /// The encrypted ACKs of the entries of secure connections.
+    sealed_acks: HashMap<ConnectionId, Box<[u8]>, Keyed>,
     /// Ids by the second in which to look at them. An entry that a FIN restarted moves when that comes.
     due: BTreeMap<Second, Vec<ConnectionId>>,
     max: usize,
@@ -75,6 +77,7 @@ impl TimeWait {
         TimeWait {
             life,
             entries: HashMap::with_hasher(hash.clone()),
+            sealed_acks: HashMap::with_hasher(hash.clone()),
             due: BTreeMap::new(),
             max: TIME_WAIT_MAX,
         }
@@ -120,6 +123,16 @@ impl TimeWait {
         self.due.entry(entry.expires).or_default().push(cid);
     }
 
+    pub(super) fn set_sealed_ack(&mut self, cid: ConnectionId, ack: Box<[u8]>) {
+        if self.holds(cid) {
+            self.sealed_acks.insert(cid, ack);
+        }
+    }
+
+    pub(super) fn sealed_ack(&self, cid: ConnectionId) -> Option<&[u8]> {
+        self.sealed_acks.get(&cid).map(|ack| &ack[..])
+    }
+
     /// A numbered packet came for the id of an entry.
     pub(super) fn on_late(&mut self, now: Time, cid: ConnectionId, late: Late) -> Verdict {
         let Some(entry) = self.entries.get_mut(&cid) else {
@@ -129,9 +142,13 @@ impl TimeWait {
             let life = self.life.max(Duration::from_secs(u64::from(entry.settle)));
             entry.expires = second_after(now, life);
         }
+        let answer_len = self
+            .sealed_acks
+            .get(&cid)
+            .map_or(ACK_BYTES, |ack| ack.len());
         let is_home = mapped(late.from) == entry.ip;
         let is_soon = millis(now).wrapping_sub(entry.answered) < TIME_WAIT_ANSWER_GAP;
-        if is_soon || !(is_home || late.len >= ACK_BYTES) {
+        if is_soon || !(is_home || late.len >= answer_len) {
             return Verdict::Ignore;
         }
         entry.answered = millis(now);
@@ -177,10 +194,12 @@ impl TimeWait {
                     self.due.entry(entry.expires).or_default().push(cid);
                 } else {
                     self.entries.remove(&cid);
+                    self.sealed_acks.remove(&cid);
                 }
             }
         }
         shrink(&mut self.entries);
+        shrink(&mut self.sealed_acks);
     }
 
     /// Takes out the oldest entry that is older than three probe timeouts, or the oldest of all if there
@@ -210,6 +229,7 @@ impl TimeWait {
         }
         if let Some(victim) = victim {
             self.entries.remove(&victim);
+            self.sealed_acks.remove(&victim);
         }
         true
     }

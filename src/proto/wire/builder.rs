@@ -11,6 +11,7 @@ use super::{
     AckFields, ConnectionId, EcnCounts, Flags, Kind, Opening, Options, PacketNumber,
     TruncatedNumber, VERSION, integrity,
 };
+use crate::crypto::TAG_BYTES;
 use crate::limits::{ACK_RANGES_ENCODE_MAX, COOKIE_BYTES_MAX, SYN_BYTES};
 
 /// A packet under construction. Order: header fields, opening, ack, options, payload, finish.
@@ -53,6 +54,8 @@ pub struct PacketBuilder<'b> {
     /// Where the header ends; the end of what is written until there is a payload or padding.
     header_len: usize,
     payload_len: usize,
+    /// Bytes at the end that are kept free for an authentication tag.
+    trailer: usize,
 }
 
 impl<'b> PacketBuilder<'b> {
@@ -85,7 +88,13 @@ impl<'b> PacketBuilder<'b> {
             len: BASE_LEN,
             header_len: BASE_LEN,
             payload_len: 0,
+            trailer: 0,
         }
+    }
+
+    /// Leaves room for a tag and omits the checksum, because the packet will be sealed.
+    pub(crate) fn reserve_tag(&mut self) {
+        self.trailer = TAG_BYTES;
     }
 
     /// Another version than this crate's: only for VERSIONS, which carries that of its SYN.
@@ -217,7 +226,7 @@ impl<'b> PacketBuilder<'b> {
 
     /// Bytes that a payload may still have. The header is complete after this: no more options or ACK.
     pub fn room(&self) -> usize {
-        self.buffer.len() - self.len
+        self.buffer.len() - self.len - self.trailer
     }
 
     /// Appends to the payload.
@@ -260,11 +269,14 @@ impl<'b> PacketBuilder<'b> {
             !self.kind.is_opening() || self.header_len >= BASE_LEN + OPENING_LEN,
             "SYN and SYNACK have an opening"
         );
+        self.pad_to(self.header_len + self.payload_len + self.trailer);
         let base = self.base();
         let datagram = &mut self.buffer[..self.len];
         datagram[..BASE_LEN].copy_from_slice(&base);
-        let checksum = integrity::checksum_of_new(datagram).to_be_bytes();
-        datagram[at::CHECKSUM..at::DCID].copy_from_slice(&checksum);
+        if self.trailer == 0 {
+            let checksum = integrity::checksum_of_new(datagram).to_be_bytes();
+            datagram[at::CHECKSUM..at::DCID].copy_from_slice(&checksum);
+        }
         self.len
     }
 

@@ -74,6 +74,13 @@ impl Opening {
 impl Options<'_> {
     /// The bit of FEATURES that says: ACK blocks from here count ECN marks.
     pub const ECN_FEEDBACK: u32 = 1;
+    /// The bit of FEATURES that says: this side accepts only secure connections.
+    pub const SECURE: u32 = 2;
+
+    /// Returns the FEATURES of this release.
+    pub(crate) fn features(is_secure: bool) -> u32 {
+        Self::ECN_FEEDBACK | if is_secure { Self::SECURE } else { 0 }
+    }
 }
 
 impl<'d> Options<'d> {

@@ -26,11 +26,12 @@ pub(super) mod at {
     pub(in crate::wire) const DCID: usize = 8;
     pub(in crate::wire) const PN: usize = 16;
     pub(in crate::wire) const HEADER_WORDS: usize = 20;
+    pub(in crate::wire) const CHANNEL: usize = 21;
     pub(in crate::wire) const AUX: usize = 22;
     pub(in crate::wire) const OFFSET: usize = 24;
 }
 
-/// Bits of the flags byte. The key phase belongs to the secure mode, and is ignored here.
+/// Bits of the flags byte. The key phase is reserved, and ignored.
 pub(super) mod flag {
     pub(in crate::wire) const FIN: u8 = 0x01;
     pub(in crate::wire) const ACK: u8 = 0x02;
@@ -49,8 +50,6 @@ pub(super) mod ack_flag {
 }
 
 /// Ids of the options; bit 7 marks one that a receiver must understand.
-///
-/// 0x88 belongs to the secure mode; until that exists it is an unknown critical option like any other.
 pub(super) mod option {
     pub(in crate::wire) const PAD: u8 = 0x00;
     pub(in crate::wire) const TOKEN: u8 = 0x02;

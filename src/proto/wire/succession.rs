@@ -23,6 +23,7 @@ use super::decode::Base;
 use super::layout::{BASE_LEN, BASE_WORDS, flag};
 use super::reader::Reader;
 use super::{Kind, Offset, TruncatedNumber, VERSION, integrity};
+use crate::crypto::TAG_BYTES;
 
 /// A packet of data without a flag, an acknowledgement or an option: it says nothing but what it carries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,6 +56,11 @@ impl PlainData {
             offset: Offset::new(base.offset),
             payload_len: base.payload_len,
         })
+    }
+
+    /// The same for a datagram that ends with the place of a tag.
+    pub(crate) fn read_unsealed(datagram: &[u8]) -> Option<Self> {
+        PlainData::read(datagram.split_last_chunk::<TAG_BYTES>()?.0)
     }
 
     /// The one that continues it with as many bytes.
@@ -101,11 +107,33 @@ pub struct Succession<'d> {
 impl<'d> Succession<'d> {
     /// What of `rest` continues the datagram before it, with its checksums right; `None` if nothing does.
     pub fn after(before: &[u8], rest: &'d [u8]) -> Option<Self> {
-        let (first, stride) = (PlainData::read(before)?.next(), before.len());
+        let read = |datagram: &[u8], expected| {
+            PlainData::read(datagram) == Some(expected) && integrity::is_intact(datagram)
+        };
+        Self::find(PlainData::read(before)?.next(), before.len(), rest, read)
+    }
+
+    /// The same for datagrams that have been authenticated and decrypted.
+    pub(crate) fn after_opened(before: &[u8], rest: &'d [u8]) -> Option<Self> {
+        let read = |datagram: &[u8], expected| PlainData::read_unsealed(datagram) == Some(expected);
+        Self::find(
+            PlainData::read_unsealed(before)?.next(),
+            before.len(),
+            rest,
+            read,
+        )
+    }
+
+    fn find(
+        first: PlainData,
+        stride: usize,
+        rest: &'d [u8],
+        is_packet: impl Fn(&[u8], PlainData) -> bool,
+    ) -> Option<Self> {
         let (mut last, mut len) = (None, 0_usize);
         let mut next = first;
         for datagram in rest.chunks_exact(stride) {
-            if PlainData::read(datagram) != Some(next) || !integrity::is_intact(datagram) {
+            if !is_packet(datagram, next) {
                 break;
             }
             last = Some(next);
@@ -146,7 +174,10 @@ impl<'d> Succession<'d> {
         self.datagrams().map(move |datagram| {
             let at = next.offset;
             next = next.next();
-            (at, datagram.get(BASE_LEN..).unwrap_or_default())
+            let payload = datagram
+                .get(BASE_LEN..)
+                .and_then(|it| it.get(..next.payload_len.into()));
+            (at, payload.unwrap_or_default())
         })
     }
 }

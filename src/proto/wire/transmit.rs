@@ -73,6 +73,8 @@ pub struct Batch {
     may_be_hollow: bool,
     /// The bytes of the stream that belong at its end, and were not copied there.
     hollow: Option<Range<Offset>>,
+    /// The datagrams are still plaintext, and must be encrypted.
+    wants_seal: bool,
 }
 
 impl Default for Batch {
@@ -93,13 +95,14 @@ impl Batch {
             ended: false,
             may_be_hollow: false,
             hollow: None,
+            wants_seal: false,
         }
     }
 
     /// Forgets the datagrams, keeps the buffer.
     pub fn clear(&mut self) {
         (self.used, self.segment, self.count, self.ended) = (0, 0, 0, false);
-        self.hollow = None;
+        (self.hollow, self.wants_seal) = (None, false);
     }
 
     /// Room for one more datagram of at most `max` bytes, or `None` if the batch is full.
@@ -168,6 +171,22 @@ impl Batch {
     /// Whether there is no datagram.
     pub fn is_empty(&self) -> bool {
         self.count == 0
+    }
+
+    pub(crate) fn set_wants_seal(&mut self, wants_seal: bool) {
+        self.wants_seal = wants_seal;
+    }
+
+    /// Returns whether the datagrams have yet to be encrypted.
+    #[doc(hidden)]
+    pub fn wants_seal(&self) -> bool {
+        self.wants_seal
+    }
+
+    /// Returns the datagrams for sealing.
+    pub(crate) fn datagrams_mut(&mut self) -> impl Iterator<Item = &mut [u8]> {
+        self.wants_seal = false;
+        self.buffer[..self.used].chunks_mut(self.segment.max(1))
     }
 
     /// The datagrams, one by one.

@@ -21,6 +21,7 @@ use super::alike::difference;
 use super::verdict::{Failure, Track, Verdict};
 use super::{PAUSE_MIN, lock};
 use crate::identify::{Identifier, REFUSED};
+use crate::keys::NodeKeys;
 
 /// Handshakes with a silent peer that go on at once.
 const HANDSHAKES_MAX: usize = 8;
@@ -31,6 +32,7 @@ pub(super) struct Target {
     pub(super) endpoint: Endpoint,
     pub(super) addr: String,
     pub(super) hello: Hello,
+    pub(super) keys: NodeKeys,
     pub(super) config: ClientConfig,
     /// For the handshake, and for looking the name up.
     pub(super) connect_timeout: Duration,
@@ -48,6 +50,8 @@ impl Target {
         let hello = self.hello.clone();
         let opening = RpcClient::connect_from(&self.endpoint, &to[..], hello, self.config);
         let client = opening.await.map_err(|error| error.to_string())?;
+        self.keys
+            .check(&self.hello.expect_node, client.peer_key())?;
         match difference(&self.hello, &client.peer()) {
             Some(why) => Err(why),
             None => Ok(client),

@@ -81,7 +81,9 @@ pub enum Mismatch {
         want: Bytes,
     },
     /// The peer uses a different version of the application's messages.
-    #[error("the peer uses message version {got}, expected {want}")]
+    #[error(
+        "the peer uses message version {got:#06x}, expected {want:#06x}; it is another service or release"
+    )]
     Wire {
         /// The peer's version.
         got: u16,

@@ -14,6 +14,7 @@ use std::time::Duration;
 use aqueduct_net::{Stream, system_clock};
 
 use super::user_timeout::shorten_user_timeout;
+use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
@@ -53,6 +54,7 @@ impl Drop for Owner {
 /// A session, its stream, and who waits for what.
 pub(super) struct Link {
     stream: Stream,
+    pub(super) peer_key: Option<PeerKey>,
     core: Mutex<Core>,
     /// The writer waits for something to say.
     output: Condvar,
@@ -78,6 +80,7 @@ impl Link {
         stream.set_write_timeout(Some(LOOK))?;
         shorten_user_timeout(&stream);
         let link = Arc::new(Link {
+            peer_key: stream.peer_key(),
             stream,
             core: Mutex::new(Core::new(session)),
             output: Condvar::new(),

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::{Listener, Stream, system_clock};
+use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
@@ -89,8 +90,10 @@ pub struct CallCx {
     pub method: u16,
     /// The extensions, such as the deadline and idempotency key.
     pub ext: Ext,
-    /// The caller's identity.
+    /// What the caller claims to be.
     pub peer: Hello,
+    /// The key that the caller has authenticated with, in secure mode.
+    pub peer_key: Option<PeerKey>,
     deadline: Option<Time>,
     cancelled: Arc<AtomicBool>,
 }
@@ -362,6 +365,7 @@ fn context(
         method,
         ext,
         peer: link.lock().peer.clone().unwrap_or_default(),
+        peer_key: link.peer_key.clone(),
         deadline,
         cancelled,
     }

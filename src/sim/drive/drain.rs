@@ -3,7 +3,7 @@
 use aqueduct_proto::connection::Event;
 use aqueduct_proto::limits::DATAGRAM_FLOOR;
 use aqueduct_proto::trace::Tracer;
-use aqueduct_proto::wire::{self, Kind, Transmit};
+use aqueduct_proto::wire::{self, Batch, Body, Kind, Transmit};
 
 use crate::network::Happening;
 use crate::{HostId, Sim};
@@ -46,7 +46,7 @@ impl Sim {
             };
             occupied.tap.before_sending(connection);
             self.batch.clear();
-            let Some(transmit) = connection.poll_transmit(clock, &mut self.batch) else {
+            let Some(transmit) = connection.poll_unsealed(clock, &mut self.batch) else {
                 return;
             };
             if self.batch.is_empty() {
@@ -65,8 +65,13 @@ impl Sim {
             if let Err(violation) = checked.and_then(|()| self.check_sent(key, &transmit)) {
                 return self.violate(violation);
             }
-            if !is_refused {
-                let host = self.connections[key].seat.report.host;
+            let occupied = &mut self.connections[key];
+            let is_sealed = occupied
+                .connection
+                .as_mut()
+                .is_some_and(|it| it.seal(&mut self.batch));
+            if is_sealed && !is_refused {
+                let host = occupied.seat.report.host;
                 self.send_batch(host, &transmit);
             }
         }
@@ -79,7 +84,24 @@ impl Sim {
             .as_ref()
             .and_then(|connection| connection.peer_cid());
         let flow = occupied.seat.flow;
+        let wants_seal = self.batch.wants_seal();
+        if !wants_seal
+            && occupied
+                .connection
+                .as_ref()
+                .is_some_and(|it| it.is_secure())
+        {
+            for packet in self.batch.datagrams().flat_map(wire::decode) {
+                if let Body::Syn(opening) = packet.body {
+                    self.ledger.flow_mut(flow).syn_window = opening.window.get();
+                }
+            }
+            return check_clear(&self.batch);
+        }
         for datagram in self.batch.datagrams() {
+            if !wants_seal && !wire::integrity::is_intact(datagram) {
+                return Err("I18: sent a wrong checksum".to_owned());
+            }
             occupied
                 .tap
                 .on_sent(transmit.to, datagram, flow, peer, &mut self.ledger)?;
@@ -114,10 +136,25 @@ impl Sim {
                     occupied.seat.report.opened_at.get_or_insert(self.now);
                     occupied.seat.peer_flow = self.ledger.find(peer_cid);
                     host.endpoint.on_opened(occupied.handle, peer_cid);
+                    if std::mem::take(&mut occupied.is_unauthenticated) {
+                        host.accepted.push(key);
+                        let peer = occupied.seat.peer_flow.map(|it| self.ledger.flow(it));
+                        occupied
+                            .tap
+                            .on_syn_window(peer.map_or(0, |it| it.syn_window));
+                    }
                 }
                 Event::Closed(farewell) => {
                     occupied.seat.report.closed_at = Some(self.now);
                     host.endpoint.remove(clock, occupied.handle, farewell);
+                    if let Some(connection) = &mut occupied.connection {
+                        if let Some(ack) = connection.take_sealed_ack() {
+                            host.endpoint.set_sealed_ack(connection.local_cid(), ack);
+                        }
+                    }
+                    if occupied.is_unauthenticated {
+                        (occupied.app, occupied.seat.is_released) = (None, true);
+                    }
                     host.seat(occupied.handle, None);
                     occupied.is_removed = true;
                 }
@@ -187,5 +224,18 @@ impl Sim {
                 .queue
                 .push(at, Happening::EndpointTimer { host });
         }
+    }
+}
+
+/// A secure connection sends nothing but its handshake in the clear.
+fn check_clear(batch: &Batch) -> Result<(), String> {
+    let is_handshake = |datagram| {
+        let kind = wire::decode(datagram).map(|packet| packet.kind());
+        matches!(kind, Ok(Kind::Syn | Kind::SynAck | Kind::Dgram))
+            && datagram.len() <= DATAGRAM_FLOOR
+    };
+    match batch.datagrams().all(is_handshake) {
+        true => Ok(()),
+        false => Err("a secure connection sent a packet in the clear".to_owned()),
     }
 }

@@ -101,7 +101,10 @@ impl<S: StateMachine> Cluster<S> {
     pub(crate) async fn launch(&mut self, config: NodeConfig) -> &ChainNode<S> {
         loop {
             match ChainNode::start(endpoint().await, config.clone()).await {
-                Ok(node) => return self.nodes.entry(config.id).insert_entry(node).into_mut(),
+                Ok(node) => {
+                    self.nodes.insert(config.id, node);
+                    return &self.nodes[&config.id];
+                }
                 Err(NodeError::WrongDirectory { why, .. }) if why.contains("another process") => {
                     sleep(Duration::from_millis(10)).await;
                 }

@@ -17,7 +17,16 @@ fn copy(from: &Path, to: &Path) {
 
 async fn expect_wait(cluster: &mut Cluster, id: u64, wait: Wait) {
     let node = cluster.launch(cluster.config(id)).await;
-    until(|| node.status().problem == Some(wait.to_string())).await;
+    let expected = match wait {
+        Wait::NoSource(_) => format!("{wait}; this replica's data is from epoch "),
+        _ => wait.to_string(),
+    };
+    until(|| {
+        node.status()
+            .problem
+            .is_some_and(|it| it.starts_with(&expected))
+    })
+    .await;
     assert!(!node.status().is_serving);
     cluster.stop(id).await;
 }
@@ -127,6 +136,20 @@ fn a_new_control_plane_never_causes_data_to_be_overwritten() {
             error
                 .to_string()
                 .contains("belongs to replica 1 of chain \"test\""),
+            "{error}"
+        );
+    });
+}
+
+#[test]
+fn a_wrong_cluster_id_stops_a_new_replica() {
+    run(async {
+        let mut cluster = Cluster::<Store>::new(1).await;
+        let mut config = cluster.config(1);
+        config.cluster = 0xA9;
+        let error = cluster.launch(config).await.serving().await.unwrap_err();
+        assert!(
+            error.to_string().ends_with("cluster c4, expected a9"),
             "{error}"
         );
     });

@@ -10,6 +10,7 @@ mod invariants;
 mod journal;
 #[path = "../kv/judges.rs"]
 mod judges;
+mod keys;
 mod model;
 #[path = "../kv/register.rs"]
 #[expect(dead_code, reason = "a chain has no write-once keys")]

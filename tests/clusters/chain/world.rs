@@ -165,7 +165,7 @@ impl World {
     }
 
     pub(crate) fn pass(&mut self, time: Duration) {
-        self.now = self.now + time;
+        self.now += time;
         self.leases.retain(|_, deadline| *deadline > self.now);
     }
 

@@ -53,6 +53,10 @@ impl Receiver {
         &self.0[..len.min(self.0.len())]
     }
 
+    pub(crate) fn bytes_mut(&mut self, len: usize) -> &mut [u8] {
+        self.0.get_mut(..len).unwrap_or_default()
+    }
+
     pub(crate) fn slab(&self) -> Option<&Arc<Slab>> {
         None
     }

@@ -47,6 +47,12 @@ pub(crate) fn make_certificate(directory: &Path) -> io::Result<()> {
     fs::write(directory.join(KEY_TEXT), made.signing_key.serialize_pem())
 }
 
+pub(super) fn read_certificate(directory: &Path) -> io::Result<(CertificateDer<'static>, PrivateKeyDer<'static>)> {
+    let certificate = CertificateDer::from(fs::read(directory.join(CERTIFICATE))?);
+    let key = PrivateKeyDer::try_from(fs::read(directory.join(KEY))?);
+    Ok((certificate, key.map_err(io::Error::other)?))
+}
+
 impl Quic {
     /// A client and a server on tokio's threads, with the certificate in `directory`.
     ///
@@ -67,9 +73,7 @@ impl Quic {
     }
 
     fn new(tasks: Tasks, directory: &Path) -> io::Result<Quic> {
-        let certificate = CertificateDer::from(fs::read(directory.join(CERTIFICATE))?);
-        let key = fs::read(directory.join(KEY))?;
-        let key = PrivateKeyDer::try_from(key).map_err(io::Error::other)?;
+        let (certificate, key) = read_certificate(directory)?;
         let server = ServerConfig::with_single_cert(vec![certificate.clone()], key);
         let mut roots = RootCertStore::empty();
         roots.add(certificate).map_err(io::Error::other)?;

@@ -22,6 +22,8 @@ const FLUSH_ROUNDS_MAX: usize = 8;
 pub(crate) struct FlushOutcome {
     pub(crate) opened: Option<ConnectionId>,
     pub(crate) closed: Option<Farewell>,
+    /// The encrypted ACK for the TIME_WAIT entry of this local ID.
+    pub(crate) sealed_ack: Option<(ConnectionId, Box<[u8]>)>,
     /// The port holds what was not taken.
     pub(crate) is_held: bool,
     /// The connection holds data that has stood still since then.
@@ -227,6 +229,8 @@ impl ConnectionState {
                 Event::Closed(farewell) => {
                     self.closed = true;
                     outcome.closed = Some(farewell);
+                    let cid = self.connection().local_cid();
+                    outcome.sealed_ack = self.connection().take_sealed_ack().map(|ack| (cid, ack));
                     outcome.tell_everybody();
                 }
             }

@@ -2,7 +2,7 @@
 
 use super::EventLoop;
 use super::errors::route_icmp;
-use super::routes::Routes;
+use super::sealed::SealedBatch;
 use crate::runtime::context::mailbox::ForwardedPacket;
 use crate::runtime::sys::clock;
 
@@ -18,9 +18,16 @@ impl EventLoop<'_> {
             ForwardedPacket::Datagram { meta, bytes } => {
                 let mut state = shard.lock();
                 let now = state.now(now);
-                let datagram = (meta, &bytes[..]);
-                let mut routes = Routes::passed_on(shard, &mut state, udp, now, datagram);
-                self.state.admitted += routes.deliver(&mut self.state.touched);
+                let (bytes, stride) = (&mut bytes.to_vec(), bytes.len());
+                let batch = SealedBatch {
+                    udp,
+                    meta,
+                    bytes,
+                    stride,
+                    group: None,
+                };
+                self.state.admitted +=
+                    batch.deliver((shard, &mut state), now, &mut self.state.touched);
                 self.evict_stalled(&mut state, now);
             }
             ForwardedPacket::Error { to, error, quoted } => {

@@ -11,6 +11,7 @@ use aqueduct_proto::wire::{Meta, Packet, Slab, Succession, Transmit};
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
 use crate::runtime::shard::group::ShardGroup;
+use crate::runtime::shard::handshakes::Room;
 use crate::runtime::shard::{Backlog, Shard, ShardState};
 use crate::runtime::sys::socket::{Receiver, RecvBatch};
 use crate::runtime::udp::Sent;
@@ -31,6 +32,8 @@ pub(super) struct Routes<'a, 'd> {
     /// Where the train lies, and its length.
     slab: Option<&'d Arc<Slab>>,
     len: usize,
+    /// The connections that were added to the accept queue.
+    arrivals: usize,
 }
 
 impl<'a, 'd> Routes<'a, 'd> {
@@ -55,6 +58,7 @@ impl<'a, 'd> Routes<'a, 'd> {
             group: shard.group(),
             slab: receiver.slab(),
             len: batch.len,
+            arrivals: 0,
         }
     }
 
@@ -78,20 +82,18 @@ impl<'a, 'd> Routes<'a, 'd> {
             group: None,
             slab: None,
             len: datagram.len(),
+            arrivals: 0,
         }
     }
 
     /// Passes each datagram on; the connections to drain are touched. How many new ones have come in.
     pub(super) fn deliver(&mut self, touched: &mut VecDeque<Arc<SharedConnection>>) -> usize {
-        let mut arrivals = 0;
         let mut next = self.next();
         while let Some((route, len)) = next {
             next = match route {
                 Route::Connection(handle, packet) => self.run(handle, &packet, len, touched),
                 Route::Arrival(arrival, packet) => {
-                    let admitted = self.admit(arrival, &packet, len);
-                    arrivals += usize::from(admitted.is_some());
-                    touched.extend(admitted);
+                    self.admit(arrival, &packet, len, touched);
                     self.next()
                 }
                 Route::Reply(to) => {
@@ -101,7 +103,7 @@ impl<'a, 'd> Routes<'a, 'd> {
                 Route::Drop(_) => self.next(),
             };
         }
-        arrivals
+        self.arrivals
     }
 
     /// Where the next datagram goes, and its length.
@@ -155,6 +157,7 @@ impl<'a, 'd> Routes<'a, 'd> {
         if let Some(slab) = self.slab {
             held.connection().begin_train(slab, self.len);
         }
+        let was_open = held.connection().is_open();
         held.connection().handle_packet(now, self.meta, first, len);
         let other = loop {
             if let Some(packets) = self.take_succession() {
@@ -174,42 +177,62 @@ impl<'a, 'd> Routes<'a, 'd> {
         if SharedConnection::touch(&mut held) {
             touched.push_back(conn.clone());
         }
+        let has_opened = !was_open && held.connection().is_open();
+        drop(held);
+        if has_opened && self.state.handshakes.remove(handle) {
+            self.enqueue(conn);
+        }
         other
     }
 
-    /// Makes the connection that a third packet opens, and queues it for `accept`.
+    /// Makes the connection that a third packet opens. A secure one is queued for `accept` only when
+    /// its handshake completes.
     fn admit(
         &mut self,
         arrival: Arrival,
         packet: &Packet<'_>,
         len: usize,
-    ) -> Option<Arc<SharedConnection>> {
+        touched: &mut VecDeque<Arc<SharedConnection>>,
+    ) -> Option<()> {
         let backlog = self.state.backlog.clone()?;
         if !backlog.has_room() {
             // Another shard has filled it.
             self.fill(&backlog);
             return None;
         }
-        let accepted = self
-            .state
-            .endpoint
-            .accept(self.now, arrival, backlog.config.clone());
+        let ip = arrival.remote().ip();
+        match self.state.handshakes.make_room(self.now, ip) {
+            Room::Free => {}
+            Room::InsteadOf(handle) => touched.extend(self.state.abort_handshake(handle)),
+            Room::None => return None,
+        }
+        let config = backlog.config.clone();
+        let accepted = self.state.endpoint.accept(self.now, arrival, config);
         let local = reached_at(self.udp.local, self.meta);
         let conn = self.state.insert(self.shard, self.udp, accepted, local);
         let mut held = conn.lock();
         let now = held.now(self.now);
         held.connection().handle_packet(now, self.meta, packet, len);
         held.connection().await_answer(now);
-        let is_new = SharedConnection::touch(&mut held);
+        SharedConnection::touch(&mut held);
         drop(held);
-        backlog.push(OwnedConnection(ConnectionRef::new(
-            self.shard,
-            conn.clone(),
-        )));
-        if !backlog.has_room() {
-            self.fill(&backlog);
+        touched.push_back(conn.clone());
+        match backlog.config.is_secure() {
+            true => self.state.handshakes.insert(self.now, ip, conn.handle),
+            false => self.enqueue(conn),
         }
-        is_new.then_some(conn)
+        Some(())
+    }
+
+    /// Queues a connection for `accept`.
+    fn enqueue(&mut self, conn: Arc<SharedConnection>) {
+        if let Some(backlog) = self.state.backlog.clone() {
+            backlog.push(OwnedConnection(ConnectionRef::new(self.shard, conn)));
+            self.arrivals += 1;
+            if !backlog.has_room() {
+                self.fill(&backlog);
+            }
+        }
     }
 
     /// Strangers wait until somebody accepts.

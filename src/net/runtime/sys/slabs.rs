@@ -52,6 +52,13 @@ impl Slabs {
         &bytes[..len.min(bytes.len())]
     }
 
+    /// The same for writing, or nothing if a connection has kept a part of the slab.
+    pub(crate) fn bytes_mut(&mut self, len: usize) -> &mut [u8] {
+        let slab = Arc::get_mut(&mut self.latest);
+        slab.and_then(|slab| slab.space().get_mut(..len))
+            .unwrap_or_default()
+    }
+
     /// The slab that was given out last.
     pub(crate) fn latest(&self) -> &Arc<Slab> {
         &self.latest

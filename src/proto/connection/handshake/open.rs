@@ -15,7 +15,7 @@ use crate::wire::{ConnectionId, Opening, Options, Packet, PacketNumber, VERSION,
 /// Probe timeouts in a row that are no chance.
 const TIMEOUTS_OF_AN_OUTAGE: u32 = 2;
 /// MAX_ACK_DELAY where a SYN or SYNACK has none.
-const USUAL_ACK_DELAY: Duration = Duration::from_millis(8);
+pub(in crate::connection) const USUAL_ACK_DELAY: Duration = Duration::from_millis(8);
 
 /// No peer may delay our timers for longer than this, whatever it says.
 const ACK_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -62,17 +62,27 @@ pub(in crate::connection) struct PeerTerms {
 
 impl PeerTerms {
     fn new(packet: &Packet<'_>, opening: &Opening, rtt: Option<Duration>) -> Self {
+        // A first number is below 2^30, its high half zero.
+        let first = PacketNumber::new(u64::from(packet.pn.get()));
+        PeerTerms::of(first, opening, &packet.options, rtt)
+    }
+
+    pub(in crate::connection) fn of(
+        first: PacketNumber,
+        opening: &Opening,
+        options: &Options<'_>,
+        rtt: Option<Duration>,
+    ) -> Self {
         PeerTerms {
             cid: opening.cid,
-            // A first number is below 2^30, its high half zero.
-            first: PacketNumber::new(u64::from(packet.pn.get())),
+            first,
             window: opening.window,
             max_datagram: opening.max_datagram,
-            max_ack_delay: packet.options.max_ack_delay,
-            idle_timeout: packet.options.idle_timeout,
-            dgram_max: packet.options.dgram_max,
-            features: packet.options.features,
-            incarnation: packet.options.incarnation,
+            max_ack_delay: options.max_ack_delay,
+            idle_timeout: options.idle_timeout,
+            dgram_max: options.dgram_max,
+            features: options.features,
+            incarnation: options.incarnation,
             rtt,
         }
     }
@@ -113,11 +123,28 @@ impl Connection {
         let Some(cookie) = packet.options.cookie.or(rendezvous.then_some(&[])) else {
             return;
         };
-        self.handshake = Handshake::Proving {
-            cookie: cookie.into(),
-        };
+        let terms = PeerTerms::new(packet, opening, rtt);
+        if self.is_secure() {
+            return self.start_tls(now, terms, Some(cookie.into()));
+        }
+        self.start_proving(now, cookie.into());
+        self.establish(now, terms);
+    }
+
+    /// Waits for the peer's first packet.
+    pub(in crate::connection) fn start_proving(&mut self, now: Time, cookie: Box<[u8]>) {
+        self.handshake = Handshake::Proving { cookie };
         self.timers.set(Timer::Connect, now + PROVING_MAX);
-        self.establish(now, PeerTerms::new(packet, opening, rtt));
+    }
+
+    /// The peer has sent a packet that only it could address to this connection.
+    pub(in crate::connection) fn on_terms(&mut self, now: Time, terms: PeerTerms) {
+        self.handshake = Handshake::Done;
+        if self.is_secure() {
+            return self.start_tls(now, terms, None);
+        }
+        self.timers.stop(Timer::Connect);
+        self.establish(now, terms);
     }
 
     /// A SYN: only a rendezvous answers one, while it opens and ever after, for its SYNACK may be lost.
@@ -146,10 +173,8 @@ impl Connection {
             .rendezvous
             .as_ref()
             .and_then(|rendezvous| rendezvous.terms);
-        if let (Phase::Opening, Some(terms)) = (self.phase, terms) {
-            self.handshake = Handshake::Done;
-            self.timers.stop(Timer::Connect);
-            self.establish(now, terms);
+        if let (Handshake::SynSent(_), Some(terms)) = (&self.handshake, terms) {
+            self.on_terms(now, terms);
         }
     }
 
@@ -234,7 +259,7 @@ impl Connection {
             max_ack_delay: (delay != USUAL_ACK_DELAY).then_some(delay),
             idle_timeout: self.config.idle_timeout(),
             dgram_max: Some(self.config.datagram_max()).filter(|max| *max > 0),
-            features: Some(Options::ECN_FEEDBACK),
+            features: Some(Options::features(self.is_secure())),
             incarnation: Some(incarnation),
             ..Options::default()
         }

@@ -19,6 +19,17 @@ use crate::wire::{self, Meta, PacketNumber, Succession, len_u64};
 impl Connection {
     /// Packets that continue the one handled last: what follows is the same as if each had been handled by itself.
     pub fn handle_succession(&mut self, now: Time, meta: &Meta, packets: &Succession<'_>) {
+        if !self.is_secure() {
+            self.take_succession(now, meta, packets);
+        }
+    }
+
+    pub(in crate::connection) fn take_succession(
+        &mut self,
+        now: Time,
+        meta: &Meta,
+        packets: &Succession<'_>,
+    ) {
         let Some(number) = self.expect_succession(meta, packets) else {
             return self.handle_each(now, meta, packets);
         };
@@ -51,7 +62,7 @@ impl Connection {
     fn handle_each(&mut self, now: Time, meta: &Meta, packets: &Succession<'_>) {
         for datagram in packets.datagrams() {
             if let Ok(packet) = wire::decode(datagram) {
-                self.handle_packet(now, meta, &packet, datagram.len());
+                self.take_packet(now, meta, &packet, datagram.len());
             }
         }
     }

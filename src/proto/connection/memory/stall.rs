@@ -137,7 +137,7 @@ impl Connection {
     /// Has the connection take its memory from this budget, as all of its endpoint do; for one that is new.
     pub(crate) fn share(&mut self, budget: Arc<Budget>) {
         self.account = Account::with(budget);
-        if self.account.is_tight() && self.phase == Phase::Opening {
+        if self.account.is_tight() && self.syn_sent().is_some() {
             let window = self.config.receive_window().min(SMALL_WINDOW);
             self.recv_credit = RecvCredit::new(window);
         }

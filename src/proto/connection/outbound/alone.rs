@@ -1,7 +1,7 @@
 //! The packets that have a batch to themselves: they differ from all others in size or destination.
 
 use crate::connection::handshake::Handshake;
-use crate::connection::{Connection, HEADER_BYTES, Phase};
+use crate::connection::{Connection, Phase};
 use crate::limits::{DATAGRAM_MIN, SYN_BYTES};
 use crate::recovery::Contents;
 use crate::time::{Time, Timer};
@@ -98,7 +98,7 @@ impl Connection {
     pub(super) fn build_datagram(&mut self, now: Time, batch: &mut Batch) -> bool {
         let len = self.datagrams.next_len();
         let room = batch.room(usize::from(self.datagram_packet_max()));
-        let Some(room) = room.filter(|room| room.len() >= HEADER_BYTES + len) else {
+        let Some(room) = room.filter(|room| room.len() >= self.overhead() + len) else {
             return false;
         };
         let mut packet = self.builder(room, Kind::Dgram);

@@ -9,8 +9,6 @@ use crate::connection::Connection;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DATAGRAMS_MAX};
 use crate::wire::len_u64;
 
-use super::HEADER;
-
 /// Bytes in flight from which on a local path only whole batches leave: what keeps the peer busy for longer
 /// than it takes to wake this side (loopback, writes of 1 KiB: 1.1 GB/s; with room for all of them and without
 /// this 0.15, measured).
@@ -33,6 +31,6 @@ impl Connection {
     fn batch_payload(&self) -> u64 {
         let size = usize::from(self.mtu.size()).max(1);
         let datagrams = (BATCH_BYTES_MAX / size).clamp(1, BATCH_DATAGRAMS_MAX);
-        len_u64(datagrams) * len_u64(size).saturating_sub(HEADER)
+        len_u64(datagrams) * len_u64(size.saturating_sub(self.overhead()))
     }
 }

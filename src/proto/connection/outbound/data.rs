@@ -28,7 +28,7 @@ impl Connection {
         batch: &mut Batch,
     ) -> bool {
         let is_last_of_batch = batch.room_for_more(size) <= 1;
-        let hollow_above = batch.hollow_above();
+        let hollow_above = batch.hollow_above().filter(|_| !self.is_secure());
         let Some(room) = whole_room(size, batch) else {
             return false;
         };

@@ -1,14 +1,13 @@
 //! Chooses what the next packet carries. Retransmissions go before new data.
 
-use super::HEADER;
 use crate::connection::lifecycle::SendHalf;
-use crate::connection::{Connection, HEADER_BYTES, Turn};
+use crate::connection::{Connection, Turn};
 use crate::recovery::{Admission, SendClass};
 use crate::time::{Time, Timer};
-use crate::wire::Batch;
+use crate::wire::{Batch, len_u64};
 
-/// Bytes of the longest header of DATA: with an ACK block of 32 further ranges and ECN counters.
-const HEADERS_MAX: u64 = HEADER + 28 + 8 * 32 + 12;
+/// The longest ACK block, with 32 further ranges and ECN counters.
+const ACK_BLOCK_MAX: u64 = 28 + 8 * 32 + 12;
 
 /// So many bytes are worth a packet that could carry more: on loopback one carries 64 KiB, which is all of many a window.
 const WORTH_SENDING: u64 = 16 << 10;
@@ -90,7 +89,10 @@ impl Connection {
         let room = self.send_credit.limit().since(snd_nxt);
         let small = self.wants.small_segment && room > 0;
         // The window counts payload: a packet's worth is what is left of a datagram after its header.
-        let payload = self.mss().saturating_sub(HEADER).min(WORTH_SENDING);
+        let payload = self
+            .mss()
+            .saturating_sub(len_u64(self.overhead()))
+            .min(WORTH_SENDING);
         unsent > 0 && (small || self.send_credit.is_worth_sending(snd_nxt, unsent, payload))
     }
 
@@ -108,7 +110,7 @@ impl Connection {
             self.send
                 .end()
                 .since(self.send.snd_nxt())
-                .saturating_add(HEADER)
+                .saturating_add(len_u64(self.overhead()))
         };
         let class = SendClass::Data { waiting };
         self.recovery.admission(now, size, class)
@@ -119,9 +121,11 @@ impl Connection {
     pub(super) fn is_admitted(&mut self, now: Time, plan: Plan) -> bool {
         let full = self.datagram_size();
         let size = match plan {
-            Plan::Lost => u16::try_from(HEADERS_MAX + self.send.next_lost_len())
-                .map_or(full, |size| size.min(full)),
-            Plan::Datagram => u16::try_from(HEADER_BYTES + self.datagrams.next_len())
+            Plan::Lost => {
+                u16::try_from(len_u64(self.overhead()) + ACK_BLOCK_MAX + self.send.next_lost_len())
+                    .map_or(full, |size| size.min(full))
+            }
+            Plan::Datagram => u16::try_from(self.overhead() + self.datagrams.next_len())
                 .map_or(full, |size| size.min(full)),
             _ => full,
         };

@@ -3,7 +3,6 @@
 //! Whatever is decided for each packet was decided for that one, and as long as no limit is near the answer stays
 //! the same: so it is asked once how many packets that are. The last ones before a limit are built one by one.
 
-use super::HEADER;
 use crate::connection::Connection;
 use crate::recovery::{Contents, SentPacket};
 use crate::time::Time;
@@ -18,7 +17,11 @@ thread_local! {
 impl Connection {
     /// Builds what continues the latest packet of the batch, if that said nothing but what it carried.
     pub(super) fn build_succession(&mut self, now: Time, batch: &mut Batch) {
-        let Some(before) = batch.last().and_then(PlainData::read) else {
+        let read = match self.is_secure() {
+            true => PlainData::read_unsealed,
+            false => PlainData::read,
+        };
+        let Some(before) = batch.last().and_then(read) else {
             return;
         };
         let count = self.succession_max(now, &before, batch);
@@ -70,7 +73,7 @@ impl Connection {
             return 0;
         }
         let (payload, size) = (u64::from(before.payload_len), self.datagram_size());
-        let is_alike = payload + HEADER == u64::from(size)
+        let is_alike = payload + len_u64(self.overhead()) == u64::from(size)
             && !self.datagrams.is_waiting()
             && !self.path.is_unproven();
         if !is_alike {

@@ -47,7 +47,7 @@ impl Connection {
 
     fn fire(&mut self, now: Time, timer: Timer) {
         match timer {
-            Timer::Syn => self.fire_syn(),
+            Timer::Syn => self.fire_syn(now),
             Timer::Connect => self.fire_connect(now),
             Timer::ZeroWindow => self.fire_zero_window(),
             Timer::KeepAlive => self.fire_keepalive(now),
@@ -91,13 +91,17 @@ impl Connection {
         }
     }
 
-    fn fire_syn(&mut self) {
+    fn fire_syn(&mut self, now: Time) {
+        self.retransmit_tls(now);
         if let Some(syn) = self.syn_sent() {
             syn.due = true;
         }
     }
 
     fn fire_connect(&mut self, now: Time) {
+        if let Some(reason) = self.tls_timeout() {
+            return self.fail(reason);
+        }
         let (attempts, after) = match &self.handshake {
             Handshake::SynSent(syn) => (syn.attempts, now - syn.started),
             Handshake::Proving { .. } => {

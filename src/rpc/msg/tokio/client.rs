@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Stream};
+use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use serde::Serialize;
@@ -136,6 +137,11 @@ impl RpcClient {
     /// Returns the peer's identity.
     pub fn peer(&self) -> Hello {
         self.link().lock().core.peer.clone().unwrap_or_default()
+    }
+
+    /// Returns the key that the peer has authenticated with, in secure mode.
+    pub fn peer_key(&self) -> Option<PeerKey> {
+        self.link().peer_key.clone()
     }
 
     /// Calls a method and waits for the response.

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use aqueduct_net::Stream;
+use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
@@ -45,6 +46,7 @@ impl Drop for Owner {
 /// A session, and who waits for what. The stream is the driver's.
 pub(super) struct Link {
     state: Mutex<State>,
+    pub(super) peer_key: Option<PeerKey>,
     clock: TaskClock,
     handler: Option<Arc<dyn Handler>>,
 }
@@ -125,6 +127,7 @@ impl Link {
     ) -> Self {
         probe.iter().for_each(shorten_user_timeout);
         let clock = TaskClock::start();
+        let peer_key = probe.as_ref().and_then(Stream::peer_key);
         let state = State {
             core: Core::new(begin(clock.now())),
             driver: None,
@@ -133,6 +136,7 @@ impl Link {
         };
         Link {
             state: Mutex::new(state),
+            peer_key,
             clock,
             handler,
         }

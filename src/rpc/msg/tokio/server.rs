@@ -311,6 +311,7 @@ fn context(
         method,
         ext,
         peer: link.lock().core.peer.clone().unwrap_or_default(),
+        peer_key: link.peer_key.clone(),
         deadline,
         clock: link.clock(),
         cancelled,

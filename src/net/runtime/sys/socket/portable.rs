@@ -52,6 +52,11 @@ impl Receiver {
         self.slabs.bytes(len)
     }
 
+    /// The same, before any connection has kept a part of them.
+    pub(crate) fn bytes_mut(&mut self, len: usize) -> &mut [u8] {
+        self.slabs.bytes_mut(len)
+    }
+
     /// Where they lie.
     pub(crate) fn slab(&self) -> Option<&Arc<Slab>> {
         Some(self.slabs.latest())

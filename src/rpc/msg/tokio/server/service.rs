@@ -4,6 +4,7 @@ use std::fmt;
 use std::pin::Pin;
 use std::time::Duration;
 
+use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -24,8 +25,10 @@ pub struct CallCx {
     pub method: u16,
     /// The extensions, such as the deadline and idempotency key.
     pub ext: Ext,
-    /// The caller's identity.
+    /// What the caller claims to be.
     pub peer: Hello,
+    /// The key that the caller has authenticated with, in secure mode.
+    pub peer_key: Option<PeerKey>,
     pub(super) clock: TaskClock,
     pub(super) deadline: Option<Time>,
     pub(super) cancelled: CancellationToken,

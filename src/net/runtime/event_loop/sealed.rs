@@ -1,0 +1,69 @@
+//! Delivers encrypted datagrams, which their connections decrypt in place.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::Meta;
+
+use super::routes::Routes;
+use crate::runtime::connection::{SharedConnection, Udp};
+use crate::runtime::shard::group::ShardGroup;
+use crate::runtime::shard::{Shard, ShardState};
+
+/// A batch of received datagrams, some of which may be encrypted.
+pub(super) struct SealedBatch<'a> {
+    pub(super) udp: &'a Arc<Udp>,
+    pub(super) meta: &'a Meta,
+    pub(super) bytes: &'a mut [u8],
+    pub(super) stride: usize,
+    /// The shards that an unknown connection may belong to.
+    pub(super) group: Option<&'a ShardGroup>,
+}
+
+impl SealedBatch<'_> {
+    /// Like [`Routes::deliver`].
+    pub(super) fn deliver(
+        self,
+        (shard, state): (&Arc<Shard>, &mut ShardState),
+        now: Time,
+        touched: &mut VecDeque<Arc<SharedConnection>>,
+    ) -> usize {
+        let SealedBatch {
+            udp,
+            meta,
+            bytes: mut rest,
+            stride,
+            group,
+        } = self;
+        let mut arrivals = 0;
+        while !rest.is_empty() {
+            let first = &rest[..stride.min(rest.len())];
+            let Some(handle) = state.endpoint.find_sealed(first) else {
+                if !group.is_some_and(|group| group.pass_on(meta, first)) {
+                    arrivals +=
+                        Routes::passed_on(shard, state, udp, now, (meta, first)).deliver(touched);
+                }
+                rest = rest.split_at_mut(first.len()).1;
+                continue;
+            };
+            let same = rest
+                .chunks(stride)
+                .take_while(|it| state.endpoint.find_sealed(it) == Some(handle));
+            let (run, others) = rest.split_at_mut(same.map(<[u8]>::len).sum());
+            rest = others;
+            if let Some(conn) = state
+                .conn(handle)
+                .filter(|conn| Arc::ptr_eq(conn.udp(), udp))
+            {
+                let mut held = conn.lock();
+                let now = held.now(now);
+                held.connection().handle_sealed(now, meta, run, stride);
+                if SharedConnection::touch(&mut held) {
+                    touched.push_back(conn.clone());
+                }
+            }
+        }
+        arrivals
+    }
+}

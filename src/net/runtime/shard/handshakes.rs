@@ -1,0 +1,101 @@
+//! The incoming secure connections whose peers are not authenticated yet.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use aqueduct_proto::endpoint::Handle;
+use aqueduct_proto::limits::TLS_HANDSHAKES_MAX;
+use aqueduct_proto::time::Time;
+
+/// An older handshake gives way to a new one when the table is full.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
+
+/// The handshakes in progress, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct Handshakes(VecDeque<Entry>);
+
+#[derive(Debug)]
+struct Entry {
+    handle: Handle,
+    ip: IpAddr,
+    began: Time,
+}
+
+/// Whether another handshake may begin.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum Room {
+    Free,
+    /// This one has been removed for it, and must be aborted.
+    InsteadOf(Handle),
+    /// Not now. The client will retransmit.
+    None,
+}
+
+impl Handshakes {
+    /// Makes room at the expense of a stalled handshake, or of an address that has half the table.
+    pub(crate) fn make_room(&mut self, now: Time, ip: IpAddr) -> Room {
+        if self.0.len() < TLS_HANDSHAKES_MAX {
+            return Room::Free;
+        }
+        let oldest = &self.0[0];
+        let is_greedy = || {
+            let count = self.0.iter().filter(|it| it.ip == oldest.ip).count();
+            oldest.ip != ip && count > TLS_HANDSHAKES_MAX / 2
+        };
+        if now - oldest.began < STALLED_AFTER && !is_greedy() {
+            return Room::None;
+        }
+        self.0
+            .pop_front()
+            .map_or(Room::Free, |it| Room::InsteadOf(it.handle))
+    }
+
+    pub(crate) fn insert(&mut self, now: Time, ip: IpAddr, handle: Handle) {
+        self.0.push_back(Entry {
+            handle,
+            ip,
+            began: now,
+        });
+    }
+
+    /// Returns whether the connection was in the table.
+    pub(crate) fn remove(&mut self, handle: Handle) -> bool {
+        let position = self.0.iter().rposition(|it| it.handle == handle);
+        position.and_then(|at| self.0.remove(at)).is_some()
+    }
+
+    pub(crate) fn take_all(&mut self) -> Vec<Handle> {
+        std::mem::take(&mut self.0)
+            .into_iter()
+            .map(|it| it.handle)
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_of_handshakes_evicts_the_stalled_and_the_greedy() {
+        let [greedy, other] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
+        let (mut table, handle) = (Handshakes::default(), |index| Handle {
+            index,
+            generation: 0,
+        });
+        for index in (0..).take(TLS_HANDSHAKES_MAX) {
+            assert_eq!(table.make_room(Time::ZERO, greedy), Room::Free);
+            table.insert(Time::ZERO, greedy, handle(index));
+        }
+        assert_eq!(table.make_room(Time::ZERO, greedy), Room::None);
+        assert_eq!(
+            table.make_room(Time::ZERO, other),
+            Room::InsteadOf(handle(0))
+        );
+        table.insert(Time::ZERO, other, handle(5_000));
+        let later = Time::ZERO + STALLED_AFTER;
+        assert_eq!(table.make_room(later, greedy), Room::InsteadOf(handle(1)));
+        assert!(table.remove(handle(2)) && !table.remove(handle(1)));
+    }
+}

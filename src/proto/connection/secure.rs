@@ -1,0 +1,154 @@
+//! Secure mode: a layer below the transport that authenticates and encrypts every packet.
+//!
+//! Invariant: once the peer is authenticated, only packets that [`Connection::open_sealed`] has
+//! accepted reach the transport, and only sealed packets leave it.
+
+mod exchange;
+mod handshake;
+mod protection;
+
+use self::handshake::Handshaking;
+use self::protection::{Protection, Refusal};
+use super::{Connection, HEADER_BYTES, Phase};
+use crate::crypto::{PeerKey, TAG_BYTES};
+use crate::error::{CloseReason, SecureError};
+use crate::time::{Time, Timer};
+use crate::wire::{self, Batch, Body, Meta, Packet, Succession};
+
+#[derive(Debug, Default)]
+pub(super) struct Secure {
+    /// This endpoint's, as its SYN or SYNACK has said it.
+    pub(super) incarnation: u64,
+    /// A client keeps it until the server's first packet.
+    handshaking: Option<Box<Handshaking>>,
+    protection: Option<Protection>,
+    peer_key: Option<PeerKey>,
+    /// Why the connection failed, to be reported by every read.
+    pub(super) failure: Option<CloseReason>,
+    /// The sealed ACK that TIME_WAIT repeats.
+    pub(super) last_ack: Option<Box<[u8]>>,
+}
+
+impl Connection {
+    /// Returns whether the connection is configured for secure mode.
+    pub fn is_secure(&self) -> bool {
+        self.secure.is_some()
+    }
+
+    /// Returns the key that the peer has authenticated with.
+    pub fn peer_key(&self) -> Option<&PeerKey> {
+        self.secure.as_ref()?.peer_key.as_ref()
+    }
+
+    /// Handles consecutive datagrams for which
+    /// [`Endpoint::find_sealed`](crate::endpoint::Endpoint::find_sealed) has returned this
+    /// connection. All but the last have `stride` bytes. They are decrypted in place.
+    pub fn handle_sealed(&mut self, now: Time, meta: &Meta, mut rest: &mut [u8], stride: usize) {
+        let stride = stride.max(1);
+        while !rest.is_empty() {
+            let datagrams = rest.chunks_mut(stride);
+            let accepted = datagrams.map_while(|it| self.open_sealed(it).then_some(it.len()));
+            let len = accepted.sum();
+            self.handle_opened(now, meta, &rest[..len], stride);
+            let refused_end = rest.len().min(len + stride);
+            rest = &mut rest[refused_end..];
+        }
+    }
+
+    /// The first half of [`Connection::handle_sealed`]. Returns whether the datagram is authentic
+    /// and new.
+    #[doc(hidden)]
+    pub fn open_sealed(&mut self, datagram: &mut [u8]) -> bool {
+        let Some(protection) = self.secure.as_mut().and_then(|it| it.protection.as_mut()) else {
+            return false;
+        };
+        match protection.open(datagram) {
+            Ok(()) => return true,
+            Err(Refusal::Replayed) => self.counters.packets_duplicate += 1,
+            Err(Refusal::Forged) => self.counters.packets_rejected += 1,
+            Err(Refusal::TooManyForged) => self.fail(local_failure("too many packets were forged")),
+        }
+        false
+    }
+
+    /// The second half, for datagrams that the first has accepted.
+    #[doc(hidden)]
+    pub fn handle_opened(&mut self, now: Time, meta: &Meta, mut datagrams: &[u8], stride: usize) {
+        if let Some(secure) = self.secure.as_mut().filter(|_| !datagrams.is_empty()) {
+            if secure.handshaking.take().is_some() {
+                self.timers.stop(Timer::Syn);
+            }
+        }
+        while !datagrams.is_empty() {
+            let (first, rest) = datagrams.split_at(stride.clamp(1, datagrams.len()));
+            datagrams = rest;
+            if let Ok(packet) = wire::decode(first) {
+                self.take_packet(now, meta, &packet, first.len());
+            }
+            if let Some(packets) = Succession::after_opened(first, rest) {
+                self.take_succession(now, meta, &packets);
+                datagrams = &rest[packets.bytes().len()..];
+            }
+        }
+    }
+
+    /// Handles a packet that was not sealed. Returns false if the cleartext handshake should see it.
+    pub(super) fn on_unsealed(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>) -> bool {
+        self.advance(now);
+        match (self.phase, &packet.body) {
+            (Phase::Opening, _) => return self.on_handshake_packet(now, packet),
+            // The server may yet refuse this client.
+            (Phase::Open, Body::Dgram { id, payload }) => _ = self.on_fragment(now, *id, payload),
+            (Phase::Open, Body::Unknown) if meta.from == self.path.current().remote => {
+                self.on_absence_reported(now, packet.pn, CloseReason::Forgotten);
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// The second half of [`Connection::poll_transmit`]. Returns false if nothing may be sent.
+    #[doc(hidden)]
+    pub fn seal(&mut self, batch: &mut Batch) -> bool {
+        if !batch.wants_seal() || batch.datagrams_mut().all(|it| self.seal_datagram(it)) {
+            return true;
+        }
+        batch.clear();
+        self.fail(local_failure("a packet could not be encrypted"));
+        false
+    }
+
+    pub(super) fn seal_datagram(&mut self, datagram: &mut [u8]) -> bool {
+        let protection = self.secure.as_mut().and_then(|it| it.protection.as_mut());
+        protection.and_then(|it| it.seal(datagram)).is_some()
+    }
+
+    /// Takes the ACK for [`Endpoint::set_sealed_ack`](crate::endpoint::Endpoint::set_sealed_ack),
+    /// after a secure connection has closed into TIME_WAIT.
+    pub fn take_sealed_ack(&mut self) -> Option<Box<[u8]>> {
+        self.secure.as_mut()?.last_ack.take()
+    }
+
+    /// Tells a passive connection what its endpoint's SYNACK has said.
+    pub(crate) fn set_incarnation(&mut self, incarnation: u64) {
+        if let Some(secure) = &mut self.secure {
+            secure.incarnation = incarnation;
+        }
+    }
+
+    pub(super) fn on_secure_failure(&mut self, reason: &CloseReason) {
+        self.cancel_tls();
+        if let Some(secure) = &mut self.secure {
+            secure.failure = Some(reason.clone());
+        }
+    }
+
+    /// Returns the bytes of a packet besides its payload, ACK block and options.
+    pub(super) fn overhead(&self) -> usize {
+        HEADER_BYTES + if self.is_secure() { TAG_BYTES } else { 0 }
+    }
+}
+
+fn local_failure(what: &str) -> CloseReason {
+    CloseReason::Secure(SecureError::Failed(what.into()))
+}

@@ -1,0 +1,268 @@
+//! The TLS handshake between the SYNACK and the first packet of the transport.
+//!
+//! The connection stays in `Phase::Opening` until the peer is authenticated and has confirmed what
+//! its SYN or SYNACK said. Only then does any state of the transport depend on the peer.
+
+use std::time::Duration;
+
+use super::exchange::{Completed, Exchange, Failure, FragmentId};
+use super::protection::Protection;
+use crate::connection::handshake::Handshake;
+use crate::connection::handshake::open::{PeerTerms, USUAL_ACK_DELAY};
+use crate::connection::{Connection, Phase};
+use crate::crypto::Side;
+use crate::error::{CloseReason, ResetCode, SecureError};
+use crate::limits::{DATAGRAM_FLOOR, TLS_HANDSHAKE_LIFE};
+use crate::time::{Time, Timer};
+use crate::wire::{Batch, Body, Kind, Options, Packet, PacketBuilder, Transmit, VERSION};
+
+/// The first retransmission timeout is three RTTs, but leaves time for signatures and a delayed ACK.
+const RETRANSMIT_MIN: Duration = Duration::from_millis(50);
+/// The backoff stops here, unless the RTT needs more.
+const RETRANSMIT_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Handshaking {
+    /// `None` until the first fragment at a server, whose endpoint has yet to set its incarnation.
+    exchange: Option<Exchange>,
+    /// What the peer seems to have said in the clear.
+    terms: PeerTerms,
+    cookie: Box<[u8]>,
+    retransmissions: u32,
+    has_sent: bool,
+    /// Why a server has refused its client. It stays to repeat its alert.
+    refusal: Option<SecureError>,
+}
+
+impl Connection {
+    /// Starts the handshake, now that the cleartext terms are known.
+    ///
+    /// A client passes the cookie of the SYNACK.
+    pub(in crate::connection) fn start_tls(
+        &mut self,
+        now: Time,
+        terms: PeerTerms,
+        cookie: Option<Box<[u8]>>,
+    ) {
+        let is_client = match self.rendezvous {
+            Some(_) => self.local_cid < terms.cid,
+            None => cookie.is_some(),
+        };
+        self.handshake = Handshake::Done;
+        if terms.features.unwrap_or(0) & Options::SECURE == 0 {
+            return self.fail(CloseReason::Secure(SecureError::PlaintextPeer));
+        }
+        self.timers.stop(Timer::Syn);
+        let limit = now + TLS_HANDSHAKE_LIFE;
+        let connect = self.timers.iter().find(|it| it.why == Timer::Connect);
+        self.timers
+            .set(Timer::Connect, connect.map_or(limit, |it| it.at.min(limit)));
+        if let Some(secure) = &mut self.secure {
+            secure.handshaking = Some(Box::new(Handshaking {
+                exchange: None,
+                terms,
+                cookie: cookie.unwrap_or_default(),
+                retransmissions: 0,
+                has_sent: false,
+                refusal: None,
+            }));
+        }
+        if is_client {
+            self.start_exchange(Side::Client);
+            self.arm_retransmission(now);
+        }
+    }
+
+    fn handshaking(&mut self) -> Option<&mut Handshaking> {
+        self.secure.as_mut()?.handshaking.as_deref_mut()
+    }
+
+    fn exchange(&mut self) -> Option<&mut Exchange> {
+        self.handshaking()?.exchange.as_mut()
+    }
+
+    fn start_exchange(&mut self, side: Side) -> Option<()> {
+        let provider = self.config.security.as_ref()?;
+        let options = self.opening_options(self.secure.as_ref()?.incarnation);
+        let own = PeerTerms::of(self.local_first, &self.opening(0, 0), &options, None);
+        let mut parameters = self.encode_terms(&own);
+        parameters.push(provider.key_life_log2());
+        match provider
+            .start(side, parameters)
+            .and_then(|it| Exchange::new(side, it))
+        {
+            Ok(exchange) => self.handshaking()?.exchange = Some(exchange),
+            Err(error) => self.fail(CloseReason::Secure(error)),
+        }
+        Some(())
+    }
+
+    /// Returns one side's cleartext terms in a canonical form.
+    fn encode_terms(&self, terms: &PeerTerms) -> Vec<u8> {
+        let wide = |number: u128| u64::try_from(number).unwrap_or(u64::MAX);
+        let fields = [
+            VERSION.into(),
+            self.rendezvous.as_ref().map_or(0, |it| it.token),
+            terms.cid.get(),
+            terms.first.get(),
+            terms.window.get().into(),
+            terms.max_datagram.into(),
+            wide(terms.max_ack_delay.unwrap_or(USUAL_ACK_DELAY).as_micros()),
+            wide(terms.idle_timeout.unwrap_or_default().as_millis()),
+            terms.dgram_max.unwrap_or(0).into(),
+            terms.features.unwrap_or(0).into(),
+            terms.incarnation.unwrap_or(0),
+        ];
+        fields.into_iter().flat_map(u64::to_be_bytes).collect()
+    }
+
+    /// Handles an unencrypted packet before the peer is authenticated. Returns false if the
+    /// cleartext handshake should see it.
+    pub(super) fn on_handshake_packet(&mut self, now: Time, packet: &Packet<'_>) -> bool {
+        let first = self.handshaking().map(|it| it.terms.first.truncate());
+        match packet.body {
+            Body::Dgram { id, payload } => {
+                self.open_by_numbered(now);
+                self.on_fragment(now, id, payload);
+            }
+            // The listener has gone since its SYNACK.
+            Body::Rst {
+                code: ResetCode::REFUSED,
+                ..
+            } if first == Some(packet.pn) => {
+                self.fail(CloseReason::Refused);
+            }
+            // In a simultaneous open, the peer may still lack the SYNACK.
+            Body::Syn(_) => return false,
+            Body::SynAck(_) | Body::Versions(_) | Body::Rst { .. } => return first.is_some(),
+            _ => {}
+        }
+        true
+    }
+
+    pub(super) fn on_fragment(&mut self, now: Time, id: u64, bytes: &[u8]) -> Option<()> {
+        let id = FragmentId::from_wire(id)?;
+        if self.handshaking()?.exchange.is_none() {
+            self.start_exchange(Side::Server);
+        }
+        let completed = self.exchange()?.on_fragment(id, bytes).transpose()?;
+        if let Err((error, alert)) = completed.and_then(|it| self.complete_tls(now, it)) {
+            let exchange = self.exchange()?;
+            exchange.fail(alert);
+            if exchange.side() == Side::Server && alert.is_some() && self.rendezvous.is_none() {
+                tracing::info!(peer = %self.remote, %error, "refused a secure connection");
+                self.handshaking()?.refusal = Some(error);
+            } else {
+                self.fail(CloseReason::Secure(error));
+            }
+        }
+        Some(())
+    }
+
+    fn complete_tls(&mut self, now: Time, completed: Completed) -> Result<(), Failure> {
+        let altered = || (SecureError::Tampered, Some(SecureError::TAMPERED_ALERT));
+        let terms = self.handshaking().ok_or_else(altered)?.terms;
+        // Later versions may append more.
+        let rest = completed
+            .peer_parameters
+            .strip_prefix(&self.encode_terms(&terms)[..]);
+        let remote_life = *rest.and_then(<[u8]>::first).ok_or_else(altered)?;
+        let local_life = self
+            .config
+            .security
+            .as_ref()
+            .map_or(0, |it| it.key_life_log2());
+        let protection = Protection::new(completed.keys, [local_life, remote_life]);
+        let protection = protection.map_err(|it| (it, Some(SecureError::INTERNAL_ALERT)))?;
+        let exchange = self.exchange().ok_or_else(altered)?;
+        exchange.finish();
+        let is_client = exchange.side() == Side::Client;
+        if let Some(secure) = &mut self.secure {
+            (secure.protection, secure.peer_key) = (Some(protection), completed.peer_key);
+            secure.handshaking.take_if(|_| !is_client);
+        }
+        if is_client {
+            self.start_proving(now, Box::default());
+        } else {
+            self.timers.stop(Timer::Connect);
+        }
+        self.establish(now, terms);
+        if let Some(handshaking) = self.handshaking() {
+            handshaking.retransmissions = 0;
+            self.arm_retransmission(now);
+        }
+        Ok(())
+    }
+
+    fn arm_retransmission(&mut self, now: Time) {
+        if let Some(handshaking) = self.handshaking() {
+            let first = handshaking
+                .terms
+                .rtt
+                .map_or(RETRANSMIT_MAX, |rtt| rtt * 3)
+                .max(RETRANSMIT_MIN);
+            let doubled = first * (1 << handshaking.retransmissions.min(8));
+            self.timers
+                .set(Timer::Syn, now + doubled.min(RETRANSMIT_MAX.max(first)));
+        }
+    }
+
+    pub(in crate::connection) fn retransmit_tls(&mut self, now: Time) -> Option<()> {
+        self.exchange()?.retransmit();
+        self.handshaking()?.retransmissions += 1;
+        self.arm_retransmission(now);
+        Some(())
+    }
+
+    /// Returns why a handshake that has run out of time has failed, if one is in progress.
+    pub(in crate::connection) fn tls_timeout(&mut self) -> Option<CloseReason> {
+        let is_opening = self.phase == Phase::Opening;
+        let refusal = self.handshaking().filter(|_| is_opening)?.refusal.take();
+        Some(CloseReason::Secure(
+            refusal.unwrap_or(SecureError::TimedOut),
+        ))
+    }
+
+    /// Tells the peer that this side has given up on the handshake.
+    pub(super) fn cancel_tls(&mut self) {
+        if let Some(exchange) = self.exchange() {
+            exchange.fail(Some(SecureError::CANCELED_ALERT));
+        }
+    }
+
+    pub(in crate::connection) fn poll_tls(&mut self, batch: &mut Batch) -> Option<Transmit> {
+        let Handshaking {
+            exchange,
+            terms,
+            cookie,
+            has_sent,
+            ..
+        } = self.secure.as_mut()?.handshaking.as_deref_mut()?;
+        let (id, bytes) = exchange.as_mut()?.next_to_send()?;
+        // The server takes an RTT sample only from the initial number.
+        let number = self
+            .local_first
+            .plus(std::mem::replace(has_sent, true).into());
+        let room = batch.room(DATAGRAM_FLOOR)?;
+        let mut packet = PacketBuilder::new(room, Kind::Dgram, Some(terms.cid), number);
+        packet.offset(id.to_wire());
+        let cookie =
+            Some(&cookie[..]).filter(|it| !it.is_empty() && it.len() + bytes.len() <= COOKIE_ROOM);
+        packet.options(&Options {
+            cookie,
+            ..Options::default()
+        });
+        packet.payload(bytes);
+        let len = packet.finish();
+        batch.push(len);
+        let route = self.path.current();
+        Some(Transmit {
+            to: route.remote,
+            from_ip: route.local_ip,
+            ecn: None,
+        })
+    }
+}
+
+/// The room for a cookie and a fragment, beside the base header and the option's own bytes.
+const COOKIE_ROOM: usize = DATAGRAM_FLOOR - 32 - 4;

@@ -1,0 +1,80 @@
+//! Reading key files, and what can go wrong with them.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use zeroize::Zeroizing;
+
+/// Enough for 100,000 keys. It stops a mistyped path such as `/dev/zero`.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// An error from creating or loading a key. It never contains key material.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeyError {
+    /// A file could not be read or created. An existing file is `AlreadyExists`.
+    #[error("{}: {error}", path.display())]
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// A file has the wrong contents.
+    #[error("{}{}: {what}", path.display(), line.map(|it| format!(":{it}")).unwrap_or_default())]
+    Invalid {
+        /// The file.
+        path: PathBuf,
+        /// The line of the bad entry, from 1.
+        line: Option<usize>,
+        /// What is wrong.
+        what: String,
+    },
+    /// A key could not be generated, or the crypto provider does not support it.
+    #[error("{0}")]
+    Crypto(String),
+}
+
+impl From<KeyError> for io::Error {
+    fn from(error: KeyError) -> Self {
+        let kind = match &error {
+            KeyError::Io { error, .. } => error.kind(),
+            KeyError::Invalid { .. } => io::ErrorKind::InvalidData,
+            KeyError::Crypto(_) => io::ErrorKind::Other,
+        };
+        io::Error::new(kind, error)
+    }
+}
+
+impl KeyError {
+    pub(crate) fn io(path: &Path) -> impl FnOnce(io::Error) -> KeyError {
+        let path = path.to_owned();
+        move |error| KeyError::Io { path, error }
+    }
+
+    pub(crate) fn invalid(path: &Path, line: Option<usize>, what: impl ToString) -> KeyError {
+        let (path, what) = (path.to_owned(), what.to_string());
+        KeyError::Invalid { path, line, what }
+    }
+}
+
+/// Reads a text file without its byte order mark. Bytes that are not UTF-8 are replaced, so that
+/// they are harmless in a comment.
+pub(crate) fn read_text(path: &Path) -> Result<Zeroizing<String>, KeyError> {
+    // A private key fits, so growing leaves no copy of one behind.
+    let mut bytes = Zeroizing::new(Vec::with_capacity(16 << 10));
+    let file = File::open(path).map_err(KeyError::io(path))?;
+    let read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
+    if read.map_err(KeyError::io(path))? as u64 > FILE_BYTES_MAX {
+        return Err(KeyError::invalid(path, None, "the file exceeds 16 MiB"));
+    } else if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
+        return Err(KeyError::invalid(
+            path,
+            None,
+            "the file is UTF-16; save it as UTF-8",
+        ));
+    }
+    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
+    Ok(Zeroizing::new(String::from_utf8_lossy(text).into_owned()))
+}

@@ -1,0 +1,39 @@
+//! Secure mode: a TLS 1.3 handshake by rustls, and then an AEAD on every packet.
+//!
+//! Each side passes a [`Security`] to `Config::with_security`. The stream types stay the same.
+//! `docs/SECURITY.md` has the threat model.
+//!
+//! ```
+//! # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_secure as secure}; }
+//! use aqueduct::secure::{PrivateKey, Security};
+//! use aqueduct::{Config, Listener, Stream};
+//!
+//! // A program would call `Security::from_files("server.key", "clients.pub")`.
+//! let (server, client) = (PrivateKey::generate()?, PrivateKey::generate()?);
+//!
+//! let config = Config::new().with_security(Security::new(&server, [client.public_key()]));
+//! let listener = Listener::bind_with("127.0.0.1:0", &config)?;
+//!
+//! let config = Config::new().with_security(Security::new(&client, [server.public_key()]));
+//! let _stream = Stream::connect_with(listener.local_addr()?, &config)?;
+//!
+//! let (accepted, _) = listener.accept()?;
+//! assert_eq!(accepted.peer_key(), Some(client.public_key()));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+mod file;
+mod key_list;
+mod pinning;
+mod private_key;
+mod security;
+mod session;
+
+pub use aqueduct_proto::crypto::PeerKey;
+pub use aqueduct_proto::error::SecureError;
+pub use file::KeyError;
+pub use key_list::{parse_public_keys, read_public_keys};
+pub use private_key::{PrivateKey, default_provider};
+/// The version of rustls that [`Security::client`] and [`Security::server`] take.
+pub use rustls;
+pub use security::Security;

@@ -1,0 +1,232 @@
+//! A private key and its file.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use aqueduct_proto::crypto::PeerKey;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::sign::SigningKey;
+use zeroize::Zeroizing;
+
+use crate::file::{KeyError, read_text};
+use crate::key_list::{BEGIN, END};
+
+/// The PKCS #8 encoding of an Ed25519 key, up to its 32 bytes (RFC 8410 s7).
+const ED25519_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+const PEM_LINE_BYTES: usize = 48;
+
+/// The key with which one side proves its identity. Its `Debug` output has only the public half.
+pub struct PrivateKey {
+    der: Zeroizing<PrivateKeyDer<'static>>,
+    pub(crate) signer: Arc<dyn SigningKey>,
+    public: PeerKey,
+}
+
+impl PrivateKey {
+    /// Generates an Ed25519 key.
+    ///
+    /// # Errors
+    /// If the system's random generator fails.
+    pub fn generate() -> Result<Self, KeyError> {
+        let mut der = [ED25519_PREFIX, &[0; 32]].concat();
+        let filled = getrandom::fill(&mut der[ED25519_PREFIX.len()..]);
+        filled.map_err(|error| KeyError::Crypto(format!("cannot generate a key: {error}")))?;
+        PrivateKey::from_der(PrivatePkcs8KeyDer::from(der).into())
+    }
+
+    /// Loads a PEM file with an unencrypted Ed25519, ECDSA or RSA key, such as one from
+    /// `openssl genpkey -algorithm ed25519`.
+    ///
+    /// # Errors
+    /// If the file cannot be read or has no such key.
+    pub fn load(path: impl AsRef<Path>) -> Result<Self, KeyError> {
+        let (path, text) = (path.as_ref(), read_text(path.as_ref())?);
+        let der = PrivateKeyDer::from_pem_slice(text.as_bytes());
+        let der = der.map_err(|_| KeyError::invalid(path, None, diagnose(&text)))?;
+        PrivateKey::from_der(der).map_err(|error| KeyError::invalid(path, None, error))
+    }
+
+    /// Parses a DER-encoded key.
+    ///
+    /// # Errors
+    /// Unless it is an Ed25519, ECDSA or RSA key.
+    pub fn from_der(der: PrivateKeyDer<'static>) -> Result<Self, KeyError> {
+        let der = Zeroizing::new(der);
+        let signer = signer(&der, &default_provider())?;
+        let public = signer.public_key().map(|it| PeerKey::from_der(&it));
+        let public = public.ok_or(KeyError::Crypto("the key has no public half".into()))?;
+        Ok(PrivateKey {
+            der,
+            signer,
+            public,
+        })
+    }
+
+    /// Returns the public half, for the peer to trust.
+    pub fn public_key(&self) -> PeerKey {
+        self.public.clone()
+    }
+
+    /// Writes the key to a new PEM file with mode 0600, and its public half to `PATH.pub`.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if either file exists. After an error, neither has been created.
+    pub fn save(&self, path: impl AsRef<Path>) -> Result<(), KeyError> {
+        let label = match *self.der {
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
+        };
+        let [begin, end] = ["BEGIN", "END"].map(|word| format!("-----{word} {label}-----"));
+        let (path, mut public) = (path.as_ref(), path.as_ref().as_os_str().to_owned());
+        public.push(".pub");
+        create(path, 0o600, &pem(&begin, self.der.secret_der(), &end))?;
+        create(
+            &PathBuf::from(public),
+            0o644,
+            &pem(BEGIN, self.public.der(), END),
+        )
+        .inspect_err(|_| _ = fs::remove_file(path))
+    }
+
+    pub(crate) fn signer_of(
+        &self,
+        provider: &CryptoProvider,
+    ) -> Result<Arc<dyn SigningKey>, KeyError> {
+        signer(&self.der, provider)
+    }
+}
+
+impl fmt::Debug for PrivateKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PrivateKey")
+            .field("public", &self.public)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Returns rustls's ring provider, which [`Security::new`](crate::Security::new) uses.
+#[expect(
+    deprecated,
+    reason = "it lacks post-quantum key exchange; `Security::with_provider` can add it"
+)]
+pub fn default_provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+fn signer(
+    der: &PrivateKeyDer<'_>,
+    provider: &CryptoProvider,
+) -> Result<Arc<dyn SigningKey>, KeyError> {
+    let loaded = provider.key_provider.load_private_key(der.clone_key());
+    loaded
+        .map_err(|_| KeyError::Crypto("the key is damaged, or is not Ed25519, ECDSA or RSA".into()))
+}
+
+fn diagnose(text: &str) -> &'static str {
+    if text.contains("ENCRYPTED") {
+        "the key is encrypted; remove its passphrase with `openssl pkey`"
+    } else if text.contains("OPENSSH") {
+        "this is an OpenSSH key, not a PKCS #8 key"
+    } else if text.contains(BEGIN) {
+        "this is a public key; a private key is needed"
+    } else {
+        "the file has no complete PRIVATE KEY block"
+    }
+}
+
+fn pem(begin: &str, der: &[u8], end: &str) -> Zeroizing<String> {
+    let mut text = Zeroizing::new(String::with_capacity(2 * der.len() + 100));
+    text.extend([begin, "\n"]);
+    for line in der.chunks(PEM_LINE_BYTES) {
+        BASE64_STANDARD.encode_string(line, &mut text);
+        text.push('\n');
+    }
+    text.extend([end, "\n"]);
+    text
+}
+
+#[cfg_attr(
+    not(unix),
+    expect(unused_variables, reason = "only Unix has file modes")
+)]
+fn create(path: &Path, mode: u32, text: &str) -> Result<(), KeyError> {
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
+    let mut file = options
+        .write(true)
+        .create_new(true)
+        .open(path)
+        .map_err(KeyError::io(path))?;
+    let written = file
+        .write_all(text.as_bytes())
+        .and_then(|()| file.sync_all());
+    written
+        .inspect_err(|_| _ = fs::remove_file(path))
+        .map_err(KeyError::io(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, ErrorKind};
+
+    use super::*;
+    use crate::key_list::read_public_keys;
+
+    #[test]
+    fn a_saved_key_is_private_and_is_never_overwritten() {
+        let directory = tempfile::tempdir().unwrap();
+        let [path, public] = ["a.key", "a.key.pub"].map(|name| directory.path().join(name));
+        let (key, other) = (
+            PrivateKey::generate().unwrap(),
+            PrivateKey::generate().unwrap(),
+        );
+        key.save(&path).unwrap();
+        #[cfg(unix)]
+        assert_eq!(
+            std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o777,
+            0o600
+        );
+        let refusal = || io::Error::from(other.save(&path).unwrap_err()).kind();
+        assert_eq!(refusal(), ErrorKind::AlreadyExists);
+        assert_eq!(
+            PrivateKey::load(&path).unwrap().public_key(),
+            key.public_key()
+        );
+        assert_eq!(
+            format!("{key:?}"),
+            format!("PrivateKey {{ public: {:?}, .. }}", key.public)
+        );
+
+        fs::remove_file(&path).unwrap();
+        assert_eq!(
+            (refusal(), path.exists()),
+            (ErrorKind::AlreadyExists, false)
+        );
+        assert_eq!(read_public_keys(&public).unwrap(), [key.public_key()]);
+        let error = PrivateKey::load(&public).unwrap_err().to_string();
+        assert!(error.ends_with("a.key.pub: this is a public key; a private key is needed"));
+    }
+
+    /// The two halves are from RFC 8410 s10.3 and s10.1.
+    #[test]
+    fn a_key_in_the_format_of_openssl_loads_with_a_byte_order_mark_and_crlf() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let base64 = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
+        let [begin, end] = ["BEGIN", "END"].map(|word| format!("-----{word} PRIVATE KEY-----"));
+        fs::write(&file, format!("\u{feff}{begin}\r\n{base64}\r\n{end}\r\n")).unwrap();
+        let public = PrivateKey::load(&file).unwrap().public_key().to_string();
+        assert_eq!(
+            public,
+            "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE="
+        );
+    }
+}

@@ -1,0 +1,172 @@
+//! The settings of one side of a secure connection.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::sync::Arc;
+
+use aqueduct_proto::crypto::{PeerKey, Provider, Session, Side};
+use aqueduct_proto::error::SecureError;
+use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::ServerName;
+use rustls::server::AlwaysResolvesServerRawPublicKeys;
+use rustls::sign::{CertifiedKey, SigningKey};
+use rustls::{ClientConfig, ServerConfig, quic};
+
+use crate::file::KeyError;
+use crate::key_list::read_public_keys;
+use crate::pinning::Pinned;
+use crate::private_key::{PrivateKey, default_provider};
+use crate::session::Tls;
+
+const ALPN: &[u8] = b"aqueduct/1";
+/// Half of what AES-GCM allows (RFC 9001 s6.6).
+const KEY_LIFE_LOG2: u8 = 22;
+
+/// A local identity, and the peers that it trusts. Pass it to `Config::with_security`.
+#[derive(Clone)]
+pub struct Security {
+    client: Option<(Arc<ClientConfig>, ServerName<'static>)>,
+    server: Option<Arc<ServerConfig>>,
+    key_life_log2: u8,
+}
+
+impl Security {
+    /// Authenticates with `key`, and accepts only peers that have one of the `trusted` keys.
+    ///
+    /// The result serves both for connecting and for listening.
+    pub fn new(key: &PrivateKey, trusted: impl IntoIterator<Item = PeerKey>) -> Self {
+        let pinned = Security::pinned(key, key.signer.clone(), trusted, default_provider());
+        pinned.expect("ring supports TLS 1.3")
+    }
+
+    /// Like [`Security::new`], with a [private key file](PrivateKey::load) and a
+    /// [file of public keys](read_public_keys).
+    ///
+    /// # Errors
+    /// If either file cannot be read or is invalid.
+    pub fn from_files(key: impl AsRef<Path>, trusted: impl AsRef<Path>) -> Result<Self, KeyError> {
+        Ok(Security::new(
+            &PrivateKey::load(key)?,
+            read_public_keys(trusted)?,
+        ))
+    }
+
+    /// Like [`Security::new`], with another crypto provider than ring.
+    ///
+    /// # Errors
+    /// If the provider lacks TLS 1.3 or cannot use the key.
+    pub fn with_provider(
+        key: &PrivateKey,
+        trusted: impl IntoIterator<Item = PeerKey>,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Self, KeyError> {
+        let pinned = Security::pinned(key, key.signer_of(&provider)?, trusted, provider);
+        pinned.map_err(|error| KeyError::Crypto(error.to_string()))
+    }
+
+    fn pinned(
+        key: &PrivateKey,
+        signer: Arc<dyn SigningKey>,
+        trusted: impl IntoIterator<Item = PeerKey>,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Self, rustls::Error> {
+        let own = Arc::new(CertifiedKey::new(
+            vec![key.public_key().der().to_vec().into()],
+            signer,
+        ));
+        let verifier = Arc::new(Pinned {
+            keys: trusted.into_iter().collect(),
+            algorithms: provider.signature_verification_algorithms,
+        });
+        let mut client = ClientConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&[&rustls::version::TLS13])?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier.clone())
+            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
+                own.clone(),
+            )));
+        let mut server = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&rustls::version::TLS13])?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(own)));
+        (client.alpn_protocols, server.alpn_protocols) = (vec![ALPN.into()], vec![ALPN.into()]);
+        // An IP address is not sent as SNI.
+        Ok(Security::client(client, Ipv4Addr::UNSPECIFIED.into()).and_server(server))
+    }
+
+    /// Connects with your own rustls configuration, to a server that has a certificate for `name`.
+    ///
+    /// Resumption and early data are turned off.
+    pub fn client(mut config: ClientConfig, name: ServerName<'static>) -> Self {
+        (config.resumption, config.enable_early_data) = (Resumption::disabled(), false);
+        Security {
+            client: Some((Arc::new(config), name)),
+            server: None,
+            key_life_log2: KEY_LIFE_LOG2,
+        }
+    }
+
+    /// Listens with your own rustls configuration, which decides whether clients need certificates.
+    ///
+    /// Resumption and early data are turned off.
+    pub fn server(config: ServerConfig) -> Self {
+        let none = Security {
+            client: None,
+            server: None,
+            key_life_log2: KEY_LIFE_LOG2,
+        };
+        none.and_server(config)
+    }
+
+    /// Adds a configuration for listening, for an endpoint that does both.
+    #[must_use]
+    pub fn and_server(mut self, mut config: ServerConfig) -> Self {
+        (config.send_tls13_tickets, config.max_early_data_size) = (0, 0);
+        self.server = Some(Arc::new(config));
+        self
+    }
+
+    /// Sets how many packets each key encrypts. It is rounded up to a power of two from 64 to the
+    /// default, 2^22.
+    #[must_use]
+    pub fn with_packets_per_key(mut self, packets: u32) -> Self {
+        let packets = packets.clamp(64, 1 << KEY_LIFE_LOG2).next_power_of_two();
+        self.key_life_log2 = u8::try_from(packets.ilog2()).unwrap_or(KEY_LIFE_LOG2);
+        self
+    }
+}
+
+impl Provider for Security {
+    fn start(&self, side: Side, parameters: Vec<u8>) -> Result<Box<dyn Session>, SecureError> {
+        let version = quic::Version::V1;
+        let connection = match (side, self.client.clone(), self.server.clone()) {
+            (Side::Client, Some((config, name)), _) => {
+                quic::ClientConnection::new(config, version, name, parameters).map(Into::into)
+            }
+            (Side::Server, _, Some(config)) => {
+                quic::ServerConnection::new(config, version, parameters).map(Into::into)
+            }
+            (Side::Client, ..) => {
+                return Err(SecureError::Failed("no client configuration".into()));
+            }
+            (Side::Server, ..) => {
+                return Err(SecureError::Failed("no server configuration".into()));
+            }
+        };
+        let connection =
+            connection.map_err(|error| SecureError::Failed(error.to_string().into()))?;
+        Ok(Box::new(Tls(connection)))
+    }
+
+    fn key_life_log2(&self) -> u8 {
+        self.key_life_log2
+    }
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Security").finish_non_exhaustive()
+    }
+}

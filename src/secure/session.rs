@@ -1,0 +1,113 @@
+//! Adapts `rustls::quic` to the traits of the protocol core.
+
+use std::fmt;
+
+use aqueduct_proto::crypto::{Key, KeyChange, Keys, PeerKey, Session, TAG_BYTES};
+use aqueduct_proto::error::SecureError;
+use rustls::quic::{self, PacketKey, PacketKeySet, Secrets, Space};
+use rustls::{AlertDescription, CertificateError, Error};
+
+pub(crate) struct Tls(pub(crate) quic::Connection);
+
+impl Session for Tls {
+    fn read(&mut self, bytes: &[u8], were_encrypted: bool) -> Result<(), (SecureError, u8)> {
+        let space = if were_encrypted {
+            Space::Handshake
+        } else {
+            Space::Initial
+        };
+        self.0.read_hs_in_space(bytes, space).map_err(|error| {
+            let alert = self.0.alert().unwrap_or(AlertDescription::DecodeError);
+            let error = match error {
+                Error::InvalidCertificate(CertificateError::Other(why)) => {
+                    SecureError::Untrusted(why.to_string().into())
+                }
+                Error::InvalidCertificate(_) | Error::NoCertificatesPresented => {
+                    SecureError::Untrusted(error.to_string().into())
+                }
+                _ => SecureError::Failed(error.to_string().into()),
+            };
+            (error, alert.into())
+        })
+    }
+
+    fn write(&mut self, bytes: &mut Vec<u8>) -> Option<KeyChange> {
+        Some(match self.0.write_hs(bytes)? {
+            quic::KeyChange::Handshake { keys } => KeyChange::Handshake(convert(keys, None)),
+            quic::KeyChange::OneRtt { keys, next } => {
+                KeyChange::Application(convert(keys, Some(next)))
+            }
+        })
+    }
+
+    fn is_complete(&self) -> bool {
+        !self.0.is_handshaking()
+    }
+
+    fn peer_parameters(&self) -> Option<&[u8]> {
+        self.0.quic_transport_parameters()
+    }
+
+    fn peer_key(&self) -> Option<PeerKey> {
+        Some(PeerKey::from_der(self.0.peer_certificates()?.first()?))
+    }
+}
+
+fn convert(keys: quic::Keys, next: Option<Secrets>) -> Keys {
+    let aead = |key, pick| {
+        Box::new(Aead {
+            key,
+            next: next.clone(),
+            pick,
+        })
+    };
+    Keys {
+        local: aead(keys.local.packet, |set: PacketKeySet| set.local),
+        remote: aead(keys.remote.packet, |set: PacketKeySet| set.remote),
+    }
+}
+
+struct Aead {
+    key: Box<dyn PacketKey>,
+    next: Option<Secrets>,
+    /// Selects this key's direction.
+    pick: fn(PacketKeySet) -> Box<dyn PacketKey>,
+}
+
+impl Key for Aead {
+    fn seal(&self, counter: u64, header: &[u8], body: &mut [u8]) -> bool {
+        let Some((payload, place)) = body.split_last_chunk_mut::<TAG_BYTES>() else {
+            return false;
+        };
+        let tag = self.key.encrypt_in_place(counter, header, payload);
+        tag.map(|tag| place.copy_from_slice(tag.as_ref())).is_ok()
+    }
+
+    fn open(&self, counter: u64, header: &[u8], body: &mut [u8]) -> bool {
+        self.key.decrypt_in_place(counter, header, body).is_ok()
+    }
+
+    fn next(&self) -> Option<Box<dyn Key>> {
+        let mut secrets = self.next.clone()?;
+        let key = (self.pick)(secrets.next_packet_keys());
+        Some(Box::new(Aead {
+            key,
+            next: Some(secrets),
+            pick: self.pick,
+        }))
+    }
+
+    fn confidentiality_limit(&self) -> u64 {
+        self.key.confidentiality_limit()
+    }
+
+    fn integrity_limit(&self) -> u64 {
+        self.key.integrity_limit()
+    }
+}
+
+impl fmt::Debug for Aead {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Aead")
+    }
+}
