@@ -71,7 +71,12 @@ const ALL: &[Scenario] = &[
 ];
 const BULK: &[Scenario] = &[Scenario::Bulk, Scenario::Veth];
 const SINGLE: &[Scenario] = &[Scenario::Bulk, Scenario::Veth, Scenario::PingPong];
-const SECURE: &[Scenario] = &[Scenario::Veth, Scenario::PingPong, Scenario::Connects, Scenario::Idle];
+const SECURE: &[Scenario] = &[
+    Scenario::Veth,
+    Scenario::PingPong,
+    Scenario::Connects,
+    Scenario::Idle,
+];
 const IN_TURN: &[Scenario] = &[
     Scenario::Bulk,
     Scenario::Veth,

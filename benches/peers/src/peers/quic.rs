@@ -47,7 +47,9 @@ pub(crate) fn make_certificate(directory: &Path) -> io::Result<()> {
     fs::write(directory.join(KEY_TEXT), made.signing_key.serialize_pem())
 }
 
-pub(super) fn read_certificate(directory: &Path) -> io::Result<(CertificateDer<'static>, PrivateKeyDer<'static>)> {
+pub(super) fn read_certificate(
+    directory: &Path,
+) -> io::Result<(CertificateDer<'static>, PrivateKeyDer<'static>)> {
     let certificate = CertificateDer::from(fs::read(directory.join(CERTIFICATE))?);
     let key = PrivateKeyDer::try_from(fs::read(directory.join(KEY))?);
     Ok((certificate, key.map_err(io::Error::other)?))

@@ -45,7 +45,12 @@ impl Tls {
         };
         let (client, server) = configs().map_err(io::Error::other)?;
         let name = NAME.try_into().map_err(io::Error::other)?;
-        Ok(Tls { kernel: Kernel::new("cubic"), client, server, name })
+        Ok(Tls {
+            kernel: Kernel::new("cubic"),
+            client,
+            server,
+            name,
+        })
     }
 
     pub(crate) fn for_aqueduct(self) -> Config {
@@ -83,7 +88,10 @@ impl Peer for Tls {
 
     async fn connect(&self, server: SocketAddr) -> io::Result<Self::Stream> {
         let tls = ClientConnection::new(self.client.clone(), self.name.clone());
-        secured(tls.map_err(io::Error::other)?, self.kernel.connect(server).await?)
+        secured(
+            tls.map_err(io::Error::other)?,
+            self.kernel.connect(server).await?,
+        )
     }
 
     fn tasks(&self) -> &Tasks {
