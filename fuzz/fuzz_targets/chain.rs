@@ -18,7 +18,10 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let mut state = State::default();
     if let Ok(snapshot) = Snapshot::<Store>::decode(&file) {
         let again = Snapshot::<Store>::decode(&snapshot.encode().expect("a store is serializable"));
-        assert_eq!(again.expect("it is valid").state.machine(), snapshot.state.machine());
+        assert_eq!(
+            again.expect("it is valid").state.machine(),
+            snapshot.state.machine()
+        );
         state = snapshot.state;
     }
     let mut frames = FrameBuffer::default();
@@ -31,7 +34,12 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
 
 /// Feeds messages, each after one byte of length, to the replica that holds `lease`.
 fn drive(state: State<Store>, lease: u64, mut bytes: &[u8]) {
-    let member = |id| Member { id, address: String::new(), lease: id, since: 1 };
+    let member = |id| Member {
+        id,
+        address: String::new(),
+        lease: id,
+        since: 1,
+    };
     let chain = Chain {
         id: 1,
         machine: "store".into(),
@@ -46,9 +54,10 @@ fn drive(state: State<Store>, lease: u64, mut bytes: &[u8]) {
     if replica.needs_snapshot(1, state.index()) == Ok(true) {
         replica.install(1, state);
     }
-    while let Some((message, rest)) = bytes.split_first().and_then(|(len, rest)| {
-        rest.split_at_checked(usize::from(*len))
-    }) {
+    while let Some((message, rest)) = bytes
+        .split_first()
+        .and_then(|(len, rest)| rest.split_at_checked(usize::from(*len)))
+    {
         bytes = rest;
         if let Ok(Frame::Append(append)) = Postcard.decode(message) {
             let _ = replica.handle_append(append);

@@ -8,11 +8,16 @@ const KEY: &str = "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE="
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     // Random input would rarely contain these.
-    let text = text.replace('K', KEY).replace('<', "-----BEGIN PUBLIC KEY-----");
+    let text = text
+        .replace('K', KEY)
+        .replace('<', "-----BEGIN PUBLIC KEY-----");
     match parse_public_keys(&text.replace('>', "-----END PUBLIC KEY-----"), "file") {
         Ok(keys) => {
             let lines: String = keys.iter().map(|key| format!("{key}\n")).collect();
-            assert_eq!(parse_public_keys(&lines, "file").expect("they were valid"), keys);
+            assert_eq!(
+                parse_public_keys(&lines, "file").expect("they were valid"),
+                keys
+            );
         }
         Err(error) => assert!(!error.to_string().contains(char::is_control)),
     }

@@ -27,7 +27,12 @@ enum Attack {
     Delay(u8),
     Replay(u8),
     /// Sends a modified copy, instead of the packet or after it.
-    Rewrite { at: u16, mask: Vec<u8>, len: Option<u16>, keeps_original: bool },
+    Rewrite {
+        at: u16,
+        mask: Vec<u8>,
+        len: Option<u16>,
+        keeps_original: bool,
+    },
 }
 
 libfuzzer_sys::fuzz_target!(|attacks: Vec<Attack>| {
@@ -41,7 +46,9 @@ libfuzzer_sys::fuzz_target!(|attacks: Vec<Attack>| {
         sim.filter(from, to, move |passing| {
             let (attacks, seen) = &mut *shared.borrow_mut();
             seen.push(passing.bytes.to_vec());
-            attacks.next().map_or(Fate::Pass, |attack| apply(attack, seen))
+            attacks
+                .next()
+                .map_or(Fate::Pass, |attack| apply(attack, seen))
         });
     }
     let app = |own, peer| Transfer::send(4_000).label(own).expecting(peer);
@@ -56,11 +63,22 @@ fn apply(attack: Attack, seen: &[Vec<u8>]) -> Fate {
         Attack::Drop => Fate::Drop,
         Attack::Delay(millis) => Fate::Delay(Duration::from_millis(millis.into())),
         Attack::Replay(which) => Fate::Inject(vec![seen[usize::from(which) % seen.len()].clone()]),
-        Attack::Rewrite { at, mask, len, keeps_original } => {
+        Attack::Rewrite {
+            at,
+            mask,
+            len,
+            keeps_original,
+        } => {
             let mut packet = seen[seen.len() - 1].clone();
-            packet.resize(len.map_or(packet.len(), |len| 32 + usize::from(len) % 1_200), 0);
+            packet.resize(
+                len.map_or(packet.len(), |len| 32 + usize::from(len) % 1_200),
+                0,
+            );
             let at = usize::from(at) % packet.len();
-            packet[at..].iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
+            packet[at..]
+                .iter_mut()
+                .zip(mask)
+                .for_each(|(byte, mask)| *byte ^= mask);
             if !wire::is_sealed(&packet) {
                 let sum = integrity::checksum(&packet);
                 packet[4..8].copy_from_slice(&sum.to_be_bytes());

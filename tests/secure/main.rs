@@ -1,4 +1,5 @@
 //! Secure mode: against an attacker on the path in the simulator, and through each socket API.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod handshake;
 mod keys;

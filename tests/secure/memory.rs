@@ -1,4 +1,5 @@
 //! The memory of idle secure connections. It counts the whole process, so it is the only test here.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::alloc::System;
 use std::io::{Read, Write};
