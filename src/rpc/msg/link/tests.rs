@@ -13,6 +13,7 @@ fn idle_link() -> Arc<Link> {
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let addr = listener.local_addr().expect("bound");
     Arc::new(Link {
+        peer_key: None,
         stream: Stream::connect(addr).expect("somebody listens"),
         core: Mutex::new(Core::new(Session::new(Role::Connector, Hello::default()))),
         output: Condvar::new(),
