@@ -11,6 +11,7 @@ mod detection;
 mod ecn;
 mod episode;
 mod loss;
+mod lossy_path;
 mod pacer;
 mod path;
 mod prr;
@@ -122,6 +123,8 @@ pub struct Recovery {
     counts: Counts,
     /// See [`Recovery::take_lost_above_floor`].
     lost_above_floor: u8,
+    /// See `lossy_path.rs`.
+    lossy_score: u8,
     /// For the connection's trace, whose other events are noted here too, in order.
     #[serde(skip)]
     log: Log,
@@ -172,6 +175,7 @@ impl Recovery {
             untold: None,
             counts: Counts::default(),
             lost_above_floor: 0,
+            lossy_score: 0,
             log: Log::default(),
         }
     }
@@ -444,7 +448,7 @@ impl Recovery {
     fn restart_congestion(&mut self, mtu: u16) {
         self.mtu = mtu;
         self.setup.mtu = mtu;
-        self.is_near = false;
+        (self.is_near, self.lossy_score) = (false, 0);
         self.controller = Algorithm::new(&self.choice, self.setup);
         self.pacer = Pacer::new(mtu).with_burst_max(self.setup.max_burst_segments);
         self.delivery = Delivery::default();

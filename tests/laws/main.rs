@@ -14,6 +14,7 @@ mod gates;
 mod interruption;
 mod journal;
 mod laboratory;
+mod lossy;
 mod new_reno;
 mod response;
 mod slow_start;

@@ -36,7 +36,7 @@ struct Arguments {
 enum Command {
     /// Measure what is not measured yet
     Run {
-        /// matrix, shares, sizes, figures
+        /// matrix, shares, sizes, figures, lossy
         #[arg(required = true)]
         plans: Vec<run::Plan>,
         /// Where results are kept

@@ -36,6 +36,9 @@ pub(crate) struct Path {
     /// How much longer than others a packet may take each way, ms.
     #[serde(default)]
     pub(crate) jitter: f64,
+    /// The mean length of a burst of losses, or 0 if they are independent.
+    #[serde(default)]
+    pub(crate) burst: u32,
     pub(crate) seed: u64,
 }
 
@@ -52,6 +55,9 @@ impl fmt::Display for Path {
         write!(f, "{rate} Mbit/s, {rtt} ms, {loss} %, {queue} BDP")?;
         if *jitter > 0.0 {
             write!(f, ", {jitter} ms of jitter")?;
+        }
+        if self.burst > 0 {
+            write!(f, ", bursts of {}", self.burst)?;
         }
         Ok(())
     }
@@ -142,6 +148,9 @@ impl Path {
         }
         if self.loss > 0.0 {
             options.extend(["--loss".to_owned(), format!("{}%", self.loss)]);
+        }
+        if self.burst > 0 {
+            options.extend(["--loss-burst".to_owned(), self.burst.to_string()]);
         }
         options
     }

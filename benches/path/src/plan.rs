@@ -97,6 +97,7 @@ pub(crate) fn cells() -> Vec<Path> {
                     loss,
                     queue,
                     jitter: 0.0,
+                    burst: 0,
                     seed: 1,
                 });
             };
@@ -145,6 +146,7 @@ fn shared(queue: f64) -> Path {
         loss: 0.0,
         queue,
         jitter: 2.0,
+        burst: 0,
         seed: 1,
     }
 }
@@ -204,6 +206,7 @@ pub(crate) fn sizes() -> Vec<Task> {
                         loss,
                         queue: 1.0,
                         jitter: 0.0,
+                        burst: 0,
                         seed: 1,
                     },
                     work: Work::Sized {
@@ -226,6 +229,7 @@ pub(crate) fn figures(seconds: u64) -> Vec<Task> {
         loss,
         queue,
         jitter: 0.0,
+        burst: 0,
         seed: 1,
     };
     let paths = [
@@ -257,4 +261,39 @@ pub(crate) fn figures(seconds: u64) -> Vec<Task> {
             },
         })
         .collect()
+}
+
+/// The default controller and kernel BBR under heavy or bursty loss.
+pub(crate) fn lossy(seconds: u64) -> Vec<Task> {
+    let path = |rate, rtt, loss, queue| Path {
+        rate,
+        rtt,
+        loss,
+        queue,
+        jitter: 0.0,
+        burst: 0,
+        seed: 1,
+    };
+    let paths = [
+        path(100.0, 40.0, 5.0, 1.0),
+        path(100.0, 40.0, 10.0, 1.0),
+        Path {
+            jitter: 10.0,
+            burst: 5,
+            ..path(50.0, 20.0, 2.0, 2.0)
+        },
+        path(200.0, 1.0, 2.0, 4.0),
+    ];
+    let task = |path, name| Task {
+        kind: "figures",
+        path,
+        work: Work::Flows {
+            stacks: vec![stack(name)],
+            apart: 0,
+            skip: START,
+            until: seconds,
+        },
+    };
+    let both = |path| ["aqueduct:default", "tcp:bbr"].map(|name| task(path, name));
+    paths.into_iter().flat_map(both).collect()
 }

@@ -31,6 +31,8 @@ pub(crate) enum Plan {
     Sizes,
     /// The paths that the README's figures name
     Figures,
+    /// Heavy or bursty loss
+    Lossy,
 }
 
 impl Plan {
@@ -40,6 +42,7 @@ impl Plan {
             Plan::Shares => plan::shares(),
             Plan::Sizes => plan::sizes(),
             Plan::Figures => plan::figures(seconds),
+            Plan::Lossy => plan::lossy(seconds),
         }
     }
 }

@@ -69,7 +69,7 @@ impl Controller for Algorithm {
     fn on_ack(&mut self, sample: &AckSample) {
         if let Algorithm::Auto(auto) = self {
             match Auto::prefers_bbr(sample) {
-                Some(true) => *self = Algorithm::Bbr(Box::new(Bbr::new(auto.setup))),
+                Some(true) => *self = Algorithm::Bbr(Box::new(Bbr::adaptive(auto.setup))),
                 Some(false) => *self = Algorithm::Cubic(auto.cubic.clone()),
                 None => {}
             }

@@ -48,6 +48,7 @@ mod max_bw;
 mod min_rtt;
 mod probe_bw;
 mod probe_rtt;
+mod random_loss;
 mod rounds;
 mod short_term;
 mod startup;
@@ -73,6 +74,7 @@ use max_bw::MaxBwFilter;
 use min_rtt::MinRtt;
 use probe_bw::Cycle;
 use probe_rtt::ProbeRtt;
+use random_loss::RandomLoss;
 use rounds::Rounds;
 use short_term::ShortTerm;
 use undo::Undo;
@@ -102,6 +104,8 @@ pub struct Bbr {
     initial_cwnd: u64,
     /// Thousandths of the packets whose loss is noise.
     noise: u64,
+    /// Present if the noise is also measured.
+    random_loss: Option<Box<RandomLoss>>,
     by_the_draft: bool,
     random: Random,
     state: State,
@@ -237,6 +241,7 @@ impl Bbr {
             mtu,
             initial_cwnd: initial_window(setup.mtu),
             noise,
+            random_loss: None,
             by_the_draft: false,
             random: Random::new(setup.seed),
             state: State::Startup,
@@ -264,6 +269,14 @@ impl Bbr {
             ran_dry: false,
             idle_restart: false,
             delivered: 0,
+        }
+    }
+
+    /// Creates a controller that also tolerates the random loss that it measures.
+    pub(crate) fn adaptive(setup: Setup) -> Self {
+        Bbr {
+            random_loss: Some(Box::default()),
+            ..Bbr::new(setup)
         }
     }
 
@@ -312,6 +325,12 @@ impl Bbr {
         }
         if let Some(rate) = rs.rate {
             self.max_bw.update(rate, rs.app_limited);
+        }
+        if let Some(random_loss) = &mut self.random_loss {
+            random_loss.on_ack(rs);
+            if let (true, Some(min_rtt)) = (self.losses.loss_round_start, self.min_rtt.min_rtt()) {
+                random_loss.end_round(rs.now, min_rtt, self.mtu);
+            }
         }
         if self.losses.loss_round_start {
             self.end_loss_round();
@@ -365,14 +384,22 @@ impl Bbr {
 
     /// What a verdict on losses rests on.
     fn judge(&self, is_draining: bool) -> Judge {
+        let is_lossy = |it: &RandomLoss| it.was_low() && it.per_mille() >= NOISE;
         Judge {
-            noise: self.noise,
-            noise_max: NOISE_MAX.max(self.noise),
+            noise: self.noise(),
+            noise_max: NOISE_MAX.max(self.noise()),
+            cannot_overflow: self.random_loss.as_deref().is_some_and(is_lossy),
             min_rtt: self.min_rtt.min_rtt(),
             mtu: self.mtu,
             is_draining,
             is_cut: self.short_term.is_cut_once(self.max_bw.max_bw()),
         }
+    }
+
+    /// Returns the loss that is not congestion, in thousandths. A measured rate gets a margin.
+    fn noise(&self) -> u64 {
+        let measured = self.random_loss.as_ref().map_or(0, |it| it.per_mille());
+        self.noise.max(measured + measured / 2)
     }
 
     /// Thousandths of what is in flight that a probe may lose: `LossThresh` above what is lost anyway, or
@@ -382,7 +409,7 @@ impl Bbr {
             return LOSS_THRESH;
         }
         let innocent = self.losses.innocent_per_mille().min(NOISE_MAX);
-        let noise = self.noise.max(innocent);
+        let noise = self.noise().max(innocent);
         (LOSS_THRESH + innocent).max(2 * noise)
     }
 
@@ -428,6 +455,9 @@ impl Controller for Bbr {
     fn on_lost(&mut self, lost: &LostPacket) {
         self.save_state_upon_loss();
         self.losses.on_lost(lost);
+        if let Some(random_loss) = &mut self.random_loss {
+            random_loss.on_lost(lost.size);
+        }
         self.handle_lost_probe(lost);
     }
 

@@ -28,8 +28,8 @@ pub enum Congestion {
     Cubic,
     /// BBR version 3 (draft-ietf-ccwg-bbr).
     Bbr,
-    /// The default: CUBIC if a path's first RTT is below 2 ms, and otherwise BBR. Only CUBIC uses
-    /// ECN.
+    /// The default: CUBIC if a path's first RTT is below 2 ms, and otherwise BBR. It measures random
+    /// loss and tolerates it, for which a short path also changes to BBR. Only CUBIC uses ECN.
     #[default]
     Auto,
     /// A controller created by [`Congestion::custom`].

@@ -15,10 +15,11 @@ use super::ActiveOpen;
 use crate::limits::BACKOFF_MAX;
 use crate::time::Time;
 
-/// The wait for an answer to the first SYN, before any round trip is known (RFC 6298 s2.1).
-const FIRST_WAIT: Duration = Duration::from_secs(1);
-/// The same on loopback, where nothing but an overflow can lose a SYN.
-const FIRST_WAIT_LOOPBACK: Duration = Duration::from_millis(200);
+/// The wait for a response to the first SYN. It is shorter than the 1 s of RFC 6298 s2.1, because a
+/// needless SYN costs the server no state and the client no window.
+const FIRST_WAIT: Duration = Duration::from_millis(200);
+/// A known RTT lengthens it up to this.
+const FIRST_WAIT_MAX: Duration = Duration::from_secs(1);
 /// SYNs whose clocks are remembered, so that an answer to any of them gives a round trip.
 const CLOCKS: usize = 8;
 /// The peer must be heard within this after its SYNACK.
@@ -61,12 +62,6 @@ pub(super) struct SynSent {
 impl SynSent {
     /// The first SYN is due at once.
     pub(super) fn new(now: Time, open: &ActiveOpen) -> Self {
-        let loopback = open.remote.ip().is_loopback();
-        let usual = if loopback {
-            FIRST_WAIT_LOOPBACK
-        } else {
-            FIRST_WAIT
-        };
         let cached = open.cached_rtt.map(|rtt| rtt.saturating_mul(3));
         SynSent {
             started: now,
@@ -76,7 +71,7 @@ impl SynSent {
             incarnation: open.incarnation,
             grease: None,
             clocks: [None; CLOCKS],
-            first_wait: cached.map_or(usual, |cached| cached.clamp(FIRST_WAIT_LOOPBACK, usual)),
+            first_wait: cached.map_or(FIRST_WAIT, |it| it.clamp(FIRST_WAIT, FIRST_WAIT_MAX)),
         }
     }
 
@@ -130,9 +125,8 @@ mod tests {
         }
     }
 
-    /// RFC 6298 s2.1 and s5.5: 1, 2, 4, 8 s, each 10 % more or less.
     #[test]
-    fn syns_back_off_from_one_second_with_a_tenth_of_jitter() {
+    fn syns_back_off_from_200_ms_with_a_tenth_of_jitter() {
         for jitter in 0..=u8::MAX {
             let mut syn = SynSent::new(Time::ZERO, &open("192.0.2.1:1"));
             let mut now = Time::ZERO;
@@ -140,8 +134,8 @@ mod tests {
                 let (_, next) = syn.on_sent(now, jitter);
                 let millis = u64::try_from((next - now).as_millis()).expect("small");
                 assert!(
-                    (wait * 900..=wait * 1_100).contains(&millis),
-                    "{wait} s: {millis} ms"
+                    (wait * 180..=wait * 220).contains(&millis),
+                    "{wait} x 200 ms: {millis} ms"
                 );
                 now = next;
             }
@@ -149,17 +143,16 @@ mod tests {
     }
 
     #[test]
-    fn loopback_and_a_known_round_trip_shorten_the_first_wait() {
+    fn a_known_round_trip_lengthens_the_first_wait() {
         let wait = |open: &ActiveOpen| SynSent::new(Time::ZERO, open).first_wait;
-        assert_eq!(wait(&open("127.0.0.1:1")), FIRST_WAIT_LOOPBACK);
         assert_eq!(wait(&open("192.0.2.1:1")), FIRST_WAIT);
         let known = |millis| ActiveOpen {
             cached_rtt: Some(Duration::from_millis(millis)),
             ..open("192.0.2.1:1")
         };
         assert_eq!(wait(&known(100)), Duration::from_millis(300));
-        assert_eq!(wait(&known(1)), FIRST_WAIT_LOOPBACK);
-        assert_eq!(wait(&known(5_000)), FIRST_WAIT);
+        assert_eq!(wait(&known(1)), FIRST_WAIT);
+        assert_eq!(wait(&known(5_000)), FIRST_WAIT_MAX);
     }
 
     #[test]

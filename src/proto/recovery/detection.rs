@@ -167,6 +167,7 @@ impl Recovery {
             self.begin_episode(Cause::Loss, first);
             self.tell_congestion(now, Cause::Loss, inflight);
             self.begin_reduction(flight);
+            self.reconsider_cubic();
         } else if tally.early.is_some() {
             self.episode.confirm();
         }

@@ -56,6 +56,8 @@ pub(super) struct Judge {
     pub(super) noise: u64,
     /// And that it may cost on a bad one; whoever loses more sends too much, queue or not.
     pub(super) noise_max: u64,
+    /// The path loses packets at random, and its queue is far from full.
+    pub(super) cannot_overflow: bool,
     /// The smallest round trip known.
     pub(super) min_rtt: Option<Duration>,
     /// Bytes of a packet.
@@ -141,7 +143,7 @@ impl LossRound {
 
     /// Judges the losses of the round that ends here.
     pub(super) fn judge(&mut self, judge: Judge) -> Verdict {
-        let has_queue = self.has_queue(judge.min_rtt);
+        let has_queue = self.has_queue(judge.min_rtt) && !judge.cannot_overflow;
         if self.marked || has_queue && !judge.is_draining {
             self.innocent.fade();
             return Verdict::Congestion;

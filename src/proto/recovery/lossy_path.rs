@@ -1,0 +1,38 @@
+//! Moves `Congestion::Auto` from CUBIC to BBR when a short path keeps losing packets without a queue.
+
+use std::time::Duration;
+
+use super::Recovery;
+use crate::congestion::{Algorithm, Bbr, Congestion};
+
+/// On a shorter path, even the small window that loss leaves to CUBIC carries a high rate.
+const RTT_MIN: Duration = Duration::from_micros(250);
+/// The score at which BBR takes over. Each loss episode without a queue adds one.
+const SCORE_MAX: u8 = 16;
+/// What an episode with a queue subtracts.
+const QUEUE_PENALTY: u8 = 4;
+
+impl Recovery {
+    /// Scores a new loss episode.
+    pub(super) fn reconsider_cubic(&mut self) {
+        let is_chosen = matches!(
+            (&self.choice, &self.controller),
+            (Congestion::Auto, Algorithm::Cubic(_))
+        );
+        let (true, Some(min_rtt), Some(srtt)) = (is_chosen, self.rtt.min_rtt(), self.rtt.srtt())
+        else {
+            return;
+        };
+        // In an incast, even the smallest RTT includes a full queue.
+        let is_overloaded = self.counts.lost > self.counts.sent / 12;
+        self.lossy_score = match min_rtt >= RTT_MIN && srtt < min_rtt * 6 / 5 && !is_overloaded {
+            true => self.lossy_score + 1,
+            false => self.lossy_score.saturating_sub(QUEUE_PENALTY),
+        };
+        if self.lossy_score == SCORE_MAX {
+            self.controller = Algorithm::Bbr(Box::new(Bbr::adaptive(self.setup)));
+            (self.lossy_score, self.reduction) = (0, None);
+            self.ecn.stop();
+        }
+    }
+}

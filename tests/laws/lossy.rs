@@ -1,0 +1,106 @@
+//! The default controller tells random loss from congestion.
+
+use aqueduct::congestion::Congestion;
+use aqueduct::sim::{Bottleneck, Loss};
+use aqueduct_testkit::cases;
+
+use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
+
+fn queue(megabits: u64, bytes: u64) -> Bottleneck {
+    Bottleneck::new()
+        .rate_bits(mbit(megabits))
+        .queue_bytes(bytes)
+}
+
+/// Returns the goodput in Mbit/s, with the loss in both directions.
+fn goodput(bottleneck: Bottleneck, rtt: u64, loss: Loss, jitter: u64, seconds: u64) -> f64 {
+    let mut lab = Lab::new(1, bottleneck);
+    let flow = lab.start(
+        FlowPlan::new(Congestion::Auto, ms(rtt))
+            .loss(loss.clone())
+            .loss_back(loss),
+    );
+    let (sender, receiver) = (lab.flows[flow].sender, lab.flows[flow].receiver);
+    for (from, to) in [(sender, receiver), (receiver, sender)] {
+        lab.sim
+            .change_link(from, to, |link| link.jitter(ms(jitter)));
+    }
+    lab.run_for(secs(3));
+    let mark = lab.mark();
+    lab.run_for(secs(seconds));
+    lab.goodput(flow, &mark) / 1e6
+}
+
+#[test]
+fn random_loss_costs_little_more_than_itself() {
+    let paths = [
+        (10, 20, 2.0, 0.1),
+        (100, 40, 1.0, 0.05),
+        (100, 40, 1.0, 0.1),
+        (50, 40, 0.25, 0.05),
+        (20, 200, 1.0, 0.05),
+    ];
+    for (rate, rtt, bdps, loss) in cases(paths) {
+        let got = goodput(
+            drop_tail(mbit(rate), ms(rtt), bdps),
+            rtt,
+            Loss::random(loss),
+            0,
+            17,
+        );
+        assert!(
+            got >= 0.9 * rate as f64 * (1.0 - loss),
+            "{rate} Mbit/s, {rtt} ms, {loss}: {got}"
+        );
+    }
+}
+
+#[test]
+fn bursts_of_loss_under_jitter_are_not_congestion() {
+    let got = goodput(queue(50, 250_000), 20, Loss::bursts(0.02, 5.0), 10, 17);
+    assert!(got >= 41.0, "{got}");
+}
+
+#[test]
+fn a_short_lossy_path_leaves_cubic() {
+    let got = goodput(queue(200, 100_000), 1, Loss::random(0.02), 0, 1);
+    assert!(got >= 180.0, "{got}");
+}
+
+/// Returns the percentage of packets that these flows lose.
+fn lost(congestion: &Congestion, bottleneck: &Bottleneck, rtt: u64, flows: usize) -> f64 {
+    let mut lab = Lab::new(1, bottleneck.clone());
+    for _ in 0..flows {
+        lab.start(FlowPlan::new(congestion.clone(), ms(rtt)));
+        lab.run_for(ms(7));
+    }
+    lab.run_for(ms(rtt) * 750);
+    let infos = || (0..flows).map(|flow| lab.info(flow));
+    let lost: u64 = infos().map(|it| it.packets_lost).sum();
+    100.0 * lost as f64 / infos().map(|it| it.packets_sent).sum::<u64>() as f64
+}
+
+#[test]
+fn loss_that_flows_cause_together_is_still_congestion() {
+    let paths = [
+        (queue(100, 500_000).policer(mbit(20), 100_000), 40, 8),
+        (queue(200, 20_000), 1, 8),
+        (queue(200, 20_000), 1, 32),
+        (queue(200, 10_000), 1, 4),
+        (drop_tail(mbit(30), ms(40), 0.05), 40, 8),
+        (drop_tail(mbit(30), ms(40), 0.25), 40, 16),
+        (drop_tail(mbit(30), ms(40), 1.0), 40, 8),
+    ];
+    for (bottleneck, rtt, flows) in cases(paths) {
+        let fixed = if rtt < 2 {
+            Congestion::Cubic
+        } else {
+            Congestion::Bbr
+        };
+        let [fixed, auto] = [fixed, Congestion::Auto].map(|it| lost(&it, &bottleneck, rtt, flows));
+        assert!(
+            auto <= fixed + 2.0,
+            "{flows} flows, {bottleneck:?}: {auto} against {fixed}"
+        );
+    }
+}
