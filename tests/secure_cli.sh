@@ -35,14 +35,17 @@ eventually kv client put color red
 prints red kv reader get color
 refuses '*may only read*' kv reader put color blue
 refuses "*administrator's key*" kv client change-membership 1 2
-refuses "*administrator's key*" kv client backup saved
+refuses "*refused: *administrator's key*" kv client backup saved
 prints 'saved holds revision *' kv admin backup saved
 refuses '*does not allow*' kv stranger get color --timeout 2
 refuses '*secure mode*' run kv get color --nodes "$all" --timeout 2
 for id in 1 2 3; do stop $id; done
+node1=(run kv node --id 1 --listen "$(at 1)" --data n1 --join "$join" --key k1)
+refuses '*lacks the key of node 2*' "${node1[@]}" --node-key 1=k1.pub
+refuses '*to another ID too' "${node1[@]}" --node-key 1=k1.pub,2=k1.pub,3=k3.pub
 
 "$bin/chain" control --id 1 --data control --control "$(at 9)" --key k9 --node-key 1=k9.pub \
-    --replicas k1.pub,k2.pub,k3.pub --allow client.pub >out9 2>&1 &
+    --replicas k1.pub,k2.pub,k3.pub,k4.pub --allow client.pub >out9 2>&1 &
 for id in 1 2 3; do
     "$bin/chain" node --id $id --listen "$(at $id)" --data r$id --control "$(at 9)" --key k$id \
         --node-key $nodes --peer k9.pub --allow client.pub >out$id 2>&1 &
@@ -53,4 +56,7 @@ eventually serving
 prints 'written at revision *' chain put color green
 prints green chain get color --from any
 refuses '*may only read*' run kv delete chain/default/config --nodes "$(at 9)" --key client --peer k9.pub
+"$bin/chain" node --id 4 --listen "$(at 4)" --data r4 --control "$(at 9)" --key k4 \
+    --node-key $nodes,4=k4.pub --peer k9.pub >out4 2>&1 &
+eventually grep -q "members list this replica's key" out4
 echo "the key flags work"

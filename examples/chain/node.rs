@@ -129,7 +129,10 @@ fn explain(error: NodeError) -> String {
             "Move the directory away and start again; the replica will copy the data from the \
              others. If it was the last member, see --recover"
         }
-        NodeError::WrongDirectory { .. } => "Check that --id, --chain and --data belong together",
+        NodeError::WrongDirectory { .. } => {
+            "Check that --id, --chain and --data belong together. The directory of a replica that \
+             has never joined can be deleted"
+        }
         NodeError::Unregistered => {
             "Check --control. If the control plane has lost its data, start the most recent \
              replica with --recover"

@@ -56,6 +56,11 @@ impl NodeKeys {
         for (id, file) in &self.node_key {
             nodes.extend(read_public_keys(file)?.into_iter().map(|key| (*id, key)));
         }
+        let shares_key =
+            |(id, key): &&(u64, PeerKey)| nodes.iter().any(|it| it.0 != *id && it.1 == *key);
+        if let Some((id, _)) = nodes.iter().find(shares_key) {
+            return Err(format!("--node-key gives the key of ID {id} to another ID too").into());
+        }
         if let Some(file) = &self.key {
             if !nodes.contains(&(id, PrivateKey::load(file)?.public_key())) {
                 return Err(

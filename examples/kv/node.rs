@@ -35,6 +35,10 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
     let (admins, readers) = (read_all(&arguments.admin)?, read_all(&arguments.reader)?);
     let others = admins.iter().chain(&readers).cloned();
     let (endpoint, nodes) = arguments.keys.bind((id, listen), others, out).await?;
+    let has_key = |id: &u64| nodes.is_empty() || nodes.iter().any(|it| it.0 == *id);
+    if let Some(id) = join.keys().find(|id| !has_key(id)) {
+        return Err(format!("--node-key lacks the key of node {id}, which is in --join").into());
+    }
     create_directory(&directory.data)
         .map_err(|error| format!("cannot create {}: {error}", directory.data.display()))?;
     let mut config = NodeConfig::new(CLUSTER, id, &directory.data);

@@ -22,8 +22,8 @@ use super::clock::{NotHeld, Renewal, Tenancy};
 use super::command::Request;
 use super::machine::{KvStore, KvTypes};
 use super::protocol::{
-    BACKUP, LEADER, MEMBERS, Outcome, READ, READ_INDEX, RENEW, REPORT, REQUEST_BYTES_MAX, Renew,
-    STATUS, WATCH, WRITE, WriteOutcome, Written,
+    BACKUP, LEADER, MEMBERS, NOT_ADMINISTRATOR, Outcome, READ, READ_INDEX, RENEW, REPORT,
+    REQUEST_BYTES_MAX, Renew, STATUS, WATCH, WRITE, WriteOutcome, Written,
 };
 use super::shared::{Leader, NodeShared};
 
@@ -68,7 +68,7 @@ impl Service for KvService {
             .and_then(|key| access.refusal(key, cx.method))
         {
             Some(why) if cx.method == BACKUP => {
-                return Err(Status::refused(code::APPLICATION, why));
+                return Err(Status::refused(NOT_ADMINISTRATOR, why));
             }
             Some(why) => return encode(&Outcome::<()>::Invalid(why.into())).map(Reply::Whole),
             None => {}

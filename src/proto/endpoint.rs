@@ -164,6 +164,8 @@ pub struct Endpoint {
     incarnation: u64,
     listening: Listening,
     offer: Offer,
+    /// Whether it has opened a secure connection, and so may be sent sealed packets.
+    has_connected_securely: bool,
     cookies: Cookies,
     table: Table,
     /// Whose the latest datagram was: those of a train are nearly always for one connection.
@@ -190,6 +192,7 @@ impl Endpoint {
             incarnation,
             listening: Listening::No,
             offer: Offer::new(&Config::default(), incarnation),
+            has_connected_securely: false,
             cookies: Cookies::new(&mut random),
             table: Table::new(&hash),
             latest: None,
@@ -266,6 +269,7 @@ impl Endpoint {
     ) -> Result<(Handle, Connection), ConnectError> {
         config.validate()?;
         let (handle, open, seed) = self.open(to, 0)?;
+        self.has_connected_securely |= config.is_secure();
         Ok((
             handle,
             self.shared(Connection::connect(now, open, config, seed)),
@@ -288,6 +292,7 @@ impl Endpoint {
             return Err(ConnectError::BadToken);
         }
         let (handle, open, seed) = self.open(to, token)?;
+        self.has_connected_securely |= config.is_secure();
         Ok((
             handle,
             self.shared(Connection::connect(now, open, config, seed)),

@@ -7,7 +7,7 @@ use aqueduct::sim::script;
 /// ours at 100, of which the peer has acknowledged 50.
 const STATES: [(&str, &str); 11] = [
     ("LISTEN", "listen\n"),
-    ("SYN_SENT", "connect\n0.0 > S\n"),
+    ("SYN_SENT", "connect\n0.0 > S\n0.18..0.22 > S\n"),
     ("SYN_RCVD", "connect\n0.0 > S\n0.1 < SA\n> P cookie\n"),
     ("ESTABLISHED", "BOTH\n"),
     ("FIN_WAIT_1", "BOTH\nshutdown\n"),

@@ -168,6 +168,7 @@ pub(crate) fn shares() -> Vec<Task> {
         for name in [
             "aqueduct:cubic",
             "aqueduct:bbr",
+            "aqueduct:default",
             "aqueduct:newreno",
             "tcp:bbr",
             "tcp:cubic",

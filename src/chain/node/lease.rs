@@ -22,6 +22,9 @@ const RETRY: Duration = Duration::from_millis(50);
 /// Short enough to report an unreachable control plane soon. Every call is retried.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
+const UNHEARD: &str = "nothing has arrived from the tail; check that it can reach this replica's \
+    address and, in secure mode, that the members list this replica's key";
+
 struct Participant<'a, S: StateMachine> {
     shared: &'a Shared<S>,
     control: &'a Control,
@@ -36,7 +39,7 @@ pub(super) async fn run<S: StateMachine>(
     address: String,
 ) -> Result<(), NodeError> {
     let mut recover = shared.config.recover;
-    let mut has_registered = false;
+    let (mut has_registered, mut was_unheard) = (false, false);
     loop {
         let (control, lease) = match register(&shared).await {
             Ok(registration) => registration,
@@ -61,7 +64,7 @@ pub(super) async fn run<S: StateMachine>(
         let why = tokio::select! {
             () = renew(&shared, &control, lease) => "its lease has ended",
             ended = participant.follow() => ended?,
-            () = watch_predecessor(&shared) => "it cannot hear its predecessor",
+            () = watch_predecessor(&shared, &mut was_unheard) => "it cannot hear its predecessor",
         };
         tracing::warn!(why, "the replica leaves its chain, and will join again");
         let registration = shared.with(|core| core.leave());
@@ -140,9 +143,14 @@ async fn renew<S: StateMachine>(shared: &Shared<S>, control: &Control, lease: u6
 }
 
 /// Returns when the predecessor keeps its lease but stays silent, as in a partial partition.
-async fn watch_predecessor<S: StateMachine>(shared: &Shared<S>) {
+async fn watch_predecessor<S: StateMachine>(shared: &Shared<S>, was_unheard: &mut bool) {
     loop {
         sleep(HEARTBEAT).await;
+        let role = shared.lock().replica.role();
+        *was_unheard &= !role.is_member();
+        if *was_unheard && role == Role::Joining {
+            shared.set_problem(Some(UNHEARD.to_owned()));
+        }
         let (mut core, now) = (shared.lock(), shared.now());
         let expects = matches!(
             core.replica.role(),
@@ -151,6 +159,7 @@ async fn watch_predecessor<S: StateMachine>(shared: &Shared<S>) {
         if !expects || !core.replica.has_lease(now) {
             core.predecessor.heard(now);
         } else if matches!(core.predecessor.liveness(now), Liveness::Dead { .. }) {
+            *was_unheard = true;
             return;
         }
     }

@@ -4,13 +4,13 @@ use std::io::{self, Seek};
 use std::path::Path;
 use std::time::Duration;
 
-use aqueduct_rpc::msg::{CallOptions, Codec, Postcard};
+use aqueduct_rpc::msg::{CallOptions, Codec, Postcard, RpcError};
 use aqueduct_rpc::task_clock::TaskClock;
 use tokio::io::AsyncWriteExt;
 
 use super::{KvClient, KvError};
 use crate::backup::Draft;
-use crate::protocol::{BACKUP, Consistency};
+use crate::protocol::{BACKUP, Consistency, NOT_ADMINISTRATOR};
 
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -22,7 +22,8 @@ impl KvClient {
     /// limits the search for a node, not the transfer. See [`restore`](crate::restore).
     ///
     /// # Errors
-    /// An error of the file system, or one that wraps [`KvError::Unavailable`].
+    /// An error of the file system, or one that wraps [`KvError::Unavailable`], or [`KvError::Invalid`]
+    /// if the client's key may not take backups.
     ///
     /// # Cancel safety
     /// Cancelling leaves either the old file or the complete new one.
@@ -79,7 +80,7 @@ impl KvClient {
             // A failure shows in the response too.
             let _ = writer.send(request).await;
             writer.finish();
-            Ok::<_, aqueduct_rpc::msg::RpcError>(reader)
+            Ok::<_, RpcError>(reader)
         };
         let mut reader = match started.await {
             Ok(reader) => reader,
@@ -88,6 +89,10 @@ impl KvClient {
         loop {
             match reader.next_piece().await {
                 Ok(Some(piece)) => file.write_all(&piece).await?,
+                Err(RpcError::Remote(status)) if status.code == NOT_ADMINISTRATOR => {
+                    let refusal = KvError::Invalid(status.text);
+                    return Err(io::Error::new(io::ErrorKind::PermissionDenied, refusal));
+                }
                 ended => {
                     file.flush().await?;
                     return Ok(ended.map(drop).map_err(|error| error.to_string()));

@@ -84,7 +84,8 @@ impl Endpoint {
         if let Some(handle) = handle {
             return Ok(Route::Connection(handle, arrived.packet()?));
         }
-        if wire::is_sealed(arrived.datagram) {
+        let is_secure = self.offer.is_secure() || self.has_connected_securely;
+        if is_secure && wire::is_sealed(arrived.datagram) {
             return self.sealed(arrived, dcid);
         }
         if glance.kind.is_numbered() {

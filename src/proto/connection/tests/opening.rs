@@ -55,12 +55,16 @@ fn a_lost_syn_is_repeated_and_connect_ends_at_its_deadline_and_never_before() {
         .iter()
         .map(|sent| sent.0.as_nanos() / 1_000_000_000)
         .collect();
-    assert_eq!(times.len(), 5, "SYNs at 0, 1, 3, 7, 15 s: {times:?}");
+    assert_eq!(
+        times.len(),
+        7,
+        "SYNs at 0, 0.2, 0.6, 1.4, 3, 6, 13 s: {times:?}"
+    );
     pair.run_for(Duration::from_millis(1));
     let reason = pair.client.take_error().expect("a reason");
     assert_eq!(reason.kind(), std::io::ErrorKind::TimedOut);
     assert!(
-        matches!(reason, CloseReason::ConnectTimedOut { attempts: 5, .. }),
+        matches!(reason, CloseReason::ConnectTimedOut { attempts: 7, .. }),
         "{reason:?}"
     );
 }
