@@ -28,7 +28,7 @@ mutate "the lease check" replica.rs 's/now < self.lease_until/now < Time::MAX/' 
 mutate "the wait for the lease" node/lease.rs \
     's/extend_lease(view.lost_at())/extend_lease(view.lost_at() + shared.config.lease * 3)/' \
     failover::h3
-mutate "the epoch check" replica.rs 's/if epoch != self.epoch {/if false {/' simulation::
+mutate "the epoch check" replica.rs 's/if epoch != self.epoch {/if false {/' simulation::h5
 mutate "retransmission" replica.rs 's/= (self.log.base(), 0);/= (self.last(), 0);/' \
     model:: simulation::h2
 mutate "the handover to a joiner" replica.rs \

@@ -299,6 +299,63 @@ fn h3_h5_an_isolated_replica_neither_reads_stale_data_nor_writes() {
 }
 
 #[test]
+fn h5_a_delayed_write_of_a_removed_head_is_rejected() {
+    let mut it = Simulation::new(0, 3);
+    let [head, middle] = [Role::Head, Role::Middle].map(|role| it.node_with(role).unwrap());
+    let (set, now) = (
+        Set {
+            id: 1,
+            key: 0,
+            expect: None,
+        },
+        it.world.now,
+    );
+    let replica = it.world.nodes[head].replica.as_mut().unwrap();
+    replica.propose(now, set.write(SESSION)).unwrap();
+    for action in [Action::Persist, Action::Persist, Action::Forward] {
+        it.world.act(action(head));
+    }
+    let delayed: Vec<_> = it
+        .world
+        .links
+        .iter()
+        .filter(|it| it.from == head)
+        .cloned()
+        .collect();
+    it.world.links.retain(|link| link.from != head);
+    it.world.act(Action::Crash(head));
+
+    // Without further writes, the middle is removed too and returns as the tail.
+    let settle = |it: &mut Simulation| {
+        for _ in 0..8 {
+            it.tick();
+            for _ in 0..30 {
+                it.world
+                    .routine_actions()
+                    .into_iter()
+                    .for_each(|action| it.world.act(action));
+            }
+        }
+    };
+    it.isolated = Some(middle);
+    settle(&mut it);
+    it.isolated = None;
+    settle(&mut it);
+    assert_eq!(it.node_with(Role::Tail), Some(middle));
+
+    for link in delayed {
+        it.world.links.insert(0, link);
+        it.world.act(Action::Deliver(0));
+    }
+    let tail = it.world.nodes[middle].replica.as_ref().unwrap();
+    assert_eq!(
+        tail.last(),
+        it.world.visible.index(),
+        "a write of an earlier epoch was accepted"
+    );
+}
+
+#[test]
 fn h4_a_join_survives_the_crash_of_its_source() {
     for_seeds(4, |it| {
         it.crash(Role::Middle);
