@@ -1,6 +1,6 @@
 //! H1: every interleaving of three replicas, two writes, one failure and one broken link.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use aqueduct_testkit::tier;
@@ -108,24 +108,30 @@ fn h1_every_interleaving_keeps_the_invariants_and_commits_what_the_head_has() {
         breaks,
     }];
     let fingerprint = |it: &Search| BuildHasherDefault::<DefaultHasher>::new().hash_one(it);
-    let (mut seen, mut ends) = (HashSet::new(), 0);
+    // Each state with its predecessors.
+    let mut seen = HashMap::from([(fingerprint(&open[0]), Vec::new())]);
+    let mut ends = Vec::new();
     while let Some(search) = open.pop() {
         check(&search.world, &[0]);
         let (own, mut is_end) = (fingerprint(&search), true);
         for next in search.successors() {
             let fingerprint = fingerprint(&next);
             is_end &= fingerprint == own || next.breaks < search.breaks;
-            if seen.insert(fingerprint) {
+            if !seen.contains_key(&fingerprint) {
                 open.push(next);
             }
+            seen.entry(fingerprint).or_default().push(own);
         }
         if is_end {
             let head = usize::try_from(search.world.record.members[0].id).unwrap();
             let head = search.world.nodes[head].replica.as_ref().unwrap();
             assert_eq!(head.committed(), head.last(), "a write is stuck");
-            ends += 1;
+            ends.push(own);
         }
     }
-    println!("{} states, {ends} of them final", seen.len());
-    assert!(ends > 0);
+    println!("{} states, {} of them final", seen.len(), ends.len());
+    while let Some(state) = ends.pop() {
+        ends.extend(seen.remove(&state).unwrap_or_default());
+    }
+    assert_eq!(seen.len(), 0, "states from which the chain never settles");
 }
