@@ -28,9 +28,9 @@ fn refusal(configs: [Config; 2]) -> CloseReason {
 fn each_wrong_configuration_has_its_own_error() {
     let (keys, others) = (Keys::new(), Keys::new());
     let [client, server] = keys.configs();
-    let stranger = Security::new(&others.client, [keys.server.public_key()]);
+    let unlisted = Security::new(&others.client, [keys.server.public_key()]);
     let impostor = Security::new(&others.server, [keys.client.public_key()]);
-    let [stranger, impostor] = [stranger, impostor].map(|it| Config::new().with_security(it));
+    let [unlisted, impostor] = [unlisted, impostor].map(|it| Config::new().with_security(it));
 
     let error = refusal([client.clone(), impostor]);
     assert!(matches!(
@@ -43,7 +43,7 @@ fn each_wrong_configuration_has_its_own_error() {
             .contains(&others.server.public_key().to_string()),
         "{error}"
     );
-    let error = refusal([stranger, server.clone()]);
+    let error = refusal([unlisted, server.clone()]);
     assert_eq!(error, CloseReason::Secure(SecureError::NotAllowed));
     let error = refusal([client.clone(), Config::new()]);
     assert_eq!(error, CloseReason::Secure(SecureError::PlaintextPeer));

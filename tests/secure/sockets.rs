@@ -86,15 +86,15 @@ fn certificates_are_checked_by_the_users_configuration() {
 }
 
 #[test]
-fn accept_skips_strangers_and_stalled_handshakes() {
+fn accept_skips_unlisted_keys_and_stalled_handshakes() {
     let keys = Keys::new();
     let [client, server] = keys.configs();
     let listener = Listener::bind_with(LOOPBACK, &server).unwrap();
     let address = listener.local_addr().unwrap();
 
-    let stranger = Security::new(&Keys::new().client, [keys.server.public_key()]);
-    let stranger = Stream::connect_with(address, &Config::new().with_security(stranger));
-    let error = stranger.and_then(|mut it| it.read(&mut [0])).unwrap_err();
+    let unlisted = Security::new(&Keys::new().client, [keys.server.public_key()]);
+    let unlisted = Stream::connect_with(address, &Config::new().with_security(unlisted));
+    let error = unlisted.and_then(|mut it| it.read(&mut [0])).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error}");
     assert_eq!(
         Stream::connect(address).unwrap_err().kind(),

@@ -2,6 +2,8 @@
 //!
 //! Below two milliseconds a path is a machine room or the machine itself. Queues there are as long as the
 //! round trip, clocks are coarse beside it, and a model of both is worth less than the window alone.
+//!
+//! `recovery/lossy_path.rs` changes to BBR later if a short path proves lossy.
 
 use std::time::Duration;
 

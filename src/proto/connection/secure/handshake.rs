@@ -223,7 +223,7 @@ impl Connection {
         ))
     }
 
-    /// Tells the peer that this side has given up on the handshake.
+    /// Tells the peer that this side has aborted the handshake.
     pub(super) fn cancel_tls(&mut self) {
         if let Some(exchange) = self.exchange() {
             exchange.fail(Some(SecureError::CANCELED_ALERT));
