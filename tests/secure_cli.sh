@@ -16,6 +16,7 @@ echo_client=(run echo client "$(at 5)" --count 3)
 eventually "${echo_client[@]}" --key client --peer k1.pub
 refuses '*not trusted*' "${echo_client[@]}" --key client --peer k2.pub
 refuses '*does not allow*' "${echo_client[@]}" --key stranger --peer k1.pub
+eventually grep -qF "$(sed -n 2p stranger.pub)" out5
 refuses '*secure mode*' "${echo_client[@]}"
 printf '\xef\xbb\xbf# servers\r\n\r\nnonsense\r\n' >bad.pub
 refuses '*bad.pub*3*' "${echo_client[@]}" --key client --peer bad.pub
@@ -25,6 +26,9 @@ head -c 3000000 /dev/urandom >file
 "$bin/file_transfer" receive "$(at 6)" --into inbox --key k1 --allow client.pub >out6 2>&1 &
 eventually run file_transfer send file "$(at 6)" --key client --peer k1.pub
 cmp file inbox/file
+code=0
+run file_transfer send file "$(at 6)" --key stranger --peer k1.pub 2>refused || code=$?
+[[ $code == 7 && $(<refused) != *resume* ]] || fail "a refused key gave code $code: $(<refused)"
 
 nodes=1=k1.pub,2=k2.pub,3=k3.pub
 for id in 1 2 3; do
@@ -37,7 +41,8 @@ refuses '*may only read*' kv reader put color blue
 refuses "*administrator's key*" kv client change-membership 1 2
 refuses "*refused: *administrator's key*" kv client backup saved
 prints 'saved holds revision *' kv admin backup saved
-refuses '*does not allow*' kv stranger get color --timeout 2
+refuses '*does not allow*' kv stranger get color --timeout 600
+eventually grep -q 'refused a secure connection' out1
 refuses '*secure mode*' run kv get color --nodes "$all" --timeout 2
 for id in 1 2 3; do stop $id; done
 node1=(run kv node --id 1 --listen "$(at 1)" --data n1 --join "$join" --key k1)

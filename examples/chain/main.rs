@@ -13,6 +13,8 @@ mod keys;
 mod node;
 #[path = "../kv/output.rs"]
 mod output;
+#[path = "../support/refusals.rs"]
+mod refusals;
 #[path = "../kv/signal.rs"]
 mod signal;
 

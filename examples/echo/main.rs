@@ -20,6 +20,8 @@ mod server;
 mod interrupt;
 #[path = "../support/keys.rs"]
 mod keys;
+#[path = "../support/refusals.rs"]
+mod refusals;
 #[path = "../support/transport.rs"]
 #[allow(
     dead_code,

@@ -36,6 +36,9 @@ pub(crate) enum Failure {
     /// Nobody answers at the address of the peer.
     #[error("cannot connect to {name}: {source}")]
     NobodyListens { name: String, source: io::Error },
+    /// The peer does not accept this side's key.
+    #[error("cannot connect: {0}")]
+    NotAllowed(String),
     /// This side cannot listen.
     #[error("cannot listen on {address}: {source}")]
     Listen {
@@ -84,7 +87,7 @@ impl Failure {
             Failure::Directory { .. } | Failure::Target { .. } => 4,
             Failure::DiskFull { .. } => 5,
             Failure::NotResolved { .. } => 6,
-            Failure::NobodyListens { .. } => 7,
+            Failure::NobodyListens { .. } | Failure::NotAllowed(_) => 7,
             Failure::PeerGone { .. } => 8,
             Failure::DigestMismatch { .. } => 9,
             Failure::Refused { problem, .. } | Failure::AtPeer { problem, .. } => match problem {
@@ -123,6 +126,9 @@ impl Failure {
 
     /// What a failed read or write of the stream means in the middle of `doing`.
     pub(crate) fn stream(doing: &str, error: &io::Error) -> Failure {
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            return Failure::NotAllowed(error.to_string());
+        }
         Failure::PeerGone {
             doing: doing.to_owned(),
             reason: error.to_string(),

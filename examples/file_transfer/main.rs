@@ -39,6 +39,8 @@ mod send;
 mod interrupt;
 #[path = "../support/keys.rs"]
 mod keys;
+#[path = "../support/refusals.rs"]
+mod refusals;
 #[path = "../support/transport.rs"]
 mod transport;
 #[path = "../support/units.rs"]

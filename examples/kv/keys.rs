@@ -73,7 +73,9 @@ impl NodeKeys {
         let builder = Endpoint::builder().config(config(self.key.as_ref(), trusted)?);
         let endpoint = Endpoint::bind_with(listen, builder).await;
         let endpoint = endpoint.map_err(|error| format!("cannot listen on {listen}: {error}"))?;
-        if self.key.is_none() && !endpoint.local_addr()?.ip().to_canonical().is_loopback() {
+        if self.key.is_some() {
+            crate::refusals::log();
+        } else if !endpoint.local_addr()?.ip().to_canonical().is_loopback() {
             out.warn(&format!(
                 "without --key, anyone who can reach {listen} can read and change all data"
             ));

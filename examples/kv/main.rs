@@ -15,6 +15,8 @@ mod node;
 mod output;
 mod read;
 mod recovery;
+#[path = "../support/refusals.rs"]
+mod refusals;
 mod signal;
 mod status;
 mod write;

@@ -42,7 +42,9 @@ pub(crate) fn configure(config: Config) {
 pub(crate) fn listen(address: SocketAddr) -> io::Result<Listener> {
     let config = CONFIG.get_or_init(Config::new);
     let listener = Listener::bind_with(address, config)?;
-    if !config.is_secure() && !address.ip().to_canonical().is_loopback() {
+    if config.is_secure() {
+        crate::refusals::log();
+    } else if !address.ip().to_canonical().is_loopback() {
         eprintln!(
             "warning: without --key, anyone who can reach {address} can connect, and nothing is encrypted"
         );

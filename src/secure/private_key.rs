@@ -48,7 +48,10 @@ impl PrivateKey {
     /// If the file cannot be read or has no such key.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, KeyError> {
         let (path, text) = (path.as_ref(), read_text(path.as_ref())?);
-        let der = PrivateKeyDer::from_pem_slice(text.as_bytes());
+        // A key pasted from a YAML file or a web page may be indented.
+        let mut lines = Zeroizing::new(String::with_capacity(text.len() + 1));
+        lines.extend(text.lines().flat_map(|line| [line.trim(), "\n"]));
+        let der = PrivateKeyDer::from_pem_slice(lines.as_bytes());
         let der = der.map_err(|_| KeyError::invalid(path, None, diagnose(&text)))?;
         PrivateKey::from_der(der).map_err(|error| KeyError::invalid(path, None, error))
     }
@@ -218,11 +221,15 @@ mod tests {
 
     /// The two halves are from RFC 8410 s10.3 and s10.1.
     #[test]
-    fn a_key_in_the_format_of_openssl_loads_with_a_byte_order_mark_and_crlf() {
+    fn a_key_in_the_format_of_openssl_loads_with_a_byte_order_mark_indentation_and_crlf() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let base64 = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
         let [begin, end] = ["BEGIN", "END"].map(|word| format!("-----{word} PRIVATE KEY-----"));
-        fs::write(&file, format!("\u{feff}{begin}\r\n{base64}\r\n{end}\r\n")).unwrap();
+        fs::write(
+            &file,
+            format!("\u{feff}  {begin}\r\n  {base64} \r\n\t{end}\r\n"),
+        )
+        .unwrap();
         let public = PrivateKey::load(&file).unwrap().public_key().to_string();
         assert_eq!(
             public,

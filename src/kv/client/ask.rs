@@ -4,13 +4,15 @@
 //! comes from there for a while, all others are asked who leads now; they say so as soon as they know another one, so a failover takes
 //! the client no longer than the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::Stream;
 use aqueduct_proto::config::Keepalive;
+use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 use aqueduct_raft::is_same_for_clients;
 use aqueduct_rpc::msg::tokio::RpcClient;
@@ -92,11 +94,27 @@ impl Wait {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum CallError {
+    /// One side does not trust the other's key. Retrying does not help.
+    #[error("{0}")]
+    Key(String),
+    #[error(transparent)]
+    Rpc(#[from] RpcError),
+}
+
+/// The source of a failure. A call reports the last failure of the highest kind.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    NoResponse,
+    Response,
+    Key,
+}
+
 /// Why a try came to nothing.
 struct Failed {
     why: String,
-    /// The node said so.
-    has_answered: bool,
+    cause: Cause,
     /// Nothing was done.
     is_certain: bool,
     /// Whom to ask instead: somebody has named the leader.
@@ -133,9 +151,12 @@ impl Nodes {
     }
 
     pub(super) async fn connect(&self, address: &str) -> Result<RpcClient, RpcError> {
-        self.shared
-            .connect_within(address, self.shared.config.attempt)
-            .await
+        let limit = self.shared.config.attempt;
+        let connected = self.shared.connect_within(address, limit).await;
+        connected.map_err(|error| match error {
+            CallError::Key(why) => RpcError::NotSent(why),
+            CallError::Rpc(error) => error,
+        })
     }
 
     /// Asks until somebody answers, or the time is over. A single node has `attempt` for it.
@@ -157,13 +178,15 @@ impl Nodes {
         let end = self.shared.clock.now() + self.patience();
         let mut is_unknown = false;
         let (mut tried, mut why) = (0, NOBODY.to_owned());
-        let mut has_answered = false;
+        let (mut cause, mut untrusted) = (Cause::NoResponse, BTreeSet::new());
         let mut pause = Duration::ZERO;
         loop {
             let left = end - self.shared.clock.now();
             let near = self.near().filter(|_| tried == 0 && who != Who::Leader);
             let address = near.or_else(|| self.shared.known().addresses.current());
-            let Some(address) = address.filter(|_| !left.is_zero()) else {
+            let is_hopeless =
+                !untrusted.is_empty() && self.addresses().iter().all(|it| untrusted.contains(it));
+            let Some(address) = address.filter(|_| !left.is_zero() && !is_hopeless) else {
                 return Err(match is_unknown {
                     true => KvError::Unknown,
                     false => KvError::Unavailable { tried, why },
@@ -185,11 +208,12 @@ impl Nodes {
             };
             tracing::debug!(address, why = failed.why, "asking another node");
             is_unknown |= who == Who::Leader && !failed.is_certain;
-            // What a node says tells more than that another one is away.
-            if failed.has_answered || !has_answered {
-                why = failed.why;
+            if failed.cause >= cause {
+                (cause, why) = (failed.cause, failed.why);
             }
-            has_answered |= failed.has_answered;
+            if failed.cause == Cause::Key {
+                untrusted.insert(address.clone());
+            }
             if who != Who::Leader && self.shared.config.near.as_ref() == Some(&address) {
                 self.shared.known().without_near = self.shared.clock.now() + NEAR_PAUSE;
             }
@@ -277,13 +301,17 @@ impl Nodes {
                 outcome = call => outcome,
                 leader = self.doubt(address) => return Err(Failed {
                     why: format!("{address} does not answer, and {leader} leads now"),
-                    has_answered: false,
+                    cause: Cause::NoResponse,
                     is_certain: false,
                     next: Some(leader),
                 }),
             },
         };
-        let has_answered = outcome.is_ok();
+        let cause = match outcome {
+            Ok(_) => Cause::Response,
+            Err(CallError::Key(_)) => Cause::Key,
+            Err(CallError::Rpc(_)) => Cause::NoResponse,
+        };
         // Who does not lead may be the next who does; who is away, or alone, is to be left.
         let but = match outcome {
             Ok(Outcome::NotLeader(_) | Outcome::Superseded(_)) => "",
@@ -310,7 +338,8 @@ impl Nodes {
             }
             Ok(Outcome::NoQuorum) => (format!("{address} cannot reach a majority"), true, None),
             Ok(Outcome::Failed(why)) => (why, false, None),
-            Err(error) => {
+            Err(CallError::Key(why)) => (format!("{address}: {why}"), true, None),
+            Err(CallError::Rpc(error)) => {
                 if !matches!(error, RpcError::Remote(_)) {
                     self.shared.known().open.remove(address);
                 }
@@ -328,7 +357,7 @@ impl Nodes {
         };
         Err(Failed {
             why,
-            has_answered,
+            cause,
             is_certain,
             next,
         })
@@ -381,7 +410,7 @@ impl Shared {
         method: u16,
         body: Bytes,
         wait: Wait,
-    ) -> Result<Outcome<A>, RpcError> {
+    ) -> Result<Outcome<A>, CallError> {
         let client = self
             .connect_within(address, wait.left(self.clock.now()))
             .await?;
@@ -391,21 +420,21 @@ impl Shared {
         };
         let answer = client.call_with(method, body, &options).await?;
         let decoded = Postcard.decode(&answer);
-        decoded.map_err(|error| RpcError::Protocol(error.to_string()))
+        decoded.map_err(|error| RpcError::Protocol(error.to_string()).into())
     }
 
-    async fn connect_within(&self, address: &str, limit: Duration) -> Result<RpcClient, RpcError> {
+    async fn connect_within(&self, address: &str, limit: Duration) -> Result<RpcClient, CallError> {
         let connected = tokio::time::timeout(limit, self.connection(address)).await;
-        connected.unwrap_or_else(|_| Err(RpcError::NotSent("connecting timed out".into())))
+        connected.unwrap_or_else(|_| Err(RpcError::NotSent("connecting timed out".into()).into()))
     }
 
-    async fn connection(&self, address: &str) -> Result<RpcClient, RpcError> {
+    async fn connection(&self, address: &str) -> Result<RpcClient, CallError> {
         let open = self.known().open.get(address).cloned();
         if let Some(open) = open.filter(RpcClient::is_open) {
             return Ok(open);
         }
         let client = match self.open(address).await {
-            Err(RpcError::WrongPeer(Mismatch::Wire { got, want }))
+            Err(CallError::Rpc(RpcError::WrongPeer(Mismatch::Wire { got, want })))
                 if is_same_for_clients(got, want) =>
             {
                 self.wire.store(got, Ordering::Relaxed);
@@ -417,7 +446,7 @@ impl Shared {
         Ok(client)
     }
 
-    async fn open(&self, address: &str) -> Result<RpcClient, RpcError> {
+    async fn open(&self, address: &str) -> Result<RpcClient, CallError> {
         let hello = Hello {
             cluster: self.config.cluster,
             wire: self.wire.load(Ordering::Relaxed),
@@ -428,12 +457,23 @@ impl Shared {
             answer_max: ANSWER_BYTES_MAX,
             ..msg::ClientConfig::default()
         };
-        let not_sent = |error: std::io::Error| RpcError::NotSent(error.to_string());
+        let not_sent = |error: io::Error| match error.kind() {
+            io::ErrorKind::PermissionDenied if self.config.transport.is_secure() => {
+                CallError::Key(error.to_string())
+            }
+            _ => RpcError::NotSent(error.to_string()).into(),
+        };
         let stream = Stream::connect_with(address, &self.config.transport)
             .await
             .map_err(not_sent)?;
         stream.set_keepalive(Some(KEEPALIVE)).map_err(not_sent)?;
-        RpcClient::over(stream, hello, config).await
+        // The server checks this side's key only after `connect` has returned.
+        let probe = stream.blocking().try_clone().map_err(not_sent)?;
+        let client = RpcClient::over(stream, hello, config).await;
+        client.map_err(|error| match probe.failure() {
+            Some(CloseReason::Secure(why)) => not_sent(io::Error::new(why.kind(), why)),
+            _ => error.into(),
+        })
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {

@@ -5,7 +5,7 @@ use aqueduct::msg::tokio::RpcClient;
 use aqueduct::msg::{self, Codec, Hello, Postcard};
 use aqueduct::tokio::{Endpoint, Stream};
 use aqueduct_chain::{ChainNode, Frame, NodeConfig, Store};
-use aqueduct_kv::{Consistency, KvClient, KvNode};
+use aqueduct_kv::{Consistency, KvClient, KvError, KvNode};
 use aqueduct_raft::{APPEND, PeerIdentity, VOTE, wire_version};
 use aqueduct_secure::{PeerKey, PrivateKey, Security};
 use bytes::Bytes;
@@ -81,6 +81,30 @@ fn only_the_key_of_a_node_reaches_its_raft_methods() {
                     "{response}"
                 );
             }
+        }
+    });
+}
+
+#[test]
+fn a_client_does_not_retry_when_either_key_is_refused() {
+    run(async {
+        let (keys, directory) = (Keys::new(), tempfile::tempdir().unwrap());
+        let (_node, address) = keys.store(directory.path()).await;
+        let unknown = PrivateKey::generate().unwrap();
+        for (own, trusted, expected) in [
+            (&unknown, &keys.0[1], "does not allow"),
+            (&keys.0[0], &unknown, "not trusted"),
+        ] {
+            let mut config = aqueduct_kv::ClientConfig::new(CLUSTER);
+            let security = Security::new(own, [trusted.public_key()]);
+            config.transport = Config::new().with_security(security);
+            let error = KvClient::connect(vec![address.clone()], config)
+                .await
+                .unwrap_err();
+            assert!(
+                matches!(&error, KvError::Unavailable { tried: 1, why } if why.contains(expected)),
+                "{error}"
+            );
         }
     });
 }

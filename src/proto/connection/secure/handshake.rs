@@ -150,7 +150,7 @@ impl Connection {
             let exchange = self.exchange()?;
             exchange.fail(alert);
             if exchange.side() == Side::Server && alert.is_some() && self.rendezvous.is_none() {
-                tracing::info!(peer = %self.remote, %error, "refused a secure connection");
+                tracing::info!(target: "aqueduct::secure", peer = %self.remote, %error, "refused a secure connection");
                 self.handshaking()?.refusal = Some(error);
             } else {
                 self.fail(CloseReason::Secure(error));
