@@ -114,6 +114,8 @@ pub use aqueduct_net::{
     CloseError, Closed, Delivered, Endpoint, EndpointBuilder, ExitGuard, Incoming, Listener,
     Report, Stream, StreamError, drain, set_exit_drain,
 };
+#[doc(hidden)]
+pub use aqueduct_proto::fec;
 #[cfg(feature = "trace")]
 #[doc(inline)]
 pub use aqueduct_proto::trace;

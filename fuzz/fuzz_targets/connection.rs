@@ -143,7 +143,9 @@ impl Driver {
         let memory_max = 4 * buffer.next_power_of_two()
             + 2 * window
             + 4 * CHUNK_BYTES
-            + 2 * DATAGRAM_BYTES_QUEUED_MAX;
+            + 2 * DATAGRAM_BYTES_QUEUED_MAX
+            // Data that was read, and the symbols of both directions.
+            + aqueduct::limits::REPAIR_BLOCK_BYTES_MAX + 2 * 65 * aqueduct::limits::REPAIR_SYMBOLS_MAX;
         Driver {
             now,
             connection,
@@ -289,7 +291,7 @@ impl Packet {
         let dcid = (kind != Kind::Syn).then_some(dcid);
         let number = TruncatedNumber::new(low(PEER_FIRST, self.number));
         let mut packet = PacketBuilder::new(&mut bytes, kind, dcid, number);
-        let is_data = kind == Kind::Data;
+        let (is_data, is_repair) = (kind == Kind::Data, kind == Kind::Dgram && self.fin);
         packet.flags(Flags {
             fin: self.fin && is_data,
             imm: self.imm,
@@ -303,7 +305,7 @@ impl Packet {
                 } else {
                     self.aux
                 });
-                packet.offset(u64::from(self.offset));
+                packet.offset(u64::from(self.offset) | u64::from(is_repair) << 63);
             }
         }
         let numbered = matches!(kind, Kind::Data | Kind::Dgram | Kind::Probe | Kind::Path);
@@ -318,7 +320,12 @@ impl Packet {
                 ..Options::default()
             });
         }
-        if is_data || kind == Kind::Dgram {
+        if is_repair {
+            // The length of the block, its recovery symbols, and the first of them here.
+            let fields = [self.aux, self.len % 600, self.len >> 10];
+            packet.payload(&fields.map(u16::to_be_bytes).concat());
+            packet.payload(&vec![7; 64 * usize::from(self.len % 23)]);
+        } else if is_data || kind == Kind::Dgram {
             packet.payload(&vec![
                 self.offset.to_le_bytes()[0];
                 usize::from(self.len).min(60_000)
@@ -405,7 +412,7 @@ fn passive_open(window: u32) -> PassiveOpen {
         max_ack_delay: None,
         idle_timeout: None,
         dgram_max: Some(1_100),
-        features: None,
+        features: Some(Options::REPAIR),
         incarnation: None,
     }
 }

@@ -86,6 +86,7 @@ pub struct Config {
     pub(crate) abort_on_unread: bool,
     pub(crate) congestion: Congestion,
     pub(crate) loss_tolerance: u16,
+    pub(crate) fec: bool,
     pub(crate) max_burst_segments: u16,
     #[cfg(feature = "trace")]
     pub(crate) traces: Option<Traces>,
@@ -113,6 +114,7 @@ impl Default for Config {
             abort_on_unread: false,
             congestion: Congestion::default(),
             loss_tolerance: 0,
+            fec: true,
             max_burst_segments: BURST_SEGMENTS,
             #[cfg(feature = "trace")]
             traces: None,
@@ -466,6 +468,22 @@ impl Config {
     /// See [`Config::with_loss_tolerance`].
     pub fn loss_tolerance(&self) -> u16 {
         self.loss_tolerance
+    }
+
+    /// Sets whether forward error correction (FEC) may be used. The default is `true`.
+    ///
+    /// On a path with recent loss and an RTT of at least 5 ms, a sender that has run out of data then
+    /// spends spare congestion window on repair packets, so that a loss does not cost a round trip.
+    /// Turn it off where each byte is paid for. If either side does, neither sends repair packets.
+    #[must_use]
+    pub fn with_fec(mut self, fec: bool) -> Self {
+        self.fec = fec;
+        self
+    }
+
+    /// See [`Config::with_fec`].
+    pub fn fec(&self) -> bool {
+        self.fec
     }
 
     /// Limits how many datagrams a paced connection sends back to back, from 2 to 44.

@@ -20,6 +20,7 @@ mod close;
 mod crowd;
 mod datagrams;
 mod event;
+mod fec;
 mod handshake;
 mod icmp;
 mod idle;
@@ -59,6 +60,7 @@ use ack::imm::Imm;
 use crowd::Turn;
 use datagrams::Datagrams;
 use event::Pending;
+use fec::Fec;
 use handshake::open::Rendezvous;
 use handshake::{Handshake, SynSent};
 use idle::Idle;
@@ -204,6 +206,7 @@ pub struct Connection {
     recv_credit: RecvCredit,
     receive_limit: ReceiveLimit,
     datagrams: Datagrams,
+    fec: Fec,
     tuner: WindowTuner,
     #[serde(skip)]
     account: Account,
@@ -374,6 +377,7 @@ impl Connection {
             recv_credit: RecvCredit::new(config.receive_window()),
             receive_limit: ReceiveLimit::default(),
             datagrams: Datagrams::default(),
+            fec: Fec::default(),
             tuner: WindowTuner::new(now, &config),
             account: Account::default(),
             standing: Standing::Moves,

@@ -15,6 +15,8 @@ pub mod connection;
 pub mod crypto;
 pub mod endpoint;
 pub mod error;
+#[doc(hidden)]
+pub mod fec;
 pub mod limits;
 pub mod range_set;
 pub mod recovery;

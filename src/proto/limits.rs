@@ -78,3 +78,10 @@ pub const TRACE_RECORDS_MAX: usize = 1 << 18;
 pub const TLS_HANDSHAKE_LIFE: Duration = Duration::from_secs(30);
 /// TLS handshakes in progress on one shard of a listener.
 pub const TLS_HANDSHAKES_MAX: usize = 1_024;
+/// The most stream bytes that one block of forward error correction covers. A receiver keeps as many
+/// after they were read.
+pub const REPAIR_BLOCK_BYTES_MAX: usize = 48 << 10;
+/// The most recovery symbols of one block, of 64 bytes each.
+pub const REPAIR_SYMBOLS_MAX: usize = 512;
+/// Blocks that one connection decodes per second, at about a millisecond of CPU time each.
+pub const REPAIR_DECODES_PER_SECOND: u32 = 100;

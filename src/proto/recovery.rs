@@ -11,6 +11,7 @@ mod detection;
 mod ecn;
 mod episode;
 mod loss;
+mod loss_rate;
 mod lossy_path;
 mod pacer;
 mod path;
@@ -38,6 +39,7 @@ use crate::wire::{Ecn, PacketNumber};
 use delivery::Delivery;
 use episode::Episode;
 use loss::LostRun;
+use loss_rate::LossRate;
 use prr::Reduction;
 use pto::ProbeTimer;
 use reorder::Reordering;
@@ -98,6 +100,7 @@ pub struct Recovery {
     /// The peer counts the marks that it receives.
     is_counting_marks: bool,
     lost_run: LostRun,
+    loss_rate: LossRate,
     reordering: Reordering,
     episode: Episode,
     /// The window shrinks by degrees.
@@ -159,6 +162,7 @@ impl Recovery {
             ecn: EcnValidation::default(),
             is_counting_marks: false,
             lost_run: LostRun::default(),
+            loss_rate: LossRate::default(),
             reordering: Reordering::new(first),
             episode: Episode::none(first),
             reduction: None,
@@ -355,6 +359,11 @@ impl Recovery {
     /// The peer's longest acknowledgement delay, as far as it is waited for.
     pub(crate) fn max_ack_delay(&self) -> Duration {
         self.max_ack_delay
+    }
+
+    /// Returns the share of recent packets that the present path has lost, if it has lost any.
+    pub(crate) fn loss_rate(&self) -> Option<f64> {
+        self.loss_rate.get()
     }
 
     /// The round-trip estimator.

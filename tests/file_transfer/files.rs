@@ -8,9 +8,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::Listener;
 use crate::example_program::Output;
 use crate::protocol::{Frame, PREFACE, Problem};
-use crate::transport::Listener;
 use crate::{Place, content, data, offer, send, sha256};
 
 const RESUMED: &str = "resumed after";

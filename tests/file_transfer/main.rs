@@ -12,11 +12,11 @@ use std::fs;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
+use aqueduct::{Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use digest::{Digest, Hasher};
 use example_program::Running;
 use protocol::{Frame, PREFACE, Problem};
-use transport::{Listener, Stream};
 
 #[path = "../../examples/file_transfer/digest.rs"]
 mod digest;
@@ -26,12 +26,6 @@ mod example_program;
 mod files;
 #[path = "../../examples/file_transfer/protocol.rs"]
 mod protocol;
-#[path = "../../examples/support/transport.rs"]
-#[allow(
-    dead_code,
-    reason = "the test plays only parts of what the example does"
-)]
-mod transport;
 
 const EXAMPLE: &str = "file_transfer";
 

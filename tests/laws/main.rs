@@ -16,6 +16,7 @@ mod journal;
 mod laboratory;
 mod lossy;
 mod new_reno;
+mod repair;
 mod response;
 mod slow_start;
 mod support;

@@ -31,12 +31,13 @@ const PROTO_BASE: &[&str] = &["time", "range_set", "config", "limits", "error", 
 const PROTO: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("stream", &["wire"]),
+    ("fec", &["wire", "stream"]),
     ("congestion", &["wire"]),
     ("trace", &["wire"]),
     ("recovery", &["wire", "congestion", "trace"]),
     (
         "connection",
-        &["wire", "stream", "congestion", "trace", "recovery"],
+        &["wire", "stream", "fec", "congestion", "trace", "recovery"],
     ),
     ("endpoint", &["wire", "stream", "recovery", "connection"]),
 ];

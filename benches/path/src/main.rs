@@ -6,6 +6,8 @@
 
 mod client;
 mod content;
+mod kcptun;
+mod latency;
 mod order;
 mod path;
 mod picture;
@@ -36,7 +38,7 @@ struct Arguments {
 enum Command {
     /// Measure what is not measured yet
     Run {
-        /// matrix, shares, sizes, figures, lossy
+        /// matrix, shares, sizes, figures, lossy, latency
         #[arg(required = true)]
         plans: Vec<run::Plan>,
         /// Where results are kept
@@ -64,7 +66,28 @@ enum Command {
         directory: PathBuf,
     },
     /// Serve both transports
-    Serve { at: SocketAddr },
+    Serve {
+        at: SocketAddr,
+        /// Also run a kcptun server
+        #[arg(long)]
+        kcptun: bool,
+        /// Also run two Raft followers
+        #[arg(long)]
+        raft: bool,
+    },
+    /// Time echoed messages, or Raft commits if there is no interval
+    Latency {
+        #[arg(long)]
+        to: SocketAddr,
+        #[arg(long)]
+        bytes: usize,
+        /// Milliseconds between messages
+        #[arg(long)]
+        interval: Option<u64>,
+        #[arg(long)]
+        times: u32,
+        stack: Stack,
+    },
     /// Flows at once, to a server
     Flows {
         #[arg(long)]
@@ -123,7 +146,26 @@ fn follow(command: Command) -> io::Result<()> {
             run::run(&wanted, out, jobs)
         }
         Command::Report { results, directory } => report::write(results, &directory),
-        Command::Serve { at } => serve::run(at),
+        Command::Serve { at, kcptun, raft } => {
+            let _tunnel = kcptun.then(|| kcptun::serve(at)).transpose()?;
+            match raft {
+                true => latency::with_followers(at, move || serve::run(at)),
+                false => serve::run(at),
+            }
+        }
+        Command::Latency {
+            to,
+            bytes,
+            interval,
+            times,
+            stack,
+        } => {
+            let _tunnel = tunnel(to, std::slice::from_ref(&stack))?;
+            print(&match interval.map(Duration::from_millis) {
+                Some(interval) => latency::echoes(to, &stack, bytes, interval, times)?,
+                None => latency::commits(to, &stack, bytes, times)?,
+            })
+        }
         Command::Flows {
             to,
             apart,
@@ -131,6 +173,7 @@ fn follow(command: Command) -> io::Result<()> {
             until,
             stacks,
         } => {
+            let _tunnel = tunnel(to, &stacks)?;
             let seconds = Duration::from_secs;
             let apart = Duration::from_millis(apart);
             print(&client::flows(
@@ -148,6 +191,13 @@ fn follow(command: Command) -> io::Result<()> {
             stack,
         } => print(&client::sized(to, &stack, bytes, times)?),
     }
+}
+
+fn tunnel(to: SocketAddr, stacks: &[Stack]) -> io::Result<Option<kcptun::Process>> {
+    stacks
+        .contains(&Stack::Kcptun)
+        .then(|| kcptun::client(to))
+        .transpose()
 }
 
 fn print(answer: &impl serde::Serialize) -> io::Result<()> {

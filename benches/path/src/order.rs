@@ -10,6 +10,8 @@ pub(crate) enum Order {
     Timed { skip: Duration, until: Duration },
     /// The server answers when so many bytes have come.
     Sized { bytes: u64 },
+    /// The server returns all data.
+    Echo,
 }
 
 /// What the server saw.
@@ -30,6 +32,7 @@ impl Order {
         let (kind, first, second) = match self {
             Order::Timed { skip, until } => (0, skip.as_nanos() as u64, until.as_nanos() as u64),
             Order::Sized { bytes } => (1, bytes, 0),
+            Order::Echo => (2, 0, 0),
         };
         let mut text = Vec::with_capacity(32 + content.len());
         for value in [kind, seed, first, second] {
@@ -48,6 +51,7 @@ impl Order {
                 until: Duration::from_nanos(second),
             },
             1 => Order::Sized { bytes: first },
+            2 => Order::Echo,
             _ => return Err(io::Error::other("the client speaks another protocol")),
         };
         Ok((order, seed))

@@ -42,6 +42,21 @@ pub(crate) struct Path {
     pub(crate) seed: u64,
 }
 
+impl Path {
+    /// Returns a path with independent losses and no jitter.
+    pub(crate) fn new(rate: f64, rtt: f64, loss: f64, queue: f64) -> Self {
+        Path {
+            rate,
+            rtt,
+            loss,
+            queue,
+            jitter: 0.0,
+            burst: 0,
+            seed: 1,
+        }
+    }
+}
+
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Path {
@@ -67,6 +82,8 @@ impl fmt::Display for Path {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Link {
     pub(crate) in_pkts: u64,
+    #[serde(default)]
+    pub(crate) in_bytes: u64,
     pub(crate) drop_queue: u64,
     pub(crate) drop_loss: u64,
     pub(crate) overruns: u64,
@@ -89,17 +106,26 @@ struct Links {
 
 impl Path {
     /// Runs this program's client on the path, with `arguments`; its line of JSON, and what the link saw.
-    pub(crate) fn run(&self, arguments: &[String], limit: u64) -> io::Result<(String, Link)> {
+    pub(crate) fn run(
+        &self,
+        arguments: &[String],
+        serve: &[&str],
+        is_real_time: bool,
+        limit: u64,
+    ) -> io::Result<(String, Link)> {
+        let priority: &[&str] = if is_real_time { &REAL_TIME } else { &[] };
         let program = env::current_exe()?;
         let output = emulator()
             .args(self.options())
             .args(["--json", "--limit", &limit.to_string()])
             .args(KERNEL.iter().flat_map(|setting| ["--sysctl", setting]))
             .arg("--")
-            .args(REAL_TIME)
+            .args(priority)
             .arg(&program)
-            .args(["serve", SERVER, "::"])
-            .args(REAL_TIME)
+            .args(["serve", SERVER])
+            .args(serve)
+            .arg("::")
+            .args(priority)
             .arg(&program)
             .args(arguments)
             .args(["--to", SERVER])

@@ -48,6 +48,13 @@ pub(crate) enum Work {
         bytes: u64,
         times: u64,
     },
+    /// Messages that are echoed, at an interval in milliseconds. Without one, Raft commits.
+    Latency {
+        stack: Stack,
+        bytes: u64,
+        interval: Option<u64>,
+        times: u64,
+    },
 }
 
 impl Task {
@@ -76,6 +83,15 @@ impl Task {
         match &self.work {
             Work::Flows { stacks, .. } => join(stacks),
             Work::Sized { stack, bytes, .. } => format!("{stack} {bytes}"),
+            Work::Latency {
+                stack,
+                bytes,
+                interval,
+                ..
+            } => match interval {
+                Some(interval) => format!("{stack} echo of {bytes} B every {interval} ms"),
+                None => format!("{stack} Raft commit of {bytes} B"),
+            },
         }
     }
 }
@@ -224,15 +240,7 @@ pub(crate) fn sizes() -> Vec<Task> {
 
 /// What the figures of BBR are about: single flows on paths of their own.
 pub(crate) fn figures(seconds: u64) -> Vec<Task> {
-    let path = |rate, rtt, loss, queue| Path {
-        rate,
-        rtt,
-        loss,
-        queue,
-        jitter: 0.0,
-        burst: 0,
-        seed: 1,
-    };
+    let path = Path::new;
     let paths = [
         path(100.0, 40.0, 0.0, 1.0),
         path(100.0, 40.0, 0.1, 1.0),
@@ -264,17 +272,9 @@ pub(crate) fn figures(seconds: u64) -> Vec<Task> {
         .collect()
 }
 
-/// The default controller and kernel BBR under heavy or bursty loss.
+/// The default controller, kernel BBR and kcptun under heavy or bursty loss.
 pub(crate) fn lossy(seconds: u64) -> Vec<Task> {
-    let path = |rate, rtt, loss, queue| Path {
-        rate,
-        rtt,
-        loss,
-        queue,
-        jitter: 0.0,
-        burst: 0,
-        seed: 1,
-    };
+    let path = Path::new;
     let paths = [
         path(100.0, 40.0, 5.0, 1.0),
         path(100.0, 40.0, 10.0, 1.0),
@@ -286,7 +286,7 @@ pub(crate) fn lossy(seconds: u64) -> Vec<Task> {
         path(200.0, 1.0, 2.0, 4.0),
     ];
     let task = |path, name| Task {
-        kind: "figures",
+        kind: "lossy",
         path,
         work: Work::Flows {
             stacks: vec![stack(name)],
@@ -295,6 +295,28 @@ pub(crate) fn lossy(seconds: u64) -> Vec<Task> {
             until: seconds,
         },
     };
-    let both = |path| ["aqueduct:default", "tcp:bbr"].map(|name| task(path, name));
-    paths.into_iter().flat_map(both).collect()
+    let all = |path| ["aqueduct:default", "tcp:bbr", "kcptun:fast3"].map(|name| task(path, name));
+    paths.into_iter().flat_map(all).collect()
+}
+
+/// Echoes and Raft commits on 10 Mbit/s and 80 ms with 5% loss.
+pub(crate) fn latency(seconds: u64) -> Vec<Task> {
+    let task = |name, bytes, interval: Option<u64>| Task {
+        kind: "latency",
+        path: Path::new(10.0, 80.0, 5.0, 1.0),
+        work: Work::Latency {
+            stack: stack(name),
+            bytes,
+            interval,
+            times: seconds * 1_000 / interval.unwrap_or(100),
+        },
+    };
+    let ours = ["aqueduct:default", "aqueduct:nofec"];
+    let mut tasks = Vec::new();
+    for (bytes, interval) in [(200, 20), (20_000, 100)] {
+        let names = ours.into_iter().chain(["tcp:bbr", "kcptun:fast3"]);
+        tasks.extend(names.map(|name| task(name, bytes, Some(interval))));
+    }
+    tasks.extend(ours.map(|name| task(name, 200, None)));
+    tasks
 }

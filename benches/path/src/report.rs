@@ -19,6 +19,7 @@ pub(crate) fn write(results: PathBuf, directory: &File) -> io::Result<()> {
     single(&results, &mut text);
     shares(&results, &mut text);
     sizes(&results, &mut text);
+    latency(&results, &mut text);
     fs::write(directory.join("path.md"), text)?;
     for figure in [picture::GOODPUT, picture::DELAY, picture::REPEATED] {
         picture::draw(&figure, &results, directory)?;
@@ -111,7 +112,10 @@ fn cell(runs: &[[&Result; 2]]) -> String {
 
 /// Single flows on the paths of the figures.
 fn single(results: &Results, text: &mut String) {
-    let rows = results.all.iter().filter(|one| one.kind == "figures");
+    let rows = results
+        .all
+        .iter()
+        .filter(|one| ["figures", "lossy"].contains(&&*one.kind));
     line(
         text,
         format_args!(
@@ -190,6 +194,21 @@ fn sizes(results: &Results, text: &mut String) {
                 one.name,
                 percentile(&one.times, 50),
                 percentile(&one.times, 95)
+            ),
+        );
+    }
+}
+
+fn latency(results: &Results, text: &mut String) {
+    text.push_str("\n| work | seed | median, ms | p99, ms | IP bytes sent per message |\n|---|---|---:|---:|---:|\n");
+    for one in results.all.iter().filter(|one| one.kind == "latency") {
+        let [median, p99] = [50, 99].map(|at| percentile(&one.times, at) * 1e3);
+        let bytes = one.link.in_bytes as f64 / one.times.len() as f64;
+        line(
+            text,
+            format_args!(
+                "| {} | {} | {median:.0} | {p99:.0} | {bytes:.0} |",
+                one.name, one.path.seed
             ),
         );
     }

@@ -33,6 +33,8 @@ pub(crate) enum Plan {
     Figures,
     /// Heavy or bursty loss
     Lossy,
+    /// Echoes and Raft commits under loss
+    Latency,
 }
 
 impl Plan {
@@ -43,6 +45,7 @@ impl Plan {
             Plan::Sizes => plan::sizes(),
             Plan::Figures => plan::figures(seconds),
             Plan::Lossy => plan::lossy(seconds),
+            Plan::Latency => plan::latency(seconds),
         }
     }
 }
@@ -116,7 +119,13 @@ fn measure_all(tasks: &[Task], jobs: usize, results: &Mutex<Results>) -> io::Res
 
 fn measure(task: &Task, results: &Mutex<Results>) -> io::Result<()> {
     let (arguments, limit) = arguments(&task.work);
-    let (answer, link) = match task.path.run(&arguments, limit) {
+    let serve: &[&str] = match task.work {
+        Work::Latency { interval: None, .. } => &["--raft"],
+        _ if task.name().contains("kcptun") => &["--kcptun"],
+        _ => &[],
+    };
+    let is_real_time = !["lossy", "latency"].contains(&task.kind);
+    let (answer, link) = match task.path.run(&arguments, serve, is_real_time, limit) {
         Ok(found) => found,
         // One failure must not cost the measurements behind it; it is measured again next time.
         Err(error) => {
@@ -134,7 +143,7 @@ fn measure(task: &Task, results: &Mutex<Results>) -> io::Result<()> {
     };
     match &task.work {
         Work::Flows { .. } => result.flows = serde_json::from_str(&answer)?,
-        Work::Sized { .. } => result.times = serde_json::from_str(&answer)?,
+        Work::Sized { .. } | Work::Latency { .. } => result.times = serde_json::from_str(&answer)?,
     }
     say(&result, &link);
     results
@@ -168,6 +177,17 @@ fn arguments(work: &Work) -> (Vec<String>, u64) {
             arguments.extend(["--times".to_owned(), times.to_string()]);
             (arguments, 1_200)
         }
+        Work::Latency {
+            stack,
+            bytes,
+            interval,
+            times,
+        } => {
+            let mut arguments = vec!["latency".to_owned(), stack.to_string()];
+            arguments.extend([format!("--bytes={bytes}"), format!("--times={times}")]);
+            arguments.extend(interval.map(|it| format!("--interval={it}")));
+            (arguments, 1_200)
+        }
     }
 }
 
@@ -180,6 +200,7 @@ fn say(result: &Result, link: &Link) {
     let times: Vec<_> = result
         .times
         .iter()
+        .take(20)
         .map(|time| format!("{time:.3}"))
         .collect();
     println!(

@@ -24,6 +24,15 @@ fn serve(connection: &mut dyn Connection) -> io::Result<()> {
     let (order, seed) = Order::read(connection)?;
     let mut buffer = vec![0; READ];
     let answer = match order {
+        Order::Echo => {
+            connection.set_nodelay()?;
+            loop {
+                match connection.read(&mut buffer)? {
+                    0 => return Ok(()),
+                    len => connection.write_all(&buffer[..len])?,
+                }
+            }
+        }
         Order::Timed { skip, until } => {
             let begin = Instant::now();
             let mut checker = Checker::new(seed);

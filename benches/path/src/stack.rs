@@ -12,8 +12,17 @@ use socket2::{Domain, Socket, Type};
 /// A transport and its congestion control, as `aqueduct:bbr` or `tcp:cubic`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stack {
-    Aqueduct { control: String, tolerance: u16 },
-    Tcp { control: String },
+    Aqueduct {
+        control: String,
+        tolerance: u16,
+    },
+    /// `aqueduct:nofec`: the defaults, without forward error correction.
+    WithoutFec,
+    Tcp {
+        control: String,
+    },
+    /// `kcptun:fast3`.
+    Kcptun,
 }
 
 impl FromStr for Stack {
@@ -24,6 +33,8 @@ impl FromStr for Stack {
             .split_once(':')
             .ok_or("expected TRANSPORT:CONTROL, as aqueduct:cubic or tcp:bbr")?;
         match name {
+            "kcptun" if control == "fast3" => Ok(Stack::Kcptun),
+            "aqueduct" if control == "nofec" => Ok(Stack::WithoutFec),
             "tcp" => Ok(Stack::Tcp {
                 control: control.to_owned(),
             }),
@@ -39,7 +50,9 @@ impl FromStr for Stack {
                     tolerance,
                 })
             }
-            _ => Err(format!("unknown transport {name}: aqueduct or tcp")),
+            _ => Err(format!(
+                "unknown transport {name}: aqueduct, tcp or kcptun:fast3"
+            )),
         }
     }
 }
@@ -47,6 +60,8 @@ impl FromStr for Stack {
 impl fmt::Display for Stack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Stack::WithoutFec => f.write_str("aqueduct:nofec"),
+            Stack::Kcptun => f.write_str("kcptun:fast3"),
             Stack::Tcp { control } => write!(f, "tcp:{control}"),
             Stack::Aqueduct { control, tolerance } if *tolerance == 0 => {
                 write!(f, "aqueduct:{control}")
@@ -80,6 +95,7 @@ pub(crate) struct Counters {
 pub(crate) trait Connection: Read + Write + Send {
     fn twin(&self) -> io::Result<Box<dyn Connection>>;
     fn finish_writing(&self) -> io::Result<()>;
+    fn set_nodelay(&self) -> io::Result<()>;
     /// `None` where counters belong to the namespace: [`kernel_counters`].
     fn counters(&self) -> Option<Counters>;
     /// What people want to know when a figure surprises.
@@ -87,6 +103,10 @@ pub(crate) trait Connection: Read + Write + Send {
 }
 
 impl Connection for TcpStream {
+    fn set_nodelay(&self) -> io::Result<()> {
+        TcpStream::set_nodelay(self, true)
+    }
+
     fn twin(&self) -> io::Result<Box<dyn Connection>> {
         Ok(Box::new(self.try_clone()?))
     }
@@ -105,6 +125,10 @@ impl Connection for TcpStream {
 }
 
 impl Connection for Stream {
+    fn set_nodelay(&self) -> io::Result<()> {
+        Stream::set_nodelay(self, true)
+    }
+
     fn twin(&self) -> io::Result<Box<dyn Connection>> {
         Ok(Box::new(self.try_clone()?))
     }
@@ -136,13 +160,18 @@ impl Stack {
                 socket.connect(&to.into())?;
                 Ok(Box::new(TcpStream::from(socket)))
             }
-            Stack::Aqueduct { control, tolerance } => {
-                let control = congestion(control).map_err(io::Error::other)?;
-                let config = Config::new()
-                    .with_congestion(control)
-                    .with_loss_tolerance(*tolerance);
-                Ok(Box::new(Stream::connect_with(to, &config)?))
-            }
+            Stack::Kcptun => Ok(Box::new(crate::kcptun::connect(to)?)),
+            _ => Ok(Box::new(Stream::connect_with(to, &self.config()?)?)),
+        }
+    }
+
+    pub(crate) fn config(&self) -> io::Result<Config> {
+        match self {
+            Stack::Aqueduct { control, tolerance } => Ok(Config::new()
+                .with_congestion(congestion(control).map_err(io::Error::other)?)
+                .with_loss_tolerance(*tolerance)),
+            Stack::WithoutFec => Ok(Config::new().with_fec(false)),
+            _ => Err(io::Error::other(format!("{self} is not aqueduct"))),
         }
     }
 }

@@ -16,6 +16,7 @@
     clippy::as_conversions
 )]
 
+mod repair;
 mod succession;
 
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use super::path::{Came, PathAction};
 use super::{Connection, Phase};
 use crate::connection::lifecycle::FinOrder;
 use crate::error::{CloseReason, PeerFault, ResetCode};
+use crate::fec::Repair;
 use crate::limits::UNSENT_ACKS_MAX;
 use crate::stream::Inserted;
 use crate::time::{Time, Timer};
@@ -186,6 +188,9 @@ impl Connection {
                 self.follow(now, action);
                 Ok(Taken { at_once: true })
             }
+            Body::Dgram { id, payload } if self.fec.is_negotiated && Repair::is_marked(*id) => {
+                self.take_repair(now, *id, payload)
+            }
             Body::Dgram { payload, .. } if self.take_datagram(payload) => Ok(Taken::default()),
             // A datagram larger than this side's DGRAM_MAX: no honest peer sends one.
             _ => Err(Rejected),
@@ -242,7 +247,7 @@ impl Connection {
     }
 
     /// The end of what was ever sent, the FIN's virtual byte included.
-    fn sent_end(&self) -> Offset {
+    pub(super) fn sent_end(&self) -> Offset {
         let fin = u64::from(self.fin_ever_sent);
         self.send.snd_nxt().plus(fin)
     }
@@ -378,6 +383,11 @@ impl Connection {
     }
 
     fn on_inserted(&mut self, inserted: &Inserted) {
+        if inserted.out_of_order {
+            // The peer will see the loss, and start to send repair packets.
+            self.assembler
+                .keep_history(self.is_fec_useful() && !self.account.is_tight());
+        }
         let complete = self.recv_half.on_received(self.assembler.rcv_nxt());
         if complete && self.fin_order == FinOrder::None {
             self.fin_order = FinOrder::TheirsFirst;

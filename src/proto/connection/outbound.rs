@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! alone in their batch:  RST, SYN, SYNACK, PATH, MTU probe
-//! side by side:          probe (timeout), datagram, lost data, new data, FIN, liveness PROBE, bare ACK
+//! side by side:          probe (timeout), datagram, lost data, new data, FIN, repair, liveness PROBE, bare ACK
 //! ```
 //! The first candidate that has something to say and may leave is built into the batch; an owed
 //! acknowledgement rides along; recovery hears of each packet once.
@@ -11,6 +11,7 @@ mod alone;
 mod coalesce;
 mod data;
 mod plan;
+mod repair;
 pub(super) mod succession;
 
 use super::handshake::Handshake;
@@ -193,9 +194,13 @@ impl Connection {
         match plan {
             Plan::TimeoutProbe | Plan::Ack => None,
             Plan::Liveness if self.idle_probe.is_unanswered() => None,
-            Plan::Lost | Plan::New | Plan::Fin | Plan::Datagram | Plan::Liveness => {
-                self.recovery.mark()
-            }
+            Plan::Lost
+            | Plan::New
+            | Plan::Fin
+            | Plan::Datagram
+            | Plan::Repair
+            | Plan::FinCopy
+            | Plan::Liveness => self.recovery.mark(),
         }
     }
 
@@ -250,6 +255,8 @@ impl Connection {
                 self.build_data(now, plan, usize::from(self.datagram_size()), batch)
             }
             Plan::Datagram => self.build_datagram(now, batch),
+            Plan::Repair => self.build_repair(now, batch),
+            Plan::FinCopy => self.build_fin_copy(now, batch),
             Plan::Liveness => self.build_liveness(now, usize::from(self.datagram_size()), batch),
             Plan::Ack => self.build_ack(now, batch),
         }

@@ -87,7 +87,7 @@ impl Connection {
 
     /// Bytes of memory held for the stream and for datagrams, both directions; bounded by the buffers and queues.
     pub fn memory(&self) -> usize {
-        self.send.memory() + self.assembler.memory() + self.datagrams.memory()
+        self.send.memory() + self.assembler.memory() + self.datagrams.memory() + self.fec.memory()
     }
 
     /// What is under way: of [`Connection::info`] the part that can be asked at every packet.
@@ -140,6 +140,8 @@ impl Connection {
             bytes_lost: recovery.bytes_lost,
             bytes_spurious: recovery.bytes_spurious,
             packets_retransmitted: self.counters.packets_retransmitted,
+            repair_bytes_sent: self.fec.bytes_sent,
+            losses_recovered: self.fec.recovered,
             packets_duplicate: self.counters.packets_duplicate,
             packets_rejected: self.counters.packets_rejected,
             datagrams_sent: self.datagrams.counts.sent,

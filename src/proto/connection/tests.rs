@@ -14,6 +14,7 @@ mod hostile;
 mod opening;
 mod packed;
 mod receive_limit;
+mod repair;
 mod sizes;
 mod succession;
 mod transfer;

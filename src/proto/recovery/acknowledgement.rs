@@ -169,12 +169,16 @@ impl Recovery {
                     if !in_flight {
                         self.reordering.on_spurious(number, next);
                         let is_answered = !packet.contents.is_question();
+                        if is_answered {
+                            self.loss_rate.on_spurious();
+                        }
                         newly.was_mistaken |= is_answered && self.episode.on_spurious(number);
                     } else {
                         if Some(number) < overtaking {
                             self.reordering.on_overtaken();
                         }
                         self.bytes_in_flight -= size;
+                        self.loss_rate.on_acked(&packet.contents);
                         if is_sample {
                             newly.note(number, &packet);
                         }

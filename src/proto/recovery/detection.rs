@@ -195,6 +195,10 @@ impl Recovery {
         }
         let sent = &packet.sent;
         self.delivery.on_lost(size);
+        match self.rtt.has_standing_queue() {
+            true => self.loss_rate.on_congestion(),
+            false => self.loss_rate.on_lost(&packet.contents),
+        }
         self.controller.on_lost(&LostPacket {
             now,
             number,

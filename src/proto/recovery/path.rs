@@ -18,6 +18,7 @@ impl Recovery {
     pub fn on_new_path(&mut self, mtu: u16) {
         self.rtt = RttEstimator::default();
         self.sampled_from = None;
+        self.loss_rate = super::LossRate::default();
         self.leave_path();
         self.idle_since = None;
         self.restart_congestion(mtu);

@@ -60,6 +60,16 @@ struct Estimate {
 }
 
 impl RttEstimator {
+    /// Returns whether a queue has been adding more than an eighth to the minimum RTT.
+    pub(crate) fn has_standing_queue(&self) -> bool {
+        // Jitter raises the variation along with the mean, and a standing queue only the mean.
+        let floor = self
+            .spreading()
+            .unwrap_or_default()
+            .saturating_sub(self.rttvar() * 2);
+        self.min_rtt().is_some_and(|min| floor > min + min / 8)
+    }
+
     /// Takes a round trip, of which the peer says that it spent `ack_delay` before answering.
     ///
     /// The delay is taken off, but never so much that less than `min_rtt` remains; `min_rtt` itself

@@ -12,12 +12,13 @@
 //! Bytes are copied to their place in tiles; but those of a large train of datagrams in order stay in the slab
 //! where they were received, until they are read.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{CHUNK_BYTES, GAPS_MAX};
+use crate::limits::{CHUNK_BYTES, GAPS_MAX, REPAIR_BLOCK_BYTES_MAX};
 use crate::range_set::RangeSet;
 use crate::stream::linked::{KEPT_MIN, Linked};
 use crate::stream::tiles::Tiles;
@@ -58,6 +59,10 @@ pub struct Assembler {
     rcv_nxt: Offset,
     /// What was received beyond the first gap: each range stands behind one gap.
     early: RangeSet,
+    keeps_history: bool,
+    /// Bytes before `read_offset` that are still held, for forward error correction.
+    #[serde(skip)]
+    history: usize,
 }
 
 /// What an accepted segment did.
@@ -265,17 +270,43 @@ impl Assembler {
     /// Copies in-order bytes out and leaves them in place; how many.
     pub fn peek(&self, buf: &mut [u8]) -> usize {
         let len = buf.len().min(self.unread());
-        let (start, tiles) = (self.read_offset, &self.tiles);
+        self.copy_held(self.read_offset, &mut buf[..len]);
+        len
+    }
+
+    /// Sets whether the bytes read last are kept, so that they can help to decode later ones.
+    #[doc(hidden)]
+    pub fn keep_history(&mut self, keep: bool) {
+        self.keeps_history = keep;
+    }
+
+    /// Returns whether all these bytes were received.
+    pub(crate) fn has_received(&self, range: Range<Offset>) -> bool {
+        let beyond = range.start.max(self.rcv_nxt).get()..range.end.get();
+        beyond.is_empty() || self.early.missing(beyond).next().is_none()
+    }
+
+    /// Returns whether all these bytes were received and are still in memory.
+    pub(crate) fn holds(&self, range: Range<Offset>) -> bool {
+        range.start >= self.held_from() && self.has_received(range)
+    }
+
+    fn held_from(&self) -> Offset {
+        Offset::new(self.read_offset.get() - len_u64(self.history))
+    }
+
+    /// Copies out bytes for which [`Assembler::holds`] is true.
+    pub(crate) fn copy_held(&self, start: Offset, mut buf: &mut [u8]) {
+        let tiles = &self.tiles;
         self.linked.walk(
             start,
-            start.plus_len(len),
-            &mut &mut buf[..len],
+            start.plus_len(buf.len()),
+            &mut buf,
             |rest, part| fill(rest, part.len(), |to| to.copy_from_slice(part)),
             |rest, from, to| {
                 fill(rest, to.len_since(from), |buf| tiles.copy_to(from, buf));
             },
         );
-        len
     }
 
     /// Throws the in-order bytes away; how many.
@@ -295,6 +326,7 @@ impl Assembler {
     pub fn clear(&mut self) {
         self.read_offset = self.rcv_nxt;
         self.early = RangeSet::new();
+        self.history = 0;
         self.tiles.clear(self.read_offset);
         self.linked.clear();
     }
@@ -302,12 +334,21 @@ impl Assembler {
     /// The next `len` in-order bytes are read: their memory is free.
     fn consume(&mut self, len: usize) {
         self.read_offset = self.read_offset.plus_len(len);
-        self.linked.release_below(self.read_offset);
-        if self.read_offset == self.highest() {
-            self.tiles.release_all(self.read_offset);
+        self.history = match self.keeps_history {
+            true => (self.history + len).min(REPAIR_BLOCK_BYTES_MAX),
+            false => 0,
+        };
+        self.release();
+    }
+
+    fn release(&mut self) {
+        let held_from = self.held_from();
+        self.linked.release_below(held_from);
+        if held_from == self.highest() {
+            self.tiles.release_all(held_from);
             self.early.shrink();
         } else {
-            self.tiles.release_below(self.read_offset);
+            self.tiles.release_below(held_from);
         }
     }
 
@@ -360,6 +401,9 @@ impl Assembler {
     ///
     /// Until then up to 1 MiB that held data stays for the next data: a stream that flows does not allocate.
     pub fn shrink(&mut self) {
+        if std::mem::take(&mut self.history) > 0 {
+            self.release();
+        }
         self.tiles.shrink();
         self.early.shrink();
         self.linked.shrink();
@@ -368,8 +412,8 @@ impl Assembler {
     /// Checks what must hold between any two calls.
     #[cfg(test)]
     pub(super) fn invariants(&self) {
-        self.tiles.invariants(self.read_offset);
-        self.linked.invariants(self.read_offset, self.rcv_nxt);
+        self.tiles.invariants(self.held_from());
+        self.linked.invariants(self.held_from(), self.rcv_nxt);
         self.early.invariants();
         assert!(
             self.read_offset <= self.rcv_nxt,

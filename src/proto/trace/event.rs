@@ -55,6 +55,15 @@ pub enum Event {
     Congested(&'static str),
     /// A window reduction was reverted because all of its losses were spurious.
     Undone,
+    /// A repair packet was sent. Its `Sent` event shows a DGRAM.
+    RepairSent {
+        /// The stream data that it protects.
+        block: Range<Offset>,
+        /// The size of the packet.
+        bytes: usize,
+    },
+    /// Repair packets supplied the missing parts of this stream data.
+    Recovered(Range<Offset>),
     /// A timer expired.
     TimerFired(Timer),
     /// Recovery or congestion control metrics changed. Only the changed values are set.

@@ -54,6 +54,13 @@ pub(super) fn event(buffer: &mut Vec<u8>, began: Time, record: &Record) {
         }
         Event::Congested(cause) => line("aqueduct:congestion", &Word::Cause(cause)),
         Event::Undone => line("aqueduct:reduction_undone", &Nothing {}),
+        Event::RepairSent { block, bytes } => {
+            line(
+                "aqueduct:repair_sent",
+                &data::Repair::new(block, Some(*bytes)),
+            );
+        }
+        Event::Recovered(block) => line("aqueduct:loss_recovered", &data::Repair::new(block, None)),
         Event::TimerFired(timer) => {
             let (name, data) = data::timer(*timer);
             line(name, &data);

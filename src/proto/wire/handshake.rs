@@ -76,10 +76,13 @@ impl Options<'_> {
     pub const ECN_FEEDBACK: u32 = 1;
     /// The bit of FEATURES that says: this side accepts only secure connections.
     pub const SECURE: u32 = 2;
+    /// The bit of FEATURES that says: this side sends and accepts repair packets.
+    pub const REPAIR: u32 = 4;
 
-    /// Returns the FEATURES of this release.
-    pub(crate) fn features(is_secure: bool) -> u32 {
-        Self::ECN_FEEDBACK | if is_secure { Self::SECURE } else { 0 }
+    /// Returns the FEATURES to announce.
+    pub(crate) fn features(config: &crate::config::Config) -> u32 {
+        let bit = |is_on: bool, bit: u32| if is_on { bit } else { 0 };
+        Self::ECN_FEEDBACK | bit(config.is_secure(), Self::SECURE) | bit(config.fec(), Self::REPAIR)
     }
 }
 

@@ -201,10 +201,17 @@ fn from_environment(name: &str) -> Option<u64> {
 
 /// Prints what RUST_LOG asks for: `openraft=info`, say.
 fn tell() {
-    let wanted = tracing_subscriber::EnvFilter::from_default_env();
-    let printer = tracing_subscriber::fmt().with_env_filter(wanted);
+    use tracing_subscriber::{filter::Targets, prelude::*};
+    let wanted = std::env::var("RUST_LOG").unwrap_or("error".into());
+    let wanted: Targets = wanted.parse().expect("RUST_LOG lists targets and levels");
+    let printer = tracing_subscriber::fmt::layer()
+        .without_time()
+        .with_test_writer();
     // Another test may have been first.
-    let _ = printer.without_time().with_test_writer().try_init();
+    let _ = tracing_subscriber::registry()
+        .with(printer)
+        .with(wanted)
+        .try_init();
 }
 
 /// The seeds that the environment asks for, or so many.

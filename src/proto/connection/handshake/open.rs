@@ -215,6 +215,8 @@ impl Connection {
             self.counts_marks = true;
             self.recovery.start_ecn();
         }
+        self.fec.is_negotiated =
+            self.config.fec() && terms.features.unwrap_or(0) & Options::REPAIR != 0;
         self.idle.on_heard(now);
         self.idle.used_at = now;
         let peer_idle_timeout = terms.idle_timeout.filter(|timeout| !timeout.is_zero());
@@ -259,7 +261,7 @@ impl Connection {
             max_ack_delay: (delay != USUAL_ACK_DELAY).then_some(delay),
             idle_timeout: self.config.idle_timeout(),
             dgram_max: Some(self.config.datagram_max()).filter(|max| *max > 0),
-            features: Some(Options::features(self.is_secure())),
+            features: Some(Options::features(&self.config)),
             incarnation: Some(incarnation),
             ..Options::default()
         }

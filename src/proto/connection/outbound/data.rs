@@ -89,7 +89,7 @@ impl Connection {
             Plan::New => self.send.take_new(max, self.send_credit.limit()),
             Plan::TimeoutProbe => self.send.take_oldest(max),
             Plan::Fin => Some(self.send.end()..self.send.end()),
-            Plan::Datagram | Plan::Liveness | Plan::Ack => None,
+            Plan::Datagram | Plan::Repair | Plan::FinCopy | Plan::Liveness | Plan::Ack => None,
         }
     }
 

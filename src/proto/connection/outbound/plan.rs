@@ -25,6 +25,10 @@ pub(super) enum Plan {
     Fin,
     /// A datagram of the application.
     Datagram,
+    /// A repair packet of forward error correction.
+    Repair,
+    /// The FIN again, in case it is lost.
+    FinCopy,
     /// A PROBE.
     Liveness,
     /// An ACK without data.
@@ -48,8 +52,10 @@ impl Connection {
             true => Some(Plan::Datagram),
             false => data,
         };
-        if data.is_some_and(|plan| self.is_admitted(now, plan)) {
-            return data;
+        let is_drained = data.is_none() && self.send.snd_nxt() == self.send.end();
+        let repair = self.repair_plan(now, is_drained);
+        if repair.is_some() || data.is_some_and(|plan| self.is_admitted(now, plan)) {
+            return data.or(repair);
         }
         if self.wants.liveness {
             // A packet of this very batch asks the same question.

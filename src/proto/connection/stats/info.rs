@@ -115,6 +115,10 @@ pub struct Info {
     pub bytes_spurious: u64,
     /// Packets that carried retransmitted data.
     pub packets_retransmitted: u64,
+    /// Bytes of the repair packets sent for forward error correction, including headers.
+    pub repair_bytes_sent: u64,
+    /// The times that the peer's repair packets have supplied missing data, of one or more packets.
+    pub losses_recovered: u64,
     /// Packets received more than once.
     pub packets_duplicate: u64,
     /// Received packets that were dropped as invalid.

@@ -176,6 +176,7 @@ impl Connection {
     pub(in crate::connection) fn shrink(&mut self) {
         self.send.shrink();
         self.assembler.shrink();
+        self.fec.active = None;
         self.recovery.rest();
         self.outcome = Outcome::default();
         self.account.rest(self.memory());

@@ -1,7 +1,7 @@
 //! The `data` of events, and the header: structures that serialise to qlog's field names.
 
 use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use serde::{Serialize, Serializer};
 
@@ -9,7 +9,7 @@ use super::Millis;
 use crate::error::CloseReason;
 use crate::time::Timer;
 use crate::trace::{self, About, LossTrigger, Stage};
-use crate::wire::PacketNumber;
+use crate::wire::{Offset, PacketNumber};
 
 /// Bits in a byte: qlog counts rates in bits.
 const BITS: u64 = 8;
@@ -361,6 +361,25 @@ impl Closed {
                 Some(CloseReason::Aborted(_) | CloseReason::Reset(_)) => "application",
                 Some(_) => "error",
             },
+        }
+    }
+}
+
+/// A block of forward error correction.
+#[derive(Serialize)]
+pub(super) struct Repair {
+    offset: u64,
+    length: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    packet_size: Option<usize>,
+}
+
+impl Repair {
+    pub(super) fn new(block: &Range<Offset>, packet_size: Option<usize>) -> Self {
+        Repair {
+            offset: block.start.get(),
+            length: block.end.since(block.start),
+            packet_size,
         }
     }
 }

@@ -1,0 +1,64 @@
+//! Runs kcptun (Debian's package) around a TCP connection.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+const OPTIONS: &str = "--mode fast3 --sndwnd 1024 --rcvwnd 1024 --nocomp --quiet";
+
+/// A kcptun process, which is killed on drop.
+pub(crate) struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Returns the UDP address of the tunnel to `server`.
+fn tunnel(server: SocketAddr) -> SocketAddr {
+    SocketAddr::new(server.ip(), server.port() + 1)
+}
+
+fn start(program: &str, addresses: String) -> io::Result<Process> {
+    let mut command = Command::new(program);
+    command.args(OPTIONS.split(' ').chain(addresses.split(' ')));
+    let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+    let missing = |error| io::Error::other(format!("cannot start {program}: {error}"));
+    child.map(Process).map_err(missing)
+}
+
+pub(crate) fn serve(server: SocketAddr) -> io::Result<Process> {
+    start(
+        "kcptun-server",
+        format!("--listen {} --target {server}", tunnel(server)),
+    )
+}
+
+pub(crate) fn client(server: SocketAddr) -> io::Result<Process> {
+    start(
+        "kcptun-client",
+        format!(
+            "--localaddr {} --remoteaddr {}",
+            entrance(server),
+            tunnel(server)
+        ),
+    )
+}
+
+fn entrance(server: SocketAddr) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, server.port()).into()
+}
+
+/// Connects through [`client`], which may still be starting.
+pub(crate) fn connect(server: SocketAddr) -> io::Result<TcpStream> {
+    for _ in 0..100 {
+        if let Ok(stream) = TcpStream::connect(entrance(server)) {
+            return Ok(stream);
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
+    TcpStream::connect(entrance(server))
+}

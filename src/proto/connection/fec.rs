@@ -1,0 +1,62 @@
+//! Forward error correction: the state of both directions, and when it is worthwhile.
+//!
+//! Repair packets are numbered and congestion-controlled like any others. A packet whose data was
+//! recovered stays unacknowledged, so its loss still reaches the congestion controller (RFC 9265).
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Connection;
+use crate::fec::{Decoder, Encoder};
+use crate::time::Time;
+use crate::wire::Offset;
+
+/// On a shorter path, a retransmission is about as fast, and loss is usually congestion.
+const RTT_MIN: Duration = Duration::from_millis(5);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Fec {
+    pub(super) is_negotiated: bool,
+    pub(super) bytes_sent: u64,
+    pub(super) recovered: u64,
+    /// Exists only while a lossy path is in use.
+    #[serde(skip)]
+    pub(super) active: Option<Box<Active>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Active {
+    /// The end of the last block, where the FIN counts as a byte.
+    pub(super) protected: Offset,
+    /// When the next block may start, if there is data for one.
+    pub(super) due: Option<Time>,
+    pub(super) encoder: Option<Encoder>,
+    /// Copies of the FIN that are still to be sent.
+    pub(super) fins: u16,
+    /// When the unsent repair packets are no faster than a retransmission.
+    pub(super) expires: Time,
+    pub(super) decoder: Option<Decoder>,
+    /// The clock of the limit on decoding. It runs ahead of the time after a burst.
+    pub(super) decode_clock: Time,
+}
+
+impl Fec {
+    pub(super) fn activate(&mut self) -> &mut Active {
+        self.active.get_or_insert_default()
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.active.as_ref().map_or(0, |it| {
+            it.encoder.as_ref().map_or(0, Encoder::memory)
+                + it.decoder.as_ref().map_or(0, Decoder::memory)
+        })
+    }
+}
+
+impl Connection {
+    /// Returns whether repair packets are allowed, and can save time on this path.
+    pub(super) fn is_fec_useful(&self) -> bool {
+        self.fec.is_negotiated && self.recovery.rtt().min_rtt() >= Some(RTT_MIN)
+    }
+}

@@ -1,0 +1,83 @@
+//! Recovers lost stream data from repair packets.
+
+use std::time::Duration;
+
+use super::{Rejected, Taken};
+use crate::connection::Connection;
+use crate::fec::{Decoder, Repair};
+use crate::limits::REPAIR_DECODES_PER_SECOND;
+use crate::time::Time;
+use crate::trace::Event;
+use crate::wire::{Data, Flags};
+
+/// The allowance of decoding that a connection can save up.
+const DECODE_BURST: Duration = Duration::from_millis(100);
+
+impl Connection {
+    pub(super) fn take_repair(
+        &mut self,
+        now: Time,
+        id: u64,
+        payload: &[u8],
+    ) -> Result<Taken, Rejected> {
+        let repair = Repair::parse(id, payload).ok_or(Rejected)?;
+        let block = repair.block();
+        let range = block.start()..block.end();
+        self.assembler.keep_history(!self.account.is_tight());
+        self.arm_rest(now);
+        if self.assembler.has_received(range.clone()) || range.end > self.recv_credit.edge() {
+            return Ok(Taken::default());
+        }
+        let decoded = repair
+            .copy()
+            .is_none()
+            .then(|| self.decode(now, &repair))
+            .flatten();
+        let Some(payload) = repair.copy().or(decoded.as_deref()) else {
+            return Ok(Taken::default());
+        };
+        let data = Data {
+            offset: range.start,
+            payload,
+            tracked: u16::MAX,
+        };
+        self.take_data(&data, false)?;
+        // A block ends where its sender had nothing more to send.
+        let flags = Flags {
+            push: true,
+            ..Flags::default()
+        };
+        self.note_flow(now, &data, flags);
+        self.fec.recovered = self.fec.recovered.saturating_add(1);
+        self.recovery.log().note(now, || Event::Recovered(range));
+        Ok(Taken { at_once: true })
+    }
+
+    /// Adds the symbols to those of their block, and returns its bytes once there are enough.
+    #[expect(
+        clippy::arithmetic_side_effects,
+        reason = "arithmetic on `Time` saturates"
+    )]
+    fn decode(&mut self, now: Time, repair: &Repair<'_>) -> Option<Vec<u8>> {
+        if self.account.is_tight() {
+            return None;
+        }
+        let fec = self.fec.activate();
+        // Repair packets follow each other closely, so only the newest block is collected.
+        fec.decoder
+            .take_if(|it| it.block().start() < repair.block().start());
+        let decoder = fec
+            .decoder
+            .get_or_insert_with(|| Decoder::new(repair.block()));
+        decoder.add(repair);
+        if fec.decode_clock - now > DECODE_BURST || !decoder.is_ready(&self.assembler) {
+            return None;
+        }
+        fec.decode_clock =
+            fec.decode_clock.max(now) + Duration::from_secs(1) / REPAIR_DECODES_PER_SECOND;
+        fec.decoder
+            .take()
+            .filter(|it| it.block() == repair.block())?
+            .decode(&self.assembler)
+    }
+}

@@ -1,0 +1,71 @@
+//! Forward error correction. `tests/laws/repair.rs` measures its effect.
+
+use super::*;
+use crate::fec::Encoder;
+use crate::limits::REPAIR_DECODES_PER_SECOND;
+use crate::wire::{Kind, PacketBuilder};
+
+/// Returns a pair whose client has lost one of its twenty packets.
+fn lossy_pair() -> Pair {
+    let mut pair = Pair::open(Config::default());
+    pair.client.fec.is_negotiated = true;
+    pair.server().fec.is_negotiated = true;
+    for number in 0..20 {
+        if number == 10 {
+            lose_data(&mut pair, 1);
+        }
+        pair.client.write(b"x").unwrap();
+        pair.run_for(Duration::from_millis(100));
+    }
+    assert_eq!(pair.server().read(&mut [0; 100]), Ok(20));
+    pair
+}
+
+fn lose_data(pair: &mut Pair, mut count: u32) {
+    pair.fate = Box::new(move |_, to_server, packet| {
+        let is_lost = to_server && packet.kind() == Kind::Data && count > 0;
+        count -= u32::from(is_lost);
+        !is_lost
+    });
+}
+
+#[test]
+fn the_end_of_a_stream_arrives_within_the_round_trip_although_it_was_lost() {
+    let mut pair = lossy_pair();
+    lose_data(&mut pair, 1);
+    pair.client.write(b"the end").unwrap();
+    pair.client.shutdown_write();
+    pair.run_for(ONE_WAY * 3 / 2);
+    let (now, mut buffer) = (pair.now, [0; 7]);
+    assert_eq!(pair.server().read(&mut buffer), Ok(7));
+    assert_eq!(&buffer, b"the end");
+    assert_eq!(pair.server().read(&mut buffer), Ok(0));
+    let info = pair.server().info(now);
+    assert_eq!((info.losses_recovered, info.datagrams_received), (1, 0));
+}
+
+#[test]
+fn a_flood_of_repair_packets_costs_bounded_memory_and_decoding() {
+    let mut pair = lossy_pair();
+    let mut number = pair.client.recovery.next_number();
+    for _ in 0..2_000 {
+        pair.now += Duration::from_micros(500);
+        let start = pair.server().assembler.rcv_nxt();
+        let mut encoder = Encoder::new(start, vec![1; 128], 128, 0.1).unwrap();
+        let mut buffer = [0; 256];
+        let mut packet = PacketBuilder::new(&mut buffer, Kind::Dgram, Some(cid(22)), number);
+        packet.offset(encoder.block().id());
+        let (header, symbols) = encoder.take(140).unwrap();
+        packet.payload(&[&header, symbols].concat());
+        let len = packet.finish();
+        pair.deliver(true, &buffer[..len]);
+        number = number.next();
+        let _ = pair.server().read(&mut [0; 128]);
+        assert!(pair.server().memory() < 100 << 10);
+    }
+    let (decoded, limit) = (
+        pair.server().fec.recovered,
+        u64::from(REPAIR_DECODES_PER_SECOND),
+    );
+    assert!((limit..=limit + 11).contains(&decoded), "{decoded}");
+}

@@ -1,0 +1,95 @@
+//! Estimates the share of recent packets that were lost, for forward error correction.
+
+use serde::{Deserialize, Serialize};
+
+use super::Contents;
+
+/// Both counts are halved at this many packets.
+const MEMORY: u32 = 1_024;
+/// One early loss counts as one in this many.
+const PACKETS_MIN: u32 = 32;
+/// The estimate is reset after a run without loss in which it predicts this many losses.
+const MISSED_MAX: u32 = 32;
+/// By chance, this many more repair packets may be lost than twice their share.
+const REPAIRS_MARGIN: u32 = 4;
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct LossRate {
+    all: Counts,
+    /// Packets without data, which on a lossy path are nearly all repair packets.
+    repairs: Counts,
+    since_loss: u32,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Counts {
+    lost: u32,
+    packets: u32,
+}
+
+impl LossRate {
+    pub(super) fn on_acked(&mut self, contents: &Contents) {
+        self.since_loss = self.since_loss.saturating_add(1);
+        if self.since_loss.saturating_mul(self.all.lost) > MISSED_MAX * self.all.packets {
+            self.all.lost = 0;
+        }
+        self.count(contents, 0);
+    }
+
+    pub(super) fn on_lost(&mut self, contents: &Contents) {
+        self.since_loss = 0;
+        self.count(contents, 1);
+    }
+
+    /// Notes a loss behind a queue, which redundancy would only make longer.
+    pub(super) fn on_congestion(&mut self) {
+        self.all.lost /= 2;
+        self.repairs.lost /= 2;
+    }
+
+    /// Takes back the loss of a packet that has arrived after all.
+    pub(super) fn on_spurious(&mut self) {
+        self.all.lost = self.all.lost.saturating_sub(1);
+    }
+
+    fn count(&mut self, contents: &Contents, lost: u32) {
+        (self.all.lost, self.all.packets) = (self.all.lost + lost, self.all.packets + 1);
+        if contents.data.is_empty() && !contents.dgram {
+            (self.repairs.lost, self.repairs.packets) =
+                (self.repairs.lost + lost, self.repairs.packets + 1);
+        }
+        if self.all.packets >= MEMORY {
+            for counts in [&mut self.all, &mut self.repairs] {
+                (counts.lost, counts.packets) = (counts.lost / 2, counts.packets / 2);
+            }
+        }
+    }
+
+    /// Returns the rate, or `None` if there is no recent loss that repair packets could make up for.
+    pub(super) fn get(&self) -> Option<f64> {
+        let LossRate { all, repairs, .. } = self;
+        // Repair packets end a burst, so they are the first that a policer or a small buffer drops.
+        let is_excess =
+            || repairs.lost > 2 * all.lost * repairs.packets / all.packets + REPAIRS_MARGIN;
+        (all.lost > 0 && !is_excess())
+            .then(|| f64::from(all.lost) / f64::from(all.packets.max(PACKETS_MIN)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steady_loss_is_measured_and_a_single_burst_is_soon_forgotten() {
+        let (mut rate, packet) = (LossRate::default(), Contents::default());
+        for _ in 0..500 {
+            (0..19).for_each(|_| rate.on_acked(&packet));
+            rate.on_lost(&packet);
+        }
+        assert!((0.045..0.055).contains(&rate.get().unwrap()), "{rate:?}");
+        (0..200).for_each(|_| rate.on_lost(&packet));
+        (0..250).for_each(|_| rate.on_acked(&packet));
+        assert_eq!(rate.get(), None);
+    }
+}

@@ -1,0 +1,226 @@
+//! Forward error correction saves round trips on lossy paths, and costs nothing on others.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use aqueduct::sim::{App, Bottleneck, Io, Link, Loss, Sim, apps::Echo, content, seed};
+use aqueduct::time::Time;
+use aqueduct::{Config, Info};
+use aqueduct_secure::{PrivateKey, Security};
+use aqueduct_testkit::cases;
+
+use crate::support::{drop_tail, mbit, ms, secs};
+
+/// Writes a message at each interval, and records when its echo is complete.
+struct Messages {
+    size: usize,
+    interval: Duration,
+    count: u32,
+    start: Option<Time>,
+    written: usize,
+    read: usize,
+    latencies: Rc<RefCell<Vec<Duration>>>,
+}
+
+impl App for Messages {
+    fn on_wake(&mut self, io: &mut Io<'_>) {
+        if !io.is_open() {
+            return;
+        }
+        let (now, mut buffer) = (io.now(), vec![0; self.size]);
+        let start = *self.start.get_or_insert(now);
+        let due = |bytes: usize| start + self.interval * (bytes / self.size) as u32;
+        while let Ok(len @ 1..) = io.read(&mut buffer[self.read % self.size..]) {
+            let got = &buffer[self.read % self.size..][..len];
+            assert_eq!(content::mismatch(1, self.read as u64, got), None);
+            self.read += len;
+            if self.read % self.size == 0 {
+                self.latencies.borrow_mut().push(now - due(self.read - 1));
+            }
+        }
+        while self.written < self.size * self.count as usize {
+            if due(self.written) > now {
+                return io.wake_at(due(self.written));
+            }
+            let rest = &mut buffer[self.written % self.size..];
+            content::fill(1, self.written as u64, rest);
+            let Ok(len) = io.write(rest) else { return };
+            self.written += len;
+        }
+    }
+}
+
+#[derive(Clone)]
+struct Run {
+    bottleneck: Bottleneck,
+    rtt: Duration,
+    loss: Loss,
+    size: usize,
+    interval: Duration,
+    count: u32,
+    configs: [Config; 2],
+}
+
+#[derive(Debug)]
+struct Outcome {
+    median: Duration,
+    p99: Duration,
+    client: Info,
+}
+
+impl Run {
+    fn new(size: usize, interval: u64, loss: f64) -> Self {
+        Run {
+            bottleneck: drop_tail(mbit(10), ms(80), 1.0),
+            rtt: ms(80),
+            loss: Loss::random(loss),
+            size,
+            interval: ms(interval),
+            count: if size < 3_000 { 2_000 } else { 400 },
+            configs: [Config::new(), Config::new()],
+        }
+    }
+
+    fn without_fec(&self, side: usize) -> Self {
+        let mut run = self.clone();
+        run.configs[side] = run.configs[side].clone().with_fec(false);
+        run
+    }
+
+    fn run(&self) -> Outcome {
+        let mut sim = Sim::new(seed(1));
+        sim.trace_mut().keep(0);
+        let [client, server] = ["client", "server"].map(|name| sim.add_host(name));
+        for (from, to) in [(client, server), (server, client)] {
+            let queue = sim.add_bottleneck(self.bottleneck.clone());
+            let link = Link::new().delay(self.rtt / 2).mtu(1_472);
+            sim.link_one_way(from, to, link.loss(self.loss.clone()).through(queue));
+        }
+        let latencies = Rc::<RefCell<Vec<Duration>>>::default();
+        let messages = Messages {
+            size: self.size,
+            interval: self.interval,
+            count: self.count,
+            start: None,
+            written: 0,
+            read: 0,
+            latencies: latencies.clone(),
+        };
+        sim.listen(server, self.configs[1].clone(), Echo::default);
+        let key = sim.connect(client, server, self.configs[0].clone(), messages);
+        let count = self.count as usize;
+        assert!(sim.run_until(secs(3_600), |_| latencies.borrow().len() == count));
+        let mut sorted = latencies.take();
+        sorted.sort();
+        Outcome {
+            median: sorted[count / 2],
+            p99: sorted[count * 99 / 100],
+            client: sim.info(key).expect("it is open"),
+        }
+    }
+}
+
+impl Outcome {
+    fn overhead(&self) -> f64 {
+        self.client.repair_bytes_sent as f64 / self.client.bytes_sent as f64
+    }
+
+    fn retransmitted(&self) -> f64 {
+        self.client.bytes_retransmitted as f64 / self.client.bytes_sent as f64
+    }
+
+    fn loss(&self) -> f64 {
+        self.client.packets_lost as f64 / self.client.packets_sent as f64
+    }
+}
+
+#[test]
+fn a_thin_stream_loses_no_round_trips() {
+    let run = Run::new(200, 20, 0.05);
+    let [with, without] = [run.run(), run.without_fec(0).run()];
+    assert!(with.p99 <= ms(140) && with.overhead() < 2.6, "{with:?}");
+    assert!(without.p99 >= ms(200), "{without:?}");
+}
+
+#[test]
+fn a_message_of_many_packets_is_decoded_in_both_modes() {
+    let keys = [(); 2].map(|()| PrivateKey::generate().expect("a key"));
+    let secure = |own: usize| {
+        Config::new().with_security(Security::new(&keys[own], [keys[1 - own].public_key()]))
+    };
+    for configs in [[Config::new(), Config::new()], [secure(0), secure(1)]] {
+        let run = Run {
+            configs,
+            ..Run::new(20_000, 100, 0.05)
+        };
+        let [with, without] = [run.run(), run.without_fec(0).run()];
+        assert!(with.p99 < without.p99 * 7 / 10, "{with:?} {without:?}");
+        assert!(with.median < ms(115) && with.overhead() < 0.45, "{with:?}");
+        assert!(with.client.losses_recovered > 100, "{with:?}");
+    }
+}
+
+#[test]
+fn a_message_after_a_pause_is_protected_too() {
+    let outcome = Run {
+        count: 100,
+        ..Run::new(20_000, 3_000, 0.05)
+    }
+    .run();
+    assert!(
+        outcome.median < ms(115) && outcome.client.losses_recovered > 30,
+        "{outcome:?}"
+    );
+}
+
+#[test]
+fn the_sender_still_counts_a_recovered_packet_as_lost() {
+    let outcome = Run::new(200, 20, 0.05).run();
+    assert!((0.04..0.06).contains(&outcome.loss()), "{outcome:?}");
+}
+
+#[test]
+fn nothing_is_sent_without_loss_on_a_short_path_or_if_either_side_declines() {
+    let lossy = Run {
+        count: 200,
+        ..Run::new(5_000, 20, 0.05)
+    };
+    let lossless = Run {
+        loss: Loss::random(0.0),
+        ..lossy.clone()
+    };
+    let short = Run {
+        rtt: ms(1),
+        ..lossy.clone()
+    };
+    for run in [lossless, short, lossy.without_fec(0), lossy.without_fec(1)] {
+        let client = run.run().client;
+        assert_eq!((client.repair_bytes_sent, client.losses_recovered), (0, 0));
+    }
+}
+
+#[test]
+fn repair_packets_do_not_overload_a_full_path() {
+    let policer = drop_tail(mbit(10), ms(80), 1.0).policer(mbit(2), 15_000);
+    let shallow = drop_tail(mbit(2), ms(80), 0.25);
+    let loads = [
+        (&policer, 20_000, 150),
+        (&policer, 20_000, 100),
+        (&shallow, 20_000, 150),
+        (&shallow, 1_000, 8),
+    ];
+    for (bottleneck, size, interval) in cases(loads) {
+        let run = Run {
+            bottleneck: bottleneck.clone(),
+            ..Run::new(size, interval, 0.0)
+        };
+        let [with, without] = [run.run(), run.without_fec(0).run()];
+        // The loss includes that of the repair packets themselves.
+        assert!(
+            with.retransmitted() <= without.retransmitted() + 0.02
+                && with.loss() <= without.loss() + 0.04,
+            "{size} B every {interval} ms: {with:?} against {without:?}"
+        );
+    }
+}
