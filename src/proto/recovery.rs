@@ -111,7 +111,7 @@ pub struct Recovery {
     is_near: bool,
     skips: Skips,
     mtu: u16,
-    max_ack_delay: Duration,
+    max_ack_delay_nanos: u32,
     /// Bytes in flight on the present path.
     bytes_in_flight: u64,
     largest_acked: Option<PacketNumber>,
@@ -170,7 +170,7 @@ impl Recovery {
             is_near: false,
             skips: Skips::new(setup.seed, first, window),
             mtu,
-            max_ack_delay: Duration::ZERO,
+            max_ack_delay_nanos: 0,
             bytes_in_flight: 0,
             largest_acked: None,
             path_from: first,
@@ -200,9 +200,9 @@ impl Recovery {
         self.repace(Time::ZERO);
     }
 
-    /// The peer's longest acknowledgement delay.
+    /// Sets the peer's longest acknowledgement delay, of at most 4 s.
     pub fn set_max_ack_delay(&mut self, delay: Duration) {
-        self.max_ack_delay = delay;
+        self.max_ack_delay_nanos = u32::try_from(delay.as_nanos()).unwrap_or(u32::MAX);
     }
 
     /// The peer counts marks: packets have them as soon as the congestion control is one that answers them.
@@ -314,7 +314,7 @@ impl Recovery {
 
     /// The probe timeout without back-off: srtt + max(4 rttvar, G) + the peer's delay.
     pub fn pto(&self) -> Duration {
-        pto::timeout(&self.rtt, self.max_ack_delay)
+        pto::timeout(&self.rtt, self.max_ack_delay())
     }
 
     /// Forgets everything in flight: the connection was reset.
@@ -358,7 +358,7 @@ impl Recovery {
 
     /// The peer's longest acknowledgement delay, as far as it is waited for.
     pub(crate) fn max_ack_delay(&self) -> Duration {
-        self.max_ack_delay
+        Duration::from_nanos(self.max_ack_delay_nanos.into())
     }
 
     /// Returns the share of recent packets that the present path has lost, if it has lost any.
@@ -447,7 +447,7 @@ impl Recovery {
 
     /// A lost packet is remembered long enough for the acknowledgement of a late original to come.
     fn forget_old_losses(&mut self, now: Time) {
-        let (rtt, max_ack_delay) = (&self.rtt, self.max_ack_delay);
+        let (rtt, max_ack_delay) = (&self.rtt, self.max_ack_delay());
         self.sent.forget_lost(|| {
             let srtt = rtt.srtt().unwrap_or(INITIAL_RTT);
             now - (srtt * 2).max(pto::timeout(rtt, max_ack_delay))

@@ -188,7 +188,7 @@ fn an_rpc_handler_sees_the_key_of_its_caller() {
     let server = RpcServer::new(Hello::default(), msg::ServerConfig::default(), |cx, _| {
         Ok(cx.peer_key.as_ref().unwrap().der().to_vec().into())
     });
-    thread::spawn(move || server.serve_stream(listener.accept().unwrap().0));
+    server.serve_stream(listener.accept().unwrap().0).unwrap();
     let client = RpcClient::over(stream, Hello::default(), msg::ClientConfig::default()).unwrap();
     let seen = client.call(1, bytes::Bytes::new()).unwrap();
     assert_eq!(seen, keys.client.public_key().der());

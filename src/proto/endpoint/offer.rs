@@ -22,7 +22,7 @@ impl Offer {
                 max_ack_delay: Some(config.max_ack_delay),
                 idle_timeout: config.idle_timeout,
                 dgram_max: Some(config.datagram_max).filter(|max| *max > 0),
-                features: Some(Options::features(config)),
+                features: Some(Options::features(config.is_secure(), config.fec())),
                 incarnation: Some(incarnation),
                 ..Options::default()
             },

@@ -106,7 +106,7 @@ fn bytes_that_were_released_count_as_missing() {
 #[test]
 fn recovery_symbols_are_stable() {
     let sums = [1_500, 20_000].map(|len| crc32fast::hash(&payloads(&content(len), 0.05).concat()));
-    assert_eq!(sums, [0, 0]);
+    assert_eq!(sums, [16_135_080, 3_212_432_864]);
 }
 
 #[test]

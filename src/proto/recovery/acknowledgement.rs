@@ -93,7 +93,7 @@ impl Recovery {
         self.largest_acked = self.largest_acked.max(Some(largest));
         self.has_clock = self.probe_timer.count() == 0;
         self.probe_timer
-            .on_newly_acked(now, delay.min(self.max_ack_delay));
+            .on_newly_acked(now, delay.min(self.max_ack_delay()));
         // The delay that the block tells is that of the largest number it names (RFC 9002 s5.1).
         let rtt = sent_at
             .filter(|_| named == Some(largest) && largest >= self.path_from)
@@ -101,7 +101,7 @@ impl Recovery {
             .map(|sent_at| now - sent_at);
         if let Some(rtt) = rtt {
             self.rtt.advance(now);
-            self.sample_rtt(rtt, delay.min(self.max_ack_delay));
+            self.sample_rtt(rtt, delay.min(self.max_ack_delay()));
         }
         if newly.was_mistaken {
             self.undo(now);

@@ -100,7 +100,7 @@ impl Recovery {
                 None => Deadline {
                     at: self
                         .probe_timer
-                        .deadline(&self.rtt, self.max_ack_delay, oldest.sent_at),
+                        .deadline(&self.rtt, self.max_ack_delay(), oldest.sent_at),
                     why: Timer::Probe,
                 },
             },

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use super::Contents;
 
 /// Both counts are halved at this many packets.
-const MEMORY: u32 = 1_024;
+const MEMORY: u16 = 1_024;
 /// One early loss counts as one in this many.
-const PACKETS_MIN: u32 = 32;
+const PACKETS_MIN: u16 = 32;
 /// The estimate is reset after a run without loss in which it predicts this many losses.
 const MISSED_MAX: u32 = 32;
 /// By chance, this many more repair packets may be lost than twice their share.
@@ -18,19 +18,21 @@ pub(super) struct LossRate {
     all: Counts,
     /// Packets without data, which on a lossy path are nearly all repair packets.
     repairs: Counts,
-    since_loss: u32,
+    since_loss: u16,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Counts {
-    lost: u32,
-    packets: u32,
+    lost: u16,
+    packets: u16,
 }
 
 impl LossRate {
     pub(super) fn on_acked(&mut self, contents: &Contents) {
         self.since_loss = self.since_loss.saturating_add(1);
-        if self.since_loss.saturating_mul(self.all.lost) > MISSED_MAX * self.all.packets {
+        if u32::from(self.since_loss) * u32::from(self.all.lost)
+            > MISSED_MAX * u32::from(self.all.packets)
+        {
             self.all.lost = 0;
         }
         self.count(contents, 0);
@@ -52,7 +54,7 @@ impl LossRate {
         self.all.lost = self.all.lost.saturating_sub(1);
     }
 
-    fn count(&mut self, contents: &Contents, lost: u32) {
+    fn count(&mut self, contents: &Contents, lost: u16) {
         (self.all.lost, self.all.packets) = (self.all.lost + lost, self.all.packets + 1);
         if contents.data.is_empty() && !contents.dgram {
             (self.repairs.lost, self.repairs.packets) =
@@ -67,12 +69,13 @@ impl LossRate {
 
     /// Returns the rate, or `None` if there is no recent loss that repair packets could make up for.
     pub(super) fn get(&self) -> Option<f64> {
-        let LossRate { all, repairs, .. } = self;
+        if self.all.lost == 0 {
+            return None;
+        }
+        let rate = f64::from(self.all.lost) / f64::from(self.all.packets.max(PACKETS_MIN));
         // Repair packets end a burst, so they are the first that a policer or a small buffer drops.
-        let is_excess =
-            || repairs.lost > 2 * all.lost * repairs.packets / all.packets + REPAIRS_MARGIN;
-        (all.lost > 0 && !is_excess())
-            .then(|| f64::from(all.lost) / f64::from(all.packets.max(PACKETS_MIN)))
+        let plausible = 2.0 * rate * f64::from(self.repairs.packets) + f64::from(REPAIRS_MARGIN);
+        (f64::from(self.repairs.lost) <= plausible).then_some(rate)
     }
 }
 

@@ -80,9 +80,9 @@ impl Options<'_> {
     pub const REPAIR: u32 = 4;
 
     /// Returns the FEATURES to announce.
-    pub(crate) fn features(config: &crate::config::Config) -> u32 {
+    pub(crate) fn features(is_secure: bool, has_fec: bool) -> u32 {
         let bit = |is_on: bool, bit: u32| if is_on { bit } else { 0 };
-        Self::ECN_FEEDBACK | bit(config.is_secure(), Self::SECURE) | bit(config.fec(), Self::REPAIR)
+        Self::ECN_FEEDBACK | bit(is_secure, Self::SECURE) | bit(has_fec, Self::REPAIR)
     }
 }
 

@@ -261,7 +261,7 @@ impl Connection {
             max_ack_delay: (delay != USUAL_ACK_DELAY).then_some(delay),
             idle_timeout: self.config.idle_timeout(),
             dgram_max: Some(self.config.datagram_max()).filter(|max| *max > 0),
-            features: Some(Options::features(&self.config)),
+            features: Some(Options::features(self.is_secure(), self.config.fec())),
             incarnation: Some(incarnation),
             ..Options::default()
         }

@@ -23,6 +23,7 @@ impl Connection {
         let loss = self.recovery.loss_rate().filter(|_| self.is_fec_useful())?;
         let (rtt, sent_end) = (self.recovery.rtt().expected(), self.sent_end());
         let acked = match self.is_all_acked() {
+            true if self.fec.active.is_none() => return None,
             true => sent_end,
             false => self.send.snd_una(),
         };
