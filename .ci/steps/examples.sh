@@ -40,6 +40,22 @@ step_examples() {
     done
 }
 
+# Installs the command as a user would, and runs real programs through it.
+step_cli_programs() {
+    local need
+    export DEBIAN_FRONTEND=noninteractive
+    for need in curl:curl dumpcap:tshark iperf3:iperf3 jq:jq nft:nftables nginx:nginx-light \
+        redis-server:redis-server rsync:rsync ss:iproute2 sshd:openssh-server; do
+        need_apt "${need%:*}" "${need#*:}"
+    done
+    use_scratch
+    cargo install --locked --path src/cli --root "$scratch"
+    cargo install --locked --path benches/linkem --root "$scratch"
+    timeout 900 tests/cli_programs.sh "$scratch"/bin/{aqueduct,linkem} | sed 's/^/= /'
+    timeout 120 "$scratch/bin/aqueduct" kv demo --rounds 1
+    timeout 120 "$scratch/bin/aqueduct" chain demo --rounds 1
+}
+
 step_secure_examples() {
     need_apt openssl openssl
     cargo build --features secure --example={keygen,echo,file_transfer,kv,chain}

@@ -16,19 +16,19 @@ mod client;
 mod round_trips;
 mod server;
 
-#[path = "../support/interrupt.rs"]
+#[path = "../../src/cli/interrupt.rs"]
 mod interrupt;
 #[path = "../support/keys.rs"]
 mod keys;
-#[path = "../support/refusals.rs"]
+#[path = "../../src/cli/refusals.rs"]
 mod refusals;
-#[path = "../support/transport.rs"]
+#[path = "../../src/cli/transport.rs"]
 #[allow(
     dead_code,
     reason = "each example uses its own part of what only aqueduct offers"
 )]
 mod transport;
-#[path = "../support/units.rs"]
+#[path = "../../src/cli/units.rs"]
 #[allow(dead_code, reason = "each example uses its own part")]
 mod units;
 

@@ -12,12 +12,13 @@ use aqueduct_testkit::random::Random;
 use aqueduct_testkit::relay::{Counts, Cuts, Impairments, Relay};
 use clap::Args;
 
-use crate::failure::Failure;
-use crate::inbox::Inbox;
 use crate::interrupt::Interrupt;
-use crate::receive::Receiver;
-use crate::report::{Arrival, Stopwatch, Terminal};
-use crate::send::{Sender, Source};
+use crate::transfer::failure::Failure;
+use crate::transfer::inbox::Inbox;
+use crate::transfer::receive::Receiver;
+use crate::transfer::report::{Arrival, Stopwatch, Terminal};
+use crate::transfer::send::Sender;
+use crate::transfer::source::Sources;
 use crate::transport::{self, Listener, Repairs};
 use crate::units;
 
@@ -136,6 +137,7 @@ fn transfer(
         interrupt: receiver.interrupt.clone(),
         terminal: Terminal::quiet(),
         resume: false,
+        may_exist: false,
     };
     let (done, received) = mpsc::channel();
     thread::spawn(move || {
@@ -149,7 +151,7 @@ fn transfer(
         let _ = done.send(result.map(|()| arrivals.pop()));
     });
     let mut repairs = Repairs::default();
-    let sources = [Source::open(file)?];
+    let sources = Sources::files(&[file.to_owned()])?;
     sender.send(&sources, (&way.to_string(), &[way]), &mut |_, total| {
         repairs = total
     })?;

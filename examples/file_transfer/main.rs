@@ -6,9 +6,8 @@
 //! * `receive 0.0.0.0:9000 --into DIR` waits for senders.
 //! * `send FILE... HOST:9000` sends files there; `--resume` continues an interrupted transfer.
 //!
-//! The modules, from the outside in: `demo` is the program without arguments, `send` and
-//! `receive` are the two sides, `inbox` is the receiving directory, `name` and `part` are its file
-//! names and partial files, `protocol` is the wire format, and `failure` lists the errors.
+//! `demo` is the program without arguments. The transfer itself is shared with the `aqueduct`
+//! command, which also sends directories.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,33 +16,28 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-use crate::failure::Failure;
-use crate::inbox::Inbox;
 use crate::interrupt::Interrupt;
-use crate::receive::Receiver;
-use crate::report::{Terminal, escaped};
-use crate::send::{Sender, Source};
+use crate::transfer::failure::Failure;
+use crate::transfer::inbox::Inbox;
+use crate::transfer::receive::{Receiver, Report};
+use crate::transfer::report::{Terminal, escaped};
+use crate::transfer::send::{Sender, resolve};
+use crate::transfer::source::Sources;
 
 mod demo;
-mod digest;
-mod failure;
-mod inbox;
-mod name;
-mod part;
-mod protocol;
-mod receive;
-mod report;
-mod send;
 
-#[path = "../support/interrupt.rs"]
+#[path = "../../src/cli/interrupt.rs"]
 mod interrupt;
 #[path = "../support/keys.rs"]
 mod keys;
-#[path = "../support/refusals.rs"]
+#[path = "../../src/cli/refusals.rs"]
 mod refusals;
-#[path = "../support/transport.rs"]
+#[path = "../../src/cli/transfer/mod.rs"]
+#[allow(dead_code, reason = "the example sends no directories")]
+mod transfer;
+#[path = "../../src/cli/transport.rs"]
 mod transport;
-#[path = "../support/units.rs"]
+#[path = "../../src/cli/units.rs"]
 mod units;
 
 const EXIT_CODES: &str = "\
@@ -64,9 +58,6 @@ Exit codes:
 
 /// How long the last words to the peer may take when the process ends.
 const DRAIN: Duration = Duration::from_secs(2);
-
-/// How long either side waits for an acknowledgement before it reports that the peer is gone.
-const USER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Transfer files over aqueduct and verify their SHA-256 digests. Without a command, send a random
 /// file between two UDP sockets on the loopback interface.
@@ -175,22 +166,30 @@ fn receive(
     let terminal = Terminal::default();
     let bound = listener.local_addr().map_err(cannot_listen)?;
     terminal.line(&format!("listening on {bound}"));
+    let report = Report {
+        file: |terminal, peer, arrival| {
+            terminal.line(&arrival.sentence("received", &format!("from {peer}")));
+            terminal.line(&arrival.verified(None));
+        },
+        sender: |_, _, _| {},
+    };
     Receiver {
         inbox,
         interrupt: interrupt.clone(),
         terminal,
     }
-    .serve(listener, once)
+    .serve(listener, once, report)
 }
 
 fn send(files: &[PathBuf], to: &str, resume: bool, interrupt: &Interrupt) -> Result<(), Failure> {
-    let sources = Source::open_all(files)?;
-    let addresses = send::resolve(to)?;
+    let sources = Sources::files(files)?;
+    let addresses = resolve(to)?;
     let terminal = Terminal::default();
     let sender = Sender {
         interrupt: interrupt.clone(),
         terminal: terminal.clone(),
         resume,
+        may_exist: false,
     };
     let mut rest = "";
     let result = sender.send(&sources, (to, &addresses), &mut |arrival, repairs| {

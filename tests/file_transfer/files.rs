@@ -204,6 +204,7 @@ fn a_name_that_is_not_utf_8_arrives_unchanged() {
     let offered = Frame::Offer {
         size: 0,
         resume: false,
+        attributes: Default::default(),
         name: name.into(),
     };
     for frame in [offered, Frame::Start { offset: 0 }, Frame::End { digest }] {

@@ -18,13 +18,13 @@ use digest::{Digest, Hasher};
 use example_program::Running;
 use protocol::{Frame, PREFACE, Problem};
 
-#[path = "../../examples/file_transfer/digest.rs"]
+#[path = "../../src/cli/transfer/digest.rs"]
 mod digest;
 #[path = "../example_program/mod.rs"]
 mod example_program;
 #[cfg(unix)]
 mod files;
-#[path = "../../examples/file_transfer/protocol.rs"]
+#[path = "../../src/cli/transfer/protocol.rs"]
 mod protocol;
 
 const EXAMPLE: &str = "file_transfer";
@@ -152,6 +152,7 @@ fn offer(mut stream: &Stream, name: &str, size: usize) -> Frame {
     Frame::Offer {
         size,
         resume: true,
+        attributes: Default::default(),
         name: name.into(),
     }
     .write(&mut stream)
@@ -590,6 +591,7 @@ fn play_receiver(listener: &Listener, reply: &Frame) {
         Frame::Offer {
             size: 4,
             resume: false,
+            attributes: Default::default(),
             name: "a".into()
         }
     );

@@ -1,0 +1,66 @@
+#!/usr/bin/env bash
+# Compares the `aqueduct` command with kcptun, kernel TCP and rsync on 100 Mbit/s and 40 ms.
+# Usage: benches/cli.sh AQUEDUCT LINKEM [SEEDS]
+source "$(dirname "$0")/../tests/cli_link.sh"
+path='--rate 100mbit --delay 20ms'
+export kcptun='--mode fast3 --sndwnd 1024 --rcvwnd 1024 --nocomp --quiet'
+
+servers() {
+    iperf3 -s >&2 &
+    kcptun-server $kcptun --listen "$server:4000" --target 127.0.0.1:5201 &
+    tunnel_server 5201
+    start_sshd
+    "$aqueduct" receive "$server:9000" --into received $server_keys &
+    wait
+}
+tunnel() { tunnel_client 5201 && goodput 127.0.0.1; }
+kcp() {
+    kcptun-client $kcptun --localaddr 127.0.0.1:5201 --remoteaddr "$server:4000" &
+    await_port 5201 && goodput 127.0.0.1
+}
+cubic() { goodput "$server" -C cubic; }
+seconds() {
+    local TIMEFORMAT=%R
+    rm -rf received/files && sync
+    { time "$@" >/dev/null 2>&3; } 3>&2 2>&1
+    diff -r files received/files
+}
+send() { seconds "$aqueduct" send files "$server:9000" $client_keys; }
+over_ssh() { seconds rsync -a -e 'ssh -F ssh_config' files "$server:$PWD/received"; }
+
+mkdir files
+head -c 40960000 /dev/urandom | split -a 4 -b 4096 - files/
+for seed in $(seq "${3:-3}"); do
+    for loss in 1% 5%; do
+        for client in tunnel kcp cubic; do
+            rate=$(over "$path --loss $loss --seed $seed" servers $client)
+            echo "seed $seed, $loss loss, $client: $rate Mbit/s"
+        done
+    done
+    for client in send over_ssh; do
+        elapsed=$(over "$path" servers $client)
+        echo "seed $seed, 10,000 files, $client: $elapsed s"
+    done
+done
+
+idle_server() {
+    redis-server --bind 127.0.0.1 --save '' >&2 &
+    tunnel_server 6379
+    echo $! >server.pid
+    wait
+}
+idle_clients() {
+    ulimit -n 4096
+    tunnel_client 6379
+    python3 -c '
+import socket, sys, time
+streams = [socket.create_connection(("127.0.0.1", 6379)) for _ in range(1000)]
+for stream in streams:
+    stream.sendall(b"PING\r\n")
+assert all(stream.recv(7) == b"+PONG\r\n" for stream in streams)
+time.sleep(5)
+for side, pid in zip(["client", "server"], sys.argv[1:]):
+    print("1,000 idle connections,", side, *next(it for it in open(f"/proc/{pid}/status") if "VmRSS" in it).split())
+' $! "$(<server.pid)"
+}
+over "$path" idle_server idle_clients

@@ -1,0 +1,143 @@
+//! Runs a replica, or a node of the control plane, until it is interrupted.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use aqueduct_chain::{ChainNode, NodeConfig, NodeError, Store, Wait};
+use aqueduct_kv::KvNode;
+use aqueduct_raft::create_directory;
+use serde_json::json;
+
+use super::cli::{CLUSTER, ControlArguments, NodeArguments};
+use crate::cluster::keys::{self, read_all};
+use crate::cluster::output::{Done, Output, with_causes};
+use crate::cluster::signal::interrupted;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Shorter problems, such as waiting for another replica to join, are not worth a warning.
+const CHECKS_BEFORE_WARNING: u32 = 15;
+
+pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
+    let ControlArguments {
+        id,
+        data,
+        plane,
+        keys,
+        replicas,
+    } = arguments;
+    let members: BTreeMap<u64, String> = (1..).zip(plane.control).collect();
+    let listen = members.get(&id);
+    let listen = listen.ok_or("--id is not a position in --control")?;
+    let (interrupted, replicas) = (pin!(interrupted()), read_all(&replicas)?);
+    let (endpoint, nodes) = keys.bind((id, listen), replicas.clone(), out).await?;
+    create_directory(&data)
+        .map_err(|error| format!("cannot create {}: {error}", data.display()))?;
+    let failed = |error| {
+        format!(
+            "control node {id} in {}: {}",
+            data.display(),
+            with_causes(&error)
+        )
+    };
+    let mut config = aqueduct_kv::NodeConfig::new(CLUSTER, id, &data);
+    (config.access.nodes, config.access.readers) = (nodes, read_all(&keys.allow)?);
+    config.access.readers.retain(|key| !replicas.contains(key));
+    let node = KvNode::start(endpoint, config).await.map_err(failed)?;
+    // A node keeps running if its output is closed.
+    let _ = out.print(
+        format!("control node {id} listens at {listen}"),
+        json!({ "id": id, "listen": listen }),
+    );
+    if id == 1 {
+        node.initialize(members).await.map_err(failed)?;
+    }
+    tokio::select! {
+        () = interrupted => Ok(node.shutdown().await.map_err(failed)?),
+        error = node.stopped() => Err(failed(error).into()),
+    }
+}
+
+pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
+    let NodeArguments {
+        id, chain, data, ..
+    } = arguments;
+    if arguments.keys.key.is_some() && arguments.peer.is_empty() {
+        return Err("--key needs --peer, with the control nodes' public keys".into());
+    }
+    let interrupted = pin!(interrupted());
+    let (endpoint, replica_keys) = arguments
+        .keys
+        .bind((id, &arguments.listen), [], out)
+        .await?;
+    let listen = endpoint.local_addr()?;
+    let mut config = NodeConfig::new(CLUSTER, chain.plane.control, chain.name, id, data);
+    config.replica_keys = replica_keys;
+    config.control_transport =
+        keys::config(arguments.keys.key.as_ref(), read_all(&arguments.peer)?)?;
+    config.lease = Duration::from_millis(arguments.lease.lease_ms);
+    (config.advertise, config.recover) = (arguments.advertise, arguments.recover);
+    if listen.ip().is_unspecified() && config.advertise.is_none() {
+        return Err(format!("others cannot reach {listen}; add --advertise HOST:PORT").into());
+    }
+    let node = ChainNode::start(endpoint, config).await.map_err(explain)?;
+    let _ = out.print(
+        format!("replica {id} listens at {listen}"),
+        json!({ "id": id, "listen": listen }),
+    );
+    tokio::select! {
+        () = interrupted => {}
+        _ = node.stopped() => {}
+        never = print_changes(&node, out) => match never {},
+    }
+    Ok(node.shutdown().await.map_err(explain)?)
+}
+
+async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
+    let (mut role, mut warned, mut checks) = (node.status().role, None, 0);
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let status = node.status();
+        if std::mem::replace(&mut role, status.role) != role {
+            let (id, epoch) = (status.id, status.epoch);
+            let object = json!({ "id": id, "role": role.to_string(), "epoch": epoch });
+            let _ = out.print(format!("replica {id}: {role}, epoch {epoch}"), object);
+        }
+        let Some(problem) = status.problem else {
+            (warned, checks) = (None, 0);
+            continue;
+        };
+        checks = CHECKS_BEFORE_WARNING.min(checks + 1);
+        // Errors of one kind differ in their details.
+        let kind = problem.split(':').next().map(str::to_owned);
+        if checks == CHECKS_BEFORE_WARNING && std::mem::replace(&mut warned, kind) != warned {
+            let advice = match problem == Wait::DataLost.to_string() {
+                true => {
+                    ". Restore its directory, or use --recover on the replica whose data is from the highest epoch"
+                }
+                false => "",
+            };
+            out.warn(&format!("{problem}{advice}"));
+        }
+    }
+}
+
+fn explain(error: NodeError) -> String {
+    let advice = match error {
+        NodeError::Damaged { .. } => {
+            "Move the directory away and start again; the replica will copy the data from the \
+             others. If it was the last member, see --recover"
+        }
+        NodeError::WrongDirectory { .. } => {
+            "Check that --id, --chain and --data belong together. The directory of a replica that \
+             has never joined can be deleted"
+        }
+        NodeError::Unregistered => {
+            "Check --control. If the control plane has lost its data, start the most recent \
+             replica with --recover"
+        }
+        _ => return error.to_string(),
+    };
+    format!("{error}. {advice}.")
+}

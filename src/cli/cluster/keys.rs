@@ -1,0 +1,105 @@
+//! The flags that turn on secure mode.
+
+use std::error::Error;
+use std::path::PathBuf;
+
+use aqueduct::Config;
+use aqueduct::tokio::Endpoint;
+use aqueduct_secure::{KeyError, PeerKey, PrivateKey, Security, read_public_keys};
+use clap::Args;
+
+use crate::cluster::output::Output;
+
+#[derive(Args, Clone, Default)]
+pub(crate) struct ClientKeys {
+    /// Encrypt and authenticate with this private key
+    #[arg(long = "key", value_name = "FILE", requires = "peer")]
+    key_file: Option<PathBuf>,
+    /// Comma-separated files of the servers' public keys
+    #[arg(
+        long,
+        value_name = "FILES",
+        value_delimiter = ',',
+        requires = "key_file"
+    )]
+    peer: Vec<PathBuf>,
+}
+
+impl ClientKeys {
+    pub(crate) fn config(&self) -> Result<Config, KeyError> {
+        config(self.key_file.as_ref(), read_all(&self.peer)?)
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct NodeKeys {
+    /// Encrypt and authenticate with this private key
+    #[arg(long, value_name = "FILE", requires = "node_key")]
+    pub(crate) key: Option<PathBuf>,
+    /// The public key of every node, including this one, as ID=FILE,...
+    #[arg(long, value_name = "ID=FILE", value_delimiter = ',', value_parser = id_and_file, requires = "key")]
+    node_key: Vec<(u64, PathBuf)>,
+    /// Comma-separated files of the clients' public keys
+    #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
+    pub(crate) allow: Vec<PathBuf>,
+}
+
+impl NodeKeys {
+    /// Binds an endpoint that trusts the nodes, the clients and `others`. Returns the nodes' keys too.
+    pub(crate) async fn bind(
+        &self,
+        (id, listen): (u64, &str),
+        others: impl IntoIterator<Item = PeerKey>,
+        out: Output,
+    ) -> Result<(Endpoint, Vec<(u64, PeerKey)>), Box<dyn Error>> {
+        let mut nodes = Vec::new();
+        for (id, file) in &self.node_key {
+            nodes.extend(read_public_keys(file)?.into_iter().map(|key| (*id, key)));
+        }
+        let shares_key =
+            |(id, key): &&(u64, PeerKey)| nodes.iter().any(|it| it.0 != *id && it.1 == *key);
+        if let Some((id, _)) = nodes.iter().find(shares_key) {
+            return Err(format!("--node-key gives the key of ID {id} to another ID too").into());
+        }
+        if let Some(file) = &self.key {
+            if !nodes.contains(&(id, PrivateKey::load(file)?.public_key())) {
+                return Err(
+                    format!("--node-key must list the public half of --key for ID {id}").into(),
+                );
+            }
+        }
+        let mut trusted = read_all(&self.allow)?;
+        trusted.extend(nodes.iter().map(|(_, key)| key.clone()).chain(others));
+        let builder = Endpoint::builder().config(config(self.key.as_ref(), trusted)?);
+        let endpoint = Endpoint::bind_with(listen, builder).await;
+        let endpoint = endpoint.map_err(|error| format!("cannot listen on {listen}: {error}"))?;
+        if self.key.is_some() {
+            crate::refusals::log();
+        } else if !endpoint.local_addr()?.ip().to_canonical().is_loopback() {
+            out.warn(&format!(
+                "without --key, anyone who can reach {listen} can read and change all data"
+            ));
+        }
+        Ok((endpoint, nodes))
+    }
+}
+
+pub(crate) fn config(key: Option<&PathBuf>, trusted: Vec<PeerKey>) -> Result<Config, KeyError> {
+    Ok(match key {
+        Some(file) => Config::new().with_security(Security::new(&PrivateKey::load(file)?, trusted)),
+        None => Config::new(),
+    })
+}
+
+pub(crate) fn read_all(files: &[PathBuf]) -> Result<Vec<PeerKey>, KeyError> {
+    let lists: Result<Vec<_>, _> = files.iter().map(read_public_keys).collect();
+    Ok(lists?.concat())
+}
+
+fn id_and_file(text: &str) -> Result<(u64, PathBuf), &'static str> {
+    let (id, file) = text.split_once('=').ok_or("expected ID=FILE")?;
+    Ok((
+        id.trim().parse().map_err(|_| "the ID is not a number")?,
+        file.into(),
+    ))
+}

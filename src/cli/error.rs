@@ -1,0 +1,111 @@
+//! The errors that end a command, and their exit codes.
+
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+use aqueduct::{CloseReason, StreamError};
+
+use crate::transfer::failure::Failure;
+use crate::transfer::report::escaped;
+
+pub(crate) const EXIT_CODES: &str = "\
+Exit codes:
+  0    success
+  1    other error; any error of kv, chain and plot
+  2    invalid arguments or key files
+  3    a file to send is missing, unreadable or was skipped
+  4    the receiving directory is not writable
+  5    the receiving disk is full
+  6    the host name does not resolve
+  7    cannot connect, or a key was refused
+  8    the connection was lost
+  9    a digest does not match
+  10   the receiver refused a file
+  11   the peer uses another protocol
+  130  interrupted";
+
+/// The exit codes that do not come from a [`Failure`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Code {
+    Other = 1,
+    Usage = 2,
+    Skipped = 3,
+    Resolve = 6,
+    Connect = 7,
+    Lost = 8,
+    Protocol = 11,
+    Interrupted = 130,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub(crate) struct Error {
+    code: u8,
+    text: String,
+}
+
+impl Error {
+    pub(crate) fn new(code: Code, text: impl Display) -> Self {
+        let (code, text) = (code as u8, text.to_string());
+        Error { code, text }
+    }
+
+    /// Describes the failure of an open connection.
+    pub(crate) fn lost(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::PermissionDenied | io::ErrorKind::ConnectionRefused => {
+                Error::new(Code::Connect, error)
+            }
+            io::ErrorKind::InvalidData => Error::new(Code::Protocol, error),
+            _ => Error::new(Code::Lost, format!("connection lost: {error}")),
+        }
+    }
+
+    pub(crate) fn connect(server: &str, error: &io::Error) -> Self {
+        let why = reason(error).map_or_else(|| error.to_string(), ToString::to_string);
+        Error::new(Code::Connect, format!("cannot connect to {server}: {why}"))
+    }
+
+    pub(crate) fn listen(address: impl Display) -> impl Fn(io::Error) -> Self {
+        move |error| Error::new(Code::Other, format!("cannot listen on {address}: {error}"))
+    }
+
+    pub(crate) fn report(self) -> ExitCode {
+        if !self.text.is_empty() {
+            log(format_args!("error: {self}"));
+        }
+        ExitCode::from(self.code)
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        let (code, text) = (failure.exit_code(), failure.to_string());
+        Error { code, text }
+    }
+}
+
+/// Returns why an aqueduct connection has failed.
+pub(crate) fn reason(error: &io::Error) -> Option<&CloseReason> {
+    match error.get_ref()?.downcast_ref()? {
+        StreamError::Failed { reason, .. } => Some(reason),
+        _ => None,
+    }
+}
+
+/// Prints a line to stderr, with control characters escaped. A closed stderr stops nothing.
+pub(crate) fn log(line: impl Display) {
+    let _ = io::stderr().write_all(format!("{}\n", escaped(line.to_string())).as_bytes());
+}
+
+/// Prints a result. A reader that has left is not an error.
+pub(crate) fn print(text: &[u8]) -> Result<(), Error> {
+    match io::stdout().write_all(text) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Error::new(
+            Code::Other,
+            format!("cannot write the output: {error}"),
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,64 @@
+//! Tells an operator how to fix a node that cannot run.
+
+use aqueduct::msg::{Codec, Postcard};
+use aqueduct_kv::{NodeError, StoreError};
+use aqueduct_raft::{OpenError, RefusalCause};
+
+use super::cli::Directory;
+use crate::cluster::output::with_causes;
+
+/// Returns the cause, and the commands that fix it.
+pub(crate) fn explain(error: &NodeError, directory: &Directory) -> String {
+    let (id, data) = (directory.id, directory.data.display());
+    let replace = format!(
+        "move {data} away, run `kv replace-member {id}`, and meanwhile start this node again. \
+         If a majority has lost its data, see `kv recover --help`"
+    );
+    let right_one_or_replace =
+        format!("Start it with its current directory if that still exists. Otherwise {replace}");
+    let advice = match error {
+        NodeError::Refused(refusal) => match refusal.cause {
+            RefusalCause::Refounded => format!(
+                "If node {0} has the data that you want, stop all nodes, run `kv recover` on its directory, and start the others empty. \
+                 Otherwise move the directory of node {0} away, and start all nodes again",
+                refusal.peer
+            ),
+            RefusalCause::Contradicted => format!(
+                "Give every node the same --join, and start this one again. \
+                 If node {} has created the cluster by then, check its members with `kv status`",
+                refusal.peer
+            ),
+            RefusalCause::Replaced => format!(
+                "If node {id} runs elsewhere now, leave this one stopped. {right_one_or_replace}"
+            ),
+            RefusalCause::Superseded | RefusalCause::RestoredTwice => format!(
+                "To join the new cluster, move {data} away and start this node again. \
+                 Keep that directory: it may hold writes that the new cluster lacks. \
+                 If this node is not a member there, add it with `kv add-learner {id} ADDRESS`"
+            ),
+            RefusalCause::OriginalIsRunning => format!(
+                "To use restored data, stop the original cluster and repeat the restore or recovery. To rejoin the original instead, {replace}"
+            ),
+            RefusalCause::Diverged => format!(
+                "Keep {data}: it may hold the only copy of some writes, which `kv recover` can restore. To rejoin without them, {replace}"
+            ),
+            _ => right_one_or_replace,
+        },
+        NodeError::Log(OpenError::WrongNode { got, .. }) => {
+            let owner = Postcard.decode::<u64>(got);
+            let owner = owner.map_or("another node".to_owned(), |id| format!("node {id}"));
+            return format!(
+                "{data} belongs to {owner}, not to node {id}. Check that --id and --data belong together."
+            );
+        }
+        NodeError::Log(OpenError::WrongCluster { .. }) | NodeError::Store(StoreError::Foreign) => {
+            format!("Check that --id and --data belong together. {right_one_or_replace}")
+        }
+        NodeError::Log(OpenError::Corrupt { .. })
+        | NodeError::Gap { .. }
+        | NodeError::Mismatched => right_one_or_replace,
+        NodeError::Log(OpenError::InUse) => "Another node is using this directory".to_owned(),
+        _ => return format!("node {id} in {data}: {}", with_causes(error)),
+    };
+    format!("node {id} in {data}: {}. {advice}.", with_causes(error))
+}

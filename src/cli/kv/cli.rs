@@ -1,0 +1,409 @@
+//! The command line.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError};
+use clap::{Args, Parser, Subcommand};
+
+use crate::cluster::keys::{ClientKeys, NodeKeys};
+
+/// The cluster ID that all nodes and clients of this program use.
+pub(crate) const CLUSTER: u128 = 0x6b76_6578;
+
+#[derive(Parser)]
+#[command(
+    name = "kv",
+    about = "A replicated key-value store on Raft over aqueduct"
+)]
+pub(crate) struct Arguments {
+    /// Print results and errors as JSON, one object per line. Usage errors stay text
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+/// How a client reaches the cluster.
+#[derive(Args, Clone)]
+pub(crate) struct Nodes {
+    /// Comma-separated addresses of the cluster's nodes
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
+    )]
+    pub(crate) nodes: Vec<String>,
+    /// Seconds to keep retrying a request
+    #[arg(long, default_value_t = 10)]
+    pub(crate) timeout: u64,
+    #[command(flatten)]
+    pub(crate) keys: ClientKeys,
+}
+
+impl Nodes {
+    fn config(&self) -> Result<ClientConfig, String> {
+        let mut config = ClientConfig::new(CLUSTER);
+        config.timeout = Duration::from_secs(self.timeout);
+        config.transport = self.keys.config().map_err(|error| error.to_string())?;
+        Ok(config)
+    }
+
+    /// Opens a session, which writes need.
+    pub(crate) async fn connect(&self) -> Result<KvClient, String> {
+        let connected = KvClient::connect(self.nodes.clone(), self.config()?).await;
+        connected.map_err(|error| match error {
+            // Only the opening of the session is in doubt.
+            KvError::Unknown => {
+                "cluster unavailable: no majority confirmed a session in time".into()
+            }
+            error => error.to_string(),
+        })
+    }
+
+    pub(crate) fn without_session(&self) -> Result<KvClient, String> {
+        KvClient::without_session(self.nodes.clone(), self.config()?)
+            .map_err(|error| error.to_string())
+    }
+}
+
+#[derive(Args, Clone, Copy)]
+pub(crate) struct Freshness {
+    /// Read from the first node contacted, even without a majority. The result may be stale
+    #[arg(long)]
+    eventual: bool,
+}
+
+impl From<Freshness> for Consistency {
+    fn from(freshness: Freshness) -> Self {
+        match freshness.eventual {
+            true => Consistency::Eventual,
+            false => Consistency::Linearizable,
+        }
+    }
+}
+
+/// Which node a directory belongs to.
+#[derive(Args)]
+pub(crate) struct Directory {
+    /// The node's ID, unique in the cluster
+    #[arg(long)]
+    pub(crate) id: u64,
+    /// The directory for the node's log and state; created if missing
+    #[arg(long)]
+    pub(crate) data: PathBuf,
+}
+
+#[derive(Args)]
+pub(crate) struct NodeArguments {
+    #[command(flatten)]
+    pub(crate) directory: Directory,
+    /// The UDP address to listen on, such as 127.0.0.1:7001
+    #[arg(long)]
+    pub(crate) listen: String,
+    /// The cluster's initial members, as ID=ADDRESS,... The one with the lowest ID creates the
+    /// cluster unless it exists. Without this, a new node waits to be added with `add-learner`
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) join: Vec<String>,
+    /// Replace the stored addresses of the members with those in --join
+    #[arg(long, requires = "join")]
+    pub(crate) readdress: bool,
+    /// Serve /health and Prometheus /metrics on this TCP address, such as 127.0.0.1:9001
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) http: Option<String>,
+    /// Replace a failed leader after about 120 ms instead of 350 ms. Needs a LAN and fast disks
+    #[arg(long)]
+    pub(crate) fast: bool,
+    #[command(flatten)]
+    pub(crate) keys: NodeKeys,
+    /// Files of the public keys that may also change the membership and take backups
+    #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
+    pub(crate) admin: Vec<PathBuf>,
+    /// Files of the public keys that may only read
+    #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
+    pub(crate) reader: Vec<PathBuf>,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Run a node until Ctrl-C
+    Node(NodeArguments),
+    #[command(flatten)]
+    Read(Read),
+    #[command(flatten)]
+    Write(Write),
+    /// Print the Raft state of each node in --nodes. Fails if none answers
+    Status {
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Succeed only if a majority confirms a leader
+    Health {
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    #[command(flatten)]
+    Members(Members),
+    #[command(flatten)]
+    Recovery(Recovery),
+    /// Measure write throughput and latency
+    Bench {
+        /// Number of concurrent clients
+        #[arg(long, default_value_t = 16)]
+        clients: usize,
+        /// Duration in seconds
+        #[arg(long, default_value_t = 5)]
+        seconds: u64,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Start three local nodes and kill the leader repeatedly while a client writes
+    Demo {
+        /// Number of leaders to kill
+        #[arg(long, default_value_t = 5)]
+        rounds: u32,
+        /// The first of three consecutive UDP ports
+        #[arg(long, default_value_t = 7101)]
+        port: u16,
+        /// Replace a failed leader after about 120 ms instead of 350 ms
+        #[arg(long)]
+        fast: bool,
+    },
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Read {
+    /// Print the value of a key
+    Get {
+        key: String,
+        /// Print exactly the value's bytes, without a newline
+        #[arg(long, conflicts_with = "json")]
+        raw: bool,
+        #[command(flatten)]
+        freshness: Freshness,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Print the keys with a prefix and their values, one per line
+    List {
+        #[arg(default_value = "")]
+        prefix: String,
+        /// Print only the keys
+        #[arg(long)]
+        keys: bool,
+        #[command(flatten)]
+        freshness: Freshness,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Print each change to the keys with a prefix
+    Watch {
+        prefix: String,
+        /// Start after this revision instead of now
+        #[arg(long, value_name = "REVISION")]
+        after: Option<u64>,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Write {
+    /// Set a key to a value
+    Put {
+        key: String,
+        /// The value. Without it, standard input is read
+        value: Option<String>,
+        /// Delete the key when this lease ends
+        #[arg(long, value_name = "ID")]
+        lease: Option<u64>,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Delete a key
+    Delete {
+        key: String,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Set a key only if it has the expected value (compare-and-swap)
+    Cas {
+        key: String,
+        /// The expected value, or "" if the key must not exist
+        expect: String,
+        /// The value. Without it, standard input is read
+        value: Option<String>,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Create a key that can never be changed or deleted
+    #[command(name = "write-once")]
+    Once {
+        key: String,
+        /// The value. Without it, standard input is read
+        value: Option<String>,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Acquire a lock and hold it until Ctrl-C
+    Lock {
+        name: String,
+        /// Seconds until the lock is released if this process dies
+        #[arg(long, default_value_t = 10)]
+        ttl: u64,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Run for leader of a named election, and lead until Ctrl-C
+    Elect {
+        name: String,
+        /// The name to publish as the leader
+        me: String,
+        /// Seconds until another candidate takes over if this process dies
+        #[arg(long, default_value_t = 10)]
+        ttl: u64,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Grant, renew or revoke a lease, whose keys are deleted when it ends
+    #[command(subcommand)]
+    Lease(Lease),
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Lease {
+    /// Create a lease, and print its ID
+    Grant {
+        /// Seconds until it expires unless renewed
+        ttl: u64,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Restart the time to live of a lease
+    Renew {
+        id: u64,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// End a lease, and delete its keys
+    Revoke {
+        id: u64,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Members {
+    /// Add a non-voting node, and wait until it has caught up
+    AddLearner {
+        /// The ID that the node was started with
+        id: u64,
+        /// The address that it listens on
+        address: String,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Remove a non-voting node from the cluster
+    RemoveLearner {
+        id: u64,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Choose the voters among the current nodes. Voters not listed leave the cluster
+    ChangeMembership {
+        /// The IDs of the voters, such as 1,2,4
+        #[arg(value_delimiter = ',', required = true)]
+        voters: Vec<u64>,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Let a member start over with an empty directory, and wait until it has caught up
+    ReplaceMember {
+        id: u64,
+        /// The address of the replacement, if it differs
+        address: Option<String>,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Change the address of one member. To move most or all, see `node --readdress`
+    SetAddress {
+        id: u64,
+        address: String,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Recovery {
+    /// Write a backup of the running cluster to a file
+    Backup {
+        file: PathBuf,
+        #[command(flatten)]
+        freshness: Freshness,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
+    /// Create the directory of ONE node of a new cluster from a backup. The others start empty
+    Restore {
+        file: PathBuf,
+        #[command(flatten)]
+        directory: Directory,
+        /// The members of the new cluster, as ID=ADDRESS,...
+        #[arg(long, value_delimiter = ',', required = true)]
+        join: Vec<String>,
+    },
+    /// Start a new cluster from one stopped node after a majority is lost for good. Writes that
+    /// this node never received are lost
+    Recover {
+        #[command(flatten)]
+        directory: Directory,
+        /// The members of the new cluster, as ID=ADDRESS,... The others start empty. Without this,
+        /// the node is the only member
+        #[arg(long, value_delimiter = ',')]
+        join: Vec<String>,
+    },
+}
+
+/// Parses `1=127.0.0.1:7001` and so on.
+pub(crate) fn parse_members(join: &[String]) -> Result<BTreeMap<u64, String>, String> {
+    let mut members = BTreeMap::new();
+    for member in join {
+        let (id, address) = member
+            .split_once('=')
+            .ok_or_else(|| format!("`{member}` is not ID=ADDRESS"))?;
+        let id = (id.trim().parse())
+            .map_err(|error| format!("invalid node ID in `{member}`: {error}"))?;
+        let address = address.trim();
+        check_address(address)?;
+        if members
+            .iter()
+            .any(|(other, known)| (*other == id) != (known == address))
+        {
+            return Err(format!(
+                "`{member}` repeats an ID or an address of another member"
+            ));
+        }
+        members.insert(id, address.to_owned());
+    }
+    Ok(members)
+}
+
+pub(crate) fn check_address(address: &str) -> Result<(), String> {
+    match address.rsplit_once(':') {
+        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|it| it > 0) => {
+            Ok(())
+        }
+        _ => Err(format!("`{address}` is not HOST:PORT")),
+    }
+}
+
+/// Formats members as `--join` takes them.
+pub(crate) fn format_members(members: &BTreeMap<u64, String>) -> String {
+    let members = members
+        .iter()
+        .map(|(id, address)| format!("{id}={address}"));
+    members.collect::<Vec<_>>().join(",")
+}

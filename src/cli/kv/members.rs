@@ -1,0 +1,228 @@
+//! Commands that change the membership.
+
+use std::error::Error;
+use std::time::Duration;
+
+use aqueduct_kv::{Consistency, KvClient, NodeStatus};
+use serde_json::json;
+
+use super::cli::{Members, Nodes, check_address};
+use crate::cluster::output::{Done, Output};
+
+const POLL: Duration = Duration::from_millis(100);
+
+pub(crate) async fn run(command: Members, out: Output) -> Done {
+    match command {
+        Members::AddLearner { id, address, nodes } => {
+            let cluster = Cluster::new(nodes, out)?;
+            cluster.check_destination(id, &address).await?;
+            cluster.add(id, &address).await?;
+            cluster.report_learner(id)
+        }
+        Members::RemoveLearner { id, nodes } => {
+            let cluster = Cluster::new(nodes, out)?;
+            let members = cluster.current().await.map(|status| status.nodes);
+            if members.is_ok_and(|members| members.iter().all(|(it, _)| *it != id)) {
+                out.warn(&format!("node {id} is not a member"));
+            }
+            cluster.client.remove_learner(id).await?;
+            out.print(format!("node {id} was removed"), json!({ "removed": id }))
+        }
+        Members::ChangeMembership { voters, nodes } => {
+            Cluster::new(nodes, out)?.set_voters(voters).await
+        }
+        Members::ReplaceMember { id, address, nodes } => {
+            Cluster::new(nodes, out)?.replace(id, address).await
+        }
+        Members::SetAddress { id, address, nodes } => {
+            let cluster = Cluster::new(nodes, out)?;
+            cluster.check_destination(id, &address).await?;
+            cluster.client.set_address(id, &address).await?;
+            if cluster.client.status(&address).await.is_err() {
+                out.warn(&format!("nothing answers at {address} yet"));
+            }
+            out.print(
+                format!("node {id} is now at {address}"),
+                json!({ "id": id, "address": address }),
+            )
+        }
+    }
+}
+
+struct Cluster {
+    client: KvClient,
+    nodes: Nodes,
+    out: Output,
+}
+
+impl Cluster {
+    fn new(nodes: Nodes, out: Output) -> Result<Self, Box<dyn Error>> {
+        let client = nodes.without_session()?;
+        Ok(Cluster { client, nodes, out })
+    }
+
+    async fn revision(&self) -> Result<u64, Box<dyn Error>> {
+        Ok(self
+            .client
+            .find("members", Consistency::Linearizable)
+            .await?
+            .applied_index)
+    }
+
+    /// Returns the status of a node that has applied everything committed so far.
+    async fn current(&self) -> Result<NodeStatus, Box<dyn Error>> {
+        let revision = self.revision().await?;
+        for address in &self.nodes.nodes {
+            let status = self.client.status(address).await.ok();
+            if let Some(status) =
+                status.filter(|it| it.applied_index >= revision && it.leader.is_some())
+            {
+                return Ok(status);
+            }
+        }
+        Err("no node in --nodes is up to date".into())
+    }
+
+    /// Fails if another node is at the address. One that does not answer may be started later.
+    async fn check_destination(&self, id: u64, address: &str) -> Done {
+        check_address(address)?;
+        match self.client.status(address).await {
+            Ok(there) if there.id != id => {
+                Err(format!("{address} is node {}, not node {id}", there.id).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn set_voters(&self, voters: Vec<u64>) -> Done {
+        self.client.change_membership(voters.clone()).await?;
+        self.out.print(
+            format!("the voters are now {voters:?}"),
+            json!({ "voters": voters }),
+        )
+    }
+
+    fn report_learner(&self, id: u64) -> Done {
+        let text = format!("node {id} has caught up; make it a voter with change-membership");
+        self.out.print(text, json!({ "learner": id }))
+    }
+
+    /// Adds a learner, and waits until it has everything that was committed by then.
+    async fn add(&self, id: u64, address: &str) -> Done {
+        self.client.add_learner(id, address).await?;
+        let (wanted, mut said) = (self.revision().await?, String::new());
+        loop {
+            self.check_not_refused(id).await?;
+            let news = match self.client.status(address).await {
+                Ok(it) if it.id != id => return self.check_destination(id, address).await,
+                Ok(it) if it.applied_index >= wanted && self.is_same_cluster(address).await => {
+                    return Ok(());
+                }
+                Ok(it) => format!("node {id} has {} of {wanted} entries", it.applied_index),
+                Err(_) => format!("node {id} is added; it does not answer at {address} yet"),
+            };
+            if news != said {
+                self.out.progress(&news);
+                said = news;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Returns the address of the leader, as a node in `--nodes` knows it.
+    async fn leader(&self) -> Option<String> {
+        let status = self.current().await.ok()?;
+        let leader = status
+            .nodes
+            .into_iter()
+            .find(|(id, _)| Some(*id) == status.leader);
+        leader.map(|(_, address)| address)
+    }
+
+    async fn founding_id(&self, address: &str) -> Option<u128> {
+        self.client.report(address).await.ok()?.founding_id
+    }
+
+    /// Returns false only if both founding IDs are known, and differ.
+    async fn is_same_cluster(&self, address: &str) -> bool {
+        let ours = match self.leader().await {
+            Some(leader) => self.founding_id(&leader).await,
+            None => None,
+        };
+        ours.zip(self.founding_id(address).await)
+            .is_none_or(|(ours, theirs)| ours == theirs)
+    }
+
+    async fn check_not_refused(&self, id: u64) -> Done {
+        let Some(leader) = self.leader().await else {
+            return Ok(());
+        };
+        let mut problems = self
+            .client
+            .report(&leader)
+            .await
+            .into_iter()
+            .flat_map(|it| it.problems);
+        match problems.find(|problem| problem.id == id && problem.is_refused) {
+            Some(problem) => Err(format!(
+                "node {id} is a learner now, but is {}. Stop it, move its directory away, and run `kv replace-member {id}`",
+                problem.text
+            ).into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Removes a member and adds it again, which lets any directory take over its ID.
+    async fn replace(&self, id: u64, address: Option<String>) -> Done {
+        let status = self.current().await.map_err(|error| {
+            format!("{error}. Replacing a member needs a majority; if that is lost for good, see `kv recover --help`")
+        })?;
+        let old = status
+            .nodes
+            .iter()
+            .find(|(member, _)| *member == id)
+            .map(|(_, address)| address);
+        let address = address.or(old.cloned());
+        let address = address.ok_or(format!(
+            "node {id} is not a member; give its address to add it"
+        ))?;
+        self.check_destination(id, &address).await?;
+        if let Some(old) = old.filter(|old| **old != address) {
+            if self.client.status(old).await.is_ok_and(|it| it.id == id) {
+                return Err(format!("node {id} is still running at {old}; stop it first").into());
+            }
+        }
+        let was_voter = status.voters.contains(&id);
+        let report = self.client.report(&address).await;
+        if was_voter && report.is_ok_and(|it| it.is_serving) && self.is_same_cluster(&address).await
+        {
+            return Err(format!("node {id} is running and healthy; stop it first").into());
+        }
+        let mut voters: Vec<_> = status
+            .voters
+            .iter()
+            .copied()
+            .filter(|it| *it != id)
+            .collect();
+        if voters.is_empty() {
+            return Err(
+                format!("node {id} is the only voter, so no other node has its data").into(),
+            );
+        }
+        if was_voter {
+            self.client.change_membership(voters).await?;
+            self.out.progress(&format!(
+                "node {id} does not vote until it has caught up; start it with an empty directory"
+            ));
+        }
+        self.client.remove_learner(id).await?;
+        self.add(id, &address).await?;
+        if !was_voter {
+            return self.report_learner(id);
+        }
+        voters = self.current().await?.voters;
+        voters.push(id);
+        voters.sort_unstable();
+        self.set_voters(voters).await
+    }
+}

@@ -1,0 +1,51 @@
+//! A replicated key-value store: the node, its command-line client, and a failover demonstration.
+//!
+//! `docs/KV.md` has a quick start, and `docs/OPERATIONS.md` covers running a cluster.
+
+mod advice;
+mod bench;
+mod cli;
+mod demo;
+mod http;
+mod members;
+mod node;
+mod read;
+mod recovery;
+mod status;
+mod write;
+
+use std::process::ExitCode;
+
+pub(crate) use self::cli::Arguments;
+use self::cli::Command;
+use crate::cluster::output::{Done, Output};
+
+#[tokio::main]
+pub(crate) async fn run(Arguments { json, command }: Arguments) -> ExitCode {
+    let out = Output { json };
+    match execute(command, out).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            out.error(&*error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn execute(command: Command, out: Output) -> Done {
+    match command {
+        Command::Node(arguments) => node::run(arguments, out).await,
+        Command::Read(command) => read::run(command, out).await,
+        Command::Write(command) => write::run(command, out).await,
+        Command::Status { nodes } => status::status(&nodes, out).await,
+        Command::Health { nodes } => status::health(&nodes, out).await,
+        Command::Members(command) => members::run(command, out).await,
+        Command::Recovery(command) => recovery::run(command, out).await,
+        Command::Bench {
+            clients,
+            seconds,
+            nodes,
+        } => bench::run(clients, seconds, &nodes, out).await,
+        Command::Demo { rounds, port, fast } => demo::run(rounds, port, fast).await,
+    }
+}

@@ -1,0 +1,167 @@
+//! Runs a node until it is interrupted.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aqueduct_kv::{KvNode, NodeConfig, NodeError};
+use aqueduct_raft::{RaftProfile, create_directory};
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use super::advice::explain;
+use super::cli::{CLUSTER, NodeArguments, format_members, parse_members};
+use super::http;
+use crate::cluster::keys::read_all;
+use crate::cluster::output::{Done, Output};
+use crate::cluster::signal::interrupted;
+
+/// How often the node looks for problems to report.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+type Members = BTreeMap<u64, String>;
+
+pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
+    let NodeArguments {
+        directory, listen, ..
+    } = &arguments;
+    let (id, join) = (directory.id, parse_members(&arguments.join)?);
+    let interrupted = pin!(interrupted());
+    let listener = match &arguments.http {
+        Some(address) => Some(http::bind(address).await?),
+        None => None,
+    };
+    let (admins, readers) = (read_all(&arguments.admin)?, read_all(&arguments.reader)?);
+    let others = admins.iter().chain(&readers).cloned();
+    let (endpoint, nodes) = arguments.keys.bind((id, listen), others, out).await?;
+    let has_key = |id: &u64| nodes.is_empty() || nodes.iter().any(|it| it.0 == *id);
+    if let Some(id) = join.keys().find(|id| !has_key(id)) {
+        return Err(format!("--node-key lacks the key of node {id}, which is in --join").into());
+    }
+    create_directory(&directory.data)
+        .map_err(|error| format!("cannot create {}: {error}", directory.data.display()))?;
+    let mut config = NodeConfig::new(CLUSTER, id, &directory.data);
+    (
+        config.access.nodes,
+        config.access.admins,
+        config.access.readers,
+    ) = (nodes, admins, readers);
+    if arguments.fast {
+        config.profile = RaftProfile::fast();
+    }
+    if arguments.readdress {
+        config.moved = join.clone();
+    }
+    let failed = |error: NodeError| explain(&error, directory);
+    let node = Arc::new(KvNode::start(endpoint, config).await.map_err(failed)?);
+    // A node keeps running if its output is closed.
+    let _ = out.print(
+        format!("node {id} listens at {listen}"),
+        json!({ "id": id, "listen": listen }),
+    );
+    if join.keys().next() == Some(&id) {
+        node.initialize(join.clone()).await.map_err(failed)?;
+    }
+
+    let mut tasks = JoinSet::new();
+    tasks.spawn(print_roles(node.clone(), out));
+    tasks.spawn(print_warnings(node.clone(), join, arguments.readdress, out));
+    if let Some(listener) = listener {
+        tasks.spawn(http::serve(listener, Arc::downgrade(&node)));
+    }
+    tokio::select! {
+        () = interrupted => {}
+        error = node.stopped() => return Err(failed(error).into()),
+    }
+    tasks.shutdown().await;
+    let mut node = node;
+    // An HTTP request holds the node only while it reads the report.
+    let node = loop {
+        match Arc::try_unwrap(node) {
+            Ok(node) => break node,
+            Err(shared) => node = shared,
+        }
+        tokio::task::yield_now().await;
+    };
+    Ok(node.shutdown().await.map_err(failed)?)
+}
+
+/// Prints the node's role each time that it changes.
+async fn print_roles(node: Arc<KvNode>, out: Output) {
+    let mut changes = node.raft().server_metrics();
+    let mut said = String::new();
+    loop {
+        changes.mark_unchanged();
+        let status = node.status();
+        let leader = match status.leader {
+            Some(leader) if leader != status.id => format!(" of node {leader}"),
+            _ => String::new(),
+        };
+        let now = format!(
+            "node {}: {}{leader}, term {}",
+            status.id, status.state, status.term
+        );
+        if now != said {
+            let object = json!({ "id": status.id, "state": status.state, "leader": status.leader, "term": status.term });
+            let _ = out.print(&now, object);
+            said = now;
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Prints each problem once, when it appears.
+async fn print_warnings(node: Arc<KvNode>, join: Members, readdress: bool, out: Output) {
+    let mut said = Vec::new();
+    let mut wait = Duration::ZERO;
+    loop {
+        tokio::time::sleep(wait).await;
+        let report = node.report();
+        let mut stored: Members = report.status.nodes.into_iter().collect();
+        if readdress {
+            stored
+                .iter_mut()
+                .for_each(|(id, it)| *it = join.get(id).unwrap_or(it).clone());
+        }
+        let mut warnings: Vec<_> = report
+            .problems
+            .iter()
+            .filter(|it| it.is_refused)
+            .map(|it| format!("node {} is {}", it.id, it.text))
+            .collect();
+        if !stored.is_empty() {
+            warnings.extend(contradiction(&join, &stored));
+        } else if !wait.is_zero() {
+            warnings.extend(waiting(report.status.id, &join));
+        }
+        for warning in warnings.iter().filter(|it| !said.contains(*it)) {
+            out.warn(warning);
+        }
+        (said, wait) = (warnings, CHECK_INTERVAL);
+    }
+}
+
+fn contradiction(join: &Members, stored: &Members) -> Option<String> {
+    (!join.is_empty() && join != stored).then(|| format!(
+        "--join {} is ignored, because the cluster's members are {}. Update or remove --join. \
+         To change members, use `kv change-membership`; to move them, `kv set-address` or --readdress",
+        format_members(join),
+        format_members(stored)
+    ))
+}
+
+fn waiting(id: u64, join: &Members) -> Option<String> {
+    let founder = join.keys().next()?;
+    let add = format!("add this node with `kv add-learner {id} ADDRESS`");
+    Some(if join.contains_key(&id) {
+        format!(
+            "not in a cluster yet. Node {founder} creates it once all nodes in --join run, or after 8 s with a majority. \
+             If the cluster exists already, {add}"
+        )
+    } else {
+        format!("--join does not list this node, so it is ignored; {add}")
+    })
+}

@@ -1,0 +1,131 @@
+//! Commands that read keys.
+
+use std::io::{self, Write};
+
+use aqueduct_kv::{Consistency, KvClient, KvError};
+use serde_json::json;
+
+use super::cli::Read;
+use crate::cluster::output::{Done, Output, one_line, record_json};
+
+pub(crate) async fn run(command: Read, out: Output) -> Done {
+    match command {
+        Read::Get {
+            key,
+            raw,
+            freshness,
+            nodes,
+        } => get(&nodes.without_session()?, key, freshness.into(), raw, out).await,
+        Read::List {
+            prefix,
+            keys,
+            freshness,
+            nodes,
+        } => {
+            list(
+                &nodes.without_session()?,
+                prefix,
+                freshness.into(),
+                keys,
+                out,
+            )
+            .await
+        }
+        Read::Watch {
+            prefix,
+            after,
+            nodes,
+        } => watch(&nodes.without_session()?, prefix, after, out).await,
+    }
+}
+
+/// The value goes to standard output, and nothing else does.
+async fn get(
+    client: &KvClient,
+    key: String,
+    consistency: Consistency,
+    raw: bool,
+    out: Output,
+) -> Done {
+    let found = client.find(key, consistency).await?;
+    let revision = found.applied_index;
+    let Some((key, record)) = found.records.first() else {
+        return Err(format!("key not found at revision {revision}").into());
+    };
+    if raw {
+        io::stdout().write_all(&record.value)?;
+        return Ok(io::stdout().flush()?);
+    }
+    let mut object = record_json(key, Some(record));
+    object["revision"] = revision.into();
+    out.print(&record.value, object)?;
+    if !out.json {
+        eprintln!(
+            "(written at revision {}, read as of revision {revision})",
+            record.mod_rev
+        );
+    }
+    Ok(())
+}
+
+async fn list(
+    client: &KvClient,
+    prefix: String,
+    mut consistency: Consistency,
+    keys: bool,
+    out: Output,
+) -> Done {
+    let mut after = None;
+    loop {
+        let page = client.range(prefix.clone(), after, consistency).await?;
+        for (key, record) in &page.records {
+            let record = Some(record).filter(|_| !keys);
+            let value = record.map(|record| format!(" = {}", one_line(&record.value)));
+            let mut object = record_json(key, record);
+            object["revision"] = page.applied_index.into();
+            out.print(one_line(key) + &value.unwrap_or_default(), object)?;
+        }
+        if !page.has_more {
+            return Ok(());
+        }
+        after = page.records.last().map(|(key, _)| key.clone());
+        // No later page is older than this one, whichever node serves it.
+        consistency = Consistency::Sequential(page.applied_index);
+    }
+}
+
+async fn watch(client: &KvClient, prefix: String, after: Option<u64>, out: Output) -> Done {
+    let now = client
+        .find(prefix.clone(), Consistency::Linearizable)
+        .await?;
+    let mut at = after.unwrap_or(now.applied_index);
+    out.progress(&format!("from revision {at} on"));
+    let mut is_waiting = false;
+    loop {
+        let (events, upto) = match client.watch(prefix.clone(), at).await {
+            Err(error @ KvError::Unavailable { .. }) => {
+                if !std::mem::replace(&mut is_waiting, true) {
+                    out.warn(&format!("{error}; still trying"));
+                }
+                continue;
+            }
+            watched => watched?,
+        };
+        (at, is_waiting) = (upto, false);
+        for event in events {
+            let key = String::from_utf8_lossy(&event.key);
+            let text = match &event.record {
+                Some(record) => format!(
+                    "{} {key} = {}",
+                    event.rev,
+                    String::from_utf8_lossy(&record.value)
+                ),
+                None => format!("{} {key} is deleted", event.rev),
+            };
+            let mut object = record_json(&event.key, event.record.as_ref());
+            object["revision"] = event.rev.into();
+            object["deleted"] = json!(event.record.is_none());
+            out.print(text, object)?;
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Commands that back up, restore and recover a cluster.
+
+use aqueduct_kv::{NodeConfig, NodeError, RestoreError, Restored, recover, restore};
+use aqueduct_raft::OpenError;
+use serde_json::json;
+
+use super::cli::{CLUSTER, Directory, Recovery, format_members, parse_members};
+use crate::cluster::output::{Done, Output};
+
+pub(crate) async fn run(command: Recovery, out: Output) -> Done {
+    let config = |directory: &Directory| NodeConfig::new(CLUSTER, directory.id, &directory.data);
+    match command {
+        Recovery::Backup {
+            file,
+            freshness,
+            nodes,
+        } => {
+            let written = nodes
+                .without_session()?
+                .backup(&file, freshness.into())
+                .await;
+            let file = file.display().to_string();
+            let revision = written.map_err(|error| format!("cannot back up to {file}: {error}"))?;
+            out.print(
+                format!("{file} holds revision {revision}"),
+                json!({ "file": file, "revision": revision }),
+            )
+        }
+        Recovery::Restore {
+            file,
+            directory,
+            join,
+        } => {
+            let restored = restore(&file, &config(&directory), parse_members(&join)?).await?;
+            report(&restored, directory.id, out)
+        }
+        Recovery::Recover { directory, join } => {
+            let members = Some(parse_members(&join)?).filter(|members| !members.is_empty());
+            match recover(&config(&directory), members).await {
+                Err(RestoreError::Node(NodeError::Log(OpenError::InUse))) => {
+                    Err(format!("node {} is running; stop it first", directory.id).into())
+                }
+                recovered => report(&recovered?, directory.id, out),
+            }
+        }
+    }
+}
+
+fn report(restored: &Restored, id: u64, out: Output) -> Done {
+    let Restored {
+        source_revision,
+        revision,
+        records,
+        members,
+        ..
+    } = restored;
+    let join = format_members(members);
+    let others = match members.len() {
+        1 => "add members with `kv add-learner`",
+        _ => "the other members with empty directories and without --join",
+    };
+    let plural = if *records == 1 { "" } else { "s" };
+    let text = format!(
+        "node {id} now holds a new cluster with the {records} record{plural} of revision {source_revision}, and continues at revision {revision}\n\
+         its members are {join}\n\
+         start node {id} first, then {others}"
+    );
+    out.print(text, json!({ "source_revision": source_revision, "revision": revision, "records": records, "join": join }))
+}

@@ -1,0 +1,182 @@
+//! Commands that change keys, leases and locks.
+
+use std::error::Error;
+use std::io::{self, IsTerminal, Read};
+use std::pin::pin;
+use std::time::Duration;
+
+use aqueduct_kv::{
+    Answer, Cmd, Expect, KvClient, KvError, Limits, LockGuard, Versioned, WriteOnce,
+};
+use serde_json::json;
+
+use super::cli::{Lease, Nodes, Write};
+use crate::cluster::output::{Done, Output};
+use crate::cluster::signal::interrupted;
+
+pub(crate) async fn run(command: Write, out: Output) -> Done {
+    let written = |rev: u64, how| {
+        out.print(
+            format!("written {how}at revision {rev}"),
+            json!({ "revision": rev }),
+        )
+    };
+    match command {
+        Write::Put {
+            key,
+            value,
+            lease,
+            nodes,
+        } => {
+            let (key, value) = (key.into(), value_or_stdin(value)?.into());
+            match execute(&nodes, Cmd::Put { key, value, lease }).await? {
+                Answer::Written { rev } => written(rev, ""),
+                _ => Err(KvError::Nonsense.into()),
+            }
+        }
+        Write::Delete { key, nodes } => {
+            let existed = in_session(&nodes, async |it| Ok(it.delete(key).await?)).await?;
+            let text = if existed {
+                "deleted"
+            } else {
+                "the key did not exist"
+            };
+            out.print(text, json!({ "deleted": existed }))
+        }
+        Write::Cas {
+            key,
+            expect,
+            value,
+            nodes,
+        } => {
+            let expect = if expect.is_empty() {
+                Expect::Absent
+            } else {
+                Expect::Value(expect.into())
+            };
+            let value = Some(value_or_stdin(value)?.into());
+            match in_session(&nodes, async |it| Ok(it.cas(key, expect, value).await?)).await? {
+                Ok(rev) => written(rev, ""),
+                Err(found) => {
+                    Err(format!("compare-and-swap failed; the key holds {}", text(found)).into())
+                }
+            }
+        }
+        Write::Once { key, value, nodes } => {
+            let value = value_or_stdin(value)?;
+            match in_session(&nodes, async |it| Ok(it.write_once(key, value).await?)).await? {
+                WriteOnce::Written(rev) => written(rev, "permanently "),
+                WriteOnce::Already(found) => {
+                    Err(format!("the key already exists and holds {}", text(Some(found))).into())
+                }
+            }
+        }
+        Write::Lock { name, ttl, nodes } => {
+            let ttl = Duration::from_secs(ttl);
+            in_session(&nodes, async |it| hold(it.lock(&name, ttl), out).await).await
+        }
+        Write::Elect {
+            name,
+            me,
+            ttl,
+            nodes,
+        } => {
+            let ttl = Duration::from_secs(ttl);
+            in_session(&nodes, async |it| {
+                hold(it.campaign(&name, me, ttl), out).await
+            })
+            .await
+        }
+        Write::Lease(command) => lease(command, out).await,
+    }
+}
+
+async fn lease(command: Lease, out: Output) -> Done {
+    match command {
+        Lease::Grant { ttl, nodes } => {
+            let ttl_ms = ttl.saturating_mul(1_000);
+            match execute(&nodes, Cmd::LeaseGrant { ttl_ms }).await? {
+                Answer::Granted { id } => out.print(id.to_string(), json!({ "lease": id })),
+                _ => Err(KvError::Nonsense.into()),
+            }
+        }
+        Lease::Renew { id, nodes } => {
+            nodes.without_session()?.renew_lease(id).await?;
+            out.print("renewed", json!({ "lease": id }))
+        }
+        Lease::Revoke { id, nodes } => {
+            match execute(&nodes, Cmd::LeaseRevoke { id, term: None }).await? {
+                Answer::Revoked { ended: true } => out.print("revoked", json!({ "lease": id })),
+                _ => Err(KvError::NotHeld.into()),
+            }
+        }
+    }
+}
+
+async fn execute(nodes: &Nodes, cmd: Cmd) -> Result<Answer, Box<dyn Error>> {
+    in_session(nodes, async |client| Ok(client.execute(cmd).await?)).await
+}
+
+async fn in_session<T>(
+    nodes: &Nodes,
+    work: impl AsyncFnOnce(&KvClient) -> Result<T, Box<dyn Error>>,
+) -> Result<T, Box<dyn Error>> {
+    let client = nodes.connect().await?;
+    let result = work(&client).await;
+    // Otherwise the session expires after a minute.
+    let _ = tokio::time::timeout(Duration::from_secs(2), client.close()).await;
+    result
+}
+
+fn value_or_stdin(value: Option<String>) -> Result<Vec<u8>, Box<dyn Error>> {
+    if let Some(value) = value {
+        return Ok(value.into());
+    }
+    if io::stdin().is_terminal() {
+        return Err("give the value as an argument, or redirect standard input".into());
+    }
+    let (limit, mut value) = (Limits::default().value_bytes, Vec::new());
+    let read = io::stdin()
+        .take(u64::try_from(limit)? + 1)
+        .read_to_end(&mut value);
+    if read.map_err(|error| format!("cannot read standard input: {error}"))? > limit {
+        return Err(
+            format!("standard input exceeds the limit of {limit} bytes for a value").into(),
+        );
+    }
+    Ok(value)
+}
+
+fn text(record: Option<Versioned>) -> String {
+    record.map_or("nothing".into(), |record| {
+        String::from_utf8_lossy(&record.value).into_owned()
+    })
+}
+
+/// Waits for a lock, and holds it until the program is interrupted.
+async fn hold(lock: impl Future<Output = Result<LockGuard, KvError>>, out: Output) -> Done {
+    let (mut lock, mut interrupted) = (pin!(lock), pin!(interrupted()));
+    let soon = tokio::time::timeout(Duration::from_millis(300), &mut lock);
+    let guard = match soon.await {
+        Ok(guard) => guard?,
+        Err(_) => {
+            out.progress("waiting for the current holder");
+            tokio::select! {
+                guard = lock => guard?,
+                () = &mut interrupted => return Ok(()),
+            }
+        }
+    };
+    let token = guard.token();
+    out.print(
+        format!("held, fencing token {token}"),
+        json!({ "held": true, "token": token }),
+    )?;
+    tokio::select! {
+        () = guard.lease().lost() => Err("the lease expired, so the lock was lost".into()),
+        () = interrupted => {
+            guard.release().await?;
+            out.print("released", json!({ "held": false, "token": token }))
+        }
+    }
+}

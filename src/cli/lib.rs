@@ -1,0 +1,74 @@
+//! The `aqueduct` command, which `docs/CLI.md` describes. This library exists only to share code
+//! with the examples, and has no stable API.
+
+#![expect(clippy::disallowed_methods, reason = "a program measures real time")]
+
+mod chain;
+mod cluster;
+mod command;
+mod error;
+mod files;
+mod interrupt;
+mod keys;
+mod kv;
+mod perf;
+mod plot;
+mod refusals;
+mod transfer;
+mod transport;
+mod tunnel;
+mod units;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+use crate::cluster::program;
+use crate::command::Command;
+use crate::error::{Error, print};
+
+/// Runs the `aqueduct` command.
+pub fn main() -> ExitCode {
+    let command = match command::parse() {
+        Ok(command) => command,
+        Err(code) => return code,
+    };
+    // A server needs a descriptor per connection, and the usual soft limit is 1,024.
+    let _ = rlimit::increase_nofile_limit(1 << 16);
+    let _guard = aqueduct::ExitGuard::new();
+    let result = match command {
+        Command::Keygen { files } => keys::generate(&files),
+        Command::Tunnel(command) => tunnel::run(command),
+        Command::Send(options) => files::send(&options),
+        Command::Receive(options) => files::receive(options),
+        Command::Perf(command) => perf::run(command),
+        Command::Kv(arguments) => {
+            program::set("kv", true);
+            return kv::run(arguments);
+        }
+        Command::Chain(arguments) => {
+            program::set("chain", true);
+            return chain::run(arguments);
+        }
+        Command::Plot(options) => return plot::run(&options),
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut command::definition(), "aqueduct", &mut script);
+            print(&script)
+        }
+        Command::Dissector => print(include_bytes!("aqueduct.lua")),
+    };
+    result.map_or_else(Error::report, |()| ExitCode::SUCCESS)
+}
+
+/// Runs the `kv` example.
+pub fn kv_example() -> ExitCode {
+    program::set("kv", false);
+    kv::run(kv::Arguments::parse())
+}
+
+/// Runs the `chain` example.
+pub fn chain_example() -> ExitCode {
+    program::set("chain", false);
+    chain::run(chain::Arguments::parse())
+}

@@ -1,0 +1,5 @@
+//! The `aqueduct` command.
+
+fn main() -> std::process::ExitCode {
+    aqueduct_cli::main()
+}

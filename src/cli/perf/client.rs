@@ -1,0 +1,233 @@
+//! `perf connect`: runs the measurements one after another.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use aqueduct::{CloseReason, Endpoint, EndpointBuilder};
+
+use super::diagnosis::{self, diagnose};
+use super::flow::{self, Connection};
+use super::protocol::{
+    self, CONNECT_TIMEOUT, Direction, INTERVALS, Load, Received, Request, Sent, Token,
+    WARM_UP_INTERVALS,
+};
+use super::report::{Latency, Ping, Report, Test, Transport};
+use crate::error::{Error, log, reason};
+use crate::transfer::send::resolve;
+
+const IDLE_PINGS: usize = 10;
+const PING_PAUSE: Duration = Duration::from_millis(20);
+/// A long measurement pauses longer, to take no more samples than this.
+const PINGS_MAX: u32 = 1_000;
+
+pub(super) struct Plan<'s> {
+    pub(super) server: &'s str,
+    pub(super) direction: Option<Direction>,
+    pub(super) time: Duration,
+    pub(super) rate: Option<f64>,
+    pub(super) with_tcp: bool,
+}
+
+struct Client {
+    endpoint: Endpoint,
+    server: SocketAddr,
+    token: Token,
+}
+
+pub(super) fn measure(plan: &Plan<'_>, builder: EndpointBuilder) -> Result<Report, Error> {
+    let addresses = resolve(plan.server)?;
+    let connect = |server: &SocketAddr| {
+        let endpoint = builder.clone().bind(if server.is_ipv6() {
+            "[::]:0"
+        } else {
+            "0.0.0.0:0"
+        })?;
+        let (stream, server, token) = (endpoint.connect(server)?, *server, Token::default());
+        Ok((
+            Client {
+                endpoint,
+                server,
+                token,
+            },
+            stream,
+        ))
+    };
+    let first = connect(&addresses[0]);
+    let connected = addresses[1..]
+        .iter()
+        .fold(first, |last: io::Result<_>, next| {
+            last.or_else(|_| connect(next))
+        });
+    let mut report = Report::new(plan.server);
+    let (mut client, stream) = match connected {
+        Ok(connected) => connected,
+        Err(error) if is_udp_blocked(&error, &addresses) => {
+            report
+                .diagnoses
+                .push(diagnosis::udp_blocked(addresses[0].port()));
+            return Ok(report);
+        }
+        Err(error) => return Err(Error::connect(plan.server, &error)),
+    };
+    let first = client
+        .request(Connection::Aqueduct(stream), None)
+        .map_err(Error::lost)?;
+    client.token = protocol::read(&mut &first).map_err(Error::lost)?;
+    client
+        .run(plan, Transport::Aqueduct, &first, &mut report)
+        .map_err(Error::lost)?;
+    if plan.with_tcp {
+        let compared = client.open(Transport::Tcp, None).and_then(|echo| {
+            protocol::read::<Token>(&mut &echo)?;
+            client.run(plan, Transport::Tcp, &echo, &mut report)
+        });
+        if let Err(error) = compared {
+            log(format_args!(
+                "warning: the comparison over TCP port {} failed: {error}",
+                client.server.port()
+            ));
+        }
+    }
+    Ok(report)
+}
+
+/// Returns whether a handshake went unanswered although the host accepts TCP on that port.
+fn is_udp_blocked(error: &io::Error, addresses: &[SocketAddr]) -> bool {
+    // A firewall may drop the packets, or answer them with an ICMP error.
+    matches!(
+        reason(error),
+        Some(
+            CloseReason::ConnectTimedOut { .. }
+                | CloseReason::Refused
+                | CloseReason::Unreachable(_)
+        )
+    ) && addresses
+        .iter()
+        .any(|it| TcpStream::connect_timeout(it, CONNECT_TIMEOUT).is_ok())
+}
+
+impl Client {
+    fn request(&self, connection: Connection, load: Option<Load>) -> io::Result<Connection> {
+        let (connection, token) = (connection.configured()?, self.token);
+        Request { token, load }.write(&mut &connection)?;
+        Ok(connection)
+    }
+
+    fn open(&self, transport: Transport, load: Option<Load>) -> io::Result<Connection> {
+        let connection = match transport {
+            Transport::Aqueduct => Connection::Aqueduct(self.endpoint.connect(self.server)?),
+            Transport::Tcp => {
+                Connection::Tcp(TcpStream::connect_timeout(&self.server, CONNECT_TIMEOUT)?)
+            }
+        };
+        self.request(connection, load)
+    }
+
+    fn run(
+        &self,
+        plan: &Plan<'_>,
+        transport: Transport,
+        echo: &Connection,
+        report: &mut Report,
+    ) -> io::Result<()> {
+        for direction in plan
+            .direction
+            .map_or(vec![Direction::Up, Direction::Down], |it| vec![it])
+        {
+            log(format_args!(
+                "measuring {transport} {direction} for {:?}",
+                plan.time
+            ));
+            let idle = pings(echo, PING_PAUSE, |count| count == IDLE_PINGS)?;
+            let load = Load {
+                direction,
+                time: plan.time,
+                rate: plan.rate,
+            };
+            let connection = self.open(transport, Some(load))?;
+            let (loaded, carried) = thread::scope(|scope| {
+                let flow = scope.spawn(move || carry(&connection, load));
+                let loaded = pings(echo, PING_PAUSE.max(plan.time / PINGS_MAX), |_| {
+                    flow.is_finished()
+                });
+                (loaded, flow.join().expect("a flow does not panic"))
+            });
+            let ((received, sent), loaded) = (carried?, loaded?);
+            let interval = (plan.time / INTERVALS).as_secs_f64();
+            let rates = received.bytes.map(|bytes| bytes as f64 * 8e-6 / interval);
+            let counted = &rates[WARM_UP_INTERVALS as usize..];
+            let goodput = counted.iter().sum::<f64>() / counted.len() as f64;
+            let warm =
+                loaded.partition_point(|it| it.at_s < interval * f64::from(WARM_UP_INTERVALS));
+            report.diagnoses.extend(
+                sent.map(|sent| diagnose(direction, goodput, &sent, received.socket_drops)),
+            );
+            report.tests.push(Test {
+                transport,
+                direction,
+                goodput_mbps: goodput,
+                idle_rtt_ms: Latency::of(&idle),
+                loaded_rtt_ms: Latency::of(&loaded[warm..]).or(Latency::of(&loaded)),
+                loss_percent: sent.map(|it| it.loss() * 100.0),
+                sender: sent,
+                socket_drops: received.socket_drops,
+                interval_s: interval,
+                interval_mbps: rates,
+                pings: loaded,
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Measures round trips on a connection of their own, until `is_done` with their number.
+fn pings(
+    mut echo: &Connection,
+    pause: Duration,
+    is_done: impl Fn(usize) -> bool,
+) -> io::Result<Vec<Ping>> {
+    let (start, mut pings) = (Instant::now(), Vec::new());
+    while !is_done(pings.len()) {
+        let at = start.elapsed();
+        echo.write_all(&[0])?;
+        echo.read_exact(&mut [0])?;
+        let rtt_ms = (start.elapsed() - at).as_secs_f64() * 1e3;
+        pings.push(Ping {
+            at_s: at.as_secs_f64(),
+            rtt_ms,
+        });
+        thread::sleep(pause);
+    }
+    Ok(pings)
+}
+
+fn carry(connection: &Connection, load: Load) -> io::Result<(Received, Option<Sent>)> {
+    let mut sent = None;
+    if load.direction == Direction::Up {
+        connection.set_timeouts(load.time + flow::TIMEOUT, flow::TIMEOUT)?;
+        let received = thread::scope(|scope| {
+            let result = scope.spawn(|| protocol::read(&mut { connection }));
+            flow::send(
+                connection,
+                load,
+                || result.is_finished(),
+                |latest| sent = Some(latest),
+            )?;
+            result.join().expect("reading does not panic")
+        })?;
+        return Ok((received, sent));
+    }
+    let received = flow::receive(connection, load)?;
+    if let Some(stream) = connection.aqueduct() {
+        let mut message = [0; 1_024];
+        for _ in 0..2 * INTERVALS {
+            let Ok(len) = stream.try_recv_datagram(&mut message) else {
+                break;
+            };
+            sent = Some(protocol::read(&mut &message[..len])?);
+        }
+    }
+    Ok((received, sent))
+}

@@ -1,0 +1,160 @@
+//! Measures goodput, latency and loss of a path, and names what limits it.
+
+mod chart;
+mod client;
+mod diagnosis;
+mod flow;
+mod protocol;
+mod report;
+mod server;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use aqueduct::{Config, Endpoint, EndpointBuilder, EndpointConfig};
+
+use crate::error::{Code, Error};
+use crate::keys::{ClientKeys, ServerKeys};
+use crate::units::{parse_duration, parse_size};
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Command {
+    /// Answer measurements on a UDP port, and on the TCP port of the same number
+    #[command(after_help = "Example:
+  aqueduct perf serve 0.0.0.0:5000 --key server.key --allow client.key.pub")]
+    Serve {
+        /// The address to listen on
+        address: SocketAddr,
+        #[command(flatten)]
+        buffers: Buffers,
+        #[command(flatten)]
+        keys: ServerKeys,
+    },
+    /// Measure the path to a perf server
+    #[command(after_help = "Examples:
+  aqueduct perf connect example.org:5000 --key client.key --peer server.key.pub
+  aqueduct perf connect example.org:5000 --direction down --time 30s --json --svg path.svg --insecure")]
+    Connect(Options),
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// The perf server
+    #[arg(value_name = "HOST:PORT")]
+    server: String,
+    /// Measure only uploads or downloads [default: both]
+    #[arg(long)]
+    direction: Option<protocol::Direction>,
+    /// The length of each measurement, of which the first quarter does not count
+    #[arg(long, default_value = "8s", value_parser = time)]
+    time: Duration,
+    /// Let the sending application write at most this many Mbit/s
+    #[arg(long, value_name = "MBITS", value_parser = rate)]
+    rate: Option<f64>,
+    /// Leave out the comparison with kernel TCP
+    #[arg(long)]
+    no_tcp: bool,
+    /// Print the results as one JSON object
+    #[arg(long)]
+    json: bool,
+    /// Plot goodput and latency over time
+    #[arg(long, value_name = "FILE")]
+    svg: Option<PathBuf>,
+    #[command(flatten)]
+    buffers: Buffers,
+    #[command(flatten)]
+    keys: ClientKeys,
+}
+
+/// This side's buffers for aqueduct.
+#[derive(clap::Args)]
+pub(crate) struct Buffers {
+    /// A fixed receive window, such as 64KiB [default: grows to 32MiB]
+    #[arg(long, value_name = "SIZE", value_parser = buffer)]
+    window: Option<u32>,
+    /// The UDP socket buffer to request [default: 8MiB]
+    #[arg(long, value_name = "SIZE", value_parser = buffer)]
+    socket_buffer: Option<u32>,
+}
+
+impl Buffers {
+    fn builder(&self, mut config: Config) -> EndpointBuilder {
+        let mut endpoint = EndpointConfig::default();
+        if let Some(bytes) = self.window {
+            config = config.with_receive_window(bytes);
+        }
+        if let Some(bytes) = self.socket_buffer {
+            endpoint = endpoint.with_socket_buffer(bytes as usize);
+        }
+        let config = config
+            .with_nodelay(true)
+            .with_connect_timeout(protocol::CONNECT_TIMEOUT);
+        Endpoint::builder().endpoint_config(endpoint).config(config)
+    }
+}
+
+fn time(text: &str) -> Result<Duration, String> {
+    let time = parse_duration(text)?;
+    protocol::TIMES
+        .contains(&time)
+        .then_some(time)
+        .ok_or("expected 1s to 3600s".into())
+}
+
+fn rate(text: &str) -> Result<f64, &'static str> {
+    let rate = text
+        .parse()
+        .ok()
+        .filter(|rate| protocol::RATES.contains(rate));
+    rate.ok_or("expected a number from 0.01 to 1000000")
+}
+
+fn buffer(text: &str) -> Result<u32, String> {
+    let bytes = u32::try_from(parse_size(text)?).ok();
+    bytes
+        .filter(|it| (4 << 10..=1 << 30).contains(it))
+        .ok_or("expected 4KiB to 1GiB".into())
+}
+
+pub(crate) fn run(command: Command) -> Result<(), Error> {
+    match command {
+        Command::Serve {
+            address,
+            buffers,
+            keys,
+        } => server::run(address, buffers.builder(keys.config()?), &keys),
+        Command::Connect(options) => connect(&options),
+    }
+}
+
+fn connect(options: &Options) -> Result<(), Error> {
+    let plan = client::Plan {
+        server: &options.server,
+        direction: options.direction,
+        time: options.time,
+        rate: options.rate,
+        with_tcp: !options.no_tcp,
+    };
+    let report = client::measure(&plan, options.buffers.builder(options.keys.config()?))?;
+    let text = match options.json {
+        true => {
+            serde_json::to_string(&report).map_err(|error| Error::new(Code::Other, error))? + "\n"
+        }
+        false => report.to_string(),
+    };
+    crate::error::print(text.as_bytes())?;
+    if report.tests.is_empty() {
+        return Err(Error::new(Code::Connect, "no response over UDP"));
+    }
+    let Some(path) = &options.svg else {
+        return Ok(());
+    };
+    let written = chart::draw(&report).and_then(|svg| Ok(std::fs::write(path, svg)?));
+    written.map_err(|error| {
+        Error::new(
+            Code::Other,
+            format!("cannot write {}: {error}", path.display()),
+        )
+    })
+}

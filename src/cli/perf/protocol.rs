@@ -1,0 +1,127 @@
+//! The messages of `perf`.
+//!
+//! A client starts each connection with [`PREFACE`] and a [`Request`]. Its first connection is over
+//! aqueduct and gets a token. A TCP connection must present that token while the first is open, so
+//! only clients with an allowed key can load the server. A message is JSON after a 16-bit length.
+
+use std::io::{self, Read, Write};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// The protocol's name and version.
+pub(super) const PREFACE: [u8; 8] = *b"aqperf\x00\x01";
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMES: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(3_600);
+/// In Mbit/s.
+pub(super) const RATES: RangeInclusive<f64> = 0.01..=1e6;
+/// A measurement is divided into this many intervals, of which the first few do not count.
+pub(super) const INTERVALS: u32 = 32;
+pub(super) const WARM_UP_INTERVALS: u32 = 8;
+
+pub(super) type Token = [u8; 16];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Direction {
+    /// From this host to the server
+    Up,
+    /// From the server to this host
+    Down,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) token: Token,
+    /// Without a load, the server sends a token and then returns every byte.
+    pub(super) load: Option<Load>,
+}
+
+/// A flow of zeros. After an upload, the server sends [`Received`]. During a download over
+/// aqueduct, it sends [`Sent`] in datagrams, which do not wait behind the stream.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub(super) struct Load {
+    pub(super) direction: Direction,
+    pub(super) time: Duration,
+    pub(super) rate: Option<f64>,
+}
+
+/// What a receiver has measured.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Received {
+    /// The bytes of each interval.
+    pub(super) bytes: [u64; INTERVALS as usize],
+    /// Packets that its kernel dropped after the warm-up.
+    pub(super) socket_drops: u64,
+}
+
+/// What an aqueduct sender's `info()` has shown since the warm-up.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Sent {
+    /// The shares of the time in which these limited it.
+    pub(super) limited_by_application: f64,
+    pub(super) limited_by_window: f64,
+    pub(super) packets_sent: u64,
+    pub(super) packets_lost: u64,
+    /// The largest UDP payload.
+    pub(super) path_mtu: u16,
+    /// Whether the receiving application had left more than half of the window unread.
+    pub(super) is_reader_behind: bool,
+}
+
+impl Sent {
+    pub(super) fn loss(&self) -> f64 {
+        self.packets_lost as f64 / self.packets_sent.max(1) as f64
+    }
+}
+
+impl Request {
+    pub(super) fn write(&self, to: &mut impl Write) -> io::Result<()> {
+        to.write_all(&[&PREFACE[..], &encode(self)?].concat())
+    }
+
+    pub(super) fn read(from: &mut impl Read) -> io::Result<Self> {
+        let mut preface = [0; PREFACE.len()];
+        from.read_exact(&mut preface)?;
+        if preface != PREFACE {
+            return Err(invalid());
+        }
+        let request: Request = read(from)?;
+        let is_valid = |load: Load| {
+            TIMES.contains(&load.time) && load.rate.is_none_or(|it| RATES.contains(&it))
+        };
+        request
+            .load
+            .is_none_or(is_valid)
+            .then_some(request)
+            .ok_or_else(invalid)
+    }
+}
+
+pub(super) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
+    let json = serde_json::to_vec(message)?;
+    let len = u16::try_from(json.len()).map_err(io::Error::other)?;
+    Ok([&len.to_be_bytes()[..], &json].concat())
+}
+
+pub(super) fn read<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<T> {
+    let mut len = [0; 2];
+    from.read_exact(&mut len)?;
+    // Any message has fewer than 1,024 bytes, and the greeting of a text protocol reads as more.
+    let mut json = match usize::from(u16::from_be_bytes(len)) {
+        len @ 1..1_024 => vec![0; len],
+        _ => return Err(invalid()),
+    };
+    from.read_exact(&mut json)?;
+    serde_json::from_slice(&json).map_err(|_| invalid())
+}
+
+fn invalid() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "the peer is not `aqueduct perf`",
+    )
+}

@@ -1,0 +1,90 @@
+//! Plots a trace: time-sequence, congestion window, RTT and rate on a shared time axis.
+//!
+//! A trace is a file that `Config::with_trace_dir` has written. The size of the SVG depends only on
+//! its width, because each pixel column keeps its first, last, lowest and highest point.
+
+mod chart;
+mod history;
+mod series;
+mod trace;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Parser;
+
+use history::History;
+
+/// Plot a connection's qlog trace as an SVG
+#[derive(Parser, Debug)]
+pub(crate) struct Options {
+    /// A trace written by aqueduct (qlog 0.3, JSON-SEQ)
+    trace: PathBuf,
+    /// The SVG file to write
+    #[arg(short, long, value_name = "FILE")]
+    output: PathBuf,
+    /// Start of the time range
+    #[arg(long, value_name = "SECONDS")]
+    from: Option<f64>,
+    /// End of the time range
+    #[arg(long, value_name = "SECONDS")]
+    to: Option<f64>,
+    /// Width in pixels
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(300..=10_000))]
+    width: u32,
+    /// The title of the plot [default: the trace's title]
+    #[arg(long)]
+    title: Option<String>,
+}
+
+/// What is wrong.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Trace(#[from] trace::TraceError),
+    #[error("no events from {from} s to {to} s; the trace ends at {end:.3} s")]
+    NothingThere { from: f64, to: f64, end: f64 },
+    #[error("{} cannot be written: {what}", .path.display())]
+    Output { path: PathBuf, what: String },
+}
+
+pub(crate) fn run(options: &Options) -> ExitCode {
+    match plot(options) {
+        Ok(said) => {
+            println!("{said}");
+            ExitCode::SUCCESS
+        }
+        Err(failure) => {
+            eprintln!("plot: {failure}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn plot(options: &Options) -> Result<String, Failure> {
+    let mut history = History::default();
+    let header = trace::read(&options.trace, |event| history.add(&event))?;
+    let end = history.end();
+    let (from, to) = (options.from.unwrap_or(0.0), options.to.unwrap_or(end));
+    let shows_something = from < to && from < end && to > 0.0;
+    if !shows_something {
+        return Err(Failure::NothingThere { from, to, end });
+    }
+    let view = chart::View {
+        from,
+        to,
+        width: options.width,
+        title: options.title.as_deref().unwrap_or(&header),
+    };
+    chart::draw(&options.output, &history, &view).map_err(|error| Failure::Output {
+        path: options.output.clone(),
+        what: error.to_string(),
+    })?;
+    Ok(format!(
+        "{}: {} packets sent, {} repeated, {} lost, {from:.3} s to {to:.3} s",
+        options.output.display(),
+        history.packets_sent,
+        history.packets_repeated,
+        history.packets_lost,
+    ))
+}

@@ -1,0 +1,141 @@
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::process::Command;
+use std::time::Duration;
+
+use aqueduct_testkit::relay::{Impairments, Relay};
+
+use crate::process::{CLIENT, Output, Place, SERVER, content};
+
+/// Returns a place whose directory `tree` has files of all sizes.
+fn place_with_tree() -> Place {
+    let place = Place::new();
+    for directory in ["tree/a/b", "tree/empty"] {
+        fs::create_dir_all(place.path(directory)).unwrap();
+    }
+    for (name, len) in [
+        ("none", 0),
+        ("small", 10),
+        ("a/large", 2_000_000),
+        ("a/b/deep", 5_000),
+        ("a/z", 1),
+    ] {
+        fs::write(place.path("tree").join(name), content(len)).unwrap();
+    }
+    place
+}
+
+fn transfer(place: &Place, send: &str, receive: &str) -> Output {
+    let (receiver, address) = place.serve(&format!(
+        "receive 127.0.0.1:0 --into inbox --once {SERVER}{receive}"
+    ));
+    let sent = place.run(&format!("send {send} {address} {CLIENT}"));
+    receiver.finish();
+    sent
+}
+
+#[track_caller]
+fn assert_arrived(place: &Place) {
+    let mut diff = Command::new("diff");
+    assert!(
+        diff.arg("-r")
+            .args([place.path("tree"), place.path("inbox/tree")])
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
+#[test]
+fn a_directory_arrives_with_its_structure_and_modes() {
+    let place = place_with_tree();
+    for (name, mode) in [("small", 0o755), ("a/z", 0o600)] {
+        fs::set_permissions(place.path("tree").join(name), Permissions::from_mode(mode)).unwrap();
+    }
+    let listed = transfer(&place, "tree/a/.. client.pub --verbose", "")
+        .expect(0, "sent and verified 6 files");
+    assert_arrived(&place);
+    assert!(
+        listed.contains(
+            "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855  tree/none\n"
+        )
+    );
+    let mode = |name: &str| {
+        place
+            .path("inbox/tree")
+            .join(name)
+            .metadata()
+            .unwrap()
+            .permissions()
+            .mode()
+    };
+    assert_eq!(
+        [
+            mode("small") & 0o100,
+            mode("none") & 0o111,
+            mode("a/z") & 0o077
+        ],
+        [0o100, 0, 0]
+    );
+}
+
+#[test]
+fn resume_keeps_identical_files_and_only_force_replaces_others() {
+    let place = place_with_tree();
+    transfer(&place, "tree", "").expect(0, "");
+    transfer(&place, "tree", "").expect(10, "exists already");
+    fs::remove_dir_all(place.path("inbox/tree/a/b")).unwrap();
+    transfer(&place, "tree --resume", "").expect(0, "(1.9 MiB already there)");
+    assert_arrived(&place);
+    for (name, len) in [("small", 10), ("small", 11), ("a/large", 2_000_000)] {
+        let changed = place.path("inbox/tree").join(name);
+        fs::write(&changed, vec![1; len]).unwrap();
+        transfer(&place, "tree --resume", "").expect(10, &format!("tree/{name} exists already"));
+        assert!(fs::read(&changed).unwrap() == vec![1; len]);
+        transfer(&place, "tree --resume", " --force").expect(0, "");
+        assert_arrived(&place);
+    }
+}
+
+#[test]
+fn symbolic_links_are_neither_sent_nor_followed() {
+    let place = place_with_tree();
+    symlink("../server", place.path("tree/link")).unwrap();
+    transfer(&place, "tree", "").expect(3, "skipping tree/link");
+    fs::remove_file(place.path("tree/link")).unwrap();
+    assert_arrived(&place);
+    for directory in ["empty", "a"] {
+        let (outside, inside) = (
+            tempfile::tempdir().unwrap(),
+            place.path("inbox/tree").join(directory),
+        );
+        fs::remove_dir_all(&inside).unwrap();
+        symlink(outside.path(), &inside).unwrap();
+        transfer(&place, "tree", " --force").expect(
+            10,
+            &format!("tree/{directory} exists and is not a directory"),
+        );
+        assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+    }
+}
+
+/// With a round trip per file, this would take minutes.
+#[test]
+fn small_files_do_not_wait_for_each_other() {
+    let place = place_with_tree();
+    for number in 0..1_500 {
+        fs::write(place.path(&format!("tree/a/{number}")), content(number)).unwrap();
+    }
+    let (_receiver, address) = place.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
+    let relay = Relay::start(
+        address,
+        Impairments {
+            delay: Duration::from_millis(50),
+            ..Impairments::default()
+        },
+    );
+    place
+        .run(&format!("send tree {} {CLIENT}", relay.local_addr()))
+        .expect(0, "1505 files");
+    assert_arrived(&place);
+}

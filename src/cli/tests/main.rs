@@ -1,0 +1,53 @@
+//! The `aqueduct` command as its users run it. `tests/cli_programs.sh` adds real programs and paths.
+
+#![cfg(unix)]
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod files;
+mod perf;
+mod process;
+mod tunnel;
+
+use process::Place;
+
+#[test]
+fn every_network_command_needs_keys_or_insecure() {
+    let place = Place::new();
+    for command in [
+        "tunnel serve 127.0.0.1:0 --to 127.0.0.1:1",
+        "tunnel connect 127.0.0.1:1 --stdio",
+        "send . 127.0.0.1:1",
+        "receive 127.0.0.1:0 --into inbox",
+        "perf serve 127.0.0.1:0",
+        "perf connect 127.0.0.1:1",
+        "kv get a",
+        "kv node --id 1 --listen 127.0.0.1:0 --data n1",
+        "chain get a",
+    ] {
+        place.run(command).expect(2, "--insecure");
+        place
+            .run(&format!("{command} --insecure --key server"))
+            .expect(2, "cannot be used with");
+    }
+    place
+        .run("send . 127.0.0.1:1 --key server.pub --peer server.pub")
+        .expect(2, "this is a public key");
+    place.run("keygen server").expect(1, "exists");
+}
+
+#[test]
+fn it_prints_its_version_completions_and_dissector() {
+    let place = Place::new();
+    for (command, expected) in [
+        ("--version", concat!("aqueduct ", env!("CARGO_PKG_VERSION"))),
+        ("--help", "Exit codes:"),
+        ("completions bash", "--insecure"),
+        ("completions zsh", "#compdef aqueduct"),
+        ("dissector", "register_heuristic"),
+    ] {
+        assert!(
+            place.run(command).expect(0, "").contains(expected),
+            "{command}"
+        );
+    }
+}

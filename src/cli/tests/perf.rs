@@ -1,0 +1,93 @@
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream, UdpSocket};
+
+use serde_json::{Value, json};
+
+use crate::process::{CLIENT, Place, SERVER};
+
+#[test]
+fn both_transports_and_directions_are_measured_and_plotted() {
+    let place = Place::new();
+    let (_server, address) = place.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
+    let output = place.run(&format!(
+        "perf connect {address} --time 1s --rate 8 --json --svg out.svg {CLIENT}"
+    ));
+    let report: Value = serde_json::from_str(&output.expect(0, "")).unwrap();
+    let tests = report["tests"].as_array().unwrap();
+    let names = Vec::from_iter(
+        tests
+            .iter()
+            .map(|it| json!([it["transport"], it["direction"]])),
+    );
+    assert_eq!(
+        json!(names),
+        json!([
+            ["aqueduct", "up"],
+            ["aqueduct", "down"],
+            ["tcp", "up"],
+            ["tcp", "down"]
+        ])
+    );
+    for test in tests {
+        assert!(
+            test["goodput_mbps"].as_f64() > Some(0.0)
+                && test["loaded_rtt_ms"]["median"].as_f64() > Some(0.0),
+            "{test}"
+        );
+    }
+    assert_eq!(
+        [0, 1].map(|at| &report["diagnoses"][at]["limit"]),
+        ["application"; 2],
+        "{report}"
+    );
+    assert!(
+        std::fs::read_to_string(place.path("out.svg"))
+            .unwrap()
+            .contains("TCP down")
+    );
+}
+
+#[test]
+fn blocked_udp_is_told_from_a_wrong_key_and_from_no_server() {
+    let place = Place::new();
+    let (tcp, _silent) = std::iter::repeat_with(|| {
+        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+        UdpSocket::bind(tcp.local_addr().unwrap()).map(|udp| (tcp, udp))
+    })
+    .find_map(Result::ok)
+    .unwrap();
+    let output = place.run(&format!(
+        "perf connect {} --insecure",
+        tcp.local_addr().unwrap()
+    ));
+    assert!(output.expect(7, "").starts_with("UDP is blocked"));
+    let (server, address) = place.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
+    assert_eq!(
+        place
+            .run(&format!("perf connect {address} --insecure"))
+            .expect(7, "secure mode required"),
+        ""
+    );
+    drop(server);
+    assert_eq!(
+        place
+            .run(&format!("perf connect {address} --insecure"))
+            .expect(7, "no listener"),
+        ""
+    );
+}
+
+#[test]
+fn tcp_gets_no_load_without_a_token() {
+    let (place, time) = (Place::new(), json!({ "secs": 1, "nanos": 0 }));
+    let (server, address) = place.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
+    let request =
+        json!({ "token": vec![0; 16], "load": { "direction": "down", "time": time } }).to_string();
+    let mut stream = TcpStream::connect(address).unwrap();
+    let len = (request.len() as u16).to_be_bytes();
+    stream
+        .write_all(&[b"aqperf\x00\x01", &len[..], request.as_bytes()].concat())
+        .unwrap();
+    server.wait_for("without a valid token");
+    assert!(stream.read_exact(&mut [0]).is_err());
+}

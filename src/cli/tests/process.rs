@@ -1,0 +1,142 @@
+//! Starts the command in a directory that has the keys `server`, `client` and `unknown`.
+
+use std::io::{BufRead, BufReader, Read};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
+use std::time::Duration;
+
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const SERVER: &str = "--key server --allow client.pub";
+pub(crate) const CLIENT: &str = "--key client --peer server.pub";
+
+pub(crate) struct Place(tempfile::TempDir);
+
+/// A process, which is killed on drop.
+pub(crate) struct Process {
+    pub(crate) child: Child,
+    stderr: Receiver<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Output {
+    code: Option<i32>,
+    stdout: String,
+    stderr: String,
+}
+
+impl Place {
+    pub(crate) fn new() -> Self {
+        let place = Place(tempfile::tempdir().unwrap());
+        place
+            .run("keygen server client unknown")
+            .expect(0, "wrote client and client.pub");
+        place
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    pub(crate) fn start(&self, arguments: &str) -> Process {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_aqueduct"));
+        command.args(arguments.split(' ')).current_dir(&self.0);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let (lines, stderr) = mpsc::channel();
+        let reader = BufReader::new(child.stderr.take().unwrap());
+        thread::spawn(move || {
+            reader
+                .lines()
+                .map_while(Result::ok)
+                .try_for_each(|it| lines.send(it))
+        });
+        Process { child, stderr }
+    }
+
+    /// Starts a server, and returns the address that it prints.
+    pub(crate) fn serve(&self, arguments: &str) -> (Process, SocketAddr) {
+        let process = self.start(arguments);
+        let line = process.wait_for("listening on ");
+        (process, line.rsplit(' ').next().unwrap().parse().unwrap())
+    }
+
+    pub(crate) fn run(&self, arguments: &str) -> Output {
+        self.start(arguments).finish()
+    }
+}
+
+impl Process {
+    /// Returns the next line of stderr that contains `text`.
+    pub(crate) fn wait_for(&self, text: &str) -> String {
+        let mut seen = Vec::new();
+        loop {
+            match self.stderr.recv_timeout(TIMEOUT) {
+                Ok(line) if line.contains(text) => return line,
+                Ok(line) => seen.push(line),
+                Err(error) => panic!("no line with {text:?} in {seen:?}: {error}"),
+            }
+        }
+    }
+
+    pub(crate) fn terminate(&self) {
+        assert!(
+            Command::new("kill")
+                .arg(self.child.id().to_string())
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+
+    pub(crate) fn finish(mut self) -> Output {
+        drop(self.child.stdin.take());
+        let (mut pipe, mut stderr) = (self.child.stdout.take().unwrap(), String::new());
+        let stdout = thread::spawn(move || {
+            let mut text = String::new();
+            pipe.read_to_string(&mut text).unwrap();
+            text
+        });
+        loop {
+            match self.stderr.recv_timeout(TIMEOUT) {
+                Ok(line) => stderr += &(line + "\n"),
+                Err(mpsc::RecvTimeoutError::Timeout) => panic!("it does not end: {stderr}"),
+                Err(mpsc::RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        Output {
+            code: self.child.wait().unwrap().code(),
+            stdout: stdout.join().unwrap(),
+            stderr,
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+impl Output {
+    /// Asserts the exit code and a part of stderr, and returns stdout.
+    #[track_caller]
+    pub(crate) fn expect(self, code: i32, message: &str) -> String {
+        assert!(
+            self.code == Some(code) && self.stderr.contains(message),
+            "{self:?}"
+        );
+        assert!(!self.stderr.contains('\x1b'), "{self:?}");
+        self.stdout
+    }
+}
+
+pub(crate) fn content(len: usize) -> Vec<u8> {
+    (0..len).map(|at| (at + at / 251 + len) as u8).collect()
+}

@@ -1,0 +1,235 @@
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::thread;
+use std::time::Duration;
+
+use aqueduct_testkit::relay::{Impairments, Relay};
+
+use crate::process::{CLIENT, Place, Process, SERVER, TIMEOUT, content};
+
+/// Both ends of a tunnel with a relay between them, and the TCP server behind it.
+struct Tunnel {
+    place: Place,
+    target: TcpListener,
+    server: Process,
+    udp: SocketAddr,
+    relay: Relay,
+    client: Process,
+    entrance: SocketAddr,
+}
+
+impl Tunnel {
+    fn new(server_options: &str, impairments: Impairments) -> Self {
+        let (place, target) = (Place::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let to = target.local_addr().unwrap();
+        let (server, udp) = place.serve(&format!(
+            "tunnel serve 127.0.0.1:0 --to {to} {SERVER}{server_options}"
+        ));
+        let relay = Relay::start(udp, impairments);
+        let (client, entrance) = place.serve(&format!(
+            "tunnel connect {} --listen 127.0.0.1:0 {CLIENT}",
+            relay.local_addr()
+        ));
+        Tunnel {
+            place,
+            target,
+            server,
+            udp,
+            relay,
+            client,
+            entrance,
+        }
+    }
+
+    fn plain() -> Self {
+        Tunnel::new("", Impairments::default())
+    }
+
+    fn enter(&self) -> TcpStream {
+        let stream = TcpStream::connect(self.entrance).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream
+    }
+
+    /// Returns the two ends of a new connection, on which the server has spoken first.
+    fn open(&self) -> [TcpStream; 2] {
+        let (near, (far, _)) = (self.enter(), self.target.accept().unwrap());
+        far.set_read_timeout(Some(TIMEOUT)).unwrap();
+        pass(&far, &near, 10);
+        [near, far]
+    }
+}
+
+fn pass(mut from: &TcpStream, mut to: &TcpStream, len: usize) {
+    let mut received = vec![0; len];
+    thread::scope(|scope| {
+        scope.spawn(|| from.write_all(&content(len)).unwrap());
+        to.read_exact(&mut received).unwrap();
+    });
+    assert!(received == content(len));
+}
+
+fn reset(stream: TcpStream) {
+    socket2::SockRef::from(&stream)
+        .set_linger(Some(Duration::ZERO))
+        .unwrap();
+}
+
+/// Asserts that the stream ends with a reset, and returns the data before it.
+#[track_caller]
+fn until_reset(mut stream: &TcpStream) -> Vec<u8> {
+    let mut data = Vec::new();
+    assert_eq!(
+        stream.read_to_end(&mut data).map_err(|it| it.kind()),
+        Err(ErrorKind::ConnectionReset)
+    );
+    data
+}
+
+/// Writes until the stream blocks, and returns the number of bytes.
+fn fill(mut stream: &TcpStream) -> usize {
+    stream
+        .set_write_timeout(Some(Duration::from_millis(500)))
+        .unwrap();
+    let mut written = 0;
+    while let Ok(len) = stream.write(&[7; 1 << 16]) {
+        written += len;
+        assert!(written < 200 << 20, "there is no backpressure");
+    }
+    written
+}
+
+#[test]
+fn either_side_can_half_close_over_a_lossy_path() {
+    let impairments = Impairments {
+        loss: 0.03,
+        delay: Duration::from_millis(5),
+        seed: 1,
+        ..Impairments::default()
+    };
+    let tunnel = Tunnel::new("", impairments);
+    for first in 0..2 {
+        let ends = tunnel.open();
+        for (from, mut to) in [
+            (&ends[first], &ends[1 - first]),
+            (&ends[1 - first], &ends[first]),
+        ] {
+            pass(from, to, 500_000);
+            from.shutdown(Shutdown::Write).unwrap();
+            assert_eq!(to.read(&mut [0]).unwrap(), 0);
+        }
+    }
+}
+
+#[test]
+fn a_reset_follows_the_data_before_it_in_both_directions() {
+    let tunnel = Tunnel::plain();
+    for swap in 0..2 {
+        let mut ends = tunnel.open();
+        ends.rotate_left(swap);
+        let [mut one, other] = ends;
+        one.write_all(b"last").unwrap();
+        reset(one);
+        assert_eq!(until_reset(&other), b"last");
+    }
+}
+
+#[test]
+fn a_stalled_connection_blocks_only_its_writer_and_still_carries_a_reset() {
+    let tunnel = Tunnel::plain();
+    let ([near, mut far], [other_near, other_far]) = (tunnel.open(), tunnel.open());
+    let written = fill(&near);
+    pass(&other_near, &other_far, 100_000);
+    let mut received = vec![0; written];
+    far.read_exact(&mut received).unwrap();
+    assert!(received.iter().all(|byte| *byte == 7));
+    fill(&near);
+    reset(far);
+    until_reset(&near);
+    fill(&other_near);
+    reset(other_near);
+    tunnel.client.wait_for("connection lost");
+    until_reset(&other_far);
+}
+
+#[test]
+fn a_connection_survives_an_address_change_and_new_ones_a_server_restart() {
+    let mut tunnel = Tunnel::plain();
+    let [near, far] = tunnel.open();
+    tunnel.relay.rebind();
+    pass(&near, &far, 100_000);
+    pass(&far, &near, 100_000);
+    drop(tunnel.server);
+    until_reset(&far);
+    let (udp, to) = (tunnel.udp, tunnel.target.local_addr().unwrap());
+    tunnel.server = tunnel
+        .place
+        .serve(&format!("tunnel serve {udp} --to {to} {SERVER}"))
+        .0;
+    let [new_near, new_far] = tunnel.open();
+    pass(&new_near, &new_far, 100_000);
+    (&near).write_all(b"anyone?").unwrap();
+    until_reset(&near);
+}
+
+#[test]
+fn the_client_says_why_the_server_refuses() {
+    let tunnel = Tunnel::new(" --max-connections 1", Impairments::default());
+    let [near, far] = tunnel.open();
+    until_reset(&tunnel.enter());
+    tunnel.client.wait_for("--max-connections");
+    pass(&near, &far, 10);
+
+    let Tunnel {
+        place,
+        target,
+        udp,
+        server,
+        ..
+    } = Tunnel::plain();
+    drop(target);
+    let stdio = |keys: &str| place.run(&format!("tunnel connect {udp} --stdio {keys}"));
+    stdio(CLIENT).expect(7, "cannot connect to its --to address");
+    stdio("--key unknown --peer server.pub").expect(7, "does not allow");
+    server.wait_for("refused a secure connection");
+    stdio("--key client --peer unknown.pub").expect(7, "not trusted");
+    stdio("--insecure").expect(7, "secure mode required");
+}
+
+#[test]
+fn sigterm_refuses_new_connections_and_lets_open_ones_finish() {
+    let tunnel = Tunnel::plain();
+    let [near, far] = tunnel.open();
+    tunnel.server.terminate();
+    tunnel.server.wait_for("draining");
+    until_reset(&tunnel.enter());
+    pass(&far, &near, 1_000_000);
+    drop((near, far));
+    tunnel.server.finish().expect(0, "");
+
+    let tunnel = Tunnel::new(" --drain 100ms", Impairments::default());
+    let ends = tunnel.open();
+    tunnel.server.terminate();
+    tunnel.server.finish().expect(0, "resetting 1 open");
+    ends.iter().for_each(|end| _ = until_reset(end));
+}
+
+#[test]
+fn stdio_carries_a_request_and_its_response() {
+    let tunnel = Tunnel::plain();
+    let mut proxy = tunnel
+        .place
+        .start(&format!("tunnel connect {} --stdio {CLIENT}", tunnel.udp));
+    let (mut far, _) = tunnel.target.accept().unwrap();
+    proxy
+        .child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(b"request")
+        .unwrap();
+    assert_eq!(std::io::read_to_string(&far).unwrap(), "request");
+    far.write_all(b"response").unwrap();
+    drop(far);
+    assert_eq!(proxy.finish().expect(0, ""), "response");
+}

@@ -1,0 +1,457 @@
+//! The receiving directory, and how a file gets into place without harming another.
+//!
+//! Data is written to a partial file with a reserved name (see [`FileName::partial`]). Once its
+//! digest is verified, it becomes `NAME` atomically. Only two other files are ever changed:
+//!
+//! * `NAME` is replaced if the receiver runs with `--force`.
+//! * `NAME.part`, the partial file of release 0.1.0, becomes the new partial file if the sender
+//!   asks to resume and confirms by its SHA-256 that it is a non-empty prefix of the offered file.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::failure::Failure;
+use super::name::FileName;
+use super::part::{self, Candidate, Closed, Part};
+use super::protocol::{Attributes, Problem};
+use super::report::escaped;
+
+/// The start of the name of the file that tests whether the directory is writable.
+const PROBE: &str = ".file_transfer.probe.";
+
+/// A directory that receives files from any number of senders at once.
+pub(crate) struct Inbox {
+    directory: PathBuf,
+    overwrite: bool,
+    busy: Mutex<BTreeSet<PathBuf>>,
+}
+
+impl Inbox {
+    /// Opens `directory` and checks that files can be created in it.
+    ///
+    /// # Errors
+    ///
+    /// `Directory`, if it is missing, not a directory, or not writable.
+    pub(crate) fn open(directory: PathBuf, overwrite: bool) -> Result<Arc<Inbox>, Failure> {
+        // `tempfile` picks a random name and never opens an existing file.
+        let probe = tempfile::NamedTempFile::with_prefix_in(PROBE, &directory);
+        match probe.and_then(tempfile::NamedTempFile::close) {
+            Ok(()) => Ok(Arc::new(Inbox {
+                directory,
+                overwrite,
+                busy: Mutex::default(),
+            })),
+            Err(source) => Err(Failure::Directory {
+                path: directory,
+                source,
+            }),
+        }
+    }
+
+    /// Creates the subdirectory whose names `path` joins with `/`. Adds the directories that this
+    /// has changed to `changed`.
+    ///
+    /// # Errors
+    ///
+    /// `Refused`, if a name is invalid or belongs to anything but a directory; or `Target`.
+    pub(crate) fn subdirectory(
+        &self,
+        path: &[u8],
+        changed: &mut Vec<PathBuf>,
+    ) -> Result<PathBuf, Failure> {
+        let names = path.split(|byte| *byte == b'/').map(FileName::parse);
+        let names: Vec<_> = names
+            .collect::<Result<_, _>>()
+            .map_err(|problem| bad_name(path, problem))?;
+        let mut relative = PathBuf::new();
+        for name in names {
+            let parent = self.directory.join(&relative);
+            relative.push(name.as_os_str());
+            let full = self.directory.join(&relative);
+            match fs::create_dir(&full) {
+                Ok(()) => changed.push(parent),
+                // A symbolic link could lead out of the inbox.
+                Err(error) => match full.symlink_metadata() {
+                    Ok(found) if found.is_dir() => {}
+                    Ok(_) => {
+                        let text = format!("{} exists and is not a directory", shown(&relative));
+                        return Err(Failure::Refused {
+                            problem: Problem::Exists,
+                            text,
+                        });
+                    }
+                    Err(_) => return Err(Failure::writing(&full, error)),
+                },
+            }
+        }
+        Ok(relative)
+    }
+
+    /// Reserves `name` in a [`Inbox::subdirectory`] for one transfer.
+    ///
+    /// # Errors
+    ///
+    /// `Refused`, if the name is invalid, the file exists, or another sender is sending it.
+    pub(crate) fn claim(
+        self: &Arc<Self>,
+        within: &Path,
+        name: &[u8],
+        attributes: Attributes,
+    ) -> Result<Claim, Failure> {
+        let name = FileName::parse(name).map_err(|problem| bad_name(name, problem))?;
+        let (directory, shown) = (
+            self.directory.join(within),
+            shown(&within.join(name.as_os_str())),
+        );
+        let target = directory.join(name.as_os_str());
+        if !self.busy().insert(target.clone()) {
+            let text = format!("{shown} is being received from another sender");
+            return Err(Failure::Refused {
+                problem: Problem::Busy,
+                text,
+            });
+        }
+        let claim = Claim {
+            target,
+            part: directory.join(name.partial()),
+            legacy: directory.join(name.legacy_partial()),
+            adopted: None,
+            directory,
+            shown,
+            attributes,
+            inbox: Arc::clone(self),
+        };
+        if !attributes.may_exist {
+            claim.check_free()?;
+        }
+        Ok(claim)
+    }
+
+    /// Ignores poisoning, because every update leaves the set consistent.
+    fn busy(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
+        self.busy.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn shown(path: &Path) -> String {
+    escaped(path.as_os_str().as_encoded_bytes())
+}
+
+fn bad_name(name: &[u8], problem: &str) -> Failure {
+    Failure::Refused {
+        problem: Problem::BadName,
+        text: format!("\"{}\" is refused: {problem}", escaped(name)),
+    }
+}
+
+/// The right to receive one file, until dropped.
+pub(crate) struct Claim {
+    inbox: Arc<Inbox>,
+    shown: String,
+    attributes: Attributes,
+    directory: PathBuf,
+    target: PathBuf,
+    part: PathBuf,
+    legacy: PathBuf,
+    /// The length that `legacy` had, if it was renamed to `part`.
+    adopted: Option<u64>,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.inbox.busy().remove(&self.target);
+    }
+}
+
+impl Claim {
+    /// Returns the file's path within the inbox, in a form that is safe to print.
+    pub(crate) fn shown(&self) -> &str {
+        &self.shown
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Fails if the file exists and may not be replaced.
+    pub(crate) fn check_free(&self) -> Result<(), Failure> {
+        if self.inbox.overwrite || self.target.symlink_metadata().is_err() {
+            return Ok(());
+        }
+        Err(Failure::Refused {
+            problem: Problem::Exists,
+            text: format!(
+                "{} exists already; the receiver's --force overwrites",
+                self.shown
+            ),
+        })
+    }
+
+    /// Finds what an earlier transfer may have left of a file of `size` bytes. Changes nothing.
+    pub(crate) fn candidate(&self, size: u64) -> Option<Candidate> {
+        Candidate::examine(&self.part, 1..=size)
+            .or_else(|| Candidate::examine(&self.legacy, 1..=size))
+    }
+
+    /// Finds the file itself, if it may be complete already and is not being replaced.
+    pub(crate) fn existing(&self, size: u64) -> Option<Candidate> {
+        let is_replaced = self.inbox.overwrite && self.part.exists();
+        (self.attributes.may_exist && !is_replaced)
+            .then(|| Candidate::examine(&self.target, size..=size))?
+    }
+
+    /// Opens the partial file. It starts with `prefix`, which the sender must have confirmed.
+    ///
+    /// # Errors
+    ///
+    /// `Target` or `DiskFull`.
+    pub(crate) fn open_part(&mut self, prefix: Option<Candidate>) -> Result<Part, Failure> {
+        if let Some(part) = prefix.as_ref().and_then(|prefix| self.adopt(prefix)) {
+            return Ok(part);
+        }
+        let failed = |source| Failure::writing(&self.part, source);
+        let mut part = Part::create(&self.part, self.attributes).map_err(failed)?;
+        if let Some(prefix) = prefix {
+            prefix.copy_to(&mut part).map_err(failed)?;
+        }
+        Ok(part)
+    }
+
+    /// Makes `prefix` itself the partial file. Returns `None` if it must be copied instead.
+    fn adopt(&mut self, prefix: &Candidate) -> Option<Part> {
+        if prefix.path() == self.part {
+            return prefix.reopen();
+        }
+        // The lock keeps other senders from delivering a file named `NAME.part` meanwhile.
+        let busy = self.inbox.busy();
+        if busy.contains(&self.legacy) {
+            return None;
+        }
+        let part = prefix.reopen()?;
+        part::remove_stale(&self.part).ok()?;
+        rename_without_overwriting(&self.legacy, &self.part).ok()?;
+        self.adopted = Some(part.length());
+        Some(part)
+    }
+
+    /// Gives the synced partial file its final name. The directory must be synced next.
+    ///
+    /// # Errors
+    ///
+    /// `Refused` if a file of that name appeared meanwhile, `Target` or `DiskFull` otherwise.
+    pub(crate) fn place(&self, part: &Closed) -> Result<(), Failure> {
+        let rename = || {
+            part.check(&self.part.symlink_metadata()?)?;
+            match self.inbox.overwrite {
+                true => fs::rename(&self.part, &self.target),
+                false => rename_without_overwriting(&self.part, &self.target),
+            }
+        };
+        rename().map_err(|source| match source.kind() {
+            io::ErrorKind::AlreadyExists => Failure::Refused {
+                problem: Problem::Exists,
+                text: format!("{} appeared while it was received", self.shown),
+            },
+            _ => Failure::writing(&self.target, source),
+        })
+    }
+
+    /// Removes a partial file whose digest is wrong. An adopted `NAME.part` is restored instead.
+    pub(crate) fn discard(self, part: Part) {
+        let result = match self.adopted {
+            Some(length) => part
+                .roll_back(length)
+                .and_then(|()| rename_without_overwriting(&self.part, &self.legacy)),
+            None => part
+                .close(&self.part)
+                .and_then(|_| fs::remove_file(&self.part)),
+        };
+        if let Err(error) = result {
+            eprintln!("cannot remove {}: {error}", shown(&self.part));
+        }
+    }
+
+    /// The path of the partial file, for messages.
+    pub(crate) fn part_path(&self) -> &Path {
+        &self.part
+    }
+}
+
+/// Uses a hard link, which unlike a rename fails if `to` exists. On a file system without links,
+/// the check and the rename are two steps.
+fn rename_without_overwriting(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::hard_link(from, to) {
+        Ok(()) => fs::remove_file(from),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(error),
+        Err(_) if to.symlink_metadata().is_ok() => Err(io::ErrorKind::AlreadyExists.into()),
+        Err(_) => fs::rename(from, to),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Inbox {
+        fn claim_at_top(self: &Arc<Self>, name: &[u8]) -> Result<Claim, Failure> {
+            self.claim(Path::new(""), name, Attributes::default())
+        }
+    }
+
+    impl Claim {
+        fn commit(self, part: Part) -> Result<(), Failure> {
+            let closed = part.close(&self.part);
+            self.place(&closed.map_err(|error| Failure::writing(&self.part, error))?)
+        }
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn no_directory_of_a_sender_leaves_the_inbox() {
+        let [directory, outside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        std::os::unix::fs::symlink(outside.path(), directory.path().join("link")).unwrap();
+        let inbox = Inbox::open(directory.path().into(), true).unwrap();
+        for path in ["..", "a/../..", "/a", "a//b", "a/", "link", "link/a"] {
+            let created = inbox.subdirectory(path.as_bytes(), &mut Vec::new());
+            assert!(matches!(created, Err(Failure::Refused { .. })), "{path}");
+        }
+        let counts = [directory.path(), outside.path()].map(|it| fs::read_dir(it).unwrap().count());
+        assert_eq!(counts, [1, 0]);
+    }
+
+    fn receive(inbox: &Arc<Inbox>, name: &str, content: &[u8]) -> Result<(), Failure> {
+        let mut claim = inbox.claim_at_top(name.as_bytes())?;
+        let mut part = claim.open_part(None)?;
+        part.append(content).unwrap();
+        claim.commit(part)
+    }
+
+    fn claim_in(directory: &tempfile::TempDir) -> Claim {
+        let inbox = Inbox::open(directory.path().into(), true).unwrap();
+        inbox.claim_at_top(b"a").unwrap()
+    }
+
+    #[test]
+    fn a_file_is_overwritten_only_by_force() {
+        let directory = tempfile::tempdir().unwrap();
+        let careful = Inbox::open(directory.path().into(), false).unwrap();
+        receive(&careful, "a", b"first").unwrap();
+        let error = receive(&careful, "a", b"second").unwrap_err();
+        assert!(matches!(
+            error,
+            Failure::Refused {
+                problem: Problem::Exists,
+                ..
+            }
+        ));
+        assert_eq!(fs::read(directory.path().join("a")).unwrap(), b"first");
+        let forceful = Inbox::open(directory.path().into(), true).unwrap();
+        receive(&forceful, "a", b"second").unwrap();
+        assert_eq!(fs::read(directory.path().join("a")).unwrap(), b"second");
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_file_that_appears_during_the_transfer_is_not_overwritten() {
+        let directory = tempfile::tempdir().unwrap();
+        let inbox = Inbox::open(directory.path().into(), false).unwrap();
+        let mut claim = inbox.claim_at_top(b"a").unwrap();
+        let part = claim.open_part(None).unwrap();
+        fs::write(directory.path().join("a"), "somebody else's").unwrap();
+        let error = claim.commit(part).unwrap_err();
+        assert!(matches!(
+            error,
+            Failure::Refused {
+                problem: Problem::Exists,
+                ..
+            }
+        ));
+        assert_eq!(
+            fs::read(directory.path().join("a")).unwrap(),
+            b"somebody else's"
+        );
+    }
+
+    #[test]
+    fn one_name_has_one_sender_at_a_time() {
+        let directory = tempfile::tempdir().unwrap();
+        let inbox = Inbox::open(directory.path().into(), false).unwrap();
+        let claim = inbox.claim_at_top(b"a").unwrap();
+        let Err(error) = inbox.claim_at_top(b"a") else {
+            panic!("claimed twice")
+        };
+        assert!(matches!(
+            error,
+            Failure::Refused {
+                problem: Problem::Busy,
+                ..
+            }
+        ));
+        drop(claim);
+        inbox.claim_at_top(b"a").unwrap();
+    }
+
+    #[test]
+    fn only_a_partial_file_that_is_not_too_long_is_a_candidate() {
+        let directory = tempfile::tempdir().unwrap();
+        let claim = claim_in(&directory);
+        for path in [&claim.legacy, &claim.part] {
+            fs::write(path, "abcd").unwrap();
+            for (size, length) in [(4, Some(4)), (9, Some(4)), (3, None)] {
+                assert_eq!(claim.candidate(size).map(|found| found.length()), length);
+            }
+            assert_eq!(claim.candidate(9).unwrap().path(), path);
+        }
+    }
+
+    #[test]
+    fn a_candidate_that_grows_after_it_was_hashed_is_copied() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut claim = claim_in(&directory);
+        fs::write(&claim.legacy, "ab").unwrap();
+        let candidate = claim.candidate(4);
+        fs::write(&claim.legacy, "ab and more").unwrap();
+        claim.open_part(candidate).unwrap().append(b"cd").unwrap();
+        assert_eq!(fs::read(&claim.legacy).unwrap(), b"ab and more");
+        assert_eq!(fs::read(&claim.part).unwrap(), b"abcd");
+    }
+
+    #[test]
+    fn the_write_probe_leaves_existing_files_alone() {
+        let directory = tempfile::tempdir().unwrap();
+        let name = format!("{PROBE}{}", std::process::id());
+        fs::write(directory.path().join(&name), "precious").unwrap();
+        Inbox::open(directory.path().into(), false).unwrap();
+        assert_eq!(fs::read(directory.path().join(name)).unwrap(), b"precious");
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_partial_file_that_is_a_symbolic_link_is_not_followed() {
+        let directory = tempfile::tempdir().unwrap();
+        let victim = directory.path().join("victim");
+        fs::write(&victim, "precious").unwrap();
+        let mut claim = claim_in(&directory);
+        std::os::unix::fs::symlink(&victim, &claim.part).unwrap();
+        assert!(claim.candidate(9).is_none());
+        assert!(claim.open_part(None).is_err());
+        assert_eq!(fs::read(&claim.part).unwrap(), b"precious");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_partial_file_that_another_receiver_replaced_is_not_committed() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut first, mut second) = (claim_in(&directory), claim_in(&directory));
+        let replaced = first.open_part(None).unwrap();
+        let mut part = second.open_part(None).unwrap();
+        part.append(b"second").unwrap();
+        assert!(first.commit(replaced).is_err());
+        second.commit(part).unwrap();
+        assert_eq!(fs::read(directory.path().join("a")).unwrap(), b"second");
+    }
+}

@@ -1,0 +1,23 @@
+//! Sends and receives files, with resume and SHA-256 verification.
+//!
+//! `send` and `receive` are the two sides, and `protocol` is their wire format. `source` lists what
+//! to send, and `incoming` reads it from one stream. `inbox` is the receiving directory, `name` and
+//! `part` are its file names and partial files, and `commit` makes received files durable.
+
+use std::time::Duration;
+
+mod commit;
+pub(crate) mod digest;
+pub(crate) mod failure;
+pub(crate) mod inbox;
+mod incoming;
+mod name;
+mod part;
+mod protocol;
+pub(crate) mod receive;
+pub(crate) mod report;
+pub(crate) mod send;
+pub(crate) mod source;
+
+/// How long either side waits for an acknowledgement before it reports that the peer is gone.
+const USER_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,0 +1,201 @@
+//! The receiving side: a listener, one thread per sender, files into an [`Inbox`].
+
+use std::io::{self, Read};
+use std::net::{Shutdown, SocketAddr};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Sender};
+use std::thread;
+use std::time::Duration;
+
+use super::failure::Failure;
+use super::inbox::Inbox;
+use super::incoming::{Incoming, PATIENCE};
+use super::protocol::{Frame, PREFACE, Problem};
+use super::report::{Arrival, Terminal, Total};
+use crate::interrupt::Interrupt;
+use crate::transport::{self, Listener, Stream};
+
+/// Senders served at the same time; a further one is turned away.
+const SENDERS_MAX: usize = 64;
+/// How long a sender gets to hear why its file was refused.
+const FAREWELL: Duration = Duration::from_secs(5);
+/// What a sender may still send after it was refused, bytes; then it is cut off.
+const FAREWELL_BYTES: u64 = 64 << 20;
+
+/// What all senders share.
+#[derive(Clone)]
+pub(crate) struct Receiver {
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) interrupt: Interrupt,
+    pub(crate) terminal: Terminal,
+}
+
+/// What to print after each file, and after each sender.
+#[derive(Clone, Copy)]
+pub(crate) struct Report {
+    pub(crate) file: fn(&Terminal, SocketAddr, &Arrival),
+    pub(crate) sender: fn(&Terminal, SocketAddr, &Total),
+}
+
+/// What the threads tell the main one.
+enum Event {
+    Accepted(Stream, SocketAddr),
+    Finished(Result<(), Failure>),
+    Failed(io::Error),
+    Interrupted,
+}
+
+impl Receiver {
+    /// Serves senders until Ctrl-C, or with `once` until the first is done.
+    ///
+    /// # Errors
+    ///
+    /// `Interrupted`; with `once` whatever ended the transfer.
+    pub(crate) fn serve(
+        &self,
+        listener: Listener,
+        once: bool,
+        report: Report,
+    ) -> Result<(), Failure> {
+        let (events, happened) = mpsc::channel();
+        let interrupted = events.clone();
+        self.interrupt
+            .subscribe(move || drop(interrupted.send(Event::Interrupted)));
+        let accepted = events.clone();
+        thread::spawn(move || accept(&listener, &accepted, once));
+        let mut active = 0;
+        // The main thread holds a sender of the channel, so it never runs dry.
+        while let Ok(event) = happened.recv() {
+            match event {
+                Event::Accepted(stream, peer) if active < SENDERS_MAX => {
+                    active += 1;
+                    self.spawn(stream, peer, events.clone(), report);
+                }
+                Event::Accepted(_, peer) => {
+                    self.terminal
+                        .problem(&format!("{peer}: too many senders at once"));
+                }
+                Event::Finished(result) => {
+                    active -= 1;
+                    if once || (active == 0 && self.interrupt.is_requested()) {
+                        return result.and(self.not_interrupted());
+                    }
+                }
+                Event::Failed(source) => {
+                    return Err(Failure::Other {
+                        doing: "cannot accept senders",
+                        source,
+                    });
+                }
+                Event::Interrupted if active == 0 => break,
+                Event::Interrupted => {}
+            }
+        }
+        Err(Failure::Interrupted)
+    }
+
+    fn not_interrupted(&self) -> Result<(), Failure> {
+        if self.interrupt.is_requested() {
+            Err(Failure::Interrupted)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn spawn(&self, stream: Stream, peer: SocketAddr, events: Sender<Event>, report: Report) {
+        let receiver = self.clone();
+        thread::spawn(move || {
+            let mut total = Total::start();
+            let result = receiver.session(stream, &mut |arrival| {
+                total.add(arrival);
+                (report.file)(&receiver.terminal, peer, arrival);
+            });
+            (report.sender)(&receiver.terminal, peer, &total);
+            if let Err(failure) = &result {
+                receiver.terminal.problem(&format!("{peer}: {failure}"));
+            }
+            // The main thread may have ended already.
+            let _ = events.send(Event::Finished(result));
+        });
+    }
+
+    /// Receives all files of one sender, and calls `arrived` for each.
+    ///
+    /// # Errors
+    ///
+    /// Whatever ended the transfer; the sender was told, if it could hear it.
+    pub(crate) fn session(
+        &self,
+        stream: Stream,
+        arrived: &mut dyn FnMut(&Arrival),
+    ) -> Result<(), Failure> {
+        let result = self.files(&stream, arrived);
+        let result = result.map_err(|failure| {
+            if self.interrupt.is_requested() {
+                Failure::Interrupted
+            } else {
+                failure
+            }
+        });
+        match &result {
+            // These come from the peer, or nobody is there to be told.
+            Ok(()) | Err(Failure::PeerGone { .. } | Failure::AtPeer { .. }) => {}
+            // The sender is gone if this fails, and the failure is reported here anyway.
+            Err(failure) => drop(say_farewell(&stream, failure)),
+        }
+        transport::close(stream, FAREWELL);
+        result
+    }
+
+    fn files(&self, stream: &Stream, arrived: &mut dyn FnMut(&Arrival)) -> Result<(), Failure> {
+        let broken = |error: io::Error| Failure::stream("a greeting", &error);
+        let _watched = self.interrupt.watch(stream).map_err(broken)?;
+        transport::watch(stream).map_err(broken)?;
+        stream
+            .set_user_timeout(Some(super::USER_TIMEOUT))
+            .map_err(broken)?;
+        stream.set_read_timeout(Some(PATIENCE)).map_err(broken)?;
+        let mut preface = [0; PREFACE.len()];
+        (&mut &*stream).read_exact(&mut preface).map_err(broken)?;
+        if preface != PREFACE {
+            return Err(Failure::Protocol(
+                "it does not begin like a sender of this version",
+            ));
+        }
+        Incoming::new(&self.inbox, &self.terminal, stream).receive(arrived)?;
+        self.not_interrupted()
+    }
+}
+
+fn accept(listener: &Listener, events: &Sender<Event>, once: bool) {
+    loop {
+        let (event, last) = match listener.accept() {
+            Ok((stream, peer)) => (Event::Accepted(stream, peer), once),
+            // The sender went away before it was accepted.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
+            Err(error) => (Event::Failed(error), true),
+        };
+        if events.send(event).is_err() || last {
+            return;
+        }
+    }
+}
+
+/// Tells the sender why, and reads on until it has stopped: closing a stream with unread data would
+/// reset it, and the sender might lose the words.
+fn say_farewell(stream: &Stream, failure: &Failure) -> io::Result<()> {
+    let problem = match failure {
+        Failure::Interrupted => Problem::Other,
+        failure => failure.problem(),
+    };
+    stream.set_write_timeout(Some(FAREWELL))?;
+    stream.set_read_timeout(Some(FAREWELL))?;
+    Frame::Failed {
+        problem,
+        text: failure.to_string(),
+    }
+    .write(&mut &*stream)?;
+    stream.shutdown(Shutdown::Write)?;
+    io::copy(&mut stream.take(FAREWELL_BYTES), &mut io::sink())?;
+    Ok(())
+}

@@ -1,0 +1,110 @@
+//! Carries each TCP connection over an aqueduct connection of its own.
+//!
+//! The stream has no header or framing. A server explains a refusal by its reset code.
+
+mod client;
+mod pipe;
+mod server;
+mod service;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use aqueduct::{Config, Keepalive};
+
+use crate::error::{Code, Error};
+use crate::keys::{ClientKeys, ServerKeys};
+
+/// A peer that has been silent for five minutes is gone. The probes also find a restored path.
+const KEEPALIVE: Keepalive = Keepalive {
+    idle: Duration::from_secs(15),
+    interval: Duration::from_secs(5),
+    count: 57,
+};
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Command {
+    /// Accept tunnel connections, and connect each to one TCP address
+    #[command(after_help = "Example:
+  aqueduct tunnel serve 0.0.0.0:4000 --to 127.0.0.1:22 --key server.key --allow client.key.pub")]
+    Serve {
+        /// The UDP address to listen on
+        #[arg(value_name = "UDP_ADDR")]
+        address: SocketAddr,
+        /// The HOST:PORT of the TCP server
+        #[arg(long, value_name = "TCP_ADDR", value_parser = host_and_port)]
+        to: String,
+        #[command(flatten)]
+        limits: service::Limits,
+        #[command(flatten)]
+        keys: ServerKeys,
+    },
+    /// Accept TCP connections, and carry each to a tunnel server
+    #[command(after_help = "Examples:
+  aqueduct tunnel connect example.org:4000 --listen 127.0.0.1:2222 --key client.key --peer server.key.pub
+  ssh -o ProxyCommand='aqueduct tunnel connect %h:4000 --stdio --key client.key --peer server.key.pub' example.org")]
+    #[command(group = clap::ArgGroup::new("local").required(true))]
+    Connect {
+        /// The HOST:PORT of the tunnel server
+        #[arg(value_name = "UDP_ADDR", value_parser = host_and_port)]
+        server: String,
+        /// The TCP address to listen on
+        #[arg(long, value_name = "TCP_ADDR", group = "local")]
+        listen: Option<SocketAddr>,
+        /// Carry standard input and output instead, as for ssh's ProxyCommand
+        #[arg(long, group = "local")]
+        stdio: bool,
+        #[command(flatten)]
+        limits: service::Limits,
+        #[command(flatten)]
+        keys: ClientKeys,
+    },
+}
+
+/// Checks the form only. A name is resolved for each connection, so that it may change.
+fn host_and_port(text: &str) -> Result<String, &'static str> {
+    match text
+        .rsplit_once(':')
+        .map(|(host, port)| (host, port.parse()))
+    {
+        Some((host, Ok(1..=u16::MAX))) if !host.is_empty() => Ok(text.to_owned()),
+        _ => Err("expected HOST:PORT, such as 127.0.0.1:22"),
+    }
+}
+
+fn tuned(config: Config) -> Config {
+    config.with_nodelay(true).with_keepalive(Some(KEEPALIVE))
+}
+
+pub(crate) fn run(command: Command) -> Result<(), Error> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.map_err(|error| Error::new(Code::Other, error))?;
+    let result = runtime.block_on(async {
+        match command {
+            Command::Serve {
+                address,
+                to,
+                limits,
+                keys,
+            } => server::run(address, to.into(), &tuned(keys.config()?), &keys, limits).await,
+            Command::Connect {
+                server,
+                listen,
+                limits,
+                keys,
+                ..
+            } => {
+                let dialer = client::Dialer::new(server, tuned(keys.config()?));
+                match listen {
+                    Some(address) => client::listen(address, dialer, limits).await,
+                    None => client::stdio(dialer).await,
+                }
+            }
+        }
+    });
+    // A read of standard input cannot be cancelled.
+    runtime.shutdown_background();
+    result
+}

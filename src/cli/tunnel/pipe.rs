@@ -1,0 +1,171 @@
+//! Copies data in both directions, and carries half-close, resets and backpressure through.
+
+use std::io::{self, ErrorKind};
+use std::net::Shutdown;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use aqueduct::tokio::Stream;
+use aqueduct::{CloseReason, Delivered};
+use socket2::SockRef;
+use tokio::io::{Interest, Ready};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use crate::error::reason;
+
+/// The reset code of a server that has too many connections.
+pub(super) const AT_LIMIT: u16 = 257;
+/// The reset code of a server that cannot connect to its TCP address.
+pub(super) const NO_TARGET: u16 = 258;
+
+const BUFFER_BYTES: usize = 64 << 10;
+/// Data that preceded a reset is passed on, until it has made no progress for this long.
+const STALL: Duration = Duration::from_secs(2);
+
+/// Joins the two streams until both directions have ended. Any other outcome resets both, and so
+/// does the end of this process.
+pub(super) async fn join(local: TcpStream, remote: Stream) -> io::Result<()> {
+    local.set_zero_linger()?;
+    local.set_nodelay(true)?;
+    remote.set_zero_linger()?;
+    let state = State::default();
+    let result = tokio::select! {
+        result = state.direction(&local, &remote) => result,
+        result = state.direction(&remote, &local) => result,
+    };
+    if let Err(error) = result {
+        let mut acked = None;
+        while acked.replace(remote.info().bytes_acked) != acked {
+            if timeout(STALL, remote.wait_delivered(Delivered::Acked))
+                .await
+                .is_ok()
+            {
+                break;
+            }
+        }
+        return Err(explain(Some(&remote), error));
+    }
+    SockRef::from(&local).set_linger(None)?;
+    drop(local);
+    // The connection counts toward the limit until its data is delivered.
+    remote.wait_delivered(Delivered::Acked).await?;
+    remote.set_linger(None)
+}
+
+/// Replaces the error of a connection that the server has refused by its reason.
+pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
+    let code = match reason(&error) {
+        Some(CloseReason::Reset(code)) => Some(code.get()),
+        _ => remote.and_then(|it| it.info().reset_code),
+    };
+    let why = match code {
+        Some(AT_LIMIT) => "the tunnel server is at its --max-connections",
+        Some(NO_TARGET) => "the tunnel server cannot connect to its --to address",
+        _ => return error,
+    };
+    io::Error::new(ErrorKind::ConnectionRefused, why)
+}
+
+/// What the two directions know of each other.
+#[derive(Default)]
+struct State {
+    one_has_ended: AtomicBool,
+    write_has_failed: AtomicBool,
+}
+
+impl State {
+    /// Returns when the whole connection is finished, or `from` has failed.
+    async fn direction(&self, from: &impl Socket, to: &impl Socket) -> io::Result<()> {
+        let written = loop {
+            from.ready(Interest::READABLE).await?;
+            // An idle connection holds no buffer.
+            let mut data = Vec::with_capacity(BUFFER_BYTES);
+            match from.try_read(&mut data) {
+                // A socket reports its error once, so a write may have taken it.
+                Ok(0) if self.write_has_failed.load(Relaxed) => {
+                    return Err(ErrorKind::ConnectionReset.into());
+                }
+                Ok(0) => break to.shutdown_write(),
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
+                Err(error) => return Err(error),
+            }
+            if let Err(error) = write_all(from, to, &data).await? {
+                break Err(error);
+            }
+        };
+        self.write_has_failed.store(written.is_err(), Relaxed);
+        if self.one_has_ended.swap(true, Relaxed) {
+            return written;
+        }
+        from.ready(Interest::ERROR).await?;
+        Err(ErrorKind::ConnectionReset.into())
+    }
+}
+
+/// Returns the outcome at `to`, or an error if `from` was reset while `to` takes no data.
+async fn write_all(
+    from: &impl Socket,
+    to: &impl Socket,
+    mut data: &[u8],
+) -> io::Result<io::Result<()>> {
+    while !data.is_empty() {
+        tokio::task::coop::consume_budget().await;
+        match to.try_write(data) {
+            Ok(len) => data = &data[len..],
+            Err(error) if error.kind() == ErrorKind::WouldBlock => tokio::select! {
+                ready = to.ready(Interest::WRITABLE) => ready.map(drop)?,
+                () = async { _ = from.ready(Interest::ERROR).await; sleep(STALL).await } => {
+                    return Err(ErrorKind::ConnectionReset.into());
+                }
+            },
+            Err(error) => return Ok(Err(error)),
+        }
+    }
+    Ok(Ok(()))
+}
+
+/// The methods that the two stream types have in common.
+trait Socket: Sync {
+    fn ready(&self, interest: Interest) -> impl Future<Output = io::Result<Ready>> + Send;
+    fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize>;
+    fn try_write(&self, data: &[u8]) -> io::Result<usize>;
+    fn shutdown_write(&self) -> io::Result<()>;
+}
+
+impl Socket for TcpStream {
+    async fn ready(&self, interest: Interest) -> io::Result<Ready> {
+        self.ready(interest).await
+    }
+
+    fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+        self.try_read_buf(buffer)
+    }
+
+    fn try_write(&self, data: &[u8]) -> io::Result<usize> {
+        self.try_write(data)
+    }
+
+    fn shutdown_write(&self) -> io::Result<()> {
+        SockRef::from(self).shutdown(Shutdown::Write)
+    }
+}
+
+impl Socket for Stream {
+    async fn ready(&self, interest: Interest) -> io::Result<Ready> {
+        self.ready(interest).await
+    }
+
+    fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+        self.try_read_buf(buffer)
+    }
+
+    fn try_write(&self, data: &[u8]) -> io::Result<usize> {
+        self.try_write(data)
+    }
+
+    fn shutdown_write(&self) -> io::Result<()> {
+        self.blocking().shutdown(Shutdown::Write)
+    }
+}
