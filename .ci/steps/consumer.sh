@@ -88,6 +88,8 @@ step_packaging() {
     consumer "git = \"file://$root\", rev = \"$(git rev-parse HEAD)\""
     cp "$root/tests/compat/consumer.rs" src/main.rs
     timeout 600 cargo run | sed 's/^/= from git: /'
+    cargo install --locked --debug --git "file://$root" --root "$scratch" aqueduct-cli
+    "$scratch/bin/aqueduct" --version | sed 's/^/= from git: /'
 
     consumer 'version = "*", features = ["chain", "mio", "secure", "sim", "trace"]'
     echo '[patch.crates-io]' >>Cargo.toml
