@@ -9,7 +9,7 @@ cat >nginx.conf <<END
 user root;
 pid $work/nginx.pid;
 events {}
-http { access_log off; server { listen 127.0.0.1:80; root $work/www; } }
+http { access_log off; send_timeout 300s; server { listen 127.0.0.1:80; root $work/www; } }
 END
 
 servers() {
