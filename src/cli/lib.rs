@@ -35,6 +35,8 @@ pub fn main() -> ExitCode {
     };
     // A server needs a descriptor per connection, and the usual soft limit is 1,024.
     let _ = rlimit::increase_nofile_limit(1 << 16);
+    #[cfg(target_os = "linux")]
+    respect_nohup();
     let _guard = aqueduct::ExitGuard::new();
     let result = match command {
         Command::Keygen { files } => keys::generate(&files),
@@ -59,6 +61,20 @@ pub fn main() -> ExitCode {
         Command::Dissector => print(include_bytes!("aqueduct.lua")),
     };
     result.map_or_else(Error::report, |()| ExitCode::SUCCESS)
+}
+
+/// Keeps an ignored SIGHUP from reaching the handler that ctrlc installs for it regardless.
+#[cfg(target_os = "linux")]
+fn respect_nohup() {
+    use nix::sys::signal::{SigSet, Signal};
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    if ignored.is_some_and(|signals| signals & 1 == 1) {
+        // Threads inherit the mask.
+        let _ = SigSet::from(Signal::SIGHUP).thread_block();
+    }
 }
 
 /// Runs the `kv` example.

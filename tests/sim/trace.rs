@@ -425,3 +425,29 @@ fn every_received_packet_can_be_matched_with_a_sent_one() {
     assert!(received.iter().any(|it| it["data"]["kind"] == "ACK"));
     assert!(received.iter().all(|it| sent.contains(&header(it))));
 }
+
+#[test]
+fn repair_packets_and_recovered_losses_are_traced_as_info_counts_them() {
+    let mut pair = Pair::new(1, Link::new().delay(ms(20)).loss(Loss::random(0.05)));
+    let memory = Memory::default();
+    pair.sim.listen(pair.server, Config::default(), || {
+        apps::Responder::new(200, 5_000)
+    });
+    let config = Config::default().with_traces(memory.traces());
+    let requests = apps::Requests::new(10_000, 200, 5_000);
+    let key = pair.sim.connect(pair.client, pair.server, config, requests);
+    pair.sim.run_for(secs(10));
+    let info = pair.sim.info(key).unwrap();
+    drop(pair);
+    let records = records(&memory.take());
+    let sent = named(&records, "aqueduct:repair_sent");
+    let bytes: u64 = sent
+        .map(|it| it["data"]["packet_size"].as_u64().unwrap())
+        .sum();
+    let recovered = named(&records, "aqueduct:loss_recovered").count() as u64;
+    assert_eq!(
+        (bytes, recovered),
+        (info.repair_bytes_sent, info.losses_recovered)
+    );
+    assert!(bytes > 0 && recovered > 0);
+}

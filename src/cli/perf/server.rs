@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use aqueduct::EndpointBuilder;
+use aqueduct::{EndpointBuilder, Keepalive};
 
 use super::flow::{self, Connection, TIMEOUT};
 use super::protocol::{self, CONNECT_TIMEOUT, Direction, Load, Request, Token};
@@ -17,6 +17,11 @@ use crate::keys::ServerKeys;
 /// Connections of each transport, so that unauthenticated TCP connections do not lock out UDP.
 const CONNECTIONS_MAX: usize = 64;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+const KEEPALIVE: Keepalive = Keepalive {
+    idle: TIMEOUT,
+    interval: Duration::from_secs(5),
+    count: 6,
+};
 
 /// The tokens of the clients that are connected over aqueduct.
 static TOKENS: Mutex<BTreeSet<Token>> = Mutex::new(BTreeSet::new());
@@ -115,8 +120,11 @@ fn serve(mut connection: &Connection, peer: SocketAddr) -> io::Result<()> {
 
 fn echo(mut connection: &Connection, token: Token) -> io::Result<()> {
     connection.write_all(&protocol::encode(&token)?)?;
-    // The first connection is silent during the measurements of TCP.
-    connection.set_timeouts(*protocol::TIMES.end() * 2 + TIMEOUT, TIMEOUT)?;
+    if let Some(stream) = connection.aqueduct() {
+        // The first connection is silent during the measurements of TCP.
+        stream.set_read_timeout(None)?;
+        stream.set_keepalive(Some(KEEPALIVE))?;
+    }
     io::copy(&mut { connection }, &mut connection).map(drop)
 }
 

@@ -51,3 +51,18 @@ fn it_prints_its_version_completions_and_dissector() {
         );
     }
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_server_under_nohup_outlives_its_terminal() {
+    let (place, mut nohup) = (Place::new(), std::process::Command::new("nohup"));
+    nohup.arg(process::PROGRAM);
+    let server = place.start_as(nohup, "receive 127.0.0.1:0 --into inbox --insecure");
+    let address = server
+        .wait_for("listening on ")
+        .replace("listening on ", "");
+    server.signal("HUP");
+    place
+        .run(&format!("send client.pub {address} --insecure"))
+        .expect(0, "1 file");
+}

@@ -8,6 +8,7 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::Duration;
 
+pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_aqueduct");
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const SERVER: &str = "--key server --allow client.pub";
 pub(crate) const CLIENT: &str = "--key client --peer server.pub";
@@ -41,7 +42,10 @@ impl Place {
     }
 
     pub(crate) fn start(&self, arguments: &str) -> Process {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_aqueduct"));
+        self.start_as(Command::new(PROGRAM), arguments)
+    }
+
+    pub(crate) fn start_as(&self, mut command: Command, arguments: &str) -> Process {
         command.args(arguments.split(' ')).current_dir(&self.0);
         let mut child = command
             .stdin(Stdio::piped())
@@ -85,10 +89,10 @@ impl Process {
         }
     }
 
-    pub(crate) fn terminate(&self) {
+    pub(crate) fn signal(&self, name: &str) {
         assert!(
             Command::new("kill")
-                .arg(self.child.id().to_string())
+                .args(["-s", name, &self.child.id().to_string()])
                 .status()
                 .unwrap()
                 .success()

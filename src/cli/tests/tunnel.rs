@@ -200,7 +200,7 @@ fn the_client_says_why_the_server_refuses() {
 fn sigterm_refuses_new_connections_and_lets_open_ones_finish() {
     let tunnel = Tunnel::plain();
     let [near, far] = tunnel.open();
-    tunnel.server.terminate();
+    tunnel.server.signal("TERM");
     tunnel.server.wait_for("draining");
     until_reset(&tunnel.enter());
     pass(&far, &near, 1_000_000);
@@ -209,7 +209,7 @@ fn sigterm_refuses_new_connections_and_lets_open_ones_finish() {
 
     let tunnel = Tunnel::new(" --drain 100ms", Impairments::default());
     let ends = tunnel.open();
-    tunnel.server.terminate();
+    tunnel.server.signal("TERM");
     tunnel.server.finish().expect(0, "resetting 1 open");
     ends.iter().for_each(|end| _ = until_reset(end));
 }
