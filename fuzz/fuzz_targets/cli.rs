@@ -23,6 +23,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     if let Ok(request) = perf::Request::read(&mut &[&perf::PREFACE, &message[..]].concat()[..]) {
         assert!(request.load.is_none_or(|it| perf::TIMES.contains(&it.time)));
     }
+    let _ = perf::read::<perf::Greeting>(&mut &message[..]);
     let _ = perf::read::<perf::Received>(&mut &message[..]);
     let _ = perf::read::<perf::Sent>(&mut &message[..]).map(|it| it.loss());
 });

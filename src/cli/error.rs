@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use aqueduct::error::ResetCode;
 use aqueduct::{CloseReason, StreamError};
 
 use crate::transfer::failure::Failure;
@@ -53,18 +54,21 @@ impl Error {
 
     /// Describes the failure of an open connection.
     pub(crate) fn lost(error: io::Error) -> Self {
+        let why = describe(&error);
         match error.kind() {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ConnectionRefused => {
-                Error::new(Code::Connect, error)
+                Error::new(Code::Connect, why)
             }
-            io::ErrorKind::InvalidData => Error::new(Code::Protocol, error),
-            _ => Error::new(Code::Lost, format!("connection lost: {error}")),
+            io::ErrorKind::InvalidData => Error::new(Code::Protocol, why),
+            _ => Error::new(Code::Lost, format!("connection lost: {why}")),
         }
     }
 
     pub(crate) fn connect(server: &str, error: &io::Error) -> Self {
-        let why = reason(error).map_or_else(|| error.to_string(), ToString::to_string);
-        Error::new(Code::Connect, format!("cannot connect to {server}: {why}"))
+        Error::new(
+            Code::Connect,
+            format!("cannot connect to {server}: {}", describe(error)),
+        )
     }
 
     pub(crate) fn listen(address: impl Display) -> impl Fn(io::Error) -> Self {
@@ -81,8 +85,22 @@ impl Error {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
+        if let Failure::NobodyListens { name, source } = &failure {
+            return Error::connect(name, source);
+        }
         let (code, text) = (failure.exit_code(), failure.to_string());
         Error { code, text }
+    }
+}
+
+/// Describes an error without the peer's address.
+fn describe(error: &io::Error) -> String {
+    match reason(error) {
+        Some(CloseReason::Unsupported(ResetCode::MODE)) => {
+            "secure mode required; use --key and --peer".into()
+        }
+        Some(reason) => reason.to_string(),
+        None => error.to_string(),
     }
 }
 

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::address::{host_and_port, listen_address};
 use crate::error::{Code, Error, log};
 use crate::interrupt::Interrupt;
 use crate::keys::{ClientKeys, ServerKeys};
@@ -44,7 +45,7 @@ pub(crate) struct SendOptions {
   aqueduct receive 0.0.0.0:9000 --into inbox --key server.key --allow client.key.pub")]
 pub(crate) struct ReceiveOptions {
     /// The UDP address to listen on
-    #[arg(value_name = "UDP_ADDR")]
+    #[arg(value_name = "UDP_ADDR", value_parser = listen_address)]
     address: SocketAddr,
     /// The directory to store the files in, which is created if it is missing
     #[arg(long, value_name = "DIR")]
@@ -66,7 +67,7 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
     transport::configure(options.keys.config()?);
     // One list, because clap accepts no flag between a list and a last argument.
     let (to, paths) = match options.arguments.split_last() {
-        Some((to, paths)) if !paths.is_empty() && to.to_string_lossy().contains(':') => {
+        Some((to, paths)) if !paths.is_empty() && host_and_port(&to.to_string_lossy()).is_ok() => {
             (to.to_string_lossy(), paths)
         }
         _ => {
@@ -101,6 +102,10 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
     }
     if result.as_ref().is_err_and(Failure::may_resume) {
         log("to continue, repeat the command with --resume");
+    } else if !options.resume && result.as_ref().is_err_and(Failure::is_existing_file) {
+        log(
+            "with --resume, files that the receiver already has are accepted if they are identical",
+        );
     }
     transport::drain(DRAIN);
     result?;
@@ -116,7 +121,9 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
 pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
     transport::configure(options.keys.config()?);
     let path = options.into.clone();
-    std::fs::create_dir_all(&path).map_err(|source| Failure::Directory { path, source })?;
+    if !path.exists() {
+        std::fs::create_dir_all(&path).map_err(|source| Failure::Directory { path, source })?;
+    }
     let receiver = Receiver {
         inbox: Inbox::open(options.into, options.force)?,
         interrupt: interrupt()?,
@@ -135,7 +142,9 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
             false => |_, _, _| {},
         },
         sender: |terminal, peer, total| {
-            terminal.problem(&format!("{peer}: received and verified {total}"))
+            if total.files > 0 {
+                terminal.problem(&format!("{peer}: received and verified {total}"));
+            }
         },
     };
     let result = receiver.serve(listener, options.once, report);

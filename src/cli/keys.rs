@@ -59,6 +59,12 @@ fn load(key: Option<&PathBuf>, trusted: &[PathBuf]) -> Result<Config, Error> {
 }
 
 pub(crate) fn generate(files: &[PathBuf]) -> Result<(), Error> {
+    if let Some(file) = files.iter().find(|file| file.symlink_metadata().is_ok()) {
+        return Err(Error::new(
+            Code::Other,
+            format!("{} exists already", file.display()),
+        ));
+    }
     let create = |file: &PathBuf| {
         PrivateKey::generate()?.save(file)?;
         log(format_args!("wrote {0} and {0}.pub", file.display()));

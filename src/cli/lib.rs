@@ -3,6 +3,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "a program measures real time")]
 
+mod address;
 mod chain;
 mod cluster;
 mod command;

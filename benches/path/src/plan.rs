@@ -252,6 +252,7 @@ pub(crate) fn figures(seconds: u64) -> Vec<Task> {
     let stacks = [
         "aqueduct:bbr",
         "aqueduct:bbr+150",
+        "aqueduct:default",
         "aqueduct:cubic",
         "tcp:cubic",
         "tcp:bbr",

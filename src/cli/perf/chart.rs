@@ -48,7 +48,7 @@ fn panel(
         .margin(12)
         .x_label_area_size(40)
         .y_label_area_size(70)
-        .build_cartesian_2d(0.0..end * 1.2, 0.0..top * 1.1)?;
+        .build_cartesian_2d(0.0..end * 1.3, 0.0..top * 1.1)?;
     chart
         .configure_mesh()
         .max_light_lines(0)
@@ -60,7 +60,7 @@ fn panel(
         let style = color.stroke_width(2);
         chart
             .draw_series(LineSeries::new(points(test), style))?
-            .label(format!("{} {}", test.transport, test.direction))
+            .label(test.name())
             .legend(move |(x, y)| PathElement::new([(x, y), (x + 16, y)], style));
     }
     chart

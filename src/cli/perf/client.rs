@@ -10,11 +10,12 @@ use aqueduct::{CloseReason, Endpoint, EndpointBuilder};
 use super::diagnosis::{self, diagnose};
 use super::flow::{self, Connection};
 use super::protocol::{
-    self, CONNECT_TIMEOUT, Direction, INTERVALS, Load, Received, Request, Sent, Token,
+    self, CONNECT_TIMEOUT, Direction, Greeting, INTERVALS, Load, Received, Request, Sent, Token,
     WARM_UP_INTERVALS,
 };
 use super::report::{Latency, Ping, Report, Test, Transport};
 use crate::error::{Error, log, reason};
+use crate::transfer::report::escaped;
 use crate::transfer::send::resolve;
 
 const IDLE_PINGS: usize = 10;
@@ -34,6 +35,7 @@ struct Client {
     endpoint: Endpoint,
     server: SocketAddr,
     token: Token,
+    server_algorithm: Option<String>,
 }
 
 pub(super) fn measure(plan: &Plan<'_>, builder: EndpointBuilder) -> Result<Report, Error> {
@@ -50,6 +52,7 @@ pub(super) fn measure(plan: &Plan<'_>, builder: EndpointBuilder) -> Result<Repor
                 endpoint,
                 server,
                 token,
+                server_algorithm: None,
             },
             stream,
         ))
@@ -74,13 +77,15 @@ pub(super) fn measure(plan: &Plan<'_>, builder: EndpointBuilder) -> Result<Repor
     let first = client
         .request(Connection::Aqueduct(stream), None)
         .map_err(Error::lost)?;
-    client.token = protocol::read(&mut &first).map_err(Error::lost)?;
+    client.token = protocol::read::<Greeting>(&mut &first)
+        .map_err(Error::lost)?
+        .token;
     client
         .run(plan, Transport::Aqueduct, &first, &mut report)
         .map_err(Error::lost)?;
     if plan.with_tcp {
         let compared = client.open(Transport::Tcp, None).and_then(|echo| {
-            protocol::read::<Token>(&mut &echo)?;
+            client.server_algorithm = protocol::read::<Greeting>(&mut &echo)?.algorithm;
             client.run(plan, Transport::Tcp, &echo, &mut report)
         });
         if let Err(error) = compared {
@@ -167,6 +172,10 @@ impl Client {
             report.tests.push(Test {
                 transport,
                 direction,
+                tcp_algorithm: match direction {
+                    Direction::Up => echo.algorithm(),
+                    Direction::Down => self.server_algorithm.as_ref().map(escaped),
+                },
                 goodput_mbps: goodput,
                 idle_rtt_ms: Latency::of(&idle),
                 loaded_rtt_ms: Latency::of(&loaded[warm..]).or(Latency::of(&loaded)),

@@ -35,7 +35,7 @@ pub(super) fn udp_blocked(port: u16) -> Diagnosis {
         direction: None,
         limit: Limit::UdpBlocked,
         text: format!(
-            "UDP is blocked: the host accepts TCP on port {port}, but does not answer over UDP. If `aqueduct perf serve` runs there, allow UDP port {port} and its replies in each firewall on the path."
+            "UDP is blocked, or `aqueduct perf serve` is not running: port {port} answers over TCP but not over UDP. Allow UDP port {port} and its replies in each firewall on the path."
         ),
     }
 }
@@ -50,6 +50,7 @@ pub(super) fn diagnose(
         Direction::Up => ("this host", "the server"),
         Direction::Down => ("the server", "this host"),
     };
+    let is_window_ample = sent.window_bytes as f64 > 3.0 * sent.min_rtt_s * goodput * 1e6 / 8.0;
     let (loss, mtu) = (sent.loss(), sent.path_mtu);
     let (limit, text) = if socket_drops > sent.packets_sent / 1_000
         && socket_drops >= sent.packets_lost / 2
@@ -58,7 +59,7 @@ pub(super) fn diagnose(
             "socket buffers: {receiver} dropped {socket_drops} packets that had arrived. There, run `sysctl -w net.core.rmem_max=8388608`, and use no smaller --socket-buffer."
         );
         (Limit::SocketBuffers, text)
-    } else if sent.limited_by_window > WINDOW_SHARE && sent.is_reader_behind {
+    } else if sent.limited_by_window > WINDOW_SHARE && is_window_ample {
         (
             Limit::Application,
             format!(
@@ -93,7 +94,7 @@ pub(super) fn diagnose(
         (
             Limit::Loss,
             format!(
-                "loss: {share:.1}% of the packets are lost, to a noisy link, a policer or a small buffer."
+                "loss: {share:.1}% of the packets are lost to a noisy link, a policer or a small buffer. Retransmissions make up for it, so the link may be nearly full too."
             ),
         )
     } else {

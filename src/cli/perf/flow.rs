@@ -42,6 +42,20 @@ impl Connection {
         }
     }
 
+    /// Returns this side's congestion control on a TCP connection, where the system names it.
+    pub(super) fn algorithm(&self) -> Option<String> {
+        #[cfg(target_os = "linux")]
+        if let Connection::Tcp(stream) = self {
+            let name = socket2::SockRef::from(stream).tcp_congestion().ok()?;
+            return Some(
+                String::from_utf8_lossy(&name)
+                    .trim_end_matches('\0')
+                    .to_owned(),
+            );
+        }
+        None
+    }
+
     pub(super) fn aqueduct(&self) -> Option<&Stream> {
         match self {
             Connection::Aqueduct(stream) => Some(stream),
@@ -97,6 +111,7 @@ pub(super) fn send(
     });
     let (zeros, start, interval) = (vec![0; chunk], Instant::now(), load.time / INTERVALS);
     let (mut written, mut due, mut baseline) = (0.0, interval * WARM_UP_INTERVALS, None);
+    let mut window = 0;
     while !is_done() && start.elapsed() < load.time + TIMEOUT {
         written += or_zero_on_timeout(to.write(&zeros))? as f64;
         if let Some(rate) = bytes_per_second {
@@ -104,14 +119,19 @@ pub(super) fn send(
         }
         if let Some(stream) = to.aqueduct().filter(|_| start.elapsed() >= due) {
             let info = stream.info();
-            report(since(baseline.get_or_insert_with(|| info.clone()), &info));
+            window = window.max(info.window + u64::from(info.unread_at_peer));
+            report(since(
+                baseline.get_or_insert_with(|| info.clone()),
+                &info,
+                window,
+            ));
             due = start.elapsed() + interval;
         }
     }
     Ok(())
 }
 
-fn since(before: &Info, now: &Info) -> Sent {
+fn since(before: &Info, now: &Info, window_bytes: u64) -> Sent {
     let total = now
         .time_sending
         .saturating_sub(before.time_sending)
@@ -128,7 +148,8 @@ fn since(before: &Info, now: &Info) -> Sent {
         packets_sent: now.packets_sent - before.packets_sent,
         packets_lost: lost(now).saturating_sub(lost(before)),
         path_mtu: now.path_mtu,
-        is_reader_behind: u64::from(now.unread_at_peer) > now.window,
+        window_bytes,
+        min_rtt_s: now.min_rtt.unwrap_or_default().as_secs_f64(),
     }
 }
 

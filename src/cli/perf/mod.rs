@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use aqueduct::{Config, Endpoint, EndpointBuilder, EndpointConfig};
 
+use crate::address::{host_and_port, listen_address};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};
 use crate::units::{parse_duration, parse_size};
@@ -25,6 +26,7 @@ pub(crate) enum Command {
   aqueduct perf serve 0.0.0.0:5000 --key server.key --allow client.key.pub")]
     Serve {
         /// The address to listen on
+        #[arg(value_parser = listen_address)]
         address: SocketAddr,
         #[command(flatten)]
         buffers: Buffers,
@@ -41,7 +43,7 @@ pub(crate) enum Command {
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// The perf server
-    #[arg(value_name = "HOST:PORT")]
+    #[arg(value_name = "HOST:PORT", value_parser = host_and_port)]
     server: String,
     /// Measure only uploads or downloads [default: both]
     #[arg(long)]

@@ -36,8 +36,15 @@ pub(super) enum Direction {
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) token: Token,
-    /// Without a load, the server sends a token and then returns every byte.
+    /// Without a load, the server sends a [`Greeting`] and then returns every byte.
     pub(super) load: Option<Load>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Greeting {
+    pub(super) token: Token,
+    /// The server's congestion control on a TCP connection.
+    pub(super) algorithm: Option<String>,
 }
 
 /// A flow of zeros. After an upload, the server sends [`Received`]. During a download over
@@ -68,8 +75,9 @@ pub(super) struct Sent {
     pub(super) packets_lost: u64,
     /// The largest UDP payload.
     pub(super) path_mtu: u16,
-    /// Whether the receiving application had left more than half of the window unread.
-    pub(super) is_reader_behind: bool,
+    /// The largest receive window, with the data that was unread in it.
+    pub(super) window_bytes: u64,
+    pub(super) min_rtt_s: f64,
 }
 
 impl Sent {

@@ -27,6 +27,8 @@ pub(super) enum Transport {
 pub(super) struct Test {
     pub(super) transport: Transport,
     pub(super) direction: Direction,
+    /// The congestion control of a TCP sender.
+    pub(super) tcp_algorithm: Option<String>,
     pub(super) goodput_mbps: f64,
     pub(super) idle_rtt_ms: Option<Latency>,
     pub(super) loaded_rtt_ms: Option<Latency>,
@@ -63,6 +65,18 @@ impl Latency {
     }
 }
 
+impl Test {
+    pub(super) fn name(&self) -> String {
+        let algorithm = self.tcp_algorithm.as_ref().map(|name| format!(" ({name})"));
+        format!(
+            "{} {}{}",
+            self.transport,
+            self.direction,
+            algorithm.unwrap_or_default()
+        )
+    }
+}
+
 impl Report {
     pub(super) fn new(server: &str) -> Self {
         Report {
@@ -79,7 +93,7 @@ impl fmt::Display for Report {
         if !self.tests.is_empty() {
             writeln!(
                 f,
-                "                     goodput   idle RTT  loaded RTT  loaded p95    loss"
+                "                        goodput   idle RTT  loaded RTT  loaded p95    loss"
             )?;
         }
         let cell = |value: Option<f64>, unit: &str| {
@@ -88,8 +102,8 @@ impl fmt::Display for Report {
         for test in &self.tests {
             writeln!(
                 f,
-                "{:<13}{:>15}{:>11}{:>12}{:>12}{:>8}",
-                format!("{} {}", test.transport, test.direction),
+                "{:<16}{:>15}{:>11}{:>12}{:>12}{:>8}",
+                test.name(),
                 cell(Some(test.goodput_mbps), " Mbit/s"),
                 cell(test.idle_rtt_ms.map(|it| it.median), " ms"),
                 cell(test.loaded_rtt_ms.map(|it| it.median), " ms"),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use aqueduct::{EndpointBuilder, Keepalive};
 
 use super::flow::{self, Connection, TIMEOUT};
-use super::protocol::{self, CONNECT_TIMEOUT, Direction, Load, Request, Token};
+use super::protocol::{self, CONNECT_TIMEOUT, Direction, Greeting, Load, Request, Token};
 use crate::error::{Error, log};
 use crate::keys::ServerKeys;
 
@@ -119,7 +119,8 @@ fn serve(mut connection: &Connection, peer: SocketAddr) -> io::Result<()> {
 }
 
 fn echo(mut connection: &Connection, token: Token) -> io::Result<()> {
-    connection.write_all(&protocol::encode(&token)?)?;
+    let algorithm = connection.algorithm();
+    connection.write_all(&protocol::encode(&Greeting { token, algorithm })?)?;
     if let Some(stream) = connection.aqueduct() {
         // The first connection is silent during the measurements of TCP.
         stream.set_read_timeout(None)?;

@@ -90,7 +90,8 @@ fn resume_keeps_identical_files_and_only_force_replaces_others() {
     for (name, len) in [("small", 10), ("small", 11), ("a/large", 2_000_000)] {
         let changed = place.path("inbox/tree").join(name);
         fs::write(&changed, vec![1; len]).unwrap();
-        transfer(&place, "tree --resume", "").expect(10, &format!("tree/{name} exists already"));
+        transfer(&place, "tree --resume", "")
+            .expect(10, &format!("tree/{name} exists already and differs"));
         assert!(fs::read(&changed).unwrap() == vec![1; len]);
         transfer(&place, "tree --resume", " --force").expect(0, "");
         assert_arrived(&place);

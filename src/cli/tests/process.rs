@@ -129,6 +129,14 @@ impl Drop for Process {
 }
 
 impl Output {
+    #[track_caller]
+    pub(crate) fn expect_without(self, code: i32, message: &str) {
+        assert!(
+            self.code == Some(code) && !self.stderr.contains(message),
+            "{self:?}"
+        );
+    }
+
     /// Asserts the exit code and a part of stderr, and returns stdout.
     #[track_caller]
     pub(crate) fn expect(self, code: i32, message: &str) -> String {

@@ -86,6 +86,20 @@ fn until_reset(mut stream: &TcpStream) -> Vec<u8> {
     data
 }
 
+/// Waits for a reset without reading.
+fn wait_for_error(stream: &TcpStream) {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    stream.set_nonblocking(true).unwrap();
+    runtime.block_on(async {
+        let stream = tokio::net::TcpStream::from_std(stream.try_clone().unwrap()).unwrap();
+        let failed = tokio::time::timeout(TIMEOUT, stream.ready(tokio::io::Interest::ERROR));
+        assert!(failed.await.unwrap().unwrap().is_error());
+    });
+}
+
 /// Writes until the stream blocks, and returns the number of bytes.
 fn fill(mut stream: &TcpStream) -> usize {
     stream
@@ -132,6 +146,8 @@ fn a_reset_follows_the_data_before_it_in_both_directions() {
         reset(one);
         assert_eq!(until_reset(&other), b"last");
     }
+    tunnel.server.signal("TERM");
+    tunnel.server.finish().expect_without(0, "connection lost");
 }
 
 #[test]
@@ -148,7 +164,7 @@ fn a_stalled_connection_blocks_only_its_writer_and_still_carries_a_reset() {
     until_reset(&near);
     fill(&other_near);
     reset(other_near);
-    tunnel.client.wait_for("connection lost");
+    wait_for_error(&other_far);
     until_reset(&other_far);
 }
 
@@ -210,7 +226,10 @@ fn sigterm_refuses_new_connections_and_lets_open_ones_finish() {
     let tunnel = Tunnel::new(" --drain 100ms", Impairments::default());
     let ends = tunnel.open();
     tunnel.server.signal("TERM");
-    tunnel.server.finish().expect(0, "resetting 1 open");
+    tunnel
+        .server
+        .finish()
+        .expect(0, "resetting the open connections (1)");
     ends.iter().for_each(|end| _ = until_reset(end));
 }
 

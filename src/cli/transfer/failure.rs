@@ -112,6 +112,17 @@ impl Failure {
         }
     }
 
+    /// Returns whether the receiver has refused to overwrite something.
+    pub(crate) fn is_existing_file(&self) -> bool {
+        matches!(
+            self,
+            Failure::AtPeer {
+                problem: Problem::Exists,
+                ..
+            }
+        )
+    }
+
     /// What the peer is told about this, if it can still hear it.
     pub(crate) fn problem(&self) -> Problem {
         match self {
@@ -131,7 +142,10 @@ impl Failure {
         }
         Failure::PeerGone {
             doing: doing.to_owned(),
-            reason: error.to_string(),
+            reason: match error.kind() {
+                io::ErrorKind::UnexpectedEof => "the peer stopped sending".to_owned(),
+                _ => error.to_string(),
+            },
         }
     }
 

@@ -181,10 +181,15 @@ impl Claim {
         if self.inbox.overwrite || self.target.symlink_metadata().is_err() {
             return Ok(());
         }
+        let how = if self.attributes.may_exist {
+            " and differs"
+        } else {
+            ""
+        };
         Err(Failure::Refused {
             problem: Problem::Exists,
             text: format!(
-                "{} exists already; the receiver's --force overwrites",
+                "{} exists already{how}; the receiver's --force overwrites",
                 self.shown
             ),
         })

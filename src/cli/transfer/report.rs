@@ -10,7 +10,7 @@ use crate::transport::Repairs;
 use crate::units;
 
 const BAR: &str =
-    "{prefix:20!} {bar:30} {bytes:>10}/{total_bytes} {binary_bytes_per_sec:>13} {eta:>4} left";
+    "{prefix:20!} {wide_bar} {bytes:>10}/{total_bytes} {binary_bytes_per_sec:>13} {eta:>4} left";
 /// A smaller transfer is over before a bar could be read.
 const BAR_BYTES_MIN: u64 = 256 << 10;
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use aqueduct::{Config, Keepalive};
 
+use crate::address::{host_and_port, listen_address};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};
 
@@ -29,7 +30,7 @@ pub(crate) enum Command {
   aqueduct tunnel serve 0.0.0.0:4000 --to 127.0.0.1:22 --key server.key --allow client.key.pub")]
     Serve {
         /// The UDP address to listen on
-        #[arg(value_name = "UDP_ADDR")]
+        #[arg(value_name = "UDP_ADDR", value_parser = listen_address)]
         address: SocketAddr,
         /// The HOST:PORT of the TCP server
         #[arg(long, value_name = "TCP_ADDR", value_parser = host_and_port)]
@@ -49,7 +50,7 @@ pub(crate) enum Command {
         #[arg(value_name = "UDP_ADDR", value_parser = host_and_port)]
         server: String,
         /// The TCP address to listen on
-        #[arg(long, value_name = "TCP_ADDR", group = "local")]
+        #[arg(long, value_name = "TCP_ADDR", value_parser = listen_address, group = "local")]
         listen: Option<SocketAddr>,
         /// Carry standard input and output instead, as for ssh's ProxyCommand
         #[arg(long, group = "local")]
@@ -61,19 +62,11 @@ pub(crate) enum Command {
     },
 }
 
-/// Checks the form only. A name is resolved for each connection, so that it may change.
-fn host_and_port(text: &str) -> Result<String, &'static str> {
-    match text
-        .rsplit_once(':')
-        .map(|(host, port)| (host, port.parse()))
-    {
-        Some((host, Ok(1..=u16::MAX))) if !host.is_empty() => Ok(text.to_owned()),
-        _ => Err("expected HOST:PORT, such as 127.0.0.1:22"),
-    }
-}
-
-fn tuned(config: Config) -> Config {
-    config.with_nodelay(true).with_keepalive(Some(KEEPALIVE))
+fn tuned(config: Config, limits: service::Limits) -> Config {
+    config
+        .with_fec(!limits.no_fec)
+        .with_nodelay(true)
+        .with_keepalive(Some(KEEPALIVE))
 }
 
 pub(crate) fn run(command: Command) -> Result<(), Error> {
@@ -88,7 +81,16 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
                 to,
                 limits,
                 keys,
-            } => server::run(address, to.into(), &tuned(keys.config()?), &keys, limits).await,
+            } => {
+                server::run(
+                    address,
+                    to.into(),
+                    &tuned(keys.config()?, limits),
+                    &keys,
+                    limits,
+                )
+                .await
+            }
             Command::Connect {
                 server,
                 listen,
@@ -96,7 +98,7 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
                 keys,
                 ..
             } => {
-                let dialer = client::Dialer::new(server, tuned(keys.config()?));
+                let dialer = client::Dialer::new(server, tuned(keys.config()?, limits));
                 match listen {
                     Some(address) => client::listen(address, dialer, limits).await,
                     None => client::stdio(dialer).await,

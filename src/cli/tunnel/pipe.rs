@@ -26,6 +26,24 @@ const STALL: Duration = Duration::from_secs(2);
 /// Joins the two streams until both directions have ended. Any other outcome resets both, and so
 /// does the end of this process.
 pub(super) async fn join(local: TcpStream, remote: Stream) -> io::Result<()> {
+    // Programs reset their connections routinely, which is no fault of the tunnel.
+    let is_routine = |error: &io::Error| match reason(error) {
+        Some(reason) => matches!(reason, CloseReason::Reset(_) | CloseReason::ReadSideGone),
+        None => matches!(
+            error.kind(),
+            ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::NotConnected
+        ),
+    };
+    carry(local, remote).await.or_else(|error| {
+        if is_routine(&error) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
+}
+
+async fn carry(local: TcpStream, remote: Stream) -> io::Result<()> {
     local.set_zero_linger()?;
     local.set_nodelay(true)?;
     remote.set_zero_linger()?;
@@ -62,7 +80,7 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
     let why = match code {
         Some(AT_LIMIT) => "the tunnel server is at its --max-connections",
         Some(NO_TARGET) => "the tunnel server cannot connect to its --to address",
-        _ => return error,
+        _ => return remote.and_then(|it| it.take_error().ok()?).unwrap_or(error),
     };
     io::Error::new(ErrorKind::ConnectionRefused, why)
 }

@@ -16,6 +16,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct Limits {
+    /// Send no forward error correction, which on a lossy path can triple the bytes of small messages
+    #[arg(long)]
+    pub(super) no_fec: bool,
     /// Reset further connections while this many are open
     #[arg(long, value_name = "COUNT", default_value_t = 4_096, value_parser = clap::value_parser!(u32).range(1..))]
     max_connections: u32,
@@ -76,7 +79,7 @@ pub(super) async fn run<S, F>(
     drop(accept);
     if !tasks.is_empty() {
         log(format_args!(
-            "draining: waiting up to {:?} for {} open connections",
+            "draining: waiting up to {:?} for the open connections ({})",
             limits.drain,
             tasks.len()
         ));
@@ -86,7 +89,10 @@ pub(super) async fn run<S, F>(
         _ = signals.recv() => {}
     }
     if !tasks.is_empty() {
-        log(format_args!("resetting {} open connections", tasks.len()));
+        log(format_args!(
+            "resetting the open connections ({})",
+            tasks.len()
+        ));
     }
     tasks.shutdown().await;
 }
