@@ -19,7 +19,7 @@ use super::report::{Arrival, Stopwatch, Terminal};
 use crate::transport::Stream;
 
 /// How long a sender may keep a thread without offering a file.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const BETWEEN_FILES: &str = "a pause between files";
 
 pub(super) struct Incoming<'s> {
@@ -116,7 +116,7 @@ impl<'s> Incoming<'s> {
 
     /// Reads the frame after a file. Time that the sender may spend waiting for this side is free.
     fn next_request(&self) -> Result<Frame, FrameError> {
-        self.stream.set_read_timeout(Some(PATIENCE))?;
+        self.stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
         loop {
             let is_behind = self.pending.load(Ordering::Relaxed) > 0;
             match self.stream.peek(&mut [0]) {

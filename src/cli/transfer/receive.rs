@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::failure::Failure;
 use super::inbox::Inbox;
-use super::incoming::{Incoming, PATIENCE};
+use super::incoming::{IDLE_TIMEOUT, Incoming};
 use super::protocol::{Frame, PREFACE, Problem};
 use super::report::{Arrival, Terminal, Total};
 use crate::interrupt::Interrupt;
@@ -154,7 +154,9 @@ impl Receiver {
         stream
             .set_user_timeout(Some(super::USER_TIMEOUT))
             .map_err(broken)?;
-        stream.set_read_timeout(Some(PATIENCE)).map_err(broken)?;
+        stream
+            .set_read_timeout(Some(IDLE_TIMEOUT))
+            .map_err(broken)?;
         let mut preface = [0; PREFACE.len()];
         (&mut &*stream).read_exact(&mut preface).map_err(broken)?;
         if preface != PREFACE {
