@@ -62,8 +62,8 @@ pub(crate) enum Failure {
     #[error("the peer reports: {text}")]
     AtPeer { problem: Problem, text: String },
     /// The receiver was receiving the file from another sender, and did not stop.
-    #[error("the peer reports: {text}, still after {patience:?}; try again later")]
-    StillBusy { text: String, patience: Duration },
+    #[error("the peer reports: {text}, still after {timeout:?}; try again later")]
+    StillBusy { text: String, timeout: Duration },
     /// The peer speaks something else.
     #[error("protocol violation by the peer: {0}")]
     Protocol(&'static str),

@@ -91,13 +91,13 @@ impl Sender {
                     None => failure,
                 });
             };
-            let patience = BUSY_PAUSE * BUSY_RETRIES;
+            let timeout = BUSY_PAUSE * BUSY_RETRIES;
             if retries == 0 {
-                return Err(Failure::StillBusy { text, patience });
+                return Err(Failure::StillBusy { text, timeout });
             }
             if retries == BUSY_RETRIES {
                 self.terminal
-                    .problem(&format!("{text}; waiting up to {patience:?} for its end"));
+                    .problem(&format!("{text}; waiting up to {timeout:?} for its end"));
             }
             retries -= 1;
             if woken.recv_timeout(BUSY_PAUSE).is_ok() {

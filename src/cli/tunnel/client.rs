@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::sync::OnceCell;
 
 use super::pipe;
-use super::service::{self, Limits};
+use super::service::{self, Options};
 use crate::error::{Code, Error, log};
 
 const BACKLOG: u32 = 4_096;
@@ -67,7 +67,7 @@ impl Dialer {
 pub(super) async fn listen(
     address: SocketAddr,
     dialer: Dialer,
-    limits: Limits,
+    options: Options,
 ) -> Result<(), Error> {
     let (signals, dialer) = (service::signals()?, Arc::new(dialer));
     let listener = bind(address).map_err(Error::listen(address))?;
@@ -84,7 +84,7 @@ pub(super) async fn listen(
     let refuse = |stream: TcpStream| _ = stream.set_zero_linger();
     service::run(
         signals,
-        limits,
+        options,
         accept,
         |stream| serve(stream, dialer.clone()),
         refuse,

@@ -36,7 +36,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "TCP_ADDR", value_parser = host_and_port)]
         to: String,
         #[command(flatten)]
-        limits: service::Limits,
+        options: service::Options,
         #[command(flatten)]
         keys: ServerKeys,
     },
@@ -56,15 +56,15 @@ pub(crate) enum Command {
         #[arg(long, group = "local")]
         stdio: bool,
         #[command(flatten)]
-        limits: service::Limits,
+        options: service::Options,
         #[command(flatten)]
         keys: ClientKeys,
     },
 }
 
-fn tuned(config: Config, limits: service::Limits) -> Config {
+fn tuned(config: Config, options: service::Options) -> Config {
     config
-        .with_fec(!limits.no_fec)
+        .with_fec(!options.no_fec)
         .with_nodelay(true)
         .with_keepalive(Some(KEEPALIVE))
 }
@@ -79,28 +79,28 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
             Command::Serve {
                 address,
                 to,
-                limits,
+                options,
                 keys,
             } => {
                 server::run(
                     address,
                     to.into(),
-                    &tuned(keys.config()?, limits),
+                    &tuned(keys.config()?, options),
                     &keys,
-                    limits,
+                    options,
                 )
                 .await
             }
             Command::Connect {
                 server,
                 listen,
-                limits,
+                options,
                 keys,
                 ..
             } => {
-                let dialer = client::Dialer::new(server, tuned(keys.config()?, limits));
+                let dialer = client::Dialer::new(server, tuned(keys.config()?, options));
                 match listen {
-                    Some(address) => client::listen(address, dialer, limits).await,
+                    Some(address) => client::listen(address, dialer, options).await,
                     None => client::stdio(dialer).await,
                 }
             }

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::pipe;
-use super::service::{self, Limits};
+use super::service::{self, Options};
 use crate::error::{Code, Error};
 use crate::keys::ServerKeys;
 
@@ -21,7 +21,7 @@ pub(super) async fn run(
     to: Arc<str>,
     config: &Config,
     keys: &ServerKeys,
-    limits: Limits,
+    options: Options,
 ) -> Result<(), Error> {
     let signals = service::signals()?;
     let listener = Listener::bind_with(address, config)
@@ -32,7 +32,7 @@ pub(super) async fn run(
     let refuse = |stream: Stream| stream.abort(pipe::AT_LIMIT);
     service::run(
         signals,
-        limits,
+        options,
         accept,
         |stream| serve(stream, to.clone()),
         refuse,

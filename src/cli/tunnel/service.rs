@@ -14,8 +14,9 @@ use crate::units::parse_duration;
 /// The pause after a failed `accept`, which usually lacks a file descriptor.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
+// The options that both ends of a tunnel have.
 #[derive(clap::Args, Clone, Copy)]
-pub(crate) struct Limits {
+pub(crate) struct Options {
     /// Send no forward error correction, which on a lossy path can triple the bytes of small messages
     #[arg(long)]
     pub(super) no_fec: bool,
@@ -39,7 +40,7 @@ pub(super) fn signals() -> Result<mpsc::Receiver<()>, Error> {
 /// Serves connections until a signal. `accept` owns the listener, which closes at that moment.
 pub(super) async fn run<S, F>(
     mut signals: mpsc::Receiver<()>,
-    limits: Limits,
+    options: Options,
     accept: impl AsyncFn() -> io::Result<(S, SocketAddr)>,
     serve: impl Fn(S) -> F,
     refuse: impl Fn(S),
@@ -55,7 +56,7 @@ pub(super) async fn run<S, F>(
             accepted = accept() => accepted,
         };
         match accepted {
-            Ok((stream, peer)) if tasks.len() < limits.max_connections as usize => {
+            Ok((stream, peer)) if tasks.len() < options.max_connections as usize => {
                 let serving = serve(stream);
                 tasks.spawn(async move {
                     serving
@@ -66,7 +67,7 @@ pub(super) async fn run<S, F>(
             Ok((stream, peer)) => {
                 log(format_args!(
                     "{peer}: refused at the limit of {} connections",
-                    limits.max_connections
+                    options.max_connections
                 ));
                 refuse(stream);
             }
@@ -80,12 +81,12 @@ pub(super) async fn run<S, F>(
     if !tasks.is_empty() {
         log(format_args!(
             "draining: waiting up to {:?} for the open connections ({})",
-            limits.drain,
+            options.drain,
             tasks.len()
         ));
     }
     tokio::select! {
-        _ = timeout(limits.drain, async { while tasks.join_next().await.is_some() {} }) => {}
+        _ = timeout(options.drain, async { while tasks.join_next().await.is_some() {} }) => {}
         _ = signals.recv() => {}
     }
     if !tasks.is_empty() {
