@@ -162,10 +162,17 @@ fn a_close_that_is_given_up_still_delivers() {
         for polls in 1..3 {
             let (mut client, mut server) = pair().await;
             client.write_all(&bytes(5, 300_000)).await.unwrap();
-            let closed = within_polls(polls, client.close()).await;
+            // The data exceeds the receive window, so `close` cannot finish before the server
+            // reads. Nothing need wake it either, so this loop polls it without waiting.
+            let mut close = Box::pin(client.close());
+            for _ in 0..polls {
+                assert!(within_polls(1, &mut close).await.is_none());
+                yield_now().await;
+            }
+            drop(close);
             let mut got = Vec::new();
             server.read_to_end(&mut got).await.unwrap();
-            assert_eq!(got.len(), 300_000, "{closed:?}");
+            assert_eq!(got.len(), 300_000);
             assert_bytes(5, &got);
         }
     });
