@@ -52,18 +52,25 @@ impl Dropped {
     fn is_expendable(&self) -> bool {
         !self.has_streams() && !self.shards().iter().any(|shard| shard.is_delivering())
     }
+
+    fn close(&self) {
+        self.shards().iter().for_each(Shard::close_now);
+    }
 }
 
 /// Records a binding whose shards have been disowned.
 pub(super) fn remember(parts: &Parts) {
-    let parts = parts.iter();
-    let parts: Vec<_> = parts
-        .map(|(it, udp)| (Arc::downgrade(it), udp.clone()))
-        .collect();
-    if let Some((_, udp)) = parts.iter().find(|(_, udp)| udp.is_open()) {
-        let local = udp.local;
-        lock(&DROPPED).push(Dropped { local, parts });
-        close_excess();
+    let Some((_, udp)) = parts.iter().find(|(_, udp)| udp.is_open()) else {
+        return;
+    };
+    let downgrade = |(shard, udp): &(Arc<Shard>, Arc<Udp>)| (Arc::downgrade(shard), udp.clone());
+    lock(&DROPPED).push(Dropped {
+        local: udp.local,
+        parts: parts.iter().map(downgrade).collect(),
+    });
+    close_excess();
+    for (shard, _) in parts {
+        shard.notify_when_expendable(close_excess);
     }
 }
 
@@ -72,31 +79,36 @@ pub(super) fn close_excess() {
     let mut dropped = lock(&DROPPED);
     dropped.retain(Dropped::is_open);
     let lingering = dropped.iter().filter(|it| !it.has_streams()).count();
-    drop(dropped);
     let excess = lingering.saturating_sub(lingering_max() / DESCRIPTORS_PER_SHARD);
     // A peer notices if its half-closed connection disappears, so those go last.
-    let left = excess - close_matching(excess, |it| !it.has_connections());
-    close_matching(left, |_| true);
+    let mut closing = take_expendable(&mut dropped, excess, |it| !it.has_connections());
+    let left = excess - closing.len();
+    closing.extend(take_expendable(&mut dropped, left, |_| true));
+    drop(dropped);
+    closing.iter().for_each(Dropped::close);
 }
 
 /// Closes the expendable bindings whose address matches.
 pub(super) fn close_where(matches: impl Fn(SocketAddr) -> bool) {
-    close_matching(usize::MAX, |it| matches(it.local));
+    let closing = take_expendable(&mut lock(&DROPPED), usize::MAX, |it| matches(it.local));
+    closing.iter().for_each(Dropped::close);
 }
 
-/// Closes up to `most` expendable bindings that match, and returns their number.
-fn close_matching(most: usize, matches: impl Fn(&Dropped) -> bool) -> usize {
-    let (mut closing, mut left) = (Vec::new(), most);
-    lock(&DROPPED).retain(|dropped| {
-        let closes = left > 0 && matches(dropped) && dropped.is_expendable();
-        if closes {
-            closing.extend(dropped.shards());
-            left -= 1;
+/// Removes and returns up to `most` expendable bindings that match, oldest first.
+fn take_expendable(
+    all: &mut Vec<Dropped>,
+    most: usize,
+    matches: impl Fn(&Dropped) -> bool,
+) -> Vec<Dropped> {
+    let mut taken = Vec::new();
+    for dropped in std::mem::take(all) {
+        if taken.len() < most && matches(&dropped) && dropped.is_expendable() {
+            taken.push(dropped);
+        } else {
+            all.push(dropped);
         }
-        !closes
-    });
-    closing.iter().for_each(Shard::close_now);
-    most - left
+    }
+    taken
 }
 
 /// Whether a dropped binding of `local` still has connections, including half-closed ones.

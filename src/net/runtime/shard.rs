@@ -54,6 +54,8 @@ pub(crate) struct Shard {
     pub(crate) driver_lock: DriverLock<LoopState>,
     /// Who serves the same address, if others do.
     group: OnceLock<ShardGroup>,
+    /// See [`Shard::notify_when_expendable`].
+    on_expendable: OnceLock<fn()>,
     /// Who waits until no connection is left.
     idle: Waiters,
     /// The process that it serves: one that was forked off has its memory and its sockets, but nobody who serves them.
@@ -79,6 +81,8 @@ pub(crate) struct ShardState {
     shared_sockets: [Option<Arc<Udp>>; 2],
     /// The earliest deadline of a task that waits in `idle`.
     wake_idle_at: Option<Time>,
+    /// When to check whether a disowned shard has become expendable.
+    check_expendable_at: Option<Time>,
     /// Sockets that hold what they, or a queue below them, did not take, each once, and when to try it again, in that order.
     retries: Vec<(Time, Arc<Udp>)>,
     pub(crate) backlog: Option<Arc<Backlog>>,
@@ -103,6 +107,7 @@ impl Shard {
                 orphans: VecDeque::new(),
                 shared_sockets: [None, None],
                 wake_idle_at: None,
+                check_expendable_at: None,
                 retries: Vec::new(),
                 backlog: None,
                 handshakes: Handshakes::default(),
@@ -112,6 +117,7 @@ impl Shard {
             context: Arc::new(ShardContext::new(poll.registry())?),
             driver_lock: DriverLock::new(LoopState::new(poll)),
             group: OnceLock::new(),
+            on_expendable: OnceLock::new(),
             idle: Waiters::default(),
             process: Process::current()?,
             #[cfg(all(feature = "tokio", target_os = "linux"))]
@@ -283,6 +289,7 @@ impl Shard {
             state.endpoint.poll_timeout(),
             state.sockets.deadline(),
             state.wake_idle_at,
+            state.check_expendable_at,
             state.retries.first().map(|(at, _)| *at),
         ];
         let housekeeping = housekeeping.into_iter().flatten().min();
@@ -309,10 +316,14 @@ impl Shard {
             udp.plan_retry(false);
         }
         let wakes_idle = state.wake_idle_at.take_if(|at| *at <= now).is_some();
+        let check = state.check_expendable_at.take_if(|at| *at <= now);
         self.plan_housekeeping(&state);
         drop(state);
         if wakes_idle {
             self.idle.wake();
+        }
+        if check.is_some() {
+            self.check_expendable();
         }
         retries
     }

@@ -45,13 +45,17 @@ impl ConnectionRef {
 
     /// Nobody uses the connection any more: it ends in order, or as its options say.
     pub(crate) fn release(&self) {
-        if self.shard.is_inherited() || self.lock().orphaned || !self.mark_released() {
+        if self.shard.is_inherited() || self.lock().orphaned || self.is_released() {
             return;
         }
         self.with(|state, now| {
-            let linger = state.options.linger.map_or(Linger::Background, Linger::For);
-            state.connection().release(now, linger);
+            // Under the lock, so that no thread finds it released before its FIN is queued.
+            if self.mark_released() {
+                let linger = state.options.linger.map_or(Linger::Background, Linger::For);
+                state.connection().release(now, linger);
+            }
         });
+        self.shard.plan_expendable_check();
     }
 
     /// Sends the small writes that wait for more, and releases the lock.

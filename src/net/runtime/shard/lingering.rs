@@ -7,6 +7,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aqueduct_proto::config::EndpointConfig;
 use aqueduct_proto::error::CloseReason;
@@ -18,6 +19,9 @@ use crate::runtime::context::mailbox::Command;
 use crate::runtime::sys::clock;
 use crate::runtime::sys::process::descriptor_limit;
 use crate::runtime::sys::socket::SocketOptions;
+
+/// How often a disowned shard without streams checks whether it has delivered everything.
+const EXPENDABLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns how many lingering sockets one shard may keep.
 pub(crate) fn lingering_max() -> usize {
@@ -124,6 +128,35 @@ impl Shard {
     pub(crate) fn is_delivering(&self) -> bool {
         let is_unacked = |conn: &SharedConnection| conn.ask(|it| !it.connection().is_all_acked());
         self.any_connection(is_unacked) || self.lock().sockets.hold_any()
+    }
+
+    /// Has the loop call `notify` once this disowned shard has no streams and nothing to deliver.
+    pub(crate) fn notify_when_expendable(&self, notify: fn()) {
+        self.on_expendable.get_or_init(|| notify);
+        self.plan_expendable_check();
+    }
+
+    pub(super) fn plan_expendable_check(&self) {
+        if self.on_expendable.get().is_none() {
+            return;
+        }
+        let mut state = self.lock();
+        if !state.owned && state.check_expendable_at.is_none() {
+            state.check_expendable_at = Some(state.now(clock::now()) + EXPENDABLE_CHECK_INTERVAL);
+            self.plan_housekeeping(&state);
+        }
+    }
+
+    pub(super) fn check_expendable(&self) {
+        // Dropping a stream plans the next check.
+        if self.has_streams() {
+            return;
+        }
+        if self.is_delivering() {
+            self.plan_expendable_check();
+        } else if let Some(notify) = self.on_expendable.get() {
+            notify();
+        }
     }
 
     fn any_connection(&self, test: impl Fn(&SharedConnection) -> bool) -> bool {
