@@ -198,7 +198,8 @@ macro_rules! contract {
             fn a_connected_socket_hears_that_the_port_is_closed_and_still_sends() {
                 let closed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
                 let address = closed.local_addr().unwrap();
-                drop(closed);
+                // This keeps the port from other tests, and closes it to every other sender.
+                closed.connect(address).unwrap();
                 let socket = Socket::open(&SocketOptions::toward(address, 1 << 20)).unwrap();
                 let mut receiver = Receiver::new();
                 socket.send(&to(address), b"quote me", 8).unwrap();
