@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Listener};
-use aqueduct_raft::{PeerIdentity, RaftNet, RaftService, ReadBatcher, elections};
+use aqueduct_raft::{PeerHealth, PeerIdentity, RaftNet, RaftService, ReadBatcher, elections};
 use aqueduct_rpc::msg::tokio::RpcServer;
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard, ServerConfig};
 use openraft::{BasicNode, Raft, ServerState, SnapshotPolicy};
@@ -125,6 +125,11 @@ impl KvNode {
     /// Returns the node's status with details for operators.
     pub fn report(&self) -> NodeReport {
         self.shared.report()
+    }
+
+    /// Returns the status of the connections to another node, or `None` before the first call to it.
+    pub fn peer_health(&self, id: u64) -> Option<PeerHealth> {
+        self.shared.net.peer_health(&id)
     }
 
     /// Waits until the node stops by itself, and returns the cause.

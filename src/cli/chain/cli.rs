@@ -8,6 +8,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Parser, Subcommand, value_parser};
 
 use crate::cluster::keys::{ClientKeys, NodeKeys};
+use crate::cluster::timing::Timing;
 
 /// The cluster ID of the `kv` example, so that its nodes can be the control plane.
 pub(crate) const CLUSTER: u128 = 0x6b76_6578;
@@ -94,6 +95,8 @@ pub(crate) struct ControlArguments {
     pub(crate) data: PathBuf,
     #[command(flatten)]
     pub(crate) plane: ControlPlane,
+    #[command(flatten)]
+    pub(crate) timing: Timing,
     #[command(flatten)]
     pub(crate) keys: NodeKeys,
     /// Files of the replicas' public keys. Unlike clients, they may change the membership of chains

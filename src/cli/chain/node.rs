@@ -14,6 +14,7 @@ use super::cli::{CLUSTER, ControlArguments, NodeArguments};
 use crate::cluster::keys::{self, read_all};
 use crate::cluster::output::{Done, Output, with_causes};
 use crate::cluster::signal::interrupted;
+use crate::cluster::timing::warn_of_long_paths;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Shorter problems, such as waiting for another replica to join, are not worth a warning.
@@ -24,6 +25,7 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
         id,
         data,
         plane,
+        timing,
         keys,
         replicas,
     } = arguments;
@@ -44,6 +46,11 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
     let mut config = aqueduct_kv::NodeConfig::new(CLUSTER, id, &data);
     (config.access.nodes, config.access.readers) = (nodes, read_all(&keys.allow)?);
     config.access.readers.retain(|key| !replicas.contains(key));
+    config.profile = timing.profile();
+    let (heartbeat, ids) = (
+        config.profile.heartbeat,
+        Vec::from_iter(members.keys().copied()),
+    );
     let node = KvNode::start(endpoint, config).await.map_err(failed)?;
     // A node keeps running if its output is closed.
     let _ = out.print(
@@ -56,6 +63,7 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
     tokio::select! {
         () = interrupted => Ok(node.shutdown().await.map_err(failed)?),
         error = node.stopped() => Err(failed(error).into()),
+        never = warn_of_long_paths(&node, &ids, heartbeat, out) => match never {},
     }
 }
 

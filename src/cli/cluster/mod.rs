@@ -4,3 +4,4 @@ pub(crate) mod keys;
 pub(crate) mod output;
 pub(crate) mod program;
 pub(crate) mod signal;
+pub(crate) mod timing;

@@ -8,6 +8,7 @@ use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError};
 use clap::{Args, Parser, Subcommand};
 
 use crate::cluster::keys::{ClientKeys, NodeKeys};
+use crate::cluster::timing::Timing;
 
 /// The cluster ID that all nodes and clients of this program use.
 pub(crate) const CLUSTER: u128 = 0x6b76_6578;
@@ -113,8 +114,10 @@ pub(crate) struct NodeArguments {
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) http: Option<String>,
     /// Replace a failed leader after about 120 ms instead of 350 ms. Needs a LAN and fast disks
-    #[arg(long)]
+    #[arg(long, conflicts_with = "rtt")]
     pub(crate) fast: bool,
+    #[command(flatten)]
+    pub(crate) timing: Timing,
     #[command(flatten)]
     pub(crate) keys: NodeKeys,
     /// Files of the public keys that may also change the membership and take backups

@@ -16,6 +16,7 @@ use super::http;
 use crate::cluster::keys::read_all;
 use crate::cluster::output::{Done, Output};
 use crate::cluster::signal::interrupted;
+use crate::cluster::timing::warn_of_long_paths;
 
 /// How often the node looks for problems to report.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,9 +48,14 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
         config.access.admins,
         config.access.readers,
     ) = (nodes, admins, readers);
-    if arguments.fast {
-        config.profile = RaftProfile::fast();
-    }
+    config.profile = match arguments.fast {
+        true => RaftProfile::fast(),
+        false => arguments.timing.profile(),
+    };
+    let (heartbeat, ids) = (
+        config.profile.heartbeat,
+        Vec::from_iter(join.keys().copied()),
+    );
     if arguments.readdress {
         config.moved = join.clone();
     }
@@ -73,6 +79,7 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
     tokio::select! {
         () = interrupted => {}
         error = node.stopped() => return Err(failed(error).into()),
+        never = warn_of_long_paths(&node, &ids, heartbeat, out) => match never {},
     }
     tasks.shutdown().await;
     let mut node = node;

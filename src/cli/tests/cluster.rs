@@ -1,0 +1,50 @@
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use aqueduct_testkit::relay::{Impairments, Relay};
+
+use crate::process::{Place, Process};
+
+/// Starts two nodes that reach each other with an RTT of 80 ms. Returns their addresses too.
+fn distant_nodes(
+    place: &Place,
+    first_port: u16,
+    flags: &str,
+) -> (Vec<Process>, Vec<Relay>, String) {
+    // Below the ephemeral range, so that no other socket takes a port before its node does.
+    let ports = (first_port..).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let own = Vec::from_iter(ports.filter(|it| UdpSocket::bind(it).is_ok()).take(2));
+    let impairments = || Impairments {
+        delay: Duration::from_millis(40),
+        ..Impairments::default()
+    };
+    let relays = Vec::from_iter(own.iter().map(|it| Relay::start(*it, impairments())));
+    let (first, second) = (relays[0].local_addr(), relays[1].local_addr());
+    let start = |(id, listen)| {
+        place.start(&format!(
+            "kv node --id {id} --listen {listen} --join 1={first},2={second} --data n{id} {flags}"
+        ))
+    };
+    let nodes = (1..).zip(own).map(start).collect();
+    (nodes, relays, format!("{first},{second}"))
+}
+
+#[test]
+fn distant_nodes_name_the_flag_that_they_need() {
+    let place = Place::new();
+    let (nodes, _relays, _) = distant_nodes(&place, 19_100, "--insecure");
+    nodes[0].wait_for("start every node with --rtt ");
+}
+
+#[test]
+fn distant_nodes_serve_writes_when_told_their_rtt() {
+    let place = Place::new();
+    let (_nodes, _relays, addresses) = distant_nodes(&place, 19_200, "--rtt 80ms --insecure");
+    let run = |command| {
+        place.run(&format!(
+            "kv {command} --nodes {addresses} --timeout 50 --insecure"
+        ))
+    };
+    run("put color red").expect(0, "");
+    assert_eq!(run("get color --raw").expect(0, ""), "red");
+}
