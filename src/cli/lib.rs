@@ -80,12 +80,16 @@ fn respect_nohup() {
 
 /// Runs the `kv` example.
 pub fn kv_example() -> ExitCode {
+    #[cfg(target_os = "linux")]
+    respect_nohup();
     program::set("kv", false);
     kv::run(kv::Arguments::parse())
 }
 
 /// Runs the `chain` example.
 pub fn chain_example() -> ExitCode {
+    #[cfg(target_os = "linux")]
+    respect_nohup();
     program::set("chain", false);
     chain::run(chain::Arguments::parse())
 }

@@ -85,10 +85,30 @@ impl NodeKeys {
 }
 
 pub(crate) fn config(key: Option<&PathBuf>, trusted: Vec<PeerKey>) -> Result<Config, KeyError> {
-    Ok(match key {
-        Some(file) => Config::new().with_security(Security::new(&PrivateKey::load(file)?, trusted)),
-        None => Config::new(),
-    })
+    let Some(file) = key else {
+        return Ok(Config::new());
+    };
+    let key = PrivateKey::load(file)?;
+    #[cfg(unix)]
+    warn_if_world_readable(file);
+    Ok(Config::new().with_security(Security::new(&key, trusted)))
+}
+
+#[cfg(unix)]
+fn warn_if_world_readable(file: &std::path::Path) {
+    use std::os::unix::fs::PermissionsExt;
+    static WARNED: std::sync::Once = std::sync::Once::new();
+    if file
+        .metadata()
+        .is_ok_and(|it| it.permissions().mode() & 0o004 != 0)
+    {
+        WARNED.call_once(|| {
+            crate::error::log(format_args!(
+                "warning: every user can read the private key {0}; run `chmod 600 {0}`",
+                file.display()
+            ));
+        });
+    }
 }
 
 pub(crate) fn read_all(files: &[PathBuf]) -> Result<Vec<PeerKey>, KeyError> {

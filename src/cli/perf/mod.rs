@@ -8,8 +8,11 @@ mod protocol;
 mod report;
 mod server;
 
+use std::fmt::Display;
+use std::fs::File;
+use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aqueduct::{Config, Endpoint, EndpointBuilder, EndpointConfig};
@@ -131,6 +134,9 @@ pub(crate) fn run(command: Command) -> Result<(), Error> {
 }
 
 fn connect(options: &Options) -> Result<(), Error> {
+    if let Some(path) = &options.svg {
+        check_writable(path).map_err(|error| cannot_write(path, error))?;
+    }
     let plan = client::Plan {
         server: &options.server,
         direction: options.direction,
@@ -153,10 +159,25 @@ fn connect(options: &Options) -> Result<(), Error> {
         return Ok(());
     };
     let written = chart::draw(&report).and_then(|svg| Ok(std::fs::write(path, svg)?));
-    written.map_err(|error| {
-        Error::new(
-            Code::Other,
-            format!("cannot write {}: {error}", path.display()),
-        )
-    })
+    written.map_err(|error| cannot_write(path, error))
+}
+
+/// Finds a bad path before the measurement, and leaves the file as it was.
+fn check_writable(path: &Path) -> io::Result<()> {
+    match File::create_new(path) {
+        Ok(_) => std::fs::remove_file(path),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        Err(_) if path.is_file() || path.is_dir() => {
+            File::options().write(true).open(path).map(drop)
+        }
+        // Opening a pipe would end its reader's input.
+        Err(_) => Ok(()),
+    }
+}
+
+fn cannot_write(path: &Path, error: impl Display) -> Error {
+    Error::new(
+        Code::Other,
+        format!("cannot write {}: {error}", path.display()),
+    )
 }

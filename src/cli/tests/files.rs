@@ -140,3 +140,14 @@ fn small_files_do_not_wait_for_each_other() {
         .expect(0, "1505 files");
     assert_arrived(&place);
 }
+
+#[test]
+fn a_receiver_for_one_sender_prints_its_error_once() {
+    let place = Place::new();
+    let (receiver, address) = place.serve(&format!("receive 127.0.0.1:0 --into . --once {SERVER}"));
+    place
+        .run(&format!("send client.pub {address} {CLIENT}"))
+        .expect(10, "exists already");
+    assert!(receiver.wait_for("exists already").starts_with("error: "));
+    receiver.finish().expect_without(10, "exists already");
+}

@@ -3,6 +3,7 @@
 #![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod cluster;
 mod files;
 mod perf;
 mod process;
@@ -33,6 +34,18 @@ fn every_network_command_needs_keys_or_insecure() {
         .run("send . 127.0.0.1:1 --key server.pub --peer server.pub")
         .expect(2, "this is a public key");
     place.run("keygen server").expect(1, "exists");
+}
+
+#[test]
+fn a_private_key_that_everyone_can_read_gets_a_warning() {
+    use std::os::unix::fs::PermissionsExt;
+    let (place, command) = (
+        Place::new(),
+        "send missing 127.0.0.1:1 --key client --peer server.pub",
+    );
+    place.run(command).expect_without(3, "warning");
+    std::fs::set_permissions(place.path("client"), PermissionsExt::from_mode(0o644)).unwrap();
+    place.run(command).expect(3, "chmod 600 client");
 }
 
 #[test]

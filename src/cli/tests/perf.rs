@@ -91,3 +91,20 @@ fn tcp_gets_no_load_without_a_token() {
     server.wait_for("without a valid token");
     assert!(stream.read_exact(&mut [0]).is_err());
 }
+
+#[test]
+fn a_bad_plot_path_is_reported_before_measuring() {
+    let place = Place::new();
+    let command = |path| format!("perf connect 127.0.0.1:1 --svg {path} --insecure");
+    for path in ["missing/out.svg", "."] {
+        place
+            .run(&command(path))
+            .expect(1, &format!("cannot write {path}"));
+    }
+    std::fs::write(place.path("old.svg"), "old").unwrap();
+    for path in ["old.svg", "new.svg"] {
+        place.run(&command(path)).expect(7, "cannot connect");
+    }
+    assert_eq!(std::fs::read(place.path("old.svg")).unwrap(), b"old");
+    assert!(!place.path("new.svg").exists());
+}

@@ -69,7 +69,7 @@ impl Receiver {
             match event {
                 Event::Accepted(stream, peer) if active < SENDERS_MAX => {
                     active += 1;
-                    self.spawn(stream, peer, events.clone(), report);
+                    self.spawn(stream, peer, events.clone(), report, once);
                 }
                 Event::Accepted(_, peer) => {
                     self.terminal
@@ -102,7 +102,14 @@ impl Receiver {
         }
     }
 
-    fn spawn(&self, stream: Stream, peer: SocketAddr, events: Sender<Event>, report: Report) {
+    fn spawn(
+        &self,
+        stream: Stream,
+        peer: SocketAddr,
+        events: Sender<Event>,
+        report: Report,
+        once: bool,
+    ) {
         let receiver = self.clone();
         thread::spawn(move || {
             let mut total = Total::start();
@@ -111,7 +118,8 @@ impl Receiver {
                 (report.file)(&receiver.terminal, peer, arrival);
             });
             (report.sender)(&receiver.terminal, peer, &total);
-            if let Err(failure) = &result {
+            // With `once`, the caller of `serve` reports the failure.
+            if let (Err(failure), false) = (&result, once) {
                 receiver.terminal.problem(&format!("{peer}: {failure}"));
             }
             // The main thread may have ended already.
