@@ -32,8 +32,8 @@ pub struct NodeConfig {
     pub advertise: Option<String>,
     /// The duration of its lease, from 100 ms to 1 h. Default 1 s.
     ///
-    /// Writes pause for about this long when a replica fails. It should be at least ten RTTs to the
-    /// control plane, and the same on all replicas.
+    /// Writes pause for about this long when a replica fails. It should be the same on all replicas,
+    /// and at least ten RTTs to the control plane and three of that plane's election timeouts.
     pub lease: Duration,
     /// The bytes of writes after which a snapshot replaces the log. A larger state raises this to
     /// its own size. Default 16 MiB.

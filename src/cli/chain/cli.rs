@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aqueduct_chain::{ChainClient, ChainError, ClientConfig, ReadFrom, Store};
-use clap::builder::NonEmptyStringValueParser;
+use clap::builder::{NonEmptyStringValueParser, RangedU64ValueParser};
 use clap::{Args, Parser, Subcommand, value_parser};
 
 use crate::cluster::keys::{ClientKeys, NodeKeys};
@@ -118,8 +118,12 @@ pub(crate) struct NodeArguments {
     /// The data directory; created if missing
     #[arg(long)]
     pub(crate) data: PathBuf,
+    /// Milliseconds after which a silent replica is removed. Writes pause for about this long
+    /// [default: 1000, or about 70 times --rtt]
+    #[arg(long, value_parser = lease_ms())]
+    pub(crate) lease_ms: Option<u64>,
     #[command(flatten)]
-    pub(crate) lease: Lease,
+    pub(crate) timing: Timing,
     /// Restart a chain whose last member is lost, from this replica's older data. Writes that it
     /// lacks are lost. Use this for one start only
     #[arg(long)]
@@ -133,11 +137,8 @@ pub(crate) struct NodeArguments {
     pub(crate) peer: Vec<PathBuf>,
 }
 
-#[derive(Args, Clone, Copy)]
-pub(crate) struct Lease {
-    /// Milliseconds after which a silent replica is removed. Writes pause for about this long
-    #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u64).range(100..=3_600_000))]
-    pub(crate) lease_ms: u64,
+fn lease_ms() -> RangedU64ValueParser {
+    value_parser!(u64).range(100..=3_600_000)
 }
 
 #[derive(Subcommand)]
@@ -212,8 +213,9 @@ pub(crate) struct DemoArguments {
     /// The first of six consecutive UDP ports
     #[arg(long, default_value_t = 7301, value_parser = value_parser!(u16).range(1..=65_530))]
     pub(crate) port: u16,
-    #[command(flatten)]
-    pub(crate) lease: Lease,
+    /// Milliseconds after which a silent replica is removed. Writes pause for about this long
+    #[arg(long, default_value_t = 1_000, value_parser = lease_ms())]
+    pub(crate) lease_ms: u64,
 }
 
 fn address(text: &str) -> Result<String, &'static str> {

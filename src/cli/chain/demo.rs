@@ -41,7 +41,7 @@ pub(crate) async fn run(arguments: DemoArguments, out: Output) -> Done {
         plane: ControlPlane { control },
         name: "demo".into(),
     };
-    let timeout = TIMEOUT.as_secs() + arguments.lease.lease_ms / 500;
+    let timeout = TIMEOUT.as_secs() + arguments.lease_ms / 500;
     let mut demo = Demo {
         arguments,
         target: Target {
@@ -137,10 +137,7 @@ impl Demo {
     }
 
     fn start_replica(&mut self, id: u16) -> Done {
-        let (port, lease) = (
-            self.replica_port(id),
-            self.arguments.lease.lease_ms.to_string(),
-        );
+        let (port, lease) = (self.replica_port(id), self.arguments.lease_ms.to_string());
         let (id, listen) = (id.to_string(), address(port));
         self.spawn(
             port,

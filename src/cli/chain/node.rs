@@ -84,7 +84,9 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
     config.replica_keys = replica_keys;
     config.control_transport =
         keys::config(arguments.keys.key.as_ref(), read_all(&arguments.peer)?)?;
-    config.lease = Duration::from_millis(arguments.lease.lease_ms);
+    config.lease = arguments
+        .lease_ms
+        .map_or(arguments.timing.lease(), Duration::from_millis);
     (config.advertise, config.recover) = (arguments.advertise, arguments.recover);
     if listen.ip().is_unspecified() && config.advertise.is_none() {
         return Err(format!("others cannot reach {listen}; add --advertise HOST:PORT").into());
@@ -107,6 +109,12 @@ async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let status = node.status();
+        if role.is_member() && !status.role.is_member() {
+            out.warn(
+                "this replica lost its lease or its predecessor, and will join again. \
+                 If that repeats on a long path, start it with --rtt or a longer --lease-ms",
+            );
+        }
         if std::mem::replace(&mut role, status.role) != role {
             let (id, epoch) = (status.id, status.epoch);
             let object = json!({ "id": id, "role": role.to_string(), "epoch": epoch });

@@ -13,7 +13,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args)]
 pub(crate) struct Timing {
-    /// The longest round-trip time between nodes, such as 80ms. Needed beyond one data center
+    /// The longest round-trip time between nodes, such as 80ms. Needed beyond one data center.
+    /// Replacing a failed leader takes about 20 times as long
     #[arg(long, value_name = "TIME", value_parser = rtt)]
     rtt: Option<Duration>,
 }
@@ -21,6 +22,11 @@ pub(crate) struct Timing {
 impl Timing {
     pub(crate) fn profile(&self) -> RaftProfile {
         self.rtt.map_or_else(RaftProfile::lan, RaftProfile::wan)
+    }
+
+    /// Returns a lease that a chain's replica keeps through an election in the control plane.
+    pub(crate) fn lease(&self) -> Duration {
+        self.profile().election_max * 10 / 3
     }
 }
 
@@ -56,5 +62,25 @@ pub(crate) async fn warn_of_long_paths(
             ));
             return std::future::pending().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lease_grows_with_the_rtt() {
+        let lease = |ms: Option<u64>| {
+            Timing {
+                rtt: ms.map(Duration::from_millis),
+            }
+            .lease()
+            .as_millis()
+        };
+        assert_eq!(
+            [None, Some(80), Some(10_000)].map(lease),
+            [1_000, 5_666, 667_000]
+        );
     }
 }

@@ -13,6 +13,7 @@ pub(crate) async fn status(nodes: &Nodes, out: Output) -> Done {
         out.print(line_of_heads(), Value::Null)?;
     }
     let (mut answered, mut warnings) = (Vec::new(), Vec::new());
+    let mut leaderless = 0;
     for address in &nodes.nodes {
         let status = match client.status(address).await {
             Ok(status) => status,
@@ -37,9 +38,17 @@ pub(crate) async fn status(nodes: &Nodes, out: Output) -> Done {
         object["address"] = address.as_str().into();
         out.print(format!("{address:<22}{}", line(&status)), object)?;
         warnings.extend(report.iter().flat_map(troubles));
+        leaderless += usize::from(report.is_some_and(|it| !it.is_serving));
         answered.push(status);
     }
     warnings.extend(answered.iter().filter_map(|it| outsider(it, &answered)));
+    if leaderless > 1 && leaderless == nodes.nodes.len() {
+        warnings.push(
+            "all these nodes answer, but none has a working leader. \
+             If they are in different data centers, check that each was started with --rtt"
+                .to_owned(),
+        );
+    }
     if !out.json {
         warnings.iter().for_each(|warning| out.warn(warning));
     }

@@ -32,8 +32,11 @@ fn distant_nodes(
 #[test]
 fn distant_nodes_name_the_flag_that_they_need() {
     let place = Place::new();
-    let (nodes, _relays, _) = distant_nodes(&place, 19_100, "--insecure");
+    let (nodes, _relays, addresses) = distant_nodes(&place, 19_100, "--insecure");
     nodes[0].wait_for("start every node with --rtt ");
+    place
+        .run(&format!("kv status --nodes {addresses} --insecure"))
+        .expect(0, "started with --rtt");
 }
 
 #[test]
