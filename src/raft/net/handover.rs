@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use openraft::{Raft, RaftMetrics, RaftTypeConfig, ServerState};
+use openraft::{Instant, Raft, RaftMetrics, RaftTypeConfig, ServerState};
 use tokio::time::timeout;
 
 use super::peer::Class;
@@ -24,7 +24,8 @@ where
     ///
     /// Stop proposing entries first, and keep serving Raft requests until this returns. The result
     /// is `None` if this node is not the leader, or no successor is elected within twice the
-    /// maximum election timeout.
+    /// maximum election timeout. A leader that was elected less than one such timeout ago first
+    /// waits for the rest of it.
     ///
     /// # Cancel safety
     /// An election that has started continues.
@@ -37,6 +38,7 @@ where
                 return None;
             }
         }
+        wait_until_able_to_vote(raft).await;
         let successor =
             metrics.wait_for(|it| it.current_leader.as_ref().is_some_and(|id| id != me));
         let elected = async {
@@ -119,5 +121,20 @@ where
         peer.call(Class::Control, CAMPAIGN, request, limit)
             .await
             .ok()
+    }
+}
+
+/// openraft's leader refuses votes for one lease after its election. A successor that campaigned
+/// then would depose it without being elected.
+async fn wait_until_able_to_vote<C: RaftTypeConfig>(raft: &Raft<C>) {
+    let lease = Duration::from_millis(raft.config().election_timeout_max);
+    let age = raft.with_raft_state(|state| state.vote_last_modified().map(|at| at.elapsed()));
+    if let Some(left) = age
+        .await
+        .ok()
+        .flatten()
+        .and_then(|age| lease.checked_sub(age))
+    {
+        tokio::time::sleep(left).await;
     }
 }

@@ -162,6 +162,26 @@ fn leadership_is_handed_over_without_an_election_timeout() {
     }
 }
 
+/// openraft's leader refuses votes for one lease after its own election.
+#[test]
+fn a_new_leader_hands_over_only_when_it_can_vote() {
+    block_on(async {
+        let nodes = cluster(3, &Cuts::default()).await;
+        write(&nodes, 1, &mut Vec::new()).await;
+        let mut old = &nodes[leader(&nodes).await];
+        let lease = Duration::from_millis(old.raft.config().election_timeout_max);
+        for _ in 0..3 {
+            let elected = old.raft.with_raft_state(|state| state.vote_last_modified());
+            let elected = elected.await.unwrap().unwrap();
+            let successor = old.net.hand_over(&old.raft).await.expect("a successor");
+            assert!(elected.elapsed() > lease);
+            old = nodes.iter().find(|node| node.id == successor).unwrap();
+            let leads = old.raft.wait(Some(PATIENCE));
+            leads.state(ServerState::Leader, "").await.unwrap();
+        }
+    });
+}
+
 /// Returns a log as a crash leaves it after three commits, with its receipt.
 fn crashed_log(directory: &Path) -> [Vec<u8>; 2] {
     let path = directory.join("running.redb");
