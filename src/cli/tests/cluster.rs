@@ -12,6 +12,7 @@ fn distant_nodes(
     flags: &str,
 ) -> (Vec<Process>, Vec<Relay>, String) {
     // Below the ephemeral range, so that no other socket takes a port before its node does.
+    let first_port = first_port + u16::try_from(std::process::id() % 200).unwrap() * 4;
     let ports = (first_port..).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     let own = Vec::from_iter(ports.filter(|it| UdpSocket::bind(it).is_ok()).take(2));
     let impairments = || Impairments {
@@ -32,7 +33,7 @@ fn distant_nodes(
 #[test]
 fn distant_nodes_name_the_flag_that_they_need() {
     let place = Place::new();
-    let (nodes, _relays, addresses) = distant_nodes(&place, 19_100, "--insecure");
+    let (nodes, _relays, addresses) = distant_nodes(&place, 18_000, "--insecure");
     nodes[0].wait_for("start every node with --rtt ");
     place
         .run(&format!("kv status --nodes {addresses} --insecure"))
@@ -42,7 +43,7 @@ fn distant_nodes_name_the_flag_that_they_need() {
 #[test]
 fn distant_nodes_serve_writes_when_told_their_rtt() {
     let place = Place::new();
-    let (_nodes, _relays, addresses) = distant_nodes(&place, 19_200, "--rtt 80ms --insecure");
+    let (_nodes, _relays, addresses) = distant_nodes(&place, 19_000, "--rtt 80ms --insecure");
     let run = |command| {
         place.run(&format!(
             "kv {command} --nodes {addresses} --timeout 50 --insecure"
