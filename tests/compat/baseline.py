@@ -12,9 +12,23 @@ def owner(name: str, source: str) -> str:
     return {"net": "net", "layers": "rpc"}.get(source.split("::")[0], "proto")
 
 
+def restore_private_fields(index: dict[str, dict]) -> None:
+    """Adds a private field where rustdoc stripped some: such a struct may gain public fields."""
+    key = max(map(int, index))
+    for item in list(index.values()):
+        kind = item["inner"].get("struct", {}).get("kind")
+        plain = kind.get("plain") if isinstance(kind, dict) else None
+        if plain and plain["has_stripped_fields"] and plain["fields"]:
+            key += 1
+            public = index[str(plain["fields"][0])]
+            index[str(key)] = public | {"id": key, "name": "_private", "visibility": "crate"}
+            plain["fields"].append(key)
+
+
 def main() -> None:
     wanted, crate = sys.argv[1], json.load(sys.stdin)
     index = crate["index"]
+    restore_private_fields(index)
     root = index[str(crate["root"])]
     kept = []
     for key in root["inner"]["module"]["items"]:
