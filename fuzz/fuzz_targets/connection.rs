@@ -96,6 +96,8 @@ struct Driver {
     connection: Connection,
     batch: Batch,
     memory_max: usize,
+    /// Further memory, once the peer has asked this side to buffer a remainder.
+    remainder_max: usize,
 }
 
 fuzz_target!(|input: Input| {
@@ -105,7 +107,7 @@ fuzz_target!(|input: Input| {
         driver.apply(op);
         driver.drain();
         assert!(
-            driver.connection.memory() <= driver.memory_max,
+            driver.connection.memory() <= driver.memory_max + driver.remainder_max,
             "memory beyond the buffers"
         );
     }
@@ -151,6 +153,7 @@ impl Driver {
             connection,
             batch: Batch::new(),
             memory_max,
+            remainder_max: 0,
         }
     }
 
@@ -203,6 +206,11 @@ impl Driver {
 
     fn receive(&mut self, from: u8, bytes: &[u8]) {
         if let Ok(packet) = wire::decode(bytes) {
+            let is_empty = matches!(&packet.body, wire::Body::Data(it) if it.payload.is_empty());
+            if is_empty && !packet.flags.fin {
+                let bytes = aqueduct::limits::REMAINDER_BYTES_MAX;
+                self.remainder_max = usize::try_from(bytes).expect("fits");
+            }
             let meta = Meta {
                 from: address(from),
                 to_ip: None,

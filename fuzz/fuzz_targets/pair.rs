@@ -56,6 +56,7 @@ enum Act {
     Wait { millis: u16 },
     Rebind,
     Restart { client: bool },
+    Exit { client: bool },
 }
 
 fuzz_target!(|input: Input| {
@@ -134,6 +135,10 @@ fn perform(sim: &mut Sim, key: ConnectionKey, peer: Option<ConnectionKey>, act: 
         Act::ShutdownWrite { client } => (client, &|io| io.shutdown_write()),
         Act::ShutdownRead { client } => (client, &|io| io.shutdown_read()),
         Act::Close { client } => (client, &|io| io.close()),
+        Act::Exit { client } => (client, &|io| {
+            io.close();
+            io.connection().hand_over_remainder();
+        }),
         Act::Linger { client, millis } => (client, &move |io| {
             io.release(Linger::For(Duration::from_millis(u64::from(millis))));
         }),

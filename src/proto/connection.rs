@@ -19,6 +19,7 @@ mod application;
 mod close;
 mod crowd;
 mod datagrams;
+mod discard;
 mod event;
 mod fec;
 mod handshake;
@@ -35,6 +36,7 @@ mod packed;
 mod path;
 mod random;
 mod receive_limit;
+mod remainder;
 mod secure;
 mod stats;
 mod timers;
@@ -59,6 +61,7 @@ use ack::Acks;
 use ack::imm::Imm;
 use crowd::Turn;
 use datagrams::Datagrams;
+use discard::{Truncation, Undelivered};
 use event::Pending;
 use fec::Fec;
 use handshake::open::Rendezvous;
@@ -74,6 +77,7 @@ use path::Path;
 use path::silence::Silence;
 use random::Random;
 use receive_limit::ReceiveLimit;
+use remainder::RemainderRequests;
 use secure::Secure;
 use stats::info::Counters;
 use stats::limits::Limits;
@@ -88,6 +92,7 @@ pub use datagrams::DatagramError;
 pub use event::{Event, Farewell, LastAck};
 pub(crate) use memory::autotune::SMALL_WINDOW;
 pub use memory::budget::Budget;
+pub use memory::stall::Eviction;
 pub use packed::Packed;
 #[doc(hidden)]
 pub use receive_limit::Inflow;
@@ -218,6 +223,11 @@ pub struct Connection {
     fin_ever_sent: bool,
     /// The application shut its reading down: what arrives behind this offset is thrown away.
     read_shut_at: Option<Offset>,
+    truncation: Option<Truncation>,
+    /// Set only by a failure, and a failed connection is never packed.
+    #[serde(skip)]
+    undelivered: Undelivered,
+    remainder: RemainderRequests,
 
     recovery: Recovery,
     /// Scratch for what recovery says; empty between calls.
@@ -385,6 +395,9 @@ impl Connection {
             fin_order: FinOrder::None,
             fin_ever_sent: false,
             read_shut_at: None,
+            truncation: None,
+            undelivered: Undelivered::default(),
+            remainder: RemainderRequests::default(),
             recovery: Recovery::new(
                 local_first,
                 config.congestion().clone(),

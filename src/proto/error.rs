@@ -235,6 +235,9 @@ pub enum CloseReason {
     /// Secure mode has failed.
     #[error(transparent)]
     Secure(SecureError),
+    /// The stream was closed locally before all of its data was read, as at process exit.
+    #[error("the stream was closed locally, and its unread data was discarded")]
+    Discarded,
 }
 
 impl CloseReason {
@@ -251,7 +254,7 @@ impl CloseReason {
             Self::Reset(_) | Self::Forgotten | Self::Gone | Self::Protocol(_) => ConnectionReset,
             Self::ReadSideGone => BrokenPipe,
             Self::Ended => NotConnected,
-            Self::Aborted(_) | Self::Resources(_) => ConnectionAborted,
+            Self::Aborted(_) | Self::Resources(_) | Self::Discarded => ConnectionAborted,
             Self::LoopEnded | Self::Forked => Other,
             Self::Unreachable(Unreachable::Host) => HostUnreachable,
             Self::Unreachable(Unreachable::Network) => NetworkUnreachable,

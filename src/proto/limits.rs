@@ -30,6 +30,9 @@ pub const RECEIVED_RANGES_MAX: usize = 256;
 pub const GAPS_MAX: usize = 1_024;
 /// What one receive call may fill: the largest train of datagrams that a kernel puts together.
 pub const SLAB_BYTES: usize = 1 << 16;
+/// Bytes beyond its window that a receiver buffers for a peer whose process is exiting. Linux limits
+/// a TCP send buffer, which outlives its process, to the same size by default.
+pub const REMAINDER_BYTES_MAX: u64 = 4 << 20;
 /// The unit in which memory for received data is allocated.
 pub const CHUNK_BYTES: usize = 2_048;
 

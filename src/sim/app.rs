@@ -51,7 +51,8 @@ impl<F: FnMut(&mut Io<'_>)> App for F {
 
 /// An application's handle to its connection.
 ///
-/// The simulator panics if a read returns anything but the next bytes that the peer wrote.
+/// The simulator panics if a read returns anything but the next bytes that the peer wrote, or
+/// reports the end of the stream after received data was discarded.
 pub struct Io<'s> {
     pub(super) now: Time,
     /// What the host's clock shows: what the connection is told.
@@ -127,7 +128,8 @@ impl Io<'_> {
     pub fn peek(&mut self, buffer: &mut [u8]) -> Result<usize, ReadError> {
         let result = self.connection.peek(buffer);
         match (&result, self.peer_flow()) {
-            (Ok(0), _) => {}
+            (Ok(0), _) if buffer.is_empty() => {}
+            (Ok(0), _) => self.check_nothing_discarded(),
             (Ok(seen), Some(flow)) => {
                 if let Err(fault) = self.ledger.flow(flow).check(&buffer[..*seen]) {
                     self.violate(format!("peek: {fault}"));
@@ -247,7 +249,18 @@ impl Io<'_> {
         self.seat.report.read += u64::try_from(data.len()).expect("a length");
     }
 
+    /// `Ok(0)` must not hide acknowledged bytes, even if an error was reported before.
+    fn check_nothing_discarded(&mut self) {
+        let (read, received) = (self.seat.report.read, self.connection.arrived());
+        if read < received && !self.seat.is_read_shut {
+            self.violate(format!(
+                "end of stream after {read} of {received} received bytes"
+            ));
+        }
+    }
+
     fn on_end(&mut self) {
+        self.check_nothing_discarded();
         let is_first = self.seat.report.end_at.is_none();
         let is_explained =
             self.seat.report.failure.is_some() || self.seat.is_read_shut || self.seat.is_aborted;
@@ -264,7 +277,9 @@ impl Io<'_> {
     }
 
     fn on_failed(&mut self, reason: CloseReason) {
-        if self.seat.report.failure.as_ref() == Some(&reason) && self.connection.is_secure() {
+        let is_discard = matches!(reason, CloseReason::Resources(_) | CloseReason::Discarded);
+        let is_repeated = self.seat.report.failure.as_ref() == Some(&reason);
+        if is_repeated && (is_discard || self.connection.is_secure()) {
             return;
         }
         if self.seat.report.failure.is_some() {

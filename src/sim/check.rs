@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aqueduct_proto::config::Config;
 use aqueduct_proto::connection::{Connection, Info, Load, TcpState};
-use aqueduct_proto::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAM_MIN};
+use aqueduct_proto::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAM_MIN, REMAINDER_BYTES_MAX};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{
     self, AckBlock, Body, ConnectionId, Packet, PacketNumber, ProbeKind, TruncatedNumber,
@@ -44,6 +44,10 @@ pub(super) struct Tap {
     numbered: u64,
     /// Bytes of memory that both buffers may hold (I8).
     memory_max: usize,
+    /// Further bytes that it may hold, because the peer has asked it to buffer a remainder.
+    remainder_max: usize,
+    /// The highest offset that the peer has acknowledged.
+    acked_by_peer: u64,
 }
 
 /// What went to and came from one address.
@@ -98,7 +102,12 @@ impl Tap {
         if let Body::Syn(opening) | Body::SynAck(opening) = &packet.body {
             self.credit = self.credit.max(u64::from(opening.window.get()));
         }
+        if matches!(&packet.body, Body::Data(data) if data.payload.is_empty() && !packet.flags.fin)
+        {
+            self.remainder_max = usize::try_from(REMAINDER_BYTES_MAX).expect("a length");
+        }
         if let Some(ack) = &packet.ack {
+            self.acked_by_peer = self.acked_by_peer.max(ack.fields.ack_offset.get());
             let edge = ack
                 .fields
                 .ack_offset
@@ -272,7 +281,13 @@ impl Tap {
                 "I20: a round trip of {rtt:?} on a path of {rtt_min:?}"
             ));
         }
-        if connection.memory() > self.memory_max {
+        if info.bytes_acked > self.acked_by_peer {
+            let (reported, acked) = (info.bytes_acked, self.acked_by_peer);
+            return Err(format!(
+                "reports {reported} bytes as acknowledged, not {acked}"
+            ));
+        }
+        if connection.memory() > self.memory_max.saturating_add(self.remainder_max) {
             return Err(format!(
                 "I8: {} bytes held, bound {}",
                 connection.memory(),

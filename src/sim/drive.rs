@@ -5,7 +5,7 @@ mod drain;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use aqueduct_proto::connection::{Connection, IcmpError};
+use aqueduct_proto::connection::IcmpError;
 use aqueduct_proto::endpoint::Route;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
@@ -87,12 +87,13 @@ impl Sim {
 
     /// Gives connections up that stand still, if the host's memory is used up.
     fn relieve(&mut self, host: HostId) {
-        while let Some(handle) = self.hosts[host.0].endpoint.poll_eviction() {
+        let now = self.clock(host);
+        while let Some((handle, eviction)) = self.hosts[host.0].endpoint.poll_eviction_at(now) {
             let Some(key) = self.hosts[host.0].connection(handle) else {
                 continue;
             };
             let connection = self.connections[key].connection.as_mut();
-            if connection.is_some_and(Connection::evict) {
+            if connection.is_some_and(|it| it.evict_with(eviction)) {
                 self.drain(key);
             }
         }

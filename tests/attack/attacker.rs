@@ -57,9 +57,9 @@ impl Server {
     /// A datagram arrives; what leaves because of it. Then whoever must make room is given up.
     pub(crate) fn receive(&mut self, from: SocketAddr, datagram: &[u8]) -> Vec<Vec<u8>> {
         let out = self.take(from, datagram);
-        while let Some(handle) = self.endpoint.poll_eviction() {
+        while let Some((handle, eviction)) = self.endpoint.poll_eviction_at(self.now) {
             let connection = self.connections.get_mut(&handle);
-            if connection.is_some_and(Connection::evict) {
+            if connection.is_some_and(|it| it.evict_with(eviction)) {
                 let said = self.drain(handle);
                 self.evicted.push((handle, said));
             }

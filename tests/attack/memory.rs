@@ -85,10 +85,7 @@ fn attack_14_four_thousand_unread_connections_stay_within_the_budget() {
     println!("{peers} unread connections: {grown} KiB more, budget {limit} KiB");
     // Beside their data each costs a record of its packets, which another test bounds.
     assert!(grown <= limit + u64::from(peers) * 4, "{grown} KiB");
-    assert!(
-        server.evicted.is_empty(),
-        "nobody has stood still for a second yet"
-    );
+    assert!(server.evicted.is_empty(), "no connection has stalled yet");
     // What was acknowledged is there.
     for attacker in &attackers {
         let acked = server.connections[&attacker.handle]
@@ -121,7 +118,8 @@ fn attack_14_strangers_wait_while_memory_is_used_up_and_the_longest_still_make_r
     assert_eq!(server.endpoint.dropped(DropReason::OutOfMemory), 1);
     // One connection's application reads all the while.
     let reader = attackers[0].clone();
-    for _ in 0..3 {
+    for _ in 0..10 {
+        assert!(server.evicted.is_empty(), "a pause is not a stall");
         read_all(&mut server, &reader);
         server.drain(reader.handle);
         let mut peer = reader.clone();
@@ -168,7 +166,7 @@ fn attack_16_closed_windows_share_the_budget_and_a_newcomer_is_served() {
     let before = held();
     let attackers = crowd(&mut server, peers, 0);
     let (mut owed, mut refused) = (0, 0);
-    // The applications write round after round, a second apart: whoever takes nothing is given up in time.
+    // The applications write in rounds, between which the connections stall.
     for group in attackers.chunks(attackers.len() / 10) {
         for attacker in group {
             let connection = server.connections.get_mut(&attacker.handle).expect("live");
@@ -181,7 +179,7 @@ fn attack_16_closed_windows_share_the_budget_and_a_newcomer_is_served() {
             server.drain(attacker.handle);
         }
         server.leap(Duration::from_millis(1_100));
-        server.leap(Duration::from_millis(1_100));
+        server.leap(Duration::from_millis(8_100));
         is_answered(&mut server, peers + 7);
         let held = server.endpoint.budget().held();
         assert!(held <= budget(), "{held} bytes");

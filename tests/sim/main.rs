@@ -22,6 +22,7 @@ mod narrow;
 mod orders;
 mod partition;
 mod path_mtu;
+mod pressure;
 mod random;
 mod rebind;
 mod reorder;

@@ -3,16 +3,19 @@
 
 use std::time::Duration;
 
-use aqueduct::config::{Config, Keepalive};
+use aqueduct::config::{Config, EndpointConfig, Keepalive};
 use aqueduct::congestion::{AckSample, Congested, Congestion, Controller};
 use aqueduct::error::{CloseReason, ResetCode, SecureError};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{
-    Bottleneck, BottleneckId, ConnectionKey, EcnFault, HostId, Link, Loss, Reorder, Rng, Sim, seeds,
+    App, Bottleneck, BottleneckId, ConnectionKey, EcnFault, HostId, Io, Link, Loss, Reorder, Rng,
+    Sim, seeds,
 };
+use aqueduct::time::Time;
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 
+use crate::pressure::{BUDGET, Uploads};
 use crate::{ms, secs};
 
 /// Scenarios of a run; `AQUEDUCT_SCENARIOS` asks for more.
@@ -57,6 +60,8 @@ struct Scenario {
     disturbances: Vec<(Duration, Disturbance)>,
     conditions: Conditions,
     security: Option<Security>,
+    /// Other traffic that exhausts the server's memory.
+    pressure: Option<Uploads>,
 }
 
 /// What is drawn beside the path and the applications.
@@ -96,6 +101,7 @@ impl Scenario {
             .map(|_| (rng.duration(secs(5)), disturbance(&mut rng)))
             .collect();
         let conditions = conditions(&mut Rng::new(seed, "conditions"), &clean);
+        let mut memory = Rng::new(seed, "memory");
         Scenario {
             seed,
             up: faulty(&mut rng, clean.clone()),
@@ -108,6 +114,7 @@ impl Scenario {
             disturbances,
             conditions,
             security: None,
+            pressure: memory.chance(0.1).then(|| Uploads::random(&mut memory)),
         }
     }
 
@@ -380,15 +387,22 @@ struct Tally {
     bytes: u64,
     failed: u64,
     orderly: u64,
+    evicted: u64,
 }
 
 fn run(scenario: &Scenario) -> Tally {
     let mut sim = Sim::new(scenario.seed);
-    let (client, server) = (sim.add_host("client"), sim.add_host("server"));
+    let endpoint = match scenario.pressure {
+        Some(_) => EndpointConfig::new().with_memory(BUDGET),
+        None => EndpointConfig::new(),
+    };
+    let client = sim.add_host("client");
+    let server = sim.add_host_with("server", endpoint);
     let bottleneck = connect_hosts(&mut sim, client, server, scenario);
     let [at_client, at_server] = [0, 1].map(|end| config(scenario, end));
-    let app = scenario.server.clone();
-    sim.listen(server, at_server, move || app.clone());
+    let pressure = scenario.pressure.as_ref();
+    let uploader = pressure.map(|it| (it, it.start(&mut sim, server, &at_client)));
+    listen(&mut sim, server, at_server, scenario, uploader);
     let keys: Vec<ConnectionKey> = (0..scenario.connections)
         .map(|_| sim.connect(client, server, at_client.clone(), scenario.client.clone()))
         .collect();
@@ -404,12 +418,16 @@ fn run(scenario: &Scenario) -> Tally {
     });
     let is_over = sim.run_until(FAULTY * 100, |sim| {
         let mut all = sim.connections();
-        all.all(|key| sim.is_closed(key) && sim.has_left(key))
+        let has_started = uploader.is_none() || sim.now() > Time::ZERO + FAULTY * 3;
+        has_started && all.all(|key| sim.is_closed(key) && sim.has_left(key))
     });
     if !is_over {
         sim.fail(&format!("a stall\n{scenario:#?}"));
     }
     check(scenario, &sim, &keys);
+    if let Some((uploads, host)) = uploader {
+        uploads.check(&sim, host);
+    }
     let left = |sim: &Sim| [client, server].map(|host| sim.endpoint_len(host));
     // I15: what is over is forgotten, TIME_WAIT included.
     if !sim.run_until(FAULTY * 100, |sim| left(sim) == [(0, 0); 2]) {
@@ -420,6 +438,30 @@ fn run(scenario: &Scenario) -> Tally {
         sim.fail(&format!("no end: {sim:?}\n{scenario:#?}"));
     }
     tally(&sim, client, server, scenario)
+}
+
+/// Serves the scenario's client, and the uploads of another host if there are any.
+fn listen(
+    sim: &mut Sim,
+    server: HostId,
+    config: Config,
+    scenario: &Scenario,
+    uploader: Option<(&Uploads, HostId)>,
+) {
+    let app = scenario.server.clone();
+    let uploads = uploader.map(|(uploads, host)| (sim.address(host), uploads.reader()));
+    sim.listen(server, config, move || {
+        let (mut app, mut uploads) = (app.clone(), uploads.clone());
+        move |io: &mut Io<'_>| match &mut uploads {
+            Some((from, reader)) if *from == io.connection().remote() => reader.on_wake(io),
+            _ => app.on_wake(io),
+        }
+    });
+}
+
+/// Whether the server evicted this connection for lack of memory.
+fn is_evicted(sim: &Sim, key: ConnectionKey) -> bool {
+    matches!(sim.report(key).failure, Some(CloseReason::Resources(_)))
 }
 
 /// Links, and what they lead through; clocks.
@@ -473,6 +515,15 @@ fn config(scenario: &Scenario, end: usize) -> Config {
 fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
     for &key in keys {
         let report = sim.report(key);
+        // The server learns of an eviction only if it has not dropped the stream yet.
+        let is_reset = matches!(
+            report.failure,
+            Some(CloseReason::Reset(ResetCode::RESOURCES) | CloseReason::Forgotten)
+        );
+        let was_evicted = is_reset || sim.peer(key).is_some_and(|peer| is_evicted(sim, peer));
+        if was_evicted && scenario.pressure.is_some() {
+            continue;
+        }
         if report.failure.is_some() {
             // No error may come from nowhere: an orderly conversation over a path that heals has none, unless
             // its handshake could not be proved in time.
@@ -520,6 +571,10 @@ fn tally(sim: &Sim, client: HostId, server: HostId, scenario: &Scenario) -> Tall
         bytes: sim.bytes_delivered(),
         failed: failed as u64,
         orderly: u64::from(scenario.is_orderly()),
+        evicted: sim
+            .connections()
+            .filter(|key| is_evicted(sim, *key))
+            .count() as u64,
     }
 }
 
@@ -530,6 +585,7 @@ impl Tally {
         self.bytes += other.bytes;
         self.failed += other.failed;
         self.orderly += other.orderly;
+        self.evicted += other.evicted;
     }
 }
 
@@ -578,4 +634,5 @@ fn run_all(security: Option<&Security>) {
         "{} scenarios, {total:?}: 0 bytes lost, doubled, moved or changed, 0 stalls",
         all.len()
     );
+    assert!(all.len() < 250 || total.evicted > 0, "no memory pressure");
 }

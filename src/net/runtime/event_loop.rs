@@ -334,12 +334,12 @@ impl<'a> EventLoop<'a> {
 
     /// Gives connections up that stand still, if the endpoint's memory is used up.
     fn evict_stalled(&mut self, state: &mut ShardState, now: Time) {
-        while let Some(handle) = state.endpoint.poll_eviction() {
+        while let Some((handle, eviction)) = state.endpoint.poll_eviction_at(now) {
             let Some(conn) = state.conn(handle) else {
                 continue;
             };
             let mut held = conn.lock();
-            if held.connection().evict() && SharedConnection::touch(&mut held) {
+            if held.connection().evict_with(eviction) && SharedConnection::touch(&mut held) {
                 tracing::warn!(peer = %conn.peer, ?now, "aborted a stalled connection: the endpoint's memory budget is exhausted");
                 self.state.touched.push_back(conn.clone());
             }

@@ -33,7 +33,8 @@ pub enum ReadError {
     /// Nothing has arrived.
     #[error("nothing to read yet")]
     Blocked,
-    /// The connection failed; reported once, after everything received was read.
+    /// The connection failed, and all data before the failure has been read. It is reported once,
+    /// or by every read in secure mode and after received data was discarded.
     #[error(transparent)]
     Failed(CloseReason),
 }
@@ -62,7 +63,7 @@ impl Connection {
         len: usize,
         write: impl FnOnce(&mut SendBuffer) -> usize,
     ) -> Result<usize, WriteError> {
-        if self.failed || self.send_half.is_shut() {
+        if self.is_write_closed() {
             return Err(self.write_refusal());
         }
         if len == 0 {
@@ -83,6 +84,11 @@ impl Connection {
         } else {
             Ok(taken)
         }
+    }
+
+    /// Whether the application may write no more. At exit, threads may still hold released streams.
+    pub(super) fn is_write_closed(&self) -> bool {
+        self.failed || self.released || self.send_half.is_shut()
     }
 
     /// Whether there is memory for so many bytes more. If not, the writer is to try again in a while: no acknowledgement
@@ -173,6 +179,11 @@ impl Connection {
 
     /// What a read says when there is no byte: the end comes before a failure, as in the kernel.
     fn read_nothing(&mut self) -> Result<usize, ReadError> {
+        if let Some(truncation) = self.truncation {
+            let reason = truncation.reason();
+            self.failure.take_if(|pending| *pending == reason);
+            return Err(ReadError::Failed(reason));
+        }
         if self.recv_half.is_complete() {
             self.recv_half.on_end_read();
             return Ok(0);
@@ -209,16 +220,6 @@ impl Connection {
         if self.read_shut_at.is_none() {
             self.read_shut_at = Some(self.assembler.rcv_nxt());
             self.pending.readable = true;
-        }
-    }
-
-    /// Throws away what arrived behind a shutdown of reading, once all before it is read.
-    pub(super) fn discard_after_shutdown(&mut self) {
-        if self
-            .read_shut_at
-            .is_some_and(|at| self.assembler.read_offset() >= at)
-        {
-            self.assembler.discard();
         }
     }
 
@@ -286,11 +287,12 @@ impl Connection {
             || self.recv_half == RecvHalf::Reset
             || self.failed
             || self.read_shut_at.is_some()
+            || self.truncation.is_some()
     }
 
     /// Whether both directions have ended, as `EPOLLHUP` says it of a socket.
     pub fn is_ended(&self) -> bool {
-        self.failed || (self.send_half.is_shut() && self.is_read_ended())
+        self.failed || (self.is_write_closed() && self.is_read_ended())
     }
 
     /// A writer waits for room without having tried: it is told as one that has.
@@ -308,6 +310,6 @@ impl Connection {
             false => self.send.capacity() / 3,
         };
         let room = open && self.send.free() >= wanted;
-        room || self.failed || self.send_half.is_shut()
+        room || self.is_write_closed()
     }
 }

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::discard::Truncation;
 use super::handshake::Handshake;
 use super::lifecycle::{FinOrder, RecvHalf, SendHalf};
 use super::{Connection, Farewell, LastAck, Phase};
@@ -79,7 +80,7 @@ impl Connection {
         if !self.recv_half.is_complete() {
             self.recv_half = RecvHalf::Reset;
         }
-        self.send.clear();
+        self.discard_written();
         self.datagrams.stop();
         self.recovery.clear();
         self.timers.stop_all();
@@ -110,7 +111,10 @@ impl Connection {
             return;
         }
         let unread = self.assembler.unread() > 0;
-        self.assembler.discard();
+        if unread {
+            self.truncate(Truncation::Released);
+            self.pending.writable = true;
+        }
         match (self.phase, linger) {
             (Phase::Over, _) => return,
             (Phase::Opening, _) => self.abort(ResetCode::ABORTED),
@@ -203,6 +207,9 @@ impl Connection {
 
     /// FIN_WAIT_2 without an owner has lasted long enough.
     pub(super) fn end_fin_wait_2(&mut self) {
+        if !self.has_read_up_to_shutdown() {
+            self.truncate(Truncation::Released);
+        }
         self.phase = Phase::Over;
         self.timers.stop_all();
         self.recovery.clear();

@@ -178,7 +178,7 @@ impl Connection {
     /// # Errors
     /// [`DatagramError`]: the peer takes none, it is too large, the connection opens still or is over.
     pub fn send_datagram(&mut self, data: &[u8]) -> Result<(), DatagramError> {
-        if self.phase == Phase::Over || self.send_half.is_shut() {
+        if self.phase == Phase::Over || self.is_write_closed() {
             return Err(DatagramError::Closed);
         }
         if self.phase == Phase::Opening {

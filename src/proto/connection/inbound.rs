@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ack::{Arrived, Standing};
+use super::discard::Truncation;
 use super::path::{Came, PathAction};
 use super::{Connection, Phase};
 use crate::connection::lifecycle::FinOrder;
@@ -360,6 +361,7 @@ impl Connection {
             self.reset_for(fault);
             return Err(Rejected);
         }
+        self.note_remainder_request(data, fin);
         let news = fin && self.recv_half.on_fin(end);
         let limit = self.recv_credit.edge();
         let Some(inserted) = self.insert(data, limit) else {
@@ -397,7 +399,9 @@ impl Connection {
         }
         if self.released && inserted.new > 0 {
             self.reset_at_end = true;
-            self.assembler.discard();
+            if !self.has_read_up_to_shutdown() {
+                self.truncate(Truncation::Released);
+            }
         }
         self.discard_after_shutdown();
     }

@@ -205,10 +205,10 @@ impl Connection {
     }
 
     fn wants_window_update(&self) -> bool {
-        let (rcv_nxt, read) = (self.assembler.rcv_nxt(), self.assembler.read_offset());
+        let (rcv_nxt, start) = (self.assembler.rcv_nxt(), self.window_start());
         let (highest, edge) = (self.assembler.highest(), self.recv_credit.edge());
         self.recv_half.final_size().is_none()
-            && (self.recv_credit.wants_update(rcv_nxt, read, self.mss())
+            && (self.recv_credit.wants_update(rcv_nxt, start, self.mss())
                 || self.receive_limit.wants_update(highest, edge))
     }
 
@@ -292,12 +292,20 @@ impl Connection {
         built
     }
 
-    /// A PROBE: answered at once, carries nothing.
+    /// Builds a PROBE, or the empty DATA that replaces it while a remainder is handed over.
     fn build_liveness(&mut self, now: Time, size: usize, batch: &mut Batch) -> bool {
         let Some(room) = whole_room(size, batch) else {
             return false;
         };
-        let mut packet = self.builder(room, Kind::Probe);
+        let mut packet = match self.remainder_end() {
+            None => self.builder(room, Kind::Probe),
+            Some(end) => {
+                let mut packet = self.builder(room, Kind::Data);
+                packet.offset(end.get());
+                packet.aux(u16::MAX);
+                packet
+            }
+        };
         packet.flags(Flags {
             imm: true,
             ..Flags::default()
@@ -365,9 +373,7 @@ impl Connection {
         }
         let ack_offset = self.ack_offset();
         let was_shut_out = self.is_peer_shut_out();
-        let edge = self
-            .recv_credit
-            .advertise(self.assembler.read_offset(), self.mss());
+        let edge = self.recv_credit.advertise(self.window_start(), self.mss());
         let offered = self.receive_limit.offer(edge);
         if was_shut_out && !self.is_peer_shut_out() {
             self.expect_data(now);

@@ -99,7 +99,7 @@ impl Connection {
         let is_open =
             self.phase == Phase::Open && !self.failed && self.recv_half.final_size().is_none();
         is_open.then(|| {
-            let window_end = self.assembler.read_offset().plus(self.recv_credit.window());
+            let window_end = self.window_start().plus(self.recv_credit.window());
             Inflow {
                 received: self.assembler.highest().get(),
                 window_end: window_end.max(self.recv_credit.edge()).get(),

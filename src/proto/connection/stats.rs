@@ -32,10 +32,12 @@ impl Connection {
         self.failed
     }
 
-    /// Whether everything written, and the FIN if one is due, is acknowledged.
+    /// Whether everything written, and the FIN if one is due, is acknowledged. After
+    /// [`Connection::release`], the queued datagrams must have been sent as well.
     pub fn is_all_acked(&self) -> bool {
         let fin_settled = matches!(self.send_half, SendHalf::Open | SendHalf::FinAcked);
-        self.send.snd_una() == self.send.end() && fin_settled
+        let has_datagrams = self.released && self.datagrams.is_waiting();
+        self.send.snd_una() == self.send.end() && fin_settled && !has_datagrams
     }
 
     /// Whether the peer's application has read everything written, as far as its ACK blocks say.
@@ -124,8 +126,8 @@ impl Connection {
             path_mtu: self.mtu.size(),
             black_holes: self.mtu.black_holes(),
             bytes_written: self.send.end().get(),
-            bytes_sent: self.send.snd_nxt().get(),
-            bytes_acked: self.send.snd_una().get(),
+            bytes_sent: self.send.snd_nxt().get() - self.undelivered.unsent,
+            bytes_acked: self.send.snd_una().get() - self.undelivered.unacked,
             bytes_retransmitted: self.counters.bytes_retransmitted,
             bytes_received: self.assembler.rcv_nxt().get(),
             bytes_unread: crate::wire::len_u64(self.assembler.unread()),

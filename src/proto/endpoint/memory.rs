@@ -1,41 +1,60 @@
-//! Memory that runs short: who is given up.
+//! Chooses the connections to evict when the endpoint's memory is exhausted.
 //!
-//! The connections count what they hold in a [`Budget`]. They do not know each other; here it is known which of
-//! them stand still, and since when.
+//! Stalled connections go first, the longest stalled first. A stream whose FIN was acknowledged is
+//! discarded only if that has not helped for [`LAST_RESORT_AFTER`], because its sender has been
+//! told that it was delivered.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::{Endpoint, Handle};
-use crate::connection::{Budget, Connection};
+use crate::connection::{Budget, Connection, Eviction};
 use crate::time::Time;
 
-/// The connections that stand still while they hold data; at most as many as there are connections.
+/// How long both the exhaustion and a connection's stall must last before the last resort. A reader
+/// that pauses for a minute loses nothing.
+const LAST_RESORT_AFTER: Duration = Duration::from_secs(90);
+
+/// The stalled connections. Each is in at most one queue.
 #[derive(Debug, Default)]
 pub(super) struct Stalled {
-    by_time: BTreeSet<(Time, Handle)>,
-    since: BTreeMap<Handle, Time>,
-    /// Memory was used up, and not enough of it is free again.
+    waiting: StallQueue,
+    /// Those that outlived [`Eviction::Unconfirmed`].
+    spared: StallQueue,
+    /// Memory was exhausted, and not enough of it is free again.
     is_relieving: bool,
+    /// Since when memory has been exhausted without interruption.
+    exhausted_since: Option<Time>,
 }
 
 impl Stalled {
+    pub(super) fn remove(&mut self, handle: Handle) {
+        self.waiting.remove(handle);
+        self.spared.remove(handle);
+    }
+}
+
+/// Connections in the order in which they stalled.
+#[derive(Debug, Default)]
+struct StallQueue {
+    by_time: BTreeSet<(Time, Handle)>,
+    since: BTreeMap<Handle, Time>,
+}
+
+impl StallQueue {
     fn insert(&mut self, handle: Handle, since: Time) {
-        self.remove(handle);
         self.since.insert(handle, since);
         self.by_time.insert((since, handle));
     }
 
-    pub(super) fn remove(&mut self, handle: Handle) {
+    fn remove(&mut self, handle: Handle) {
         if let Some(since) = self.since.remove(&handle) {
             self.by_time.remove(&(since, handle));
         }
     }
 
-    /// The one that has stood still for longest; it is forgotten.
-    fn pop(&mut self) -> Option<Handle> {
-        let (_, handle) = self.by_time.pop_first()?;
-        self.since.remove(&handle);
-        Some(handle)
+    fn first(&self) -> Option<(Time, Handle)> {
+        self.by_time.first().copied()
     }
 }
 
@@ -48,12 +67,34 @@ impl Endpoint {
     /// The connection holds data that has stood still since then ([`crate::connection::Event::Stalled`]).
     pub fn on_stalled(&mut self, handle: Handle, since: Time) {
         if self.table.get(handle).is_some() {
-            self.stalled.insert(handle, since);
+            self.stalled.remove(handle);
+            self.stalled.waiting.insert(handle, since);
         }
     }
 
-    /// The next connection to give up ([`Connection::evict`]), as memory is used up: the one that has stood still for
-    /// longest. To be asked again until there is none, after each input that brought data or a stranger.
+    /// Returns the next connection for [`Connection::evict_with`] while memory is exhausted.
+    ///
+    /// After each received datagram, call it until it returns `None`.
+    pub fn poll_eviction_at(&mut self, now: Time) -> Option<(Handle, Eviction)> {
+        if let Some(handle) = self.poll_eviction() {
+            return Some((handle, Eviction::Unconfirmed));
+        }
+        let stalled = &mut self.stalled;
+        let is_overdue = |since: Time| now - since >= LAST_RESORT_AFTER;
+        // Once begun, the last resort continues until enough memory is free.
+        let is_due = stalled.is_relieving && stalled.exhausted_since.is_some_and(is_overdue);
+        let oldest = stalled.spared.first();
+        if let Some((_, handle)) = oldest.filter(|(since, _)| is_due && is_overdue(*since)) {
+            stalled.spared.remove(handle);
+            return Some((handle, Eviction::LastResort));
+        }
+        let is_exhausted = self.budget.is_exhausted();
+        stalled.exhausted_since = is_exhausted.then(|| stalled.exhausted_since.unwrap_or(now));
+        None
+    }
+
+    /// Like [`Endpoint::poll_eviction_at`], but only for [`Connection::evict`]. A driver that uses
+    /// this never discards a stream whose FIN was acknowledged.
     pub fn poll_eviction(&mut self) -> Option<Handle> {
         let stalled = &mut self.stalled;
         stalled.is_relieving = if stalled.is_relieving {
@@ -61,7 +102,10 @@ impl Endpoint {
         } else {
             self.budget.is_exhausted()
         };
-        stalled.is_relieving.then(|| stalled.pop()).flatten()
+        let (since, handle) = stalled.waiting.first().filter(|_| stalled.is_relieving)?;
+        stalled.waiting.remove(handle);
+        stalled.spared.insert(handle, since);
+        Some(handle)
     }
 
     /// The connection, with its share in the memory.

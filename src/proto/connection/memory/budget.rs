@@ -112,6 +112,12 @@ impl Account {
         self.budget.as_ref().is_some_and(|budget| budget.is_tight())
     }
 
+    /// Whether at least half of the budget is free, which leaves a margin before it is tight.
+    pub(in crate::connection) fn is_half_free(&self) -> bool {
+        let is_half_free = |budget: &Arc<Budget>| budget.held() <= budget.limit / 2;
+        self.budget.as_ref().is_none_or(is_half_free)
+    }
+
     /// Whether the connection may hold `memory` bytes. If so, they are taken.
     pub(in crate::connection) fn admits(&mut self, memory: usize) -> bool {
         let Some(budget) = &self.budget else {

@@ -1,20 +1,15 @@
-//! Connections that hold memory and do not move: an application that does not read, a peer that takes nothing,
-//! or next to nothing.
+//! Detects stalled connections, and evicts them when the endpoint's memory is exhausted.
 //!
-//! When the endpoint's memory is used up, they are given up, the longest still first (docs/LIMITS.md,
-//! "Memory"). Finding out costs a look each second while something comes or leaves, and no look for each packet.
-//!
-//! ```text
-//!   since           from                                          now
-//!   |- too little ->|- no byte for a second ---------------------->|   still
-//!   |- too little ->|- in 8 s less than a step ------------------->|   still
-//!                   |- a step ------------------------------------>|   moves: watched anew from here
-//! ```
+//! A connection is stalled if it holds data, and too little of it was read or acknowledged during
+//! one [`WINDOW`]. It is checked once a second, so packets cost nothing. See `docs/LIMITS.md`,
+//! "Memory pressure".
 
+use crate::connection::discard::Truncation;
 use crate::connection::{Budget, Connection, Phase};
-use crate::error::{CloseReason, ResetCode};
+use crate::error::ResetCode;
 use crate::stream::RecvCredit;
 use crate::time::Time;
+use crate::wire::len_u64;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,15 +19,23 @@ use serde::{Deserialize, Serialize};
 use crate::connection::memory::autotune::SMALL_WINDOW;
 use crate::connection::memory::budget::Account;
 
-/// Not a byte for so long is standing still.
-const STILL: Duration = Duration::from_secs(1);
-/// Too little in so long is standing still too: long enough for some datagrams of 10 kbit/s.
+/// The period over which progress is measured. It outlasts a brief pause of a reader or of the
+/// network, and covers several datagrams at 10 kbit/s.
 const WINDOW: Duration = Duration::from_secs(8);
 /// Bytes in a [`WINDOW`] that are enough for a connection that holds little: 512 a second. Less would let one
 /// peer hold many windows for next to nothing.
 const STEP_MIN: u64 = 4 << 10;
 /// The windows of 8 s in ten minutes: what is held shall not take longer at its pace.
 const WINDOWS_MAX: u64 = 75;
+
+/// What an eviction may discard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Eviction {
+    /// Anything but a stream whose FIN was acknowledged, which its sender regards as delivered.
+    Unconfirmed,
+    /// Everything.
+    LastResort,
+}
 
 /// Bytes of the stream, both directions together.
 #[derive(Clone, Copy, Debug)]
@@ -120,14 +123,11 @@ impl Watch {
 
     /// It has not made a step: whether for too long.
     fn look(&mut self, now: Time, progress: Progress) -> Option<Time> {
-        let is_silent = progress.done == self.done;
-        if now - self.from < if is_silent { STILL } else { WINDOW } {
+        if now - self.from < WINDOW {
             return None;
         }
         let was_told = self.is_told;
-        if !is_silent {
-            *self = Watch::new(self.since, now, progress);
-        }
+        *self = Watch::new(self.since, now, progress);
         self.is_told = true;
         (!was_told).then_some(self.since)
     }
@@ -158,16 +158,32 @@ impl Connection {
         }
     }
 
-    /// Gives the connection up because its endpoint is short of memory, if it still stands still; whether it
-    /// did. What was received and not read is gone, the peer is told by a RST, the application by an error.
+    /// Calls [`Connection::evict_with`] with [`Eviction::Unconfirmed`].
     pub fn evict(&mut self) -> bool {
+        self.evict_with(Eviction::Unconfirmed)
+    }
+
+    /// Resets the connection to free its memory, if it is still stalled. Returns whether it did.
+    ///
+    /// Unless the whole incoming stream has been read or is kept, every later read fails.
+    pub fn evict_with(&mut self, eviction: Eviction) -> bool {
         let stands = self.standing.stands(self.progress().done);
         if !stands || self.phase != Phase::Open {
             return false;
         }
+        let unread = len_u64(self.assembler.unread());
+        let keeps_received =
+            self.recv_half.is_complete() && (eviction == Eviction::Unconfirmed || unread == 0);
+        // A peer cannot pin a large response by leaving one unread byte before its FIN.
+        let unacked = self.send.end().since(self.send.snd_una());
+        if keeps_received && unacked <= unread {
+            return false;
+        }
         self.wants.reset = Some(ResetCode::RESOURCES);
-        self.fail(CloseReason::Resources("memory of the endpoint"));
-        self.assembler.clear();
+        self.fail(Truncation::Evicted.reason());
+        if !keeps_received {
+            self.truncate(Truncation::Evicted);
+        }
         self.account.rest(self.memory());
         true
     }

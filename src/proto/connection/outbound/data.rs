@@ -96,7 +96,7 @@ impl Connection {
     /// Whether a FIN is due and these are the last bytes.
     fn fin_rides_on(&self, range: &Range<Offset>) -> bool {
         let due = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
-        due && range.end == self.send.end()
+        due && range.end == self.send.end() && !self.datagrams.is_waiting()
     }
 
     fn on_data_sent(&mut self, now: Time, len: usize, data: Range<Offset>, flags: Flags) {

@@ -102,9 +102,10 @@ impl Connection {
         unsent > 0 && (small || self.send_credit.is_worth_sending(snd_nxt, unsent, payload))
     }
 
-    /// The FIN needs no window; it follows the last byte.
+    /// The FIN needs no window. It follows the last byte and the last datagram, because a receiver
+    /// stops waiting for datagrams at the FIN.
     pub(super) fn fin_plan(&self) -> Option<Plan> {
-        let sent_all = self.send.snd_nxt() == self.send.end();
+        let sent_all = self.send.snd_nxt() == self.send.end() && !self.datagrams.is_waiting();
         (self.send_half == SendHalf::FinQueued && sent_all).then_some(Plan::Fin)
     }
 

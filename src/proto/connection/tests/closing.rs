@@ -292,3 +292,48 @@ fn the_end_is_told_once_whatever_comes_afterwards() {
         assert!(told(&pair.events[1]) <= 1, "{:?}", pair.events);
     }
 }
+
+#[test]
+fn reads_fail_once_a_release_has_discarded_data() {
+    for arrives_late in [false, true] {
+        let mut pair = Pair::open(Config::default());
+        pair.client.write(b"upload").expect("open");
+        pair.client.shutdown_write();
+        if !arrives_late {
+            pair.settle();
+        }
+        let now = pair.now;
+        pair.server().release(now, Linger::Background);
+        pair.settle();
+        let (server, discarded) = (pair.server(), ReadError::Failed(CloseReason::Discarded));
+        server.take_error();
+        assert!(server.is_readable());
+        assert_eq!(server.read(&mut [0; 8]), Err(discarded.clone()));
+        assert_eq!(server.peek(&mut [0; 8]), Err(discarded.clone()));
+        assert_eq!(server.read_bytes(8), Err(discarded));
+    }
+}
+
+#[test]
+fn a_released_stream_accepts_no_writes() {
+    let mut pair = Pair::open(Config::default());
+    pair.server().write(b"unread").expect("open");
+    pair.settle();
+    pair.client.write(b"last").expect("open");
+    pair.client.release(pair.now, Linger::Background);
+    assert_eq!(pair.client.write(b"more"), Err(WriteError::Closed));
+    assert_eq!(pair.client.send_datagram(b""), Err(DatagramError::Closed));
+}
+
+#[test]
+fn a_failure_acknowledges_nothing() {
+    let mut pair = Pair::open(Config::default().with_receive_window(4_096));
+    pair.client.write(&[7; 50_000]).expect("open");
+    pair.settle();
+    let before = pair.client.info(pair.now);
+    pair.client.abort(ResetCode::ABORTED);
+    let after = pair.client.info(pair.now);
+    assert!(before.bytes_acked <= 4_096);
+    assert_eq!(after.bytes_acked, before.bytes_acked);
+    assert_eq!(after.bytes_sent, before.bytes_sent);
+}

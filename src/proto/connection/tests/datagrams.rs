@@ -288,3 +288,44 @@ fn a_datagram_waits_for_a_port_that_has_not_proved_itself() {
     pair.run_for(Duration::from_millis(100));
     assert_eq!(receive_all(&mut pair.client), [0, 1]);
 }
+
+#[test]
+fn queued_datagrams_precede_the_fin() {
+    type Close = fn(&mut Connection, Time);
+    let closes: [Close; 2] = [
+        |client, now| client.release(now, Linger::Background),
+        |client, _| client.shutdown_write(),
+    ];
+    for (close, text) in closes.into_iter().flat_map(|it| [(it, ""), (it, "bye")]) {
+        // The client is open, but the server has not yet confirmed the handshake.
+        let mut pair = Pair::new(Config::default());
+        pair.run_for(2 * ONE_WAY);
+        pair.client.write(text.as_bytes()).expect("open");
+        for number in 0..50 {
+            let datagram = numbered(number, 1_000);
+            pair.client.send_datagram(&datagram).expect("open");
+        }
+        close(&mut pair.client, pair.now);
+        while pair.server.as_ref().is_none_or(|it| !it.is_read_ended()) {
+            pair.run_for(Duration::from_millis(1));
+        }
+        assert_eq!(receive_all(pair.server()), Vec::from_iter(0..50));
+        assert_eq!(read_all(pair.server()), text.as_bytes());
+    }
+}
+
+#[test]
+fn queued_datagrams_precede_the_reset_for_unread_data() {
+    let mut pair = Pair::open(Config::default());
+    pair.server().write(b"unread").expect("open");
+    pair.settle();
+    for number in 0..100 {
+        let datagram = numbered(number, 1_000);
+        pair.client.send_datagram(&datagram).expect("open");
+    }
+    pair.client.release(pair.now, Linger::Background);
+    assert!(!pair.client.is_all_acked(), "an exit must wait for them");
+    pair.settle();
+    assert!(pair.server().is_failed());
+    assert_eq!(receive_all(pair.server()), Vec::from_iter(0..100));
+}

@@ -16,8 +16,8 @@ fn told(held: u64, seconds: u64, done: impl Fn(u64) -> u64) -> Vec<(u64, Time)> 
 }
 
 #[test]
-fn a_second_without_a_byte_is_told_once() {
-    assert_eq!(told(1, 100, |_| 7), [(1, Time::ZERO)]);
+fn eight_seconds_without_progress_are_reported_once() {
+    assert_eq!(told(1, 100, |_| 7), [(8, Time::ZERO)]);
 }
 
 #[test]
@@ -57,13 +57,13 @@ fn what_holds_nothing_is_not_watched() {
 }
 
 #[test]
-fn two_looks_within_a_second_tell_nothing() {
+fn a_brief_pause_is_not_a_stall() {
     let mut standing = Standing::Moves;
     let stuck = Progress { held: 1, done: 0 };
-    for millis in [0, 10, 500, 999] {
+    for millis in [0, 10, 500, 999, 1_000, 7_999] {
         assert_eq!(standing.look(Time::from_millis(millis), stuck), None);
     }
-    let since = standing.look(Time::from_millis(1_000), stuck);
+    let since = standing.look(Time::from_millis(8_000), stuck);
     assert_eq!(since, Some(Time::ZERO));
 }
 
@@ -76,16 +76,16 @@ fn who_stood_still_and_takes_a_byte_still_stands_until_it_makes_a_step() {
     };
     let at = |second: u64| Time::from_millis(second * 1_000);
     standing.look(at(0), progress(0));
-    assert_eq!(standing.look(at(1), progress(0)), Some(at(0)));
+    assert_eq!(standing.look(at(8), progress(0)), Some(at(0)));
     assert!(standing.stands(0) && standing.stands(1));
     assert!(standing.stands(STEP_MIN - 1) && !standing.stands(STEP_MIN));
     // A byte a second, an hour long: no news, and no rehabilitation.
-    for second in 2..3_600 {
+    for second in 9..3_600 {
         assert_eq!(standing.look(at(second), progress(second)), None);
         assert!(standing.stands(second) && standing.is_told());
     }
     let step = 3_600 + STEP_MIN;
     assert_eq!(standing.look(at(3_600), progress(step)), None);
     assert!(!standing.stands(step));
-    assert_eq!(standing.look(at(3_601), progress(step)), Some(at(3_600)));
+    assert_eq!(standing.look(at(3_608), progress(step)), Some(at(3_600)));
 }

@@ -1,0 +1,54 @@
+//! Moves the unsent remainder of a closed stream to its receiver (`docs/WIRE.md`, section 6.1).
+//!
+//! A kernel keeps sending for a process that has exited. Here the receiver buffers the remainder
+//! instead, so that the sender's exit need not wait for the receiving application.
+
+use serde::{Deserialize, Serialize};
+
+use super::Connection;
+use crate::limits::REMAINDER_BYTES_MAX;
+use crate::wire::{Data, Offset};
+
+/// Which sides have asked the other to buffer their remainder.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct RemainderRequests {
+    by_local: bool,
+    by_peer: bool,
+}
+
+impl Connection {
+    /// Asks the peer to buffer the data that its window excludes, because this process is exiting.
+    ///
+    /// It has no effect before [`Connection::release`]. The peer may decline.
+    pub fn hand_over_remainder(&mut self) {
+        self.remainder.by_local = self.released;
+        if self.remainder_end().is_some() {
+            self.probe();
+        }
+    }
+
+    /// Returns the end of the stream, if probes must carry the request.
+    pub(super) fn remainder_end(&self) -> Option<Offset> {
+        let end = self.send.end();
+        (self.remainder.by_local && end > self.send_credit.limit()).then_some(end)
+    }
+
+    /// Records the request if this DATA packet is one.
+    pub(super) fn note_remainder_request(&mut self, data: &Data<'_>, fin: bool) {
+        self.remainder.by_peer |=
+            data.payload.is_empty() && !fin && data.offset > self.assembler.highest();
+    }
+
+    /// Returns the offset at which the receive window starts.
+    ///
+    /// Buffered bytes of a remainder count as read. The peer therefore never has more than one
+    /// window of unused credit, and many peers together cannot overrun the budget.
+    pub(super) fn window_start(&self) -> Offset {
+        let read = self.assembler.read_offset();
+        if self.remainder.by_peer && self.account.is_half_free() {
+            self.assembler.rcv_nxt().min(read.plus(REMAINDER_BYTES_MAX))
+        } else {
+            read
+        }
+    }
+}
