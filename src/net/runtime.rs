@@ -40,6 +40,7 @@ pub(crate) use thread::serve;
 #[cfg(model)]
 pub(crate) use thread::shards::disown_common;
 pub(crate) use thread::shards::{common, endpoints, shards, start};
+pub(crate) use thread::spawn;
 #[cfg(feature = "_tasks")]
 pub(crate) use waiters::tasks::WakerSlot;
 pub(crate) use waiters::{Blocked, Limit};

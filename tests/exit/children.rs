@@ -2,11 +2,13 @@
 
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
+use std::panic;
 use std::process::exit;
 use std::thread;
 use std::time::Duration;
 
-use aqueduct::{CloseReason, Endpoint, ExitGuard, Listener, Stream, StreamError};
+use aqueduct::congestion::Congestion;
+use aqueduct::{CloseReason, Config, Endpoint, ExitGuard, Listener, Stream, StreamError};
 use aqueduct::{drain, set_exit_drain};
 use aqueduct_testkit::wait::bytes;
 use tokio::io::AsyncWriteExt;
@@ -14,9 +16,16 @@ use tokio::runtime::{Builder, Runtime};
 
 /// Fits into the send buffer.
 pub(crate) const BYTES: usize = 900_000;
+/// More than a receiver buffers for an exiting peer.
+pub(crate) const MANY_BYTES: usize = 5_000_000;
+/// The exit status of the children that are blocked.
+pub(crate) const STATUS: i32 = 3;
 
 pub(crate) const RETURNS: &str = "returns from main";
 pub(crate) const PANICS: &str = "panics";
+pub(crate) const WRITES_MUCH: &str = "writes more than the peer buffers";
+pub(crate) const KEEPS_READING: &str = "keeps reading in a thread";
+pub(crate) const TIMES_OUT: &str = "has a user timeout of two seconds";
 pub(crate) const LIMITS_TO_A_SECOND: &str = "limits the drain to a second";
 pub(crate) const DISABLES_THE_DRAIN: &str = "disables the drain";
 
@@ -90,17 +99,73 @@ pub(crate) const ROLES: [(&str, Role); 16] = [
     }),
 ];
 
+/// Children that exit while a lock of the library is held for good.
+pub(crate) const BLOCKED: [(&str, Role); 3] = [
+    ("exits from a panic hook in a callback", |peer| {
+        panic::set_hook(Box::new(|_| exit(STATUS)));
+        run_under_lock(peer, || panic!("on purpose"));
+    }),
+    ("exits from a callback", |peer| {
+        run_under_lock(peer, || exit(STATUS));
+    }),
+    ("exits while a callback hangs", |peer| {
+        run_under_lock(peer, || {
+            thread::spawn(|| exit(STATUS));
+            hang();
+        });
+    }),
+];
+
 pub(crate) fn play(role: &str, peer: String) {
-    let limit = match role {
-        LIMITS_TO_A_SECOND => Duration::from_secs(1),
-        DISABLES_THE_DRAIN => Duration::ZERO,
+    let mut config = Config::new().with_send_buffer(MANY_BYTES);
+    match role {
+        LIMITS_TO_A_SECOND => set_exit_drain(Duration::from_secs(1)),
+        DISABLES_THE_DRAIN => set_exit_drain(Duration::ZERO),
+        WRITES_MUCH => {}
+        KEEPS_READING => keep_reading(),
+        TIMES_OUT => config = config.with_user_timeout(Some(Duration::from_secs(2))),
         _ => {
-            let found = ROLES.iter().find(|(name, _)| *name == role);
+            let found = ROLES.iter().chain(&BLOCKED).find(|(name, _)| *name == role);
             return found.expect("a known role").1(peer);
         }
-    };
-    set_exit_drain(limit);
-    send(peer);
+    }
+    let mut stream = Stream::connect_with(peer, &config).expect("the parent listens");
+    stream.write_all(&bytes(1, MANY_BYTES)).expect("room");
+}
+
+/// Writes to the parent, and then runs `callback` in another event loop, under its shard's lock.
+fn run_under_lock(peer: String, callback: fn()) {
+    let _open = send(peer);
+    let congestion = Congestion::custom(move |_| {
+        callback();
+        unreachable!("the callback does not return")
+    });
+    let config = Config::new().with_congestion(congestion);
+    let listener = Listener::bind_with("127.0.0.1:0", &config).expect("a free port");
+    let endpoint = Endpoint::bind("127.0.0.1:0").expect("a free port");
+    let _open = endpoint.connect(listener.local_addr().expect("bound"));
+    hang();
+}
+
+fn hang() {
+    loop {
+        thread::park();
+    }
+}
+
+/// Starts a thread that reads a complete upload slowly, and prints how it ended.
+fn keep_reading() {
+    let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+    let mut sender = connect(listener.local_addr().expect("bound").to_string());
+    let (mut upload, _) = listener.accept().expect("a connection");
+    sender.write_all(&bytes(2, 200_000)).expect("room");
+    sender.close(Duration::from_secs(30)).expect("delivered");
+    thread::spawn(move || {
+        while matches!(upload.read(&mut [0]), Ok(1)) {
+            thread::park_timeout(Duration::from_millis(1));
+        }
+        eprintln!("{:?}", upload.read(&mut [0]).map_err(|error| error.kind()));
+    });
 }
 
 fn connect(peer: String) -> Stream {

@@ -6,16 +6,17 @@
 mod children;
 
 use std::env;
-use std::io::{ErrorKind, Read};
+use std::io::{BufRead, BufReader, ErrorKind, Read};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
 use aqueduct::{Config, Listener, Stream};
+use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::{assert_bytes, watched};
 
-use crate::children::{BYTES, ROLES};
+use crate::children::{BLOCKED, BYTES, MANY_BYTES, ROLES};
 
 const ROLE: &str = "AQUEDUCT_TEST_ROLE";
 const PEER: &str = "AQUEDUCT_TEST_PEER";
@@ -23,14 +24,36 @@ const PEER: &str = "AQUEDUCT_TEST_PEER";
 const WINDOW: u32 = 50_000;
 
 /// Tests of the exit's time limits. They mostly wait, so they run in parallel.
-const LIMITS: [(&str, fn()); 4] = [
+const LIMITS: [(&str, fn()); 7] = [
     (
         "a_slow_reader_gets_everything",
         a_slow_reader_gets_everything,
     ),
-    ("a_stalled_reader_is_reported", a_stalled_reader_is_reported),
+    (
+        "a_busy_reader_does_not_delay_the_exit",
+        a_busy_reader_does_not_delay_the_exit,
+    ),
+    ("a_paused_reader_gets_everything", || {
+        a_paused_reader_gets_everything(12)
+    }),
+    (
+        "a_failure_during_the_exit_is_reported",
+        a_failure_during_the_exit_is_reported,
+    ),
     ("an_explicit_limit_applies", an_explicit_limit_applies),
     ("a_limit_of_zero_is_silent", a_limit_of_zero_is_silent),
+    (
+        "a_reading_thread_gets_an_error",
+        a_reading_thread_gets_an_error,
+    ),
+];
+
+/// Tests that wait for over a minute, and so run only in the full tier.
+const SLOW: [(&str, fn()); 2] = [
+    ("a_reader_may_pause_for_a_minute", || {
+        a_paused_reader_gets_everything(60)
+    }),
+    ("a_stalled_reader_is_reported", a_stalled_reader_is_reported),
 ];
 
 fn main() {
@@ -38,17 +61,28 @@ fn main() {
         return children::play(&role, env::var(PEER).expect("set with the role"));
     }
     let limits = LIMITS.map(|(name, test)| (name, thread::spawn(move || watched(test))));
+    let slow = SLOW.into_iter().take(tier(0, SLOW.len()));
+    let slow = Vec::from_iter(slow.map(|(name, test)| (name, thread::spawn(test))));
+    let (passed, ignored) = (
+        ROLES.len() + LIMITS.len() + BLOCKED.len() + slow.len(),
+        SLOW.len() - slow.len(),
+    );
+    let blocked = BLOCKED.map(|(role, _)| {
+        (
+            role,
+            thread::spawn(move || watched(move || a_held_lock_blocks_only_its_shard(role))),
+        )
+    });
     for (role, _) in ROLES {
         watched(move || everything_arrives_from_a_child_that(role));
         println!("test row_21_everything_arrives_from_a_process_that {role} ... ok");
     }
-    for (name, test) in limits {
+    for (name, test) in limits.into_iter().chain(blocked).chain(slow) {
         test.join().expect(name);
         println!("test {name} ... ok");
     }
-    let passed = ROLES.len() + LIMITS.len();
     println!(
-        "\ntest result: ok. {passed} passed; 0 failed; 0 ignored; 0 measured; 0 filtered out\n"
+        "\ntest result: ok. {passed} passed; 0 failed; {ignored} ignored; 0 measured; 0 filtered out\n"
     );
 }
 
@@ -77,16 +111,24 @@ fn finish(child: Child) -> String {
     said
 }
 
-fn assert_rest_arrives(mut stream: Stream, mut got: Vec<u8>) {
+fn assert_rest_arrives(mut stream: Stream, mut got: Vec<u8>, len: usize) {
     stream.read_to_end(&mut got).expect("a clean end");
-    assert_eq!(got.len(), BYTES);
+    assert_eq!(got.len(), len);
     assert_bytes(1, &got);
+}
+
+/// Returns the next line that the child writes to stderr.
+fn next_line(child: &mut Child) -> String {
+    let (stderr, mut line) = (child.stderr.as_mut().expect("piped"), String::new());
+    let read = BufReader::with_capacity(1, stderr).read_line(&mut line);
+    read.expect("text");
+    line
 }
 
 fn everything_arrives_from_a_child_that(role: &str) {
     let (mut child, stream) = start(role);
     pause(Duration::from_millis(100));
-    assert_rest_arrives(stream, Vec::new());
+    assert_rest_arrives(stream, Vec::new(), BYTES);
     if role == children::PANICS {
         assert_eq!(child.wait().expect("it ends").code(), Some(101));
     } else {
@@ -94,43 +136,80 @@ fn everything_arrives_from_a_child_that(role: &str) {
     }
 }
 
-/// It reads too little to open the window, for longer than the exit waits without progress.
+fn a_held_lock_blocks_only_its_shard(role: &str) {
+    let (child, stream) = start(role);
+    let output = child.wait_with_output().expect("it ends");
+    assert_eq!(output.status.code(), Some(children::STATUS), "{role}");
+    let said = "aqueduct: exiting without closing the streams of a blocked event loop\n";
+    assert_eq!(String::from_utf8_lossy(&output.stderr), said, "{role}");
+    assert_rest_arrives(stream, Vec::new(), BYTES);
+}
+
+/// It reads too little to open the window, for longer than the exit waits in silence.
 fn a_slow_reader_gets_everything() {
-    let (child, mut stream) = start(children::RETURNS);
+    let (child, mut stream) = start(children::WRITES_MUCH);
     let mut got = vec![0; 12];
     for byte in got.chunks_mut(1) {
         stream.read_exact(byte).expect("a byte");
         pause(Duration::from_secs(1));
     }
-    assert_rest_arrives(stream, got);
+    assert_rest_arrives(stream, got, MANY_BYTES);
     assert_eq!(finish(child), "");
 }
 
-fn assert_reported(role: &str, at_least: Duration, at_most: Duration) {
-    let (child, mut stream) = start(role);
+fn a_busy_reader_does_not_delay_the_exit() {
+    let (child, stream) = start(children::RETURNS);
+    assert_eq!(finish(child), "");
+    assert_rest_arrives(stream, Vec::new(), BYTES);
+}
+
+fn a_paused_reader_gets_everything(seconds: u64) {
+    let (mut child, stream) = start(children::WRITES_MUCH);
+    let notice = next_line(&mut child);
+    assert!(notice.starts_with("aqueduct: waiting up to 6"), "{notice}");
+    // The notice comes after ten seconds.
+    pause(Duration::from_secs(seconds - 10));
+    assert_rest_arrives(stream, Vec::new(), MANY_BYTES);
+    assert_eq!(finish(child), "");
+}
+
+fn assert_reported(child: Child, mut stream: Stream, seconds: std::ops::Range<u64>) {
     let said = finish(child);
     let waited = stream.info().time_sending;
     let mut got = Vec::new();
     let error = stream.read_to_end(&mut got).expect_err("not a clean end");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
-    let (missing, local) = (BYTES - got.len(), stream.local_addr().expect("bound"));
+    let (missing, local) = (MANY_BYTES - got.len(), stream.local_addr().expect("bound"));
     let line = format!("aqueduct: exiting with {missing} bytes undelivered to {local}\n");
     assert_eq!(said, line);
-    assert!((at_least..at_most).contains(&waited), "{waited:?}");
+    assert!(seconds.contains(&waited.as_secs()), "{waited:?}");
 }
 
 fn a_stalled_reader_is_reported() {
-    let [at_least, at_most] = [10, 20].map(Duration::from_secs);
-    assert_reported(children::RETURNS, at_least, at_most);
+    let (mut child, stream) = start(children::WRITES_MUCH);
+    assert!(next_line(&mut child).starts_with("aqueduct: waiting"));
+    assert_reported(child, stream, 75..85);
+}
+
+fn a_failure_during_the_exit_is_reported() {
+    let (child, stream) = start(children::TIMES_OUT);
+    assert_reported(child, stream, 2..9);
 }
 
 fn an_explicit_limit_applies() {
-    let [at_least, at_most] = [1, 9].map(Duration::from_secs);
-    assert_reported(children::LIMITS_TO_A_SECOND, at_least, at_most);
+    let (child, stream) = start(children::LIMITS_TO_A_SECOND);
+    assert_reported(child, stream, 1..9);
 }
 
 fn a_limit_of_zero_is_silent() {
     let (child, stream) = start(children::DISABLES_THE_DRAIN);
     assert_eq!(finish(child), "");
     assert!(stream.info().bytes_received <= u64::from(WINDOW));
+}
+
+fn a_reading_thread_gets_an_error() {
+    let (mut child, stream) = start(children::KEEPS_READING);
+    assert_eq!(next_line(&mut child), "Err(ConnectionAborted)\n");
+    assert_rest_arrives(stream, Vec::new(), MANY_BYTES);
+    assert_eq!(finish(child), "");
 }

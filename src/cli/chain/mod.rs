@@ -16,9 +16,11 @@ use clap::error::ErrorKind;
 pub(crate) use self::cli::Arguments;
 use self::cli::Command;
 use crate::cluster::output::Output;
+use crate::cluster::program;
 
 #[tokio::main]
 pub(crate) async fn run(Arguments { json, command }: Arguments) -> ExitCode {
+    program::limit_exit_drain();
     let out = Output { json };
     if let Command::Control(control) = &command {
         let nodes = control.plane.control.len() as u64;

@@ -3,11 +3,18 @@
 use std::io;
 use std::process::Command;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 static PROGRAM: OnceLock<(&str, bool)> = OnceLock::new();
 
 pub(crate) fn set(name: &'static str, is_subcommand: bool) {
     PROGRAM.get_or_init(|| (name, is_subcommand));
+}
+
+/// Keeps an unreachable node from delaying the exit. Every request is confirmed by its response, so
+/// undelivered data loses nothing that was reported as done.
+pub(crate) fn limit_exit_drain() {
+    aqueduct::set_exit_drain(Duration::from_secs(2));
 }
 
 pub(crate) fn name() -> &'static str {

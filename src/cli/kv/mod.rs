@@ -19,9 +19,11 @@ use std::process::ExitCode;
 pub(crate) use self::cli::Arguments;
 use self::cli::Command;
 use crate::cluster::output::{Done, Output};
+use crate::cluster::program;
 
 #[tokio::main]
 pub(crate) async fn run(Arguments { json, command }: Arguments) -> ExitCode {
+    program::limit_exit_drain();
     let out = Output { json };
     match execute(command, out).await {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,36 +1,76 @@
-//! Runs a function when the process exits normally.
+//! Flushes the streams when the process exits normally.
+//!
+//! The exiting thread only signals a helper thread and waits under the watchdog. The helper is
+//! started in advance, because some versions of `std` cannot start a thread in an exit handler.
 
 use std::panic::catch_unwind;
 use std::process;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::mpsc::{self, Sender};
+use std::sync::{Mutex, Once};
 
 use tracing::subscriber::{NoSubscriber, with_default};
 
-static HANDLER: OnceLock<fn()> = OnceLock::new();
+use super::flush::{Timeouts, close_and_deliver};
+use super::{timeouts, watchdog};
+use crate::runtime::{self, sys::lock};
+
 /// The process that last called [`install`]. A forked child that opened nothing must not run the
 /// handler, because it may have inherited locked mutexes.
 static OWNER: AtomicU32 = AtomicU32::new(0);
+/// Wakes the helper thread of [`OWNER`].
+static HELPER: Mutex<Option<Sender<Timeouts>>> = Mutex::new(None);
+static IS_DONE: AtomicBool = AtomicBool::new(false);
 
-/// Runs `handler` at exit. Only the first call registers one.
-pub(super) fn install(handler: fn()) {
-    OWNER.store(process::id(), Ordering::Relaxed);
-    if HANDLER.set(handler).is_err() {
+/// Registers the exit handler, and starts the helper thread once per process.
+pub(super) fn install() {
+    static REGISTER: Once = Once::new();
+    let id = process::id();
+    let is_installed = || OWNER.load(Ordering::Acquire) == id;
+    if is_installed() {
         return;
     }
-    #[expect(unsafe_code, reason = "std has no exit hook")]
-    // SAFETY: `atexit` only stores the pointer. `run` has the required ABI, lives as long as the
-    // code that registers it, does not unwind and does not call `exit`.
-    let status = unsafe { libc::atexit(run) };
-    if status != 0 {
-        tracing::warn!("cannot register an exit handler; unsent data will be lost at exit");
+    let mut slot = lock(&HELPER);
+    if is_installed() {
+        return;
     }
+    let (sender, receiver) = mpsc::channel();
+    let helper = runtime::spawn("aqueduct-exit".into(), move || {
+        if let Ok(timeouts) = receiver.recv() {
+            flush(timeouts);
+        }
+    });
+    // Dropping a sender inherited through `fork` would lock its channel, which may stay locked.
+    std::mem::forget(std::mem::replace(&mut *slot, helper.ok().map(|()| sender)));
+    REGISTER.call_once(|| {
+        #[expect(unsafe_code, reason = "std has no exit hook")]
+        // SAFETY: `atexit` only stores the pointer. `run` has the required ABI, lives as long as
+        // the code that registers it, does not unwind and does not call `exit`.
+        let status = unsafe { libc::atexit(run) };
+        if status != 0 {
+            tracing::warn!("cannot register an exit handler; unsent data will be lost at exit");
+        }
+    });
+    OWNER.store(id, Ordering::Release);
 }
 
 extern "C" fn run() {
-    let is_owner = OWNER.load(Ordering::Relaxed) == process::id();
-    if let Some(&handler) = HANDLER.get().filter(|_| is_owner) {
-        // This thread's thread-locals are already destroyed, which makes some subscribers panic.
-        let _ = catch_unwind(|| with_default(NoSubscriber::new(), handler));
+    if OWNER.load(Ordering::Relaxed) != process::id() {
+        return;
     }
+    let is_panicking = std::thread::panicking();
+    let timeouts = timeouts(is_panicking);
+    let helper = lock(&HELPER).take();
+    if helper.is_some_and(|helper| helper.send(timeouts).is_ok()) {
+        // The helper itself waits for one lock timeout before it skips a blocked shard.
+        watchdog::wait_until(|| IS_DONE.load(Ordering::Acquire), timeouts.lock * 2);
+    } else if !is_panicking {
+        flush(timeouts);
+    }
+}
+
+fn flush(timeouts: Timeouts) {
+    // A subscriber may be blocked, or may need the exiting thread's destroyed thread-locals.
+    let _ = catch_unwind(|| with_default(NoSubscriber::new(), || close_and_deliver(timeouts)));
+    IS_DONE.store(true, Ordering::Release);
 }

@@ -439,13 +439,12 @@ impl Shard {
         }
     }
 
-    /// The process ends: its listener lets nobody in any more, and its streams end, whoever still holds them.
-    pub(crate) fn leave(self: &Arc<Self>) {
+    /// Closes the shard's listener, if it has one.
+    pub(crate) fn stop_listening(&self) {
         let backlog = self.lock().backlog.clone();
         if let Some(backlog) = backlog {
             self.unlisten(&backlog);
         }
-        self.connections().iter().for_each(|conn| conn.release());
     }
 
     /// There is room in the backlog again.

@@ -25,7 +25,7 @@ pub(crate) fn serve(shard: &Arc<Shard>) -> io::Result<()> {
 }
 
 /// Starts a detached thread of the library.
-pub(super) fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
+pub(crate) fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
     without_signals(|| Builder::new().name(name).spawn(run).map(drop))
 }
 

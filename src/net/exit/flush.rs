@@ -1,0 +1,193 @@
+//! Closes every stream of the process, and waits for the delivery of their data.
+
+use std::io::{self, Write};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use aqueduct_proto::error::{CloseReason, ResetCode};
+use aqueduct_proto::time::Time;
+use tracing::subscriber::{NoSubscriber, with_default};
+
+use super::watchdog;
+use crate::delivery::{Delivered, wait};
+use crate::runtime::{self, ConnectionRef, Shard};
+
+/// How long the exit waits without progress if only FINs are unacknowledged.
+const FIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this long without progress, the exit says what it is waiting for.
+const NOTICE_AFTER: Duration = Duration::from_secs(10);
+/// How often the exit checks for progress, and asks the peers how much they have read.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The time limits of one exit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timeouts {
+    /// The limit on the whole wait. It replaces `stall`.
+    pub(super) total: Option<Duration>,
+    /// The longest wait for data without progress.
+    pub(super) stall: Duration,
+    /// The longest wait for a lock.
+    pub(super) lock: Duration,
+}
+
+pub(super) fn close_and_deliver(timeouts: Timeouts) {
+    // Close first, so that threads that are still writing cannot prolong the exit.
+    let (pending, blocked) = close_shards(timeouts.lock);
+    if timeouts.total == Some(Duration::ZERO) {
+        return;
+    }
+    if blocked > 0 {
+        report("exiting without closing the streams of a blocked event loop");
+    }
+    for Pending { conn, .. } in &pending {
+        conn.with(|state, _| state.connection().hand_over_remainder());
+        watchdog::heartbeat();
+    }
+    let mut undelivered = deliver(pending, timeouts);
+    undelivered.retain(|pending| pending.unacked > 0);
+    for Pending { conn, .. } in &undelivered {
+        conn.with(|state, _| state.connection().abort(ResetCode::TIMED_OUT));
+        watchdog::heartbeat();
+    }
+    if let Some(summary) = summarize(&undelivered) {
+        report(&format!("exiting with {summary}"));
+    }
+}
+
+/// Returns the connections that have yet to deliver, and the number of shards that are blocked.
+///
+/// Each shard is closed by its own thread, so that a blocked one costs the others nothing.
+fn close_shards(lock_timeout: Duration) -> (Vec<Pending>, usize) {
+    let (shards, (sender, closed)) = (runtime::shards(), mpsc::channel());
+    let running = Arc::new(());
+    for shard in &shards {
+        let (own, sender, running) = (shard.clone(), sender.clone(), running.clone());
+        let close = move || {
+            // A subscriber may be the code that is blocked.
+            let _ = sender.send(with_default(NoSubscriber::new(), || close_shard(&own)));
+            drop(running);
+        };
+        if runtime::spawn("aqueduct-exit".into(), close.clone()).is_err() {
+            close();
+        }
+    }
+    watchdog::wait_until(|| Arc::strong_count(&running) == 1, lock_timeout);
+    let closed: Vec<_> = closed.try_iter().collect();
+    let blocked = shards.len() - closed.len();
+    (closed.into_iter().flatten().collect(), blocked)
+}
+
+fn close_shard(shard: &Arc<Shard>) -> Vec<Pending> {
+    shard.stop_listening();
+    let close = |conn: ConnectionRef| {
+        conn.release();
+        watchdog::heartbeat();
+        Pending::of(conn).filter(|it| it.failure.is_none())
+    };
+    shard.connections().into_iter().filter_map(close).collect()
+}
+
+/// A connection whose data, datagrams or FIN are not delivered.
+struct Pending {
+    conn: ConnectionRef,
+    unacked: u64,
+    /// Changes whenever the peer acknowledges or reads data, or a datagram is sent.
+    progress: (u64, u32, u64),
+    failure: Option<CloseReason>,
+}
+
+impl Pending {
+    fn of(conn: ConnectionRef) -> Option<Pending> {
+        let (info, failure) = conn.ask(|state| {
+            let now = state.now(runtime::now());
+            let is_done = state.connection().is_all_acked();
+            (!is_done).then(|| (state.connection().info(now), state.failure()))
+        })?;
+        Some(Pending {
+            conn,
+            unacked: info.bytes_written - info.bytes_acked,
+            progress: (info.bytes_acked, info.unread_at_peer, info.datagrams_sent),
+            failure,
+        })
+    }
+}
+
+/// Whether the connection failed because the peer's application chose to read no more.
+fn is_declined(reason: &CloseReason) -> bool {
+    match reason {
+        CloseReason::Reset(code) => ![ResetCode::RESOURCES, ResetCode::TIMED_OUT].contains(code),
+        other => *other == CloseReason::ReadSideGone,
+    }
+}
+
+/// Waits until everything is delivered or a timeout expires. Returns what was not delivered.
+fn deliver(mut pending: Vec<Pending>, timeouts: Timeouts) -> Vec<Pending> {
+    let mut progress_at = runtime::now();
+    let limit = timeouts.total.map(|total| progress_at + total);
+    let (mut failed, mut has_noticed) = (Vec::new(), false);
+    loop {
+        let has_data = pending.iter().any(|pending| pending.unacked > 0);
+        let timeout = if has_data {
+            timeouts.stall
+        } else {
+            FIN_TIMEOUT
+        };
+        let (now, deadline) = (runtime::now(), limit.unwrap_or(progress_at + timeout));
+        if pending.is_empty() || now >= deadline {
+            pending.append(&mut failed);
+            return pending;
+        }
+        if limit.is_none() && !has_noticed && now - progress_at >= NOTICE_AFTER {
+            has_noticed = true;
+            let (left, summary) = ((deadline - now).as_secs_f32(), summarize(&pending));
+            let summary = summary.unwrap_or_default();
+            report(&format!(
+                "waiting up to {left:.0} s to exit, with {summary}"
+            ));
+        }
+        let check_at = deadline.min(now + CHECK_INTERVAL);
+        for before in std::mem::take(&mut pending) {
+            let last = before.progress;
+            let Some(after) = wait_and_check(before.conn, check_at) else {
+                progress_at = runtime::now();
+                continue;
+            };
+            match &after.failure {
+                Some(reason) if is_declined(reason) => {}
+                Some(_) => failed.push(after),
+                None if after.progress == last => {
+                    // A slow reader reports its progress only when asked.
+                    after.conn.with(|state, _| state.connection().probe());
+                    pending.push(after);
+                }
+                None => {
+                    progress_at = runtime::now();
+                    pending.push(after);
+                }
+            }
+        }
+    }
+}
+
+fn wait_and_check(conn: ConnectionRef, until: Time) -> Option<Pending> {
+    let _ = wait(&conn, Delivered::Acked, until - runtime::now());
+    watchdog::heartbeat();
+    Pending::of(conn)
+}
+
+/// Describes the unacknowledged data, if there is any.
+fn summarize(connections: &[Pending]) -> Option<String> {
+    let mut with_data = connections.iter().filter(|pending| pending.unacked > 0);
+    let bytes: u64 = with_data.clone().map(|pending| pending.unacked).sum();
+    let peer = with_data.next()?.conn.peer;
+    let others = match with_data.count() {
+        0 => String::new(),
+        count => format!(" and on {count} more connections"),
+    };
+    Some(format!("{bytes} bytes undelivered to {peer}{others}"))
+}
+
+fn report(text: &str) {
+    // Unlike `eprintln!`, this does not panic if stderr is closed.
+    let _ = io::stderr().write_all(format!("aqueduct: {text}\n").as_bytes());
+}
