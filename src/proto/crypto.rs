@@ -19,7 +19,9 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
     /// If it is not configured for this side.
     fn start(&self, side: Side, parameters: Vec<u8>) -> Result<Box<dyn Session>, SecureError>;
 
-    /// Returns the base 2 logarithm of the number of packets that each key protects.
+    /// Returns the base 2 logarithm of the number of packets after which a key is updated.
+    ///
+    /// Below 20, an update waits for an acknowledgement, and the cipher must allow 2^20 packets.
     fn key_life_log2(&self) -> u8;
 }
 

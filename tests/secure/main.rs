@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod handshake;
+mod key_updates;
 mod keys;
 mod packets;
 mod path;

@@ -215,7 +215,12 @@ fn cleartext_packets_neither_reset_nor_end_nor_feed_a_connection() {
     let last = sealed(&down).pop().unwrap();
     let cid = ConnectionId::new(u64::from_be_bytes(field(&last, 8)));
     let next = PacketNumber::new(u64::from(u32::from_be_bytes(field(&last, 16))) + 1);
+    let dropped = |path: &Path| {
+        let info = path.sim.info(key).unwrap();
+        info.packets_rejected + info.packets_duplicate
+    };
     for kind in [Kind::Rst, Kind::Unknown, Kind::Data, Kind::Dgram] {
+        let before = dropped(&path);
         let mut room = [0; 200];
         let mut packet = PacketBuilder::new(&mut room, kind, cid, next);
         if matches!(kind, Kind::Data | Kind::Dgram) {
@@ -228,6 +233,9 @@ fn cleartext_packets_neither_reset_nor_end_nor_feed_a_connection() {
                 .inject(path.sim.address(path.server), path.client, &room[..len]);
             path.sim.run_for(Duration::from_millis(400));
         }
+        // UNKNOWN is never sealed, and only triggers a probe.
+        let counted = if kind == Kind::Unknown { 0 } else { 10 };
+        assert_eq!(dropped(&path) - before, counted, "{kind:?}");
     }
     assert_eq!(path.sim.report(key).read, 20_000);
     assert!(

@@ -7,6 +7,7 @@ mod exchange;
 mod handshake;
 mod protection;
 
+use self::exchange::FragmentId;
 use self::handshake::Handshaking;
 use self::protection::{Protection, Refusal};
 use super::{Connection, HEADER_BYTES, Phase};
@@ -83,6 +84,7 @@ impl Connection {
             let (first, rest) = datagrams.split_at(stride.clamp(1, datagrams.len()));
             datagrams = rest;
             if let Ok(packet) = wire::decode(first) {
+                self.note_key_acked(&packet);
                 self.take_packet(now, meta, &packet, first.len());
             }
             if let Some(packets) = Succession::after_opened(first, rest) {
@@ -92,16 +94,30 @@ impl Connection {
         }
     }
 
+    /// Lets the next key update proceed, if the packet acknowledges one of the current key.
+    fn note_key_acked(&mut self, packet: &Packet<'_>) -> Option<()> {
+        let protection = self.secure.as_mut()?.protection.as_mut();
+        let protection = protection.filter(|it| it.awaits_ack())?;
+        let (block, sent) = (packet.ack.as_ref()?, self.recovery.next_number().prev());
+        let largest = block.expand(sent, self.local_first).ok()?.largest();
+        (largest <= sent).then(|| protection.on_acked(largest))
+    }
+
     /// Handles a packet that was not sealed. Returns false if the cleartext handshake should see it.
     pub(super) fn on_unsealed(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>) -> bool {
         self.advance(now);
         match (self.phase, &packet.body) {
             (Phase::Opening, _) => return self.on_handshake_packet(now, packet),
-            // The server may yet refuse this client.
-            (Phase::Open, Body::Dgram { id, payload }) => _ = self.on_fragment(now, *id, payload),
+            // Late packets of the handshake. In one of them, the server may yet refuse this client.
+            (Phase::Open, Body::Dgram { id, payload }) if FragmentId::from_wire(*id).is_some() => {
+                self.counters.packets_duplicate += 1;
+                self.on_fragment(now, *id, payload);
+            }
+            (Phase::Open, Body::Syn(_) | Body::SynAck(_)) => self.counters.packets_duplicate += 1,
             (Phase::Open, Body::Unknown) if meta.from == self.path.current().remote => {
                 self.on_absence_reported(now, packet.pn, CloseReason::Forgotten);
             }
+            (Phase::Open, _) => self.counters.packets_rejected += 1,
             _ => {}
         }
         true
@@ -120,7 +136,15 @@ impl Connection {
 
     pub(super) fn seal_datagram(&mut self, datagram: &mut [u8]) -> bool {
         let protection = self.secure.as_mut().and_then(|it| it.protection.as_mut());
-        protection.and_then(|it| it.seal(datagram)).is_some()
+        let Some(protection) = protection else {
+            return false;
+        };
+        let sealed = protection.seal(datagram, self.recovery.next_number());
+        // Nothing acknowledges a side that sends only ACKs, unless it asks.
+        if protection.is_update_blocked() && self.phase == Phase::Open && !self.is_in_flight() {
+            self.wants.liveness = true;
+        }
+        sealed.is_some()
     }
 
     /// Takes the ACK for [`Endpoint::set_sealed_ack`](crate::endpoint::Endpoint::set_sealed_ack),

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::exchange::{Completed, Exchange, Failure, FragmentId};
-use super::protection::Protection;
+use super::protection::{Protection, span_log2};
 use crate::connection::handshake::Handshake;
 use crate::connection::handshake::open::{PeerTerms, USUAL_ACK_DELAY};
 use crate::connection::{Connection, Phase};
@@ -86,7 +86,7 @@ impl Connection {
         let options = self.opening_options(self.secure.as_ref()?.incarnation);
         let own = PeerTerms::of(self.local_first, &self.opening(0, 0), &options, None);
         let mut parameters = self.encode_terms(&own);
-        parameters.push(provider.key_life_log2());
+        parameters.push(span_log2(provider.key_life_log2()));
         match provider
             .start(side, parameters)
             .and_then(|it| Exchange::new(side, it))
@@ -166,13 +166,13 @@ impl Connection {
         let rest = completed
             .peer_parameters
             .strip_prefix(&self.encode_terms(&terms)[..]);
-        let remote_life = *rest.and_then(<[u8]>::first).ok_or_else(altered)?;
+        let remote_span = *rest.and_then(<[u8]>::first).ok_or_else(altered)?;
         let local_life = self
             .config
             .security
             .as_ref()
             .map_or(0, |it| it.key_life_log2());
-        let protection = Protection::new(completed.keys, [local_life, remote_life]);
+        let protection = Protection::new(completed.keys, [local_life, remote_span]);
         let protection = protection.map_err(|it| (it, Some(SecureError::INTERNAL_ALERT)))?;
         let exchange = self.exchange().ok_or_else(altered)?;
         exchange.finish();

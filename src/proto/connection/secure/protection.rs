@@ -2,6 +2,10 @@
 //!
 //! The nonce is a counter of sealed datagrams. Unlike a packet number, it is never taken back when
 //! a send fails. The counter also selects the key, so an update needs no signal and no response.
+//!
+//! Each key has a span of counters, which is long enough that no outage uses up the keys that the
+//! peer derives ahead. To update sooner, the sender skips the rest of the span. It does that only
+//! once the peer has acknowledged a packet of the current key (RFC 9001 s6.1).
 
 use std::collections::VecDeque;
 
@@ -15,20 +19,28 @@ const WORD_BITS: u64 = 64;
 const WORDS: usize = 65;
 /// Keys that are derived ahead, in case all packets of several keys were lost.
 const KEYS_AHEAD_MAX: u64 = 8;
-/// The lifetimes that a peer may announce, as logarithms.
+/// The spans and lifetimes that are valid, as logarithms.
 const LIFE_LOG2: std::ops::RangeInclusive<u8> = 6..=30;
+/// The shortest span that this side announces. The peer then recovers from 2^23 losses in a row,
+/// and every cipher of RFC 9001 s6.6 allows that many packets per key.
+const SPAN_LOG2_MIN: u8 = 20;
 
 #[derive(Debug)]
 pub(super) struct Protection {
     local: Box<dyn Key>,
+    /// An update is due after this many datagrams.
     local_life_log2: u8,
-    /// The number of datagrams sealed so far.
+    /// The counter of the next datagram.
     sealed: u64,
+    /// Packets from this number on have the current key. `None` once one is acknowledged.
+    unacked_from: Option<PacketNumber>,
     /// The keys from generation `oldest` on: the previous, the current, and any derived ahead.
     remote: VecDeque<Box<dyn Key>>,
     oldest: u64,
-    remote_life_log2: u8,
+    remote_span_log2: u8,
     window: ReplayWindow,
+    /// The window of the previous key, whose counters may be far behind after a skip.
+    previous_window: Option<Box<ReplayWindow>>,
     forgeries_left: u64,
 }
 
@@ -40,12 +52,17 @@ pub(super) enum Refusal {
     TooManyForged,
 }
 
+/// Returns the span to announce for a key lifetime. Both are logarithms.
+pub(super) fn span_log2(life_log2: u8) -> u8 {
+    life_log2.max(SPAN_LOG2_MIN)
+}
+
 impl Protection {
-    /// Takes the key lifetimes of this side and the peer.
+    /// Takes this side's key lifetime, and the span that the peer has announced.
     pub(super) fn new(keys: Keys, [local, remote]: [u8; 2]) -> Result<Self, SecureError> {
         let is_safe =
             |log2| LIFE_LOG2.contains(&log2) && (1 << log2) <= keys.local.confidentiality_limit();
-        if !is_safe(local) || !is_safe(remote) {
+        if ![local, span_log2(local), remote].into_iter().all(is_safe) {
             return Err(SecureError::Failed(
                 "the key lifetime does not suit the cipher".into(),
             ));
@@ -55,33 +72,70 @@ impl Protection {
             local: keys.local,
             local_life_log2: local,
             sealed: 0,
+            unacked_from: None,
             remote: VecDeque::from([keys.remote]),
             oldest: 0,
-            remote_life_log2: remote,
+            remote_span_log2: remote,
             window: ReplayWindow {
                 next: 0,
                 words: [0; WORDS],
             },
+            previous_window: None,
         })
     }
 
     /// Returns `None` if the datagram could not be encrypted, and must not be sent.
-    pub(super) fn seal(&mut self, datagram: &mut [u8]) -> Option<()> {
+    ///
+    /// No packet from `next_number` on has been sealed yet.
+    pub(super) fn seal(&mut self, datagram: &mut [u8], next_number: PacketNumber) -> Option<()> {
+        if self.unacked_from.is_none() && self.used() >= self.life() {
+            self.sealed = self.sealed.checked_next_multiple_of(self.span())?;
+        }
         let counter = self.sealed;
-        if counter > 0 && counter.trailing_zeros() >= self.local_life_log2.into() {
-            self.local = self.local.next()?;
+        if self.used() == 0 {
+            if counter > 0 {
+                self.local = self.local.next()?;
+            }
+            self.unacked_from = Some(next_number);
         }
         self.sealed = counter.checked_add(1)?;
         sealed::seal(datagram, &*self.local, counter).then_some(())
     }
 
+    /// Returns whether the peer has yet to acknowledge a packet of the current key.
+    pub(super) fn awaits_ack(&self) -> bool {
+        self.unacked_from.is_some()
+    }
+
+    /// Returns whether the last datagram has ended another lifetime without an acknowledgement.
+    pub(super) fn is_update_blocked(&self) -> bool {
+        self.awaits_ack() && self.used() > 0 && self.used() & (self.life() - 1) == 0
+    }
+
+    pub(super) fn on_acked(&mut self, largest: PacketNumber) {
+        self.unacked_from.take_if(|from| largest >= *from);
+    }
+
+    fn life(&self) -> u64 {
+        1 << self.local_life_log2
+    }
+
+    fn span(&self) -> u64 {
+        1 << span_log2(self.local_life_log2)
+    }
+
+    /// Returns how many counters of the current span are used.
+    fn used(&self) -> u64 {
+        self.sealed & (self.span() - 1)
+    }
+
     pub(super) fn open(&mut self, datagram: &mut [u8]) -> Result<(), Refusal> {
         let counter = sealed::counter(datagram).ok_or(Refusal::Forged)?;
         let counter = counter.expand(PacketNumber::new(self.window.next)).get();
-        if !self.window.is_new(counter) {
+        let generation = counter >> self.remote_span_log2;
+        if !self.window_of(generation).is_new(counter) {
             return Err(Refusal::Replayed);
         }
-        let generation = counter >> self.remote_life_log2;
         if !sealed::open(datagram, self.remote_key(generation)?, counter) {
             self.forgeries_left = self.forgeries_left.saturating_sub(1);
             return Err(match self.forgeries_left {
@@ -89,12 +143,28 @@ impl Protection {
                 _ => Refusal::Forged,
             });
         }
-        self.window.insert(counter);
+        if generation > self.remote_generation() {
+            self.previous_window = Some(Box::new(self.window.clone()));
+        }
+        self.window_of(generation).insert(counter);
         while self.oldest + 1 < generation {
             self.remote.pop_front();
             self.oldest += 1;
         }
         Ok(())
+    }
+
+    /// Returns the generation of the highest counter that was accepted.
+    fn remote_generation(&self) -> u64 {
+        self.window.next.saturating_sub(1) >> self.remote_span_log2
+    }
+
+    fn window_of(&mut self, generation: u64) -> &mut ReplayWindow {
+        let is_earlier = generation < self.remote_generation();
+        match &mut self.previous_window {
+            Some(previous) if is_earlier => previous,
+            _ => &mut self.window,
+        }
     }
 
     fn remote_key(&mut self, generation: u64) -> Result<&dyn Key, Refusal> {
@@ -114,7 +184,7 @@ impl Protection {
 }
 
 /// The counters that were accepted recently (RFC 6479).
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct ReplayWindow {
     /// One more than the highest.
     next: u64,
@@ -177,6 +247,8 @@ mod tests {
         }
     }
 
+    const SPAN: u64 = 1 << SPAN_LOG2_MIN;
+
     /// Its tag is its generation.
     #[derive(Debug)]
     struct Numbered(u8);
@@ -196,7 +268,7 @@ mod tests {
         }
 
         fn confidentiality_limit(&self) -> u64 {
-            64
+            SPAN
         }
 
         fn integrity_limit(&self) -> u64 {
@@ -204,19 +276,70 @@ mod tests {
         }
     }
 
-    fn protection(life_log2: u8) -> Result<Protection, SecureError> {
+    fn protection(logarithms: [u8; 2]) -> Result<Protection, SecureError> {
         let (local, remote) = (Box::new(Numbered(0)), Box::new(Numbered(0)));
-        Protection::new(Keys { local, remote }, [life_log2; 2])
+        Protection::new(Keys { local, remote }, logarithms)
+    }
+
+    /// Seals the packet with this number. Its last byte shows its generation.
+    fn seal(sender: &mut Protection, number: u64) -> [u8; 48] {
+        let (mut datagram, next_number) = ([0; 48], PacketNumber::new(number + 1));
+        sender.seal(&mut datagram, next_number).unwrap();
+        datagram
     }
 
     #[test]
     fn keys_stay_within_the_limits_of_their_cipher() {
-        assert!(protection(7).is_err());
-        let (mut sender, mut receiver) = (protection(6).unwrap(), protection(6).unwrap());
+        for logarithms in [[21, 6], [6, 21], [5, 6], [6, 5]] {
+            assert!(protection(logarithms).is_err(), "{logarithms:?}");
+        }
+        let mut sender = protection([6, 6]).unwrap();
+        for number in 0..SPAN + 100 {
+            assert_eq!(u64::from(seal(&mut sender, number)[47]), number / SPAN);
+        }
+    }
+
+    #[test]
+    fn an_early_update_waits_for_an_acknowledgement() {
+        let mut sender = protection([6, 6]).unwrap();
+        assert!((0..200).all(|number| seal(&mut sender, number)[47] == 0));
+        sender.on_acked(PacketNumber::new(10));
+        assert!((200..300).all(|number| seal(&mut sender, number)[47] == 1));
+        sender.on_acked(PacketNumber::new(199));
+        assert_eq!(seal(&mut sender, 300)[47], 1);
+        sender.on_acked(PacketNumber::new(201));
+        assert_eq!(seal(&mut sender, 301)[47], 2);
+        sender.on_acked(PacketNumber::new(302));
+        assert!((302..365).all(|number| seal(&mut sender, number)[47] == 2));
+        assert_eq!(seal(&mut sender, 365)[47], 3);
+    }
+
+    #[test]
+    fn packets_reordered_across_an_update_open_once() {
+        let [mut sender, mut receiver] = [(); 2].map(|()| protection([6, SPAN_LOG2_MIN]).unwrap());
+        let acked = |number| {
+            sender.on_acked(PacketNumber::new(number));
+            seal(&mut sender, number)
+        };
+        let datagrams: Vec<_> = (0..300).map(acked).collect();
+        let mut open = |number: usize| receiver.open(&mut datagrams[number].clone());
+        for fresh in [&[60, 64, 62, 66, 61][..], &[200, 130, 199]] {
+            assert!(fresh.iter().all(|it| open(*it) == Ok(())));
+            assert!(fresh.iter().all(|it| open(*it) == Err(Refusal::Replayed)));
+        }
+        assert_eq!(
+            [open(66), open(67)],
+            [(); 2].map(|()| Err(Refusal::Replayed))
+        );
+    }
+
+    #[test]
+    fn a_peer_may_announce_a_short_span() {
+        let mut receiver = protection([6, 6]).unwrap();
         let mut datagrams = vec![[0; 48]; 2_000];
-        for (counter, datagram) in datagrams.iter_mut().enumerate() {
-            sender.seal(datagram).unwrap();
-            assert_eq!(usize::from(datagram[47]), counter / 64);
+        for (counter, datagram) in (0..).zip(&mut datagrams) {
+            let key = Numbered(u8::try_from(counter / 64).unwrap());
+            assert!(sealed::seal(datagram, &key, counter));
         }
         let mut open = |counter: usize| receiver.open(&mut datagrams[counter].clone());
         assert_eq!([open(300), open(200), open(301)], [Ok(()), Ok(()), Ok(())]);
