@@ -10,7 +10,7 @@ use aqueduct_proto::error::SecureError;
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
-use rustls::server::AlwaysResolvesServerRawPublicKeys;
+use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage, ProducesTickets};
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{ClientConfig, ServerConfig, quic};
 
@@ -121,15 +121,24 @@ impl Security {
     }
 
     /// Adds a configuration for listening, for an endpoint that does both.
+    ///
+    /// Resumption and early data are turned off.
     #[must_use]
     pub fn and_server(mut self, mut config: ServerConfig) -> Self {
         (config.send_tls13_tickets, config.max_early_data_size) = (0, 0);
+        // rustls would still redeem tickets that another service has issued through these two, and
+        // then skip the client verifier.
+        config.ticketer = Arc::new(NoTickets);
+        config.session_storage = Arc::new(NoServerSessionStorage {});
         self.server = Some(Arc::new(config));
         self
     }
 
-    /// Sets how many packets each key encrypts. It is rounded up to a power of two from 64 to the
-    /// default, 2^22.
+    /// Sets after how many packets this side updates its key. It is rounded up to a power of two
+    /// from 64 to the default, 2^22.
+    ///
+    /// Below 2^20, an update also waits until the peer has acknowledged a packet of the current key
+    /// (RFC 9001 s6.1). A key then lasts at least one round trip, and at most 2^20 packets.
     #[must_use]
     pub fn with_packets_per_key(mut self, packets: u32) -> Self {
         let packets = packets.clamp(64, 1 << KEY_LIFE_LOG2).next_power_of_two();
@@ -168,5 +177,27 @@ impl Provider for Security {
 impl fmt::Debug for Security {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Security").finish_non_exhaustive()
+    }
+}
+
+/// Neither issues nor redeems session tickets.
+#[derive(Debug)]
+struct NoTickets;
+
+impl ProducesTickets for NoTickets {
+    fn enabled(&self) -> bool {
+        false
+    }
+
+    fn lifetime(&self) -> u32 {
+        0
+    }
+
+    fn encrypt(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn decrypt(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
     }
 }

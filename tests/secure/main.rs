@@ -6,4 +6,5 @@ mod key_updates;
 mod keys;
 mod packets;
 mod path;
+mod resumption;
 mod sockets;
