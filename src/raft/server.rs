@@ -16,7 +16,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
-use openraft::{NodeId, Raft, RaftLogId, RaftTypeConfig, Vote};
+use openraft::{Raft, RaftLogId, RaftTypeConfig, Vote};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::sync::Semaphore;
@@ -89,7 +89,8 @@ impl<C: RaftTypeConfig> RaftService<C> {
     /// Serves another group, whose network was built with
     /// [`RaftNetBuilder::group`](super::RaftNetBuilder::group).
     ///
-    /// The data of the nodes is checked only for the group that created this service.
+    /// The data of the nodes is checked only for the group that created this service. In secure
+    /// mode, that group's [node keys](super::RaftNetBuilder::node_keys) apply to all groups.
     pub fn add_group(&self, group: u64, raft: Raft<C>) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         groups.insert(group, Group::new(raft, None));
@@ -147,8 +148,21 @@ impl<C: RaftTypeConfig> RaftService<C> {
         vote: impl Fn(&T) -> &Vote<C::NodeId>,
     ) -> Result<(Arc<Group<C>>, T), Fault> {
         let (group, request) = self.admitted_request(peer, body)?;
-        check_vote(vote(&request))?;
+        self.check_vote(peer, vote(&request))?;
         Ok((group, request))
+    }
+
+    /// Checks that a vote names a node and, in secure mode, the one whose key the peer has.
+    fn check_vote(&self, peer: &Hello, vote: &Vote<C::NodeId>) -> Result<(), Fault> {
+        let malformed = |why| Fault::new(FaultKind::Malformed, why);
+        // openraft stops for good if a vote names no node.
+        let node = vote.leader_id().voted_for();
+        let node = node.ok_or_else(|| malformed("the vote names no candidate"))?;
+        let is_sender = || Postcard.encode(&node).is_ok_and(|name| name == peer.node);
+        match self.settings.keys.0.is_empty() || is_sender() {
+            true => Ok(()),
+            false => Err(malformed("the vote names another node than the sender")),
+        }
     }
 }
 
@@ -310,17 +324,6 @@ impl<C: RaftTypeConfig> fmt::Debug for RaftService<C> {
         f.debug_struct("RaftService")
             .field("settings", &self.settings)
             .finish_non_exhaustive()
-    }
-}
-
-/// openraft takes for granted that somebody has voted for whoever leads, and ends for good where the vote names nobody.
-fn check_vote<N: NodeId>(vote: &Vote<N>) -> Result<(), Fault> {
-    match vote.leader_id().voted_for() {
-        Some(_) => Ok(()),
-        None => Err(Fault::new(
-            FaultKind::Malformed,
-            "the vote names no candidate",
-        )),
     }
 }
 

@@ -12,7 +12,7 @@ use openraft::raft::SnapshotResponse;
 use openraft::{RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncWrite, AsyncWriteExt, BufWriter};
 
-use super::{RaftService, check_vote, fatal};
+use super::{RaftService, fatal};
 use crate::wire::{END_BYTES, End, Fault, FaultKind, HEAD_BYTES, META_BYTES_MAX};
 
 /// Bytes of one write: a file has another thread do each, which costs little beside so much. No more is held, whatever length a piece says
@@ -84,7 +84,7 @@ where
         let (vote, meta) = Postcard
             .decode::<(Vote<C::NodeId>, SnapshotMeta<_, _>)>(&meta)
             .map_err(|error| Fault::new(FaultKind::Malformed, error))?;
-        check_vote(&vote)?;
+        self.check_vote(peer, &vote)?;
         let ours = raft.with_raft_state(|state| state.vote_ref().clone());
         let ours = ours
             .await
