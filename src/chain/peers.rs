@@ -58,6 +58,11 @@ impl Peers {
         self.keys.is_empty() || key.is_some_and(|key| self.keys.contains(&(member.id, key)))
     }
 
+    /// Returns whether the key belongs to any replica.
+    pub(crate) fn is_replica(&self, key: Option<&PeerKey>) -> bool {
+        self.keys.is_empty() || self.keys.iter().any(|(_, it)| Some(it) == key)
+    }
+
     /// Calls a method, without a timeout.
     pub(crate) async fn call<A: DeserializeOwned>(
         &self,

@@ -1,12 +1,19 @@
 //! What the holder of each key may do, on a secure endpoint.
 
 use aqueduct_proto::crypto::PeerKey;
+use aqueduct_rpc::msg::{Codec, Postcard};
 
-use super::protocol::{BACKUP, MEMBERS, RENEW, WRITE};
+use super::protocol::{
+    BACKUP, LEADER, MEMBERS, READ, READ_INDEX, RENEW, REPORT, STATUS, WATCH, WRITE,
+};
 
 /// The roles of the keys that a node's secure endpoint trusts.
 ///
-/// A trusted key that is not listed here may read and write all data, and nothing else.
+/// A trusted key that is not listed here may read and write all data, and nothing else. A key in
+/// several lists has the highest of their roles. Where a rustls configuration admits clients without
+/// a certificate, these may do nothing.
+///
+/// A node on a plaintext endpoint does not start unless all lists are empty.
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct Access {
@@ -19,20 +26,76 @@ pub struct Access {
     pub readers: Vec<PeerKey>,
 }
 
+/// Each role may do all that the ones before it may.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Role {
+    Anonymous,
+    Reader,
+    Writer,
+    Admin,
+}
+
 impl Access {
-    pub(super) fn is_node(&self, key: &PeerKey) -> bool {
-        self.nodes.iter().any(|(_, it)| it == key)
+    /// Returns why a caller may not use a method that needs this role.
+    pub(super) fn refusal(&self, caller: Option<&PeerKey>, needed: Role) -> Option<&'static str> {
+        match (self.role(caller), needed) {
+            (role, _) if role >= needed => None,
+            (Role::Anonymous, _) => Some("this needs a client key or certificate"),
+            (_, Role::Admin) => Some("this needs an administrator's key"),
+            _ => Some("this key may only read"),
+        }
     }
 
-    /// Returns why a caller may not use a method of the store.
-    pub(super) fn refusal(&self, caller: &PeerKey, method: u16) -> Option<&'static str> {
-        if self.is_node(caller) || self.admins.contains(caller) {
-            return None;
+    /// Returns whether a peer with this key may speak for the node that its HELLO names.
+    pub(super) fn is_key_of(&self, name: &[u8], key: Option<PeerKey>) -> bool {
+        let claim = Postcard.decode(name).ok().zip(key);
+        self.is_empty() || claim.is_some_and(|claim| self.nodes.contains(&claim))
+    }
+
+    /// A running node has no roles if and only if its endpoint is plaintext.
+    pub(super) fn is_empty(&self) -> bool {
+        self.nodes.is_empty() && self.admins.is_empty() && self.readers.is_empty()
+    }
+
+    fn role(&self, caller: Option<&PeerKey>) -> Role {
+        let is_node = |key| self.nodes.iter().any(|(_, it)| it == key);
+        match caller {
+            None if self.is_empty() => Role::Admin,
+            None => Role::Anonymous,
+            Some(key) if is_node(key) || self.admins.contains(key) => Role::Admin,
+            Some(key) if self.readers.contains(key) => Role::Reader,
+            Some(_) => Role::Writer,
         }
+    }
+}
+
+impl Role {
+    /// Returns the lowest role that may call a method. No caller reaches a method without one.
+    pub(super) fn needed_for(method: u16) -> Option<Role> {
         match method {
-            MEMBERS | BACKUP => Some("this needs an administrator's key"),
-            WRITE | RENEW if self.readers.contains(caller) => Some("this key may only read"),
+            READ | READ_INDEX | WATCH | STATUS | REPORT | LEADER => Some(Role::Reader),
+            WRITE | RENEW => Some(Role::Writer),
+            MEMBERS | BACKUP => Some(Role::Admin),
             _ => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_needs_the_key_of_its_name() {
+        let [one, two] = [b"one", b"two"].map(|it| PeerKey::from_der(it));
+        let access = Access {
+            nodes: vec![(1, one.clone()), (2, two.clone())],
+            ..Access::default()
+        };
+        assert!(access.is_key_of(&[1], Some(one.clone())));
+        assert!(!access.is_key_of(&[1], Some(two)));
+        assert!(!access.is_key_of(&[1], None));
+        assert!(!access.is_key_of(&[], Some(one)));
+        assert!(Access::default().is_key_of(&[1], None));
     }
 }

@@ -33,7 +33,8 @@ pub struct NodeConfig {
     /// New addresses of members, for when too many have moved to change them online. The node uses
     /// them at once, and stores them in the membership when it leads. Empty by default.
     pub moved: BTreeMap<u64, String>,
-    /// The roles of the keys. A secure endpoint requires at least those of the nodes.
+    /// The roles of the keys. A secure endpoint requires at least those of the nodes, and a
+    /// plaintext one allows none.
     pub access: Access,
 }
 

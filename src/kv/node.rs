@@ -202,6 +202,9 @@ fn started(
 
 async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeError> {
     let me = PeerIdentity::of(config.cluster, &config.id)?;
+    if !config.access.is_empty() && !endpoint.config().is_secure() {
+        return Err(CodecError::new("keys with roles require a secure endpoint").into());
+    }
     let (store, mut log) = directory::open(&config)?;
     let listener = endpoint.listen()?;
     let transport = endpoint.config().clone();

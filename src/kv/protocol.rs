@@ -27,7 +27,7 @@ pub(super) const LEADER: u16 = 0x0207;
 pub(super) const REPORT: u16 = 0x0208;
 /// A [`Consistency`]; the bytes of a backup file, streamed.
 pub(super) const BACKUP: u16 = 0x0209;
-/// The status code with which a node refuses a backup to a client's key.
+/// The status code with which a node refuses a backup to a caller's role.
 pub(super) const NOT_ADMINISTRATOR: u16 = 257;
 
 /// Bytes of a request: the greatest transaction, and its comparisons.

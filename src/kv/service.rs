@@ -17,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::access::Role;
 use super::answer::Answer;
 use super::clock::{NotHeld, Renewal, Tenancy};
 use super::command::Request;
@@ -61,12 +62,8 @@ impl Service for KvService {
         if RaftService::<KvTypes>::takes(cx.method) {
             return self.raft.call(cx, body).await;
         }
-        let access = &self.node.access;
-        match cx
-            .peer_key
-            .as_ref()
-            .and_then(|key| access.refusal(key, cx.method))
-        {
+        let needed = Role::needed_for(cx.method).ok_or_else(unknown_method)?;
+        match self.node.access.refusal(cx.peer_key.as_ref(), needed) {
             Some(why) if cx.method == BACKUP => {
                 return Err(Status::refused(NOT_ADMINISTRATOR, why));
             }
@@ -131,7 +128,7 @@ impl KvService {
             REPORT => encode(&Outcome::Done(self.node.report())),
             MEMBERS => encode(&self.change_members(decode(body)?, patience).await),
             LEADER => encode(&self.leader(decode(body)?).await),
-            _ => Err(Status::refused(code::UNKNOWN_METHOD, "no such method")),
+            _ => Err(unknown_method()),
         }
     }
 
@@ -198,6 +195,10 @@ fn read_failed<T>(error: &ReadError<KvTypes>) -> Outcome<T> {
         RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)) => Outcome::NoQuorum,
         RaftError::Fatal(error) => Outcome::Failed(error.to_string()),
     }
+}
+
+fn unknown_method() -> Status {
+    Status::refused(code::UNKNOWN_METHOD, "no such method")
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {

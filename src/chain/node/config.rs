@@ -44,7 +44,8 @@ pub struct NodeConfig {
     /// date. **Writes that it lacks are lost.** Default false.
     pub recover: bool,
     /// The key of each replica, which a secure endpoint requires. Only the holder of a replica's key
-    /// can replicate under its ID. An ID may have several keys, for rotation.
+    /// can replicate under its ID. An ID may have several keys, for rotation. Every other
+    /// trusted key may read and write, and a client without a certificate may do nothing.
     pub replica_keys: Vec<(u64, PeerKey)>,
     /// The settings of the connections to the control plane. In secure mode, they should trust only
     /// its nodes' keys.

@@ -25,6 +25,7 @@ const CONNECTIONS_MAX: usize = 8_192;
 const LARGE_REQUESTS_MAX: usize = 32;
 /// Acknowledgements are cumulative, so few need to be queued.
 const ACK_BUFFER_BYTES: usize = 256;
+const NOT_PREDECESSOR: &str = "only the predecessor's key may replicate";
 
 struct ReplicaService<S: StateMachine> {
     shared: Arc<Shared<S>>,
@@ -68,7 +69,20 @@ impl<S: StateMachine> Service for ReplicaService<S> {
 }
 
 impl<S: StateMachine> ReplicaService<S> {
+    /// Refuses a caller before it holds any resource. A link's key is checked again in its epoch.
+    fn check_key(&self, cx: &CallCx) -> Result<(), Status> {
+        let (shared, key) = (&self.shared, cx.peer_key.as_ref());
+        if key.is_none() && !shared.config.replica_keys.is_empty() {
+            return Err(refused("this needs a client key or certificate"));
+        }
+        match cx.method != LINK || shared.peers.is_replica(key) {
+            true => Ok(()),
+            false => Err(refused(NOT_PREDECESSOR)),
+        }
+    }
+
     async fn dispatch(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
+        self.check_key(cx)?;
         let method = cx.method;
         let _permit = match body.is_here() || method == LINK {
             true => None,
@@ -173,7 +187,7 @@ impl<S: StateMachine> ReplicaService<S> {
         let (adopted, lease) = adopted.ok_or_else(|| refused("the replica is in a later epoch"))?;
         let predecessor = adopted.replicas().take_while(|it| it.lease != lease).last();
         if predecessor.is_none_or(|it| !shared.peers.is_key_of(it, cx.peer_key.clone())) {
-            return Err(refused("only the predecessor's key may replicate"));
+            return Err(refused(NOT_PREDECESSOR));
         }
         let (writer, acks) = tokio::io::duplex(ACK_BUFFER_BYTES);
         let stamp = Stamp { chain, epoch };

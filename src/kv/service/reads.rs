@@ -147,15 +147,12 @@ impl KvService {
         let hello = self.node.net.hello();
         let stream = Stream::connect_with(leader, &self.node.transport).await;
         let stream = stream.map_err(|error| RpcError::NotSent(error.to_string()))?;
-        if stream
-            .peer_key()
-            .is_some_and(|key| !self.node.access.is_node(&key))
-        {
-            return Err(RpcError::NotSent(
-                "the leader's address has no node's key".into(),
-            ));
-        }
         let client = RpcClient::over(stream, hello, ClientConfig::default()).await?;
+        let access = &self.node.access;
+        if !access.is_key_of(&client.peer().node, client.peer_key()) {
+            let why = "the key at the leader's address does not belong to that node ID";
+            return Err(RpcError::NotSent(why.into()));
+        }
         let mut leaders = self.leaders.lock().unwrap_or_else(PoisonError::into_inner);
         leaders.insert(leader.to_owned(), client.clone());
         Ok(client)

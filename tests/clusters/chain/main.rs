@@ -16,5 +16,6 @@ mod model;
 #[expect(dead_code, reason = "a chain has no write-once keys")]
 mod register;
 mod requests;
+mod roles;
 mod simulation;
 mod world;
