@@ -1,9 +1,11 @@
 //! Heartbeats for tasks.
 
+use std::net::Shutdown;
 use std::time::Duration;
 
+use aqueduct::Config;
 use aqueduct::detect::tokio::Monitor;
-use aqueduct::detect::{HeartbeatsConfig, PeerEvent, Verdict};
+use aqueduct::detect::{Beat, HeartbeatsConfig, PeerEvent, Verdict};
 use aqueduct::tokio::{Listener, Stream};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
@@ -79,5 +81,59 @@ fn a_monitor_that_is_dropped_keeps_no_stream_open() {
         );
         drop(here);
         while theirs.recv_datagram(&mut buf).await.is_ok() {}
+    });
+}
+
+#[test]
+fn attaching_a_closed_stream_reports_down() {
+    in_a_runtime(async || {
+        let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+        let (reset, theirs) = pair(&listener).await;
+        theirs.abort(256);
+        let (closed, theirs) = pair(&listener).await;
+        closed.blocking().shutdown(Shutdown::Write).unwrap();
+        theirs.blocking().shutdown(Shutdown::Write).unwrap();
+        // This one fails locally, with a heartbeat still queued.
+        let (aborted, peer) = pair(&listener).await;
+        let beat = Beat {
+            interval: Duration::from_millis(20),
+            incarnation: 1,
+            number: 1,
+        };
+        let received = aborted.info().packets_received;
+        peer.blocking().send_datagram(&beat.encode()).unwrap();
+        while aborted.info().packets_received == received {
+            tokio::task::yield_now().await;
+        }
+        aborted.abort(256);
+        for (stream, verdict) in [
+            (reset, Verdict::ProcessDead),
+            (closed, Verdict::ProcessDead),
+            (aborted, Verdict::PathDead),
+        ] {
+            while stream.datagram_len_max().is_some() {
+                tokio::task::yield_now().await;
+            }
+            let (task, mut task_events) = monitor();
+            task.attach(7, &stream).unwrap();
+            assert_eq!(task_events.recv().await, Some(PeerEvent::Down(7, verdict)));
+            let (said, mut events) = unbounded_channel();
+            let on_event = move |event| drop(said.send(event));
+            let thread = aqueduct::detect::Monitor::start(HeartbeatsConfig::default(), on_event);
+            let thread = thread.unwrap();
+            thread.attach(7, stream.blocking()).unwrap();
+            assert_eq!(events.recv().await, Some(PeerEvent::Down(7, verdict)));
+        }
+    });
+}
+
+#[test]
+fn open_stream_without_datagrams_is_unsupported() {
+    in_a_runtime(async || {
+        let config = Config::default().with_datagram_max(0);
+        let listener = Listener::bind_with("127.0.0.1:0", &config).await.unwrap();
+        let (ours, _theirs) = pair(&listener).await;
+        let error = monitor().0.attach(7, &ours).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::Unsupported);
     });
 }

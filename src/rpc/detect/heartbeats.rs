@@ -106,7 +106,7 @@ impl<N: Ord + Clone> Heartbeats<N> {
         }
     }
 
-    /// Starts monitoring a node. Events begin with its first sign of life.
+    /// Starts monitoring a node. Events begin with its first sign of life or failed connection.
     pub fn watch(&mut self, node: N) {
         let fresh = &self.fresh;
         self.nodes

@@ -88,10 +88,11 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
     /// Monitors a node over `stream`, replacing any earlier stream of that node.
     ///
     /// A node that shuts down writing counts as down, so use a dedicated stream if your protocol
-    /// half-closes.
+    /// half-closes. A stream that has already failed or closed is accepted, and leads to
+    /// [`PeerEvent::Down`].
     ///
     /// # Errors
-    /// `Unsupported` if the peer accepts no datagrams.
+    /// `Unsupported` if the stream is open and the peer accepts no datagrams.
     pub fn attach(&self, node: N, stream: &Stream) -> io::Result<()> {
         let link = Link::new(stream)?;
         self.shared.lock().watch.attach(node, link);

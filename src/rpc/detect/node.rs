@@ -92,6 +92,8 @@ pub(super) struct Node {
     ended: Vec<u64>,
     /// The process is known to be gone.
     is_gone: bool,
+    /// A connection to it has failed. For a node that was never heard, no silence would show that.
+    has_failed: bool,
     /// How much its application had read, and since when it has read no more.
     read: u64,
     stuck_since: Option<Time>,
@@ -108,6 +110,7 @@ impl Node {
             incarnation: None,
             ended: Vec::new(),
             is_gone: false,
+            has_failed: false,
             read: 0,
             stuck_since: None,
             was_stalled: false,
@@ -144,6 +147,7 @@ impl Node {
     pub(super) fn on_evidence(&mut self, now: Time, evidence: &Evidence) {
         if let Some(reason) = &evidence.failure {
             self.is_gone |= is_gone(reason);
+            self.has_failed = true;
             return;
         }
         if let Some(since_heard) = evidence.since_heard {
@@ -178,6 +182,7 @@ impl Node {
             return Finding::Down(Verdict::ProcessDead);
         }
         match self.transport.liveness(now) {
+            Liveness::Unknown if self.has_failed => Finding::Down(Verdict::PathDead),
             Liveness::Unknown => Finding::Unknown,
             Liveness::Dead { .. } => Finding::Down(Verdict::PathDead),
             // Who is down is up when he is heard, and not when the suspicion has become less.

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use aqueduct_net::Stream;
+use aqueduct_proto::TcpState;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 
@@ -32,6 +33,8 @@ pub(super) struct Watch<N> {
 pub(super) struct Link {
     stream: Stream,
     beats: u64,
+    /// The stream was closed when it was attached, so its queued heartbeats are no sign of life.
+    was_closed: bool,
     /// Its end was told.
     has_ended: bool,
 }
@@ -88,23 +91,29 @@ impl<N: Ord + Clone> Watch<N> {
 
 impl Link {
     /// # Errors
-    /// `Unsupported` if the peer takes no datagrams.
+    /// `Unsupported` if the stream is open and the peer takes no datagrams.
     pub(super) fn new(stream: &Stream) -> io::Result<Self> {
         let room = stream.datagram_len_max();
-        if room.is_none_or(|room| room < BEAT_BYTES) {
+        // A closed stream has no room either. Checking in this order covers a concurrent failure.
+        let was_closed = stream.failure().is_some()
+            || matches!(stream.info().state, TcpState::Closed | TcpState::TimeWait);
+        if !was_closed && room.is_none_or(|room| room < BEAT_BYTES) {
             return Err(io::ErrorKind::Unsupported.into());
         }
         Ok(Link {
             stream: stream.try_clone()?,
             beats: 0,
+            was_closed,
             has_ended: false,
         })
     }
 
     fn receive<N: Ord + Clone>(&mut self, now: Time, node: &N, heartbeats: &mut Heartbeats<N>) {
+        self.has_ended = self.was_closed;
         let mut bytes = [0; BEAT_BYTES];
         for _ in 0..DATAGRAMS_MAX {
             match self.stream.try_recv_datagram(&mut bytes) {
+                Ok(_) if self.was_closed => {}
                 Ok(len) => {
                     if let Some(beat) = Beat::decode(&bytes[..len]) {
                         heartbeats.heard(now, node, beat.incarnation);
