@@ -4,8 +4,9 @@
 //!   has the async one.
 //! * [`Pool`] reconnects, and keeps urgent calls apart from bulk transfers.
 //! * [`Hello`] identifies each side. A wrong peer is refused before any call runs.
-//! * [`RpcError::maybe_executed`] says whether a retry could duplicate an effect. An [`IdemKey`]
-//!   and a [`DedupTable`] make every retry safe.
+//! * [`RpcError::maybe_executed`] says whether a retry could duplicate an effect. At-most-once
+//!   execution ([`RpcServer::with_at_most_once`]) makes every retry safe. [`IdemKey`] and
+//!   [`DedupTable`] do so for a service that stores or replicates its own records.
 //! * [`Session`] is the sans-I/O state machine beneath them.
 //!
 //! `docs/RPC.md` describes the behavior and the frame format.
@@ -28,9 +29,12 @@ mod hello;
 mod inflow;
 mod link;
 mod pool;
+mod reply_cache;
+mod retry;
 mod roster;
 mod server;
 mod session;
+mod slots;
 mod stamping;
 #[cfg(feature = "tokio")]
 pub mod tokio;
@@ -50,6 +54,7 @@ pub use frame_error::FrameError;
 pub use health::Health;
 pub use hello::{Hello, Mismatch, NAME_BYTES_MAX};
 pub use pool::Pool;
+pub use reply_cache::AtMostOnceConfig;
 pub use roster::Class;
 pub use roster::{PoolConfig, PoolState};
 pub use server::{CallCx, Reply, RpcServer, ServerConfig, Service};

@@ -6,7 +6,9 @@
 
 mod bench;
 mod detect;
+mod either;
 mod endings;
 mod pipes;
 mod pools;
+mod retries;
 mod streams;

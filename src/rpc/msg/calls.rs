@@ -1,7 +1,7 @@
 //! [`Calls`]: a session, and what its driver keeps of it: answers as they come, bodies that somebody reads, handlers that are to
 //! hear when nobody waits any more. The same for threads and for tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,6 +15,7 @@ use super::flow::{CONNECTION_WINDOW, len_u64};
 use super::hello::Hello;
 use super::inflow::Inflow;
 use super::session::{Event, INLINE_BYTES_MAX, Request, Session};
+use super::slots::Slots;
 
 /// Bytes of long answers that wait here without their handlers: what the other side takes at once.
 const UNSENT_MAX: u64 = CONNECTION_WINDOW;
@@ -57,6 +58,11 @@ pub(super) struct Calls<S> {
     pub(super) answers: BTreeMap<u64, Answer>,
     /// Calls of the other side whose handlers are to hear when nobody waits any more.
     pub(super) cancels: BTreeMap<u64, S>,
+    /// Those of `cancels` that the loss of the connection does not cancel, because a retry can
+    /// fetch their response.
+    pub(super) detached: BTreeSet<u64>,
+    /// The keys for at-most-once calls, if the peer offers that.
+    pub(super) slots: Option<Slots>,
     /// Who waits for the answer to a ping; dropped when none comes any more.
     pings: BTreeMap<u64, Timed>,
 }
@@ -87,6 +93,8 @@ impl<S: Signal> Calls<S> {
             inflows: BTreeMap::new(),
             answers: BTreeMap::new(),
             cancels: BTreeMap::new(),
+            detached: BTreeSet::new(),
+            slots: None,
             pings: BTreeMap::new(),
         }
     }
@@ -204,6 +212,13 @@ impl<S: Signal> Calls<S> {
         }
     }
 
+    /// Returns the signals of the handlers that the loss of the connection leaves running.
+    pub(super) fn take_detached(&mut self) -> Vec<S> {
+        let ids = std::mem::take(&mut self.detached).into_iter();
+        ids.filter_map(|id| self.cancels.get(&id).cloned())
+            .collect()
+    }
+
     /// A call of the other side has its answer: nobody asks any more whether somebody waits, and no more of its body comes.
     pub(super) fn on_answered(&mut self, id: u64) {
         self.cancels.remove(&id);
@@ -256,7 +271,10 @@ impl<S: Signal> Calls<S> {
 
     pub(super) fn on_event(&mut self, event: Event, acts: &mut Vec<Act<S>>) {
         match event {
-            Event::Ready(hello) => self.peer = Some(hello),
+            Event::Ready(hello) => {
+                self.peer = Some(hello);
+                self.slots = self.session.peer_offer.map(Slots::new);
+            }
             Event::Request(request) => {
                 if request.more {
                     self.inflows
@@ -285,7 +303,9 @@ impl<S: Signal> Calls<S> {
                 }
             }
             Event::Cancelled { id } => {
-                acts.extend(self.cancels.get(&id).cloned().map(Act::Raise));
+                if !(self.session.is_closed() && self.detached.contains(&id)) {
+                    acts.extend(self.cancels.get(&id).cloned().map(Act::Raise));
+                }
                 self.end_inflow(id, Err(cancelled()));
             }
             Event::Closed(error) => {

@@ -18,6 +18,7 @@ use super::health::Health;
 use super::hello::Hello;
 use super::link::{Link, Owner, greet};
 use super::session::{Role, Session};
+use super::slots::Slots;
 use super::stamping::Stamping;
 use crate::detect::{Deadline, Evidence, Pinger};
 
@@ -271,6 +272,11 @@ impl RpcClient {
     /// Returns whether the session is open and the peer accepts calls.
     pub fn is_open(&self) -> bool {
         self.failure().is_none()
+    }
+
+    /// Returns the source of at-most-once keys, if the server offers that.
+    pub(super) fn slots(&self) -> Option<Slots> {
+        self.link().lock().slots.clone()
     }
 
     /// Why no calls can be made any more.

@@ -16,7 +16,7 @@ pub mod code {
     pub const TOO_LARGE: u16 = 5;
     /// The client has already acknowledged the response for this idempotency key.
     pub const STALE: u16 = 6;
-    /// The idempotency key belongs to a client that the server no longer knows.
+    /// The server has no record for the idempotency key, or no longer has its response.
     pub const SESSION_EXPIRED: u16 = 7;
     /// The handler panicked.
     pub const PANICKED: u16 = 8;
@@ -62,7 +62,7 @@ impl Status {
     }
 
     /// Whether the call may have been executed: what was refused for its key alone was sent before.
-    fn maybe_executed(&self) -> bool {
+    pub(super) fn maybe_executed(&self) -> bool {
         let is_known = [code::IN_PROGRESS, code::STALE, code::SESSION_EXPIRED].contains(&self.code);
         !self.refused || is_known
     }

@@ -3,9 +3,12 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::frame::{FRAME_BYTES_MAX, FRAME_BYTES_MIN};
+use super::slots::SessionId;
 
 const MAGIC: u32 = 0x4151_4d31;
 const VERSION: u16 = 1;
+/// Starts the offer of at-most-once execution that may follow the names: "AMO" and version 1.
+const AT_MOST_ONCE: u32 = 0x414d_4f01;
 /// The maximum length of a node or service name in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Bytes of a HELLO: what it has now, and room for later versions. Nobody who is not known yet gets more.
@@ -90,6 +93,9 @@ pub enum Mismatch {
         /// The expected value.
         want: u16,
     },
+    /// The pool requires at-most-once execution, and the server does not offer it.
+    #[error("the server does not offer at-most-once execution")]
+    AtMostOnce,
 }
 
 impl Hello {
@@ -152,8 +158,26 @@ impl Hello {
         bytes.into()
     }
 
-    /// Bytes behind the names are ignored, for later versions.
-    pub(super) fn decode(mut bytes: Bytes) -> Option<Self> {
+    /// Encodes the HELLO, followed by an offer of at-most-once execution if there is a session.
+    pub(super) fn encode_with(&self, session: Option<SessionId>) -> Bytes {
+        let mut bytes = Vec::from(self.encode());
+        if let Some(session) = session {
+            bytes.put_u32(AT_MOST_ONCE);
+            bytes.put_u128(session.client(0));
+        }
+        bytes.into()
+    }
+
+    /// Decodes a HELLO and its offer. Other bytes behind the names are ignored, for later versions.
+    pub(super) fn decode_with(mut bytes: Bytes) -> Option<(Self, Option<SessionId>)> {
+        let hello = Hello::decode(&mut bytes)?;
+        let is_offer = bytes.try_get_u32() == Ok(AT_MOST_ONCE);
+        let client = bytes.try_get_u128().ok().filter(|_| is_offer);
+        Some((hello, client.map(|client| SessionId::split(client).0)))
+    }
+
+    /// Consumes the fields up to the end of the names.
+    pub(super) fn decode(mut bytes: impl Buf) -> Option<Self> {
         if bytes.try_get_u32().ok()? != MAGIC || bytes.try_get_u16().ok()? != VERSION {
             return None;
         }
@@ -167,8 +191,8 @@ impl Hello {
         };
         let mut name = || {
             let len = usize::from(bytes.try_get_u8().ok()?);
-            (len <= NAME_BYTES_MAX && len <= bytes.len())
-                .then(|| Bytes::copy_from_slice(&bytes.split_to(len)))
+            (len <= NAME_BYTES_MAX && len <= bytes.remaining())
+                .then(|| Bytes::copy_from_slice(&bytes.copy_to_bytes(len)))
         };
         hello.node = name()?;
         hello.expect_node = name()?;

@@ -17,8 +17,7 @@ use aqueduct_proto::time::Time;
 
 use super::backoff::Backoff;
 use super::client::ClientConfig;
-use super::error::{RpcError, code};
-use super::ext::IdemKey;
+use super::error::RpcError;
 use super::session::CALLS_MAX;
 
 /// Nobody tells when a call ends: so often those look who wait for a connection of another class to become idle.
@@ -45,16 +44,18 @@ pub struct PoolConfig {
     pub per_class: usize,
     /// The maximum number of connections across all classes, at least 1. Default 64.
     pub connections: usize,
-    /// How long a call waits for a connection, within its own timeout. Default 10 s. Zero allows
-    /// one attempt. An attempt continues for at least 3 s for later callers.
+    /// How long a call waits for a connection, within its own timeout. Zero allows one attempt. An
+    /// attempt continues for at least 3 s for later callers. Default [`PoolConfig::AUTO_WAIT`].
     pub wait: Duration,
     /// Callers per class that may wait. Further ones get [`RpcError::Overloaded`]. Default 1,024.
     pub waiting: usize,
-    /// Retries of a call that was not executed or has an idempotency key. Default 3.
+    /// The maximum number of retries of a call that was not executed or has an idempotency key,
+    /// within its timeout. Default [`PoolConfig::AUTO_REPEATS`].
     pub repeats: u32,
-    /// The first reconnect delay. It doubles up to `pause_max`, with ±20% jitter. Default 50 ms.
+    /// The first delay before reconnecting or retrying. It doubles up to `pause_max`, with ±20%
+    /// jitter. Default 50 ms.
     pub pause_min: Duration,
-    /// The maximum reconnect delay. Default 1 s.
+    /// The maximum delay before reconnecting or retrying. Default 1 s.
     pub pause_max: Duration,
     /// How long a connection may carry no calls before it is closed, or `None` for no limit.
     /// Default 5 min.
@@ -67,9 +68,9 @@ impl Default for PoolConfig {
             client: ClientConfig::default(),
             per_class: 1,
             connections: 64,
-            wait: Duration::from_secs(10),
+            wait: PoolConfig::AUTO_WAIT,
             waiting: 1_024,
-            repeats: 3,
+            repeats: PoolConfig::AUTO_REPEATS,
             pause_min: Duration::from_millis(50),
             pause_max: Duration::from_secs(1),
             idle_timeout: Some(Duration::from_secs(300)),
@@ -78,6 +79,13 @@ impl Default for PoolConfig {
 }
 
 impl PoolConfig {
+    /// The value of [`wait`](PoolConfig::wait) that waits until the call's deadline, or for 10 s if
+    /// there is none. It differs from an explicit 10 s by one nanosecond.
+    pub const AUTO_WAIT: Duration = Duration::new(10, 1);
+    /// The value of [`repeats`](PoolConfig::repeats) that retries until the call's deadline, or 3
+    /// times if there is none.
+    pub const AUTO_REPEATS: u32 = u32::MAX - 1;
+
     /// So long an attempt to connect lasts that would by itself last for `own`: as long as its caller waits, but long enough to succeed
     /// for the next one.
     pub(super) fn attempt_timeout(&self, own: Duration) -> Duration {
@@ -301,6 +309,8 @@ impl<C: Member> Roster<C> {
         if wait.is_zero() {
             // For the attempt that it sees fail or succeed.
             end
+        } else if wait == PoolConfig::AUTO_WAIT && end < Time::MAX {
+            end
         } else {
             end.min(now + wait)
         }
@@ -434,43 +444,6 @@ impl<C> Rows<C> {
         self.last_error = Some(error);
         self.failures += 1;
     }
-}
-
-/// What may be done about a call that failed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Remedy {
-    /// Nothing: it may have been executed, or would fail again.
-    None,
-    /// Call again.
-    Again,
-    /// Call again, after a pause: the other side has too much to do.
-    AfterPause,
-}
-
-/// What may be done about a failure. What may have been executed is repeated with an idempotency key alone.
-pub(super) fn remedy(error: &RpcError, idem: Option<IdemKey>) -> Remedy {
-    match error {
-        RpcError::NotSent(_) | RpcError::Closed(_) => Remedy::Again,
-        RpcError::Unknown(_) if idem.is_some() => Remedy::Again,
-        RpcError::Overloaded => Remedy::AfterPause,
-        RpcError::Remote(status) => match status.code {
-            code::GOING_AWAY if status.refused => Remedy::Again,
-            code::OVERLOADED if status.refused => Remedy::AfterPause,
-            code::IN_PROGRESS if idem.is_some() => Remedy::AfterPause,
-            _ => Remedy::None,
-        },
-        _ => Remedy::None,
-    }
-}
-
-/// The failure of a call, whose last attempt failed so: if an earlier one `maybe_executed` it, so did the call.
-pub(super) fn of_all_attempts(maybe_executed: bool, last: RpcError) -> RpcError {
-    if maybe_executed && !last.maybe_executed() {
-        return RpcError::Unknown(format!(
-            "an earlier attempt may have been executed, and then: {last}"
-        ));
-    }
-    last
 }
 
 /// Whether a failure to connect may pass by itself.

@@ -13,6 +13,7 @@ use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
 use super::body::{BodyReader, BodyWriter};
+use super::calls::Signal;
 use super::client::pings;
 use super::error::{Status, code};
 use super::error::{body_refused, outlived};
@@ -20,6 +21,7 @@ use super::ext::Ext;
 use super::guests::Guests;
 use super::hello::Hello;
 use super::link::{Handler, Link};
+use super::reply_cache::{Admission, AtMostOnceConfig, Owner, Registration, ReplyCache};
 use super::session::{Request, Role, Session};
 use super::stamping::Stamping;
 use super::workers::{self, Workers};
@@ -96,12 +98,16 @@ pub struct CallCx {
     pub peer_key: Option<PeerKey>,
     deadline: Option<Time>,
     cancelled: Arc<AtomicBool>,
+    /// The call outlives its connection, which therefore cannot signal the deadline.
+    is_detached: bool,
 }
 
 impl CallCx {
-    /// Returns whether the caller has cancelled, timed out or disconnected.
+    /// Returns whether the caller has cancelled, timed out or disconnected. An
+    /// [at-most-once](RpcServer::with_at_most_once) call with a deadline survives a disconnect.
     pub fn is_cancelled(&self) -> bool {
         self.cancelled.load(Ordering::Acquire)
+            || (self.is_detached && self.time_left() == Some(Duration::ZERO))
     }
 
     /// Returns the time until the caller's deadline, if it has one.
@@ -165,6 +171,7 @@ pub struct RpcServer {
     config: ServerConfig,
     shared: Arc<Shared>,
     guests: Mutex<Guests<Link>>,
+    cache: Option<ReplyCache>,
 }
 
 struct Shared {
@@ -210,7 +217,43 @@ impl RpcServer {
             config,
             shared: Arc::new(shared),
             guests: Mutex::default(),
+            cache: None,
         }
+    }
+
+    /// Executes each call with an idempotency key at most once, for pools that use
+    /// [`Pool::with_at_most_once`](super::Pool::with_at_most_once). Call it before serving.
+    ///
+    /// A retry gets the stored response or error of the first execution. If that was evicted or
+    /// streamed, or the server has restarted, it fails with [`code::SESSION_EXPIRED`]. So does a key
+    /// that this server did not issue, such as one from a [`Sequencer`](crate::msg::Sequencer).
+    /// Calls without a key are unaffected.
+    ///
+    /// If such a call has a deadline, a broken connection does not cancel its handler. A handler
+    /// that returns [`Status::refused`] declares that it had no effect, and may run again.
+    ///
+    /// ```
+    /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_rpc::*}; }
+    /// use aqueduct::msg::{AtMostOnceConfig, CallCx, CallOptions, Class, Hello};
+    /// use aqueduct::msg::{Pool, PoolConfig, RpcServer, ServerConfig};
+    /// use aqueduct::{Config, Listener};
+    ///
+    /// let deposit = |_: &CallCx, amount| Ok(amount);
+    /// let server = RpcServer::new(Hello::default(), ServerConfig::default(), deposit)
+    ///     .with_at_most_once(AtMostOnceConfig::default());
+    /// let listener = Listener::bind("127.0.0.1:0")?;
+    /// let address = listener.local_addr()?;
+    /// std::thread::spawn(move || server.serve(&listener));
+    ///
+    /// let pool = Pool::to(address, Config::default(), Hello::default(), PoolConfig::default())
+    ///     .with_at_most_once();
+    /// assert_eq!(pool.call(Class::NORMAL, 1, "100".into(), &CallOptions::default())?, "100");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn with_at_most_once(mut self, config: AtMostOnceConfig) -> Self {
+        self.cache = Some(ReplyCache::new(config));
+        self
     }
 
     /// Accepts and serves connections until the listener fails.
@@ -235,10 +278,21 @@ impl RpcServer {
     pub fn serve_stream(&self, stream: Stream) -> io::Result<()> {
         self.guests()
             .admit(self.config.connections, |number, leaves| {
-                let session = self
+                let owner = Owner {
+                    key: stream.peer_key(),
+                    node: self.hello.expect_node.clone(),
+                };
+                let registration = self.cache.as_ref().map(|cache| cache.register(owner));
+                let registration = registration.transpose()?;
+                let mut session = self
                     .config
                     .session(system_clock::now(), &self.hello, leaves);
-                let front = Front(self.shared.clone(), number);
+                session.offer = registration.as_deref().map(Registration::id);
+                let front = Front {
+                    shared: self.shared.clone(),
+                    number,
+                    registration,
+                };
                 let stall = self.config.body_timeout;
                 Link::start(stream, session, Some(Arc::new(front)), stall)
             })
@@ -280,7 +334,9 @@ impl RpcServer {
 impl Drop for RpcServer {
     fn drop(&mut self) {
         for link in self.links() {
+            let detached = link.with(|core, _| core.take_detached());
             link.close("the server has ended");
+            detached.iter().for_each(Signal::raise);
         }
         self.shared.workers.stop();
     }
@@ -295,7 +351,11 @@ impl fmt::Debug for RpcServer {
 }
 
 /// The link's way to the pool, and its number.
-struct Front(Arc<Shared>, u64);
+struct Front {
+    shared: Arc<Shared>,
+    number: u64,
+    registration: Option<Arc<Registration>>,
+}
 
 impl Handler for Front {
     fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: Arc<AtomicBool>) {
@@ -310,11 +370,12 @@ impl Handler for Front {
 impl Front {
     fn run(&self, link: &Arc<Link>, task: Task) {
         let job = Job {
-            shared: self.0.clone(),
+            shared: self.shared.clone(),
+            registration: self.registration.clone(),
             link: link.clone(),
             task,
         };
-        if let Some(refused) = self.0.workers.run(self.1, job) {
+        if let Some(refused) = self.shared.workers.run(self.number, job) {
             refused.refuse();
         }
     }
@@ -323,6 +384,7 @@ impl Front {
 /// What a connection asks of the service.
 struct Job {
     shared: Arc<Shared>,
+    registration: Option<Arc<Registration>>,
     link: Arc<Link>,
     task: Task,
 }
@@ -335,7 +397,11 @@ enum Task {
 impl workers::Job for Job {
     fn run(self) {
         match self.task {
-            Task::Call(request, cancelled) => self.shared.answer(&self.link, request, cancelled),
+            Task::Call(request, cancelled) => {
+                let registration = self.registration.as_deref();
+                self.shared
+                    .answer(&self.link, registration, request, cancelled);
+            }
             Task::Oneway(method, ext, body) => {
                 let cx = context(&self.link, (method, ext), None, Arc::default());
                 self.shared.service.notify(&cx, body);
@@ -368,28 +434,58 @@ fn context(
         peer_key: link.peer_key.clone(),
         deadline,
         cancelled,
+        is_detached: false,
     }
 }
 
 impl Shared {
     /// Runs the handler of a call and sends its answer.
-    fn answer(&self, link: &Arc<Link>, request: Request, cancelled: Arc<AtomicBool>) {
+    fn answer(
+        &self,
+        link: &Arc<Link>,
+        registration: Option<&Registration>,
+        request: Request,
+        cancelled: Arc<AtomicBool>,
+    ) {
         let id = request.id;
         if cancelled.load(Ordering::Acquire) {
             // It has waited for a thread for longer than anybody waits for it.
             return link.with(|core, _| core.refuse_unread(id, &outlived()));
         }
+        let execution = match Registration::admit(registration, &request) {
+            Admission::Execute(execution) => execution,
+            Admission::Replay(result) => {
+                link.with(|core, _| core.throw_away(id));
+                return self.reply(link, id, result.map(Reply::Whole));
+            }
+        };
         let body = if request.more {
             BodyReader::flowing(link.clone(), id, false).with_patience(self.body_timeout)
         } else {
             BodyReader::whole(request.body)
         };
         let deadline = link.lock().session.deadline(id);
-        let cx = context(link, (request.method, request.ext), deadline, cancelled);
+        let mut cx = context(link, (request.method, request.ext), deadline, cancelled);
+        if execution.is_some() && deadline.is_some() {
+            link.with(|core, _| core.detached.insert(id));
+            cx.is_detached = true;
+        }
         // A handler that panics answers too: its caller must not wait for ever.
         let call = AssertUnwindSafe(|| self.service.call(&cx, body));
         let reply = catch_unwind(call)
             .unwrap_or_else(|_| Err(Status::new(code::PANICKED, "the handler panicked")));
+        if let Some(execution) = execution {
+            link.with(|core, _| core.detached.remove(&id));
+            match &reply {
+                Ok(Reply::Whole(body)) => execution.finish(Ok(body)),
+                Ok(Reply::Stream(_)) => drop(execution),
+                Err(status) => execution.finish(Err(status)),
+            }
+        }
+        self.reply(link, id, reply);
+    }
+
+    fn reply(&self, link: &Arc<Link>, id: u64, reply: Result<Reply, Status>) {
         match reply {
             Ok(Reply::Whole(body)) => {
                 if let Err(body) = link.with(|core, _| core.respond(id, body)) {

@@ -32,6 +32,7 @@ use super::ext::Ext;
 use super::flow::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW, Intake, Outbox};
 use super::frame::{Frame, Kind, Parser};
 use super::hello::{HELLO_BYTES_MAX, Hello};
+use super::slots::SessionId;
 use super::stamping::Stamping;
 
 pub use event::{Event, Request, Role};
@@ -153,6 +154,10 @@ pub struct Session {
     greet_by: Option<Time>,
     /// Whoever comes is told this, and nothing else.
     turns_away: Option<String>,
+    /// The at-most-once session that this side's HELLO offers.
+    pub(super) offer: Option<SessionId>,
+    /// The one that the peer's HELLO offered.
+    pub(super) peer_offer: Option<SessionId>,
 }
 
 impl Session {
@@ -187,6 +192,8 @@ impl Session {
             clock: None,
             greet_by: None,
             turns_away: None,
+            offer: None,
+            peer_offer: None,
         }
     }
 

@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use super::*;
-use crate::msg::error::Status;
 
 #[derive(Debug, Default)]
 struct Fake {
@@ -190,52 +189,6 @@ fn those_who_wait_are_bounded() {
     assert_eq!((taken, roster.state(at(1), A).waiting), (3, 3));
     roster.end_to_wait(A);
     assert!(roster.begin_to_wait(A) && !roster.begin_to_wait(A));
-}
-
-#[test]
-fn only_what_was_not_executed_or_has_a_key_is_repeated() {
-    let key = Some(IdemKey {
-        client: 1,
-        seq: 1,
-        ack_below: 1,
-    });
-    let refused = |code| RpcError::Remote(Status::refused(code, ""));
-    let unknown = || RpcError::Unknown("cut".into());
-    let late = RpcError::Deadline {
-        maybe_executed: true,
-    };
-    for idem in [None, key] {
-        assert_eq!(remedy(&no(), idem), Remedy::Again);
-        assert_eq!(remedy(&refused(code::GOING_AWAY), idem), Remedy::Again);
-        assert_eq!(remedy(&refused(code::OVERLOADED), idem), Remedy::AfterPause);
-        assert_eq!(remedy(&refused(code::UNKNOWN_METHOD), idem), Remedy::None);
-        assert_eq!(
-            remedy(&RpcError::Remote(Status::new(code::OVERLOADED, "")), idem),
-            Remedy::None
-        );
-        assert_eq!(remedy(&late, idem), Remedy::None);
-    }
-    assert_eq!(remedy(&unknown(), None), Remedy::None);
-    assert_eq!(remedy(&unknown(), key), Remedy::Again);
-    let running = RpcError::Remote(Status::new(code::IN_PROGRESS, ""));
-    assert_eq!(remedy(&running, None), Remedy::None);
-    assert_eq!(remedy(&running, key), Remedy::AfterPause);
-}
-
-/// The first attempt was executed and its answer lost, the second found nobody: the caller was told that nothing was done.
-#[test]
-fn what_an_earlier_attempt_may_have_done_is_not_forgotten() {
-    let lost = || RpcError::Unknown("cut".to_owned());
-    let refused = || RpcError::NotSent("nobody listens".to_owned());
-    assert!(!of_all_attempts(false, refused()).maybe_executed());
-    for last in [refused(), lost(), RpcError::Overloaded] {
-        let said = last.to_string();
-        let error = of_all_attempts(true, last);
-        assert!(
-            error.maybe_executed() && error.to_string().contains(&said),
-            "{error}"
-        );
-    }
 }
 
 #[test]

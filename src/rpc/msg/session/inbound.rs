@@ -117,7 +117,7 @@ impl Session {
     }
 
     fn on_hello(&mut self, frame: Frame) {
-        let Some(theirs) = Hello::decode(frame.payload) else {
+        let Some((theirs, offer)) = Hello::decode_with(frame.payload) else {
             return self.end(&RpcError::WrongPeer(Mismatch::Protocol), "invalid HELLO");
         };
         if let Err(mismatch) = self.hello.accepts(&theirs) {
@@ -128,6 +128,7 @@ impl Session {
             return self.end(&RpcError::Closed(why.clone()), &why);
         }
         self.phase = Phase::Open;
+        self.peer_offer = offer;
         self.parser.set_max(self.hello.max_frame);
         self.events.push_back(Event::Ready(theirs));
     }

@@ -36,7 +36,8 @@ impl Session {
             return None;
         }
         if !std::mem::replace(&mut self.has_greeted, true) {
-            let hello = Frame::new(Kind::Hello, 0).with_payload(self.hello.encode());
+            let payload = self.hello.encode_with(self.offer);
+            let hello = Frame::new(Kind::Hello, 0).with_payload(payload);
             return Some(Output::Frame(hello));
         }
         if matches!(self.phase, Phase::Greeting) {

@@ -43,7 +43,7 @@ fn golden_bytes() {
     wanted.extend(3_u64.to_be_bytes());
     wanted.extend(b"\0\x10\0\0\0\x04\x01n\x02mm\x02kv");
     assert_eq!(&hello.encode()[..], &wanted[..]);
-    assert_eq!(Hello::decode(wanted.into()), Some(hello));
+    assert_eq!(Hello::decode(&wanted[..]), Some(hello));
 }
 
 #[test]

@@ -189,7 +189,7 @@ fn names_have_a_bound() {
     let at = bytes.iter().position(|byte| *byte == 64).expect("a length");
     bytes[at] = 65;
     bytes.insert(at + 1, b'n');
-    assert_eq!(Hello::decode(bytes.into()), None);
+    assert_eq!(Hello::decode(&bytes[..]), None);
     // One that ends in the middle, at every byte.
     let bytes = hello(64).encode();
     assert!((0..bytes.len()).all(|len| Hello::decode(bytes.slice(..len)).is_none()));

@@ -25,6 +25,7 @@ use crate::msg::error::RpcError;
 use crate::msg::ext::Ext;
 use crate::msg::health::Health;
 use crate::msg::hello::Hello;
+use crate::msg::slots::Slots;
 
 /// An RPC client on one stream.
 ///
@@ -268,6 +269,11 @@ impl RpcClient {
     /// Returns whether the session is open and the peer accepts calls.
     pub fn is_open(&self) -> bool {
         self.failure().is_none()
+    }
+
+    /// Returns the source of at-most-once keys, if the server offers that.
+    pub(super) fn slots(&self) -> Option<Slots> {
+        self.link().lock().core.slots.clone()
     }
 
     /// Why no calls can be made any more.

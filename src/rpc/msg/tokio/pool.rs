@@ -16,15 +16,12 @@ use tokio::time::{sleep, timeout};
 
 use super::client::RpcClient;
 use crate::discovery::tokio::Resolve;
-use crate::msg::backoff::Backoff;
 use crate::msg::client::{CallOptions, ClientConfig};
 use crate::msg::error::RpcError;
 use crate::msg::hello::Hello;
 use crate::msg::pool::seed;
-use crate::msg::roster::Class;
-use crate::msg::roster::{
-    Choice, Member, PoolConfig, PoolState, Remedy, Roster, of_all_attempts, remedy,
-};
+use crate::msg::retry::{Retry, check_no_key};
+use crate::msg::roster::{Choice, Class, Member, PoolConfig, PoolState, Roster};
 use crate::task_clock::TaskClock;
 
 type Opening = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
@@ -43,9 +40,10 @@ impl Member for RpcClient {
 /// A pool of connections to one peer, opened on demand and reopened after failures. Clones share
 /// it.
 ///
-/// A call waits up to [`PoolConfig::wait`] for a connection. It is retried if it was not executed
-/// or has an idempotency key ([`CallOptions::idem`]). Connections open in the background, so an
-/// attempt outlives a caller that stops waiting.
+/// By default, a call waits for a connection and is retried until its deadline. It is retried only
+/// if it was not executed, or has an idempotency key from [`Pool::with_at_most_once`] or
+/// [`CallOptions::idem`]. Connections open in the background, so an attempt outlives a caller that
+/// stops waiting.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
@@ -76,6 +74,7 @@ impl Member for RpcClient {
 #[derive(Clone)]
 pub struct Pool {
     shared: Arc<Shared>,
+    is_at_most_once: bool,
 }
 
 struct Shared {
@@ -133,6 +132,7 @@ impl Pool {
         };
         Pool {
             shared: Arc::new(shared),
+            is_at_most_once: false,
         }
     }
 
@@ -181,6 +181,23 @@ impl Pool {
             }
         };
         Pool::with(connect, hello, config)
+    }
+
+    /// Makes the calls of this handle and its later clones execute at most once, so that any call
+    /// can be retried after a broken connection.
+    ///
+    /// The server needs [`RpcServer::with_at_most_once`](super::RpcServer::with_at_most_once), which
+    /// has an example. The option applies to [`Pool::call`], not to clients from [`Pool::client`].
+    /// A call then has these further errors:
+    ///
+    /// * [`Mismatch::AtMostOnce`](crate::msg::Mismatch::AtMostOnce) if the server lacks the option.
+    /// * [`code::SESSION_EXPIRED`](crate::msg::code::SESSION_EXPIRED) if a retry finds no stored
+    ///   response, as after a restart. The call may have been executed.
+    /// * [`RpcError::NotSent`] if [`CallOptions::idem`] is set, because the pool assigns the keys.
+    #[must_use]
+    pub fn with_at_most_once(mut self) -> Self {
+        self.is_at_most_once = true;
+        self
     }
 
     /// Returns the least loaded connection of a class, or opens one if the limit allows.
@@ -247,26 +264,28 @@ impl Pool {
         options: &CallOptions,
     ) -> Result<Bytes, RpcError> {
         let Shared { config, clock, .. } = &*self.shared;
-        let timeout = options.timeout.or(config.client.call_timeout);
-        let end = timeout.map_or(Time::MAX, |timeout| clock.now() + timeout);
-        let mut backoff = Backoff::new(config.pause_min, config.pause_max, seed());
-        let mut repeats = config.repeats;
-        let mut maybe_executed = false;
+        if self.is_at_most_once {
+            check_no_key(options)?;
+        }
+        let mut retry = Retry::new(clock.now(), config, options, seed());
         loop {
-            let client = self.client_until(class, end).await;
-            let client = client.map_err(|error| of_all_attempts(maybe_executed, error))?;
-            let mut options = options.clone();
-            options.timeout = timeout.map(|_| end - clock.now());
-            let error = match client.call_with(method, body.clone(), &options).await {
-                Err(error) if repeats > 0 && clock.now() < end => error,
-                result => return result.map_err(|error| of_all_attempts(maybe_executed, error)),
+            let client = self.client_until(class, retry.deadline()).await;
+            let client = client.map_err(|error| retry.fail(error))?;
+            let keyed = match self.is_at_most_once {
+                true => retry.assign_key(client.slots().as_ref()),
+                false => Ok(()),
             };
-            repeats -= 1;
-            maybe_executed |= error.maybe_executed();
-            match remedy(&error, options.idem) {
-                Remedy::None => return Err(of_all_attempts(maybe_executed, error)),
-                Remedy::Again => {}
-                Remedy::AfterPause => sleep(backoff.next_pause().min(end - clock.now())).await,
+            let options = retry.start_attempt(clock.now());
+            let result = match keyed {
+                Ok(()) => client.call_with(method, body.clone(), &options).await,
+                Err(error) => Err(error),
+            };
+            let delay = match result {
+                Ok(response) => return Ok(response),
+                Err(error) => retry.on_error(clock.now(), error)?,
+            };
+            if !delay.is_zero() {
+                sleep(delay).await;
             }
         }
     }

@@ -21,12 +21,14 @@ use tokio_util::sync::CancellationToken;
 use super::body::{BodyReader, BodyWriter};
 use super::gate::{self, Gate};
 use super::link::{Handler, Link};
+use crate::msg::calls::Signal;
 use crate::msg::error::outlived;
 use crate::msg::error::{Status, code};
 use crate::msg::ext::Ext;
 use crate::msg::flow::CHUNK_BYTES;
 use crate::msg::guests::Guests;
 use crate::msg::hello::{Hello, NAME_BYTES_MAX};
+use crate::msg::reply_cache::{Admission, AtMostOnceConfig, Owner, Registration, ReplyCache};
 use crate::msg::server::ServerConfig;
 use crate::msg::session::Request;
 use service::{AnyService, Whole};
@@ -43,6 +45,7 @@ pub struct RpcServer {
     config: ServerConfig,
     shared: Arc<Shared>,
     guests: Mutex<Guests<Link>>,
+    cache: Option<ReplyCache>,
 }
 
 struct Shared {
@@ -88,7 +91,34 @@ impl RpcServer {
             config,
             shared: Arc::new(shared),
             guests: Mutex::default(),
+            cache: None,
         }
+    }
+
+    /// Executes each call with an idempotency key at most once, for pools that use
+    /// [`Pool::with_at_most_once`](super::Pool::with_at_most_once). Call it before serving.
+    ///
+    /// A retry gets the stored response or error of the first execution. If that was evicted or
+    /// streamed, or the server has restarted, it fails with [`code::SESSION_EXPIRED`]. So does a key
+    /// that this server did not issue, such as one from a [`Sequencer`](crate::msg::Sequencer).
+    /// Calls without a key are unaffected.
+    ///
+    /// If such a call has a deadline, a broken connection does not cancel its handler. A handler
+    /// that returns [`Status::refused`] declares that it had no effect, and may run again.
+    ///
+    /// ```
+    /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_rpc::*}; }
+    /// use aqueduct::msg::tokio::{CallCx, RpcServer};
+    /// use aqueduct::msg::{AtMostOnceConfig, Hello, ServerConfig};
+    ///
+    /// let deposit = |_: CallCx, amount| async move { Ok(amount) };
+    /// let server = RpcServer::new(Hello::default(), ServerConfig::default(), deposit)
+    ///     .with_at_most_once(AtMostOnceConfig::default());
+    /// ```
+    #[must_use]
+    pub fn with_at_most_once(mut self, config: AtMostOnceConfig) -> Self {
+        self.cache = Some(ReplyCache::new(config));
+        self
     }
 
     /// Accepts and serves connections until the listener fails.
@@ -170,8 +200,23 @@ impl RpcServer {
     ) -> io::Result<()> {
         self.guests()
             .admit(self.config.connections, |number, leaves| {
-                let begin = |now: Time| self.config.session(now, hello, leaves);
-                let handler = Arc::new(Front(self.shared.clone(), number));
+                let owner = Owner {
+                    key: probe.as_ref().and_then(aqueduct_net::Stream::peer_key),
+                    node: hello.expect_node.clone(),
+                };
+                let registration = self.cache.as_ref().map(|cache| cache.register(owner));
+                let registration = registration.transpose()?;
+                let offer = registration.as_deref().map(Registration::id);
+                let begin = |now: Time| {
+                    let mut session = self.config.session(now, hello, leaves);
+                    session.offer = offer;
+                    session
+                };
+                let handler = Arc::new(Front {
+                    shared: self.shared.clone(),
+                    number,
+                    registration,
+                });
                 let stall = self.config.body_timeout;
                 Ok(driver::spawn(
                     Link::new(probe, begin, Some(handler)),
@@ -219,7 +264,9 @@ impl RpcServer {
 impl Drop for RpcServer {
     fn drop(&mut self) {
         for link in self.links() {
+            let detached = link.with(|core, _| core.take_detached());
             link.close("the server has ended");
+            detached.iter().for_each(Signal::raise);
         }
         self.shared.gate.stop();
     }
@@ -234,7 +281,11 @@ impl fmt::Debug for RpcServer {
 }
 
 /// The link's way to the handlers, and its number.
-struct Front(Arc<Shared>, u64);
+struct Front {
+    shared: Arc<Shared>,
+    number: u64,
+    registration: Option<Arc<Registration>>,
+}
 
 impl Handler for Front {
     fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: CancellationToken) {
@@ -249,11 +300,12 @@ impl Handler for Front {
 impl Front {
     fn run(&self, link: &Arc<Link>, task: Task) {
         let job = Job {
-            shared: self.0.clone(),
+            shared: self.shared.clone(),
+            registration: self.registration.clone(),
             link: link.clone(),
             task,
         };
-        if let Some(refused) = self.0.gate.run(self.1, job) {
+        if let Some(refused) = self.shared.gate.run(self.number, job) {
             refused.refuse();
         }
     }
@@ -262,6 +314,7 @@ impl Front {
 /// What a connection asks of the service.
 struct Job {
     shared: Arc<Shared>,
+    registration: Option<Arc<Registration>>,
     link: Arc<Link>,
     task: Task,
 }
@@ -275,7 +328,10 @@ impl gate::Job for Job {
     async fn run(self) {
         match self.task {
             Task::Call(request, cancelled) => {
-                self.shared.answer(&self.link, request, cancelled).await;
+                let registration = self.registration.as_deref();
+                self.shared
+                    .answer(&self.link, registration, request, cancelled)
+                    .await;
             }
             Task::Oneway(method, ext, body) => {
                 let cx = context(
@@ -315,17 +371,33 @@ fn context(
         deadline,
         clock: link.clock(),
         cancelled,
+        is_detached: false,
     }
 }
 
 impl Shared {
     /// Runs the handler of a call and sends its answer.
-    async fn answer(&self, link: &Arc<Link>, request: Request, cancelled: CancellationToken) {
+    async fn answer(
+        &self,
+        link: &Arc<Link>,
+        registration: Option<&Registration>,
+        request: Request,
+        cancelled: CancellationToken,
+    ) {
         let id = request.id;
         if cancelled.is_cancelled() {
             // It has waited for a handler for longer than anybody waits for it.
             return link.with(|core, _| core.refuse_unread(id, &outlived()));
         }
+        let execution = match Registration::admit(registration, &request) {
+            Admission::Execute(execution) => execution,
+            Admission::Replay(result) => {
+                link.with(|core, _| core.throw_away(id));
+                return self
+                    .reply(link, id, result.map(Reply::Whole), cancelled)
+                    .await;
+            }
+        };
         let body = if request.more {
             BodyReader::flowing(link.clone(), id, false).with_patience(self.body_timeout)
         } else {
@@ -333,7 +405,11 @@ impl Shared {
         };
         let deadline = link.lock().core.session.deadline(id);
         let method = (request.method, request.ext);
-        let cx = context(link, method, deadline, cancelled.clone());
+        let mut cx = context(link, method, deadline, cancelled.clone());
+        if execution.is_some() && deadline.is_some() {
+            link.with(|core, _| core.detached.insert(id));
+            cx.is_detached = true;
+        }
         // A handler that panics answers too: its caller must not wait for ever.
         let panicked = |()| Err(Status::new(code::PANICKED, "the handler panicked"));
         let begun = catch_unwind(AssertUnwindSafe(|| self.service.call(cx, body)));
@@ -345,6 +421,24 @@ impl Shared {
                 .unwrap_or_else(panicked),
             Err(_) => panicked(()),
         };
+        if let Some(execution) = execution {
+            link.with(|core, _| core.detached.remove(&id));
+            match &reply {
+                Ok(Reply::Whole(body)) => execution.finish(Ok(body)),
+                Ok(Reply::Stream(_)) => drop(execution),
+                Err(status) => execution.finish(Err(status)),
+            }
+        }
+        self.reply(link, id, reply, cancelled).await;
+    }
+
+    async fn reply(
+        &self,
+        link: &Arc<Link>,
+        id: u64,
+        reply: Result<Reply, Status>,
+        cancelled: CancellationToken,
+    ) {
         match reply {
             Ok(Reply::Whole(body)) => {
                 if let Err(body) = link.with(|core, _| core.respond(id, body)) {

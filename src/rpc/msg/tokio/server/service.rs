@@ -9,6 +9,7 @@ use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::io::AsyncRead;
+use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
 
 use crate::msg::error::Status;
@@ -32,12 +33,17 @@ pub struct CallCx {
     pub(super) clock: TaskClock,
     pub(super) deadline: Option<Time>,
     pub(super) cancelled: CancellationToken,
+    /// The call outlives its connection, which therefore cannot signal the deadline.
+    pub(super) is_detached: bool,
 }
 
 impl CallCx {
-    /// Returns whether the caller has cancelled, timed out or disconnected.
+    /// Returns whether the caller has cancelled, timed out or disconnected. An
+    /// [at-most-once](super::RpcServer::with_at_most_once) call with a deadline survives a
+    /// disconnect.
     pub fn is_cancelled(&self) -> bool {
         self.cancelled.is_cancelled()
+            || (self.is_detached && self.time_left() == Some(Duration::ZERO))
     }
 
     /// Waits until the call is cancelled. Never completes for a one-way message.
@@ -45,7 +51,11 @@ impl CallCx {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn cancelled(&self) {
-        self.cancelled.cancelled().await;
+        let signal = self.cancelled.cancelled();
+        match self.deadline.filter(|_| self.is_detached) {
+            Some(at) => drop(timeout_at(self.clock.instant(at), signal).await),
+            None => signal.await,
+        }
     }
 
     /// Returns the time until the caller's deadline, if it has one.

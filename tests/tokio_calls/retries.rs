@@ -1,0 +1,385 @@
+//! Retries and at-most-once execution, in the blocking and the tokio API.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use aqueduct::Config;
+use aqueduct::detect::{Deadline, Pinger};
+use aqueduct::msg::tokio::{CallCx, RpcServer};
+use aqueduct::msg::{
+    self, AtMostOnceConfig, CallOptions, Class, Hello, Mismatch, PoolConfig, RpcError, Sequencer,
+    ServerConfig, Status, code,
+};
+use aqueduct::tokio::{Listener, Stream};
+use aqueduct_secure::{PrivateKey, Security};
+use aqueduct_testkit::random::Random;
+use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::wait::{bytes, eventually};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::either::{Api, Call, Host, Pool, each_api, short_backoff};
+use crate::streams::in_a_runtime;
+
+/// Starts a server whose handler also gets its host, and returns the number of executions.
+fn start(
+    host: &Host,
+    option: Option<AtMostOnceConfig>,
+    handler: impl Fn(&Host, Call<'_>) -> Result<Bytes, Status> + Send + Sync + 'static,
+) -> Arc<AtomicUsize> {
+    let executions = Arc::new(AtomicUsize::new(0));
+    let (count, theirs) = (executions.clone(), host.clone());
+    host.start(option, move |call| {
+        count.fetch_add(1, SeqCst);
+        handler(&theirs, call)
+    });
+    executions
+}
+
+fn enabled() -> Option<AtMostOnceConfig> {
+    Some(AtMostOnceConfig::default())
+}
+
+fn host_and_pool(api: Api) -> (Host, Pool) {
+    let host = Host::new(api, &Config::default());
+    let pool = Pool::to(api, host.address, Config::default(), short_backoff());
+    (host, pool.with_at_most_once())
+}
+
+fn within(millis: u64) -> CallOptions {
+    CallOptions {
+        timeout: Some(Duration::from_millis(millis)),
+        ..CallOptions::default()
+    }
+}
+
+#[track_caller]
+fn assert_expired(result: Result<Bytes, RpcError>) {
+    let error = result.unwrap_err();
+    let is_expired = matches!(&error, RpcError::Remote(it) if it.code == code::SESSION_EXPIRED);
+    assert!(is_expired && error.maybe_executed(), "{error}");
+}
+
+#[test]
+fn only_explicit_repeats_end_retries_early() {
+    each_api(|api| {
+        let (host, attempts) = (Host::new(api, &Config::default()), AtomicUsize::new(0));
+        let executions = start(&host, None, move |_, call| {
+            match attempts.fetch_add(1, SeqCst) {
+                0..14 => Err(Status::refused(code::OVERLOADED, "busy")),
+                _ => Ok(call.body),
+            }
+        });
+        let pool = |config| Pool::to(api, host.address, Config::default(), config);
+        let three = PoolConfig {
+            repeats: 3,
+            ..short_backoff()
+        };
+        assert!(!pool(three).call("x").unwrap_err().maybe_executed());
+        assert_eq!(executions.load(SeqCst), 4);
+        assert_eq!(pool(short_backoff()).call("x").unwrap(), "x");
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn default_wait_lasts_until_the_deadline() {
+    let (auto, explicit) = (PoolConfig::default().wait, Duration::from_secs(10));
+    for (wait, timeout, expected) in [
+        (auto, Some(25), 25),
+        (auto, None, 10),
+        (explicit, Some(25), 10),
+    ] {
+        let mut config = PoolConfig {
+            wait,
+            ..PoolConfig::default()
+        };
+        config.client.call_timeout = timeout.map(Duration::from_secs);
+        let refuse = async |_| Err::<Stream, _>(std::io::ErrorKind::ConnectionRefused.into());
+        let pool = msg::tokio::Pool::with(refuse, Hello::default(), config);
+        let (start, options) = (Instant::now(), CallOptions::default());
+        let result = pool.call(Class::NORMAL, 1, Bytes::new(), &options).await;
+        assert!(matches!(result, Err(RpcError::NotSent(_))), "{result:?}");
+        assert_eq!(start.elapsed().as_secs(), expected);
+    }
+}
+
+#[test]
+fn retry_gets_the_stored_response_or_error() {
+    each_api(|api| {
+        let (host, pool) = host_and_pool(api);
+        let executions = start(&host, enabled(), |host, call| {
+            host.reset();
+            match &call.body[..] {
+                b"fail" => Err(Status::new(300, "failed")),
+                _ => Ok(call.body),
+            }
+        });
+        for body in [Vec::new(), bytes(1, 100), bytes(2, 2 << 20)] {
+            assert!(pool.call(body.clone()).unwrap() == body);
+        }
+        assert_eq!(
+            pool.call("fail"),
+            Err(RpcError::Remote(Status::new(300, "failed")))
+        );
+        assert_eq!(executions.load(SeqCst), 4);
+    });
+}
+
+/// The slow call also must not delay the others, of which there are more than slots.
+#[test]
+fn retry_waits_for_the_running_execution() {
+    each_api(|api| {
+        let (host, pool) = host_and_pool(api);
+        let (release, released) = mpsc::channel();
+        let (released, (reset, was_reset)) = (Mutex::new(released), mpsc::channel());
+        let executions = start(&host, enabled(), move |host, call| {
+            if call.body == "slow" {
+                host.reset();
+                reset.send(()).unwrap();
+                released.lock().unwrap().recv().unwrap();
+                assert!(!(call.is_cancelled)());
+            }
+            Ok(call.body)
+        });
+        thread::scope(|scope| {
+            let slow = scope.spawn(|| pool.call("slow"));
+            was_reset.recv().unwrap();
+            (0..300).for_each(|_| assert_eq!(pool.call("fast").unwrap(), "fast"));
+            release.send(()).unwrap();
+            assert_eq!(slow.join().unwrap().unwrap(), "slow");
+        });
+        assert_eq!(executions.load(SeqCst), 301);
+    });
+}
+
+#[test]
+fn deadline_cancels_a_disconnected_handler() {
+    each_api(|api| {
+        let (host, pool) = host_and_pool(api);
+        let (cancel, cancelled) = mpsc::channel();
+        let executions = start(&host, enabled(), move |host, call| {
+            if call.body == "hang" {
+                host.reset();
+                eventually("the handler is cancelled", call.is_cancelled);
+                cancel.send(()).unwrap();
+            }
+            Err(Status::new(300, "failed"))
+        });
+        pool.call("connect").unwrap_err();
+        assert!(
+            pool.call_with("hang".into(), &within(300))
+                .unwrap_err()
+                .maybe_executed()
+        );
+        cancelled.recv().unwrap();
+        assert_eq!(executions.load(SeqCst), 2);
+    });
+}
+
+#[test]
+fn deadline_wakes_a_disconnected_task() {
+    in_a_runtime(async || {
+        let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (report, mut reports) = tokio::sync::mpsc::unbounded_channel();
+        let handler = move |cx: CallCx, body| {
+            let report = report.clone();
+            async move {
+                report.send(None).unwrap();
+                cx.cancelled().await;
+                report.send(cx.time_left()).unwrap();
+                Ok(body)
+            }
+        };
+        let server = RpcServer::new(Hello::default(), ServerConfig::default(), handler)
+            .with_at_most_once(AtMostOnceConfig::default());
+        let pool = msg::tokio::Pool::to(
+            address,
+            Config::default(),
+            Hello::default(),
+            short_backoff(),
+        );
+        let pool = pool.with_at_most_once();
+        tokio::spawn(async move {
+            pool.call(Class::NORMAL, 1, Bytes::new(), &within(1_000))
+                .await
+        });
+        let (stream, _) = listener.accept().await.unwrap();
+        let clone = stream.blocking().try_clone().unwrap();
+        server.serve_stream(stream).unwrap();
+        assert_eq!(reports.recv().await, Some(None));
+        clone.abort(256);
+        assert_eq!(reports.recv().await, Some(Some(Duration::ZERO)));
+    });
+}
+
+#[test]
+fn replaced_server_does_not_execute_a_retry() {
+    each_api(|api| {
+        for option in [enabled(), None] {
+            let (host, pool) = host_and_pool(api);
+            let (cancel, cancelled) = mpsc::channel();
+            let first = start(&host, enabled(), move |_, call| {
+                eventually("dropping the server cancels", call.is_cancelled);
+                cancel.send(()).unwrap();
+                Ok(call.body)
+            });
+            let (second, result) = thread::scope(|scope| {
+                let call = scope.spawn(|| pool.call_with("x".into(), &within(600_000)));
+                eventually("the handler runs", || first.load(SeqCst) == 1);
+                (
+                    start(&host, option, |_, call| Ok(call.body)),
+                    call.join().unwrap(),
+                )
+            });
+            cancelled.recv().unwrap();
+            assert_eq!(second.load(SeqCst), 0);
+            if option.is_some() {
+                assert_expired(result);
+                assert_eq!(pool.call("new").unwrap(), "new");
+            } else {
+                assert!(
+                    matches!(&result, Err(RpcError::Unknown(why)) if why.contains("at-most-once"))
+                );
+                assert_eq!(
+                    pool.call("new"),
+                    Err(RpcError::WrongPeer(Mismatch::AtMostOnce))
+                );
+                assert_eq!(second.load(SeqCst), 0);
+            }
+        }
+    });
+}
+
+#[test]
+fn evicted_response_fails_the_retry() {
+    each_api(|api| {
+        let (host, pool) = host_and_pool(api);
+        let small = AtMostOnceConfig::default().with_response_bytes(40);
+        let executions = start(&host, Some(small), |host, call| {
+            host.reset();
+            Ok(call.body)
+        });
+        assert_eq!(pool.call("ten bytes.").unwrap(), "ten bytes.");
+        assert_expired(pool.call("eleven bytes"));
+        assert_eq!(executions.load(SeqCst), 2);
+    });
+}
+
+#[test]
+fn keys_of_the_caller_are_rejected() {
+    each_api(|api| {
+        let (host, pool) = host_and_pool(api);
+        let executions = start(&host, enabled(), |_, call| Ok(call.body));
+        let options = CallOptions {
+            idem: Some(Sequencer::new(7).next_key()),
+            ..CallOptions::default()
+        };
+        assert!(matches!(
+            pool.call_with("x".into(), &options),
+            Err(RpcError::NotSent(_))
+        ));
+        let plain = Pool::to(api, host.address, Config::default(), short_backoff());
+        assert_expired(plain.call_with("x".into(), &options));
+        assert_eq!(plain.call("no key").unwrap(), "no key");
+        assert_eq!(executions.load(SeqCst), 1);
+    });
+}
+
+#[test]
+fn another_client_cannot_use_a_key() {
+    each_api(|api| {
+        let [server, owner, other] = [(); 3].map(|()| PrivateKey::generate().unwrap());
+        let security = Security::new(&server, [owner.public_key(), other.public_key()]);
+        let host = Host::new(api, &Config::new().with_security(security));
+        let (report, keys) = mpsc::channel();
+        let executions = start(&host, enabled(), move |_, call| {
+            report.send(call.key).unwrap();
+            Ok(call.body)
+        });
+        let pool = |key| {
+            let config = Config::new().with_security(Security::new(key, [server.public_key()]));
+            Pool::to(api, host.address, config, short_backoff())
+        };
+        assert_eq!(
+            pool(&owner).with_at_most_once().call("secret").unwrap(),
+            "secret"
+        );
+        let key = keys.recv().unwrap().unwrap();
+        let options = |seq| CallOptions {
+            idem: Some(msg::IdemKey { seq, ..key }),
+            ..CallOptions::default()
+        };
+        for seq in [key.seq, key.seq + 1] {
+            assert_expired(pool(&other).call_with("forged".into(), &options(seq)));
+        }
+        assert_eq!(
+            pool(&owner)
+                .call_with("".into(), &options(key.seq))
+                .unwrap(),
+            "secret"
+        );
+        assert_eq!(executions.load(SeqCst), 1);
+    });
+}
+
+/// The server still considers the first connection open when the retry arrives.
+#[test]
+fn retry_succeeds_after_a_black_hole() {
+    each_api(|api| {
+        let host = Host::new(api, &Config::default());
+        let relay = Arc::new(Relay::start(host.address, Impairments::default()));
+        let theirs = relay.clone();
+        let executions = start(&host, enabled(), move |_, call| {
+            theirs.cut(true);
+            Ok(call.body)
+        });
+        let mut config = short_backoff();
+        let detector = Deadline::new(Duration::from_millis(300));
+        config.client.pings = Some(Pinger::new(Duration::from_millis(50), detector));
+        let addresses = Mutex::new(vec![relay.local_addr()]);
+        let resolve = move || addresses.lock().unwrap().pop().unwrap_or(host.address);
+        let pool = msg::Pool::with(
+            move |_| aqueduct::Stream::connect(resolve()),
+            Hello::default(),
+            config,
+        );
+        assert_eq!(
+            Pool::Blocking(pool).with_at_most_once().call("x").unwrap(),
+            "x"
+        );
+        assert_eq!(executions.load(SeqCst), 1);
+    });
+}
+
+#[test]
+fn hundred_clients_execute_once_despite_resets() {
+    each_api(|api| {
+        let host = Host::new(api, &Config::default());
+        let counts = Arc::new(Mutex::new(BTreeMap::<Bytes, u32>::new()));
+        let (theirs, random) = (counts.clone(), Mutex::new(Random::new(1)));
+        start(&host, enabled(), move |host, call| {
+            *theirs.lock().unwrap().entry(call.body.clone()).or_default() += 1;
+            if random.lock().unwrap().happens(0.02) {
+                host.reset();
+            }
+            Ok(call.body)
+        });
+        thread::scope(|scope| {
+            for client in 0..100 {
+                let pool = Pool::to(api, host.address, Config::default(), short_backoff());
+                let pool = pool.with_at_most_once();
+                scope.spawn(move || {
+                    for body in (0..5).map(|call| format!("{client}.{call}")) {
+                        assert_eq!(pool.call(body.clone()).unwrap(), body);
+                    }
+                });
+            }
+        });
+        let counts = counts.lock().unwrap();
+        assert!(counts.len() == 500 && counts.values().all(|count| *count == 1));
+    });
+}
