@@ -5,13 +5,13 @@
 use std::error::Error;
 use std::io::{Read, Write};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use aqueduct::msg::{
-    BodyReader, CallCx, CallOptions, Class, ClientConfig, Codec, CodecError, DedupTable, Hello,
-    Json, Pool, Reply, RpcServer, Seen, Sequencer, ServerConfig, Service, Status, code,
+    AtMostOnceConfig, BodyReader, CallCx, CallOptions, Class, Codec, CodecError, Hello, Json, Pool,
+    PoolConfig, Reply, RpcServer, ServerConfig, Service, Status, code,
 };
 use aqueduct::{Endpoint, Listener, drain};
 
@@ -21,8 +21,9 @@ const COUNT: u16 = 3;
 const DREAM: u16 = 4;
 
 /// A bank with one account, which also counts bytes and dreams.
+#[derive(Default)]
 struct Bank {
-    state: Mutex<(u64, DedupTable)>,
+    balance: AtomicU64,
 }
 
 impl Service for Bank {
@@ -32,7 +33,7 @@ impl Service for Bank {
                 let (a, b): (i64, i64) = Json.decode(&whole(body)?).map_err(CodecError::refuse)?;
                 Ok(Reply::Whole(Json.encode(&a.saturating_add(b))?))
             }
-            DEPOSIT => self.deposit(cx, body),
+            DEPOSIT => self.deposit(body),
             COUNT => {
                 let counted = std::io::copy(&mut body, &mut std::io::sink());
                 let counted = counted.map_err(|error| Status::new(500, error.to_string()))?;
@@ -53,31 +54,11 @@ impl Service for Bank {
 }
 
 impl Bank {
-    /// Whoever repeats a deposit gets the answer of the first, and no second one.
-    fn deposit(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
-        let Some(key) = cx.ext.idem else {
-            return Err(Status::refused(400, "a deposit needs a key"));
-        };
+    /// Adds to the balance. The server keeps a retry from getting here.
+    fn deposit(&self, body: BodyReader) -> Result<Reply, Status> {
         let amount: u64 = Json.decode(&whole(body)?).map_err(CodecError::refuse)?;
-        let mut state = self
-            .state
-            .lock()
-            .map_err(|_| Status::new(500, "a handler panicked"))?;
-        let (balance, table) = &mut *state;
-        match table.begin(&key) {
-            Seen::New => {
-                *balance += amount;
-                let answer = Json.encode(balance)?;
-                table.finish(&key, answer.to_vec());
-                Ok(Reply::Whole(answer))
-            }
-            Seen::Done(answer) => Ok(Reply::Whole(answer)),
-            Seen::Expired => Err(Status::refused(
-                code::SESSION_EXPIRED,
-                "the session has expired",
-            )),
-            other => Err(Status::refused(code::IN_PROGRESS, format!("{other:?}"))),
-        }
+        let before = self.balance.fetch_add(amount, Ordering::Relaxed);
+        Ok(Reply::Whole(Json.encode(&before.wrapping_add(amount))?))
     }
 }
 
@@ -88,17 +69,13 @@ fn whole(body: BodyReader) -> Result<bytes::Bytes, Status> {
 
 /// Serves on a port of this machine.
 fn start_server() -> Result<SocketAddr, Box<dyn Error>> {
-    let mut table = DedupTable::default();
-    table.open(7);
-    let bank = Bank {
-        state: Mutex::new((0, table)),
-    };
     let hello = Hello {
         node: "bank".into(),
         incarnation: 1,
         ..Hello::default()
     };
-    let server = RpcServer::with_service(hello, ServerConfig::default(), bank);
+    let server = RpcServer::with_service(hello, ServerConfig::default(), Bank::default())
+        .with_at_most_once(AtMostOnceConfig::default());
     let listener = Listener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
     thread::spawn(move || server.serve(&listener));
@@ -114,25 +91,18 @@ fn main() -> Result<(), Box<dyn Error>> {
         ..Hello::default()
     };
     let connect = move |_| endpoint.connect(address);
-    let pool = Arc::new(Pool::new(connect, hello, ClientConfig::default(), 1));
+    let pool = Pool::with(connect, hello, PoolConfig::default()).with_at_most_once();
     let client = pool.client(Class::NORMAL)?;
     println!("connected to {:?} at {address}", client.peer().node);
 
     let sum: i64 = client.call_value(&Json, ADD, &(40, 2))?;
     println!("40 + 2 = {sum}");
 
-    let mut calls = Sequencer::new(7);
-    let options = CallOptions {
-        idem: Some(calls.next_key()),
-        ..CallOptions::default()
-    };
-    for attempt in 1..=3 {
-        let balance = client.call_with(DEPOSIT, Json.encode(&100)?, &options)?;
-        println!(
-            "deposit of 100, attempt {attempt}: the balance is {}",
-            String::from_utf8_lossy(&balance)
-        );
-    }
+    // If the connection breaks, the pool retries and the deposit is still made once.
+    let amount = Json.encode(&100)?;
+    let balance = pool.call(Class::NORMAL, DEPOSIT, amount, &CallOptions::default())?;
+    let balance: u64 = Json.decode(&balance)?;
+    println!("deposit of 100: the balance is {balance}");
 
     let options = CallOptions {
         timeout: Some(Duration::from_millis(50)),
@@ -152,7 +122,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Sixty-four mebibytes in one class, small calls in another at the same time.
-fn beside_a_long_one(pool: &Arc<Pool>) -> Result<(), Box<dyn Error>> {
+fn beside_a_long_one(pool: &Pool) -> Result<(), Box<dyn Error>> {
     let bulk = pool.client(Class::BULK)?;
     let (mut request, mut answer) = bulk.call_streaming(COUNT, &CallOptions::default())?;
     let writer = thread::spawn(move || -> std::io::Result<()> {

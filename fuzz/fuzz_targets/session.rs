@@ -56,10 +56,19 @@ struct Form {
     number: u64,
 }
 
+/// What follows the names in HELLO.
+#[derive(Arbitrary, Debug)]
+struct Greeting {
+    /// The version of an at-most-once offer.
+    offer: Option<u8>,
+    rest: Vec<u8>,
+}
+
 #[derive(Arbitrary, Debug)]
 struct Input {
     accepts: bool,
-    greets: bool,
+    /// The peer's HELLO, if it sends a valid one.
+    greeting: Option<Greeting>,
     ops: Vec<Op>,
 }
 
@@ -70,8 +79,8 @@ fuzz_target!(|input: Input| {
         Role::Connector
     };
     let mut side = Side::new(role);
-    if input.greets {
-        side.greet();
+    if let Some(greeting) = &input.greeting {
+        side.greet(greeting);
     }
     for op in &input.ops {
         side.act(op);
@@ -116,11 +125,18 @@ impl Side {
     }
 
     /// The other side says who it is, as another session would.
-    fn greet(&mut self) {
+    fn greet(&mut self, greeting: &Greeting) {
         let mut peer = Session::new(Role::Connector, Hello::default());
         let hello = peer.poll_output().expect("HELLO is first");
-        self.hear(&hello);
+        let mut payload = hello[HEAD_BYTES..].to_vec();
+        if let Some(version) = greeting.offer {
+            payload.extend([b'A', b'M', b'O', version % 3]);
+        }
+        payload.extend(greeting.rest.iter().take(1_000));
+        let frame = Frame::new(Kind::Hello, 0).with_payload(payload.into());
+        self.hear(&frame.encode());
         self.check();
+        assert!(self.session.is_open(), "trailing bytes never fail a HELLO");
     }
 
     fn hear(&mut self, bytes: &[u8]) {
