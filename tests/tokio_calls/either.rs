@@ -1,4 +1,4 @@
-//! Servers and pools of either API behind one blocking interface, with connections that tests break.
+//! Servers and pools of either API behind one blocking interface, with breakable connections.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Mutex};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aqueduct::Config;
 use aqueduct::detect::{Deadline, Pinger};
-use aqueduct::msg::tokio::{CallCx, RpcServer};
+use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
 use aqueduct::msg::{
     self, AtMostOnceConfig, CallOptions, Class, Hello, Mismatch, PoolConfig, RpcError, Sequencer,
     ServerConfig, Status, code,
@@ -323,6 +323,56 @@ fn another_client_cannot_use_a_key() {
             "secret"
         );
         assert_eq!(executions.load(SeqCst), 1);
+    });
+}
+
+/// Reports each call's key, and streams the response if the method is 2.
+struct Mirror(mpsc::Sender<Option<msg::IdemKey>>);
+
+impl Service for Mirror {
+    async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
+        self.0.send(cx.ext.idem).unwrap();
+        Ok(match cx.method {
+            2 => Reply::stream(body),
+            _ => Reply::Whole(body.read_whole(100).await.unwrap()),
+        })
+    }
+}
+
+#[test]
+fn replay_needs_same_node_and_whole_response() {
+    in_a_runtime(async || {
+        let (report, keys) = mpsc::channel();
+        let server =
+            RpcServer::with_service(Hello::default(), ServerConfig::default(), Mirror(report))
+                .with_at_most_once(AtMostOnceConfig::default());
+        let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+        let connect = async |node: &'static str| {
+            let hello = Hello {
+                node: node.into(),
+                ..Hello::default()
+            };
+            let address = listener.local_addr().unwrap();
+            let pool = msg::tokio::Pool::to(address, Config::default(), hello, short_backoff());
+            let accept = async { server.serve_io_of(node.into(), listener.accept().await?.0) };
+            let (client, served) = tokio::join!(pool.client(Class::NORMAL), accept);
+            served.unwrap();
+            (pool.with_at_most_once(), client.unwrap())
+        };
+        let ((pool, owner), (_, other)) = (connect("a").await, connect("b").await);
+        for method in [1, 2] {
+            let mut options = CallOptions::default();
+            let response = pool.call(Class::NORMAL, method, "x".into(), &options).await;
+            assert_eq!(response.unwrap(), "x");
+            options.idem = keys.try_recv().unwrap();
+            assert_expired(other.call_with(method, "y".into(), &options).await);
+            let retry = owner.call_with(method, "y".into(), &options).await;
+            match method {
+                1 => assert_eq!(retry.unwrap(), "x"),
+                _ => assert_expired(retry),
+            }
+            assert!(keys.try_recv().is_err(), "executed again");
+        }
     });
 }
 

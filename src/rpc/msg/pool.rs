@@ -153,8 +153,8 @@ impl Pool {
     /// Makes the calls of this handle and its later clones execute at most once, so that any call
     /// can be retried after a broken connection.
     ///
-    /// The server needs [`RpcServer::with_at_most_once`](super::RpcServer::with_at_most_once), which
-    /// has an example. The option applies to [`Pool::call`], not to clients from [`Pool::client`].
+    /// The server needs [`RpcServer::with_at_most_once`](super::RpcServer::with_at_most_once). The
+    /// option applies to [`Pool::call`], not to clients from [`Pool::client`].
     /// A call then has these further errors:
     ///
     /// * [`Mismatch::AtMostOnce`](crate::msg::Mismatch::AtMostOnce) if the server lacks the option.

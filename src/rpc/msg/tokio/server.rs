@@ -99,8 +99,8 @@ impl RpcServer {
     /// [`Pool::with_at_most_once`](super::Pool::with_at_most_once). Call it before serving.
     ///
     /// A retry gets the stored response or error of the first execution. If that was evicted or
-    /// streamed, or the server has restarted, it fails with [`code::SESSION_EXPIRED`]. So does a key
-    /// that this server did not issue, such as one from a [`Sequencer`](crate::msg::Sequencer).
+    /// streamed, or the server has restarted, it fails with [`code::SESSION_EXPIRED`]. So does a
+    /// key that this server did not issue, such as one from a [`Sequencer`](crate::msg::Sequencer).
     /// Calls without a key are unaffected.
     ///
     /// If such a call has a deadline, a broken connection does not cancel its handler. A handler
