@@ -311,6 +311,29 @@ fn a_node_cannot_use_the_vote_of_another() {
 }
 
 #[test]
+fn nodes_with_their_own_keys_replicate_and_read() {
+    run(async {
+        let (keys, directory) = (Keys::new(), tempfile::tempdir().unwrap());
+        let (_first, _client, address) = keys.store(directory.path()).await;
+        let (endpoint, follower) = keys.endpoint(NamedNode).await;
+        let mut config = aqueduct_kv::NodeConfig::new(CLUSTER, 2, directory.path().join("2"));
+        config.access.nodes = keys.of_nodes();
+        let _second = KvNode::start(endpoint, config).await.unwrap();
+        let mut config = aqueduct_kv::ClientConfig::new(CLUSTER);
+        config.transport = keys.config(Admin);
+        let admin = KvClient::connect(vec![address], config).await.unwrap();
+        admin.add_learner(2, &follower).await.unwrap();
+        admin.change_membership(vec![1, 2]).await.unwrap();
+
+        // The follower asks the leader for a read index.
+        let client = keys.connect(Reader, &follower, wire_version::<u64>()).await;
+        let read = encode(&(Consistency::Linearizable, 0_u8, "color"));
+        let response = call(&client.unwrap(), 0x0201, read.into()).await;
+        assert!(response.contains("\x05color\x03red"), "{response:?}");
+    });
+}
+
+#[test]
 fn a_plaintext_node_does_not_ignore_roles() {
     run(async {
         let (key, directory) = (PeerKey::from_der(b"key"), tempfile::tempdir().unwrap());
