@@ -51,6 +51,11 @@ impl Uploads {
         host
     }
 
+    /// Returns a time by which every upload has started.
+    pub(crate) fn last_start(&self) -> Duration {
+        self.interval * u32::try_from(self.count).expect("a few uploads")
+    }
+
     pub(crate) fn reader(&self) -> Transfer {
         Transfer::sink().reads_after(self.pause).expecting(LABEL)
     }

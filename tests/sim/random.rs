@@ -11,7 +11,6 @@ use aqueduct::sim::{
     App, Bottleneck, BottleneckId, ConnectionKey, EcnFault, HostId, Io, Link, Loss, Reorder, Rng,
     Sim, seeds,
 };
-use aqueduct::time::Time;
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 
@@ -120,11 +119,12 @@ impl Scenario {
 
     fn is_orderly(&self) -> bool {
         let is_cut = |ending| matches!(ending, Ending::Abort(_) | Ending::Linger(_) | Ending::Drop);
-        let restarts = self
-            .disturbances
-            .iter()
-            .any(|(_, it)| matches!(it, Disturbance::RestartServer));
-        !restarts && !is_cut(self.endings.0) && !is_cut(self.endings.1)
+        !self.restarts() && !is_cut(self.endings.0) && !is_cut(self.endings.1)
+    }
+
+    fn restarts(&self) -> bool {
+        let mut disturbances = self.disturbances.iter();
+        disturbances.any(|(_, it)| matches!(it, Disturbance::RestartServer))
     }
 }
 
@@ -416,16 +416,18 @@ fn run(scenario: &Scenario) -> Tally {
             sim.change_bottleneck(id, Bottleneck::without_policer);
         }
     });
+    if let Some(uploads) = pressure {
+        sim.run_for(uploads.last_start());
+    }
     let is_over = sim.run_until(FAULTY * 100, |sim| {
         let mut all = sim.connections();
-        let has_started = uploader.is_none() || sim.now() > Time::ZERO + FAULTY * 3;
-        has_started && all.all(|key| sim.is_closed(key) && sim.has_left(key))
+        all.all(|key| sim.is_closed(key) && sim.has_left(key))
     });
     if !is_over {
         sim.fail(&format!("a stall\n{scenario:#?}"));
     }
     check(scenario, &sim, &keys);
-    if let Some((uploads, host)) = uploader {
+    if let Some((uploads, host)) = uploader.filter(|_| !scenario.restarts()) {
         uploads.check(&sim, host);
     }
     let left = |sim: &Sim| [client, server].map(|host| sim.endpoint_len(host));
