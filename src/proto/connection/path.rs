@@ -21,8 +21,8 @@ const CHALLENGES_MAX: u8 = 3;
 /// than its round trip was measured would be asked again and again, and each time for too short (RFC 9002 s6.2.2 begins
 /// new paths with as much).
 const PATIENCE_MAX: Duration = Duration::from_secs(1);
-/// Bytes of a challenge: a base header.
-const CHALLENGE_BYTES: u64 = 32;
+/// The most bytes of a challenge: a base header, and a tag in secure mode.
+const CHALLENGE_BYTES: u64 = 32 + 16;
 /// Bytes that may go to an address that has not answered, for each byte that came from it.
 const AMPLIFICATION_MAX: u64 = 3;
 /// Responses that wait to be sent; a flood of challenges cannot queue more.
