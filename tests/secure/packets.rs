@@ -209,6 +209,33 @@ fn replays_change_nothing() {
 }
 
 #[test]
+fn a_batch_of_cleartext_data_is_counted_as_rejected() {
+    let mut path = Path::new(1);
+    let (key, _) = idle(&mut path);
+    let mut batch = [0; 4 * 40];
+    for (index, datagram) in (0..).zip(batch.chunks_mut(40)) {
+        let (cid, number) = (ConnectionId::new(42), PacketNumber::new(7 + index));
+        let mut packet = PacketBuilder::new(datagram, Kind::Data, cid, number);
+        packet.aux(u16::try_from(index).unwrap());
+        packet.offset(8 * index);
+        packet.payload(b"8 bytes.");
+        packet.finish();
+    }
+    let packets = wire::Succession::after(&batch[..40], &batch[40..]).unwrap();
+    let meta = wire::Meta {
+        from: path.sim.address(path.server),
+        to_ip: None,
+        ecn: None,
+    };
+    let rejected = path.sim.with(key, |io| {
+        let (now, before) = (io.now(), io.info().packets_rejected);
+        io.connection().handle_succession(now, &meta, &packets);
+        io.info().packets_rejected - before
+    });
+    assert_eq!(rejected, Some(3));
+}
+
+#[test]
 fn cleartext_packets_neither_reset_nor_end_nor_feed_a_connection() {
     let mut path = Path::new(1);
     let (key, [_, down]) = idle(&mut path);

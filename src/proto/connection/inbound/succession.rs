@@ -19,7 +19,10 @@ use crate::wire::{self, Meta, PacketNumber, Succession, len_u64};
 impl Connection {
     /// Packets that continue the one handled last: what follows is the same as if each had been handled by itself.
     pub fn handle_succession(&mut self, now: Time, meta: &Meta, packets: &Succession<'_>) {
-        if !self.is_secure() {
+        if self.is_secure() {
+            let count = len_u64(packets.datagrams().len());
+            self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(count);
+        } else {
             self.take_succession(now, meta, packets);
         }
     }
