@@ -53,7 +53,9 @@ use self::memory::Stalled;
 use self::offer::Offer;
 use self::place::Place;
 use self::random::{Random, connection_id, first_number};
-use self::reset::{AnswerLimit, is_host, is_reflector};
+#[doc(hidden)]
+pub use self::reset::is_reflector;
+use self::reset::{AnswerLimit, is_host};
 use self::route::Arrived;
 use self::table::{Entry, Keyed, Table};
 use self::time_wait::{Spent, TimeWait};

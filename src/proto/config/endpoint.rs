@@ -42,7 +42,7 @@ impl Default for EndpointConfig {
             time_wait: Duration::from_secs(60),
             socket_buffer: 8 << 20,
             memory: 1 << 30,
-            allow_reflector_ports: false,
+            allow_reflector_ports: true,
             shards: 1,
         }
     }
@@ -168,7 +168,9 @@ impl EndpointConfig {
     }
 
     /// Sets whether `connect` accepts ports used in reflection attacks, such as those of DNS and
-    /// NTP (RFC 9000 s21.5). The default is `false`.
+    /// NTP (RFC 9000 s21.5). The default is `true`. Disable it if untrusted input chooses the port.
+    ///
+    /// Unsolicited packets from these ports are never answered, whatever this setting is.
     #[must_use]
     pub fn with_allow_reflector_ports(mut self, allow: bool) -> Self {
         self.allow_reflector_ports = allow;

@@ -11,8 +11,8 @@ pub enum ConnectError {
     /// Port 0, or an unspecified, broadcast or multicast address.
     #[error("cannot connect to {0}: a unicast address and a nonzero port are required")]
     BadAddress(SocketAddr),
-    /// A port where services usually are that answer forged requests
-    /// ([`EndpointConfig::with_allow_reflector_ports`](crate::config::EndpointConfig::with_allow_reflector_ports) allows it).
+    /// A port used in reflection attacks, on an endpoint that has disabled
+    /// [`EndpointConfig::with_allow_reflector_ports`](crate::config::EndpointConfig::with_allow_reflector_ports).
     #[error(
         "cannot connect to {0}: the port is used in reflection attacks; see `EndpointConfig::with_allow_reflector_ports`"
     )]

@@ -24,7 +24,7 @@ const REFLECTORS: [u16; 16] = [
 ];
 
 /// Whether a service that is known to reflect packets is usually found at this port.
-pub(super) fn is_reflector(port: u16) -> bool {
+pub fn is_reflector(port: u16) -> bool {
     REFLECTORS.contains(&port)
 }
 
@@ -37,8 +37,15 @@ pub(super) fn is_host(ip: IpAddr) -> bool {
 
 /// Whether a packet may be answered at all: it comes from one host that is no reflector, to one host.
 pub(super) fn may_answer(meta: &Meta) -> Result<(), DropReason> {
-    let is_to_one = meta.to_ip.is_none_or(is_host);
-    if is_host(meta.from.ip()) && is_to_one && !is_reflector(meta.from.port()) {
+    if is_reflector(meta.from.port()) {
+        return Err(DropReason::Unanswerable);
+    }
+    check_unicast(meta)
+}
+
+/// Checks that a packet comes from one host, and was sent to one host.
+pub(super) fn check_unicast(meta: &Meta) -> Result<(), DropReason> {
+    if is_host(meta.from.ip()) && meta.to_ip.is_none_or(is_host) {
         return Ok(());
     }
     Err(DropReason::Unanswerable)

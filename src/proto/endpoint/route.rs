@@ -1,7 +1,7 @@
 //! Where one datagram goes: all decisions about strangers, in the order of docs/WIRE.md.
 
 use super::cookie::{BadCookie, Proof, Said};
-use super::reset::{ANSWER_BYTES, Answer, is_odd, may_answer};
+use super::reset::{ANSWER_BYTES, Answer, check_unicast, is_odd, may_answer};
 use super::time_wait::{ACK_BYTES, Late, Verdict};
 use super::{Arrival, DropReason, Endpoint, Handle, Listening, Route};
 use crate::connection::PassiveOpen;
@@ -207,7 +207,7 @@ impl Endpoint {
         if !self.time_wait.contains(arrived.now, dcid) {
             return self.answer(arrived, Answer::Unknown, dcid, widen(number));
         }
-        may_answer(arrived.meta)?;
+        self.may_answer_late(arrived.meta, dcid)?;
         let len = arrived.datagram.len();
         let late = Late {
             from: arrived.meta.from.ip(),
@@ -252,7 +252,7 @@ impl Endpoint {
         dcid: ConnectionId,
         packet: &Packet<'_>,
     ) -> Result<Route<'d>, DropReason> {
-        may_answer(arrived.meta)?;
+        self.may_answer_late(arrived.meta, dcid)?;
         let late = Late {
             from: arrived.meta.from.ip(),
             len: arrived.datagram.len(),
@@ -264,6 +264,14 @@ impl Endpoint {
                 arrived.answer(ACK_BYTES, |room| self.time_wait.write_ack(dcid, room))
             }
         }
+    }
+
+    /// Like [`may_answer`], but a peer that was connected at a reflector port gets its last ACK.
+    fn may_answer_late(&self, meta: &Meta, dcid: ConnectionId) -> Result<(), DropReason> {
+        if meta.from.port() != 0 && self.time_wait.was_at_reflector(dcid, meta.from.ip()) {
+            return check_unicast(meta);
+        }
+        may_answer(meta)
     }
 
     /// A packet with a cookie for an id that is not live: it may open a connection.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
+use super::reset::is_reflector;
 use super::table::{Keyed, shrink};
 use super::{after, since, whole_seconds};
 use crate::connection::LastAck;
@@ -16,6 +17,11 @@ use crate::wire::{AckFields, ConnectionId, Kind, Offset, PacketBuilder, PacketNu
 
 /// Bytes of the acknowledgement that an entry sends.
 pub(super) const ACK_BYTES: usize = 60;
+
+/// The application has read everything.
+const ALL_READ: u8 = 1;
+/// The peer's port is one whose unsolicited packets get no answer.
+const AT_REFLECTOR: u8 = 2;
 
 /// Whole seconds of the clock.
 type Second = u32;
@@ -34,8 +40,8 @@ struct Entry {
     expires: Second,
     /// Three probe timeouts, seconds: younger entries are the last to go when the table is full.
     settle: u8,
-    /// Whether the application has read everything.
-    all_read: bool,
+    /// [`ALL_READ`] and [`AT_REFLECTOR`].
+    flags: u8,
     /// Low bits of the millisecond of the last answer.
     answered: u16,
 }
@@ -103,10 +109,17 @@ impl TimeWait {
         self.entries.contains_key(&cid)
     }
 
+    /// Whether the entry's peer was at a reflector port of `ip`.
+    pub(super) fn was_at_reflector(&self, cid: ConnectionId, ip: IpAddr) -> bool {
+        let entry = self.entries.get(&cid);
+        entry.is_some_and(|entry| entry.flags & AT_REFLECTOR != 0 && entry.ip == mapped(ip))
+    }
+
     /// Remembers a connection; when the table is full, at the cost of an old one.
     pub(super) fn insert(&mut self, now: Time, cid: ConnectionId, last: &LastAck) {
         while self.entries.len() >= self.max && self.evict(now) {}
         let life = self.life.max(last.three_pto);
+        let flag = |bit: u8, is_set: bool| if is_set { bit } else { 0 };
         let entry = Entry {
             peer_cid: last.peer_cid,
             ack_offset: last.ack_offset,
@@ -116,7 +129,8 @@ impl TimeWait {
             next_number: last.next_number.truncate().get(),
             expires: second_after(now, life),
             settle: u8::try_from(seconds_up(last.three_pto)).unwrap_or(u8::MAX),
-            all_read: last.all_read,
+            flags: flag(ALL_READ, last.all_read)
+                | flag(AT_REFLECTOR, is_reflector(last.remote.port())),
             answered: millis(now).wrapping_sub(TIME_WAIT_ANSWER_GAP),
         };
         self.entries.insert(cid, entry);
@@ -167,7 +181,7 @@ impl TimeWait {
             dropped: false,
             ack_offset: entry.ack_offset,
             window: Window::new(0),
-            unread: if entry.all_read { 0 } else { most },
+            unread: if entry.flags & ALL_READ != 0 { 0 } else { most },
             ecn: None,
         };
         let mut packet = PacketBuilder::new(room, Kind::Ack, Some(entry.peer_cid), next);

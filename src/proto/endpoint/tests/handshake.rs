@@ -391,10 +391,6 @@ fn a_connect_draws_random_ids_and_refuses_bad_addresses() {
             "255.255.255.255:80",
             ConnectError::BadAddress(address("255.255.255.255:80")),
         ),
-        (
-            "192.0.2.1:53",
-            ConnectError::ReflectorPort(address("192.0.2.1:53")),
-        ),
     ] {
         assert_eq!(host.endpoint.open(address(to), 0).unwrap_err(), error);
     }
@@ -413,12 +409,16 @@ fn a_connect_draws_random_ids_and_refuses_bad_addresses() {
     assert_ne!(first.local_first, second.local_first);
     assert_ne!(seed, other_seed);
     assert_eq!((first.service, first.remote), (0, address(CLIENT)));
+}
 
-    let allowed = EndpointConfig::new().with_allow_reflector_ports(true);
-    let mut host = Host::with(Listening::No, allowed);
-    host.endpoint
-        .open(address("192.0.2.1:53"), 0)
-        .expect("allowed");
+#[test]
+fn reflector_ports_are_refused_only_on_request() {
+    let to = address("192.0.2.1:53");
+    let mut host = Host::new(Listening::No);
+    host.endpoint.open(to, 0).expect("allowed");
+    let strict = EndpointConfig::new().with_allow_reflector_ports(false);
+    let error = Host::with(Listening::No, strict).endpoint.open(to, 0);
+    assert_eq!(error.unwrap_err(), ConnectError::ReflectorPort(to));
 }
 
 #[test]

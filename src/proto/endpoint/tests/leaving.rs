@@ -43,6 +43,22 @@ fn time_wait_answers_numbered_packets_with_the_last_acknowledgement_only() {
 }
 
 #[test]
+fn time_wait_answers_only_its_own_reflector_port() {
+    let mut host = Host::new(Listening::No);
+    let (service, other) = (address("192.0.2.1:7"), address("192.0.2.1:4000"));
+    let [to_service, to_other] = [service, other].map(|peer| {
+        let (handle, open, _) = host.endpoint.open(peer, 0).expect("opens");
+        host.endpoint.remove(secs(1), handle, wait(peer));
+        data(open.local_cid, 1, &[0; 100])
+    });
+    host.receive(secs(2), service, &to_service).reply();
+    for (from, packet) in [(address("192.0.2.2:7"), to_service), (service, to_other)] {
+        let reason = host.receive(secs(3), from, &packet).drop_reason();
+        assert_eq!(reason, DropReason::Unanswerable);
+    }
+}
+
+#[test]
 fn one_entry_answers_once_in_ten_milliseconds() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
