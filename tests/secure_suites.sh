@@ -18,6 +18,7 @@ edit() {
 edit Cargo.toml 's/^\[dependencies\]$/&\naqueduct-secure.workspace = true/'
 edit endpoint.rs '/endpoint\.connect/s/self\.config\.clone\(\)/crate::secured(\&self.config)/'
 edit stream.rs '/endpoint\.connect/s/config\.clone\(\)/crate::secured(\&config)/'
+edit tokio/socket.rs '/endpoint\.connect/s/peer, config/peer, crate::secured(\&config)/'
 edit runtime/accept_queue.rs 's/fn new\(limit.*\{$/& let config = crate::secured(\&config);/'
 cat >>src/net/lib.rs <<'END'
 fn secured(config: &aqueduct_proto::Config) -> std::sync::Arc<aqueduct_proto::Config> {

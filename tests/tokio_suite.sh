@@ -12,10 +12,7 @@ face=${1:-aqueduct}
 work=target/tokio-suite
 crate=$work/$face
 
-# Files and tests that cannot apply, each with its reason; docs/SEMANTICS.md, "Async", names the difference.
-left_out=(
-    "tcp_socket.rs|TcpSocket sets options of a raw descriptor before it connects or listens"
-)
+# Tests that cannot apply, each with its reason; docs/SEMANTICS.md, "Async", names the difference.
 # Functions of tcp_accept_ready.rs that look into the socket's queue behind tokio's back, by socket2 and its descriptor, and who call them.
 descriptor="looks into the queue of a raw descriptor"
 excluded=(
@@ -31,7 +28,6 @@ excluded=(
     "async_io_wouldblock_falls_back_to_wait|$descriptor"
 )
 if [ "$face" = kernel ]; then
-    left_out=("tcp_socket.rs|is left out over aqueduct")
     excluded=()
 fi
 
@@ -58,6 +54,7 @@ over_aqueduct() {
         -e 's/^use tokio::net::\{TcpListener, TcpStream\};/use aqueduct::tokio::{Listener as TcpListener, Stream as TcpStream};/' \
         -e 's/^use tokio::net::TcpStream;/use aqueduct::tokio::Stream as TcpStream;/' \
         -e 's/^use tokio::net::TcpListener;/use aqueduct::tokio::Listener as TcpListener;/' \
+        -e 's/^use tokio::net::TcpSocket;/use aqueduct::tokio::Socket as TcpSocket;/' \
         -e 's/^use std::\{net, thread\};/use std::thread;/' \
         -e 's/^use std::\{io::Write, net\};/use std::io::Write;/' \
         -e 's/std::net::TcpStream/aqueduct::Stream/g'
@@ -76,9 +73,6 @@ mkdir -p "$crate/tests" "$crate/src"
 rm -f "$crate"/tests/*.rs
 for file in "$tests"/tcp_*.rs; do
     name=$(basename "$file")
-    if printf '%s\n' "${left_out[@]%%|*}" | grep -qx "$name"; then
-        continue
-    fi
     if [ "$face" = kernel ]; then
         cp "$file" "$crate/tests/$name"
     else
@@ -114,7 +108,7 @@ status=0
 CARGO_TARGET_DIR=$PWD/target timeout 1500 cargo test --manifest-path "$crate/Cargo.toml" --tests >"$log" 2>&1 || status=$?
 grep -E '^(error|test .*FAILED|---- |thread .* panicked)' "$log" || true
 passed=$(grep -cE '^test .* ok$' "$log" || true)
-for entry in "${left_out[@]}" "${excluded[@]}"; do
+for entry in "${excluded[@]}"; do
     echo "tokio suite: not run: ${entry%%|*}: ${entry#*|}"
 done
 files=$(find "$crate/tests" -name 'tcp_*.rs' | wc -l)

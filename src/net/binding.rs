@@ -13,7 +13,7 @@ use aqueduct_proto::endpoint;
 use crate::connect::no_address;
 use crate::error::{check_process, invalid};
 use crate::exit::drain_at_exit;
-use crate::runtime::{self, Shard, Socket, SocketOptions, Udp};
+use crate::runtime::{self, Namespace, Shard, Socket, SocketOptions, Udp};
 
 /// Starts a shard with a background thread or a tokio task.
 pub(super) type Start = fn(endpoint::Endpoint) -> io::Result<Arc<Shard>>;
@@ -39,14 +39,15 @@ impl Binding {
         let endpoint = prepare(endpoint, config)?;
         dropped::close_excess();
         try_each(addr, |bind| {
-            // Closing the old socket instead would reset the peers of half-closed connections.
+            let open = || open_shards(bind, &endpoint, start);
+            // Closing the old socket instead would reset the peers of half-closed connections. Only
+            // the kernel knows for certain that it is in this namespace, so try to bind first.
             if dropped::has_connections(bind) {
-                if let Ok(shards) = reclaim_shards(bind, &endpoint, io::ErrorKind::AddrInUse.into())
-                {
+                let in_use = || io::ErrorKind::AddrInUse.into();
+                if let Ok(shards) = open().or_else(|_| reclaim_shards(bind, &endpoint, in_use())) {
                     return Ok(Binding::new(shards, &endpoint));
                 }
             }
-            let open = || open_shards(bind, &endpoint, start);
             let shards = retry_after_cleanup(Some(bind.port()), open)
                 .or_else(|error| reclaim_shards(bind, &endpoint, error))
                 // The socket in the way may have closed between the two attempts.
@@ -58,6 +59,7 @@ impl Binding {
     /// Validates both configurations and uses a socket that the application has bound.
     pub(super) fn from_socket(
         socket: UdpSocket,
+        namespace: Namespace,
         endpoint: EndpointConfig,
         config: &Config,
         start: Start,
@@ -67,7 +69,10 @@ impl Binding {
             let why = format!("one socket cannot serve {} shards", endpoint.shards());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         };
-        let options = SocketOptions::at(socket.local_addr()?, endpoint.socket_buffer());
+        let options = SocketOptions {
+            namespace,
+            ..SocketOptions::at(socket.local_addr()?, endpoint.socket_buffer())
+        };
         let socket = Socket::adopt(socket, &options)?;
         let shard = BoundShard::open(start(core)?, |shard| shard.add_socket(socket, &options))?;
         Ok(Binding::new(vec![shard], &endpoint))
@@ -125,6 +130,16 @@ fn parts(shards: &[BoundShard]) -> dropped::Parts {
     parts.collect()
 }
 
+/// Closes what dropped bindings have left at `local`. Returns false if connections still use it.
+#[cfg(feature = "tokio")]
+pub(super) fn vacate(local: SocketAddr) -> bool {
+    let is_used = dropped::has_connections(local);
+    if !is_used {
+        dropped::close_at(local);
+    }
+    !is_used
+}
+
 /// Calls `open`. If it lacks a port or a descriptor, closes lingering sockets and calls it again.
 pub(super) fn retry_after_cleanup<T>(
     port: Option<u16>,
@@ -132,9 +147,9 @@ pub(super) fn retry_after_cleanup<T>(
 ) -> io::Result<T> {
     match open() {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            dropped::close_where(|local| Some(local.port()) == port);
+            port.into_iter().for_each(dropped::close_port);
         }
-        Err(error) if is_exhaustion(&error) => dropped::close_where(|_| true),
+        Err(error) if is_exhaustion(&error) => dropped::close_all(),
         opened => return opened,
     }
     for shard in runtime::shards() {

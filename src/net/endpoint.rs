@@ -322,7 +322,13 @@ impl EndpointBuilder {
 
     pub(super) fn build_served(self, socket: UdpSocket, start: Start) -> io::Result<Endpoint> {
         Ok(Endpoint {
-            binding: Binding::from_socket(socket, self.endpoint, &self.config, start)?,
+            binding: Binding::from_socket(
+                socket,
+                runtime::Namespace::current(),
+                self.endpoint,
+                &self.config,
+                start,
+            )?,
             config: Arc::new(self.config),
         })
     }

@@ -7,6 +7,7 @@ use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 #[cfg(feature = "_tasks")]
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use aqueduct_proto::config::{Config, EndpointConfig};
 
@@ -17,7 +18,7 @@ use super::error::of_blocked;
 use crate::runtime::Shard;
 #[cfg(feature = "_tasks")]
 use crate::runtime::WakerSlot;
-use crate::runtime::{self, Backlog, Limit};
+use crate::runtime::{self, Backlog, Limit, OwnedConnection};
 
 /// A server socket, like `std::net::TcpListener`. All its streams share one UDP socket.
 ///
@@ -45,6 +46,7 @@ struct Listening {
     backlog: Arc<Backlog>,
     /// What the connections to come begin with.
     config: Arc<Config>,
+    linger: Option<Duration>,
 }
 
 impl Listener {
@@ -74,7 +76,9 @@ impl Listener {
 
     pub(super) fn from_socket_served(socket: UdpSocket, start: Start) -> io::Result<Listener> {
         let config = Arc::new(Config::default());
-        let binding = Binding::from_socket(socket, EndpointConfig::default(), &config, start)?;
+        let namespace = runtime::Namespace::current();
+        let binding =
+            Binding::from_socket(socket, namespace, EndpointConfig::default(), &config, start)?;
         Listener::new(binding, config)
     }
 
@@ -89,6 +93,15 @@ impl Listener {
     }
 
     pub(super) fn new(binding: Arc<Binding>, config: Arc<Config>) -> io::Result<Listener> {
+        Listener::with_linger(binding, config, None)
+    }
+
+    /// Creates a listener whose streams inherit `linger`.
+    pub(super) fn with_linger(
+        binding: Arc<Binding>,
+        config: Arc<Config>,
+        linger: Option<Duration>,
+    ) -> io::Result<Listener> {
         binding.check_process()?;
         let backlog = Arc::new(Backlog::new(binding.backlog, config.clone()));
         let mut listening = Vec::new();
@@ -105,6 +118,7 @@ impl Listener {
                 binding,
                 backlog,
                 config,
+                linger,
             }),
         })
     }
@@ -116,9 +130,7 @@ impl Listener {
     /// stopped. A peer cannot cause an error.
     pub fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         let Listening {
-            binding,
-            backlog,
-            config,
+            binding, backlog, ..
         } = &*self.listening;
         binding.check_process()?;
         // Who waits for several shards leads none of them.
@@ -132,8 +144,13 @@ impl Listener {
         if was_full {
             binding.shards().for_each(|shard| shard.resume(backlog));
         }
+        Ok(self.accepted(owner))
+    }
+
+    fn accepted(&self, owner: OwnedConnection) -> (Stream, SocketAddr) {
         let peer = owner.0.peer;
-        Ok((Stream::from_owner(owner, config), peer))
+        owner.0.lock().options.linger = self.listening.linger;
+        (Stream::from_owner(owner, &self.listening.config), peer)
     }
 
     /// As [`Listener::accept`], for a task.
@@ -144,9 +161,7 @@ impl Listener {
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<(Stream, SocketAddr)>> {
         let Listening {
-            binding,
-            backlog,
-            config,
+            binding, backlog, ..
         } = &*self.listening;
         binding.check_process()?;
         binding.shards().for_each(|shard| shard.expect_tasks());
@@ -155,8 +170,7 @@ impl Listener {
         if was_full {
             binding.shards().for_each(|shard| shard.resume(backlog));
         }
-        let peer = owner.0.peer;
-        Poll::Ready(Ok((Stream::from_owner(owner, config), peer)))
+        Poll::Ready(Ok(self.accepted(owner)))
     }
 
     /// Has whoever waits in the seat woken by the next connection that comes.

@@ -33,10 +33,9 @@ pub(crate) use connection::{ConnectionState, Side, Udp};
 pub(crate) use shard::connection_ref::{ConnectionRef, OwnedConnection};
 pub(crate) use shard::lingering::lingering_max;
 pub(crate) use shard::{Backlog, Shard};
+pub(crate) use sys::Namespace;
 pub(crate) use sys::clock::now;
 pub(crate) use sys::socket::{Socket, SocketOptions};
-#[cfg(feature = "tokio")]
-pub(crate) use thread::serve;
 #[cfg(model)]
 pub(crate) use thread::shards::disown_common;
 pub(crate) use thread::shards::{common, endpoints, shards, start};
@@ -46,3 +45,8 @@ pub(crate) use waiters::tasks::WakerSlot;
 pub(crate) use waiters::{Blocked, Limit};
 #[cfg(test)]
 pub(crate) use {context::mailbox::Command, driver_lock::WaitTarget, wait::Waiting};
+#[cfg(feature = "tokio")]
+pub(crate) use {
+    sys::socket::{bind_fresh, new_nonblocking},
+    thread::{serve, without_signals},
+};

@@ -56,7 +56,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Connects from a new UDP socket.
+    /// Connects from a new UDP socket, on a port that this process has not used for the peer lately.
     ///
     /// Several addresses are raced as in RFC 8305: families alternate, and the next attempt starts
     /// after 250 ms or a failure.
@@ -67,8 +67,7 @@ impl Stream {
     /// * `ConnectionRefused` if the address has no listener.
     /// * `HostUnreachable` or `NetworkUnreachable` if this host or a router reports so.
     /// * `TimedOut` after the connect timeout, which is 20 s by default.
-    /// * `InvalidInput` for port 0, multicast and broadcast addresses, and ports used in reflection
-    ///   attacks; see [`EndpointConfig::with_allow_reflector_ports`].
+    /// * `InvalidInput` for port 0, and for multicast and broadcast addresses.
     pub fn connect<A: ToSocketAddrs>(addr: A) -> io::Result<Stream> {
         Stream::connect_with(addr, &Config::default())
     }

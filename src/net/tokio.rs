@@ -28,6 +28,8 @@
 //! # }
 //! ```
 //!
+//! [`Socket`], [`lookup_host`] and [`tcp`] replace `TcpSocket` and the items of the same names.
+//!
 //! # Runtime
 //!
 //! On Linux, a task of the current runtime drives the connections that were opened in it. If that
@@ -52,9 +54,11 @@ mod futures;
 #[cfg(feature = "hyper")]
 mod hyper;
 mod listener;
+mod lookup;
 mod options;
 mod owned;
 mod readiness;
+mod socket;
 mod split;
 mod stream;
 #[cfg(feature = "tonic")]
@@ -66,8 +70,16 @@ pub use endpoint::Endpoint;
 #[cfg(feature = "hyper")]
 pub use hyper::Connector;
 pub use listener::Listener;
+pub use lookup::lookup_host;
 pub use owned::{OwnedReadHalf, OwnedWriteHalf, ReuniteError};
+pub use socket::Socket;
 pub use split::{ReadHalf, WriteHalf};
 pub use stream::Stream;
 #[cfg(feature = "tonic")]
 pub use tonic::Incoming;
+
+/// The halves of a stream, at the paths that they have in `tokio::net::tcp`.
+pub mod tcp {
+    pub use super::owned::{OwnedReadHalf, OwnedWriteHalf, ReuniteError};
+    pub use super::split::{ReadHalf, WriteHalf};
+}

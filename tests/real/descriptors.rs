@@ -7,7 +7,8 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::process::Command;
 
-use aqueduct::{Endpoint, Listener, Stream};
+use aqueduct::{Config, Endpoint, Listener, Stream};
+use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
 
 use crate::alone;
@@ -42,48 +43,57 @@ fn has_descriptors() -> bool {
     files.is_ok()
 }
 
+/// Drops `count` streams with undelivered data, which must arrive without their descriptors.
+fn drop_unfinished(count: usize, config: &Config) {
+    // The window is too small for the data, so every dropped stream stays unfinished.
+    let narrow = config.clone().with_receive_window(4_096);
+    let listener = Listener::bind_with("127.0.0.1:0", &narrow).expect("a free port");
+    let mut servers = Vec::new();
+    for seed in 0..count as u64 {
+        let address = listener.local_addr().expect("bound");
+        let mut client = Stream::connect_with(address, config).expect("a descriptor");
+        client.write_all(&bytes(seed, 20_000)).expect("room");
+        servers.push((seed, listener.accept().expect("a connection").0));
+    }
+    assert!(has_descriptors());
+    for (seed, mut server) in servers {
+        let mut got = Vec::new();
+        server.read_to_end(&mut got).expect("a clean end");
+        assert_eq!(got.len(), 20_000);
+        assert_bytes(seed, &got);
+    }
+}
+
 #[test]
 fn dropped_streams_deliver_without_holding_descriptors() {
     with_few_descriptors(
         "dropped_streams_deliver_without_holding_descriptors",
-        || {
-            // The window is too small for the data, so every dropped stream stays unfinished.
-            let config = aqueduct::Config::new().with_receive_window(4_096);
-            let listener = Listener::bind_with("127.0.0.1:0", &config).expect("a free port");
-            let mut servers = Vec::new();
-            for seed in 0..4 * LIMIT as u64 {
-                let address = listener.local_addr().expect("bound");
-                let mut client = Stream::connect(address).expect("a descriptor");
-                client.write_all(&bytes(seed, 20_000)).expect("room");
-                servers.push((seed, listener.accept().expect("a connection").0));
-            }
-            assert!(has_descriptors());
-            for (seed, mut server) in servers {
-                let mut got = Vec::new();
-                server.read_to_end(&mut got).expect("a clean end");
-                assert_eq!(got.len(), 20_000);
-                assert_bytes(seed, &got);
-            }
-        },
+        || drop_unfinished(4 * LIMIT, &Config::new()),
     );
 }
 
 #[test]
-fn finished_streams_are_not_cached_beyond_a_small_share() {
-    with_few_descriptors(
-        "finished_streams_are_not_cached_beyond_a_small_share",
-        || {
-            let listener = Listener::bind("127.0.0.1:0").expect("a free port");
-            for _ in 0..4 * LIMIT {
-                let address = listener.local_addr().expect("bound");
-                let mut client = Stream::connect(address).expect("a descriptor");
-                drop(listener.accept().expect("a connection"));
-                assert_eq!(client.read(&mut [0; 1]).expect("a clean end"), 0);
-                drop(client);
-                assert!(has_descriptors());
-            }
-        },
-    );
+fn dropped_secure_streams_release_their_descriptors() {
+    with_few_descriptors("dropped_secure_streams_release_their_descriptors", || {
+        let key = PrivateKey::generate().expect("randomness");
+        let security = Security::new(&key, [key.public_key()]);
+        drop_unfinished(LIMIT / 2, &Config::new().with_security(security));
+    });
+}
+
+#[test]
+fn finished_streams_keep_few_descriptors() {
+    with_few_descriptors("finished_streams_keep_few_descriptors", || {
+        let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+        for _ in 0..4 * LIMIT {
+            let address = listener.local_addr().expect("bound");
+            let mut client = Stream::connect(address).expect("a descriptor");
+            drop(listener.accept().expect("a connection"));
+            assert_eq!(client.read(&mut [0; 1]).expect("a clean end"), 0);
+            drop(client);
+            assert!(has_descriptors());
+        }
+    });
 }
 
 #[test]

@@ -12,6 +12,8 @@ mod cycles;
 mod descriptors;
 mod detect;
 mod fairness;
+#[cfg(target_os = "linux")]
+mod flows;
 mod own_address;
 mod path_mtu;
 mod pools;

@@ -12,8 +12,10 @@ mod datagrams;
 mod endpoint;
 mod fallback;
 mod mixed;
+mod names;
 mod readiness;
 mod runtimes;
+mod socket;
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;

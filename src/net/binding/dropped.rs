@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use aqueduct_proto::config::EndpointConfig;
 
-use crate::runtime::sys::{Mutex, lock};
+use crate::runtime::sys::{Mutex, Namespace, lock};
 use crate::runtime::{Shard, Udp, lingering_max};
 
 /// The descriptors of a shard: its socket, epoll instance with two duplicates, waker and timer.
@@ -27,6 +27,7 @@ pub(super) type Parts = Vec<(Arc<Shard>, Arc<Udp>)>;
 
 struct Dropped {
     local: SocketAddr,
+    namespace: Namespace,
     parts: Vec<(Weak<Shard>, Arc<Udp>)>,
 }
 
@@ -34,6 +35,11 @@ impl Dropped {
     fn shards(&self) -> Vec<Arc<Shard>> {
         let shards = self.parts.iter().filter_map(|(shard, _)| shard.upgrade());
         shards.filter(|shard| !shard.is_inherited()).collect()
+    }
+
+    /// Whether a bind of `local` on this thread means this binding's address.
+    fn is_at(&self, local: SocketAddr) -> bool {
+        self.local == local && self.namespace.is_current()
     }
 
     fn is_open(&self) -> bool {
@@ -66,6 +72,7 @@ pub(super) fn remember(parts: &Parts) {
     let downgrade = |(shard, udp): &(Arc<Shard>, Arc<Udp>)| (Arc::downgrade(shard), udp.clone());
     lock(&DROPPED).push(Dropped {
         local: udp.local,
+        namespace: udp.options.namespace,
         parts: parts.iter().map(downgrade).collect(),
     });
     close_excess();
@@ -88,9 +95,24 @@ pub(super) fn close_excess() {
     closing.iter().for_each(Dropped::close);
 }
 
-/// Closes the expendable bindings whose address matches.
-pub(super) fn close_where(matches: impl Fn(SocketAddr) -> bool) {
-    let closing = take_expendable(&mut lock(&DROPPED), usize::MAX, |it| matches(it.local));
+/// Closes the expendable bindings of a port in the caller's namespace.
+pub(super) fn close_port(port: u16) {
+    close_where(|it| it.local.port() == port && it.namespace.is_current());
+}
+
+/// Closes the expendable binding of `local` in the caller's namespace.
+#[cfg(feature = "tokio")]
+pub(super) fn close_at(local: SocketAddr) {
+    close_where(|it| it.is_at(local));
+}
+
+/// Closes all expendable bindings.
+pub(super) fn close_all() {
+    close_where(|_| true);
+}
+
+fn close_where(matches: impl Fn(&Dropped) -> bool) {
+    let closing = take_expendable(&mut lock(&DROPPED), usize::MAX, matches);
     closing.iter().for_each(Dropped::close);
 }
 
@@ -116,14 +138,14 @@ pub(super) fn has_connections(local: SocketAddr) -> bool {
     let dropped = lock(&DROPPED);
     dropped
         .iter()
-        .any(|it| it.local == local && it.has_connections())
+        .any(|it| it.is_at(local) && it.has_connections())
 }
 
 /// Takes over the sockets that are still bound to `local`, if they have the right number of shards.
 pub(super) fn reclaim(local: SocketAddr, config: &Arc<EndpointConfig>) -> Option<Parts> {
     let mut all = lock(&DROPPED);
     all.retain(Dropped::is_open);
-    let suits = |it: &Dropped| it.local == local && it.parts.len() == config.shards();
+    let suits = |it: &Dropped| it.is_at(local) && it.parts.len() == config.shards();
     let index = all.iter().position(suits)?;
     let dropped = all.remove(index);
     drop(all);
@@ -146,6 +168,7 @@ pub(super) fn reclaim(local: SocketAddr, config: &Arc<EndpointConfig>) -> Option
 /// Returns the address of a dropped binding that still uses this port.
 pub(super) fn user_of(port: u16) -> Option<SocketAddr> {
     let dropped = lock(&DROPPED);
-    let mut open = dropped.iter().filter(|dropped| dropped.is_open());
+    let is_here = |it: &&Dropped| it.is_open() && it.namespace.is_current();
+    let mut open = dropped.iter().filter(is_here);
     open.find_map(|dropped| (dropped.local.port() == port).then_some(dropped.local))
 }

@@ -8,10 +8,10 @@ pub(super) mod handshakes;
 mod idle;
 pub(super) mod lingering;
 pub(super) mod loop_state;
+mod orphans;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 pub(super) mod task_state;
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -27,6 +27,7 @@ use self::connection_ref::{ConnectionRef, OwnedConnection};
 use self::group::ShardGroup;
 use self::handshakes::Handshakes;
 use self::loop_state::LoopState;
+use self::orphans::Orphans;
 use super::accept_queue::AcceptQueue;
 use super::connection::flush::FlushOutcome;
 use super::connection::{ConnectionState, SharedConnection, Udp};
@@ -75,10 +76,7 @@ pub(crate) struct ShardState {
     connections: Vec<Option<Arc<SharedConnection>>>,
     live: usize,
     sockets: SocketPool<SharedConnection>,
-    /// Dropped streams that still have their own socket, oldest first.
-    orphans: VecDeque<Handle>,
-    /// The IPv4 and IPv6 sockets to which further dropped streams migrate.
-    shared_sockets: [Option<Arc<Udp>>; 2],
+    orphans: Orphans,
     /// The earliest deadline of a task that waits in `idle`.
     wake_idle_at: Option<Time>,
     /// When to check whether a disowned shard has become expendable.
@@ -104,8 +102,7 @@ impl Shard {
                 connections: Vec::new(),
                 live: 0,
                 sockets: SocketPool::default(),
-                orphans: VecDeque::new(),
-                shared_sockets: [None, None],
+                orphans: Orphans::default(),
                 wake_idle_at: None,
                 check_expendable_at: None,
                 retries: Vec::new(),
@@ -140,11 +137,8 @@ impl Shard {
         lock(&self.state)
     }
 
-    /// Opens a socket in this shard. For a stream of its own it may be one that served another.
+    /// Opens a socket in this shard.
     pub(crate) fn open_socket(&self, options: &SocketOptions) -> io::Result<Arc<Udp>> {
-        if let Some(udp) = self.lock().sockets.take_spare(options) {
-            return Ok(udp);
-        }
         self.add_socket(Socket::open(options)?, options)
     }
 
@@ -288,6 +282,7 @@ impl Shard {
         let housekeeping = [
             state.endpoint.poll_timeout(),
             state.sockets.deadline(),
+            state.orphans.deadline(),
             state.wake_idle_at,
             state.check_expendable_at,
             state.retries.first().map(|(at, _)| *at),
@@ -306,10 +301,10 @@ impl Shard {
         if state.endpoint.poll_timeout().is_some_and(|at| at <= now) {
             state.endpoint.handle_timeout(now);
         }
-        let may_connect = state.owned;
-        state
-            .sockets
-            .expire(now, &self.context.registry, may_connect);
+        for udp in state.orphans.take_unused(now) {
+            state.sockets.retire(now, &udp, now);
+        }
+        state.sockets.expire(now, &self.context.registry);
         let due = state.retries.partition_point(|(at, _)| *at <= now);
         let retries: Vec<_> = state.retries.drain(..due).map(|(_, udp)| udp).collect();
         for udp in &retries {
@@ -330,10 +325,7 @@ impl Shard {
 
     /// Nobody will begin a connection here any more.
     pub(crate) fn disown(&self) {
-        let mut state = self.lock();
-        state.owned = false;
-        state.sockets.close_spares(&self.context.registry);
-        drop(state);
+        self.lock().owned = false;
         self.context.mailbox.send(Command::Review);
     }
 
@@ -523,8 +515,8 @@ impl ShardState {
             Farewell::Spent => now,
         };
         self.quiet_at = self.quiet_at.max(quiet_at);
+        self.orphans.remove(conn.handle, quiet_at);
         if conn.udp().single {
-            self.orphans.retain(|handle| *handle != conn.handle);
             self.sockets.retire(now, conn.udp(), quiet_at);
         }
     }

@@ -5,6 +5,7 @@ pub(crate) mod clock;
 #[cfg(model)]
 #[path = "../../../tests/model/src/model.rs"]
 pub mod model;
+mod namespace;
 pub(super) mod process;
 #[cfg(not(model))]
 mod slabs;
@@ -22,6 +23,7 @@ mod timer_fd;
 use std::io;
 use std::sync::PoisonError;
 
+pub(crate) use namespace::Namespace;
 pub(super) use process::Process;
 
 #[cfg(not(model))]

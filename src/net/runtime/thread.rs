@@ -32,7 +32,7 @@ pub(crate) fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> io::Re
 /// Starts a thread that takes no signals but those that mean itself: the others are for the threads of the application, which
 /// may have blocked them to wait for one.
 #[cfg(all(target_os = "linux", not(model)))]
-fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
+pub(crate) fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
     use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 
     let mut others = SigSet::all();
@@ -57,7 +57,7 @@ fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
 }
 
 #[cfg(not(all(target_os = "linux", not(model))))]
-fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
+pub(crate) fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
     spawn()
 }
 

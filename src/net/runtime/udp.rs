@@ -43,10 +43,8 @@ pub(crate) struct UdpIo<W> {
     pub(crate) single: bool,
     /// How it was opened.
     pub(crate) options: SocketOptions,
-    /// The connection that was last opened on it.
+    /// The connection that was opened on it.
     owner: Mutex<Option<Handle>>,
-    /// Whether it has been changed since.
-    is_altered: AtomicBool,
     /// When it was last tried to open another socket in its place.
     reopened_at: Mutex<Option<Time>>,
     /// `None` once it is closed.
@@ -153,7 +151,6 @@ impl<W> UdpIo<W> {
             single: options.peer.is_some(),
             options: *options,
             owner: Mutex::default(),
-            is_altered: AtomicBool::new(false),
             reopened_at: Mutex::default(),
             socket: RwLock::new(Some(socket)),
             stalled: AtomicBool::new(false),
@@ -200,12 +197,6 @@ impl<W> UdpIo<W> {
         if let Err(error) = registry.deregister(&mut socket) {
             tracing::debug!(%error, "a socket could not be deregistered");
         }
-    }
-
-    /// Whether it is as good as a new one for another stream to the same peer.
-    pub(crate) fn may_serve_again(&self) -> bool {
-        let is_altered = self.is_altered.load(Ordering::Relaxed);
-        self.single && !is_altered && !self.holds_any() && self.drops() == 0
     }
 
     /// Sends a batch. Keeps what a full socket does not take; the caller then tells the loop why.
@@ -352,7 +343,6 @@ impl<W> UdpIo<W> {
 
     /// Sets the time to live of what the socket sends, for all its connections.
     pub(crate) fn set_ttl(&self, ttl: u32) -> io::Result<()> {
-        self.is_altered.store(true, Ordering::Relaxed);
         self.with_socket(|socket| socket.set_ttl(ttl))
     }
 

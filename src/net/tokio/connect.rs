@@ -9,6 +9,7 @@ use aqueduct_proto::config::Config;
 use aqueduct_proto::time::Time;
 use tokio::net::ToSocketAddrs;
 
+use super::lookup::lookup_host;
 use crate::Stream as Blocking;
 use crate::connect::{is_opened, no_address};
 use crate::error::{failed, of_blocked};
@@ -126,7 +127,7 @@ pub(super) async fn open_first<A: ToSocketAddrs>(
     begin: impl Fn(SocketAddr) -> io::Result<OwnedConnection>,
 ) -> io::Result<Blocking> {
     let mut runners = Runners {
-        race: Race::new(tokio::net::lookup_host(addr).await?),
+        race: Race::new(lookup_host(addr).await?),
         begin,
         attempts: Vec::new(),
         sleep: Sleep::default(),

@@ -9,6 +9,7 @@ use aqueduct_proto::endpoint::DropReason;
 use tokio::net::ToSocketAddrs;
 
 use super::connect::open_first;
+use super::lookup::lookup_host;
 use super::{Listener, Stream};
 use crate::connect::is_opened;
 use crate::error::{failed, of_blocked};
@@ -68,7 +69,7 @@ impl Endpoint {
         addr: A,
         builder: EndpointBuilder,
     ) -> io::Result<Endpoint> {
-        let addrs: Vec<SocketAddr> = tokio::net::lookup_host(addr).await?.collect();
+        let addrs: Vec<SocketAddr> = lookup_host(addr).await?.collect();
         let inner = builder.bind_served(&addrs[..], runtime::tokio::start)?;
         Ok(Endpoint { inner })
     }
@@ -130,7 +131,7 @@ impl Endpoint {
         addr: A,
         token: u64,
     ) -> io::Result<Stream> {
-        let addrs: Vec<SocketAddr> = tokio::net::lookup_host(addr).await?.collect();
+        let addrs: Vec<SocketAddr> = lookup_host(addr).await?.collect();
         let owner = self.inner.begin_rendezvous(&addrs[..], token)?;
         let (conn, peer) = (&owner.0, owner.0.peer);
         conn.wait_on([Side::Write], is_opened)

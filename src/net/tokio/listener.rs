@@ -11,6 +11,7 @@ use tokio::net::ToSocketAddrs;
 use tokio::task::coop;
 
 use super::Stream;
+use super::lookup::lookup_host;
 use crate::Listener as Blocking;
 use crate::runtime::{self, WakerSlot};
 
@@ -64,7 +65,7 @@ impl Listener {
     /// # Cancel safety
     /// Cancelling leaves no socket bound.
     pub async fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
-        let addrs: Vec<SocketAddr> = tokio::net::lookup_host(addr).await?.collect();
+        let addrs: Vec<SocketAddr> = lookup_host(addr).await?.collect();
         Listener::from_std(Blocking::bind_served(
             &addrs[..],
             config,

@@ -131,7 +131,7 @@ impl SharedConnection {
                     if self.udp().reopen(now, &self.context.registry) {
                         state.connection().handle_moved(now, before);
                     } else if state.connection().state() == TcpState::SynSent {
-                        if let Some(error) = route_error(to.to) {
+                        if let Some(error) = route_error(to.to, self.udp().options.namespace) {
                             state.connection().handle_unreachable(now, error, None);
                         }
                     }

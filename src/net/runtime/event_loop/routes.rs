@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use aqueduct_proto::endpoint::{Arrival, Handle, Listening, Route};
 use aqueduct_proto::time::Time;
-use aqueduct_proto::wire::{Meta, Packet, Slab, Succession, Transmit};
+use aqueduct_proto::wire::{Body, Meta, Packet, Slab, Succession, Transmit};
 
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
@@ -148,8 +148,13 @@ impl<'a, 'd> Routes<'a, 'd> {
         touched: &mut VecDeque<Arc<SharedConnection>>,
     ) -> Option<(Route<'d>, usize)> {
         let conn = self.state.conn(handle).cloned();
-        // A stream that owns its socket hears nothing that comes to another's.
-        let Some(conn) = conn.filter(|conn| Arc::ptr_eq(conn.udp(), self.udp)) else {
+        // A stream that owns its socket hears nothing that comes to another's, unless it migrates
+        // there. Any server can send UNKNOWN, so that does not show that the peer was reached.
+        let is_from_peer = !matches!(first.body, Body::Unknown);
+        let Some(conn) = conn.filter(|conn| {
+            Arc::ptr_eq(conn.udp(), self.udp)
+                || (is_from_peer && self.shard.finish_migration(self.state, conn, self.udp))
+        }) else {
             return self.next();
         };
         let mut held = conn.lock();

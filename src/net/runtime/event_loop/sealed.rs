@@ -52,10 +52,10 @@ impl SealedBatch<'_> {
                 .take_while(|it| state.endpoint.find_sealed(it) == Some(handle));
             let (run, others) = rest.split_at_mut(same.map(<[u8]>::len).sum());
             rest = others;
-            if let Some(conn) = state
-                .conn(handle)
-                .filter(|conn| Arc::ptr_eq(conn.udp(), udp))
-            {
+            let conn = state.conn(handle).cloned();
+            if let Some(conn) = conn.filter(|conn| {
+                Arc::ptr_eq(conn.udp(), udp) || shard.finish_migration(state, conn, udp)
+            }) {
                 let mut held = conn.lock();
                 let now = held.now(now);
                 held.connection().handle_sealed(now, meta, run, stride);

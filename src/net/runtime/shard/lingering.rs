@@ -1,24 +1,19 @@
 //! Bounds the sockets that outlive the application's handles.
 //!
-//! A closed TCP socket frees its descriptor at once. Here the socket of a dropped stream stays open
-//! to deliver data and finish the close, and is then cached for reuse. Beyond a small share of the
-//! descriptor limit, finished sockets are closed and unfinished connections migrate to one shared
-//! socket, which their peers see as a NAT rebinding.
+//! A closed TCP socket frees its descriptor at once. Here the socket of a dropped stream or listener
+//! stays open to deliver data and finish the close, within a small share of the descriptor limit.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_proto::config::EndpointConfig;
 use aqueduct_proto::error::CloseReason;
 
-use super::connection_ref::ConnectionRef;
-use super::{Shard, ShardState};
+use super::Shard;
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::context::mailbox::Command;
 use crate::runtime::sys::clock;
 use crate::runtime::sys::process::descriptor_limit;
-use crate::runtime::sys::socket::SocketOptions;
 
 /// How often a disowned shard without streams checks whether it has delivered everything.
 const EXPENDABLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,77 +24,6 @@ pub(crate) fn lingering_max() -> usize {
 }
 
 impl Shard {
-    /// Records that the application has dropped a stream with its own socket.
-    pub(super) fn on_released(self: &Arc<Self>, conn: &SharedConnection) {
-        let mut state = self.lock();
-        if state.conn(conn.handle).is_some() {
-            state.orphans.push_back(conn.handle);
-        }
-        drop(state);
-        self.limit_lingering(lingering_max());
-    }
-
-    /// Closes the sockets of dropped streams until at most `max` remain, without losing data.
-    pub(crate) fn limit_lingering(self: &Arc<Self>, max: usize) {
-        let mut state = self.lock();
-        let unused_max = max.saturating_sub(state.orphans.len());
-        state.sockets.trim(&self.context.registry, unused_max);
-        let mut moved = Vec::new();
-        for _ in 0..state.orphans.len() {
-            if state.orphans.len() <= max {
-                break;
-            }
-            let Some(handle) = state.orphans.pop_front() else {
-                break;
-            };
-            match state.conn(handle).cloned() {
-                Some(conn) if self.migrate(&mut state, &conn) => moved.push(conn),
-                Some(_) => state.orphans.push_back(handle),
-                None => {}
-            }
-        }
-        drop(state);
-        for conn in moved {
-            // The probe shows the peer the new port.
-            ConnectionRef::new(self, conn).with(|state, _| state.connection().probe());
-        }
-    }
-
-    /// Moves a connection to the shared socket and closes its own. Returns false if it cannot yet.
-    fn migrate(&self, state: &mut ShardState, conn: &SharedConnection) -> bool {
-        let Some(shared) = self.shared_socket(state, conn.peer) else {
-            return false;
-        };
-        let mut held = conn.lock();
-        // The server accepts the handshake cookie only from the original address.
-        let is_confirmed = held.connection().is_confirmed();
-        let own = conn.udp().clone();
-        if !is_confirmed || own.holds_any() || held.is_waiting_for_socket() {
-            return false;
-        }
-        conn.move_to(shared);
-        drop(held);
-        state.sockets.close(&self.context.registry, own.token);
-        true
-    }
-
-    /// Returns the socket that migrated connections to this address family share.
-    fn shared_socket(&self, state: &mut ShardState, peer: SocketAddr) -> Option<Arc<Udp>> {
-        let family = usize::from(peer.is_ipv6());
-        if state.shared_sockets[family].is_none() {
-            let options = SocketOptions {
-                peer: None,
-                ..SocketOptions::toward(peer, EndpointConfig::default().socket_buffer())
-            };
-            let token = state.sockets.reserve();
-            let udp = Udp::open(&self.context.registry, token, &options);
-            let udp = udp.ok().map(Arc::new);
-            state.sockets.settle(token, udp.as_ref());
-            state.shared_sockets[family] = udp;
-        }
-        state.shared_sockets[family].clone()
-    }
-
     /// Gives a disowned shard a new owner. Returns false if `udp` has been closed.
     pub(crate) fn reclaim(&self, udp: &Arc<Udp>, config: &Arc<EndpointConfig>) -> bool {
         let mut state = self.lock();

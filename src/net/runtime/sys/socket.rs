@@ -17,6 +17,8 @@ mod open;
     expect(dead_code, reason = "built here so that its tests run")
 )]
 mod portable;
+#[cfg(not(model))]
+mod ports;
 #[cfg(all(target_os = "linux", not(feature = "_portable"), not(model)))]
 mod steering;
 
@@ -26,8 +28,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use aqueduct_proto::error::Unreachable;
 use aqueduct_proto::wire::Meta;
 
+use super::Namespace;
 #[cfg(not(model))]
 use open::{adopt_plain, open_plain, set_ttl, ttl};
+#[cfg(feature = "tokio")]
+pub(crate) use {open::new_nonblocking, ports::bind_fresh};
 
 #[cfg(all(target_os = "linux", not(feature = "_portable"), not(model)))]
 pub(crate) use linux::{Receiver, Socket};
@@ -86,7 +91,11 @@ impl Icmp {
 /// Asks the routing table why `to` is unreachable, without sending anything.
 ///
 /// The error of a send on a shared socket is no proof, because it may concern another peer.
-pub(crate) fn route_error(to: SocketAddr) -> Option<Unreachable> {
+/// A thread outside `namespace` has other routes, and gets `None`.
+pub(crate) fn route_error(to: SocketAddr, namespace: Namespace) -> Option<Unreachable> {
+    if !namespace.is_current() {
+        return None;
+    }
     let socket = std::net::UdpSocket::bind((unspecified_like(to.ip()), 0)).ok()?;
     match Icmp::of(socket.connect(to).err()?.kind())? {
         Icmp::Unreachable(error) => Some(error),
@@ -192,6 +201,10 @@ pub(crate) struct SocketOptions {
     pub(crate) buffer: usize,
     /// Whether it joins sockets that have this address already and let others in ([`Socket::let_in`]).
     pub(crate) joins: bool,
+    /// The network namespace of the thread that opens it.
+    pub(crate) namespace: Namespace,
+    /// Whether the application chose its address, device or TOS, so that no other may replace it.
+    pub(crate) is_pinned: bool,
 }
 
 impl SocketOptions {
@@ -202,16 +215,16 @@ impl SocketOptions {
             peer: None,
             buffer,
             joins: false,
+            namespace: Namespace::current(),
+            is_pinned: false,
         }
     }
 
     /// Options for a socket of one stream to `peer`.
     pub(crate) fn toward(peer: SocketAddr, buffer: usize) -> Self {
         SocketOptions {
-            bind: SocketAddr::new(unspecified_like(peer.ip()), 0),
             peer: Some(peer),
-            buffer,
-            joins: false,
+            ..Self::at(SocketAddr::new(unspecified_like(peer.ip()), 0), buffer)
         }
     }
 }

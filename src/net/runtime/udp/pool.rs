@@ -1,31 +1,19 @@
-//! The sockets of one shard: which are open, which close soon, and which wait for another stream.
+//! The sockets of one shard: which are open, and which close soon.
 //!
-//! ```text
-//!   open --its stream is over--> closing --nobody needs an answer--> spare --a second passes--> closed
-//!    ^                                                                 |
-//!    +-------------------- a stream to the same peer ------------------+
-//! ```
-//! Opening a socket and closing it takes a dozen system calls, as much as the handshake itself. As with TCP's ports,
-//! two streams to one peer never have the same address at a time, and none has it soon after another.
+//! A socket never serves a second stream, because the network would take both for one flow.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::BinaryHeap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
 use super::UdpIo;
-use crate::runtime::sys::socket::SocketOptions;
 use crate::runtime::sys::{Registry, Token};
 
-/// How long the address of a stream that is over belongs to nobody, at the least: the peer's program may still know the
-/// stream by it.
+/// How long a socket stays open after its last connection, at the least.
 const REST: Duration = Duration::from_millis(20);
-/// How long a socket waits for another stream.
-const SPARE_LIFE: Duration = Duration::from_secs(1);
-/// Sockets that wait: more streams than that rarely end in one turn.
-const SPARES_MAX: usize = 64;
 
 /// How often a socket that is full is given another [`REST`] to take what still waits for it: a second in all.
 const DELAYS_MAX: u8 = 50;
@@ -40,8 +28,6 @@ pub(crate) struct SocketPool<W> {
     free: Vec<usize>,
     /// Sockets whose last connection is over, and until when its peer may need an answer.
     closing: BinaryHeap<Reverse<Closing>>,
-    /// Sockets of one stream each that is over, and when they close; the oldest first.
-    spare: VecDeque<(Time, usize)>,
 }
 
 impl<W> Default for SocketPool<W> {
@@ -50,7 +36,6 @@ impl<W> Default for SocketPool<W> {
             open: Vec::default(),
             free: Vec::default(),
             closing: BinaryHeap::default(),
-            spare: VecDeque::default(),
         }
     }
 }
@@ -79,17 +64,6 @@ impl<W> SocketPool<W> {
         self.open.get(token.0.checked_sub(1)?)?.as_ref()
     }
 
-    /// A socket that was opened for a stream like the one to come, the one that was used last.
-    pub(crate) fn take_spare(&mut self, options: &SocketOptions) -> Option<Arc<UdpIo<W>>> {
-        let suits = |(_, index): &(Time, usize)| {
-            let udp = self.open[*index].as_ref();
-            udp.is_some_and(|udp| udp.options == *options)
-        };
-        let at = self.spare.iter().rposition(suits)?;
-        let (_, index) = self.spare.remove(at)?;
-        self.open[index].clone()
-    }
-
     /// The only connection of this socket is over; until `quiet_at` its peer may need an answer.
     pub(crate) fn retire(&mut self, now: Time, udp: &UdpIo<W>, quiet_at: Time) {
         let at = quiet_at.max(now + REST).next_millisecond();
@@ -111,9 +85,6 @@ impl<W> SocketPool<W> {
 
     /// Closes the oldest sockets of finished streams until at most `max` remain.
     pub(crate) fn trim(&mut self, registry: &Registry, max: usize) {
-        while !self.spare.is_empty() && self.spare.len() + self.closing.len() > max {
-            self.close_spare(registry);
-        }
         let mut kept = Vec::new();
         while self.closing.len() + kept.len() > max {
             let Some(entry @ Reverse((_, index, _))) = self.closing.pop() else {
@@ -129,16 +100,11 @@ impl<W> SocketPool<W> {
 
     /// When [`SocketPool::expire`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let closing = self.closing.peek().map(|Reverse((at, ..))| *at);
-        let spare = self.spare.front().map(|(at, _)| *at);
-        closing.into_iter().chain(spare).min()
+        self.closing.peek().map(|Reverse((at, ..))| *at)
     }
 
-    /// Closes the sockets whose time has come, but keeps some for streams to come, if there `may` be any.
-    pub(crate) fn expire(&mut self, now: Time, registry: &Registry, may: bool) {
-        while self.spare.front().is_some_and(|(at, _)| *at <= now) {
-            self.close_spare(registry);
-        }
+    /// Closes the sockets whose time has come.
+    pub(crate) fn expire(&mut self, now: Time, registry: &Registry) {
         while self
             .closing
             .peek()
@@ -151,24 +117,10 @@ impl<W> SocketPool<W> {
             if delays < DELAYS_MAX && udp.is_some_and(|udp| udp.holds_any()) {
                 // What a stream said last, a reset perhaps, has not left yet.
                 self.closing.push(Reverse((now + REST, index, delays + 1)));
-            } else if may && udp.is_some_and(|udp| udp.may_serve_again()) {
-                self.spare.push_back((now + SPARE_LIFE, index));
             } else {
                 self.close_at(registry, index);
             }
         }
-        while self.spare.len() > SPARES_MAX {
-            self.close_spare(registry);
-        }
-    }
-
-    /// Closes the sockets that wait for another stream; whether there were any.
-    pub(crate) fn close_spares(&mut self, registry: &Registry) -> bool {
-        let any = !self.spare.is_empty();
-        while !self.spare.is_empty() {
-            self.close_spare(registry);
-        }
-        any
     }
 
     /// Closes a socket, whoever still holds it.
@@ -185,7 +137,6 @@ impl<W> SocketPool<W> {
 
     /// Closes all.
     pub(crate) fn close_all(&mut self, registry: &Registry) {
-        self.spare.clear();
         self.closing.clear();
         for index in 0..self.open.len() {
             self.close_at(registry, index);
@@ -201,12 +152,6 @@ impl<W> SocketPool<W> {
     pub(crate) fn is_empty(&self) -> bool {
         self.open.iter().all(Option::is_none)
     }
-
-    fn close_spare(&mut self, registry: &Registry) {
-        if let Some((_, index)) = self.spare.pop_front() {
-            self.close_at(registry, index);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -216,6 +161,7 @@ mod tests {
     use mio::Poll;
 
     use super::*;
+    use crate::runtime::sys::socket::SocketOptions;
 
     const NOW: Time = Time::from_millis(1_000);
 
@@ -246,37 +192,14 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_serves_the_next_stream_to_its_peer_after_a_rest() {
+    fn a_socket_closes_after_its_stream() {
         let mut rig = Rig::new();
         let udp = rig.open();
         rig.sockets.retire(NOW, &udp, NOW);
-        assert!(rig.sockets.take_spare(&rig.options).is_none(), "it rests");
-        let rested = rig.sockets.deadline().unwrap();
-        assert!(rested >= NOW + REST);
-        rig.sockets.expire(rested, &rig.registry, true);
-        let elsewhere = SocketOptions {
-            buffer: 1,
-            ..rig.options
-        };
-        assert!(rig.sockets.take_spare(&elsewhere).is_none());
-        let again = rig.sockets.take_spare(&rig.options).unwrap();
-        assert!(Arc::ptr_eq(&again, &udp));
-        assert!(
-            rig.sockets.take_spare(&rig.options).is_none(),
-            "it is in use"
-        );
-        assert!(again.ttl().is_ok(), "it is open");
-    }
-
-    #[test]
-    fn a_socket_that_nobody_wants_is_closed() {
-        let mut rig = Rig::new();
-        let udp = rig.open();
-        rig.sockets.retire(NOW, &udp, NOW);
-        rig.sockets.expire(NOW + REST, &rig.registry, true);
-        let until = rig.sockets.deadline().unwrap();
-        assert!(!rig.sockets.is_empty());
-        rig.sockets.expire(until, &rig.registry, true);
+        rig.sockets.expire(NOW, &rig.registry);
+        assert!(udp.ttl().is_ok(), "late packets are still answered");
+        assert_eq!(rig.sockets.deadline(), Some(NOW + REST));
+        rig.sockets.expire(NOW + REST, &rig.registry);
         assert!(rig.sockets.is_empty() && udp.ttl().is_err());
     }
 
@@ -289,28 +212,11 @@ mod tests {
         let mut now = NOW;
         for _ in 0..DELAYS_MAX {
             now = rig.sockets.deadline().unwrap();
-            rig.sockets.expire(now, &rig.registry, true);
+            rig.sockets.expire(now, &rig.registry);
             assert!(udp.ttl().is_ok(), "it is open");
         }
         assert_eq!(now, NOW + REST * u32::from(DELAYS_MAX));
-        rig.sockets.expire(now + REST, &rig.registry, true);
+        rig.sockets.expire(now + REST, &rig.registry);
         assert!(rig.sockets.is_empty() && udp.ttl().is_err());
-    }
-
-    #[test]
-    fn sockets_that_wait_are_few_and_as_they_were_opened() {
-        let mut rig = Rig::new();
-        let altered = rig.open();
-        altered.set_ttl(9).unwrap();
-        rig.sockets.retire(NOW, &altered, NOW);
-        for _ in 0..2 * SPARES_MAX {
-            let udp = rig.open();
-            rig.sockets.retire(NOW, &udp, NOW);
-        }
-        rig.sockets.expire(NOW + REST, &rig.registry, true);
-        assert!(altered.ttl().is_err(), "it is closed");
-        assert_eq!(rig.sockets.spare.len(), SPARES_MAX);
-        assert!(rig.sockets.close_spares(&rig.registry));
-        assert!(rig.sockets.is_empty());
     }
 }

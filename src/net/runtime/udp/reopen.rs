@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::UdpSocket;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
@@ -19,7 +18,7 @@ impl<W> UdpIo<W> {
     /// True if it has: the stream goes on from there. Otherwise the socket stays, and may serve again when the
     /// address has come back. A socket whose address was chosen, or which many share, is never replaced.
     pub(crate) fn reopen(&self, now: Time, registry: &Registry) -> bool {
-        if !self.single || !self.may_reopen(now) {
+        if !self.is_replaceable() || !self.may_reopen(now) {
             return false;
         }
         match self.replace(registry) {
@@ -33,7 +32,7 @@ impl<W> UdpIo<W> {
 
     /// Whether this host no longer has the address of one stream's socket.
     pub(crate) fn has_lost_address(&self) -> bool {
-        if !self.single {
+        if !self.is_replaceable() {
             return false;
         }
         let Ok(local) = self.with_socket(Socket::local_addr) else {
@@ -44,6 +43,11 @@ impl<W> UdpIo<W> {
         any_port.set_port(0);
         let bound = UdpSocket::bind(any_port);
         bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+    }
+
+    /// Whether this thread can open an equivalent socket.
+    fn is_replaceable(&self) -> bool {
+        self.single && !self.options.is_pinned && self.options.namespace.is_current()
     }
 
     pub(super) fn may_reopen(&self, now: Time) -> bool {
@@ -73,7 +77,6 @@ impl<W> UdpIo<W> {
         }
         tracing::info!(was = %self.local, is = %address, "this host's address has changed");
         *socket = Some(new);
-        self.is_altered.store(true, Ordering::Relaxed);
         Ok(true)
     }
 }

@@ -34,12 +34,15 @@ use rustix::net::sockopt::{
 use socket2::SockRef;
 
 use self::marking::Marking;
+use super::ports::PortUse;
 use super::{Icmp, IcmpReport, RecvBatch, SocketOptions, adopt_plain, open_plain};
 use crate::runtime::sys::slabs::Slabs;
 
 /// A UDP socket.
 #[derive(Debug)]
 pub(crate) struct Socket {
+    /// Dropped first, so that the port is recorded before it is free.
+    _port: PortUse,
     pub(super) io: std::net::UdpSocket,
     v4: bool,
     connected: bool,
@@ -130,6 +133,7 @@ impl Socket {
             tracing::debug!(%errno, "a socket option is not supported");
         }
         Socket {
+            _port: PortUse::new(&io, options.peer),
             has_gso: *HAS_GSO.get_or_init(|| getsockopt(&io, UdpGsoSegment).is_ok()),
             io,
             v4,

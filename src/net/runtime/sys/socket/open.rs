@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use socket2::{Domain, Protocol, SockRef, Type};
 
-use super::SocketOptions;
+use super::{SocketOptions, ports};
 
 /// Every system grants this much, and less serves nobody.
 const BUFFER_MIN: usize = 64 << 10;
@@ -14,26 +14,44 @@ const BUFFER_MIN: usize = 64 << 10;
 /// quickest busy until the loop comes again.
 const SEND_BUFFER_MAX: usize = 512 << 10;
 
+/// How often the system is asked for another port. Each time costs a socket.
+const REBINDS_MAX: usize = 8;
+
 /// Opens a plain socket. Address reuse stays off: a second bind of a port must fail.
 pub(super) fn open_plain(options: &SocketOptions) -> io::Result<std::net::UdpSocket> {
-    let socket = new_nonblocking(Domain::for_address(options.bind))?;
+    let mut socket = new_nonblocking(Domain::for_address(options.bind))?;
     #[cfg(target_os = "linux")]
     if options.joins {
         socket.set_reuse_port(true)?;
     }
-    match options.peer {
-        // The kernel chooses the local address, in the same call.
-        Some(peer) if options.bind.port() == 0 && options.bind.ip().is_unspecified() => {
-            socket.connect(&peer.into()).map_err(without_port)?;
-        }
-        Some(peer) => {
-            socket.bind(&options.bind.into())?;
-            socket.connect(&peer.into())?;
-        }
-        None => socket.bind(&options.bind.into())?,
+    if options.bind.port() != 0 {
+        socket.bind(&options.bind.into())?;
+    } else if !ports::bind_fresh(&socket, options) {
+        socket = bind_any(socket, options)?;
+    }
+    if let Some(peer) = options.peer {
+        socket.connect(&peer.into())?;
     }
     widen(&socket, options.buffer);
     Ok(socket.into())
+}
+
+/// Lets the system choose the port, and choose again if that one was used recently.
+fn bind_any(mut socket: socket2::Socket, options: &SocketOptions) -> io::Result<socket2::Socket> {
+    let bound = socket.bind(&options.bind.into());
+    bound.map_err(|error| without_port(error, options))?;
+    for _ in 0..REBINDS_MAX {
+        let local = socket.local_addr()?.as_socket();
+        if local.is_none_or(|local| ports::is_fresh(local.port(), options.peer)) {
+            break;
+        }
+        let other = new_nonblocking(Domain::for_address(options.bind));
+        match other.and_then(|other| other.bind(&options.bind.into()).map(|()| other)) {
+            Ok(other) => socket = other,
+            Err(_) => break,
+        }
+    }
+    Ok(socket)
 }
 
 /// Prepares a socket that the application has opened.
@@ -58,9 +76,9 @@ pub(super) fn adopt_plain(socket: &std::net::UdpSocket, options: &SocketOptions)
     Ok(())
 }
 
-/// Linux has no port left, and says that one might try again: that is no answer to who waits for a connection.
-fn without_port(error: io::Error) -> io::Error {
-    if error.kind() != io::ErrorKind::WouldBlock {
+/// Reports a lack of ports as TCP's `connect` does.
+fn without_port(error: io::Error, options: &SocketOptions) -> io::Error {
+    if error.kind() != io::ErrorKind::AddrInUse || options.peer.is_none() {
         return error;
     }
     let why = "no local UDP port is free; use Endpoint::connect to share one";
@@ -68,12 +86,12 @@ fn without_port(error: io::Error) -> io::Error {
 }
 
 #[cfg(target_os = "linux")]
-fn new_nonblocking(domain: Domain) -> io::Result<socket2::Socket> {
+pub(crate) fn new_nonblocking(domain: Domain) -> io::Result<socket2::Socket> {
     socket2::Socket::new(domain, Type::DGRAM.nonblocking(), Some(Protocol::UDP))
 }
 
 #[cfg(not(target_os = "linux"))]
-fn new_nonblocking(domain: Domain) -> io::Result<socket2::Socket> {
+pub(crate) fn new_nonblocking(domain: Domain) -> io::Result<socket2::Socket> {
     let socket = socket2::Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_nonblocking(true)?;
     Ok(socket)

@@ -14,6 +14,7 @@ use mio::{Interest, Registry, Token};
 use quinn_udp::{EcnCodepoint, RecvMeta, UdpSocketState};
 use socket2::SockRef;
 
+use super::ports::PortUse;
 use super::{Icmp, IcmpReport, RecvBatch, SendFailure, SocketOptions, adopt_plain, open_plain};
 use crate::runtime::sys::slabs::Slabs;
 use crate::runtime::sys::{Mutex, lock};
@@ -21,6 +22,8 @@ use crate::runtime::sys::{Mutex, lock};
 /// A UDP socket.
 #[derive(Debug)]
 pub(crate) struct Socket {
+    /// Dropped first, so that the port is recorded before it is free.
+    _port: PortUse,
     io: mio::net::UdpSocket,
     /// `None` where the system lacks the options for ECN and local addresses, as Wine does.
     pub(super) state: Option<UdpSocketState>,
@@ -80,6 +83,7 @@ impl Socket {
         let state = UdpSocketState::new((&io).into())
             .inspect_err(|error| tracing::debug!(%error, "using UDP without ECN or offload"));
         Socket {
+            _port: PortUse::new(&io, peer),
             io: mio::net::UdpSocket::from_std(io),
             state: state.ok(),
             v4: bind.is_ipv4(),

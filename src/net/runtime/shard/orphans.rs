@@ -1,0 +1,227 @@
+//! Frees the descriptors of dropped streams that have not finished closing.
+//!
+//! Beyond [`lingering_max`], such a connection migrates to a shared socket, which its peer sees as
+//! a NAT rebinding. A load balancer sees a new flow, and may send it to another server. So a
+//! connection with undelivered data first sends a probe from the shared socket, and gives up its own
+//! only when its peer has answered there.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aqueduct_proto::endpoint::Handle;
+use aqueduct_proto::time::Time;
+
+use super::connection_ref::ConnectionRef;
+use super::lingering::lingering_max;
+use super::{Shard, ShardState};
+use crate::runtime::connection::{ConnectionState, SharedConnection, Udp};
+use crate::runtime::sys::clock;
+use crate::runtime::sys::socket::SocketOptions;
+use crate::runtime::udp::Sent;
+
+/// The least time between two probes of one connection.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an unused shared socket stays open.
+const UNUSED_LIFE: Duration = Duration::from_secs(1);
+
+/// The dropped streams of a shard that had their own socket.
+#[derive(Debug, Default)]
+pub(super) struct Orphans {
+    /// Those that have not begun to migrate, oldest first.
+    waiting: VecDeque<Handle>,
+    /// Those that have sent a probe, and when. They may have migrated or ended since.
+    probed: VecDeque<(Time, Handle)>,
+    /// One for each namespace and address family.
+    shared: Vec<SharedSocket>,
+}
+
+#[derive(Debug)]
+struct SharedSocket {
+    udp: Arc<Udp>,
+    /// The connections that use it, or try to.
+    users: BTreeSet<Handle>,
+    /// When it closes, if it has no users.
+    close_at: Time,
+}
+
+impl SharedSocket {
+    fn deadline(&self) -> Option<Time> {
+        self.users.is_empty().then_some(self.close_at)
+    }
+}
+
+impl Orphans {
+    /// Forgets a connection, whose peer may need an answer until `quiet_at`.
+    pub(super) fn remove(&mut self, handle: Handle, quiet_at: Time) {
+        self.waiting.retain(|it| *it != handle);
+        for socket in &mut self.shared {
+            if socket.users.remove(&handle) {
+                socket.close_at = socket.close_at.max(quiet_at + UNUSED_LIFE);
+            }
+        }
+    }
+
+    /// When [`Orphans::take_unused`] has something to return.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.shared.iter().filter_map(SharedSocket::deadline).min()
+    }
+
+    /// Removes the shared sockets that are due to close.
+    pub(super) fn take_unused(&mut self, now: Time) -> Vec<Arc<Udp>> {
+        let mut unused = Vec::new();
+        self.shared.retain(|socket| {
+            let is_due = socket.deadline().is_some_and(|at| at <= now);
+            if is_due && socket.udp.is_open() {
+                unused.push(socket.udp.clone());
+            }
+            !is_due
+        });
+        unused
+    }
+
+    /// Removes those beyond `max`, and those that may probe again.
+    fn take_excess(&mut self, now: Time, max: usize) -> Vec<Handle> {
+        let due = self
+            .probed
+            .partition_point(|(at, _)| *at + PROBE_INTERVAL <= now);
+        let excess = self.waiting.len().saturating_sub(max);
+        let again = self.probed.drain(..due).map(|(_, handle)| handle);
+        again.chain(self.waiting.drain(..excess)).collect()
+    }
+}
+
+impl Shard {
+    /// Records that the application has dropped a stream with its own socket.
+    pub(super) fn on_released(self: &Arc<Self>, conn: &SharedConnection) {
+        let mut state = self.lock();
+        if state.conn(conn.handle).is_some() && !conn.udp().options.is_pinned {
+            state.orphans.waiting.push_back(conn.handle);
+        }
+        drop(state);
+        self.limit_lingering(lingering_max());
+    }
+
+    /// Gives up the sockets of dropped streams beyond `max`, without losing data.
+    pub(crate) fn limit_lingering(self: &Arc<Self>, max: usize) {
+        let mut state = self.lock();
+        let now = state.now(clock::now());
+        let finished_max = max.saturating_sub(state.orphans.waiting.len());
+        state.sockets.trim(&self.context.registry, finished_max);
+        let mut begun = Vec::new();
+        for handle in state.orphans.take_excess(now, max) {
+            let Some(conn) = state.conn(handle).filter(|it| it.udp().single).cloned() else {
+                continue;
+            };
+            if self.begin_migration(&mut state, &conn, now) {
+                state.orphans.probed.push_back((now, handle));
+                begun.push(conn);
+            } else {
+                state.orphans.waiting.push_back(handle);
+            }
+        }
+        drop(state);
+        for conn in begun {
+            ConnectionRef::new(self, conn).with(|_, _| ());
+        }
+    }
+
+    /// Migrates a connection, or sends its probe. Returns false if it can do neither yet.
+    fn begin_migration(&self, state: &mut ShardState, conn: &SharedConnection, now: Time) -> bool {
+        let Some(shared) = self.join_shared_socket(state, conn) else {
+            return false;
+        };
+        let mut held = conn.lock();
+        // The server accepts the handshake cookie only from the original address.
+        if !held.connection().is_confirmed() || shared.is_stalled() || is_sending(conn, &held) {
+            return false;
+        }
+        if held.connection().is_all_acked() {
+            self.switch_socket(state, conn, &mut held, shared);
+            return true;
+        }
+        let now = held.now(now);
+        held.connection().probe();
+        state.reply.clear();
+        let Some(to) = held.connection().poll_transmit(now, &mut state.reply) else {
+            return false;
+        };
+        drop(held);
+        // Whatever else happens to the probe counts as a loss.
+        if shared.send(now, &to, &state.reply) == Sent::Stalled {
+            self.on_stall(state, now, &shared);
+            self.plan_housekeeping(state);
+        }
+        true
+    }
+
+    /// Handles a packet from a connection's peer that arrived on another socket than its own.
+    ///
+    /// Returns true if the connection has now migrated to that socket. It must then be flushed.
+    pub(crate) fn finish_migration(
+        &self,
+        state: &mut ShardState,
+        conn: &SharedConnection,
+        udp: &Arc<Udp>,
+    ) -> bool {
+        let mut sockets = state.orphans.shared.iter();
+        if !sockets.any(|it| Arc::ptr_eq(&it.udp, udp) && it.users.contains(&conn.handle)) {
+            return false;
+        }
+        let mut held = conn.lock();
+        if is_sending(conn, &held) {
+            return false;
+        }
+        self.switch_socket(state, conn, &mut held, udp.clone());
+        true
+    }
+
+    fn switch_socket(
+        &self,
+        state: &mut ShardState,
+        conn: &SharedConnection,
+        held: &mut ConnectionState,
+        shared: Arc<Udp>,
+    ) {
+        let own = conn.udp().token;
+        conn.move_to(shared);
+        state.sockets.close(&self.context.registry, own);
+        // The peer may have seen the old port last.
+        held.connection().probe();
+    }
+
+    /// Returns the shared socket for a connection. Only a thread in its namespace can open it.
+    fn join_shared_socket(
+        &self,
+        state: &mut ShardState,
+        conn: &SharedConnection,
+    ) -> Option<Arc<Udp>> {
+        let options = SocketOptions {
+            peer: None,
+            ..conn.udp().options
+        };
+        let sockets = &mut state.orphans.shared;
+        if let Some(socket) = sockets.iter_mut().find(|it| it.udp.options == options) {
+            socket.users.insert(conn.handle);
+            return Some(socket.udp.clone());
+        }
+        if !options.namespace.is_current() {
+            return None;
+        }
+        let token = state.sockets.reserve();
+        let udp = Udp::open(&self.context.registry, token, &options);
+        let udp = udp.ok().map(Arc::new);
+        state.sockets.settle(token, udp.as_ref());
+        sockets.push(SharedSocket {
+            udp: udp.clone()?,
+            users: BTreeSet::from([conn.handle]),
+            close_at: Time::ZERO,
+        });
+        udp
+    }
+}
+
+/// Whether packets of the connection wait for room in its own socket.
+fn is_sending(conn: &SharedConnection, held: &ConnectionState) -> bool {
+    conn.udp().holds_any() || held.is_waiting_for_socket()
+}

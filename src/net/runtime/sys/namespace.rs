@@ -1,0 +1,30 @@
+//! The identity of a network namespace.
+//!
+//! On Linux each thread has its own namespace, and a socket stays in the one where it was opened.
+//! Any thread may drive a connection, so it must check this before it opens a socket for one.
+
+/// A network namespace. It is unknown on other systems, and without `/proc`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Namespace(Option<u64>);
+
+impl Namespace {
+    /// Returns the namespace of the calling thread.
+    #[cfg(all(target_os = "linux", not(model)))]
+    pub(crate) fn current() -> Self {
+        use std::os::unix::fs::MetadataExt;
+
+        let file = std::fs::metadata("/proc/thread-self/ns/net");
+        Namespace(file.ok().map(|file| file.ino()))
+    }
+
+    #[cfg(not(all(target_os = "linux", not(model))))]
+    pub(crate) fn current() -> Self {
+        Namespace(None)
+    }
+
+    /// Whether the calling thread is in this namespace. True if either is unknown.
+    pub(crate) fn is_current(self) -> bool {
+        let both = self.0.zip(Namespace::current().0);
+        both.is_none_or(|(own, current)| own == current)
+    }
+}

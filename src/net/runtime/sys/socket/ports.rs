@@ -1,0 +1,284 @@
+//! Chooses ephemeral ports that the network does not associate with an earlier flow.
+//!
+//! A NAT or load balancer sees no end of a UDP flow. It keeps the mapping for minutes, and sends a
+//! new connection from the same port wherever the last one went. The kernel picks UDP ports at
+//! random, so it repeats one after about 200 sockets.
+//!
+//! Instead, each destination walks through the whole ephemeral range in an order of its own (as in
+//! RFC 6056 s3.3.4), and skips ports that were used lately. The tables have a fixed size and no
+//! lock. Destinations may share a slot, which can only make a port look more recent than it is.
+
+use std::hash::{BuildHasher, RandomState};
+use std::net::{SocketAddr, UdpSocket};
+use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU16, AtomicU32};
+use std::sync::{Arc, LazyLock, Mutex};
+use std::time::Duration;
+
+use aqueduct_proto::endpoint::is_reflector;
+use aqueduct_proto::time::Time;
+
+use super::SocketOptions;
+use crate::runtime::sys::{Namespace, clock};
+
+/// How long a NAT may remember a flow. RFC 4787 REQ-5 recommends five minutes.
+const MEMORY_SECONDS: u16 = 300;
+/// Ports among which the oldest is taken when none is fresh.
+const CANDIDATES_MAX: usize = 64;
+/// Ports that may turn out to be bound before the system is left to choose.
+const BINDS_MAX: usize = 64;
+/// How long the system's port range is trusted. Reading it costs as much as opening a socket.
+const RANGE_LIFE: Duration = Duration::from_millis(10);
+
+const PORTS: usize = 1 << 16;
+/// Slots for the flows of connected sockets.
+const FLOW_SLOTS: usize = 4 * PORTS;
+const CURSORS: usize = 4_096;
+
+static HISTORY: History = History::new();
+static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+static RANGE: Mutex<Option<(Namespace, Time, Arc<PortRange>)>> = Mutex::new(None);
+
+/// Binds `socket` to the address in `options`, on the port that its peer has not seen for longest.
+///
+/// Returns false, with the socket unbound, if the system has to choose.
+pub(crate) fn bind_fresh(socket: &socket2::Socket, options: &SocketOptions) -> bool {
+    let Some(range) = PortRange::of(options.namespace) else {
+        return false;
+    };
+    let (mut local, now) = (options.bind, stamp(clock::now()));
+    for _ in 0..BINDS_MAX {
+        let Some(port) = HISTORY.choose(&range, options.peer, now) else {
+            return false;
+        };
+        local.set_port(port);
+        match socket.bind(&local.into()) {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {}
+            bound => return bound.is_ok(),
+        }
+    }
+    false
+}
+
+/// Whether `port` starts a new flow to `peer`, or to any peer if that is `None`.
+pub(super) fn is_fresh(port: u16, peer: Option<SocketAddr>) -> bool {
+    let age = HISTORY.age(port, peer.map(hash), stamp(clock::now()));
+    age >= MEMORY_SECONDS && !is_reflector(port)
+}
+
+/// Records the last use of a socket's port when it is dropped.
+#[derive(Debug)]
+pub(super) struct PortUse {
+    port: u16,
+    peer: Option<SocketAddr>,
+}
+
+impl PortUse {
+    pub(super) fn new(socket: &UdpSocket, peer: Option<SocketAddr>) -> Self {
+        let port = socket.local_addr().map_or(0, |local| local.port());
+        PortUse { port, peer }
+    }
+}
+
+impl Drop for PortUse {
+    fn drop(&mut self) {
+        HISTORY.record(self.port, self.peer.map(hash), stamp(clock::now()));
+    }
+}
+
+/// Seconds of the clock, wrapping. Zero stands for "never".
+fn stamp(now: Time) -> u16 {
+    ((now - Time::ZERO).as_secs() as u16).wrapping_add(1).max(1)
+}
+
+fn hash(peer: SocketAddr) -> usize {
+    HASHER.hash_one((peer.ip().to_canonical(), peer.port())) as usize
+}
+
+/// When ports were last used. A peer is given by its hash, and `None` is an unconnected socket.
+struct History {
+    by_flow: [AtomicU16; FLOW_SLOTS],
+    by_unconnected: [AtomicU16; PORTS],
+    by_any: [AtomicU16; PORTS],
+    /// How far each destination has walked.
+    cursors: [AtomicU32; CURSORS],
+}
+
+impl History {
+    const fn new() -> Self {
+        History {
+            by_flow: [const { AtomicU16::new(0) }; FLOW_SLOTS],
+            by_unconnected: [const { AtomicU16::new(0) }; PORTS],
+            by_any: [const { AtomicU16::new(0) }; PORTS],
+            cursors: [const { AtomicU32::new(0) }; CURSORS],
+        }
+    }
+
+    fn slot(&self, port: u16, peer: Option<usize>) -> &AtomicU16 {
+        match peer {
+            Some(peer) => &self.by_flow[peer.wrapping_add(port.into()) % FLOW_SLOTS],
+            None => &self.by_unconnected[usize::from(port)],
+        }
+    }
+
+    fn record(&self, port: u16, peer: Option<usize>, now: u16) {
+        self.slot(port, peer).store(now, Relaxed);
+        self.by_any[usize::from(port)].store(now, Relaxed);
+    }
+
+    /// Seconds since `peer` may have seen `port`, up to [`MEMORY_SECONDS`].
+    fn age(&self, port: u16, peer: Option<usize>, now: u16) -> u16 {
+        let age = |slot: &AtomicU16| match slot.load(Relaxed) {
+            0 => MEMORY_SECONDS,
+            // Another thread may have read the clock a little later.
+            then if then == now.wrapping_add(1) => 0,
+            then => now.wrapping_sub(then).min(MEMORY_SECONDS),
+        };
+        match peer {
+            Some(_) => age(self.slot(port, peer)).min(age(self.slot(port, None))),
+            None => age(&self.by_any[usize::from(port)]),
+        }
+    }
+
+    /// Takes the next fresh port of the walk, or else the oldest of the next few.
+    fn choose(&self, range: &PortRange, peer: Option<SocketAddr>, now: u16) -> Option<u16> {
+        let peer = peer.map(hash);
+        // A forked child must not repeat its parent's walk.
+        let walk = range.walk(HASHER.hash_one((peer, std::process::id())));
+        let cursor = &self.cursors[peer.unwrap_or(0) % CURSORS];
+        let start = cursor.load(Relaxed);
+        let steps = (0..range.len()).map(|ahead| start.wrapping_add(ahead));
+        let ports = steps.map(|step| (step, walk(step)));
+        let mut best: Option<(u16, u32, u16)> = None;
+        for (step, port) in ports.filter(|it| range.allows(it.1)).take(CANDIDATES_MAX) {
+            let age = self.age(port, peer, now);
+            if best.is_none_or(|(oldest, ..)| age > oldest) {
+                best = Some((age, step, port));
+            }
+            if age == MEMORY_SECONDS {
+                break;
+            }
+        }
+        let (_, step, port) = best?;
+        cursor.store(step.wrapping_add(1), Relaxed);
+        self.record(port, peer, now);
+        Some(port)
+    }
+}
+
+/// The ephemeral ports of a namespace.
+#[derive(PartialEq, Eq, Debug)]
+struct PortRange {
+    ports: RangeInclusive<u16>,
+    reserved: Vec<RangeInclusive<u16>>,
+}
+
+impl PortRange {
+    /// Returns `None` where the range cannot be read.
+    fn of(namespace: Namespace) -> Option<Arc<PortRange>> {
+        let now = clock::now();
+        // Never wait: in a forked child, the holder of the lock does not exist.
+        if let Ok(Some((of, read_at, range))) = RANGE.try_lock().as_deref() {
+            if *of == namespace && now < *read_at + RANGE_LIFE {
+                return Some(range.clone());
+            }
+        }
+        if !cfg!(target_os = "linux") || !namespace.is_current() {
+            return None;
+        }
+        let read = |name| std::fs::read_to_string(format!("/proc/sys/net/ipv4/{name}")).ok();
+        let reserved = read("ip_local_reserved_ports")?;
+        let range = Arc::new(PortRange::parse(&read("ip_local_port_range")?, &reserved)?);
+        if let Ok(mut cached) = RANGE.try_lock() {
+            *cached = Some((namespace, now, range.clone()));
+        }
+        Some(range)
+    }
+
+    /// Parses the kernel's settings, such as `32768 60999` and `8080,9000-9010`.
+    fn parse(ports: &str, reserved: &str) -> Option<PortRange> {
+        let span = |text: &str| {
+            let (first, last) = text.split_once(['-', '\t', ' ']).unwrap_or((text, text));
+            let span = first.trim().parse::<u16>().ok()?..=last.trim().parse().ok()?;
+            (!span.is_empty()).then_some(span)
+        };
+        let reserved = reserved.trim().split_terminator(',');
+        Some(PortRange {
+            ports: span(ports)?,
+            reserved: reserved.map(span).collect::<Option<_>>()?,
+        })
+    }
+
+    fn len(&self) -> u32 {
+        u32::from(self.ports.end() - self.ports.start()) + 1
+    }
+
+    /// No server answers a SYN from a reflector port.
+    fn allows(&self, port: u16) -> bool {
+        !is_reflector(port) && !self.reserved.iter().any(|span| span.contains(&port))
+    }
+
+    /// Returns a permutation of the range, which `key` selects.
+    fn walk(&self, key: u64) -> impl Fn(u32) -> u16 {
+        let (first, len) = (*self.ports.start(), u64::from(self.len()));
+        let (offset, mut stride) = (key % len, (key >> 32) % len);
+        while gcd(stride, len) != 1 {
+            stride += 1;
+        }
+        move |step| first + ((offset + u64::from(step) * stride) % len) as u16
+    }
+}
+
+fn gcd(a: u64, b: u64) -> u64 {
+    if b == 0 { a } else { gcd(b, a % b) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn peer() -> Option<SocketAddr> {
+        Some(SocketAddr::from(([192, 0, 2, 1], 80)))
+    }
+
+    #[test]
+    fn every_port_is_used_before_any_repeats() {
+        static HISTORY: History = History::new();
+        let range = PortRange::parse("1024\t30000\n", "2000,3000-3009\n").unwrap();
+        let allowed: BTreeSet<_> = range.ports.clone().filter(|it| range.allows(*it)).collect();
+        assert_eq!(allowed.len(), 28_977 - 11 - 5, "five reflect");
+        let round = |now| -> Vec<_> {
+            let choose = |_| HISTORY.choose(&range, peer(), now).unwrap();
+            allowed.iter().map(choose).collect()
+        };
+        let first = round(1);
+        assert_eq!(BTreeSet::from_iter(first.clone()), allowed);
+        assert_eq!(round(2), first, "the oldest is reused first");
+        assert!(size_of::<History>() <= 800 << 10);
+    }
+
+    #[test]
+    fn a_port_that_closed_late_is_skipped() {
+        static HISTORY: History = History::new();
+        let range = PortRange::parse("40000 40002", "").unwrap();
+        let choose = |now| HISTORY.choose(&range, peer(), now).unwrap();
+        let [a, b, c] = [1, 1, 1].map(choose);
+        HISTORY.record(a, peer().map(hash), 1_000);
+        // An unconnected socket may have talked to the peer too.
+        HISTORY.record(b, None, 900);
+        assert_eq!([1_001, 1_002, 1_003].map(choose), [c, b, a]);
+    }
+
+    #[test]
+    fn unusable_ranges_yield_no_port() {
+        static HISTORY: History = History::new();
+        for (ports, reserved) in [("", ""), ("9 8", ""), ("1 65536", ""), ("1 2", "x")] {
+            assert_eq!(PortRange::parse(ports, reserved), None);
+        }
+        let range = PortRange::parse("65535 65535", "65535").unwrap();
+        assert_eq!(HISTORY.choose(&range, None, 1), None);
+    }
+}
