@@ -47,7 +47,8 @@ pub mod tokio {
     use std::io;
     use std::net::SocketAddr;
 
-    use tokio::net::{ToSocketAddrs, lookup_host};
+    use aqueduct_net::tokio::lookup_host;
+    use tokio::net::ToSocketAddrs;
 
     /// The async form of [`crate::discovery::Resolve`].
     ///
