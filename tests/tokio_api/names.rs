@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Wake};
 use std::thread::{self, Thread};
 
 use aqueduct::Config;
+use aqueduct::discovery::tokio::Resolve;
 use aqueduct::tokio::{Endpoint, Listener, Stream};
 use aqueduct_testkit::wait::watched;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -56,6 +57,12 @@ fn every_entry_point_resolves_without_a_runtime() {
             assert_eq!(stream.peer_addr().unwrap(), there);
         });
     });
+}
+
+#[test]
+fn discovery_resolves_without_a_runtime() {
+    let addresses = block_on("localhost:7000".resolve()).unwrap();
+    assert!(addresses[0].ip().is_loopback() && addresses[0].port() == 7_000);
 }
 
 #[test]
