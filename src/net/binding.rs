@@ -18,13 +18,13 @@ use crate::runtime::{self, Namespace, Shard, Socket, SocketOptions, Udp};
 /// Starts a shard with a background thread or a tokio task.
 pub(super) type Start = fn(endpoint::Endpoint) -> io::Result<Arc<Shard>>;
 
-/// Keeps an endpoint open: its handles and its listener hold it.
+/// Keeps an endpoint open. It is shared by the endpoint's handles and its listener.
 pub(super) struct Binding {
-    /// What serves it, at least one.
+    /// The shards that serve the address. There is at least one.
     pub(super) shards: Vec<BoundShard>,
-    /// The berth of the next connection to others.
+    /// Selects the shard of the next outgoing connection, round-robin.
     next: AtomicUsize,
-    /// Connections that may wait for `accept`.
+    /// The capacity of the accept queue.
     pub(super) backlog: usize,
 }
 
@@ -50,7 +50,7 @@ impl Binding {
             }
             let shards = retry_after_cleanup(Some(bind.port()), open)
                 .or_else(|error| reclaim_shards(bind, &endpoint, error))
-                // The socket in the way may have closed between the two attempts.
+                // The conflicting socket may have closed between the two attempts.
                 .or_else(|error| open().map_err(|_| error))?;
             Ok(Binding::new(shards, &endpoint))
         })
@@ -91,17 +91,15 @@ impl Binding {
         check_process(&self.shards[0].shard, self.local())
     }
 
-    /// Its address.
     pub(super) fn local(&self) -> SocketAddr {
         self.shards[0].udp.local
     }
 
-    /// The shards, one after the other.
     pub(super) fn shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
         self.shards.iter().map(|bound| &bound.shard)
     }
 
-    /// Where the next connection to others begins.
+    /// Returns the shard for the next outgoing connection.
     pub(super) fn next(&self) -> &BoundShard {
         let next = self.next.fetch_add(1, Ordering::Relaxed);
         &self.shards[next % self.shards.len()]
@@ -224,7 +222,7 @@ fn reclaim_shards(
     Err(io::Error::new(io::ErrorKind::AddrInUse, why))
 }
 
-/// A shard with its socket; it ends once nobody needs it.
+/// A shard and its socket. After this is dropped, the shard ends with its last connection.
 pub(super) struct BoundShard {
     pub(super) shard: Arc<Shard>,
     pub(super) udp: Arc<Udp>,
@@ -254,7 +252,7 @@ impl Drop for BoundShard {
     }
 }
 
-/// Tries addresses until one answers; the error of the last one.
+/// Calls `act` with each address until it succeeds. If none does, returns the last error.
 fn try_each<A: ToSocketAddrs, T>(
     addr: A,
     mut act: impl FnMut(SocketAddr) -> io::Result<T>,

@@ -1,4 +1,4 @@
-//! Ending well: was everything delivered, and what if the process ends first?
+//! [`Stream::close`] and [`Stream::wait_delivered`], which report whether data was delivered.
 
 use std::io;
 use std::net::SocketAddr;
@@ -98,7 +98,7 @@ impl Stream {
     }
 }
 
-/// What a close found: everything acknowledged, or why not.
+/// Converts the outcome of the wait for acknowledgement into the result of `close`.
 pub(super) fn how_it_ended(
     conn: &runtime::ConnectionRef,
     outcome: Result<Result<(), CloseReason>, Blocked>,

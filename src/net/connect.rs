@@ -11,10 +11,11 @@ use super::error::{failed, of_blocked};
 use super::race::{Race, Step};
 use crate::runtime::{self, Blocked, ConnectionState, Limit, OwnedConnection, Side};
 
-/// While several attempts run, one of them can be waited for; the others are looked at so often.
+/// A thread can block on only one connection attempt, so it polls the others at this interval.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Begins connections to the addresses in a [`Race`], until one is open; the error of the last one that failed.
+/// Connects to the addresses in a [`Race`] and returns the first connection that opens. If all
+/// fail, returns the last error.
 pub(super) fn open_first<A: ToSocketAddrs>(
     addr: A,
     begin: impl Fn(SocketAddr) -> io::Result<OwnedConnection>,
@@ -29,7 +30,7 @@ pub(super) fn open_first<A: ToSocketAddrs>(
                     attempts.push(owner);
                     continue;
                 }
-                // What an address that was called has said tells more.
+                // An earlier attempt's error is more useful than a failure to start this one.
                 Err(error) => last.take().unwrap_or(error),
             },
             Step::Wait(until) => match wait(&mut attempts, until) {
@@ -51,7 +52,8 @@ pub(super) fn no_address() -> io::Error {
     )
 }
 
-/// Waits until one of the attempts is open or has failed, and takes it out; `None` if it is time to look again.
+/// Waits until an attempt opens or fails, and removes it from `attempts`. Returns `None` at
+/// `until`, or when the older attempts must be polled again.
 fn wait(
     attempts: &mut Vec<OwnedConnection>,
     until: Option<Time>,
@@ -91,7 +93,7 @@ fn outcome(
     (owner, outcome)
 }
 
-/// Whether the connection is open, or why it will never be.
+/// Returns the result of the handshake, or `None` while it is in progress.
 pub(super) fn is_opened(state: &mut ConnectionState) -> Option<Result<(), CloseReason>> {
     if let Some(reason) = state.failure() {
         return Some(Err(reason));

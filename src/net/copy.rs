@@ -10,7 +10,7 @@ use aqueduct_proto::connection::{Connection, ReadError, WriteError};
 
 use crate::runtime::ConnectionRef;
 
-/// The most bytes that are copied under the lock at a time: some tens of microseconds.
+/// The most bytes that are copied with the lock held. That takes some tens of microseconds.
 pub(crate) const STEP_MAX: usize = 256 << 10;
 const PAGE: usize = 4 << 10;
 
@@ -49,7 +49,7 @@ impl<'a> WriteStep<'a> {
         pieces.filter(|piece| !piece.is_empty())
     }
 
-    /// Writes what fits. An error counts only if nothing was accepted before it.
+    /// Writes what fits. Returns an error only if no bytes were accepted.
     pub(crate) fn write(self, connection: &mut Connection) -> Result<usize, WriteError> {
         let mut taken = 0;
         for piece in self.pieces() {
@@ -79,7 +79,7 @@ impl<'a> WriteStep<'a> {
     }
 }
 
-/// Reads one step into `bufs`, from their byte `from` on.
+/// Reads up to [`STEP_MAX`] bytes into `bufs`, starting at offset `from`.
 pub(crate) fn read_step(
     connection: &mut Connection,
     bufs: &mut [IoSliceMut<'_>],
@@ -93,7 +93,7 @@ pub(crate) fn read_step(
         if start == end {
             continue;
         }
-        // An error is reported once: leave it to the next call, as this one returns data.
+        // An error is reported only once. This call returns data, so leave it to the next call.
         if !(is_first && filled == 0) && connection.unread() == 0 {
             break;
         }
@@ -117,7 +117,7 @@ pub(crate) fn read_rest(conn: &ConnectionRef, bufs: &mut [IoSliceMut<'_>], first
     total
 }
 
-/// Continues a write whose first step accepted `first` bytes, while there is room.
+/// Continues a write whose first step accepted `first` bytes, until the send buffer is full.
 #[cfg(feature = "_tasks")]
 pub(crate) fn write_rest(conn: &ConnectionRef, bufs: &[IoSlice<'_>], first: usize) -> usize {
     let (mut total, mut last) = (first, first);

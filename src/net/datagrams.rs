@@ -1,4 +1,4 @@
-//! Datagrams beside the stream: what is worth nothing late.
+//! Unreliable datagrams on a stream's connection, for data that is useless if it arrives late.
 
 use std::io;
 
@@ -102,7 +102,7 @@ impl Stream {
     }
 }
 
-/// Copies as much as there is room for; how much.
+/// Copies as much of `data` as fits in `buf`, and returns the number of bytes.
 pub(super) fn copy(data: &[u8], buf: &mut [u8]) -> usize {
     let len = data.len().min(buf.len());
     buf[..len].copy_from_slice(&data[..len]);

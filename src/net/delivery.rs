@@ -15,7 +15,7 @@ pub enum Delivered {
     Read,
 }
 
-/// Waits for delivery, or for the failure that rules it out.
+/// Blocks until the data is delivered, the connection fails or `timeout` expires.
 pub(super) fn wait(
     conn: &runtime::ConnectionRef,
     what: Delivered,
@@ -28,7 +28,7 @@ pub(super) fn wait(
     )
 }
 
-/// Whether everything is delivered, or why it never will be.
+/// Returns `Ok` if all data is delivered, an error if it never will be, and `None` while it may be.
 pub(super) fn delivery(
     state: &mut ConnectionState,
     what: Delivered,
@@ -40,7 +40,7 @@ pub(super) fn delivery(
     if done {
         return Some(Ok(()));
     }
-    // After an orderly end no report can come of what the peer's application reads.
+    // After a normal close, the peer can no longer report what its application reads.
     let ended = state.connection().is_over().then_some(CloseReason::Ended);
     state.failure().or(ended).map(Err)
 }

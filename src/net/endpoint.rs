@@ -66,9 +66,9 @@ impl Endpoint {
     /// Uses a socket that is already bound, such as one from socket activation, one with
     /// `SO_BINDTODEVICE`, or one that has punched a hole in a NAT.
     ///
-    /// The socket becomes non-blocking, and gets larger buffers and the options for ECN, offload and
-    /// path MTU discovery. Its other options are kept. Nothing else may receive from it afterwards.
-    /// A connected socket stays connected, so it serves only that peer.
+    /// The socket becomes non-blocking, and gets larger buffers and the options for ECN, offload
+    /// and path MTU discovery. Its other options are kept. Nothing else may receive from it
+    /// afterwards. A connected socket stays connected, so it serves only that peer.
     ///
     /// ```
     /// # use aqueduct_net as aqueduct;
@@ -99,7 +99,7 @@ impl Endpoint {
         Ok(Stream::from_owner(owner, &self.config))
     }
 
-    /// Begins a connection over the endpoint's socket.
+    /// Starts a connection on the endpoint's socket, without waiting for the handshake.
     pub(super) fn begin(&self, addr: SocketAddr) -> io::Result<OwnedConnection> {
         self.binding.check_process()?;
         let BoundShard { shard, udp } = self.binding.next();
@@ -136,7 +136,8 @@ impl Endpoint {
         token: u64,
     ) -> io::Result<OwnedConnection> {
         self.binding.check_process()?;
-        // The peer's packets come to the shard that its last byte names (`wire::steering_byte`).
+        // The token's last byte selects the shard that gets the peer's packets
+        // (`wire::steering_byte`).
         let [.., last] = token.to_be_bytes();
         let shards = &self.binding.shards;
         let BoundShard { shard, udp } = &shards[usize::from(last) % shards.len()];
@@ -197,7 +198,7 @@ impl Endpoint {
     }
 
     fn wait_until_idle(&self, until: Time) -> bool {
-        // While one was waited for, another may have got a new connection.
+        // During the wait for one shard, an earlier one may have gained a connection.
         let are_idle = |until| {
             self.binding
                 .shards()
@@ -346,8 +347,8 @@ impl EndpointBuilder {
     }
 }
 
-/// How a socket at `local` has to write `addr`: one of IPv6 calls an IPv4 address by its mapped form, and hears from it under
-/// that.
+/// Converts `addr` to the address family of a socket bound to `local`. An IPv6 socket sends to and
+/// receives from IPv4 peers by their IPv4-mapped addresses.
 fn as_reached_from(local: SocketAddr, mut addr: SocketAddr) -> io::Result<SocketAddr> {
     match (local.is_ipv4(), addr.ip().to_canonical()) {
         (true, IpAddr::V6(_)) => {

@@ -1,4 +1,4 @@
-//! What went wrong with a stream, for people and for programs.
+//! [`StreamError`], and conversions from internal errors to `io::Error`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -73,7 +73,7 @@ impl From<StreamError> for io::Error {
     }
 }
 
-/// The error of a connection that ended.
+/// Returns the error for a connection that failed.
 pub(super) fn failed(peer: SocketAddr, reason: CloseReason) -> io::Error {
     StreamError::Failed { peer, reason }.into()
 }
@@ -86,12 +86,12 @@ pub(super) fn check_process(shard: &Shard, address: SocketAddr) -> io::Result<()
     Ok(())
 }
 
-/// The error of a value that no connection takes, with the reason as its source.
+/// Wraps a configuration error as `InvalidInput`.
 pub(super) fn invalid(error: ConfigError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }
 
-/// The error of a read. `Blocked` becomes `WouldBlock`.
+/// Converts a read error. `Blocked` becomes `WouldBlock`.
 pub(super) fn of_read(peer: SocketAddr, error: ReadError) -> io::Error {
     match error {
         ReadError::Blocked => io::ErrorKind::WouldBlock.into(),
@@ -100,7 +100,7 @@ pub(super) fn of_read(peer: SocketAddr, error: ReadError) -> io::Error {
     }
 }
 
-/// The error of a write. `Blocked` becomes `WouldBlock`.
+/// Converts a write error. `Blocked` becomes `WouldBlock`.
 pub(super) fn of_write(peer: SocketAddr, error: WriteError) -> io::Error {
     match error {
         WriteError::Blocked => io::ErrorKind::WouldBlock.into(),
@@ -110,7 +110,7 @@ pub(super) fn of_write(peer: SocketAddr, error: WriteError) -> io::Error {
     }
 }
 
-/// The error of an operation that did not end: the kinds that the platform's TCP reports.
+/// Converts the reason why a wait ended early to the error that the platform's TCP would report.
 pub(super) fn of_blocked(peer: SocketAddr, blocked: Blocked) -> io::Error {
     match blocked {
         Blocked::TimedOut if cfg!(windows) => io::ErrorKind::TimedOut.into(),

@@ -60,10 +60,10 @@ pub fn set_exit_drain(timeout: Duration) {
 /// `std::process::exit`. **Windows** stops the library's threads before exit handlers run, so a
 /// program for Windows must create this guard at the start of `main`.
 ///
-/// A peer buffers up to 4 MiB beyond its window for an exiting process, so the exit seldom waits for
-/// the peer's application. Otherwise delivery continues while a peer acknowledges or reads data.
-/// After 75 s without progress (3 s in a panic hook), or at the limit of [`set_exit_drain`], the
-/// remaining connections are reset and a line on stderr reports the undelivered bytes.
+/// A peer buffers up to 4 MiB beyond its window for an exiting process, so the exit seldom waits
+/// for the peer's application. Otherwise delivery continues while a peer acknowledges or reads
+/// data. After 75 s without progress (3 s in a panic hook), or at the limit of [`set_exit_drain`],
+/// the remaining connections are reset and a line on stderr reports the undelivered bytes.
 ///
 /// Threads that still hold a stream can no longer write to it. Their reads fail if any received
 /// data was discarded.

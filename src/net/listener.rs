@@ -1,4 +1,4 @@
-//! [`Listener`]: connections that others open.
+//! [`Listener`]: accepts incoming connections.
 
 use std::fmt;
 use std::io;
@@ -40,11 +40,11 @@ pub struct Listener {
     listening: Arc<Listening>,
 }
 
-/// What the handles of one listener share.
+/// The state that all handles of a listener share.
 struct Listening {
     binding: Arc<Binding>,
     backlog: Arc<Backlog>,
-    /// What the connections to come begin with.
+    /// The configuration of accepted streams.
     config: Arc<Config>,
     linger: Option<Duration>,
 }
@@ -66,7 +66,8 @@ impl Listener {
         Listener::bind_served(addr, config, runtime::start)
     }
 
-    /// Listens on a socket that is already bound. See [`Endpoint::from_socket`](crate::Endpoint::from_socket).
+    /// Listens on a socket that is already bound. See
+    /// [`Endpoint::from_socket`](crate::Endpoint::from_socket).
     ///
     /// # Errors
     /// `InvalidInput` if the socket is not a bound UDP socket.
@@ -133,7 +134,7 @@ impl Listener {
             binding, backlog, ..
         } = &*self.listening;
         binding.check_process()?;
-        // Who waits for several shards leads none of them.
+        // A thread can drive only one event loop, so with several shards it drives none.
         let alone = match &binding.shards[..] {
             [alone] => Some(&alone.shard),
             _ => None,
@@ -153,7 +154,7 @@ impl Listener {
         (Stream::from_owner(owner, &self.listening.config), peer)
     }
 
-    /// As [`Listener::accept`], for a task.
+    /// Polls for an incoming connection, and registers the waker in `slot` if there is none.
     #[cfg(feature = "_tasks")]
     pub(super) fn poll_accept(
         &self,
@@ -173,19 +174,18 @@ impl Listener {
         Poll::Ready(Ok(self.accepted(owner)))
     }
 
-    /// Has whoever waits in the seat woken by the next connection that comes.
+    /// Registers the waker in `slot`, to be woken by the next incoming connection.
     #[cfg(all(feature = "mio", target_os = "linux"))]
     pub(super) fn watch(&self, slot: &WakerSlot, cx: &Context<'_>) {
         self.listening.backlog.watch(slot, cx);
     }
 
-    /// Gives the seat of a task back.
+    /// Releases a task's waker slot.
     #[cfg(feature = "_tasks")]
     pub(super) fn leave(&self, slot: &WakerSlot) {
         self.listening.backlog.leave(slot);
     }
 
-    /// What serves it.
     #[cfg(feature = "tokio")]
     pub(super) fn shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
         self.listening.binding.shards()
@@ -359,7 +359,8 @@ mod tests {
         let (mut server, _) = listener.accept().unwrap();
         let shard = listener.listening.binding.shards[0].shard.clone();
         let reading = thread::spawn(move || server.read(&mut [0; 8]));
-        // Whoever takes the turns then, the reader or the shard's own thread, meets it.
+        // The panic occurs in whichever thread drives the loop: the reader or the background
+        // thread.
         shard.context.mailbox.send(Command::Panic);
         assert!(is_loop_ended(&reading.join().unwrap().unwrap_err()));
     }
@@ -379,7 +380,8 @@ mod tests {
             drop(std::sync::Condvar::new().wait_timeout(guard, time).unwrap());
         };
         for wait in [0, 1, 5, 20].map(Duration::from_millis) {
-            // Time for the shard's own thread to take the turns; asked, it lets go and may fall asleep.
+            // Let the background thread take the driver lock. On request it releases the lock, and
+            // may then sleep.
             pass(Duration::from_millis(10));
             let waiting = Waiting::enter(&shard, WaitTarget::Nothing, BusyPoll::Off);
             pass(wait);

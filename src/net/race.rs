@@ -1,15 +1,15 @@
-//! [`Race`]: a name with several addresses is connected to over the first that answers, in the manner of RFC 8305.
+//! [`Race`]: connects to the first of several addresses that responds (Happy Eyeballs, RFC 8305).
 //!
 //! ```text
-//! resolver:   a6  b6  c4  d4          in turns: a6  c4  b6  d4
+//! resolver:   a6  b6  c4  d4          interleaved: a6  c4  b6  d4
 //!
 //! 0           250 ms      500 ms
-//! a6 -------------------------------- silent
-//!             c4 --x                  refused: the next begins at once
-//!                   b6 ---- open      the others are given up
+//! a6 -------------------------------- no response
+//!             c4 --x                  refused: the next attempt starts at once
+//!                   b6 ---- open      the other attempts are aborted
 //! ```
 //!
-//! It opens nothing and knows no clock: who drives it is told what to begin, and says what has failed.
+//! It does no I/O and reads no clock. The caller starts the attempts and reports their failures.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -17,35 +17,36 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-/// How long an attempt goes on alone (RFC 8305 s5, Connection Attempt Delay).
+/// The delay between the starts of two attempts (RFC 8305 s5, Connection Attempt Delay).
 pub(super) const STAGGER: Duration = Duration::from_millis(250);
-/// Addresses of one name that are tried; who has more is reachable by these or not at all.
+/// The most addresses that are tried for one name. Any others are ignored.
 const ADDRESSES_MAX: usize = 64;
-/// Attempts at once, each with a socket of its own; the next then waits for one to fail.
+/// The most concurrent attempts, each with its own socket. A further one waits until one fails.
 const RUNNING_MAX: usize = 16;
 
-/// Which address is tried next, and when.
+/// Decides which address is tried next, and when.
 #[derive(Debug)]
 pub(super) struct Race {
     waiting: VecDeque<SocketAddr>,
     running: usize,
-    /// Not before then, as long as others run.
+    /// The earliest start of the next attempt, while others are running.
     next_at: Time,
 }
 
-/// What is to be done.
+/// What the caller must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Step {
-    /// Begin a connection to this address.
+    /// Start connecting to this address.
     Begin(SocketAddr),
-    /// Wait for one of those that run, but not beyond that time.
+    /// Wait for a running attempt to finish, at most until this time.
     Wait(Option<Time>),
-    /// All have failed.
+    /// All attempts have failed.
     Lost,
 }
 
 impl Race {
-    /// A race of these addresses, each of which counts once. The family of the first one begins, then they take turns (RFC 8305 s4).
+    /// Creates a race, ignoring duplicate addresses. The address families alternate, starting with
+    /// that of the first address (RFC 8305 s4).
     pub(super) fn new(addrs: impl IntoIterator<Item = SocketAddr>) -> Self {
         let mut known: Vec<SocketAddr> = Vec::new();
         for addr in addrs {
@@ -64,7 +65,7 @@ impl Race {
         }
     }
 
-    /// What is to be done now; to be asked again after each [`Step::Begin`].
+    /// Returns the next action. Call it again after each [`Step::Begin`].
     pub(super) fn step(&mut self, now: Time) -> Step {
         let may_begin = self.running < RUNNING_MAX && (self.running == 0 || now >= self.next_at);
         let next = may_begin.then(|| self.waiting.pop_front()).flatten();
@@ -80,14 +81,15 @@ impl Race {
         Step::Wait(is_next.then_some(self.next_at))
     }
 
-    /// One of those that ran has failed, or could not be begun: the next begins at once (RFC 8305 s5).
+    /// Records that an attempt failed or could not start. The next one starts at once (RFC 8305
+    /// s5).
     pub(super) fn on_failed(&mut self, now: Time) {
         self.running = self.running.saturating_sub(1);
         self.next_at = now;
     }
 }
 
-/// One of each, and what is left of the longer one.
+/// Alternates between the two lists, then appends the rest of the longer one.
 fn in_turns(
     mut first: VecDeque<SocketAddr>,
     mut second: VecDeque<SocketAddr>,
@@ -114,7 +116,7 @@ mod tests {
         SocketAddr::from(([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1], number))
     }
 
-    /// The order in which addresses are begun that all fail at once.
+    /// Returns the order in which the addresses are tried if each attempt fails at once.
     fn order(addrs: &[SocketAddr]) -> Vec<SocketAddr> {
         let mut race = Race::new(addrs.iter().copied());
         let mut begun = Vec::new();
@@ -176,7 +178,7 @@ mod tests {
             }
         }
         assert_eq!(begun, RUNNING_MAX);
-        // Each that fails lets one in.
+        // Each failure lets one more attempt start.
         while begun < ADDRESSES_MAX {
             race.on_failed(now);
             assert!(matches!(race.step(now), Step::Begin(_)));

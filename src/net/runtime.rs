@@ -1,7 +1,8 @@
 //! Drives the protocol core with real sockets, threads and time.
 //!
 //! A *shard* is one event loop with its sockets and connections. An `Endpoint` has its own shards.
-//! Streams that own their socket share one shard per process, or per tokio runtime.
+//! Streams that own their socket share one shard per process, or per tokio runtime. To *flush* a
+//! connection is to send its pending packets, wake its waiters and update its deadline.
 //!
 //! Three rules decide which thread does the work:
 //!

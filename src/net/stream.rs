@@ -1,4 +1,4 @@
-//! [`Stream`]: opening, reading, writing.
+//! [`Stream`]: blocking connect, read and write.
 
 use std::fmt;
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
@@ -56,7 +56,8 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Connects from a new UDP socket, on a port that this process has not used for the peer lately.
+    /// Connects from a new UDP socket, on a port that this process has not recently used for the
+    /// peer.
     ///
     /// Several addresses are raced as in RFC 8305: families alternate, and the next attempt starts
     /// after 250 ms or a failure.
@@ -96,7 +97,7 @@ impl Stream {
         Ok(Stream::from_owner(owner, &config))
     }
 
-    /// The first handle to an open connection, with the options that its configuration says.
+    /// Creates the first handle to a connection, and applies the stream options in `config`.
     pub(super) fn from_owner(owner: OwnedConnection, config: &Config) -> Stream {
         owner.0.lock().options.nodelay = config.nodelay();
         Stream {
@@ -104,7 +105,7 @@ impl Stream {
         }
     }
 
-    /// Waits until a connection that was begun is open.
+    /// Blocks until the handshake completes, and returns the stream.
     pub(super) fn opened(owner: OwnedConnection, config: &Config) -> io::Result<Stream> {
         let conn = &owner.0;
         let opened = conn.block_on(Side::Write, |_| Limit::Never, is_opened);
@@ -313,7 +314,7 @@ fn connect_one(addr: SocketAddr, config: &Arc<Config>) -> io::Result<Stream> {
     Stream::opened(owner, config)
 }
 
-/// Begins a connection over a socket of its own.
+/// Starts a connection on a new socket, without waiting for the handshake.
 pub(super) fn begin(
     shard: &Arc<Shard>,
     addr: SocketAddr,
@@ -331,7 +332,7 @@ pub(super) fn begin(
         .map_err(connect_error)
 }
 
-/// The address of a listener that is bound to all addresses means this host, as in the kernel.
+/// Replaces a wildcard destination with the loopback address, as the kernel does.
 pub(super) fn this_host_if_unspecified(mut addr: SocketAddr) -> SocketAddr {
     if addr.ip().is_unspecified() {
         addr.set_ip(match addr {
@@ -342,8 +343,8 @@ pub(super) fn this_host_if_unspecified(mut addr: SocketAddr) -> SocketAddr {
     addr
 }
 
-/// The address as packets that come from there have it: without flow information, and with a scope only if it is local to
-/// a link. What a connection is called towards is compared with that.
+/// Normalizes an address to the form in which the kernel reports a packet's source, so that the two
+/// compare equal. It has no flow label, and a scope ID only if it is link-local.
 pub(super) fn as_the_kernel_tells(mut addr: SocketAddr) -> SocketAddr {
     if let SocketAddr::V6(addr) = &mut addr {
         addr.set_flowinfo(0);
@@ -354,7 +355,7 @@ pub(super) fn as_the_kernel_tells(mut addr: SocketAddr) -> SocketAddr {
     addr
 }
 
-/// The error of a connection that could not be begun.
+/// Converts the error of a connection that could not be started.
 pub(super) fn connect_error(error: ConnectError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }

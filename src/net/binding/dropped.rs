@@ -14,7 +14,7 @@ use crate::runtime::{Shard, Udp, lingering_max};
 /// The descriptors of a shard: its socket, epoll instance with two duplicates, waker and timer.
 const DESCRIPTORS_PER_SHARD: usize = 6;
 
-/// Oldest first. This lock comes before a shard's.
+/// The dropped bindings, oldest first. Take this lock before any shard's lock.
 #[cfg(not(model))]
 static DROPPED: Mutex<Vec<Dropped>> = Mutex::new(Vec::new());
 #[cfg(model)]
@@ -37,7 +37,7 @@ impl Dropped {
         shards.filter(|shard| !shard.is_inherited()).collect()
     }
 
-    /// Whether a bind of `local` on this thread means this binding's address.
+    /// Whether binding `local` on the calling thread would conflict with exactly this address.
     fn is_at(&self, local: SocketAddr) -> bool {
         self.local == local && self.namespace.is_current()
     }
@@ -54,7 +54,8 @@ impl Dropped {
         self.shards().iter().any(|shard| shard.has_connections())
     }
 
-    /// Whether the sockets only wait for peers to finish closing.
+    /// Whether the sockets can close without loss, because they only wait for peers to finish
+    /// closing.
     fn is_expendable(&self) -> bool {
         !self.has_streams() && !self.shards().iter().any(|shard| shard.is_delivering())
     }
@@ -64,7 +65,7 @@ impl Dropped {
     }
 }
 
-/// Records a binding whose shards have been disowned.
+/// Records a dropped binding. Its shards must already be disowned.
 pub(super) fn remember(parts: &Parts) {
     let Some((_, udp)) = parts.iter().find(|(_, udp)| udp.is_open()) else {
         return;
@@ -157,7 +158,7 @@ pub(super) fn reclaim(local: SocketAddr, config: &Arc<EndpointConfig>) -> Option
     if parts.len() == dropped.parts.len() {
         return Some(parts);
     }
-    // The group has begun to close, so it has no connections.
+    // Some shards of the group have already closed, so the group has no connections.
     for shard in dropped.shards() {
         shard.disown();
         shard.close_now();

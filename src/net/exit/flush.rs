@@ -14,7 +14,7 @@ use crate::runtime::{self, ConnectionRef, Shard};
 
 /// How long the exit waits without progress if only FINs are unacknowledged.
 const FIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this long without progress, the exit says what it is waiting for.
+/// After this long without progress, the exit prints what it is waiting for.
 const NOTICE_AFTER: Duration = Duration::from_secs(10);
 /// How often the exit checks for progress, and asks the peers how much they have read.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -56,14 +56,14 @@ pub(super) fn close_and_deliver(timeouts: Timeouts) {
 
 /// Returns the connections that have yet to deliver, and the number of shards that are blocked.
 ///
-/// Each shard is closed by its own thread, so that a blocked one costs the others nothing.
+/// Each shard is closed on a separate thread, so that a blocked shard does not delay the others.
 fn close_shards(lock_timeout: Duration) -> (Vec<Pending>, usize) {
     let (shards, (sender, closed)) = (runtime::shards(), mpsc::channel());
     let running = Arc::new(());
     for shard in &shards {
         let (own, sender, running) = (shard.clone(), sender.clone(), running.clone());
         let close = move || {
-            // A subscriber may be the code that is blocked.
+            // Disable tracing, because the subscriber may be the code that is blocked.
             let _ = sender.send(with_default(NoSubscriber::new(), || close_shard(&own)));
             drop(running);
         };

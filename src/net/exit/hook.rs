@@ -70,7 +70,8 @@ extern "C" fn run() {
 }
 
 fn flush(timeouts: Timeouts) {
-    // A subscriber may be blocked, or may need the exiting thread's destroyed thread-locals.
+    // Disable tracing: the subscriber may be blocked, or may need thread-locals that the exiting
+    // thread has destroyed.
     let _ = catch_unwind(|| with_default(NoSubscriber::new(), || close_and_deliver(timeouts)));
     IS_DONE.store(true, Ordering::Release);
 }

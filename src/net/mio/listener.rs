@@ -1,4 +1,4 @@
-//! [`Listener`]: connections that others open, by events.
+//! [`Listener`]: accepts incoming connections in a mio event loop.
 
 use std::fmt;
 use std::io;
@@ -19,7 +19,8 @@ use crate::Listener as Blocking;
 pub struct Listener {
     inner: Blocking,
     sign: Sign,
-    /// Those of the next stream: a connection that is taken and finds no descriptors left would be lost.
+    /// The notifiers for the next stream. They are created before a connection is dequeued, so that
+    /// running out of descriptors does not lose it.
     next: Mutex<Option<Signs>>,
 }
 
@@ -70,7 +71,7 @@ impl Listener {
                 Err(io::ErrorKind::WouldBlock.into())
             }
             Poll::Ready(accepted) => {
-                // There may be more.
+                // More connections may be queued.
                 self.sign.ring();
                 let (stream, peer) = accepted?;
                 Ok((Stream::with_signs(stream, signs), peer))

@@ -1,4 +1,4 @@
-//! A descriptor that says when a try is worth it.
+//! Reports readiness to mio through an `eventfd`.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
@@ -11,24 +11,24 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::runtime::WakerSlot;
 
-/// The most that an `eventfd` counts: it has no room, and so is not writable.
+/// The maximum value of an `eventfd` counter. At this value the descriptor is not writable.
 const FULL: u64 = u64::MAX - 1;
 
-/// What the events of a bell say.
+/// The kind of mio event that a notifier produces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Tone {
-    /// The descriptor is readable while the bell rings.
+    /// The descriptor is readable while the notifier is set.
     Readable,
-    /// It is writable while the bell rings.
+    /// The descriptor is writable while the notifier is set.
     Writable,
 }
 
-/// Rings from a wake-up until somebody finds that there is nothing to do.
+/// A readiness flag that a wakeup sets, and that an operation clears when it would block.
 #[derive(Debug)]
 struct Notifier {
     fd: EventFd,
     tone: Tone,
-    /// The lock is held over the system call, so that the descriptor says the same.
+    /// The lock is held across the system call, so that the flag and the descriptor always agree.
     rings: Mutex<bool>,
 }
 
@@ -57,7 +57,7 @@ impl Wake for Notifier {
     }
 }
 
-/// A bell in use: where it waits, and whether a poll listens to it.
+/// A notifier with its waker, its waker slot and its registration with mio.
 #[derive(Debug)]
 pub(super) struct Sign {
     pub(super) slot: WakerSlot,
@@ -67,7 +67,7 @@ pub(super) struct Sign {
 }
 
 impl Sign {
-    /// A sign that rings.
+    /// Creates a notifier that is initially set.
     pub(super) fn new(tone: Tone) -> io::Result<Self> {
         let fd = EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC)?;
         let notifier = Arc::new(Notifier {
@@ -84,17 +84,17 @@ impl Sign {
         })
     }
 
-    /// A try is worth it.
+    /// Signals that an operation may succeed.
     pub(super) fn ring(&self) {
         self.notifier.set(true);
     }
 
-    /// A try found nothing; what comes from here on rings.
+    /// Clears the readiness after an operation would have blocked. The next wakeup sets it again.
     pub(super) fn quiet(&self) {
         self.notifier.set(false);
     }
 
-    /// Has the poll listen, or not.
+    /// Registers the descriptor with mio if `wanted` is true, and deregisters it otherwise.
     pub(super) fn listen(
         &mut self,
         registry: &Registry,
@@ -117,7 +117,7 @@ impl Sign {
     }
 }
 
-/// What the two descriptors of a stream are told by.
+/// The read and write notifiers of a stream.
 #[derive(Debug)]
 pub(super) struct Signs {
     pub(super) read: Sign,
@@ -125,7 +125,7 @@ pub(super) struct Signs {
 }
 
 impl Signs {
-    /// Both ring.
+    /// Creates both notifiers, initially set.
     pub(super) fn new() -> io::Result<Self> {
         Ok(Signs {
             read: Sign::new(Tone::Readable)?,

@@ -1,4 +1,4 @@
-//! [`Stream`]: reading and writing by events.
+//! [`Stream`]: non-blocking reads and writes in a mio event loop.
 
 use std::fmt;
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
@@ -196,7 +196,7 @@ impl Stream {
         }
     }
 
-    /// Tries `attempt`. If it has no answer the sign is quiet from here on, until it may have one.
+    /// Calls `attempt`. If it would block, clears the readiness until the connection's next wakeup.
     fn attempt<T>(
         &self,
         side: Side,

@@ -12,14 +12,14 @@ use super::sys::{Mutex, MutexGuard, lock};
 use super::waiters::tasks::WakerSlot;
 use super::waiters::{Blocked, Waiters};
 
-/// The queue between a loop and a listener.
+/// Passes established connections from the event loop to a listener.
 #[derive(Debug)]
 pub(crate) struct AcceptQueue<T> {
     state: Mutex<QueueState<T>>,
     pub(super) acceptors: Waiters,
-    /// Connections that may wait; one more is let in, as Linux does for `listen`.
+    /// The backlog size. The queue holds one connection more than this, as on Linux.
     limit: usize,
-    /// How the accepted connections behave.
+    /// The configuration of accepted connections.
     pub(crate) config: Arc<Config>,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct AcceptQueue<T> {
 pub(super) struct QueueState<T> {
     waiting: VecDeque<T>,
     pub(super) nonblocking: bool,
-    /// The loop has gone: nothing will come.
+    /// The event loop has ended, so no more connections will arrive.
     ended: bool,
 }
 
@@ -45,17 +45,18 @@ impl<T> AcceptQueue<T> {
         }
     }
 
-    /// Adds a connection, and wakes nobody yet. The shard knows a backlog only while its listener lives.
+    /// Adds a connection without waking a waiter. A shard refers to the queue only while its
+    /// listener exists, so nothing is added after `close`.
     pub(crate) fn push(&self, owner: T) {
         lock(&self.state).waiting.push_back(owner);
     }
 
-    /// So many were added: as many are woken.
+    /// Wakes one waiter for each of `count` new connections.
     pub(crate) fn announce(&self, count: usize) {
         (0..count).for_each(|_| self.acceptors.wake_one());
     }
 
-    /// Whether one more may wait.
+    /// Whether another connection can be queued.
     pub(crate) fn has_room(&self) -> bool {
         lock(&self.state).waiting.len() <= self.limit
     }
@@ -74,8 +75,8 @@ impl<T> AcceptQueue<T> {
         }
     }
 
-    /// Takes the connection that has waited longest, and whether there was no room before; if there is none, the
-    /// task is woken when one comes.
+    /// Removes the oldest connection and reports whether the queue was full. If the queue is empty,
+    /// registers the waker in `slot`.
     #[cfg(feature = "_tasks")]
     pub(crate) fn poll_accept(
         &self,
@@ -92,7 +93,7 @@ impl<T> AcceptQueue<T> {
         Poll::Pending
     }
 
-    /// Has the task woken by the next connection that comes.
+    /// Registers the waker in `slot`, to be woken by the next incoming connection.
     #[cfg(all(feature = "mio", target_os = "linux"))]
     pub(crate) fn watch(&self, slot: &WakerSlot, cx: &Context<'_>) {
         let state = lock(&self.state);
@@ -101,7 +102,7 @@ impl<T> AcceptQueue<T> {
         drop(replaced);
     }
 
-    /// Gives a seat back.
+    /// Releases a task's waker slot.
     #[cfg(feature = "_tasks")]
     pub(crate) fn leave(&self, slot: &WakerSlot) {
         self.acceptors.tasks.leave(slot);
@@ -111,12 +112,12 @@ impl<T> AcceptQueue<T> {
         lock(&self.state).nonblocking = nonblocking;
     }
 
-    /// The listener goes: what nobody accepted.
+    /// Removes and returns the connections that were never accepted, when the listener closes.
     pub(crate) fn close(&self) -> VecDeque<T> {
         std::mem::take(&mut lock(&self.state).waiting)
     }
 
-    /// The loop has ended.
+    /// Records that the event loop has ended, and wakes all waiters.
     pub(crate) fn end(&self) {
         lock(&self.state).ended = true;
         self.acceptors.wake();

@@ -1,11 +1,14 @@
-//! How long is it worth to look again and again, before a thread sleeps?
+//! Decides how long a waiting thread busy-polls before it sleeps.
 //!
-//! A wait that ends while the thread looks is a *hit*: it spared a wake-up. Twice the mean of how long short waits
-//! take is the budget of the next one; where most waits are hits, it is the longest, as then the few that take longer
-//! (the peer was interrupted, say) should not cost two wake-ups more. Where less than a quarter of the waits are hits the thread sleeps at once,
-//! and tries again after a pause, which doubles while that does not pay either.
+//! A wait that ends during busy polling is a *hit*, because it saved a wakeup. The polling time, or
+//! *budget*, of the next wait depends on the share of recent hits:
 //!
-//! Invariant: one wait looks for at most [`BUDGET_MAX`], then it sleeps.
+//! * Half or more: the maximum. The few slower waits, as when the peer was preempted, should not
+//!   cost two extra wakeups.
+//! * A quarter or more: twice the mean duration of short waits.
+//! * Fewer: zero. Polling is tried again after a pause, which doubles after each failed trial.
+//!
+//! Invariant: a wait polls for at most [`BUDGET_MAX`] before it sleeps.
 
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 pub(super) mod task_spin;
@@ -17,38 +20,39 @@ use std::time::Duration;
 
 use aqueduct_proto::config::BusyPoll;
 
-/// The longest that a wait looks before it sleeps: about what waking a thread costs where it costs most.
+/// The longest polling time of one wait. It is about the worst-case cost of waking a thread.
 const BUDGET_MAX: Duration = Duration::from_micros(50);
-/// Waits whose outcome is remembered; the bits of [`Spin::hits`].
+/// The number of waits whose outcome is kept, one for each bit of [`Spin::hits`].
 const MEMORY: u32 = u16::BITS;
-/// Hits among them with which it pays to look.
+/// With fewer hits than this in the history, polling pauses.
 const HITS_MIN: u32 = MEMORY / 4;
-/// Hits among them with which waits look for the longest time: misses cost little then, as they are few.
+/// With this many hits in the history, misses are rare enough to allow the maximum budget.
 const HITS_MANY: u32 = MEMORY / 2;
-/// Waits of a trial: after a pause so many look for the longest time, and one hit in four ends the pause.
+/// The number of waits that get the maximum budget after a pause. One hit among them resumes
+/// polling.
 const TRIAL: u32 = 4;
-/// Waits of the first pause. A trial costs at most four budgets: 3 µs for each of these waits.
+/// The first pause, in waits. A trial costs at most four budgets, or 3 µs per paused wait.
 const PAUSE_MIN: u32 = 64;
-/// Waits of the longest pause: what a trial costs is then a thousandth of what the waits cost.
+/// The longest pause, in waits. A trial then costs a thousandth as much as the paused waits.
 const PAUSE_MAX: u32 = 4_096;
 
-/// What the waits of a shard have brought.
+/// The busy-polling history of a shard.
 #[derive(Clone, Debug)]
 pub(crate) struct Spin {
-    /// The mean of waits that ended within [`BUDGET_MAX`], each an eighth of it.
+    /// The moving average of waits that ended within [`BUDGET_MAX`]. A new sample has weight 1/8.
     mean: Duration,
-    /// Whether each of the latest waits that looked was a hit, the latest in the lowest bit.
+    /// One bit for each recent wait that polled, set for a hit. The lowest bit is the newest.
     hits: u16,
-    /// Waits that still have to pass before it is tried again.
+    /// The number of waits left in the current pause.
     pause: u32,
-    /// How long the next pause is, waits.
+    /// The length of the next pause, in waits.
     next_pause: u32,
-    /// Waits that are left of a trial.
+    /// The number of waits left in the current trial.
     trial: u32,
 }
 
 impl Spin {
-    /// Nothing is known: the first waits look for the longest time.
+    /// Creates a history that gives the first waits the maximum budget.
     pub(crate) fn new() -> Self {
         Spin {
             mean: BUDGET_MAX / 2,
@@ -59,7 +63,7 @@ impl Spin {
         }
     }
 
-    /// How long the wait that begins may look; zero: it sleeps at once.
+    /// Returns how long the next wait may poll. Zero means that it sleeps at once.
     pub(crate) fn budget(&self, mode: BusyPoll) -> Duration {
         match mode {
             BusyPoll::Off => Duration::ZERO,
@@ -72,7 +76,7 @@ impl Spin {
         }
     }
 
-    /// A wait took so long; `budget` is what it was given, and it slept if that was not enough.
+    /// Records a finished wait: its polling budget, its duration, and whether it had to sleep.
     pub(crate) fn on_wait(&mut self, budget: Duration, waited: Duration, slept: bool) {
         if waited <= BUDGET_MAX {
             self.mean = (7 * self.mean + waited) / 8;
@@ -94,7 +98,7 @@ impl Spin {
         }
     }
 
-    /// At the end of a trial: goes on as at the beginning, or pauses for twice as long.
+    /// Resumes polling if the trial had a hit. If it ended without one, starts a longer pause.
     fn judge_trial(&mut self) {
         let recent = self.hits & ((1 << TRIAL) - 1);
         if recent.count_ones() * MEMORY >= HITS_MIN * TRIAL {
@@ -111,10 +115,10 @@ impl Spin {
     }
 }
 
-/// What holds for a wait that is configured so, in this process: the environment overrides it, and where there is
-/// one processor alone nobody could answer while it looks.
+/// Returns the effective mode. `AQUEDUCT_BUSY_POLL` overrides the configured one. Adaptive polling
+/// is off on a single CPU, where it would keep the peer from running.
 pub(crate) fn mode(configured: BusyPoll) -> BusyPoll {
-    /// What the environment says, and whether there are two processors at least.
+    /// The mode set in the environment, and whether there are at least two CPUs.
     static PROCESS: OnceLock<(Option<BusyPoll>, bool)> = OnceLock::new();
     let (forced, has_many) = *PROCESS.get_or_init(|| {
         let forced = std::env::var("AQUEDUCT_BUSY_POLL").ok();
@@ -126,7 +130,8 @@ pub(crate) fn mode(configured: BusyPoll) -> BusyPoll {
     }
 }
 
-/// Whether somebody could answer while a thread looks. A thread that is bound to one processor says nothing of where the others are.
+/// Whether a peer can run while this thread polls. A thread that is pinned to one CPU counts too if
+/// the machine has more, because the peer may run on those.
 fn has_many_processors() -> bool {
     thread::available_parallelism().map_or(1, usize::from) >= 2 || is_bound_beside_others()
 }
@@ -176,11 +181,11 @@ mod tests {
         Duration::from_micros(micros)
     }
 
-    /// A wait for something that comes after `after`; what it spent looking.
+    /// Simulates a wait for an event that occurs after `after`. Returns the time spent polling.
     fn wait(spin: &mut Spin, after: Duration) -> Duration {
         let budget = spin.budget(ADAPTIVE);
         let slept = after > budget;
-        // Whoever slept is told late.
+        // A thread that slept sees the event only after the wakeup latency.
         let waited = if slept { after + micros(40) } else { after };
         spin.on_wait(budget, waited, slept);
         budget.min(after)
@@ -191,7 +196,7 @@ mod tests {
         let mut spin = Spin::new();
         assert_eq!(spin.budget(ADAPTIVE), BUDGET_MAX);
         for round in 0..300 {
-            // A long wait says nothing about the short ones.
+            // Long waits must not affect the mean.
             wait(&mut spin, micros(if round % 3 == 0 { 6 } else { 900 }));
         }
         let settled = spin.budget(ADAPTIVE);
@@ -225,7 +230,7 @@ mod tests {
     fn waits_that_never_end_soon_cost_next_to_nothing() {
         let mut spin = Spin::new();
         let spent: Duration = (0..100_000).map(|_| wait(&mut spin, micros(200))).sum();
-        // 20 s of waiting.
+        // The waits add up to 20 s.
         assert!(spent < Duration::from_millis(20), "{spent:?}");
     }
 

@@ -1,7 +1,8 @@
-//! One connection as threads share it: a mutex, who waits, and what its owner wants.
+//! A connection behind its mutex, with its waiters and its stream options.
 //!
-//! Whoever changes the connection drains it before he lets go: sends what it wants to send, on his own
-//! thread, tells the waiters, and moves its deadline. So a write needs no other thread to leave.
+//! A thread that modifies the connection must flush it before releasing the lock. The flush sends
+//! packets on that thread, wakes waiters and updates the deadline, so a write needs no other
+//! thread.
 
 mod coalesce;
 pub(super) mod flush;
@@ -26,14 +27,15 @@ use super::udp::UdpIo;
 use super::udp::credit::{Grant, Share};
 use super::waiters::{Limit, Waiters};
 
-/// Bytes that a waiting thread takes before the connection is drained: a message, not a part of a flow.
+/// The most unread bytes for which the flush is left to the waiting reader. More than this is bulk
+/// data rather than a message.
 const SHORT_MESSAGE: usize = 1_200;
 
-/// Probe timeouts in a row after which it is looked whether this host still has the socket's address. The first
-/// one is a matter of a lost packet.
+/// Consecutive probe timeouts after which the socket's local address is checked. A single timeout
+/// usually just means a lost packet.
 const SILENT_TIMEOUTS: u32 = 2;
 
-/// A socket on which connections wait when it is full.
+/// A socket whose backpressure queues hold connections.
 pub(crate) type Udp = UdpIo<SharedConnection>;
 
 /// One connection and everything that threads need to share it.
@@ -41,7 +43,7 @@ pub(crate) type Udp = UdpIo<SharedConnection>;
 pub(crate) struct SharedConnection {
     pub(crate) handle: Handle,
     pub(crate) peer: SocketAddr,
-    /// This side's address, as exactly as it is known.
+    /// The local address. Its IP is unspecified if the actual one is not known.
     pub(crate) local: SocketAddr,
     udp: Arc<Udp>,
     /// The socket that replaced `udp` after the stream was dropped.
@@ -50,47 +52,49 @@ pub(crate) struct SharedConnection {
     is_released: AtomicBool,
     context: Arc<ShardContext>,
     state: Mutex<ConnectionState>,
-    /// Held by a thread that waits for `state`, so that a long copy can let it go first.
+    /// Held by a thread that waits for `state`, so that a long copy can let that thread in between
+    /// its steps.
     turnstile: Mutex<()>,
     readers: Waiters,
-    /// Writers, and whoever waits for the connection to open.
+    /// Threads and tasks that wait to write, or for the handshake.
     writers: Waiters,
-    /// Who waits for delivery: it comes with every acknowledgement, and is no news to a writer.
+    /// Threads and tasks that wait for delivery. They are woken by every ACK, unlike writing tasks.
     watchers: Waiters,
 }
 
-/// What the mutex guards.
+/// The part of a connection that its mutex guards.
 #[derive(Debug)]
 pub(crate) struct ConnectionState {
     pub(super) slot: ConnectionSlot,
     pub(crate) options: Options,
-    /// Why the connection failed, if it did; reported or not.
+    /// Why the connection failed, whether or not that has been reported.
     failure: Option<Box<CloseReason>>,
-    /// The latest time that the connection was told.
+    /// The latest time that was passed to the connection.
     latest: Time,
-    /// The deadline that the shard knows.
+    /// The deadline that is registered in the shard's timers.
     deadline: Option<Time>,
-    /// Bytes by which its latest batch went beyond its quantum: the next one is so much less (deficit round robin).
+    /// Bytes by which the last flush exceeded its quantum. The next flush sends that much less
+    /// (deficit round robin).
     deficit: usize,
-    /// On the loop's list of connections to drain in this turn.
+    /// The connection is on the event loop's list of connections to flush.
     pub(super) touched: bool,
-    /// Waiting for room in the socket.
+    /// The connection waits for space in the socket's send buffer.
     parked: bool,
-    /// Waiting for a queue below it.
+    /// The connection waits for space in a device queue.
     congested: bool,
     /// Its part of the socket's receive buffer. Boxed, because most connections never need one.
     share: Option<Box<Share>>,
     pub(super) coalescer: Coalescer,
-    /// The thread that waits for this connection by taking the shard's turns.
+    /// The thread that is driving the event loop while it waits for this connection.
     pub(super) driver: Option<ThreadId>,
-    /// The endpoint has forgotten it: no more deadlines.
+    /// The connection is closed, so it must not register further deadlines.
     closed: bool,
-    /// The loop ended and left it behind.
+    /// The event loop ended while the connection was still open.
     pub(super) orphaned: bool,
     tracer: Tracer,
 }
 
-/// What the owner set; clones of a stream share it.
+/// The options that the application has set. Clones of a stream share them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options {
     pub(crate) read_timeout: Option<Duration>,
@@ -100,7 +104,7 @@ pub(crate) struct Options {
     pub(crate) linger: Option<Duration>,
 }
 
-/// Which waiters an operation joins.
+/// The kind of event that an operation waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Side {
     Read,
@@ -154,7 +158,7 @@ impl SharedConnection {
         self.moved_to.get().unwrap_or(&self.udp)
     }
 
-    /// Switches to another socket, once. The caller must hold the shard's and the connection's lock.
+    /// Switches to another socket, once. The caller must hold the shard and connection locks.
     pub(super) fn move_to(&self, udp: Arc<Udp>) {
         self.moved_to.get_or_init(|| udp);
     }
@@ -163,28 +167,28 @@ impl SharedConnection {
         self.is_released.load(Ordering::Relaxed)
     }
 
-    /// Records that no handle is left. Returns false if that was already so.
+    /// Records that the last handle was dropped. Returns false if that was already recorded.
     pub(super) fn mark_released(&self) -> bool {
         !self.is_released.swap(true, Ordering::Relaxed)
     }
 
-    /// Locks the connection. Drain it afterwards if anything was changed.
+    /// Locks the connection. A caller that modifies it must flush it.
     pub(crate) fn lock(&self) -> MutexGuard<'_, ConnectionState> {
         self.state.try_lock().unwrap_or_else(|error| {
-            // A poisoned mutex is locked at this point.
+            // If the mutex is poisoned, the error holds its guard.
             drop(error);
             let _turnstile = lock(&self.turnstile);
             lock(&self.state)
         })
     }
 
-    /// Returns once a thread that waits for the lock has had it. Call this between the steps of a
-    /// long copy, because the mutex is not fair.
+    /// Blocks until a thread that is waiting for the lock has acquired it. Call this between the
+    /// steps of a long copy, because the mutex is not fair.
     pub(crate) fn let_others_lock(&self) {
         drop(lock(&self.turnstile));
     }
 
-    /// Asks the connection something that leaves nothing to drain; one that was packed stays so.
+    /// Runs a closure that needs no flush afterwards. A packed connection is packed again.
     pub(crate) fn ask<T>(&self, question: impl FnOnce(&mut ConnectionState) -> T) -> T {
         let mut state = self.lock();
         let answer = question(&mut state);
@@ -192,7 +196,7 @@ impl SharedConnection {
         answer
     }
 
-    /// How to wait for this connection, if a task waits for data of it and some is there.
+    /// Returns the connection's busy-poll mode if it is readable and a task is waiting to read it.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn data_for_task(&self) -> Option<aqueduct_proto::config::BusyPoll> {
         if !self.waiters(Side::Read).tasks.any() {
@@ -205,18 +209,19 @@ impl SharedConnection {
             .then(|| connection.config().busy_poll())
     }
 
-    /// Marks the connection as touched in this turn; true if it was not yet.
+    /// Marks the connection as needing a flush. Returns true if it was not marked before, in which
+    /// case the caller must add it to the event loop's list.
     pub(crate) fn touch(state: &mut ConnectionState) -> bool {
         !std::mem::replace(&mut state.touched, true)
     }
 
-    /// Whether the peer must be heard before the deadline is dealt with.
+    /// Whether the due timeout would blame the peer, so that the socket must be read first.
     pub(crate) fn is_overdue(&self, now: Time) -> bool {
         self.lock().connection().is_overdue(now)
     }
 
-    /// The deadline has come: the shard has forgotten it. All that the socket held has been read, if the
-    /// connection waits for its peer.
+    /// Handles a deadline that was removed from the shard's timers. If the connection is overdue,
+    /// the caller must have read its socket first.
     pub(crate) fn fire(&self, now: Time) -> MutexGuard<'_, ConnectionState> {
         let mut state = self.lock();
         let now = state.now(now);
@@ -228,8 +233,8 @@ impl SharedConnection {
         state
     }
 
-    /// The peer stays silent: perhaps this host's address has gone. Of an IPv4 address every send says so, but
-    /// Linux sends from an IPv6 address that it no longer has.
+    /// Replaces the socket if the peer is silent because this host has lost its address. With IPv4
+    /// every send reports that, but Linux keeps sending from an IPv6 address that it no longer has.
     fn check_local_address(&self, state: &mut ConnectionState, now: Time) {
         let is_silent = state.connection().pto_count() >= SILENT_TIMEOUTS;
         if is_silent
@@ -240,7 +245,7 @@ impl SharedConnection {
         }
     }
 
-    /// The socket has room again.
+    /// Locks the connection and ends its wait for space in the socket's send buffer.
     pub(crate) fn unpark(&self) -> MutexGuard<'_, ConnectionState> {
         let mut state = self.lock();
         state.parked = false;
@@ -254,14 +259,15 @@ impl SharedConnection {
         state
     }
 
-    /// The queue below the socket has taken what it had turned away, or never will.
+    /// Locks the connection and ends its wait for a device queue, once its batch is sent or
+    /// dropped.
     pub(crate) fn end_backpressure(&self) -> MutexGuard<'_, ConnectionState> {
         let mut state = self.lock();
         state.congested = false;
         state
     }
 
-    /// The loop has ended without having served this connection to its end.
+    /// Fails the connection and wakes its waiters, because the event loop has ended.
     pub(crate) fn orphan(&self) {
         let mut state = self.lock();
         state.orphaned = true;
@@ -271,7 +277,7 @@ impl SharedConnection {
         self.wake_waiters();
     }
 
-    /// Wakes everybody who waits, to look again.
+    /// Wakes all waiters, including one that is driving the event loop.
     pub(crate) fn wake_all(&self) {
         let led = self.lock().is_driven_by_another();
         self.wake_waiters();
@@ -296,7 +302,7 @@ impl SharedConnection {
 }
 
 impl Options {
-    /// How long an operation with this timeout may wait.
+    /// Returns how long an operation with this timeout may wait.
     pub(crate) fn limit(&self, timeout: Option<Duration>) -> Limit {
         match timeout {
             _ if self.nonblocking => Limit::Now,
@@ -312,7 +318,7 @@ impl ConnectionState {
         self.slot.unpacked()
     }
 
-    /// Runs a write of the application, whose data may then wait for further small writes.
+    /// Runs an application write, and marks its data as eligible for coalescing.
     pub(crate) fn write(
         &mut self,
         write: impl FnOnce(&mut Connection) -> Result<usize, WriteError>,
@@ -322,32 +328,35 @@ impl ConnectionState {
         written
     }
 
-    /// The time to tell the connection: it never runs backwards, whichever thread read its clock first.
+    /// Returns the time to pass to the connection. It never decreases, even if threads take the
+    /// lock in a different order than they read the clock.
     pub(crate) fn now(&mut self, now: Time) -> Time {
         self.latest = self.latest.max(now);
         self.latest
     }
 
-    /// Packs the connection again if it was unpacked for a look alone.
+    /// Packs the connection again if it was unpacked but is still idle.
     pub(super) fn compact(&mut self) {
         self.slot.compact(self.latest);
     }
 
-    /// Whether a deadline of the connection has come.
+    /// Whether one of the connection's timers has expired.
     fn is_due(&mut self, now: Time) -> bool {
         let due = self.connection().poll_timeout();
         due.is_some_and(|due| due.at <= now)
     }
 
-    /// Whether the thread that takes this turn waits for the connection, and will drain it when it has seen what came: an
-    /// answer then carries the acknowledgement. But what waits to be sent, and who waits for more room, comes first.
+    /// Whether the event loop can skip the flush, because the driving thread is waiting for this
+    /// connection and will flush it after reading. A response can then carry the ACK. The flush is
+    /// not skipped if there is data or a window update to send.
     pub(super) fn is_left_to_waiter(&mut self) -> bool {
         self.driver == Some(current_id())
             && self.connection().unread() <= SHORT_MESSAGE
             && self.connection().is_quiet()
     }
 
-    /// Whether a thread other than this one sleeps in the poll for this connection's sake.
+    /// Whether another thread is driving the event loop while it waits for this connection. Only a
+    /// mailbox wakeup reaches that thread.
     fn is_driven_by_another(&self) -> bool {
         self.driver.is_some_and(|driver| driver != current_id())
     }

@@ -11,7 +11,7 @@ use super::sys::{AtomicBool, Mutex, MutexGuard, Registry, Token, Waker, lock};
 use super::timers::Timers;
 use super::udp::batches::Batches;
 
-/// The waker's token; sockets have others.
+/// The token of the mailbox's waker. No socket uses it.
 pub(crate) const WAKER: Token = Token(0);
 
 /// A shard's timers, mailbox and buffers. Their locks come last in the lock order.
@@ -39,7 +39,7 @@ impl ShardContext {
         lock(&self.timers)
     }
 
-    /// Whether the loop has ended: nothing new can be served.
+    /// Whether the event loop has ended, so that the shard cannot serve new connections.
     pub(crate) fn has_ended(&self) -> bool {
         self.ended.load(Ordering::Acquire)
     }

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! While the lock is free, the background thread watches the loop from its [`Standby`]. The one
-//! exception is [`Handover::Deferred`], which never applies while anything waits on the shard.
+//! exception is [`Handover::Deferred`], which never applies while a thread or task waits on the
+//! shard.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -22,13 +23,13 @@ use aqueduct_proto::endpoint::Handle;
 
 use super::sys::{AtomicBool, Condvar, Mutex, MutexGuard, Registry, Standby, lock};
 
-/// After a deferred handover, the background thread takes the lock within two of these.
+/// After a deferred handover, the background thread takes the lock within two ticks.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
-/// How often the background thread returns to standby after an application thread has driven. After
-/// that it keeps the lock, which saves two system calls per event.
+/// How many times the background thread returns to standby after an application thread has driven.
+/// After that it keeps the lock, which saves two system calls per event.
 const STANDBY_ROUNDS: u8 = 8;
-/// Waits of readers and writers that a thread in `accept` serves before it must hand over. A
-/// connection for a single request ends before a handover would pay off.
+/// How many reads or writes may block while a thread in `accept` drives, before that thread must
+/// hand over. A connection for a single request ends before a handover would pay off.
 const WAITS_SERVED_BY_ACCEPTOR: u8 = 4;
 
 /// Guards the state of an event loop.
@@ -52,24 +53,24 @@ struct State<T> {
     handover: Handover,
     /// A thread waits for the holder to release the lock.
     asked: bool,
-    /// Threads that wait to read or to write, including the holder.
+    /// The number of threads that wait to read or to write, including the holder.
     waiting: usize,
-    /// Threads that wait in `accept`.
+    /// The number of threads that wait in `accept`.
     accepting: usize,
-    /// Readers and writers that have waited since a thread last entered `accept`.
+    /// The number of reads and writes that have blocked since a thread last entered `accept`.
     waits_since_accept: u8,
-    /// How often application threads have released the lock.
+    /// How many times application threads have released the lock.
     releases: u64,
-    /// What is left of [`STANDBY_ROUNDS`].
+    /// How many of the [`STANDBY_ROUNDS`] remain.
     standby_rounds: u8,
     /// The background thread sleeps without a timeout.
     asleep: bool,
-    /// A tokio task takes the place of the background thread.
+    /// A tokio task replaces the background thread.
     driven: bool,
-    /// The task found the lock taken.
+    /// The driver task found the lock taken, and must be woken when it is released.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     missed: bool,
-    /// The loop is to end, or has ended.
+    /// The loop has been told to end, or has ended.
     ended: bool,
 }
 
@@ -88,7 +89,7 @@ pub(crate) enum Handover {
     /// As soon as the loop has an event.
     OnEvent,
     /// After a [`TICK`] in which no application thread has driven. This is for a sole waiter that
-    /// is about to return, and which a second thread would only slow down.
+    /// is expected to block again soon, and which a second thread would only slow down.
     Deferred,
 }
 
@@ -103,12 +104,12 @@ pub(crate) enum Step {
     Block,
 }
 
-/// What a thread of the application waits for.
+/// The priority of an application thread's claim to the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Rank {
-    /// A connection that nobody has accepted yet: makes way.
+    /// The thread waits in `accept`, and hands the lock to a reader or writer on request.
     Accept,
-    /// Its own connection.
+    /// The thread waits on a stream, and keeps the lock until its wait ends.
     Stream,
 }
 
@@ -174,9 +175,10 @@ impl<T> DriverLock<T> {
         }
     }
 
-    // --- the background thread --------------------------------------------------------------------
+    // --- the background thread ---
 
-    /// Waits until the background thread is needed. Returns `None` when the loop is to end.
+    /// Blocks until the background thread is needed, and takes the lock. Returns `None` if the loop
+    /// must end.
     pub(crate) fn take_for_background(&self) -> Option<Box<T>> {
         let mut state = self.lock();
         // Whether a whole tick has passed without a release.
@@ -228,7 +230,8 @@ impl<T> DriverLock<T> {
         }
     }
 
-    /// Replaces the task, if any, with a background thread. Calls `spawn` unless there is one.
+    /// Replaces the driver task, if any, with a background thread. Calls `spawn` unless that thread
+    /// already exists.
     pub(crate) fn begin_background(
         &self,
         registry: &Arc<Registry>,
@@ -237,7 +240,7 @@ impl<T> DriverLock<T> {
         let mut state = self.lock();
         if self.standby.get().is_none() {
             let standby = Standby::new(registry)?;
-            // The new thread needs the mutex first, so it finds the standby set.
+            // The new thread first locks the mutex held here, so it will find the standby set.
             spawn()?;
             self.standby.get_or_init(|| standby);
         }
@@ -254,21 +257,22 @@ impl<T> DriverLock<T> {
         state.loop_state.take()
     }
 
-    // --- a runtime's task ---------------------------------------------------------------------------
+    // --- the driver task ---
 
-    /// Whether a runtime's task takes the turns.
+    /// Whether a tokio task drives the loop in place of the background thread.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn is_driven(&self) -> bool {
         self.lock().driven
     }
 
-    /// A runtime's task begins to take the turns.
+    /// Records that a tokio task now drives the loop.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn begin_task(&self) {
         self.lock().driven = true;
     }
 
-    /// Takes the turns if nobody holds them or asks for them. Otherwise whoever lets go tells the task.
+    /// Takes the lock for the driver task, unless a thread holds it or has requested it. In that
+    /// case the task is woken when the lock is released.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn take_for_driver(&self) -> Option<Box<T>> {
         let mut state = self.lock();
@@ -285,22 +289,22 @@ impl<T> DriverLock<T> {
         loop_state
     }
 
-    /// Lets go; whether the task wanted them meanwhile.
+    /// Releases the lock. Returns true if the task failed to take it meanwhile, and must run again.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn give_back_by_driver(&self, loop_state: Box<T>) -> bool {
         let mut state = self.lock();
         state.put(loop_state);
-        // A system call, whether or not anybody waits.
+        // Notify only on request, because it makes a system call even without a waiter.
         if state.asked {
             self.asking.notify_all();
         } else if !state.driven {
-            // A thread has taken over from the task, and found it at work.
+            // A background thread replaced the task while the task held the lock.
             self.hand_over(&mut state, Handover::Immediate);
         }
         std::mem::take(&mut state.missed)
     }
 
-    // --- threads of the application -----------------------------------------------------------------
+    // --- application threads ---
 
     /// Registers a waiting thread. Calls `interrupt` if the holder must be woken to hand over.
     pub(crate) fn enter(&self, target: WaitTarget, interrupt: impl FnOnce()) -> Ticket<T> {
@@ -343,7 +347,8 @@ impl<T> DriverLock<T> {
         ticket
     }
 
-    /// Waits for the holder to hand over. The caller must hold no lock, as the holder may need it.
+    /// Blocks until the driver lock is handed over. The caller must hold no other lock, because the
+    /// current holder may need it.
     pub(crate) fn obtain(&self, ticket: &mut Ticket<T>) {
         let mut state = self.lock();
         while state.loop_state.is_none() && !state.ended {
@@ -372,7 +377,8 @@ impl<T> DriverLock<T> {
         }
     }
 
-    /// Stops the event loop. Returns true if no background thread will end the shard.
+    /// Stops the event loop. Returns true if the caller must end the shard, because there is no
+    /// background thread to do so.
     pub(crate) fn stop(&self, ticket: &mut Ticket<T>) -> bool {
         let mut state = self.lock();
         state.ended = true;
@@ -452,7 +458,8 @@ impl<T> State<T> {
         self.holder == Holder::Nobody && !self.asked
     }
 
-    /// Whether a thread that has just begun to wait is worth a handover.
+    /// Whether a thread that has just begun to wait should request the lock. It should if no other
+    /// waiter has the same or a higher rank.
     fn is_best(&self, rank: Rank) -> bool {
         match rank {
             Rank::Stream => self.waiting == 1,
@@ -466,14 +473,15 @@ impl<T> State<T> {
     }
 }
 
-/// What a waiting thread has to do.
+/// What a waiting thread must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Role {
-    /// Take a turn: [`Waiting::iterate`].
+    /// It holds the driver lock, and runs an iteration of the event loop.
     Driver,
-    /// Let go of every lock and call [`Waiting::obtain`].
+    /// It has requested the driver lock. It releases all other locks and calls
+    /// [`DriverLock::obtain`].
     Requester,
-    /// Sleep until woken.
+    /// It sleeps until the driver wakes it.
     Follower,
 }
 
@@ -488,7 +496,8 @@ pub(crate) struct Ticket<T> {
 }
 
 impl<T> Ticket<T> {
-    /// Whether at most one reader or writer was waiting on entry. Others would need the CPU.
+    /// Whether the thread may busy-poll. It may not if several readers or writers were waiting on
+    /// entry, because they need the CPU.
     pub(crate) fn may_spin(&self) -> bool {
         self.is_alone
     }
@@ -506,17 +515,17 @@ impl<T> Ticket<T> {
     }
 }
 
-/// What the thread that takes the turns waits for.
+/// What the thread or task that drives the event loop is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) enum WaitTarget {
-    /// Nothing of its own.
+    /// Nothing in particular.
     #[default]
     Nothing,
     /// A packet for this connection.
     Packet(Handle),
-    /// Somebody new.
+    /// An incoming connection.
     Arrival,
-    /// Data for any connection whose task waits for some.
+    /// Data on any connection that a task is waiting to read.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     Data,
 }

@@ -1,7 +1,8 @@
-//! One turn of the loop: wait, receive, fire, drain, send. A plain function; it owns no thread.
+//! One iteration of the event loop: wait, receive, fire timers, flush connections and retry sends.
 //!
-//! A turn that finds much to receive stops after [`DATAGRAMS_PER_ITERATION`] datagrams, so that deadlines
-//! and senders get their turn; it does not sleep before it has received the rest.
+//! The loop has no thread of its own. The holder of the driver lock runs it. An iteration stops
+//! receiving after [`DATAGRAMS_PER_ITERATION`] datagrams, so that timers and senders are not
+//! starved. The loop does not sleep until it has received the rest.
 
 mod errors;
 mod flush;
@@ -30,57 +31,58 @@ use super::shard::{Shard, ShardState};
 use super::sys::clock;
 use super::sys::socket::{RecvBatch, is_packet_error};
 
-/// Datagrams that one turn receives, empty and broken ones included; the train that reaches it is
-/// finished.
+/// The most datagrams that one iteration receives, including empty and malformed ones. The GRO
+/// batch that reaches the limit is still processed whole.
 const DATAGRAMS_PER_ITERATION: usize = 64;
-/// Connections for which one iteration receives. Their applications can respond within the shortest
-/// ACK delay, so the responses carry the ACKs.
+/// The most connections for which one iteration receives. Their applications can then respond
+/// within the shortest ACK delay, so the responses carry the ACKs.
 pub(crate) const CONNECTIONS_PER_ITERATION: usize = 32;
-/// Deadlines that one iteration fires. Without a bound, an overloaded loop would send probes instead
-/// of reading the responses that make them unnecessary.
+/// The most deadlines that one iteration fires. Without a bound, an overloaded loop would send
+/// probes instead of reading the ACKs that make them unnecessary.
 const DEADLINES_PER_ITERATION: usize = 64;
-/// A longer datagram counts as several. On loopback 64 are more than a window: the sender would stand still while all of it is
-/// received, and its beginning would have left the processor's cache before it is read.
+/// A datagram counts once per this many bytes. On loopback, 64 full-size datagrams exceed a window,
+/// so the sender would stall while they are received, and the first ones would be evicted from the
+/// CPU cache before the application reads them.
 const DATAGRAM_BYTES: usize = 8 << 10;
-/// Datagrams that are received before a connection is told that its peer was silent for too long: those that a
-/// socket's buffer of 8 MiB holds, at 2 KiB each. Who sends more, of whatever, stops no timer by it.
+/// The most datagrams that are read before a timeout that blames the peer fires. An 8 MiB socket
+/// buffer holds this many at 2 KiB each. The limit keeps a flood from postponing timeouts forever.
 const DATAGRAMS_BEFORE_TIMEOUT: usize = 4_096;
-/// Turns in a row that ask only the sockets that were ready, before one asks for all events: what comes to the
-/// others waits no longer than these take.
+/// The most consecutive iterations that read only sockets known to be ready, without polling for
+/// events. This bounds the delay for the other sockets.
 const UNASKED_MAX: u32 = 8;
-/// A train of fewer datagrams is short: if it was what a waiting thread waits for, it gets it before the socket is
-/// asked for more.
+/// If a batch of fewer datagrams contains what the driving thread waits for, the iteration stops
+/// receiving, so that the thread gets it without another system call.
 const SHORT_BATCH: usize = 8;
 
-/// Whether the loop goes on.
+/// Whether the event loop continues after an iteration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Flow {
     Continue,
     Stop,
 }
 
-/// What a glance has found.
+/// The result of [`EventLoop::poll_hot`].
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum HotPoll {
     Nothing,
     Something,
-    /// What a task waits for, and how its connection wants to be waited for.
+    /// Data that a task is waiting for, and the busy-poll mode of its connection.
     Data(BusyPoll),
     /// A batch of a bulk transfer.
     Bulk,
 }
 
-/// How a thread wants to wait in its turns.
+/// How the driving thread waits during its iterations.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct WaitOptions {
-    /// When the wait ends; `None`: never.
+    /// The deadline of the wait, if it has one.
     pub(crate) limit: Option<Time>,
-    /// What it waits for.
+    /// What the thread waits for.
     pub(crate) target: WaitTarget,
-    /// Until when it looks again and again before it sleeps.
+    /// The time until which the thread busy-polls before it sleeps.
     pub(crate) spin_until: Time,
-    /// Whether it has slept.
+    /// Set by the event loop once the thread has slept.
     pub(crate) slept: bool,
 }
 
@@ -95,8 +97,10 @@ impl<'a> EventLoop<'a> {
         EventLoop { shard, state }
     }
 
-    /// Takes one turn; waits as `options` says. The clock is read after the wait; again after every train that was
-    /// received; and again before a connection is told that its peer was silent.
+    /// Runs one iteration, waiting as `options` specifies.
+    ///
+    /// The clock is read after the wait, after each received batch, and before a timeout that
+    /// blames the peer.
     pub(crate) fn iterate(&mut self, options: &mut WaitOptions) -> io::Result<Flow> {
         if !self.state.ready.is_empty()
             && self.state.erring.is_empty()
@@ -117,8 +121,10 @@ impl<'a> EventLoop<'a> {
         })
     }
 
-    /// Receives from the socket that had something last, and asks for no events: of all that a wake-up costs, only what its data needs.
-    /// A whole turn must follow before anybody sleeps. With `bulk_is_data`, it never reports `Bulk`.
+    /// Receives from the last active socket without polling for events, which minimizes latency.
+    ///
+    /// A full iteration must follow before the driver sleeps. With `bulk_is_data`, it never returns
+    /// `Bulk`.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn poll_hot(&mut self, bulk_is_data: bool) -> (Flow, HotPoll) {
         let Some(hot) = self.state.hot.clone() else {
@@ -139,7 +145,8 @@ impl<'a> EventLoop<'a> {
         (self.finish(now), found)
     }
 
-    /// Whether a task waits for data that has come in this turn, and how its connection wants to be waited for.
+    /// Returns the busy-poll mode of a connection that received data for a waiting task in this
+    /// iteration, if there is one.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     fn data(&self) -> Option<BusyPoll> {
         self.state
@@ -161,14 +168,14 @@ impl<'a> EventLoop<'a> {
         !self.state.has_consumed_event && self.state.erring.is_empty() && self.arm_timer()
     }
 
-    /// All of a turn but its wait.
+    /// Runs the steps of an iteration that follow the wait.
     fn serve(&mut self, now: Time, target: WaitTarget) -> Flow {
         self.sort_events();
         self.receive(now, DATAGRAMS_PER_ITERATION, target);
         self.finish(now)
     }
 
-    /// All of a turn after it has received.
+    /// Runs the steps of an iteration that follow receiving.
     fn finish(&mut self, now: Time) -> Flow {
         let mut flow = self.run_commands();
         if self.fire(now) == Flow::Stop {
@@ -180,14 +187,14 @@ impl<'a> EventLoop<'a> {
         flow
     }
 
-    /// Puts a socket on the list of those to receive from.
+    /// Adds a socket to the list of those to receive from.
     fn mark_ready(&mut self, udp: &Arc<Udp>) {
         if !udp.is_ready.swap(true, Ordering::Relaxed) {
             self.state.ready.push_back(udp.clone());
         }
     }
 
-    /// Puts the sockets that reported something on their lists.
+    /// Adds each socket that reported an event to the lists for reading, writing and errors.
     fn sort_events(&mut self) {
         if self.state.events.is_empty() {
             return;
@@ -216,7 +223,7 @@ impl<'a> EventLoop<'a> {
         }
     }
 
-    /// Does what other threads asked for.
+    /// Runs the commands in the mailbox.
     fn run_commands(&mut self) -> Flow {
         let mut flow = Flow::Continue;
         for command in self.shard.context.mailbox.take() {
@@ -231,10 +238,10 @@ impl<'a> EventLoop<'a> {
         flow
     }
 
-    // --- step 2: receive ------------------------------------------------------------------------
+    // --- step 2: receive ---
 
-    /// Receives from each ready socket in turn, until all are empty, `most` datagrams have come, or the `target` of
-    /// who takes the turn; how many came.
+    /// Receives from the ready sockets round-robin, until all are empty, `most` datagrams have been
+    /// read or `target` may be satisfied. Returns the number of datagrams.
     fn receive(&mut self, now: Time, most: usize, target: WaitTarget) -> usize {
         for udp in std::mem::take(&mut self.state.erring) {
             if self.receive_errors(&udp, now) {
@@ -249,8 +256,8 @@ impl<'a> EventLoop<'a> {
             };
             match udp.receive(&mut self.state.receiver) {
                 Ok(batch) => {
-                    // What was received came before this moment, but perhaps after `now`, if the thread was stopped
-                    // in between; told the earlier time, a connection would measure less than the round trip.
+                    // Read the clock again. If the thread was preempted, the batch may have arrived
+                    // after `now`, and the stale time would give an RTT sample below the true RTT.
                     let now = clock::now().max(now);
                     let came = self.deliver(&udp, now, &batch);
                     datagrams += came;
@@ -286,7 +293,7 @@ impl<'a> EventLoop<'a> {
         datagrams
     }
 
-    /// Whether what the thread that takes the turn waits for may have come.
+    /// Whether this iteration may have received what the driver is waiting for.
     fn is_granted(&self, target: WaitTarget) -> bool {
         match target {
             WaitTarget::Nothing => false,
@@ -299,7 +306,7 @@ impl<'a> EventLoop<'a> {
         }
     }
 
-    /// Passes a train of datagrams on; how many there were.
+    /// Routes a received batch to its connections. Returns how many datagrams it counts as.
     fn deliver(&mut self, udp: &Arc<Udp>, now: Time, batch: &RecvBatch) -> usize {
         if batch.len == 0 {
             return 1;
@@ -332,7 +339,7 @@ impl<'a> EventLoop<'a> {
         batch.len.div_ceil(batch.stride.clamp(1, DATAGRAM_BYTES))
     }
 
-    /// Gives connections up that stand still, if the endpoint's memory is used up.
+    /// Aborts stalled connections while the endpoint's memory budget is exhausted.
     fn evict_stalled(&mut self, state: &mut ShardState, now: Time) {
         while let Some((handle, eviction)) = state.endpoint.poll_eviction_at(now) {
             let Some(conn) = state.conn(handle) else {
@@ -346,9 +353,9 @@ impl<'a> EventLoop<'a> {
         }
     }
 
-    // --- step 3: fire ---------------------------------------------------------------------------
+    // --- step 3: fire timers ---
 
-    /// Fires the deadlines that have come: the connections', then the shard's own.
+    /// Fires the expired deadlines of connections, then runs the shard's housekeeping if it is due.
     fn fire(&mut self, now: Time) -> Flow {
         for _ in 0..DEADLINES_PER_ITERATION {
             let due = self.shard.context.timers().pop_due(now);
@@ -374,15 +381,15 @@ impl<'a> EventLoop<'a> {
         }
     }
 
-    /// Fires deadlines that mean silence of the peer, after its socket has been read to the end, or `most`
-    /// datagrams of it: what came between the poll and now, or was too much for one turn, may be the answer
-    /// that is missed.
+    /// Fires the timeouts that blame a peer, after reading their sockets until they are empty or
+    /// `most` datagrams are read. The missing ACK may have arrived after the poll, or may be queued
+    /// behind more datagrams than one iteration reads.
     fn fire_overdue(&mut self, now: Time, most: usize) {
         if self.state.overdue.is_empty() {
             return;
         }
         let now = clock::now().max(now);
-        // The list's memory stays its own.
+        // The list is put back below, to keep its allocation.
         let mut overdue = std::mem::take(&mut self.state.overdue);
         for conn in &overdue {
             self.mark_ready(conn.udp());
@@ -401,7 +408,8 @@ impl<'a> EventLoop<'a> {
     }
 }
 
-/// Whether an error of a receive is the news of one packet, with more to receive behind it.
+/// Whether a receive error leaves the socket readable: an interrupt, or an ICMP error about a
+/// packet.
 fn is_passing(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Interrupted || is_packet_error(error)
 }

@@ -1,6 +1,7 @@
-//! What one loop serves: its sockets, its connections, their deadlines; and how threads reach them.
+//! The sockets, connections and deadlines of one event loop.
 //!
-//! Order of locks: shard, then one cell, then the leaves (timers, a port's queue, the pool of batches).
+//! The lock order is the shard, then one connection, then the timers, a socket's send queue or the
+//! batch pool.
 
 pub(super) mod connection_ref;
 pub(super) mod group;
@@ -40,37 +41,38 @@ use super::timers::slot_index;
 use super::udp::pool::SocketPool;
 use super::waiters::Waiters;
 
-/// When it is tried again to send what was full.
+/// The delay before packets that met send backpressure are retried.
 const RETRY: Duration = Duration::from_millis(1);
 
 /// The accept queue of a listener.
 pub(crate) type Backlog = AcceptQueue<OwnedConnection>;
 
-/// What one loop serves.
+/// One event loop with its sockets and connections.
 #[derive(Debug)]
 pub(crate) struct Shard {
     state: Mutex<ShardState>,
     pub(crate) context: Arc<ShardContext>,
-    /// Who takes the turns.
+    /// Held by the thread or task that runs the event loop.
     pub(crate) driver_lock: DriverLock<LoopState>,
-    /// Who serves the same address, if others do.
+    /// Set if other shards share this shard's address.
     group: OnceLock<ShardGroup>,
     /// See [`Shard::notify_when_expendable`].
     on_expendable: OnceLock<fn()>,
-    /// Who waits until no connection is left.
+    /// Threads and tasks that wait until the shard has no connections.
     idle: Waiters,
-    /// The process that it serves: one that was forked off has its memory and its sockets, but nobody who serves them.
+    /// The process that created the shard. A forked child inherits the memory and the sockets, but
+    /// no thread that drives them.
     process: Process,
     /// Set if a runtime drives the shard, or has done so.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(super) task: OnceLock<Arc<task_state::TaskState>>,
 }
 
-/// What the shard's mutex guards.
+/// The part of a shard that its mutex guards.
 #[derive(Debug)]
 pub(crate) struct ShardState {
     pub(crate) endpoint: endpoint::Endpoint,
-    /// Where the endpoint writes its answers.
+    /// The buffer for the endpoint's stateless replies.
     pub(crate) reply: Batch,
     latest: Time,
     connections: Vec<Option<Arc<SharedConnection>>>,
@@ -81,13 +83,14 @@ pub(crate) struct ShardState {
     wake_idle_at: Option<Time>,
     /// When to check whether a disowned shard has become expendable.
     check_expendable_at: Option<Time>,
-    /// Sockets that hold what they, or a queue below them, did not take, each once, and when to try it again, in that order.
+    /// Sockets with packets that met backpressure, each listed once, ordered by their retry times.
     retries: Vec<(Time, Arc<Udp>)>,
     pub(crate) backlog: Option<Arc<Backlog>>,
     pub(crate) handshakes: Handshakes,
-    /// Whether new connections can still come: somebody holds the endpoint, or it is the process's own.
+    /// Whether new connections are still possible, because an endpoint, the process or a runtime
+    /// owns the shard.
     owned: bool,
-    /// Until when the last connections' peers may still need an answer.
+    /// The end of the last TIME_WAIT period. Until then, a peer may still need a reply.
     quiet_at: Time,
 }
 
@@ -122,7 +125,8 @@ impl Shard {
         })
     }
 
-    /// Whether this is another process, which was forked off: what it did here its parent's peers would hear.
+    /// Whether the caller is a forked child. It must not use the shard, because its packets would
+    /// reach the parent's peers.
     pub(crate) fn is_inherited(&self) -> bool {
         self.process.is_parent()
     }
@@ -168,12 +172,12 @@ impl Shard {
         }
     }
 
-    /// Who serves the same address, if others do.
+    /// Returns the shard's group, if other shards share its address.
     pub(super) fn group(&self) -> Option<&ShardGroup> {
         self.group.get()
     }
 
-    /// Begins a connection over `udp`; its first packet leaves before this returns.
+    /// Starts a connection on `udp`, and sends its SYN before returning.
     pub(crate) fn connect(
         self: &Arc<Self>,
         udp: &Arc<Udp>,
@@ -193,7 +197,7 @@ impl Shard {
         let conn = ConnectionRef::new(self, conn);
         let orphan = self.context.has_ended();
         if orphan {
-            // Nobody will take it out later.
+            // The loop has ended, so nothing else would remove the connection.
             state.remove(now, &conn, Farewell::Spent);
             self.abandon(state, udp);
             conn.orphan();
@@ -204,7 +208,7 @@ impl Shard {
         Ok(OwnedConnection(conn))
     }
 
-    /// Closes a port whose only connection could not begin.
+    /// Closes `udp` if it was opened only for a connection that failed to start.
     fn abandon(&self, mut state: MutexGuard<'_, ShardState>, udp: &Arc<Udp>) {
         if udp.single {
             state.sockets.close(&self.context.registry, udp.token);
@@ -232,7 +236,7 @@ impl Shard {
         outcome.more
     }
 
-    /// Does what a drain found to be done outside the connection.
+    /// Applies the outcome of a flush to the endpoint and the shard.
     fn settle(&self, conn: &Arc<SharedConnection>, now: Time, outcome: &FlushOutcome) {
         let nothing = outcome.opened.is_none() && outcome.closed.is_none() && !outcome.is_held;
         if nothing && outcome.stalled.is_none() {
@@ -266,8 +270,9 @@ impl Shard {
         }
     }
 
-    /// Has the loop try again soon to send what a port holds. A full socket says when half of it is empty, which takes a slow device long;
-    /// a packet of somebody else finds room much sooner.
+    /// Schedules a retry of the packets that a socket has queued. The writable event is not enough:
+    /// it comes only when the send buffer is half empty, which takes long on a slow device, while
+    /// another connection's packet would fit much sooner.
     pub(crate) fn on_stall(&self, state: &mut ShardState, now: Time, udp: &Arc<Udp>) {
         if udp.is_stalled() {
             udp.watch_writable(&self.context.registry);
@@ -277,7 +282,7 @@ impl Shard {
         }
     }
 
-    /// Tells the timers when the shard itself must be looked at, and wakes the loop if it sleeps longer.
+    /// Updates the housekeeping deadline, and wakes the event loop if it would sleep past it.
     pub(crate) fn plan_housekeeping(&self, state: &ShardState) {
         let housekeeping = [
             state.endpoint.poll_timeout(),
@@ -294,7 +299,7 @@ impl Shard {
         }
     }
 
-    /// Does the chores that are due; the sockets that hold what was not taken.
+    /// Runs the housekeeping that is due. Returns the sockets whose queued packets must be retried.
     pub(crate) fn run_housekeeping(&self, now: Time) -> Vec<Arc<Udp>> {
         let mut state = self.lock();
         let now = state.now(now);
@@ -323,25 +328,27 @@ impl Shard {
         retries
     }
 
-    /// Nobody will begin a connection here any more.
+    /// Records that no new connections will be opened, so the loop can end after the last one.
     pub(crate) fn disown(&self) {
         self.lock().owned = false;
         self.context.mailbox.send(Command::Review);
     }
 
-    /// Closes the sockets at once if nobody needs them, and none of their last peers an answer: whoever binds their address next
-    /// need not wait for a turn of the loop. Nobody may be opening another meanwhile.
+    /// Closes the sockets now if there are no connections and none is in TIME_WAIT, so that their
+    /// address can be bound again without waiting for the event loop. No thread may be opening a
+    /// socket in this shard concurrently.
     pub(crate) fn close_unused(&self) {
         let mut state = self.lock();
         let now = state.now(clock::now());
         let is_unused = state.live == 0 && self.group().is_none() && state.quiet_at <= now;
-        // What was said last, a reset perhaps, may wait for a full socket.
+        // A final packet, such as a reset, may still be queued behind a full socket.
         if is_unused && !state.sockets.hold_any() {
             state.sockets.close_all(&self.context.registry);
         }
     }
 
-    /// Whether the loop has nothing left to serve, now or ever. Closes what nobody needs.
+    /// Schedules the sockets to close if the shard is disowned and has no connections. Returns true
+    /// once they are closed and the loop can end.
     pub(crate) fn review(&self) -> bool {
         let mut state = self.lock();
         if state.owned || state.live > 0 {
@@ -352,7 +359,7 @@ impl Shard {
         state.sockets.is_empty()
     }
 
-    /// Closes the sockets of a shard that has nothing left to serve: those of an address together.
+    /// Schedules the sockets of a finished shard to close. The sockets of a group close together.
     fn retire(&self, state: &mut ShardState) {
         let at = match self.group() {
             Some(group) => group.leave(state.quiet_at),
@@ -363,7 +370,7 @@ impl Shard {
         }
     }
 
-    /// The loop has ended. Every connection that is left ends with it, and every waiter is told.
+    /// Ends the shard after its loop has stopped: fails all connections and wakes all waiters.
     pub(crate) fn end(&self) {
         self.context.end();
         drop(self.driver_lock.end());
@@ -386,7 +393,7 @@ impl Shard {
         }
     }
 
-    /// The connections that are not over.
+    /// Returns the connections that have not closed.
     pub(crate) fn connections(self: &Arc<Self>) -> Vec<ConnectionRef> {
         self.lock()
             .connections
@@ -396,7 +403,8 @@ impl Shard {
             .collect()
     }
 
-    /// Lets strangers open connections; false if there is a listener already.
+    /// Starts admitting incoming connections. Returns false if there already is a listener or the
+    /// loop has ended.
     pub(crate) fn listen(&self, backlog: &Arc<Backlog>) -> bool {
         let mut state = self.lock();
         if state.backlog.is_some() || self.context.has_ended() {
@@ -409,7 +417,7 @@ impl Shard {
         true
     }
 
-    /// Lets nobody in any more; what was not accepted is reset.
+    /// Stops admitting incoming connections, and resets those that were not accepted.
     pub(crate) fn unlisten(&self, backlog: &Arc<Backlog>) {
         if self.is_inherited() {
             return;
@@ -439,7 +447,7 @@ impl Shard {
         }
     }
 
-    /// There is room in the backlog again.
+    /// Resumes admitting connections after `accept` has freed space in the queue.
     pub(crate) fn resume(&self, backlog: &Arc<Backlog>) {
         let mut state = self.lock();
         if state.backlog.is_some() && backlog.has_room() {
@@ -451,19 +459,20 @@ impl Shard {
 }
 
 impl ShardState {
-    /// The time to tell the endpoint: it never runs backwards.
+    /// Returns the time to pass to the endpoint, which never decreases.
     pub(crate) fn now(&mut self, now: Time) -> Time {
         self.latest = self.latest.max(now);
         self.latest
     }
 
-    /// The connection with this handle, if it is not over.
+    /// Returns the connection with this handle, unless it has closed.
     pub(crate) fn conn(&self, handle: Handle) -> Option<&Arc<SharedConnection>> {
         let conn = self.connections.get(slot_index(handle))?.as_ref();
         conn.filter(|conn| conn.handle == handle)
     }
 
-    /// Aborts a handshake for lack of room. Returns the connection if it must be flushed.
+    /// Aborts a handshake that was evicted from the table. Returns the connection if the caller
+    /// must add it to the flush list.
     pub(crate) fn abort_handshake(&self, handle: Handle) -> Option<Arc<SharedConnection>> {
         let conn = self.conn(handle)?;
         let mut held = conn.lock();
@@ -471,12 +480,12 @@ impl ShardState {
         SharedConnection::touch(&mut held).then(|| conn.clone())
     }
 
-    /// The socket whose events have this token.
+    /// Returns the socket that is registered with this token.
     pub(crate) fn udp(&self, token: Token) -> Option<&Arc<Udp>> {
         self.sockets.get(token)
     }
 
-    /// Puts a new connection on the table.
+    /// Adds a new connection to the table.
     pub(crate) fn insert(
         &mut self,
         shard: &Arc<Shard>,

@@ -1,5 +1,7 @@
-//! What the runtime stands on: the system's locks, threads and events. In the model (`tests/model`) they are those
-//! of a world in which a test chooses who goes on at each step, and the same runtime is compiled over them.
+//! The system's locks, threads, clock and event polling.
+//!
+//! `tests/model` compiles the same runtime against simulated versions, where a test scheduler
+//! chooses which thread runs at each step.
 
 pub(crate) mod clock;
 #[cfg(model)]
@@ -49,7 +51,7 @@ pub(crate) use model::{
     Waker, current_id,
 };
 
-/// In the model any thread may go on at any step.
+/// Does nothing, because the model's scheduler may switch threads at any step.
 #[cfg(model)]
 pub(super) fn yield_now() {}
 
@@ -66,13 +68,13 @@ pub(super) fn current_id() -> ThreadId {
     MARKER.with(|marker| ThreadId(std::ptr::NonNull::from(marker).addr()))
 }
 
-/// Locks a mutex. Poison is passed over: a panic of one thread must not become one of another, and a
-/// loop that panicked is told to all waiters by its end.
+/// Locks a mutex and ignores poisoning, so that one thread's panic does not spread to others. If
+/// the event loop panics, ending its shard reports the failure to all waiters.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What an endpoint draws all its random numbers from.
+/// Returns a seed for an endpoint's random number generator.
 #[cfg(not(model))]
 pub(super) fn seed() -> io::Result<[u8; 32]> {
     let mut seed = [0; 32];

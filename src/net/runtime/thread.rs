@@ -1,4 +1,4 @@
-//! The thread that takes the turns of one shard, unless a thread of the application does.
+//! The background thread, which drives a shard's event loop while no application thread does.
 
 pub(super) mod shards;
 
@@ -13,7 +13,7 @@ use super::event_loop::{EventLoop, Flow, WaitOptions};
 use super::shard::Shard;
 use super::sys::Builder;
 
-/// Has a thread serve the shard from here on, `aqueduct-0`, `aqueduct-1` and so on, if none does.
+/// Starts the shard's background thread, unless it has one. Threads are named `aqueduct-N`.
 pub(crate) fn serve(shard: &Arc<Shard>) -> io::Result<()> {
     static NUMBER: AtomicUsize = AtomicUsize::new(0);
     let registry = &shard.context.registry;
@@ -29,8 +29,9 @@ pub(crate) fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> io::Re
     without_signals(|| Builder::new().name(name).spawn(run).map(drop))
 }
 
-/// Starts a thread that takes no signals but those that mean itself: the others are for the threads of the application, which
-/// may have blocked them to wait for one.
+/// Calls `spawn` with all signals blocked except faults and `SIGPROF`, so that the new thread
+/// inherits that mask. The application may have blocked signals in order to wait for them, and a
+/// library thread must not receive them instead.
 #[cfg(all(target_os = "linux", not(model)))]
 pub(crate) fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
     use nix::sys::signal::{SigSet, SigmaskHow, Signal};
@@ -50,7 +51,7 @@ pub(crate) fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
     let before = others.thread_swap_mask(SigmaskHow::SIG_SETMASK);
     let spawned = spawn();
     if let Ok(before) = before {
-        // It was valid a moment ago.
+        // Restoring the previous mask cannot fail.
         _ = before.thread_set_mask();
     }
     spawned
@@ -62,7 +63,7 @@ pub(crate) fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
 }
 
 fn run(shard: Arc<Shard>) {
-    // Its drop tells every stream, also when a panic unwinds past it.
+    // Dropping this guard ends the shard and fails its streams, even during a panic.
     let _ending = Ending(shard.clone());
     while let Some(mut loop_state) = shard.driver_lock.take_for_background() {
         loop {
@@ -90,7 +91,7 @@ fn run(shard: Arc<Shard>) {
     }
 }
 
-/// Ends the shard when the thread does, for whatever reason.
+/// Ends the shard when its thread exits, for any reason.
 struct Ending(Arc<Shard>);
 
 impl Drop for Ending {

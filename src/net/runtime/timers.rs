@@ -1,4 +1,4 @@
-//! When the loop of a shard has to look next, and whether it knows.
+//! Tracks a shard's deadlines, and ends the event loop's sleep in time for them.
 
 mod deadlines;
 
@@ -13,13 +13,13 @@ use super::sys::{Registry, TimerFd, clock};
 
 pub(super) use deadlines::slot_index;
 
-/// The deadlines, and until when the loop sleeps.
+/// A shard's deadlines, and the time at which its event loop will wake.
 #[derive(Debug)]
 pub(crate) struct Timers {
     deadlines: Deadlines,
-    /// When the shard itself has something to do.
+    /// The deadline of the shard's own housekeeping.
     housekeeping: Option<Time>,
-    /// Until when the loop sleeps; `Time::ZERO`: it is awake.
+    /// The end of the loop's current sleep, or `Time::ZERO` while it is awake.
     asleep_until: Time,
     timer: TimerFd,
 }
@@ -34,29 +34,29 @@ impl Timers {
         })
     }
 
-    /// Sets a connection's deadline; true if the loop must be woken to know.
+    /// Sets a connection's deadline. Returns true if the caller must wake the loop.
     pub(crate) fn set(&mut self, handle: Handle, at: Option<Time>) -> bool {
         self.deadlines.set(handle, at);
         at.is_some_and(|at| self.hurry(at))
     }
 
-    /// Sets the shard's own deadline; true if the loop must be woken to know.
+    /// Sets the housekeeping deadline. Returns true if the caller must wake the loop.
     pub(super) fn set_housekeeping(&mut self, at: Option<Time>) -> bool {
         self.housekeeping = at;
         at.is_some_and(|at| self.hurry(at))
     }
 
-    /// A connection is over.
+    /// Removes the deadline of a closed connection.
     pub(super) fn remove(&mut self, handle: Handle) {
         self.deadlines.remove(handle);
     }
 
-    /// Takes the next connection whose deadline has come.
+    /// Removes and returns the next connection whose deadline has expired.
     pub(crate) fn pop_due(&mut self, now: Time) -> Option<Handle> {
         self.deadlines.pop_due(now)
     }
 
-    /// Says until when the loop will sleep now (`None`: until it is woken).
+    /// Records that the loop is about to sleep, and returns its next deadline, if any.
     pub(crate) fn sleep(&mut self) -> Option<Time> {
         let next = [self.deadlines.earliest(), self.housekeeping]
             .into_iter()
@@ -75,12 +75,11 @@ impl Timers {
         (until != Time::MAX && !self.timer.set(now, until)).then(|| until - now)
     }
 
-    /// The loop is awake, and will look at every deadline before it sleeps.
+    /// Records that the loop is awake. It checks all deadlines before it sleeps again.
     pub(crate) fn awake(&mut self) {
         self.asleep_until = Time::ZERO;
     }
 
-    /// Whether the shard's own chores are due.
     pub(crate) fn is_housekeeping_due(&self, now: Time) -> bool {
         self.housekeeping.is_some_and(|at| at <= now)
     }

@@ -1,8 +1,9 @@
-//! A UDP socket in use: where it is, what it could not send yet, which paths take no offload.
+//! A shard's UDP socket, with send backpressure and a fallback for paths without GSO.
 //!
-//! Any thread may send. While the socket is full it is *stalled*: what was built stays here in order, no
-//! more is built, and the loop sends it when the socket says that it has room. A queue below it that is full,
-//! of a slow device, say, concerns only those who send by that way: they wait ([`retry_queue`]), and the others go on.
+//! Any thread may send. While the send buffer is full, the socket is *stalled*: unsent packets are
+//! queued here in order, no new ones are built, and the event loop sends them when there is space.
+//! A full device queue affects only the connections that are routed through it. They wait in the
+//! [`retry_queue`], and the others continue.
 
 pub(super) mod batches;
 pub(super) mod credit;
@@ -35,41 +36,43 @@ use super::sys::{
 pub(crate) struct UdpIo<W> {
     pub(crate) token: Token,
     pub(crate) local: SocketAddr,
-    /// Bytes of the socket's receive buffer, as the system counts them; 0 if it does not say.
+    /// The receive buffer size in the kernel's accounting, or 0 if it is unknown.
     pub(crate) receive_buffer: usize,
-    /// Divides that buffer after it has overflowed, unless the socket is `single`.
+    /// Divides the receive buffer among connections after an overflow, unless the socket is
+    /// `single`.
     pub(crate) credit: SharedCredit<W>,
-    /// Whether it serves one stream alone and goes with it.
+    /// Whether the socket carries a single stream, and closes after it.
     pub(crate) single: bool,
-    /// How it was opened.
+    /// The options that the socket was opened with.
     pub(crate) options: SocketOptions,
-    /// The connection that was opened on it.
+    /// The connection that was last opened on the socket.
     owner: Mutex<Option<Handle>>,
-    /// When it was last tried to open another socket in its place.
+    /// The time of the last attempt to replace the socket.
     reopened_at: Mutex<Option<Time>>,
-    /// `None` once it is closed.
+    /// The socket, or `None` once it is closed.
     socket: RwLock<Option<Socket>>,
     stalled: AtomicBool,
     send_queue: Mutex<SendQueue<W>>,
     retry_queue: RetryQueue<W>,
-    /// Whether `without_offload` has any entry: spares its lock on the hot path.
+    /// Whether `without_offload` has entries. This avoids taking its lock on the hot path.
     has_pauses: AtomicBool,
     without_offload: Mutex<VecDeque<(IpAddr, Time)>>,
     drops: AtomicU64,
-    /// Whether the loop has it on its list of sockets to read; only the loop looks.
+    /// Whether the socket is on the event loop's ready list. Only the loop uses this.
     pub(crate) is_ready: AtomicBool,
-    /// Failures that the next sends shall have, instead of being tried.
+    /// Injected failures, which the next sends return without sending.
     #[cfg(test)]
     faults: Mutex<VecDeque<SendFailure>>,
 }
 
-/// What waits for a full socket.
+/// The packets and connections that wait for space in the send buffer.
 #[derive(Debug)]
 struct SendQueue<W> {
     unsent: VecDeque<Unsent>,
-    /// Those who found it full.
+    /// Connections that found the socket full.
     starved: Vec<Arc<W>>,
-    /// Those who had their turn, and filled it: they go on after the others, or somebody who always has more would leave them nothing.
+    /// Connections whose send filled the socket. They resume last, so that a connection that always
+    /// has data cannot starve the others.
     sated: Vec<Arc<W>>,
 }
 
@@ -83,7 +86,7 @@ impl<W> Default for SendQueue<W> {
     }
 }
 
-/// Datagrams that were built, and counted as sent, before they turned out to find no room.
+/// Datagrams that their connection counts as sent, but that met backpressure.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Unsent {
     to: Transmit,
@@ -91,30 +94,30 @@ pub(crate) struct Unsent {
     segment: usize,
 }
 
-/// What became of a batch.
+/// The outcome of sending a batch.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Sent {
-    /// It left, or is as good as lost.
+    /// The batch was sent, or failed in a way that is treated as packet loss.
     All,
-    /// The socket did not take all of it: the port keeps the rest.
+    /// The send buffer is full, and the rest of the batch has been queued.
     Stalled,
-    /// A queue below the socket did not take this: [`UdpIo::hold`] it, or it is lost.
+    /// The device queue refused these datagrams. They are lost unless passed to [`UdpIo::hold`].
     Congested(Unsent),
-    /// The interface takes no datagrams of this size; `before` of them had left.
+    /// The datagrams exceed the interface's MTU. The first `before` datagrams were sent.
     TooLarge { before: usize },
-    /// This host has no way to the peer, or no longer the socket's address; `before` of them had left. The
-    /// others are as good as lost.
+    /// This host has no route to the peer, or has lost the socket's address. The first `before`
+    /// datagrams were sent, and the others are treated as lost.
     Away { before: usize },
 }
 
-/// How far the sending of a batch came.
+/// Where and why the sending of a batch stopped.
 struct Stuck {
-    /// Bytes that were sent.
+    /// The number of bytes that were sent.
     at: usize,
     why: Hindrance,
 }
 
-/// What stopped a batch.
+/// The reason why a batch was not sent completely.
 #[derive(Clone, Copy)]
 enum Hindrance {
     Full,
@@ -124,7 +127,7 @@ enum Hindrance {
 }
 
 impl<W> UdpIo<W> {
-    /// Opens a socket and has its events go to `token`.
+    /// Opens a socket and registers it with `token`.
     pub(crate) fn open(
         registry: &Registry,
         token: Token,
@@ -178,19 +181,19 @@ impl<W> UdpIo<W> {
         self.read_socket().is_some()
     }
 
-    /// Closes the socket, whoever still holds the port.
+    /// Closes the socket, even if other references to this value remain.
     pub(crate) fn close(&self, registry: &Registry) {
         let Some(mut socket) = self.write_socket().take() else {
             return;
         };
-        // Those that wait for it hold it themselves.
+        // Queued connections hold references to this socket, so drop them to break the cycle.
         let mut send_queue = lock(&self.send_queue);
         let unsent = std::mem::take(&mut *send_queue);
         self.stalled.store(false, Ordering::Release);
         drop(send_queue);
         drop(unsent);
         self.retry_queue.clear();
-        // Linux forgets a socket with its last descriptor.
+        // Linux removes a socket from epoll when its last descriptor closes.
         if cfg!(all(target_os = "linux", not(model))) {
             return;
         }
@@ -199,7 +202,8 @@ impl<W> UdpIo<W> {
         }
     }
 
-    /// Sends a batch. Keeps what a full socket does not take; the caller then tells the loop why.
+    /// Sends a batch, and queues the rest if the send buffer fills. The caller must then schedule a
+    /// retry.
     pub(crate) fn send(&self, now: Time, to: &Transmit, batch: &Batch) -> Sent {
         let to = self.addressed(to);
         let segment = batch.segment_size();
@@ -219,7 +223,7 @@ impl<W> UdpIo<W> {
             Hindrance::Full => {
                 let mut send_queue = lock(&self.send_queue);
                 if self.read_socket().is_none() {
-                    // It was closed meanwhile, and nobody will try again.
+                    // The socket was closed meanwhile, so a queued packet would never be retried.
                     return Sent::All;
                 }
                 send_queue.unsent.push_back(rest());
@@ -229,7 +233,7 @@ impl<W> UdpIo<W> {
         }
     }
 
-    /// Only a socket that is bound to all addresses needs to be told from which to send.
+    /// Removes the source address from `to`, unless the socket is bound to a wildcard and needs it.
     fn addressed(&self, to: &Transmit) -> Transmit {
         let from_ip = to
             .from_ip
@@ -237,18 +241,18 @@ impl<W> UdpIo<W> {
         Transmit { from_ip, ..*to }
     }
 
-    /// Whether the socket is full: build nothing for it.
+    /// Whether the send buffer is full. Callers must not build packets while it is.
     pub(crate) fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Acquire)
     }
 
-    /// Whether anything waits here that a connection has sent.
+    /// Whether any packets are queued because of backpressure.
     pub(crate) fn holds_any(&self) -> bool {
         self.is_stalled() || self.is_congested()
     }
 
-    /// Has `waiter` drained once the socket has room, after those who found it full if this one has filled it; false if
-    /// it has room already.
+    /// Queues `waiter` to be flushed when the socket has space. If its own send filled the socket
+    /// (`has_filled`), it goes after the others. Returns false if there is space already.
     pub(crate) fn park(&self, waiter: &Arc<W>, has_filled: bool) -> bool {
         let mut send_queue = lock(&self.send_queue);
         let stalled = self.is_stalled();
@@ -262,7 +266,8 @@ impl<W> UdpIo<W> {
         stalled
     }
 
-    /// Sends what was kept. Once all of it has left: the connections that want to go on, in this order.
+    /// Sends the queued packets. If none remain, returns the waiting connections in the order in
+    /// which they must resume.
     pub(crate) fn flush(&self, now: Time) -> Option<Vec<Arc<W>>> {
         let mut send_queue = lock(&self.send_queue);
         while let Some(mut unsent) = send_queue.unsent.pop_front() {
@@ -275,29 +280,31 @@ impl<W> UdpIo<W> {
                     return None;
                 }
                 Hindrance::Congested => self.hold(unsent, None),
-                // It waited, and the way may have changed since: it is as good as lost.
+                // The route may have changed while the packet was queued. Treat it as lost.
                 Hindrance::TooLarge | Hindrance::Away => {}
             }
         }
         let mut waiting = std::mem::take(&mut send_queue.starved);
         waiting.append(&mut send_queue.sated);
         if !waiting.is_empty() {
-            // They may have their last words to say.
+            // Keep the socket from closing before these connections have sent their final packets.
             self.retry_queue.linger();
         }
         self.stalled.store(false, Ordering::Release);
         Some(waiting)
     }
 
-    /// The socket is full again before these have had their turn: they wait on, before all others.
+    /// Puts connections back at the front of the queue, because the socket filled before they could
+    /// send.
     pub(crate) fn park_again(&self, mut waiting: Vec<Arc<W>>) {
         let mut send_queue = lock(&self.send_queue);
         waiting.append(&mut send_queue.starved);
         send_queue.starved = waiting;
     }
 
-    /// Asks for an event when the socket has room, while it is full. Whether it is full is looked up under
-    /// the lock that guards it, so that of two threads that come here the last one is right.
+    /// Registers for writable events if the socket is stalled, and deregisters otherwise. It holds
+    /// the send queue's lock, so that the last of two concurrent callers registers the current
+    /// state.
     pub(crate) fn watch_writable(&self, registry: &Registry) {
         let _send_queue = lock(&self.send_queue);
         let interest = self.interest();
@@ -310,7 +317,7 @@ impl<W> UdpIo<W> {
         }
     }
 
-    /// The events that it wants to hear of.
+    /// Returns the events to register for.
     fn interest(&self) -> Interest {
         if self.is_stalled() {
             Interest::READABLE | Interest::WRITABLE
@@ -319,7 +326,7 @@ impl<W> UdpIo<W> {
         }
     }
 
-    /// Receives one train of datagrams; `WouldBlock` when there is none.
+    /// Receives one datagram or GRO batch. Returns `WouldBlock` if there is none.
     pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
         let batch = self.with_socket(|socket| socket.receive(into))?;
         if let Some(drops) = batch.drops.map(u64::from).filter(|it| *it != self.drops()) {
@@ -336,17 +343,17 @@ impl<W> UdpIo<W> {
         self.read_socket().as_ref()?.receive_error(into)
     }
 
-    /// Datagrams that the kernel dropped because the receive buffer was full.
+    /// Returns how many datagrams the kernel has dropped because the receive buffer was full.
     pub(crate) fn drops(&self) -> u64 {
         self.drops.load(Ordering::Relaxed)
     }
 
-    /// Sets the time to live of what the socket sends, for all its connections.
+    /// Sets the TTL or hop limit for all connections on the socket.
     pub(crate) fn set_ttl(&self, ttl: u32) -> io::Result<()> {
         self.with_socket(|socket| socket.set_ttl(ttl))
     }
 
-    /// The time to live of what the socket sends.
+    /// Returns the TTL or hop limit.
     pub(crate) fn ttl(&self) -> io::Result<u32> {
         self.with_socket(Socket::ttl)
     }
@@ -369,8 +376,8 @@ impl<W> UdpIo<W> {
         for (index, datagram) in bytes.chunks(segment.max(1)).enumerate() {
             let sent = self.send_once(to, datagram, segment);
             settle(sent, index * segment)?;
-            // Kernels refuse a batch of datagrams that are too large, or have nowhere to go, in the same words:
-            // only now is it sure that it was not that.
+            // A batch that is too large or has no route fails with the same error as unsupported
+            // GSO. Only a successful single datagram shows that GSO was the cause.
             if sent.is_ok() && std::mem::take(&mut refused) {
                 self.pause_offload(now, to.to.ip());
             }
@@ -378,7 +385,7 @@ impl<W> UdpIo<W> {
         Ok(())
     }
 
-    /// Sends; again if the first try may only have brought the news of an earlier packet.
+    /// Sends, and retries once if the error may have been an ICMP report about an earlier packet.
     fn send_once(&self, to: &Transmit, bytes: &[u8], segment: usize) -> Result<(), SendFailure> {
         let socket = self.read_socket();
         let Some(socket) = socket.as_ref() else {
@@ -392,13 +399,13 @@ impl<W> UdpIo<W> {
         }
     }
 
-    /// As if the socket had taken nothing.
+    /// Marks the socket as stalled.
     #[cfg(test)]
     pub(super) fn fill(&self) {
         self.stalled.store(true, Ordering::Release);
     }
 
-    /// The next sends fail in this way.
+    /// Makes the next sends fail with these errors.
     #[cfg(test)]
     pub(super) fn fail(&self, faults: impl IntoIterator<Item = SendFailure>) {
         lock(&self.faults).extend(faults);
@@ -434,8 +441,8 @@ impl<W> UdpIo<W> {
     }
 }
 
-/// What a try to send means for the rest of its batch: apart from a full socket, datagrams that are too large
-/// and a way that is gone, anything counts as sent.
+/// Decides whether a send result stops its batch at offset `at`. Backpressure, oversized datagrams
+/// and a missing route do. Any other failure is treated as packet loss.
 fn settle(sent: Result<(), SendFailure>, at: usize) -> Result<(), Stuck> {
     let why = match sent {
         Err(SendFailure::Full) => Hindrance::Full,

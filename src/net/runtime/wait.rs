@@ -17,7 +17,7 @@ use super::shard::Shard;
 use super::shard::loop_state::LoopState;
 use super::sys::{Standby, clock};
 
-/// Brief waits in a row after which the thread is expected back at once.
+/// After this many consecutive brief waits, the thread is expected to block again at once.
 const HOT_STREAK: u8 = 8;
 
 /// A blocked thread, which drives the event loop while it holds the driver lock.
@@ -87,7 +87,8 @@ impl<'s> Waiting<'s> {
         }
     }
 
-    /// Prepares the loop, if this thread holds it, for a time without a driver.
+    /// Prepares the event loop for a time without a driver, if this thread holds the driver lock.
+    /// Returns when the background thread must take over.
     fn wind_down(&mut self) -> Handover {
         let Some(loop_state) = self.ticket.held() else {
             return Handover::Immediate;
@@ -130,11 +131,11 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// What one lead has been like so far.
+/// The state of a wait in which this thread drives the event loop.
 #[derive(Debug)]
 struct Driving {
     began: Time,
-    /// How long it was to look before it slept.
+    /// How long the wait may busy-poll before it sleeps.
     budget: Duration,
     options: WaitOptions,
 }

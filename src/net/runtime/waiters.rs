@@ -1,10 +1,11 @@
-//! Who waits for something to happen to a connection or a listener.
+//! The threads and tasks that wait for an event on a connection or a listener.
 //!
-//! A wake-up of nobody costs nothing: waiters are counted, and the count changes only under the mutex
-//! that also guards what they wait for.
+//! Waiters are counted, so waking costs no system call when there are none. The count changes only
+//! under the mutex that guards the awaited condition.
 //!
-//! Where a thousand threads sleep, a wake-up walks past scores of them in the kernel's table, and to its end unless it asks for one
-//! thread and finds it. So a [`Wakeup`] is for those alone who were not called yet, and for one where there is one.
+//! With a thousand sleeping threads, a futex wake scans dozens of them in the kernel's hash bucket.
+//! It stops early only if it asks for one thread and finds it. So a [`Wakeup`] skips threads that
+//! are already being woken, and uses `notify_one` unless two threads have ever waited at once.
 
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 pub(super) mod batch;
@@ -26,19 +27,20 @@ use super::sys::{AtomicBool, AtomicUsize, Condvar, MutexGuard, clock};
 pub(crate) struct Waiters {
     condvar: Condvar,
     count: AtomicUsize,
-    /// A thread has begun to wait since the latest call.
+    /// A thread has begun to wait since the last [`Wakeup`] was created.
     is_uncalled: AtomicBool,
-    /// Two threads have waited at once, at some time.
+    /// Two threads have waited at the same time. This is never reset.
     is_shared: AtomicBool,
-    /// Entered under the same mutex that a thread lets go of to wait.
+    /// The waiting tasks. They register under the same mutex that waiting threads use.
     #[cfg(feature = "_tasks")]
     pub(crate) tasks: Tasks,
 }
 
 impl Waiters {
-    /// Lets go of the mutex until woken, or until `deadline`; false once that has passed.
+    /// Releases the mutex and sleeps until woken or until `deadline`. Returns false, without
+    /// sleeping, if the deadline has already passed.
     ///
-    /// May return without a reason: the caller looks again.
+    /// Wakeups can be spurious, so the caller must check its condition again.
     pub(crate) fn wait<'m, T>(
         &self,
         guard: MutexGuard<'m, T>,
@@ -77,7 +79,8 @@ impl Waiters {
         (guard, true)
     }
 
-    /// Whether anybody waits. Exact while the mutex is held; `wake` may follow after it is let go.
+    /// Whether any thread or task is waiting. The result is exact while the mutex is held, and
+    /// `wake` may follow after it is released.
     pub(crate) fn any(&self) -> bool {
         #[cfg(feature = "_tasks")]
         if self.tasks.any() {
@@ -90,7 +93,7 @@ impl Waiters {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Wakes everybody who waits.
+    /// Wakes all waiting threads and tasks.
     pub(crate) fn wake(&self) {
         if self.any_thread() {
             self.condvar.notify_all();
@@ -99,7 +102,7 @@ impl Waiters {
         self.tasks.wake();
     }
 
-    /// Wakes one of the threads that wait, for something that one alone can take, and every task.
+    /// Wakes one thread and all tasks, for an item that only one waiter can take.
     pub(crate) fn wake_one(&self) {
         if self.any_thread() {
             self.condvar.notify_one();
@@ -108,7 +111,7 @@ impl Waiters {
         self.tasks.wake();
     }
 
-    /// Calls the threads that wait, and no task. Under the mutex.
+    /// Prepares to wake the waiting threads, but no tasks. The caller must hold the mutex.
     pub(crate) fn call_threads(&self) -> Wakeup<'_> {
         Wakeup {
             threads: self.take_uncalled(),
@@ -117,7 +120,7 @@ impl Waiters {
         }
     }
 
-    /// Calls everybody who waits. Under the mutex.
+    /// Prepares to wake all waiting threads and tasks. The caller must hold the mutex.
     pub(crate) fn call(&self) -> Wakeup<'_> {
         Wakeup {
             threads: self.take_uncalled(),
@@ -135,14 +138,14 @@ impl Waiters {
         if !is_shared() {
             self.condvar.notify_one();
         }
-        // Asked again: a second thread may have come, and taken the wake-up of the first.
+        // Check again: a second thread may have begun to wait, and consumed the first one's wakeup.
         if is_shared() {
             self.condvar.notify_all();
         }
     }
 }
 
-/// Who is to be woken once the mutex is let go: they need it at once.
+/// A wakeup to deliver after the mutex is released, because the woken threads need it at once.
 #[must_use]
 #[derive(Debug)]
 pub(crate) struct Wakeup<'w> {
@@ -152,7 +155,7 @@ pub(crate) struct Wakeup<'w> {
 }
 
 impl Wakeup<'_> {
-    /// Wakes the tasks, and by its drop the threads.
+    /// Wakes the tasks. The threads are woken when `self` is dropped.
     pub(crate) fn wake(self) {
         #[cfg(feature = "_tasks")]
         if let Some(tasks) = self.tasks {
@@ -162,7 +165,8 @@ impl Wakeup<'_> {
 }
 
 impl Drop for Wakeup<'_> {
-    /// Also if a waker has panicked: nobody calls these threads again.
+    /// Wakes the threads even if a waker has panicked, because no later `Wakeup` would include
+    /// them.
     fn drop(&mut self) {
         if let Some(threads) = self.threads {
             threads.notify();
@@ -178,14 +182,14 @@ pub(crate) enum Limit {
     Never,
 }
 
-/// Why an operation did not end.
+/// Why an operation stopped waiting before it could complete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Blocked {
-    /// The stream is not to block.
+    /// The operation would block, and the stream or listener is non-blocking.
     Nonblocking,
-    /// The time is over.
+    /// The timeout has expired.
     TimedOut,
-    /// The thread that serves the socket has ended.
+    /// The event loop has ended.
     LoopEnded,
     /// The caller is a forked child, in which no thread serves the socket.
     Forked,

@@ -1,4 +1,4 @@
-//! axum serves what a [`Listener`] accepts.
+//! Lets axum serve connections from a [`Listener`].
 
 use std::io;
 use std::net::SocketAddr;
@@ -34,7 +34,8 @@ impl axum::serve::Listener for Listener {
     async fn accept(&mut self) -> (Stream, SocketAddr) {
         match Listener::accept(self).await {
             Ok(accepted) => accepted,
-            // No peer can cause an error: what serves the listener has ended, and nothing will come.
+            // A peer cannot cause an error. The event loop has ended, so no connection will ever
+            // arrive.
             Err(error) => {
                 tracing::error!(%error, "the listener has stopped accepting connections");
                 std::future::pending().await

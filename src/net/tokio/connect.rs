@@ -1,4 +1,4 @@
-//! Connecting to one of several addresses, for tasks.
+//! Connects asynchronously to one of several addresses.
 
 use std::future::poll_fn;
 use std::io;
@@ -17,7 +17,7 @@ use crate::race::{Race, Step};
 use crate::runtime::tokio::Sleep;
 use crate::runtime::{self, OwnedConnection, Side, WakerSlot};
 
-/// A connection that is not open yet, and where the task waits for it.
+/// A connection whose handshake is in progress, and the waker slot for it.
 struct Attempt {
     owner: Option<OwnedConnection>,
     slot: WakerSlot,
@@ -75,7 +75,7 @@ impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Runners<B> {
             match self.race.step(runtime::now()) {
                 Step::Begin(addr) => match (self.begin)(addr) {
                     Ok(owner) => self.attempts.push(Attempt::new(owner)),
-                    // What an address that was called has said tells more.
+                    // An earlier attempt's error is more useful than a failure to start this one.
                     Err(error) => {
                         let error = self.last.take().unwrap_or(error);
                         self.on_failed(error);
@@ -98,13 +98,13 @@ impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Runners<B> {
         }
     }
 
-    /// Whether it is time for the next address. Without a descriptor for a timer nobody wakes the task then, but what has
-    /// begun does.
+    /// Whether it is time to try the next address. If no timer can be created, the task is woken
+    /// only when a running attempt finishes.
     fn is_due(&mut self, until: Time, cx: &mut Context<'_>) -> bool {
         matches!(self.sleep.poll(until, cx), Poll::Ready(Ok(())))
     }
 
-    /// Takes the first attempt out that is open or has failed.
+    /// Removes and returns the first attempt that has opened or failed.
     fn poll_attempts(&mut self, cx: &mut Context<'_>) -> Poll<(Attempt, io::Result<()>)> {
         for at in 0..self.attempts.len() {
             if let Poll::Ready(opened) = self.attempts[at].poll(cx) {
@@ -120,7 +120,8 @@ impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Runners<B> {
     }
 }
 
-/// Begins connections to the addresses in a [`Race`], until one is open; the error of the last one that failed.
+/// Connects to the addresses in a [`Race`] and returns the first connection that opens. If all
+/// fail, returns the last error.
 pub(super) async fn open_first<A: ToSocketAddrs>(
     addr: A,
     config: &Config,

@@ -1,4 +1,4 @@
-//! Datagrams beside the stream, for tasks.
+//! Unreliable datagrams on an async stream's connection.
 
 use std::io;
 

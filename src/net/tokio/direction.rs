@@ -6,12 +6,13 @@ use aqueduct_proto::connection::Connection;
 
 use crate::runtime::WakerSlot;
 
-/// One direction, as the tasks of one stream wait for it.
+/// The state of the read or the write direction of an async stream.
 pub(super) struct Direction {
     pub(super) slot: WakerSlot,
-    /// Whether a try is worth it because the last one had an answer, as tokio keeps readiness until a try has none.
+    /// Whether the last operation completed. As in tokio, readiness persists until one would block.
     pub(super) may_try: AtomicBool,
-    /// How far the direction had come when a try found it ready and yet not enough: until it has gone on, no other is worth it.
+    /// The stream's progress (bytes arrived, or the write limit) when `try_io` last returned
+    /// `WouldBlock`. The direction is not ready again until that value changes.
     pub(super) not_enough: AtomicU64,
 }
 
@@ -37,7 +38,7 @@ impl Direction {
         self.note(false);
     }
 
-    /// Whether there may be more than the last try in vain has seen.
+    /// Whether the stream has progressed since `try_io` last returned `WouldBlock`.
     pub(super) fn has_gone_on(&self, progress: u64) -> bool {
         progress != self.not_enough.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! [`Endpoint`]: many connections, both ways, over one UDP socket, for tasks.
+//! [`Endpoint`]: many async connections, incoming and outgoing, over one UDP socket.
 
 use std::fmt;
 use std::io;

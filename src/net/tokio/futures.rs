@@ -1,4 +1,4 @@
-//! The traits of `futures-io` on the same streams, for code that is written against those.
+//! Implements the `futures-io` traits for the async [`Stream`].
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::pin::Pin;
@@ -50,7 +50,7 @@ impl AsyncWrite for Stream {
         self.poll_flush_in()
     }
 
-    /// Ends the writing side: FIN after everything written. Does not wait for the peer to have it.
+    /// Shuts down writing, so that a FIN follows the written data. It does not wait for delivery.
     fn poll_close(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(self.shut_writing())
     }

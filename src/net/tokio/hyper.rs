@@ -1,4 +1,4 @@
-//! hyper's clients connect over aqueduct.
+//! Lets hyper clients connect over aqueduct.
 
 use std::future::Future;
 use std::io;
@@ -30,7 +30,7 @@ use super::Stream;
 #[derive(Clone, Debug, Default)]
 pub struct Connector {
     config: Arc<Config>,
-    /// Somebody else encrypts what it carries.
+    /// Whether an outer connector adds TLS.
     is_within_tls: bool,
 }
 
@@ -50,7 +50,7 @@ impl Connector {
         self
     }
 
-    /// Whether what goes to this URI would be read by everybody on the way.
+    /// Rejects an `https` URI if its traffic would be sent unencrypted.
     fn check_scheme(&self, uri: &Uri) -> io::Result<()> {
         if uri.scheme_str() != Some("https") || self.is_within_tls {
             return Ok(());
@@ -82,7 +82,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// The host and the port of a URI.
+/// Returns the host and the port of a URI.
 fn destination(uri: &Uri) -> io::Result<(&str, u16)> {
     let host = uri.host().ok_or_else(|| {
         io::Error::new(
@@ -90,7 +90,7 @@ fn destination(uri: &Uri) -> io::Result<(&str, u16)> {
             "the URI names no host to connect to",
         )
     })?;
-    // An IPv6 address stands in brackets there.
+    // A URI encloses an IPv6 address in brackets.
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let is_https = uri.scheme_str() == Some("https");
     Ok((

@@ -1,4 +1,4 @@
-//! [`Listener`]: connections that others open, for tasks.
+//! [`Listener`]: accepts incoming connections asynchronously.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -35,7 +35,7 @@ use crate::runtime::{self, WakerSlot};
 /// ```
 pub struct Listener {
     inner: Blocking,
-    /// Where the task of `poll_accept` waits.
+    /// The waker slot of `poll_accept`.
     slot: WakerSlot,
 }
 
@@ -165,7 +165,7 @@ impl Listener {
     }
 }
 
-/// The seat of one future.
+/// The waker slot of one `accept` future, which is released on drop.
 struct Registration<'l> {
     listener: &'l Listener,
     slot: WakerSlot,
@@ -217,7 +217,8 @@ mod tests {
         )
     }
 
-    /// The loop is the runtime's task here, or a look into the sockets in passing.
+    /// The panic occurs in the driver task, or in an application task that polls the sockets
+    /// itself.
     async fn a_panic_is_everybodys_error() {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();

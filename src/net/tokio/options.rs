@@ -1,4 +1,4 @@
-//! The options of a stream and questions about it: the same as those of the blocking [`crate::Stream`].
+//! The options and accessors of an async stream, which delegate to the blocking [`crate::Stream`].
 
 use std::io;
 use std::net::SocketAddr;

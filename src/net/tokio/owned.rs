@@ -1,4 +1,4 @@
-//! Halves that own their stream together.
+//! The owned halves of a split stream.
 
 use std::fmt;
 use std::mem;
@@ -72,7 +72,7 @@ impl OwnedWriteHalf {
 impl Drop for OwnedWriteHalf {
     fn drop(&mut self) {
         if mem::take(&mut self.ends_writing) {
-            // Of a connection that is over there is nothing left to end.
+            // If the connection has already closed, there is nothing to shut down.
             let _ = self.stream.shut_writing();
         }
     }

@@ -1,4 +1,4 @@
-//! When a [`Stream`] is worth a try.
+//! The readiness methods of an async [`Stream`].
 
 use std::io;
 use std::task::{Context, Poll};
@@ -86,7 +86,8 @@ impl Stream {
 
     fn readiness(&self, state: &mut ConnectionState, interest: Interest) -> Option<Ready> {
         if interest.is_writable() && !self.write.may_write(state.connection()) {
-            // Another handle may have used the room that this one was woken for.
+            // Another handle may have used the buffer space that this one was woken for, so request
+            // a new wakeup.
             state.connection().wait_for_room();
         }
         let connection = state.connection();
@@ -140,7 +141,8 @@ impl Stream {
                 self.read.wants_more_than(arrived);
             }
             if interest.is_writable() {
-                // Memory comes back without anything being acknowledged.
+                // Memory can be freed without any change of the write limit, so do not wait for
+                // one.
                 let lacks_memory = self.conn().lock().connection().lacks_memory();
                 self.write
                     .wants_more_than(if lacks_memory { u64::MAX } else { limit });

@@ -117,7 +117,8 @@ impl Socket {
         }
         if addr.port() == 0 {
             self.bind_ephemeral(addr, None)?;
-            // Set earlier, it would let the socket join the port of an unrelated one.
+            // Set `SO_REUSEPORT` only after binding, or the system could pick an unrelated socket's
+            // port.
             self.share_port(state.reuseport)?;
         } else if self.namespace.is_current() && !vacate(addr) {
             state.address = Address::Inherited(addr);

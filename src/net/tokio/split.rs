@@ -1,10 +1,10 @@
-//! Halves that borrow their stream, and what all halves can do.
+//! The borrowed halves of a split stream, and the methods that they share with the owned halves.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Stream;
 
-/// What a reading half can do, borrowed or owned; its field `stream` holds the stream.
+/// Implements the methods of a borrowed or owned read half, which must have a `stream` field.
 macro_rules! reading_half {
     ($half:ty) => {
         impl $half {
@@ -110,7 +110,7 @@ macro_rules! reading_half {
     };
 }
 
-/// What a writing half can do, borrowed or owned; its field `stream` holds the stream.
+/// Implements the methods of a borrowed or owned write half, which must have a `stream` field.
 macro_rules! writing_half {
     ($half:ty) => {
         impl $half {
@@ -198,7 +198,7 @@ macro_rules! writing_half {
                 self.stream.poll_flush_in()
             }
 
-            /// Ends the writing side: FIN after everything written.
+            /// Shuts down writing, so that a FIN follows the written data.
             fn poll_shutdown(
                 self: std::pin::Pin<&mut Self>,
                 _cx: &mut std::task::Context<'_>,
@@ -209,7 +209,7 @@ macro_rules! writing_half {
     };
 }
 
-/// What every half knows of its stream.
+/// Implements the methods that all halves have.
 macro_rules! any_half {
     ($half:ty) => {
         impl $half {

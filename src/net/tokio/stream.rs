@@ -1,4 +1,4 @@
-//! [`Stream`]: reading, writing and waiting, for tasks.
+//! [`Stream`]: async connect, read and write.
 
 use std::fmt;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -24,7 +24,8 @@ use crate::error::{failed, invalid, of_blocked, of_read, of_write};
 use crate::runtime::{self, Blocked, ConnectionRef, Side};
 use crate::stream::begin;
 
-/// Bytes that [`Stream::try_read_buf`] takes at most in one call: they pass through memory of its own.
+/// The most bytes that one [`Stream::try_read_buf`] reads, because it copies through a stack
+/// buffer.
 const TRY_READ_BUF_MAX: usize = 1 << 14;
 
 /// A reliable byte stream over UDP, like `tokio::net::TcpStream`.
@@ -125,7 +126,8 @@ impl Stream {
         self.inner.try_clone()
     }
 
-    /// A stream; `accepted` ones are tried before anybody waits for them.
+    /// Wraps a blocking stream. If `accepted` is true it starts as readable, since data may have
+    /// arrived.
     pub(super) fn new(inner: Blocking, accepted: bool) -> Stream {
         Stream {
             inner,
@@ -143,7 +145,7 @@ impl Stream {
         self.inner.conn()
     }
 
-    // --- without waiting ----------------------------------------------------------------------------
+    // --- non-blocking operations ---
 
     /// Reads available data without waiting.
     ///
@@ -212,7 +214,7 @@ impl Stream {
         of_reading(conn, outcome)
     }
 
-    // --- peeking ------------------------------------------------------------------------------------
+    // --- peeking ---
 
     /// Copies received data into `buf` without consuming it.
     ///
@@ -222,7 +224,7 @@ impl Stream {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
-        // Who looks again and again at half of a message lets other tasks, and the timers, run.
+        // A task that peeks in a loop at a partial message must let other tasks and timers run.
         coop::consume_budget().await;
         let conn = self.conn();
         let outcome = conn
@@ -247,7 +249,7 @@ impl Stream {
         Poll::Ready(Ok(len))
     }
 
-    // --- beyond tokio's -----------------------------------------------------------------------------
+    // --- methods that tokio's `TcpStream` lacks ---
 
     /// Waits until all data written so far is delivered. Use `tokio::time::timeout` to limit the
     /// wait.
@@ -286,7 +288,7 @@ impl Stream {
         how_it_ended(conn, outcome)
     }
 
-    // --- what the traits are made of ----------------------------------------------------------------
+    // --- shared by the `AsyncRead` and `AsyncWrite` implementations ---
 
     pub(super) fn poll_read_in(
         &self,
@@ -301,7 +303,7 @@ impl Stream {
         Poll::Ready(Ok(()))
     }
 
-    /// Polls `read` with the part of the buffer that is free; it is not advanced.
+    /// Polls `read` with the unfilled part of `buf`, without advancing `buf`.
     fn poll_filling(
         &self,
         cx: &mut Context<'_>,
@@ -310,13 +312,14 @@ impl Stream {
         read: impl Fn(&mut Connection, &mut [u8]) -> Result<usize, ReadError>,
     ) -> Poll<io::Result<usize>> {
         self.poll_reading(cx, |connection| {
-            // Memory that was never written to is cleared first: no more of it than there is to put into it.
+            // Uninitialized memory must be zeroed first, so initialize only as much as the data
+            // needs.
             let most = buf.remaining().min(connection.unread().clamp(1, max));
             read(connection, buf.initialize_unfilled_to(most))
         })
     }
 
-    /// Polls `read` until it has an answer.
+    /// Polls `read`, and registers the waker if it would block.
     pub(super) fn poll_reading(
         &self,
         cx: &mut Context<'_>,
@@ -362,7 +365,7 @@ impl Stream {
         Poll::Ready(io::Write::flush(&mut &self.inner))
     }
 
-    /// Ends the writing side; of a connection that is over this is no error, as in tokio.
+    /// Shuts down writing. As in tokio, this succeeds even if the connection has already failed.
     pub(super) fn shut_writing(&self) -> io::Result<()> {
         match self.inner.shutdown(Shutdown::Write) {
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
@@ -435,7 +438,7 @@ impl AsyncWrite for Stream {
         self.poll_flush_in()
     }
 
-    /// Ends the writing side: FIN after everything written. Does not wait for the peer to have it.
+    /// Shuts down writing, so that a FIN follows the written data. It does not wait for delivery.
     fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(self.shut_writing())
     }

@@ -1,4 +1,4 @@
-//! tonic serves what a [`Listener`] accepts; its clients connect by [`Connector`](super::Connector).
+//! Lets tonic serve connections from a [`Listener`]. Clients use [`Connector`](super::Connector).
 
 use std::io;
 use std::pin::Pin;
@@ -43,7 +43,7 @@ impl FuturesStream for Incoming {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Stream>>> {
-        // A listener fails for good, and tonic goes on after an error.
+        // A listener's error is permanent, but tonic would keep polling after it.
         if self.has_failed {
             return Poll::Ready(None);
         }
@@ -53,7 +53,7 @@ impl FuturesStream for Incoming {
     }
 }
 
-/// The addresses, in tonic's own type, so that `Request::remote_addr` knows them.
+/// Provides the addresses in tonic's TCP type, so that `Request::remote_addr` works.
 impl Connected for Stream {
     type ConnectInfo = TcpConnectInfo;
 

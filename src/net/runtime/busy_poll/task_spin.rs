@@ -1,7 +1,8 @@
-//! [`TaskSpin`]: whether a runtime's task that has found nothing looks again before it rests.
+//! Decides whether a shard's driver task busy-polls before it waits for the reactor.
 //!
-//! As a thread that waits does ([`Spin`]), but one look at a time: between two of them the runtime's other tasks run. Where an answer comes
-//! within some microseconds this spares both sides a sleep, and each sleep costs the other side more than the answer itself.
+//! The budget comes from [`Spin`], as for a thread, but the task yields to other tasks between
+//! polls. If a response arrives within microseconds, this saves both sides a sleep. Waking a
+//! sleeping peer costs more than sending the response does.
 
 use std::time::Duration;
 
@@ -10,16 +11,16 @@ use aqueduct_proto::time::Time;
 
 use super::Spin;
 
-/// What the waits of a runtime's task have brought, and the one that lasts.
+/// The busy-polling history of a driver task, and its current wait.
 #[derive(Debug)]
 pub(crate) struct TaskSpin {
     spin: Spin,
     wait: Option<Wait>,
-    /// How the connection wants to be waited for that had something last.
+    /// The mode of the connection that last received data.
     mode: BusyPoll,
 }
 
-/// A wait, and how long it may look.
+/// A wait in progress, and its polling budget.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
     began: Time,
@@ -40,7 +41,7 @@ impl TaskSpin {
         !self.spin.budget(super::mode(self.mode)).is_zero()
     }
 
-    /// Nothing was there: whether to look again at once.
+    /// Returns whether to poll again, after a poll that found nothing.
     pub(crate) fn goes_on(&mut self, now: Time) -> bool {
         let wait = *self.wait.get_or_insert_with(|| Wait {
             began: now,
@@ -49,7 +50,7 @@ impl TaskSpin {
         now < wait.began + wait.budget
     }
 
-    /// Something came, for a connection that wants to be waited for so.
+    /// Ends the current wait because packets arrived. `mode` is that of their connection, if known.
     pub(crate) fn on_arrival(&mut self, now: Time, mode: Option<BusyPoll>) {
         self.mode = mode.unwrap_or(self.mode);
         if let Some(Wait { began, budget }) = self.wait.take() {

@@ -1,43 +1,45 @@
-//! When does a thread that looks again and again let others have its processor?
+//! Decides when a busy-polling thread yields its CPU.
 //!
-//! A scheduler likes to run a thread where its waker ran. Then who looks for an answer keeps the one from running who would
-//! give it: looking never pays, both sleep, and stay on one processor for good. A thread that yields gets its answer, and
-//! as both stay runnable the scheduler soon parts them.
+//! The scheduler tends to run a thread on the CPU of the thread that woke it. A thread that polls
+//! for a response then blocks the thread that would send it. Polling never succeeds, so both
+//! threads sleep, and they stay on one CPU. Yielding lets the response be sent and keeps both
+//! threads runnable, so the scheduler soon moves them apart.
 //!
-//! But who yields to a thread that computes waits for a whole time slice, where a sleeper would have been woken at once.
+//! However, yielding to a CPU-bound thread loses a whole time slice, whereas a sleeping thread
+//! would have been woken at once.
 //!
-//! Invariant: time slices that are given away cost at most one part in [`RESTRAINT`] of the time.
+//! Invariant: lost time slices take at most 1/[`RESTRAINT`] of the elapsed time.
 
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-/// Looks in vain before a yield: by then a peer on another processor has mostly answered.
+/// Empty polls before a yield. By then, a peer on another CPU has usually responded.
 const POLLS_PER_YIELD: u32 = 16;
-/// A yield that took longer has let somebody run: a system call alone does not take so long.
+/// A yield that takes longer than this let another thread run. The system call itself is faster.
 const ALONE_MAX: Duration = Duration::from_micros(4);
-/// Who kept the processor for longer was not answering, but using up his time slice.
+/// A thread that keeps the CPU for longer than this is CPU-bound, not a peer that responds.
 const ANSWER_MAX: Duration = Duration::from_micros(700);
-/// What took longer still was no time slice: the process was stopped.
+/// The longest plausible time slice. A longer yield means that the process was stopped.
 const SLICE_MAX: Duration = Duration::from_millis(30);
-/// After a time slice nobody yields for so many times as long.
+/// After losing a time slice, the thread does not yield for this multiple of its length.
 const RESTRAINT: u32 = 32;
 
-/// What the yields of a shard have found.
+/// The outcome of a shard's recent yields.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct YieldPolicy {
-    /// The latest one let somebody run.
+    /// The last yield let another thread run briefly, so the peer probably shares this CPU.
     is_shared: bool,
     not_before: Time,
 }
 
 impl YieldPolicy {
-    /// Whether to yield before this look of a wait; the first is number 1.
+    /// Whether to yield before poll number `attempt` of a wait, counting from 1.
     pub(crate) fn is_due(&self, now: Time, attempt: u32) -> bool {
         now >= self.not_before && (self.is_shared || attempt % POLLS_PER_YIELD == 0)
     }
 
-    /// A thread has yielded at `left`, and went on at `back`.
+    /// Records a yield that was called at `left` and returned at `back`.
     pub(crate) fn on_yield(&mut self, left: Time, back: Time) {
         let away = back - left;
         self.is_shared = ALONE_MAX < away && away <= ANSWER_MAX;
@@ -51,7 +53,7 @@ impl YieldPolicy {
 mod tests {
     use super::*;
 
-    /// The first look before which it yields, after a yield of so many microseconds.
+    /// Returns the number of the first poll that yields, after a yield that took `micros`.
     fn first_after(micros: u64) -> Option<u32> {
         let (mut yield_policy, back) = (YieldPolicy::default(), Time::from_micros(micros));
         yield_policy.on_yield(Time::ZERO, back);

@@ -1,7 +1,7 @@
 //! Sends a burst of small writes in few packets, unless `nodelay` is set.
 //!
-//! Unlike Nagle's algorithm (RFC 896), this never waits for an acknowledgement. Held data leaves
-//! with the next flush of the connection, whatever causes it, and after [`HOLD_MAX`] at the latest.
+//! Unlike Nagle's algorithm (RFC 896), this never waits for an acknowledgement. Held data is sent
+//! by the next flush of the connection, whatever causes it, and after [`HOLD_MAX`] at the latest.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const GAP_MAX: Duration = Duration::from_micros(100);
 const IMMEDIATE_WRITES: u8 = 4;
 /// The longest time that data is held.
 const HOLD_MAX: Duration = Duration::from_micros(250);
-/// Unsent bytes that are worth a system call.
+/// Data is no longer held once this many bytes are unsent, because they justify a system call.
 const HELD_BYTES_MAX: u64 = 32 << 10;
 
 /// Detects bursts of writes.
@@ -51,7 +51,8 @@ impl Coalescer {
 }
 
 impl SharedConnection {
-    /// Decides whether the data of a write waits. If so, the caller does not flush.
+    /// Returns true if the written data should be held for further writes. The caller then skips
+    /// the flush.
     pub(in crate::runtime) fn hold_write(&self, state: &mut ConnectionState, now: Time) -> bool {
         let holds = !state.options.nodelay
             && state.coalescer.on_write(now)

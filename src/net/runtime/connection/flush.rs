@@ -1,4 +1,4 @@
-//! A drain: sends what there is to send, wakes who waits, moves the deadline, tells the shard.
+//! Flushes a connection: sends its packets, wakes its waiters and updates its deadline.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use crate::runtime::sys::socket::route_error;
 use crate::runtime::udp::Sent;
 use crate::runtime::waiters::Wakeup;
 
-/// How often one drain looks at transmits, events and timeouts in turn, before it leaves the rest to the
-/// loop: a bound against a connection that always has one thing more.
+/// The most rounds of transmits, events and timeouts in one flush. The event loop handles the rest,
+/// so that a connection whose timer is always due cannot hold the thread.
 const FLUSH_ROUNDS_MAX: usize = 8;
 
-/// What a drain found that concerns others than the connection.
+/// The results of a flush that affect the shard or the waiters.
 #[derive(Debug, Default)]
 #[must_use = "pass it to `Shard::settle`"]
 pub(crate) struct FlushOutcome {
@@ -24,20 +24,20 @@ pub(crate) struct FlushOutcome {
     pub(crate) closed: Option<Farewell>,
     /// The encrypted ACK for the TIME_WAIT entry of this local ID.
     pub(crate) sealed_ack: Option<(ConnectionId, Box<[u8]>)>,
-    /// The port holds what was not taken.
+    /// The socket has queued packets that it could not send.
     pub(crate) is_held: bool,
-    /// The connection holds data that has stood still since then.
+    /// The connection has held data without progress since this time.
     pub(crate) stalled: Option<Time>,
     readers: bool,
     writers: bool,
     delivered: bool,
     wake_loop: bool,
-    /// The quantum was used up, and perhaps more wants to leave.
+    /// The quantum was used up, so there may be more to send.
     pub(crate) more: bool,
 }
 
 impl SharedConnection {
-    /// Flushes this connection. The caller serves those that wait for its receive credit.
+    /// Flushes this connection. The caller must then grant any receive credit that this has freed.
     pub(crate) fn flush(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, ConnectionState>,
@@ -56,7 +56,8 @@ impl SharedConnection {
             outcome.more = self.transmit(&mut state, now, &mut batch, quantum, &mut outcome);
             state.take_events(&mut outcome);
             let due = state.connection().poll_timeout();
-            // What waits for the peer is the loop's: the peer's answer may lie in the socket, unread.
+            // Leave a timeout that blames the peer to the event loop, because the peer's ACK may be
+            // in the socket, unread.
             let fires = due.is_some_and(|due| due.at <= now) && !state.connection().is_overdue(now);
             if !fires || outcome.more || rounds.next().is_none() {
                 break due;
@@ -78,12 +79,13 @@ impl SharedConnection {
         outcome
     }
 
-    /// Whom the news concern.
+    /// Selects the waiters to wake once the lock is released.
     fn calls(&self, outcome: &FlushOutcome) -> [Option<Wakeup<'_>>; 3] {
         let writers = match outcome.writers {
             true => Some(self.writers.call()),
-            // Though there may be little room: to wake them for a third of the buffer alone spares wake-ups, but over
-            // loopback a bulk transfer lost a sixth of its rate by it.
+            // Wake blocked writer threads on every ACK, even if it frees little space. Waiting
+            // until a third of the buffer is free saves wakeups, but costs a sixth of the loopback
+            // throughput.
             false => outcome.delivered.then(|| self.writers.call_threads()),
         };
         let readers = outcome.readers.then(|| self.readers.call());
@@ -91,7 +93,8 @@ impl SharedConnection {
         [readers, writers, watchers]
     }
 
-    /// Sends until there is nothing more to send, or `quantum` bytes have left; whether it was the latter.
+    /// Sends until nothing is left, the socket is full or `quantum` bytes are sent. Returns true
+    /// only in the last case.
     fn transmit(
         self: &Arc<Self>,
         state: &mut ConnectionState,
@@ -102,7 +105,7 @@ impl SharedConnection {
     ) -> bool {
         let mut left = std::mem::take(&mut state.deficit);
         while left < quantum {
-            // Others that wait have their turns first, though there may be room by now.
+            // Even if the socket has space by now, connections that queued earlier send first.
             if state.parked || state.congested {
                 return false;
             }
@@ -142,7 +145,8 @@ impl SharedConnection {
         !state.parked && !state.congested
     }
 
-    /// Sends a batch. A hollow one that the socket does not take at once is filled, and goes the way of all others.
+    /// Sends a batch. If a scatter-gather datagram cannot be sent at once, its payload is copied
+    /// into the batch, which is then sent normally.
     fn send(&self, connection: &Connection, now: Time, to: &Transmit, batch: &mut Batch) -> Sent {
         if let Some((header, missing)) = batch.hollow() {
             if self
@@ -156,7 +160,7 @@ impl SharedConnection {
         self.udp().send(now, to, batch)
     }
 
-    /// Limits what the peer is offered to this connection's share of the socket buffer.
+    /// Limits the advertised window to this connection's share of the socket's receive buffer.
     fn share_credit(self: &Arc<Self>, state: &mut ConnectionState, now: Time) {
         let credit = &self.udp().credit;
         if !credit.is_active() && state.share.is_none() {
@@ -172,8 +176,8 @@ impl SharedConnection {
         }
     }
 
-    /// A write was refused for lack of memory: nothing may ever come from the peer that would wake its writer, but a timer does, of
-    /// which the loop has to know.
+    /// Registers the retry timer after a write was refused for lack of memory. Without it, no
+    /// packet from the peer might ever wake the writer.
     pub(in crate::runtime) fn remember_to_try_again(&self, state: &mut ConnectionState) {
         if state.connection().lacks_memory() {
             let mut outcome = FlushOutcome::default();
@@ -185,7 +189,8 @@ impl SharedConnection {
         }
     }
 
-    /// Tells the shard when to look again: for a timer of the connection, or to pack it. If that time has come, it is packed.
+    /// Registers the connection's next deadline with the shard: a protocol timer, the time to pack
+    /// it, or the expiry of its receive credit. Packs the connection if that is already due.
     fn move_deadline(
         &self,
         state: &mut ConnectionState,
@@ -206,7 +211,7 @@ impl SharedConnection {
 }
 
 impl ConnectionState {
-    /// Writes what the connection did, if somebody wants to know.
+    /// Writes the connection's pending trace events, if tracing is enabled.
     fn write_trace(&mut self) {
         self.slot.unpacked().write_trace(&mut self.tracer);
     }
@@ -244,8 +249,8 @@ impl FlushOutcome {
     }
 }
 
-/// When the loop looks at a deadline: at a whole millisecond, so that many are looked at together, but
-/// at the pacer's exactly.
+/// Rounds a deadline up to a whole millisecond, so that many fire in one wakeup. Pacing deadlines
+/// stay exact.
 fn rounded(due: Deadline) -> Time {
     if due.why == Timer::Pacing {
         due.at

@@ -1,4 +1,4 @@
-//! Where a cell's connection lies: ready for use, or packed while it is idle. Whoever looks at it unpacks it.
+//! Stores a connection, and packs it into a compact form while it is idle. Any access unpacks it.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -6,26 +6,28 @@ use std::time::Duration;
 use aqueduct_proto::connection::{Connection, Packed};
 use aqueduct_proto::time::Time;
 
-/// Silence after which a connection is packed for the first time. Many are opened at once and then wait; what they hold
-/// together at the peak an allocator rarely gives back to the system.
+/// The idle time after which a connection is first packed. It is short because applications often
+/// open many connections at once, and allocators rarely return peak memory to the system.
 const FIRST_COMPACT_AFTER: Duration = Duration::from_millis(20);
-/// The same for one that has come back: a dialogue with pauses is not packed between its messages. Its buffers are given back
-/// at this time anyway, so it costs no wake-up.
+/// The idle time for a connection that has been active since it was packed. It is longer so that
+/// request-response traffic is not packed between messages. The connection frees its buffers at
+/// this time anyway, so packing needs no extra wakeup.
 const COMPACT_AFTER: Duration = Duration::from_secs(1);
-/// Covers the probes that 10,000 idle connections send in one wakeup.
+/// The most spare allocations. This covers the probes that 10,000 idle connections send in one
+/// wakeup.
 const SPARES_MAX: usize = 128;
 
 /// The allocations of packed connections, for reuse. They are too large for the allocator's
-/// per-thread cache, and each idle probe needs one. Nobody waits for this lock.
+/// per-thread cache, and each idle probe needs one. Only `try_lock` is used on this mutex.
 #[expect(clippy::vec_box, reason = "the boxes are what is reused")]
 static SPARES: Mutex<Vec<Box<Connection>>> = Mutex::new(Vec::new());
 
-/// A connection in one of its two forms.
+/// A connection that is either unpacked or packed.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlot {
     awake: Option<Box<Connection>>,
     packed: Option<Packed>,
-    /// When the silence began in which it was packed last.
+    /// The start of the idle period in which the connection was last packed.
     silence: Option<Time>,
 }
 
@@ -38,7 +40,8 @@ impl ConnectionSlot {
         }
     }
 
-    /// Packs the connection if it has been idle for long enough; otherwise says when that will be, if it is idle.
+    /// Packs the connection if it has been idle for long enough. If it is idle but not yet due,
+    /// returns when it will be.
     pub(crate) fn compact(&mut self, now: Time) -> Option<Time> {
         let since = self.awake.as_ref()?.idle_since()?;
         let has_come_back = self.silence.is_some_and(|before| before != since);

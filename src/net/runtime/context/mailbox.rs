@@ -1,4 +1,4 @@
-//! How other threads reach a sleeping loop: a list of commands, and a wake-up that is asked for once.
+//! Lets other threads send commands to an event loop and wake it. Repeated wakeups are merged.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,32 +9,32 @@ use aqueduct_proto::wire::Meta;
 use crate::runtime::sys::socket::Icmp;
 use crate::runtime::sys::{AtomicBool, Mutex, Waker, lock};
 
-/// Packets that wait for another shard, and their bytes, beyond which more are dropped, as a full socket would drop them.
+/// The limits on queued packets from other shards. Further ones are dropped, as by a full socket.
 const OFFERS_MAX: usize = 1_024;
 const OFFERED_BYTES_MAX: usize = 4 << 20;
-/// The same for those that all shards are asked about: each makes work for every one of them.
+/// A lower limit for packets that are forwarded to all shards, because every shard processes them.
 const QUESTIONS_MAX: usize = 64;
 
-/// What a loop can be asked to do.
+/// A request to an event loop.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// Look whether anything is left to serve: an owner has gone.
+    /// Check whether the loop can end, because an owner has released the shard.
     Review,
-    /// Take what came to a sibling's socket.
+    /// Process a packet that arrived on another shard's socket.
     ForwardedPacket(ForwardedPacket),
-    /// End as if the loop had a bug.
+    /// Panic, to simulate a bug in the loop.
     #[cfg(test)]
     Panic,
 }
 
-/// What came to another shard's socket.
+/// A packet that arrived on another shard's socket.
 #[derive(Debug)]
 pub(crate) enum ForwardedPacket {
     Datagram {
         meta: Meta,
         bytes: Box<[u8]>,
     },
-    /// An ICMP error about a packet to this address, which it quotes.
+    /// An ICMP error that quotes a packet sent to `to`.
     Error {
         to: SocketAddr,
         error: Icmp,
@@ -51,19 +51,19 @@ impl ForwardedPacket {
     }
 }
 
-/// What waits for the loop, and how many bytes of it are packets.
+/// The pending commands, and the total size of the packets among them.
 #[derive(Debug, Default)]
 struct Queue {
     commands: Vec<Command>,
     bytes: usize,
 }
 
-/// The letters for one loop.
+/// The command queue and waker of one event loop.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     queue: Mutex<Queue>,
     waker: Waker,
-    /// Whether a wake-up is on its way that the loop has not seen.
+    /// Whether a wakeup is pending that the loop has not yet handled.
     woken: AtomicBool,
 }
 
@@ -76,13 +76,13 @@ impl Mailbox {
         }
     }
 
-    /// Leaves a command and wakes the loop.
+    /// Queues a command and wakes the loop.
     pub(crate) fn send(&self, command: Command) {
         lock(&self.queue).commands.push(command);
         self.wake();
     }
 
-    /// Leaves what came to another shard's socket; it may be lost.
+    /// Queues a packet from another shard, or drops it if the mailbox is full.
     pub(crate) fn offer(&self, packet: ForwardedPacket, is_for_all: bool) {
         let most = if is_for_all {
             QUESTIONS_MAX
@@ -98,14 +98,15 @@ impl Mailbox {
         }
     }
 
-    /// Wakes the loop; costs a system call only if none is on its way.
+    /// Wakes the loop. This makes a system call only if no wakeup is pending.
     pub(crate) fn wake(&self) {
         if !self.woken.swap(true, Ordering::AcqRel) {
             self.alert();
         }
     }
 
-    /// Wakes the loop although a wake-up is on its way: a task that could not take the turns has seen that one, and rests.
+    /// Wakes the loop even if a wakeup is pending. The driver task may have consumed that event,
+    /// failed to take the driver lock, and gone back to waiting.
     pub(crate) fn ring(&self) {
         self.woken.store(true, Ordering::Release);
         self.alert();
@@ -117,7 +118,7 @@ impl Mailbox {
         }
     }
 
-    /// Takes all commands. Whoever writes one from now on wakes the loop again.
+    /// Takes all commands. The next command wakes the loop again.
     pub(crate) fn take(&self) -> Vec<Command> {
         if !self.woken.swap(false, Ordering::AcqRel) {
             return Vec::new();

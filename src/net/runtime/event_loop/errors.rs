@@ -1,4 +1,4 @@
-//! The sockets' error queues: which connections ICMP errors are about.
+//! Reads ICMP errors from the sockets' error queues, and passes them to their connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::shard::Shard;
 use crate::runtime::sys::socket::{Icmp, IcmpReport};
 
-/// Entries of a socket's error queue that are read at one time.
+/// The most entries that are read from a socket's error queue at a time.
 const ERRORS_PER_ITERATION: usize = 16;
 
 impl EventLoop<'_> {
-    /// Reads a socket's error queue and tells the connections whose packets it quotes; whether there may
-    /// be more.
+    /// Reads a socket's error queue, and passes each error to the connection whose packet it
+    /// quotes. Returns true if the queue may hold more.
     pub(super) fn receive_errors(&mut self, udp: &Arc<Udp>, now: Time) -> bool {
         for _ in 0..ERRORS_PER_ITERATION {
             let Some(report) = udp.receive_error(&mut self.state.receiver) else {
@@ -43,7 +43,10 @@ impl EventLoop<'_> {
     }
 }
 
-/// Tells the connection whose packet an ICMP error quotes; `None` if there is none, otherwise the connection if it is to be drained.
+/// Passes an ICMP error to the connection whose packet it quotes.
+///
+/// Returns `None` if this shard has no such connection. The inner value is the connection, if the
+/// caller must add it to the flush list.
 pub(super) fn route_icmp(
     shard: &Shard,
     udp: &Arc<Udp>,
@@ -51,7 +54,7 @@ pub(super) fn route_icmp(
     (to, error, quoted): (SocketAddr, Icmp, &[u8]),
 ) -> Option<Option<Arc<SharedConnection>>> {
     let state = shard.lock();
-    // Without a quote, only the connected socket of a single stream identifies the connection.
+    // If no packet is quoted, the connection is known only when it has the socket to itself.
     let owner = udp.owner().filter(|_| quoted.is_empty());
     let quoted = state.endpoint.find_quoted(to, quoted);
     let conn = state.conn(quoted.map(|quoted| quoted.handle).or(owner)?)?;

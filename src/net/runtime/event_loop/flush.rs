@@ -1,4 +1,4 @@
-//! The last steps of a turn: drain, and send.
+//! The last steps of an iteration: flush connections, and retry sends that met backpressure.
 
 use std::sync::Arc;
 
@@ -8,16 +8,18 @@ use super::EventLoop;
 use crate::runtime::connection::{ConnectionState, SharedConnection, Udp};
 use crate::runtime::sys::{MutexGuard, clock};
 
-/// Bytes that one connection sends before the next one that wants to send has its turn: a batch, so that fairness
-/// breaks none up.
+/// The bytes that one connection may send before the next one is served. It is the size of a full
+/// batch, so that fair scheduling does not split batches.
 pub(super) const QUANTUM: usize = 64 << 10;
 
-/// A stale send time would inflate the RTT, and could expire a probe timeout at once.
+/// How often the clock is read while flushing. A stale send time would inflate the RTT, and could
+/// expire a probe timeout at once.
 const FLUSHES_PER_CLOCK_READING: usize = 16;
 
 impl EventLoop<'_> {
-    /// Sends what the touched connections want to send, and tells their waiters: each in its turn and in the mean
-    /// [`QUANTUM`] of each, if there are several. What is left waits for the next turn, which comes without a sleep.
+    /// Flushes the connections on the flush list. If there are several, each sends [`QUANTUM`]
+    /// bytes on average. Those with more to send stay on the list, and the next iteration does not
+    /// sleep.
     pub(super) fn flush(&mut self, mut now: Time) {
         self.state.served = self.state.served.wrapping_add(self.state.touched.len());
         let quantum = if self.state.touched.len() > 1 {
@@ -43,8 +45,9 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Wakes who accepts. Not at each arrival: he would take the processor from the loop while it holds the shard, and
-    /// sleep again for the request that lies next in the socket.
+    /// Wakes the waiters in `accept`, once per iteration. If a thread were woken for each
+    /// connection, it would preempt the loop while the loop holds the shard's lock, and then block
+    /// again on a request that is still in the socket.
     pub(super) fn announce(&mut self) {
         let admitted = std::mem::take(&mut self.state.admitted);
         if admitted == 0 {
@@ -56,14 +59,14 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Sends what is left of the last turn: nobody may take the next one soon.
+    /// Flushes until the flush list is empty, because the next iteration may not run soon.
     pub(crate) fn flush_remaining(&mut self) {
         while !self.state.touched.is_empty() {
             self.flush(clock::now());
         }
     }
 
-    /// Sends what ports hold, because they or queues below them were full, and lets its connections go on.
+    /// Retries packets that a full socket or device queue refused, and resumes their connections.
     pub(super) fn send(&mut self, now: Time) {
         for udp in std::mem::take(&mut self.state.writable) {
             self.flush_socket(&udp, now);
@@ -101,7 +104,8 @@ impl EventLoop<'_> {
         udp.park_again(waiting.collect());
     }
 
-    /// Sends a batch of what a connection had to keep back; the others that wait have their turns before it goes on.
+    /// Lets a connection send one quantum after backpressure. If it has more, it goes behind the
+    /// other waiting connections.
     fn go_on(
         &mut self,
         conn: &Arc<SharedConnection>,

@@ -1,4 +1,4 @@
-//! What came to the socket of another shard of the same address.
+//! Handles packets that arrived on the socket of another shard with the same address.
 
 use super::EventLoop;
 use super::errors::route_icmp;
@@ -7,7 +7,7 @@ use crate::runtime::context::mailbox::ForwardedPacket;
 use crate::runtime::sys::clock;
 
 impl EventLoop<'_> {
-    /// Takes what a sibling has passed on as if it had come to this shard's socket.
+    /// Processes a forwarded packet as if it had arrived on this shard's socket.
     pub(super) fn handle_forwarded(&mut self, packet: &ForwardedPacket) {
         let shard = self.shard;
         let Some(group) = shard.group() else {

@@ -1,4 +1,4 @@
-//! The datagrams of one train on their way through the endpoint to their connections.
+//! Routes the datagrams of a received batch through the endpoint to their connections.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -16,28 +16,28 @@ use crate::runtime::shard::{Backlog, Shard, ShardState};
 use crate::runtime::sys::socket::{Receiver, RecvBatch};
 use crate::runtime::udp::Sent;
 
-/// The datagrams of one train on their way through the endpoint.
+/// The state of routing one batch.
 pub(super) struct Routes<'a, 'd> {
     shard: &'a Arc<Shard>,
     state: &'a mut ShardState,
     udp: &'a Arc<Udp>,
     meta: &'a Meta,
     now: Time,
-    /// The datagrams that are still to go, each `stride` bytes but the last, and the one before them.
+    /// The datagrams that remain. All but the last are `stride` bytes long.
     rest: &'d [u8],
     stride: usize,
     latest: &'d [u8],
-    /// Who may be meant, if others serve this address.
+    /// The shards that share this address, to which misrouted datagrams are forwarded.
     group: Option<&'a ShardGroup>,
-    /// Where the train lies, and its length.
+    /// The buffer that holds the batch, if connections may keep references into it.
     slab: Option<&'d Arc<Slab>>,
     len: usize,
-    /// The connections that were added to the accept queue.
+    /// The number of connections that were added to the accept queue.
     arrivals: usize,
 }
 
 impl<'a, 'd> Routes<'a, 'd> {
-    /// The datagrams of this train, which the receiver holds.
+    /// Prepares to route `batch`, whose bytes are in `receiver`.
     pub(super) fn new(
         shard: &'a Arc<Shard>,
         state: &'a mut ShardState,
@@ -62,7 +62,7 @@ impl<'a, 'd> Routes<'a, 'd> {
         }
     }
 
-    /// One datagram that a sibling has passed on.
+    /// Prepares to route a single datagram, without forwarding it to another shard.
     pub(super) fn passed_on(
         shard: &'a Arc<Shard>,
         state: &'a mut ShardState,
@@ -86,7 +86,8 @@ impl<'a, 'd> Routes<'a, 'd> {
         }
     }
 
-    /// Passes each datagram on; the connections to drain are touched. How many new ones have come in.
+    /// Routes all datagrams, and adds their connections to the flush list. Returns the number of
+    /// connections that were added to the accept queue.
     pub(super) fn deliver(&mut self, touched: &mut VecDeque<Arc<SharedConnection>>) -> usize {
         let mut next = self.next();
         while let Some((route, len)) = next {
@@ -106,7 +107,7 @@ impl<'a, 'd> Routes<'a, 'd> {
         self.arrivals
     }
 
-    /// Where the next datagram goes, and its length.
+    /// Returns the route and the length of the next datagram that belongs to this shard.
     fn next(&mut self) -> Option<(Route<'d>, usize)> {
         let datagram = loop {
             let datagram = self.take_datagram()?;
@@ -131,15 +132,16 @@ impl<'a, 'd> Routes<'a, 'd> {
         (len > 0).then_some(datagram)
     }
 
-    /// What continues the latest datagram, and so is for the same connection.
+    /// Takes the run of consecutive packets that follows the last datagram on the same connection.
     fn take_succession(&mut self) -> Option<Succession<'d>> {
         let packets = Succession::after(self.latest, self.rest)?;
         self.rest = &self.rest[packets.bytes().len()..];
         Some(packets)
     }
 
-    /// Hands a connection its packet and all that follow for it, under one lock: the rest of a train is
-    /// nearly always for the same connection. Returns the first route that is not.
+    /// Passes `first` and the following packets for the same connection to it under one lock, since
+    /// a batch nearly always belongs to one connection. Returns the first route that leads
+    /// elsewhere.
     fn run(
         &mut self,
         handle: Handle,
@@ -148,8 +150,9 @@ impl<'a, 'd> Routes<'a, 'd> {
         touched: &mut VecDeque<Arc<SharedConnection>>,
     ) -> Option<(Route<'d>, usize)> {
         let conn = self.state.conn(handle).cloned();
-        // A stream that owns its socket hears nothing that comes to another's, unless it migrates
-        // there. Any server can send UNKNOWN, so that does not show that the peer was reached.
+        // A connection ignores packets that arrive on a socket other than its own, unless it is
+        // migrating there. Any server can send UNKNOWN, so that does not prove that the peer was
+        // reached.
         let is_from_peer = !matches!(first.body, Body::Unknown);
         let Some(conn) = conn.filter(|conn| {
             Arc::ptr_eq(conn.udp(), self.udp)
@@ -190,8 +193,8 @@ impl<'a, 'd> Routes<'a, 'd> {
         other
     }
 
-    /// Makes the connection that a third packet opens. A secure one is queued for `accept` only when
-    /// its handshake completes.
+    /// Creates the connection for the third packet of a handshake. A secure connection is queued
+    /// for `accept` only when its TLS handshake completes.
     fn admit(
         &mut self,
         arrival: Arrival,
@@ -201,7 +204,7 @@ impl<'a, 'd> Routes<'a, 'd> {
     ) -> Option<()> {
         let backlog = self.state.backlog.clone()?;
         if !backlog.has_room() {
-            // Another shard has filled it.
+            // Another shard has filled the accept queue.
             self.fill(&backlog);
             return None;
         }
@@ -240,13 +243,13 @@ impl<'a, 'd> Routes<'a, 'd> {
         }
     }
 
-    /// Strangers wait until somebody accepts.
+    /// Stops admitting connections until `accept` frees space in the queue.
     fn fill(&mut self, backlog: &Backlog) {
         let endpoint = &mut self.state.endpoint;
         endpoint.set_listening(Listening::Full, &backlog.config);
     }
 
-    /// Sends what the endpoint answers to a stranger; what is full drops it, as the network might.
+    /// Sends the endpoint's stateless reply. Under backpressure it may be dropped, like any packet.
     fn answer(&mut self, to: &Transmit) {
         if self.udp.is_stalled() {
             return;
@@ -258,8 +261,8 @@ impl<'a, 'd> Routes<'a, 'd> {
     }
 }
 
-/// The address at which a packet has reached a socket that is bound to `local`, perhaps to all addresses. One that is local
-/// to a link is of the same link as the peer's.
+/// Returns the destination address of a packet received on a socket bound to `local`, which may be
+/// a wildcard. A link-local address gets the scope ID of the peer's address.
 fn reached_at(local: SocketAddr, meta: &Meta) -> SocketAddr {
     let mut at = local;
     if let Some(ip) = meta

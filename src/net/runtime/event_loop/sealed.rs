@@ -22,7 +22,7 @@ pub(super) struct SealedBatch<'a> {
 }
 
 impl SealedBatch<'_> {
-    /// Like [`Routes::deliver`].
+    /// Routes all datagrams, with the same results as [`Routes::deliver`].
     pub(super) fn deliver(
         self,
         (shard, state): (&Arc<Shard>, &mut ShardState),

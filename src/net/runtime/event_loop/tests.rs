@@ -1,4 +1,4 @@
-//! Turns taken by hand, over sockets of this machine, at times of the test's choice.
+//! Steps the event loop manually over loopback sockets, at times that each test chooses.
 
 mod coalesce;
 mod idle;
@@ -26,7 +26,7 @@ use crate::runtime::sys::clock;
 use crate::runtime::sys::socket::{Receiver, RecvBatch, SocketOptions};
 use crate::runtime::waiters::{Blocked, Limit};
 
-/// Takes what is there.
+/// Returns options for an iteration that does not block.
 fn at_once() -> WaitOptions {
     WaitOptions {
         limit: Some(Time::ZERO),
@@ -67,7 +67,7 @@ impl Host {
         EventLoop::new(&self.shard, &mut self.loop_state)
     }
 
-    /// A turn that does not sleep.
+    /// Runs one iteration without blocking.
     fn iterate(&mut self) {
         self.event_loop().iterate(&mut at_once()).unwrap();
     }
@@ -82,7 +82,7 @@ struct Rig {
     owners: Vec<OwnedConnection>,
 }
 
-/// A connection between both: the client's side, and the server's.
+/// Opens a connection, and returns its client side and its server side.
 fn connect(client: &mut Host, server: &mut Host, backlog: &Backlog) -> [OwnedConnection; 2] {
     let (to, config) = (server.udp.local, backlog.config.clone());
     let begin = |endpoint: &mut Endpoint, now| endpoint.connect(now, to, config);
@@ -125,7 +125,7 @@ impl Rig {
         rig
     }
 
-    /// One connection more; the client's side of it.
+    /// Opens another connection, and returns its client side.
     fn another(&mut self) -> ConnectionRef {
         let owners = connect(&mut self.client, &mut self.server, &self.backlog);
         let conn = owners[0].0.clone();
@@ -141,9 +141,9 @@ impl Rig {
             .packets_in_flight
     }
 
-    /// Two packets leave and are acknowledged, but the acknowledgement lies in the client's socket, behind
-    /// `before` datagrams of nothing, and the client asked for the last time before it came. Returns how many
-    /// packets were sent, and when the client wants to probe.
+    /// Sends two packets, and leaves their ACK unread in the client's socket behind `before` junk
+    /// datagrams. The client's last poll precedes the ACK. Returns the client's count of sent
+    /// packets and its probe deadline.
     fn answer_behind(&mut self, before: usize) -> (u64, Time) {
         self.conn
             .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
@@ -168,14 +168,14 @@ impl Rig {
         )
     }
 
-    /// Whether the server has received all that was written, and owes nothing.
+    /// Whether the server has received all the written data.
     fn has_answered(&self) -> bool {
         let connections = self.server.shard.connections();
         let info = connections[0].lock().connection().info(clock::now());
         info.bytes_received == 2_200
     }
 
-    /// The answer was heard in time: everything arrived, and no probe was sent for it.
+    /// Asserts that the client read the ACK in time: nothing is in flight, and it sent no probe.
     fn assert_heard(&self, sent: u64) {
         let info = self.conn.lock().connection().info(clock::now());
         let heard = info.packets_in_flight == 0 && info.packets_sent == sent;
@@ -201,7 +201,7 @@ fn a_probe_timeout_fires_if_the_socket_holds_nothing() {
     assert!(info.packets_sent > sent, "a probe has left");
 }
 
-/// The process was stopped after it had asked which sockets are ready.
+/// Simulates a process that is suspended just after it has polled for events.
 #[test]
 fn an_answer_that_came_after_the_poll_is_read_before_a_timeout_fires() {
     let mut rig = Rig::new();
@@ -219,8 +219,9 @@ fn an_answer_behind_more_datagrams_than_a_turn_receives_is_read_before_a_timeout
     rig.assert_heard(sent);
 }
 
-/// The process was stopped after it had read the clock, and meanwhile the answer came. A round trip that is measured
-/// shorter than the path is believed for ten seconds: the path then seems to have a queue always.
+/// Simulates a process that is suspended after reading the clock, while the ACK arrives. An RTT
+/// sample that is too low would stay the minimum for ten seconds, and the path would seem to have a
+/// standing queue.
 #[test]
 fn a_thread_that_was_stopped_measures_no_round_trip_shorter_than_the_true_one() {
     let mut rig = Rig::new();
@@ -244,7 +245,7 @@ fn a_thread_that_was_stopped_measures_no_round_trip_shorter_than_the_true_one() 
     assert!(after >= before.min(took), "{after:?} {before:?} {took:?}");
 }
 
-/// Whoever writes late finds the timeout due before the loop does.
+/// A writing thread can find the probe timeout expired before the event loop does.
 #[test]
 fn a_thread_that_writes_leaves_the_timeout_to_who_reads_the_socket() {
     let mut rig = Rig::new();
@@ -258,7 +259,7 @@ fn a_thread_that_writes_leaves_the_timeout_to_who_reads_the_socket() {
     rig.assert_heard(sent);
 }
 
-/// However much comes, a timeout waits for a bounded part of it.
+/// A timeout is delayed by only a bounded number of queued datagrams.
 #[test]
 fn a_flood_stops_no_timeout() {
     let mut rig = Rig::new();
@@ -278,7 +279,8 @@ fn a_flood_stops_no_timeout() {
     assert!(left.is_ok(), "no more was read than was allowed");
 }
 
-/// Others hold all the memory, and nothing is under way that could wake a writer who is refused.
+/// Other connections hold all the memory, and the blocked writer has nothing in flight whose ACK
+/// could wake it.
 #[test]
 fn a_writer_without_memory_has_a_time_to_try_again() {
     let memory = EndpointConfig::default().with_memory(1 << 20);
@@ -325,7 +327,7 @@ fn a_datagram_without_its_end_is_counted_and_not_looked_at() {
     }
 }
 
-/// A window that lets everything through.
+/// A congestion controller with a fixed 1 MiB window.
 #[derive(Debug)]
 struct Wide;
 
@@ -336,7 +338,7 @@ impl Controller for Wide {
     fn cwnd(&self) -> u64 {
         1 << 20
     }
-    /// Not at all, as always over so short a way: on a busy machine it may look longer.
+    /// Disables pacing. Loopback is normally unpaced, but a busy machine can inflate its RTT.
     fn pacing_rate(&self, _: Duration) -> u64 {
         0
     }
@@ -371,7 +373,7 @@ fn connections_of_one_socket_send_by_turns() {
     }
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     assert!(rig.client.loop_state.has_more(), "a runtime's task goes on");
-    // Nothing is forgotten, and nobody sleeps over it.
+    // The remaining data must be sent by later iterations.
     while connections
         .iter()
         .any(|conn| !conn.lock().connection().is_all_acked())
@@ -382,7 +384,8 @@ fn connections_of_one_socket_send_by_turns() {
     assert!(connections.iter().all(|conn| sent(conn) == LENGTH));
 }
 
-/// A runtime's reactor tells each event once: its task may not rest after a turn that asked one socket alone.
+/// tokio's reactor reports each event once, so the driver task must not wait after an iteration
+/// that skipped the poll.
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 #[test]
 fn nobody_rests_before_all_sockets_were_asked() {

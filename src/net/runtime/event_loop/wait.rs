@@ -1,4 +1,5 @@
-//! The first step of a turn: look again and again for as long as that pays, then sleep until an event or a deadline.
+//! The first step of an iteration: busy-poll within the budget, then sleep until an event or a
+//! deadline.
 
 use std::io;
 use std::time::Duration;
@@ -10,11 +11,12 @@ use crate::runtime::driver_lock::WaitTarget;
 use crate::runtime::sys::clock;
 use crate::runtime::sys::yield_now;
 
-/// While a thread looks again and again, every so many looks are for all events, the others for one socket alone.
+/// While busy-polling, one poll in this many calls epoll. The others read the last active socket.
 const SPINS_PER_EPOLL: u32 = 8;
 
 impl EventLoop<'_> {
-    /// Waits until a socket, a deadline or another thread wants something; how many datagrams it received meanwhile.
+    /// Waits for a socket event, a deadline or a wakeup, unless work is pending. Returns the number
+    /// of datagrams received while busy-polling.
     pub(super) fn wait(&mut self, options: &mut WaitOptions) -> io::Result<usize> {
         let is_idle = self.state.ready.is_empty()
             && self.state.erring.is_empty()
@@ -36,13 +38,13 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Looks until `options` is at its end, then sleeps until there are events, or until `deadline`; how many
-    /// datagrams it received meanwhile.
+    /// Busy-polls until `options.spin_until`, then sleeps until an event or `deadline`. Returns the
+    /// number of datagrams received while busy-polling.
     fn sleep(&mut self, deadline: Option<Time>, options: &mut WaitOptions) -> io::Result<usize> {
         let until = [deadline, options.limit].into_iter().flatten().min();
         let spin_until = options.spin_until.min(until.unwrap_or(Time::MAX));
         let mut now = clock::now();
-        // Those of the wait before were seen to: they are no reason to end this one.
+        // The previous wait's events have been handled, and must not end this wait.
         self.state.events.clear();
         if now < spin_until {
             self.aim(options.target);
@@ -61,7 +63,8 @@ impl EventLoop<'_> {
             now = clock::now();
         }
         if now < options.spin_until && options.limit.is_none_or(|limit| now < limit) {
-            // A deadline ends the look, and not the patience: the thread goes on after it, and has not slept.
+            // A deadline interrupted the polling with budget left. Polling resumes in the next
+            // iteration, so this does not count as a sleep.
             self.poll_events()?;
             return Ok(0);
         }
@@ -71,7 +74,7 @@ impl EventLoop<'_> {
         Ok(0)
     }
 
-    /// Has the socket asked first from which the thread waits for something.
+    /// Directs busy polling at the socket of the connection that the thread waits for.
     fn aim(&mut self, target: WaitTarget) {
         let WaitTarget::Packet(handle) = target else {
             return;
@@ -82,7 +85,7 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Looks once: for events, or for datagrams at the socket that had some last; how many it received.
+    /// Polls once, either for events or on the last active socket. Returns the number of datagrams.
     fn spin(&mut self, now: Time, attempt: u32, target: WaitTarget) -> io::Result<usize> {
         let hot = self.state.hot.clone();
         if let Some(hot) = hot.filter(|_| attempt % SPINS_PER_EPOLL != 0) {
@@ -93,7 +96,7 @@ impl EventLoop<'_> {
         Ok(0)
     }
 
-    /// Lets other threads run that want this processor; the time after it.
+    /// Yields the CPU to other threads, and returns the time afterwards.
     fn give_way(&mut self, now: Time) -> Time {
         yield_now();
         let back = clock::now();
@@ -101,7 +104,7 @@ impl EventLoop<'_> {
         back
     }
 
-    /// Takes the events that are there.
+    /// Collects pending events without blocking.
     fn poll_events(&mut self) -> io::Result<()> {
         self.state
             .poll

@@ -31,7 +31,7 @@ impl ConnectionRef {
         self.shard.flush(&self.shared, state, now, usize::MAX);
     }
 
-    /// Changes the connection and drains it.
+    /// Locks the connection, calls `act` and flushes.
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut ConnectionState, Time) -> T) -> T {
         let mut state = self.lock();
         let now = state.now(clock::now());
@@ -43,13 +43,13 @@ impl ConnectionRef {
         answer
     }
 
-    /// Nobody uses the connection any more: it ends in order, or as its options say.
+    /// Closes the connection according to its linger option, once the application is done with it.
     pub(crate) fn release(&self) {
         if self.shard.is_inherited() || self.lock().orphaned || self.is_released() {
             return;
         }
         self.with(|state, now| {
-            // Under the lock, so that no thread finds it released before its FIN is queued.
+            // Mark it under the lock, so that no thread sees it released before its FIN is queued.
             if self.mark_released() {
                 let linger = state.options.linger.map_or(Linger::Background, Linger::For);
                 state.connection().release(now, linger);
@@ -58,7 +58,7 @@ impl ConnectionRef {
         self.shard.plan_expendable_check();
     }
 
-    /// Sends the small writes that wait for more, and releases the lock.
+    /// Sends any writes that are held for coalescing, and releases the lock.
     pub(crate) fn send_held(&self, mut state: MutexGuard<'_, ConnectionState>) {
         if state.coalescer.end_burst() && !self.shard.is_inherited() {
             let now = state.now(clock::now());
@@ -66,7 +66,7 @@ impl ConnectionRef {
         }
     }
 
-    /// Lets go of the connection after a call of the application that has its answer, and drains it if there is a reason.
+    /// Releases the lock after an application call has completed, and flushes first if necessary.
     pub(crate) fn conclude(&self, mut state: MutexGuard<'_, ConnectionState>) {
         let has_written = std::mem::take(&mut state.coalescer.has_written);
         let must_send = !has_written && state.coalescer.end_burst();
@@ -91,13 +91,13 @@ impl Deref for ConnectionRef {
     }
 }
 
-/// Holds a connection for the application. When it is dropped nobody can use the connection any more:
-/// it delivers what was written, and closes.
+/// The application's ownership of a connection. Dropping it delivers the written data and then
+/// closes the connection.
 #[derive(Debug)]
 pub(crate) struct OwnedConnection(pub(crate) ConnectionRef);
 
 impl OwnedConnection {
-    /// Ends the connection with a reset, as nobody will ever look at it.
+    /// Resets a connection that will never be accepted.
     pub(crate) fn reject(self) {
         self.0
             .with(|state, _| state.connection().abort(ResetCode::ABORTED));

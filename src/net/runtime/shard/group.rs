@@ -1,8 +1,8 @@
-//! [`ShardGroup`]: the shards that serve one address together, and what came to the wrong one.
+//! Shards that share one address, and the forwarding of packets between them.
 //!
-//! Each has a socket of its own on that address, and the kernel gives a packet to that of its connection's shard ([`steering_byte`]). It
-//! cannot do so for all: a train may hold packets of several connections, and UNKNOWN and the kernel's errors name none of ours. Those
-//! are passed on here.
+//! Each shard has its own socket on the address, and the kernel steers each packet to the shard of
+//! its connection ([`steering_byte`]). It cannot steer everything: a GRO batch may mix connections,
+//! and UNKNOWN packets and ICMP errors carry no local connection ID. Those are forwarded here.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -17,26 +17,26 @@ use crate::runtime::context::mailbox::{Command, ForwardedPacket};
 use crate::runtime::sys::socket::Icmp;
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
-/// Bytes of an UNKNOWN: its header alone.
+/// The length of an UNKNOWN packet, which is only a header.
 const UNKNOWN_LEN: usize = 32;
 
-/// The shards of one address, as one of them sees them.
+/// One member's view of the shards that share an address.
 #[derive(Debug)]
 pub(crate) struct ShardGroup {
     all: Box<[Weak<ShardContext>]>,
     own: usize,
-    /// The socket of the one who looks.
+    /// This member's socket.
     pub(crate) udp: Arc<Udp>,
     has_left: AtomicBool,
     shared: Arc<Mutex<GroupState>>,
 }
 
-/// What they know in common.
+/// The state that all members share.
 #[derive(Debug)]
 struct GroupState {
-    /// How many have something to serve, or will have.
+    /// The number of members that have connections or may still get some.
     busy: usize,
-    /// When the last one who had left may close its socket.
+    /// The latest end of TIME_WAIT among the members that have left.
     quiet_at: Time,
 }
 
@@ -59,8 +59,11 @@ impl ShardGroup {
             })
     }
 
-    /// The one who looks has nothing to serve any more, and will not; its socket may close then. When all of them may, once that is so
-    /// of all: where one socket closes alone, the kernel puts another in its place, and gives it what is for others.
+    /// Records that this member is finished, and needs its socket only until `quiet_at`.
+    ///
+    /// Once all members have left, returns the time at which their sockets may close. They must
+    /// close together: if one closed early, the kernel would renumber the rest and misroute
+    /// packets.
     pub(crate) fn leave(&self, quiet_at: Time) -> Option<Time> {
         let mut shared = lock(&self.shared);
         shared.quiet_at = shared.quiet_at.max(quiet_at);
@@ -81,7 +84,8 @@ impl ShardGroup {
         shared.busy += usize::from(self.has_left.swap(false, Ordering::Relaxed));
     }
 
-    /// Gives a datagram to the shard that it is for, or to all others if it does not say. True if it is another's.
+    /// Forwards a datagram to the shard that owns it, or an UNKNOWN packet to all other shards.
+    /// Returns true if the caller must not process it.
     pub(crate) fn pass_on(&self, meta: &Meta, datagram: &[u8]) -> bool {
         let packet = || ForwardedPacket::Datagram {
             meta: *meta,
@@ -97,7 +101,8 @@ impl ShardGroup {
         owner != self.own && self.tell(owner, packet(), false)
     }
 
-    /// Asks whose packet an error is about: whom it quotes, if that is a SYN, otherwise all others.
+    /// Forwards an ICMP error. A quoted SYN identifies its shard, and other errors go to all
+    /// shards.
     pub(crate) fn pass_error(&self, to: SocketAddr, error: Icmp, quoted: &[u8]) {
         let packet = || ForwardedPacket::Error {
             to,
@@ -124,7 +129,7 @@ impl ShardGroup {
         }
     }
 
-    /// Whether there is somebody to tell.
+    /// Forwards a packet to one shard. Returns false if that shard has ended.
     fn tell(&self, index: usize, packet: ForwardedPacket, is_for_all: bool) -> bool {
         let context = self.all[index]
             .upgrade()

@@ -8,7 +8,7 @@ use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::limits::TLS_HANDSHAKES_MAX;
 use aqueduct_proto::time::Time;
 
-/// An older handshake gives way to a new one when the table is full.
+/// When the table is full, a handshake of this age is evicted in favor of a new one.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// The handshakes in progress, oldest first.
@@ -26,14 +26,15 @@ struct Entry {
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Room {
     Free,
-    /// This one has been removed for it, and must be aborted.
+    /// This handshake was evicted to make space, and the caller must abort it.
     InsteadOf(Handle),
-    /// Not now. The client will retransmit.
+    /// The table is full. The client will retransmit.
     None,
 }
 
 impl Handshakes {
-    /// Makes room at the expense of a stalled handshake, or of an address that has half the table.
+    /// Finds space for a handshake. If the table is full, evicts the oldest one if it has stalled
+    /// or its IP address holds more than half of the table.
     pub(crate) fn make_room(&mut self, now: Time, ip: IpAddr) -> Room {
         if self.0.len() < TLS_HANDSHAKES_MAX {
             return Room::Free;
@@ -59,7 +60,7 @@ impl Handshakes {
         });
     }
 
-    /// Returns whether the connection was in the table.
+    /// Removes a connection, and returns whether it was in the table.
     pub(crate) fn remove(&mut self, handle: Handle) -> bool {
         let position = self.0.iter().rposition(|it| it.handle == handle);
         position.and_then(|at| self.0.remove(at)).is_some()

@@ -28,7 +28,7 @@ impl Shard {
         true
     }
 
-    /// The async form of [`Shard::wait_idle`]. It uses the shard's timer, not the runtime's.
+    /// Waits like [`Shard::wait_idle`], but asynchronously. It uses the shard's timer, not tokio's.
     #[cfg(feature = "tokio")]
     pub(crate) async fn until_idle(&self, deadline: Time) -> bool {
         struct Registration<'s>(&'s Shard, WakerSlot);

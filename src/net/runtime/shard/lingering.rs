@@ -1,7 +1,8 @@
 //! Bounds the sockets that outlive the application's handles.
 //!
-//! A closed TCP socket frees its descriptor at once. Here the socket of a dropped stream or listener
-//! stays open to deliver data and finish the close, within a small share of the descriptor limit.
+//! A closed TCP socket frees its descriptor at once. Here the socket of a dropped stream or
+//! listener stays open to deliver data and finish the close, within a small share of the descriptor
+//! limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +55,7 @@ impl Shard {
         self.any_connection(is_unacked) || self.lock().sockets.hold_any()
     }
 
-    /// Has the loop call `notify` once this disowned shard has no streams and nothing to deliver.
+    /// Makes the loop call `notify` once this disowned shard has no streams and nothing to deliver.
     pub(crate) fn notify_when_expendable(&self, notify: fn()) {
         self.on_expendable.get_or_init(|| notify);
         self.plan_expendable_check();
@@ -72,7 +73,7 @@ impl Shard {
     }
 
     pub(super) fn check_expendable(&self) {
-        // Dropping a stream plans the next check.
+        // The next check is scheduled when a stream is dropped.
         if self.has_streams() {
             return;
         }

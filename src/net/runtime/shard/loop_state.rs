@@ -9,39 +9,39 @@ use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::sys::socket::Receiver;
 use crate::runtime::sys::{Events, Poll};
 
-/// Events that one wait takes.
+/// The most events that one poll returns.
 const EVENTS_MAX: usize = 256;
 
-/// Takes the turns of one shard.
+/// The state that only the holder of the driver lock may use.
 #[derive(Debug)]
 pub(crate) struct LoopState {
     pub(crate) poll: Poll,
     pub(crate) events: Events,
     pub(crate) receiver: Receiver,
-    /// Sockets that may have something to receive, each in turn.
+    /// Sockets that may be readable, served round-robin.
     pub(crate) ready: VecDeque<Arc<Udp>>,
     /// A socket in `ready` got there by an event, so the poll will not report its datagrams again.
     pub(crate) has_consumed_event: bool,
-    /// Sockets with something in their error queue.
+    /// Sockets whose error queue may have entries.
     pub(crate) erring: Vec<Arc<Udp>>,
-    /// Sockets that may have room again.
+    /// Sockets that have reported space in their send buffer.
     pub(crate) writable: Vec<Arc<Udp>>,
-    /// Sockets that hold something, to be tried again.
+    /// Sockets whose queued packets are due for a retry.
     pub(crate) retries: Vec<Arc<Udp>>,
-    /// The socket that something was received from last: a thread that looks again and again asks it alone.
+    /// The last active socket, which busy polling reads directly.
     pub(crate) hot: Option<Arc<Udp>>,
-    /// Turns in a row that received from sockets known to be ready, and did not ask for the others.
+    /// The number of consecutive iterations that read ready sockets without polling for events.
     pub(crate) unasked: u32,
-    /// Connections to drain in this turn.
+    /// The flush list: connections that must be flushed before the loop sleeps.
     pub(crate) touched: VecDeque<Arc<SharedConnection>>,
-    /// How many have come in this turn, of whom nobody in `accept` was told yet.
+    /// The number of connections added to the accept queue since its waiters were last woken.
     pub(crate) admitted: usize,
-    /// Connections whose peer was silent for too long, unless their sockets say otherwise.
+    /// Connections whose timeout will blame the peer, unless a reply is found in their socket.
     pub(crate) overdue: Vec<Arc<SharedConnection>>,
-    /// What it has brought to look again and again before a sleep.
+    /// The busy-polling history.
     pub(crate) spin: Spin,
     pub(crate) yield_policy: YieldPolicy,
-    /// How many of the application's last waits in a row were brief.
+    /// The number of consecutive brief waits by application threads.
     pub(crate) brief_waits: u8,
     /// Connections flushed since a tokio task last reset this count.
     pub(crate) served: usize,
@@ -70,8 +70,8 @@ impl LoopState {
         }
     }
 
-    /// Whether the next turn has something to do that no socket will report: what the latest one left, or did not
-    /// ask for.
+    /// Whether another iteration must run without waiting for an event, because the last one left
+    /// work undone or did not collect all events.
     pub(crate) fn has_more(&self) -> bool {
         let is_full = self.events.iter().nth(EVENTS_MAX - 1).is_some();
         let is_left = !self.ready.is_empty() || !self.erring.is_empty() || !self.touched.is_empty();

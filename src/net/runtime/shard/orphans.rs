@@ -2,8 +2,8 @@
 //!
 //! Beyond [`lingering_max`], such a connection migrates to a shared socket, which its peer sees as
 //! a NAT rebinding. A load balancer sees a new flow, and may send it to another server. So a
-//! connection with undelivered data first sends a probe from the shared socket, and gives up its own
-//! only when its peer has answered there.
+//! connection with undelivered data first sends a probe from the shared socket, and closes its own
+//! socket only when the peer's reply arrives on the shared one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,20 +28,20 @@ const UNUSED_LIFE: Duration = Duration::from_secs(1);
 /// The dropped streams of a shard that had their own socket.
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
-    /// Those that have not begun to migrate, oldest first.
+    /// Connections that have not begun to migrate, oldest first.
     waiting: VecDeque<Handle>,
-    /// Those that have sent a probe, and when. They may have migrated or ended since.
+    /// Connections that have sent a probe, with its time. They may have migrated or closed since.
     probed: VecDeque<(Time, Handle)>,
-    /// One for each namespace and address family.
+    /// The sockets to migrate to, one for each namespace and address family.
     shared: Vec<SharedSocket>,
 }
 
 #[derive(Debug)]
 struct SharedSocket {
     udp: Arc<Udp>,
-    /// The connections that use it, or try to.
+    /// The connections that have migrated to this socket, or are probing from it.
     users: BTreeSet<Handle>,
-    /// When it closes, if it has no users.
+    /// When the socket closes, if it has no users.
     close_at: Time,
 }
 
@@ -52,7 +52,7 @@ impl SharedSocket {
 }
 
 impl Orphans {
-    /// Forgets a connection, whose peer may need an answer until `quiet_at`.
+    /// Removes a closed connection, whose peer may need a reply until `quiet_at`.
     pub(super) fn remove(&mut self, handle: Handle, quiet_at: Time) {
         self.waiting.retain(|it| *it != handle);
         for socket in &mut self.shared {
@@ -62,7 +62,7 @@ impl Orphans {
         }
     }
 
-    /// When [`Orphans::take_unused`] has something to return.
+    /// Returns when the next unused shared socket is due to close.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.shared.iter().filter_map(SharedSocket::deadline).min()
     }
@@ -80,7 +80,7 @@ impl Orphans {
         unused
     }
 
-    /// Removes those beyond `max`, and those that may probe again.
+    /// Removes and returns the waiting connections beyond `max`, and those due for another probe.
     fn take_excess(&mut self, now: Time, max: usize) -> Vec<Handle> {
         let due = self
             .probed
@@ -102,7 +102,7 @@ impl Shard {
         self.limit_lingering(lingering_max());
     }
 
-    /// Gives up the sockets of dropped streams beyond `max`, without losing data.
+    /// Closes the sockets of dropped streams beyond `max`, without losing data.
     pub(crate) fn limit_lingering(self: &Arc<Self>, max: usize) {
         let mut state = self.lock();
         let now = state.now(clock::now());
@@ -147,7 +147,7 @@ impl Shard {
             return false;
         };
         drop(held);
-        // Whatever else happens to the probe counts as a loss.
+        // Any other failure to send the probe is treated as packet loss.
         if shared.send(now, &to, &state.reply) == Sent::Stalled {
             self.on_stall(state, now, &shared);
             self.plan_housekeeping(state);
@@ -186,7 +186,8 @@ impl Shard {
         let own = conn.udp().token;
         conn.move_to(shared);
         state.sockets.close(&self.context.registry, own);
-        // The peer may have seen the old port last.
+        // The last packet that the peer saw may have come from the old port, so send one from the
+        // new.
         held.connection().probe();
     }
 
@@ -221,7 +222,7 @@ impl Shard {
     }
 }
 
-/// Whether packets of the connection wait for room in its own socket.
+/// Whether the connection's own socket has queued packets, or the connection waits for space in it.
 fn is_sending(conn: &SharedConnection, held: &ConnectionState) -> bool {
     conn.udp().holds_any() || held.is_waiting_for_socket()
 }

@@ -1,4 +1,4 @@
-//! What a shard's driver task shares with the application's tasks and the fallback thread.
+//! The state that a driver task shares with application tasks and the fallback thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::runtime::sys::{Mutex, lock};
 
 #[derive(Debug, Default)]
 pub(crate) struct TaskState {
-    /// Waits since polling the sockets before a wait last found something.
+    /// The number of waits since an application task last found data by polling the sockets itself.
     pub(crate) empty_polls: AtomicU32,
     /// The driver has woken several tasks, and runs again after them.
     pub(crate) is_loaded: AtomicBool,
@@ -18,7 +18,7 @@ pub(crate) struct TaskState {
 }
 
 impl TaskState {
-    /// Takes wakers, to be woken when this value is.
+    /// Stores wakers, which are woken when this value's own waker is.
     pub(crate) fn hold(&self, wakers: &mut Vec<Waker>) {
         lock(&self.held).append(wakers);
     }
@@ -32,7 +32,7 @@ impl Wake for TaskState {
     fn wake_by_ref(self: &Arc<Self>) {
         let mut wakers = std::mem::take(&mut *lock(&self.held));
         for waker in wakers.drain(..) {
-            // The caller may be the runtime's scheduler. The panic hook has reported the panic.
+            // Do not unwind into the runtime's scheduler. The panic hook has reported the panic.
             let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
         }
         let mut held = lock(&self.held);

@@ -1,4 +1,4 @@
-//! The clock of the process: the only place that asks the system for the time.
+//! The process's clocks. No other module asks the system for the time.
 
 #[cfg(not(model))]
 use std::sync::OnceLock;
@@ -12,11 +12,11 @@ use aqueduct_proto::time::Time;
 #[cfg(model)]
 pub(crate) use super::model::now;
 
-/// The instant that is [`Time::ZERO`]: when the clock was read first.
+/// The instant of the first clock reading, which is [`Time::ZERO`].
 #[cfg(not(model))]
 static ORIGIN: OnceLock<Instant> = OnceLock::new();
 
-/// What time it is. Never earlier than an earlier answer, whichever thread asked.
+/// Returns the current time, which is monotonic across all threads.
 #[cfg(not(model))]
 #[expect(
     clippy::disallowed_methods,
@@ -28,11 +28,11 @@ pub fn now() -> Time {
     Time::ZERO + now.saturating_duration_since(origin)
 }
 
-/// The time for deadlines that another host counts too: it goes on while this one sleeps, where the system has such a clock.
+/// Returns a time that continues during system sleep, for deadlines that another host also tracks.
 #[cfg(all(target_os = "linux", not(model)))]
 pub fn boot() -> Time {
     use nix::time::{ClockId, clock_gettime};
-    // Linux has had this clock since 2.6.39; where it is forbidden, the other one is what there is.
+    // Linux has had this clock since 2.6.39. If a sandbox forbids it, use the monotonic clock.
     let Ok(since_boot) = clock_gettime(ClockId::CLOCK_BOOTTIME) else {
         return now();
     };
@@ -50,7 +50,7 @@ pub fn boot() -> Time {
     Time::ZERO + Duration::try_from(since_boot).unwrap_or_default()
 }
 
-/// The time for deadlines that another host counts too.
+/// Returns the monotonic time, because no clock that counts system sleep is used on this platform.
 #[cfg(not(any(
     target_os = "linux",
     target_os = "android",
@@ -72,7 +72,7 @@ pub fn wall() -> Option<Duration> {
     since.ok()
 }
 
-/// A model has no calendar.
+/// Returns `None`, because the model has no wall clock.
 #[cfg(model)]
 pub fn wall() -> Option<Duration> {
     None

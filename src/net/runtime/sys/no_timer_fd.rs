@@ -1,4 +1,4 @@
-//! In the place of `alarm.rs` where timers are no descriptors: each sleep has its own timeout.
+//! Replaces `timer_fd.rs` on platforms without timerfd. Each poll then uses its own timeout.
 
 use std::io;
 

@@ -32,7 +32,8 @@ impl Standby {
         self.woken.notify_one();
     }
 
-    /// Sleeps. It never sees an event of the loop, so it returns false.
+    /// Sleeps until woken or until `timeout`. Always returns false, as it cannot see the loop's
+    /// events.
     pub(crate) fn wait(&self, timeout: Option<Duration>) -> bool {
         let mut is_woken = lock(&self.is_woken);
         if !*is_woken {

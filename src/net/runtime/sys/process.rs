@@ -13,7 +13,8 @@ impl Process {
         Ok(Process(guard))
     }
 
-    /// Whether the caller is a forked child of that process.
+    /// Whether this value identifies an ancestor of the calling process, which is then a forked
+    /// child.
     #[inline]
     pub(crate) fn is_parent(&self) -> bool {
         self.0.clone().detected_fork()

@@ -1,18 +1,18 @@
-//! Memory to receive into: a slab for each call that no connection keeps a part of.
+//! A pool of receive buffers, or slabs. A slab is reused only when no connection references it.
 
 use std::sync::Arc;
 
 use aqueduct_proto::wire::Slab;
 
-/// Slabs that are kept, in use or free: twice what a wide window on one machine holds (1 MiB). Where connections
-/// keep more, the others are allocated for one call each, and freed when they are read.
+/// The most slabs in the pool, pinned or free. They hold twice a large loopback window (1 MiB). If
+/// connections pin more, each further slab is allocated for one receive and freed once it is read.
 const KEPT_MAX: usize = 32;
 
-/// The slabs of one loop.
+/// The receive buffers of one event loop.
 #[derive(Debug)]
 pub(crate) struct Slabs {
     kept: Vec<Arc<Slab>>,
-    /// The one that was given out last.
+    /// The slab that `space` last returned.
     latest: Arc<Slab>,
 }
 
@@ -24,8 +24,8 @@ impl Slabs {
         }
     }
 
-    /// A whole slab to receive into, of which nobody keeps anything: the latest one if it is free, otherwise the
-    /// first that is, so that few are used, and are in the processor's caches.
+    /// Returns an unreferenced slab to receive into. It prefers the last one used, then the first
+    /// free one, so that few slabs are in use and they stay in the CPU cache.
     pub(crate) fn space(&mut self) -> &mut [u8] {
         if Arc::get_mut(&mut self.latest).is_none() {
             let free = self
@@ -46,20 +46,20 @@ impl Slabs {
         slab.space()
     }
 
-    /// The first `len` bytes of the latest slab.
+    /// Returns the first `len` bytes of the latest slab.
     pub(crate) fn bytes(&self, len: usize) -> &[u8] {
         let bytes = (*self.latest).as_ref();
         &bytes[..len.min(bytes.len())]
     }
 
-    /// The same for writing, or nothing if a connection has kept a part of the slab.
+    /// Like `bytes`, but mutable. The result is empty if a connection references the slab.
     pub(crate) fn bytes_mut(&mut self, len: usize) -> &mut [u8] {
         let slab = Arc::get_mut(&mut self.latest);
         slab.and_then(|slab| slab.space().get_mut(..len))
             .unwrap_or_default()
     }
 
-    /// The slab that was given out last.
+    /// Returns the slab that `space` last returned.
     pub(crate) fn latest(&self) -> &Arc<Slab> {
         &self.latest
     }

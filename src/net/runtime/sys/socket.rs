@@ -1,7 +1,7 @@
-//! A UDP socket that never blocks, with the offloads that its platform has.
+//! A non-blocking UDP socket that uses the offloads of its platform.
 //!
-//! The facade hides three things: batches (one call carries many datagrams where the kernel can), marks
-//! (ECN, the local address), and what a send error means. It keeps no queue: `UdpIo` does.
+//! It hides three platform differences: batching (GSO and GRO), per-packet metadata (ECN and the
+//! local address), and the meaning of send errors. Queueing is left to `UdpIo`.
 
 #[cfg(all(target_os = "linux", not(model)))]
 #[cfg_attr(
@@ -42,28 +42,28 @@ pub(crate) use portable::{Receiver, Socket};
 #[cfg(model)]
 pub(crate) use super::model::{Receiver, Socket};
 
-/// Datagrams that arrived together from one peer: they fill the buffer, each `stride` bytes but the last.
+/// Datagrams from one peer that were received in one call, back to back in the buffer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecvBatch {
     pub(crate) meta: Meta,
-    /// Bytes in the buffer.
+    /// The total length in bytes.
     pub(crate) len: usize,
-    /// Bytes of each datagram but the last.
+    /// The length of each datagram. The last one may be shorter.
     pub(crate) stride: usize,
-    /// Whether the kernel cut the datagram off: what is left of it is no use.
+    /// Whether the kernel truncated the datagram, which makes it unusable.
     pub(crate) truncated: bool,
-    /// Datagrams that the kernel has dropped because the receive buffer was full, if it says so.
+    /// The socket's count of datagrams dropped for lack of buffer space, if the kernel reports it.
     pub(crate) drops: Option<u32>,
 }
 
-/// An ICMP error, and where in the buffer the packet of ours stands that it quotes.
+/// An entry of the error queue. The sent packet that it quotes is in the receive buffer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IcmpReport {
-    /// Where our packet went.
+    /// The destination of the quoted packet.
     pub(crate) to: SocketAddr,
-    /// Bytes of the packet in the buffer. Only Linux quotes any.
+    /// The length of the quoted packet. It is zero except on Linux.
     pub(crate) quoted: usize,
-    /// What happened to it; `None` for what this crate does not believe, as "packet too big".
+    /// The error, or `None` for one that this crate does not trust, such as "packet too big".
     pub(crate) error: Option<Icmp>,
 }
 
@@ -103,29 +103,30 @@ pub(crate) fn route_error(to: SocketAddr, namespace: Namespace) -> Option<Unreac
     }
 }
 
-/// What a failed send means (semantics are those of a datagram: no error of one send ends anything).
+/// The meaning of a send error. None of these is fatal to the socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SendFailure {
-    /// The socket is full: nothing was sent, and it will say when it has room.
+    /// The send buffer is full. Nothing was sent, and a writable event will follow.
     Full,
-    /// The queue below the socket is full: try again soon.
+    /// The device queue is full. No event will follow, so retry soon.
     Congested,
-    /// The error belongs to an earlier packet, perhaps another peer's; nothing was sent.
+    /// The call reported an ICMP error about an earlier packet, perhaps to another peer, and sent
+    /// nothing.
     Poisoned,
-    /// The datagrams are larger than the interface takes, if the second try says so too: the first may tell
-    /// the news of an ICMP message, which anybody can forge.
+    /// The datagrams exceed the interface's MTU. Trust this only if a retry fails too, because the
+    /// first error may come from an ICMP message, which can be forged.
     TooLarge,
-    /// The path does not take offloaded batches.
+    /// The path does not support GSO batches.
     Offload,
-    /// This host has no way to the peer, or no longer the address that the socket has, if the second try says
-    /// so too: the first may tell the news of an ICMP message.
+    /// This host has no route to the peer, or has lost the socket's address. Trust this only if a
+    /// retry fails too, because the first error may come from an ICMP message.
     Away,
-    /// As good as lost on the way.
+    /// Any other error, which is treated as packet loss.
     Lost,
 }
 
 impl SendFailure {
-    /// What the error of a send means; `batch` tells whether it was to be segmented below.
+    /// Classifies a send error. `batch` is true if the send used GSO.
     fn of(error: &io::Error, batch: bool) -> SendFailure {
         use io::ErrorKind::{
             AddrNotAvailable, HostUnreachable, InvalidInput, NetworkDown, NetworkUnreachable,
@@ -134,7 +135,7 @@ impl SendFailure {
         match error.kind() {
             WouldBlock => return SendFailure::Full,
             InvalidInput if batch => return SendFailure::Offload,
-            // Linux says "invalid" of an IPv4 address that the host had when the socket was connected.
+            // Linux returns EINVAL if the host has lost the IPv4 address of a connected socket.
             InvalidInput | AddrNotAvailable | NetworkDown | NetworkUnreachable
             | HostUnreachable => return SendFailure::Away,
             _ => {}
@@ -149,8 +150,8 @@ impl SendFailure {
     }
 }
 
-/// Whether the error of a call tells of an earlier packet, by ICMP, and nothing about the call: the socket
-/// goes on, and the same call may do better. Linux has more of these errors than `io::ErrorKind` has names.
+/// Whether an error reports an ICMP message about an earlier packet, so that repeating the call may
+/// succeed. Linux has more such errors than `io::ErrorKind` has variants.
 pub(crate) fn is_packet_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable};
     let kinds = [
@@ -167,7 +168,7 @@ pub(crate) fn is_packet_error(error: &io::Error) -> bool {
 mod codes {
     pub(super) use libc::{EIO, EMSGSIZE, ENOBUFS};
 
-    /// The errors that other ICMP messages about a packet cause.
+    /// The errors caused by ICMP messages that `io::ErrorKind` does not identify.
     pub(super) const NEWS: &[i32] = &[
         EMSGSIZE,
         libc::EPROTO,
@@ -184,31 +185,33 @@ mod codes {
 #[cfg(any(not(unix), model))]
 mod codes {
     pub(super) const EMSGSIZE: i32 = 10_040;
-    /// Also `WSAENETRESET`, for an expired TTL, and `WSAEHOSTDOWN`.
+    /// The errors caused by ICMP messages: `WSAEMSGSIZE`, `WSAENETRESET` (an expired TTL) and
+    /// `WSAEHOSTDOWN`.
     pub(super) const NEWS: &[i32] = &[EMSGSIZE, 10_052, 10_064];
     pub(super) const ENOBUFS: i32 = 10_055;
     pub(super) const EIO: i32 = 5;
 }
 
-/// What a socket is opened with.
+/// The settings for opening a socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SocketOptions {
     /// The local address; port 0 lets the system choose.
     pub(crate) bind: SocketAddr,
-    /// The only peer, if there is to be one: the kernel then tells at once that its port is closed.
+    /// The peer to connect the socket to, if any. The kernel then reports a closed port at once.
     pub(crate) peer: Option<SocketAddr>,
-    /// Bytes asked for each of the kernel's two buffers.
+    /// The requested size of the kernel's send and receive buffers, in bytes.
     pub(crate) buffer: usize,
-    /// Whether it joins sockets that have this address already and let others in ([`Socket::let_in`]).
+    /// Whether to set `SO_REUSEPORT` and join sockets on this address. See [`Socket::let_in`].
     pub(crate) joins: bool,
     /// The network namespace of the thread that opens it.
     pub(crate) namespace: Namespace,
-    /// Whether the application chose its address, device or TOS, so that no other may replace it.
+    /// Whether the application chose the address, device or TOS, so the socket must not be
+    /// replaced.
     pub(crate) is_pinned: bool,
 }
 
 impl SocketOptions {
-    /// Options for a socket that listens to everybody.
+    /// Returns options for an unconnected socket.
     pub(crate) fn at(bind: SocketAddr, buffer: usize) -> Self {
         SocketOptions {
             bind,
@@ -220,7 +223,7 @@ impl SocketOptions {
         }
     }
 
-    /// Options for a socket of one stream to `peer`.
+    /// Returns options for a socket that carries one stream to `peer`.
     pub(crate) fn toward(peer: SocketAddr, buffer: usize) -> Self {
         SocketOptions {
             peer: Some(peer),
@@ -231,16 +234,16 @@ impl SocketOptions {
 
 #[cfg(any(not(target_os = "linux"), feature = "_portable", model))]
 impl Socket {
-    /// Lets others join it at its address.
+    /// Would allow other sockets to bind this socket's address.
     ///
     /// # Errors
-    /// `Unsupported`: no other system lets a program say which of them gets a packet.
+    /// Always `Unsupported`, because only Linux lets a program choose which socket gets a packet.
     pub(crate) fn let_in(&self) -> io::Result<()> {
         let text = "several shards of an endpoint need Linux";
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
     }
 
-    /// Has each packet come to the socket of its shard.
+    /// Would make the kernel deliver each packet to the socket of its shard.
     ///
     /// # Errors
     /// As [`Socket::let_in`].
@@ -249,7 +252,7 @@ impl Socket {
     }
 }
 
-/// The address that means "any" in the family of `ip`.
+/// Returns the wildcard address of the same family as `ip`.
 fn unspecified_like(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

@@ -45,7 +45,7 @@ impl Standby {
         })
     }
 
-    /// Ends one wait as soon as the loop has an event. Returns false if that is not possible.
+    /// Makes the loop's next event end a wait, once. Returns false if the system call fails.
     pub(crate) fn watch(&self) -> bool {
         self.set_interest(EpollFlags::EPOLLIN)
     }

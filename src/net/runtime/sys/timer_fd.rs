@@ -1,8 +1,8 @@
-//! A timer among the events of a shard, so that a sleep needs no timeout of its own (Linux).
+//! A timerfd in a shard's epoll set, so that polling needs no timeout (Linux).
 //!
-//! For a timeout the kernel sets a timer at each sleep and cancels it at each wake-up, which in a virtual machine leaves the
-//! guest twice; and `epoll_wait` counts in milliseconds, where the pacer needs microseconds. This timer stays set
-//! from one sleep to the next. A runtime's reactor hears it, too.
+//! With a timeout, the kernel arms a timer at each sleep and cancels it at each wakeup, which costs
+//! a virtual machine two VM exits. `epoll_wait` also counts in milliseconds, while the pacer needs
+//! microseconds. This timer stays armed across sleeps, and tokio's reactor sees it too.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
@@ -15,16 +15,17 @@ use nix::sys::timerfd::{self, ClockId, Expiration, TimerFlags, TimerSetTimeFlags
 
 use super::{Interest, Registry, Token};
 
-/// The token of the timer: no port has it.
+/// The timer's token. No socket uses it.
 const TIMER: Token = Token(usize::MAX);
-/// What is further away is reached by steps: `time_t` may have 32 bits.
+/// The longest timer duration, because `time_t` may have 32 bits. Later deadlines take several
+/// steps.
 const FURTHEST: Duration = Duration::from_secs(86_400);
 
 /// The timer of one shard.
 #[derive(Debug)]
 pub(crate) struct TimerFd {
     timer: timerfd::TimerFd,
-    /// It rings then, or a moment later; in the past: it has rung, or is about to.
+    /// The expiry time. If it is in the past, the timer has fired or is about to.
     at: Time,
 }
 
@@ -40,10 +41,11 @@ impl TimerFd {
         })
     }
 
-    /// Has an event come at `until` at the latest; false if none will, as when that time has passed. `now` was read after events
-    /// were taken last.
+    /// Ensures that an event occurs by `until`. Returns false if none will, as when that time has
+    /// passed. `now` must have been read after the last poll for events.
     ///
-    /// If it is set to ring before, it does, once, for nothing: deadlines mostly move back, and that costs no system call then.
+    /// A timer that is armed for an earlier time is left alone, and fires once needlessly.
+    /// Deadlines usually move later, so this saves a system call each time.
     pub(crate) fn set(&mut self, now: Time, until: Time) -> bool {
         if until <= now {
             return false;

@@ -21,7 +21,7 @@ shuttle::lazy_static! {
     static ref COMMON: Mutex<Option<Arc<Shard>>> = Mutex::new(None);
 }
 
-/// What serves one address, or several of them together, in the core.
+/// Creates the protocol endpoints for one address, one per shard.
 pub(crate) fn endpoints(config: &Arc<EndpointConfig>) -> io::Result<Vec<Endpoint>> {
     Ok(match config.shards() {
         1 => vec![Endpoint::new(config.clone(), seed()?)],
@@ -29,14 +29,14 @@ pub(crate) fn endpoints(config: &Arc<EndpointConfig>) -> io::Result<Vec<Endpoint
     })
 }
 
-/// Starts a shard of its own for an endpoint.
+/// Creates a shard for `endpoint`, and starts its background thread.
 pub(crate) fn start(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
     let shard = prepare(endpoint)?;
     super::serve(&shard).inspect_err(|_| shard.end())?;
     Ok(shard)
 }
 
-/// A shard that nobody serves yet.
+/// Creates and registers a shard that has no driver yet.
 pub(crate) fn prepare(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
     let shard = Arc::new(Shard::new(endpoint)?);
     let mut shards = lock(&SHARDS);
@@ -45,7 +45,7 @@ pub(crate) fn prepare(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
     Ok(shard)
 }
 
-/// No stream of its own socket will come any more in this run of the model.
+/// Disowns the common shard at the end of a model run, so that its thread can exit.
 #[cfg(model)]
 pub(crate) fn disown_common() {
     if let Some(shard) = lock(&COMMON).take() {
@@ -53,7 +53,7 @@ pub(crate) fn disown_common() {
     }
 }
 
-/// The shard of all streams that own their socket; it starts with the first one.
+/// Returns the shard of all streams that own their socket, and starts it on first use.
 pub(crate) fn common() -> io::Result<Arc<Shard>> {
     let mut common = lock(&COMMON);
     let is_served = |shard: &&Arc<Shard>| !shard.context.has_ended() && !shard.is_inherited();
@@ -65,7 +65,7 @@ pub(crate) fn common() -> io::Result<Arc<Shard>> {
     Ok(shard)
 }
 
-/// The shards of the process that serve anything.
+/// Returns the shards of this process, excluding those inherited through `fork`.
 pub(crate) fn shards() -> Vec<Arc<Shard>> {
     let shards = lock(&SHARDS);
     let live = shards.iter().filter_map(Weak::upgrade);

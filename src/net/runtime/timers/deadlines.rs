@@ -1,8 +1,8 @@
-//! Which connection wants to be woken next?
+//! A priority queue of connection deadlines, as a heap of `(Time, Handle)`.
 //!
-//! A heap of `(Time, Handle)`. A deadline that moves back costs nothing: its entry stays where it is,
-//! and when it comes up, goes back in at the later time. Only a deadline that moves forward makes a new
-//! entry, and the old one becomes rubbish. A rebuild throws the rubbish away before it outgrows the rest.
+//! Postponing a deadline is free: its entry stays in place, and is reinserted with the later time
+//! when it reaches the top. Only an earlier deadline adds an entry, which makes the old one stale.
+//! The heap is rebuilt before stale entries outnumber the live ones.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -10,18 +10,18 @@ use std::collections::BinaryHeap;
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
 
-/// Rubbish that is tolerated whatever the number of live entries: a rebuild of less does not pay.
+/// The number of stale entries that is always tolerated. Rebuilding for fewer is not worth it.
 const RUBBISH_MIN: usize = 64;
-/// Entries that one look sees to before their time.
+/// The most outdated entries that one call of `pop_due` handles before they expire.
 const AHEAD_MAX: usize = 64;
 
 /// One connection's deadline.
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     generation: u32,
-    /// When it wants to be woken; `Time::MAX`: never.
+    /// The connection's current deadline, or `Time::MAX` for none.
     wanted: Time,
-    /// Where its one live entry stands in the heap, never after `wanted`; `Time::MAX`: it has none.
+    /// The time of its live heap entry, or `Time::MAX` for none. It is never later than `wanted`.
     armed: Time,
 }
 
@@ -36,12 +36,12 @@ const EMPTY: Slot = Slot {
 pub(crate) struct Deadlines {
     heap: BinaryHeap<Reverse<(Time, Handle)>>,
     slots: Vec<Slot>,
-    /// Slots with an entry in the heap.
+    /// The number of slots that have an entry in the heap.
     live: usize,
 }
 
 impl Deadlines {
-    /// Sets when `handle` wants to be woken.
+    /// Sets or clears a connection's deadline.
     pub(crate) fn set(&mut self, handle: Handle, at: Option<Time>) {
         let index = slot_index(handle);
         if index >= self.slots.len() {
@@ -60,7 +60,7 @@ impl Deadlines {
         }
     }
 
-    /// Forgets `handle`.
+    /// Removes a connection's deadline.
     pub(crate) fn remove(&mut self, handle: Handle) {
         let index = slot_index(handle);
         if self.slots.get(index).map(|slot| slot.generation) == Some(handle.generation) {
@@ -68,14 +68,16 @@ impl Deadlines {
         }
     }
 
-    /// When to look next. It may be earlier than the earliest deadline, never later.
+    /// Returns when to call `pop_due` next. It may be before the earliest deadline, but never
+    /// after.
     pub(crate) fn earliest(&self) -> Option<Time> {
         self.heap.peek().map(|Reverse((at, _))| *at)
     }
 
-    /// Takes a connection out whose deadline has come.
+    /// Removes and returns a connection whose deadline has expired.
     ///
-    /// A wake-up for nothing also sees to the next entries that would be such: the deadlines of busy connections all move back.
+    /// Busy connections all keep postponing their deadlines. So when one entry expires, this also
+    /// updates the outdated entries that follow it, which would each cause a needless wakeup.
     pub(crate) fn pop_due(&mut self, now: Time) -> Option<Handle> {
         if self.earliest()? > now {
             return None;
@@ -95,7 +97,7 @@ impl Deadlines {
                 self.live -= 1;
                 return Some(handle);
             }
-            // It moved back while its entry waited.
+            // The deadline was postponed or cleared after this entry was added.
             slot.armed = slot.wanted;
             if slot.wanted == Time::MAX {
                 self.live -= 1;
@@ -122,7 +124,7 @@ impl Deadlines {
         };
     }
 
-    /// Rebuilds the heap when more than half of it is rubbish.
+    /// Rebuilds the heap if more than half of its entries are stale.
     fn sweep(&mut self) {
         if self.heap.len() <= 2 * self.live + RUBBISH_MIN {
             return;
@@ -137,7 +139,7 @@ impl Deadlines {
     }
 }
 
-/// Where a handle's slot is.
+/// Returns a handle's index in per-connection tables.
 pub(crate) fn slot_index(handle: Handle) -> usize {
     usize::try_from(handle.index).unwrap_or(usize::MAX)
 }
@@ -185,7 +187,7 @@ mod tests {
         assert_eq!(deadlines.earliest(), None);
     }
 
-    /// quic-go #2601: a timer was set anew for each packet, and took a fifth of the processor.
+    /// Resetting a timer for each packet can take a fifth of the CPU time (quic-go #2601).
     #[test]
     fn a_deadline_that_moves_on_with_every_packet_is_one_entry() {
         let mut deadlines = Deadlines::default();

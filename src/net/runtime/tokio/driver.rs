@@ -1,16 +1,17 @@
-//! A shard without a thread of its own: a task of tokio's takes its turns.
+//! The driver task, which runs a shard's event loop in place of a background thread.
 //!
-//! All that a loop waits for meets in one descriptor: the sockets, the mailbox and, here, a timer are on one
-//! `epoll` instance, and that instance is itself something to poll. tokio's reactor watches it, and wakes the
-//! task when anything is on it. Between two polls nobody holds the turns: whoever looks for data may take one
-//! in passing ([`Shard::attempt`]), and a thread that blocks may lead as ever.
+//! The shard's sockets, mailbox and timer share one epoll descriptor. tokio's reactor watches it,
+//! and wakes the task on any event. Between polls of the task, the driver lock is free. An
+//! application task that needs data may then run the loop itself ([`poll_now`]), and so may a
+//! blocked thread.
 //!
-//! Invariant: whoever held the turns while something came, and whoever leaves deadlines behind, rings the
-//! mailbox, so that the task looks again.
+//! Invariant: any other holder of the driver lock wakes the task through the mailbox on release, if
+//! the task missed an event meanwhile or if work or deadlines remain.
 //!
 //! While the runtime is blocked or parked, the [`fallback`](super::fallback) thread runs the loop.
-//! When the runtime goes, its tasks are dropped, and this one starts a thread for the connections that are left.
-//! So does a stream that becomes one for threads: they may well keep the runtime from running.
+//! When the runtime shuts down, dropping the task starts a background thread for the remaining
+//! connections. `into_std` starts one too, because blocking calls may keep the runtime from
+//! running.
 
 use std::future::Future;
 use std::io;
@@ -40,18 +41,19 @@ use crate::runtime::thread;
 use crate::runtime::thread::shards;
 use crate::runtime::waiters::batch;
 
-/// Turns that one poll of the task takes before it lets other tasks run.
+/// The most iterations that one poll of the task runs before it yields to other tasks.
 const ITERATIONS_PER_POLL: usize = 4;
-/// Looks before a wait that found nothing, after which most are left out: where each answer is waited for, as in a
-/// ping-pong, a look costs a system call and never finds it.
+/// After this many consecutive empty polls, application tasks mostly stop polling the sockets
+/// before they wait. In request-response traffic, such a poll costs a system call and never finds
+/// data.
 const EMPTY_POLLS_MAX: u32 = 2;
-/// Of those that are left out, every so many-th is taken all the same.
+/// While those polls are being skipped, one wait in this many still polls.
 const EMPTY_POLLS_PAUSE: u32 = 32;
 
 /// For each runtime, the shard of the streams that own their socket.
 static COMMON: Mutex<Vec<(runtime::Id, Weak<Shard>)>> = Mutex::new(Vec::new());
 
-/// Starts a shard that the current runtime drives; without a runtime, one with a thread.
+/// Starts a shard that is driven by a task of the current runtime, or by a thread if there is none.
 ///
 /// # Panics
 /// If the runtime has no reactor (`enable_io`).
@@ -64,8 +66,8 @@ pub(crate) fn start(endpoint: Endpoint) -> io::Result<Arc<Shard>> {
     Ok(shard)
 }
 
-/// The shard of all streams that own their socket and were opened in the current runtime; without a runtime,
-/// the process's.
+/// Returns the current runtime's shard for streams that own their socket. Outside a runtime,
+/// returns the process-wide one.
 ///
 /// # Panics
 /// As [`start`].
@@ -92,7 +94,7 @@ fn is_driven(shard: &Weak<Shard>) -> bool {
     shard.is_some_and(|it| it.driver_lock.is_driven() && !it.context.has_ended())
 }
 
-/// A shard, and the task that is to drive it.
+/// Creates a shard and its driver task, without spawning the task.
 fn prepare(endpoint: Endpoint, owner: ShardOwner) -> io::Result<(Arc<Shard>, Driver)> {
     let shard = shards::prepare(endpoint)?;
     match Driver::new(&shard, owner) {
@@ -104,16 +106,16 @@ fn prepare(endpoint: Endpoint, owner: ShardOwner) -> io::Result<(Arc<Shard>, Dri
     }
 }
 
-/// Whose a shard is.
+/// What keeps a shard open for new connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ShardOwner {
-    /// An endpoint's, which tells when it needs it no more.
+    /// An endpoint, which disowns the shard when it is dropped.
     Endpoint,
-    /// The runtime's: it needs it no more when it goes.
+    /// The runtime. The shard is disowned when the runtime drops the driver task.
     Runtime,
 }
 
-/// The task that takes a shard's turns.
+/// The task that drives a shard's event loop.
 #[derive(Debug)]
 struct Driver {
     shard: Arc<Shard>,
@@ -122,21 +124,21 @@ struct Driver {
     /// Whether the runtime has other worker threads, which events would wake.
     has_other_workers: bool,
     owner: ShardOwner,
-    /// A turn is due, whatever the reactor says.
+    /// Set if the task must run the loop again without waiting for the reactor.
     due: Option<PollScope>,
-    /// Whether to look again before a rest.
+    /// Decides whether to busy-poll before waiting for the reactor.
     spin: TaskSpin,
     watch: Watch,
 }
 
-/// How a task of the runtime looks.
+/// Which sockets the driver task polls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum PollScope {
-    /// At everything.
+    /// All sockets, in a full iteration.
     Whole,
-    /// At what had something last; if that has nothing, at everything.
+    /// The last active socket first. A full iteration follows unless that has data for a task.
     HotFirst,
-    /// At what had something last.
+    /// Only the last active socket, while busy-polling.
     HotOnly,
 }
 
@@ -146,9 +148,9 @@ enum PollScope {
 /// tokio wakes another worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Yielding {
-    /// There is no other worker.
+    /// Always yield, because there is no other worker to wake.
     Free,
-    /// Only for a short message, after which the task would yield anyway to busy-poll.
+    /// Yield only for a short message, after which the task would yield anyway to busy-poll.
     WhileSpinning,
     Avoided,
 }
@@ -190,7 +192,7 @@ impl Driver {
                 Some(scope) => scope,
                 None => match self.reactor.poll_event(cx) {
                     Poll::Pending => return Poll::Pending,
-                    // The runtime shuts down: the drop of this task sees to the rest.
+                    // The runtime is shutting down. Dropping this task hands the shard to a thread.
                     Poll::Ready(Err(_)) => return Poll::Ready(()),
                     Poll::Ready(Ok(())) => PollScope::HotFirst,
                 },
@@ -207,7 +209,8 @@ impl Driver {
             let is_loaded = woken > 1 && advance != Advance::Ended;
             self.shared.is_loaded.store(is_loaded, Ordering::Relaxed);
             if woken > 1 {
-                // The worker wakes them when it polls for I/O, as it would for TCP sockets.
+                // Defer the held wakers. The worker wakes them when it next polls for I/O, as it
+                // would for TCP sockets.
                 let waker = Waker::from(self.shared.clone());
                 let _ = pin!(yield_now()).poll(&mut Context::from_waker(&waker));
             }
@@ -223,15 +226,16 @@ impl Driver {
                 if self.has_other_workers {
                     self.reactor.mute();
                 }
-                // Once others were polled: a runtime of one thread polls the future of `block_on`, which may be who waits for the data,
-                // only when no task is left, and one of several wakes another thread for a task that calls itself.
+                // Use `yield_now` instead of waking this task directly. A current-thread runtime
+                // polls the `block_on` future, which may be the reader, only when no task is ready.
+                // A multi-thread runtime wakes another worker for a task that wakes itself.
                 let _ = pin!(yield_now()).poll(cx);
                 return Poll::Pending;
             }
         }
     }
 
-    /// Takes note of what a look has found; whether to look again although there was nothing.
+    /// Records the result of a poll, and returns whether to continue busy-polling.
     fn watches(&mut self, found: HotPoll) -> bool {
         let now = clock::now();
         match found {
@@ -267,18 +271,20 @@ impl Drop for Driver {
     }
 }
 
-/// What is left after some turns.
+/// The state of the event loop after some iterations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Advance {
-    /// Nothing, before the reactor says so; or somebody else has the turns, and rings when he leaves them.
+    /// Nothing is left to do until the next event. Or another thread holds the driver lock, and
+    /// will wake the task when it releases it.
     Idle,
-    /// Something to do now.
+    /// Work is left, so the loop must run again now.
     Busy,
     /// The loop has ended, or a thread has taken over.
     Ended,
 }
 
-/// Takes a turn if the shard is a runtime's and nobody holds the turns: what a socket holds then counts as here.
+/// Runs the loop without blocking, if the shard has a driver task and the driver lock is free. This
+/// lets an application task read data that is still in a socket.
 pub(crate) fn poll_now(shard: &Arc<Shard>) {
     let advance = || advance(shard, PollScope::Whole, Yielding::Avoided).0;
     if shard.driver_lock.is_driven() && advance() == Advance::Busy {
@@ -288,7 +294,7 @@ pub(crate) fn poll_now(shard: &Arc<Shard>) {
 
 /// Runs the loop for the fallback thread. Returns false if another thread holds the driver lock.
 fn serve(shard: &Arc<Shard>) -> bool {
-    // The worker that was to deliver these may be blocked.
+    // Deliver the deferred wakeups first, because the worker that holds them may be blocked.
     shard.task.get().inspect(|task| task.wake_by_ref());
     let Some(loop_state) = shard.driver_lock.take_for_driver() else {
         return false;
@@ -299,7 +305,8 @@ fn serve(shard: &Arc<Shard>) -> bool {
     true
 }
 
-/// Whether who finds nothing should look before it waits: seldom while such looks find nothing.
+/// Whether a task that would block should poll the sockets first. This is mostly false while such
+/// polls find nothing.
 pub(crate) fn is_poll_due(shard: &Shard) -> bool {
     shard.task.get().is_some_and(|task| {
         let dry = task.empty_polls.load(Ordering::Relaxed);
@@ -309,7 +316,7 @@ pub(crate) fn is_poll_due(shard: &Shard) -> bool {
     })
 }
 
-/// Somebody found nothing and waits, or has looked and found what it waited for.
+/// Records whether an application task found data by polling the sockets, or has to wait.
 pub(crate) fn on_poll(shard: &Shard, has_found: bool) {
     if let Some(task) = shard.task.get() {
         let dry = task.empty_polls.load(Ordering::Relaxed);
@@ -318,7 +325,8 @@ pub(crate) fn on_poll(shard: &Shard, has_found: bool) {
     }
 }
 
-/// Serves what there is to serve, without sleeping; what a glance has found, if that was asked for.
+/// Runs the loop without blocking. Also returns what the last active socket yielded, if `scope`
+/// reads that first.
 fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance, HotPoll) {
     let Some(mut loop_state) = shard.driver_lock.take_for_driver() else {
         let is_over = shard.context.has_ended() || !shard.driver_lock.is_driven();
@@ -340,7 +348,8 @@ fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance
         found = poll_hot;
         let has_data = matches!(found, HotPoll::Data(_)) && yielding != Yielding::Avoided;
         if has_data || (scope == PollScope::HotOnly && found == HotPoll::Nothing) {
-            // Who waits for it comes first; the rest is done while the answer is on its way.
+            // Let the reader run first. The rest of the work is done while its response is in
+            // flight.
             let was_missed = shard.driver_lock.give_back_by_driver(loop_state);
             let goes_on = has_data || was_missed;
             let advance = if goes_on {
@@ -357,7 +366,7 @@ fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance
 fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance {
     loop_state.served = 0;
     for _ in 0..ITERATIONS_PER_POLL {
-        // It neither sleeps nor looks twice: the reactor waits.
+        // Neither sleep nor busy-poll here, because the reactor does the waiting.
         let mut passing = WaitOptions {
             limit: Some(Time::ZERO),
             ..WaitOptions::default()
@@ -381,11 +390,11 @@ fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance
     }
 }
 
-/// The loop cannot go on, or has nothing left to serve.
+/// Ends the shard, because its loop has failed or has finished.
 fn stop(shard: &Shard, loop_state: Box<LoopState>) -> Advance {
     drop(loop_state);
     shard.end();
-    // For the task, if this is another's look into the sockets.
+    // Wake the driver task so that it exits, in case the caller is another task or thread.
     shard.context.mailbox.wake();
     Advance::Ended
 }

@@ -29,7 +29,7 @@ use crate::runtime::thread;
 /// How long a task may leave its shard waiting. It is below the default ACK delay, which every
 /// peer tolerates.
 const GRACE: Duration = Duration::from_millis(5);
-/// The epoll key of [`Fallback::wakeup`]. Shards count from 1.
+/// The epoll key of [`Fallback::wakeup`]. The keys of shards start at 1.
 const WAKEUP: u64 = 0;
 
 /// The task has run since the last check.
@@ -44,7 +44,7 @@ pub(super) type Serve = fn(&Arc<Shard>) -> bool;
 
 static FALLBACK: Mutex<Option<Arc<Fallback>>> = Mutex::new(None);
 
-/// What the thread shares with the tasks.
+/// The state that the fallback thread shares with the driver tasks.
 #[derive(Debug)]
 struct Fallback {
     epoll: Epoll,
@@ -57,7 +57,7 @@ struct Fallback {
 #[derive(Debug)]
 enum Message {
     Add(u64, Entry),
-    /// The task has run while its shard was armed.
+    /// The task has run while its state was [`ARMED`].
     Resumed(u64),
     Remove(u64),
 }
@@ -157,7 +157,7 @@ impl Fallback {
     }
 }
 
-/// The state of the thread.
+/// The private state of the fallback thread.
 struct Worker {
     fallback: Arc<Fallback>,
     serve: Serve,
@@ -202,7 +202,8 @@ impl Worker {
     }
 
     fn read_messages(&mut self) {
-        // The counter is nonzero, because its event has arrived.
+        // Reset the eventfd. The read cannot fail, because its event shows that the counter is
+        // nonzero.
         let _ = self.fallback.wakeup.read();
         let messages = std::mem::take(&mut *lock(&self.fallback.messages));
         for message in messages {

@@ -1,8 +1,8 @@
 //! How tokio's reactor learns that an event loop has work.
 //!
-//! The reactor watches an epoll instance that contains only the loop's own. That indirection can be
-//! muted while the driver task is scheduled anyway. Otherwise every packet would wake an idle worker
-//! thread, which would find nothing to do.
+//! The reactor watches an outer epoll instance that contains only the loop's epoll descriptor. The
+//! outer one can be muted while the driver task is scheduled anyway. Otherwise every packet would
+//! wake an idle worker thread, which would find nothing to do.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
@@ -33,6 +33,8 @@ impl AsRawFd for Outer {
 }
 
 impl Registration {
+    /// Registers an event loop with the current runtime's reactor.
+    ///
     /// # Panics
     /// If the current runtime has no reactor.
     #[expect(
@@ -51,7 +53,7 @@ impl Registration {
 
     /// Stops notifications until the next [`Registration::poll_event`].
     pub(super) fn mute(&mut self) {
-        // A failure only costs wakeups.
+        // If this fails, the only cost is needless wakeups.
         self.is_muted = self.is_muted || self.set_interest(EpollFlags::empty()).is_ok();
     }
 

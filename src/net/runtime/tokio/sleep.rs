@@ -1,4 +1,4 @@
-//! [`Sleep`]: a task waits for a time, with a reactor alone: no timer of the runtime's is asked for.
+//! [`Sleep`]: an async timer built on timerfd, which works without tokio's time driver.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -14,17 +14,17 @@ use tokio::runtime::Handle;
 
 use crate::runtime::sys::clock;
 
-/// A timer is never set to nothing, which would stop it.
+/// The shortest timer duration, because a duration of zero would disarm the timer.
 const SOONEST: Duration = Duration::from_nanos(1);
 
-/// Waits until one time after another.
+/// A reusable timer.
 #[derive(Debug, Default)]
 pub(crate) struct Sleep {
     timer: Option<(Time, AsyncFd<OwnedFd>)>,
 }
 
 impl Sleep {
-    /// Whether `until` has come; the task is woken when it does. Outside of a runtime nobody wakes it.
+    /// Returns `Ready` once `until` has passed. Outside a runtime, it does not wake the task then.
     pub(crate) fn poll(&mut self, until: Time, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if until <= clock::now() {
             self.timer = None;
@@ -39,7 +39,7 @@ impl Sleep {
         let Some((_, timer)) = &self.timer else {
             return Poll::Pending;
         };
-        // It rings once, and no earlier.
+        // The timer fires only once and never early, so readiness means that the time has come.
         ready!(timer.poll_read_ready(cx))?.retain_ready();
         self.timer = None;
         Poll::Ready(Ok(()))

@@ -1,4 +1,5 @@
-//! Where no descriptor stands for all that a shard waits for, its thread serves tasks as it serves threads.
+//! Stubs for builds without a driver task, in which the background thread also serves async
+//! streams.
 
 use std::sync::Arc;
 #[cfg(feature = "tokio")]
@@ -12,7 +13,8 @@ use crate::runtime::shard::Shard;
 #[cfg(feature = "tokio")]
 pub(crate) use crate::runtime::thread::shards::{common, start};
 
-/// No timer without the runtime's, which it need not have: nobody is woken.
+/// A timer that never wakes its task, because there is no timerfd and tokio's timer may be
+/// disabled.
 #[cfg(feature = "tokio")]
 #[derive(Debug, Default)]
 pub(crate) struct Sleep;
@@ -28,13 +30,13 @@ impl Sleep {
     }
 }
 
-/// Its thread looks.
+/// Does nothing, because the background thread polls the sockets.
 pub(crate) fn poll_now(_shard: &Arc<Shard>) {}
 
-/// Nobody looks but its thread.
+/// Returns false, because tasks never poll the sockets here.
 pub(crate) fn is_poll_due(_shard: &Shard) -> bool {
     false
 }
 
-/// Nobody looks but its thread.
+/// Does nothing, because tasks never poll the sockets here.
 pub(crate) fn on_poll(_shard: &Shard, _has_found: bool) {}

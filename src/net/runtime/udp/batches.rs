@@ -1,10 +1,10 @@
-//! Buffers to build batches in: as many as threads that build at once, not as many as connections.
+//! A pool of send buffers, so that their number follows the sending threads, not the connections.
 
 use aqueduct_proto::wire::Batch;
 
 use crate::runtime::sys::{Mutex, lock};
 
-/// Buffers that are kept for later; more than that many threads at once allocate their own.
+/// The most buffers that are kept. If more threads send at once, the others allocate their own.
 const KEPT_MAX: usize = 4;
 
 /// A pool of batches.
@@ -13,13 +13,13 @@ const KEPT_MAX: usize = 4;
 pub(crate) struct Batches(Mutex<Vec<Box<Batch>>>);
 
 impl Batches {
-    /// An empty batch.
+    /// Returns an empty batch.
     pub(crate) fn take(&self) -> Box<Batch> {
         let kept = lock(&self.0).pop();
         kept.unwrap_or_else(|| Box::new(Batch::gathered()))
     }
 
-    /// Takes a batch back.
+    /// Returns a batch to the pool.
     pub(crate) fn give(&self, mut batch: Box<Batch>) {
         batch.clear();
         let mut kept = lock(&self.0);

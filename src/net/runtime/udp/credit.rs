@@ -4,9 +4,9 @@
 //! socket holds. On a short path all of that arrives at once, and congestion control cannot help:
 //! the minimum windows of a hundred senders already overflow a stock buffer.
 //!
-//! So once the kernel has dropped a datagram, senders with a backlog take turns. The credit that is
-//! granted and not yet received stays within a *pool* that fits the buffer. The pool is lifted when
-//! no sender has had to wait for some seconds.
+//! So once the kernel has dropped a datagram, senders with a backlog get credit round-robin. The
+//! credit that is granted and not yet used stays within a *pool* that fits the buffer. The limit is
+//! lifted when no sender has had to wait for some seconds.
 //!
 //! Invariant: while a connection is queued, another one holds a grant with a deadline. The
 //! thread that flushes that connection calls [`SharedCredit::next`].
@@ -21,21 +21,23 @@ use aqueduct_proto::time::Time;
 
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
-/// The size of a grant while others wait is half of the pool, within these bounds. Each grant costs
-/// several wakeups, and a larger one than the initial receive window would be unfair.
+/// The bounds on a grant while other senders wait, which is otherwise half of the pool. A small
+/// grant costs too many wakeups, and one above the initial receive window would be unfair.
 const GRANT_MIN: u64 = 60 << 10;
 const GRANT_MAX: u64 = 256 << 10;
-/// What a sender without a backlog may send at any time. It is not charged to the pool.
+/// The bytes that a sender without a backlog may always send. They are not charged to the pool.
 const ALLOWANCE: u64 = 32 << 10;
 /// How long a grant counts against the pool. A dead or slow sender delays others by at most this.
 const LEASE: Duration = Duration::from_millis(20);
-/// A longer path holds its data in flight outside the socket buffer, so its sender is exempt.
+/// A sender with at least this RTT is exempt, because its data in flight is mostly in the network
+/// and not in the socket buffer.
 const NEAR_RTT: Duration = Inflow::NEAR_RTT;
-/// A busy machine can inflate the RTT up to this. Such a path is measured again before it is exempt.
+/// A busy machine can inflate a low RTT up to this. Such a path is measured again before it is
+/// exempted.
 const DOUBTFUL_RTT: Duration = Duration::from_millis(30);
-/// The number of those measurements, which are a [`LEASE`] apart.
+/// The number of probes that measure a doubtful RTT. They are a [`LEASE`] apart.
 const RTT_PROBES: u8 = 8;
-/// The time without a drop or a waiting sender after which the pool is lifted.
+/// The time without a drop or a waiting sender after which the limit is lifted.
 const LIFT_AFTER: Duration = Duration::from_secs(4);
 /// A larger pool would only lengthen the queue in the socket, until senders retransmit.
 const POOL_MAX: u64 = 2 << 20;
@@ -44,7 +46,7 @@ const POOL_MAX: u64 = 2 << 20;
 #[derive(Debug)]
 pub(crate) struct SharedCredit<W> {
     pool: u64,
-    /// Whether the pool applies. It changes only under the lock, and saves taking it.
+    /// Whether credit is being limited. It changes only under the lock, but can be read without it.
     is_active: AtomicBool,
     state: Mutex<State<W>>,
 }
@@ -53,7 +55,7 @@ pub(crate) struct SharedCredit<W> {
 struct State<W> {
     /// When a datagram was last dropped, or a sender left the queue.
     contended_at: Time,
-    /// The sum of [`Share::charged`], and of grants on their way to a share.
+    /// The sum of [`Share::charged`], plus grants that are reserved but not yet applied.
     charged: u64,
     queue: VecDeque<Weak<W>>,
 }
@@ -78,11 +80,11 @@ enum Place {
     #[default]
     Outside,
     Queued,
-    /// It has left the queue, and a turn is reserved for it.
+    /// The connection has left the queue, and a grant is reserved for it.
     Admitted,
 }
 
-/// A turn that [`SharedCredit::next`] has reserved.
+/// Credit that [`SharedCredit::next`] has reserved for one connection.
 #[derive(Debug)]
 #[must_use = "pass it to `Share::admit`"]
 pub(crate) struct Grant(());
@@ -93,7 +95,7 @@ impl Share {
         self.place = Place::Admitted;
     }
 
-    /// Whether it has neither a limit nor a place in the queue, and so may be dropped.
+    /// Whether the share has no limit and is not queued, and so may be dropped.
     pub(crate) fn is_unused(&self) -> bool {
         self.limit == 0 && self.charged == 0 && self.place == Place::Outside
     }
@@ -103,7 +105,7 @@ impl Share {
         (self.charged > 0).then_some(self.expires)
     }
 
-    /// Whether to send a PROBE now, because the peer may be nearer than it seems.
+    /// Returns true if a PROBE must be sent now, because the true RTT may be lower than measured.
     pub(crate) fn take_rtt_probe(&mut self, now: Time, inflow: Inflow) -> bool {
         let is_due = inflow.has_more && self.is_in_doubt(inflow) && now - self.probed_at >= LEASE;
         if is_due {
@@ -151,7 +153,7 @@ impl<W> SharedCredit<W> {
         self.is_active.store(true, Ordering::Release);
     }
 
-    /// Whether the pool applies.
+    /// Whether credit is being limited.
     pub(crate) fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Acquire)
     }
@@ -194,7 +196,8 @@ impl<W> SharedCredit<W> {
         };
         let is_short = left <= share.granted.max(GRANT_MIN) / 2 && share.limit < inflow.window_end;
         if !inflow.has_more {
-            // Short messages never wait. A longer one shows its backlog within this allowance.
+            // Short messages never wait. A sender with more data reports its backlog within this
+            // allowance.
             (share.limit, share.charged) = (inflow.received + ALLOWANCE, 0);
         } else if let Some(bytes) = reserved {
             share.grant(now, inflow, bytes);
@@ -212,7 +215,7 @@ impl<W> SharedCredit<W> {
         Some(share.limit)
     }
 
-    /// Takes the first connection from the queue if the pool has room for it.
+    /// Dequeues the first connection and reserves a grant for it, if the pool has enough credit.
     pub(crate) fn next(&self, now: Time) -> Option<(Arc<W>, Grant)> {
         if !self.is_active() {
             return None;

@@ -1,4 +1,4 @@
-//! One datagram from several places in memory (`wire/transmit/hollow.rs`).
+//! Sends a datagram from several buffers without copying them (scatter-gather I/O).
 
 use std::io::IoSlice;
 
@@ -6,12 +6,13 @@ use aqueduct_proto::wire::Transmit;
 
 use super::UdpIo;
 
-/// Slices of one datagram, its header among them; more are short, and cheaper to copy.
+/// The most slices in one datagram, including the header. With more, they are short enough that
+/// copying is cheaper.
 const SLICES_MAX: usize = 8;
 
 impl<W> UdpIo<W> {
-    /// Sends a header and its payload as one datagram. False if nothing has left, for whatever reason: [`UdpIo::send`] knows what
-    /// to do about each.
+    /// Sends a header and its payload as one datagram. Returns false on any failure. The caller
+    /// then falls back to [`UdpIo::send`], which handles each kind of error.
     pub(crate) fn gather<'p>(
         &self,
         to: &Transmit,

@@ -1,5 +1,7 @@
-//! Paths that refuse offloaded batches: for a while they get their datagrams one by one. With
-//! `AQUEDUCT_OFFLOAD=off` in the environment all paths do: for a device that takes batches and garbles them.
+//! Disables GSO temporarily for destinations whose path rejects it.
+//!
+//! `AQUEDUCT_OFFLOAD=off` disables it for all destinations, for devices that accept batches but
+//! corrupt them.
 
 use std::net::IpAddr;
 use std::sync::LazyLock;
@@ -11,12 +13,12 @@ use aqueduct_proto::time::Time;
 use super::UdpIo;
 use crate::runtime::sys::lock;
 
-/// How long a path that refused an offloaded batch gets its datagrams one by one.
+/// How long datagrams are sent individually after a path has rejected a GSO batch.
 pub(super) const OFFLOAD_PAUSE: Duration = Duration::from_secs(60);
-/// Paths without offload that are remembered; one more forgets the oldest, which is then tried again.
+/// The most destinations that are remembered. Beyond this, the oldest gets GSO again.
 pub(super) const OFFLOAD_PATHS_MAX: usize = 64;
 
-/// Whether the environment forbids offloaded batches.
+/// Whether the environment disables GSO.
 static IS_OFF: LazyLock<bool> =
     LazyLock::new(|| match std::env::var("AQUEDUCT_OFFLOAD").as_deref() {
         Ok("off") => true,
@@ -28,7 +30,7 @@ static IS_OFF: LazyLock<bool> =
     });
 
 impl<W> UdpIo<W> {
-    /// Whether this path gets no batches now.
+    /// Whether GSO is currently disabled for this destination.
     pub(super) fn is_paused(&self, now: Time, ip: IpAddr) -> bool {
         if *IS_OFF {
             return true;
@@ -44,7 +46,7 @@ impl<W> UdpIo<W> {
         paths.iter().any(|(path, _)| *path == ip)
     }
 
-    /// This path refuses batches.
+    /// Disables GSO for this destination for [`OFFLOAD_PAUSE`].
     pub(super) fn pause_offload(&self, now: Time, ip: IpAddr) {
         tracing::info!(%ip, "this path refuses offloaded batches; sending datagram by datagram");
         let mut paths = lock(&self.without_offload);

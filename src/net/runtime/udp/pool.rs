@@ -1,4 +1,4 @@
-//! The sockets of one shard: which are open, and which close soon.
+//! The open sockets of a shard, and the schedule for closing them.
 //!
 //! A socket never serves a second stream, because the network would take both for one flow.
 
@@ -12,13 +12,13 @@ use aqueduct_proto::time::Time;
 use super::UdpIo;
 use crate::runtime::sys::{Registry, Token};
 
-/// How long a socket stays open after its last connection, at the least.
+/// The minimum time that a socket stays open after its last connection.
 const REST: Duration = Duration::from_millis(20);
 
-/// How often a socket that is full is given another [`REST`] to take what still waits for it: a second in all.
+/// How many times a socket with queued packets postpones closing by [`REST`]: one second in all.
 const DELAYS_MAX: u8 = 50;
 
-/// When a socket closes, its index, and how often that was put off.
+/// A socket's closing time, its index, and how many times the close was postponed.
 type Closing = (Time, usize, u8);
 
 /// All sockets of a shard; the one at index `i` has the token `i + 1`.
@@ -26,7 +26,7 @@ type Closing = (Time, usize, u8);
 pub(crate) struct SocketPool<W> {
     open: Vec<Option<Arc<UdpIo<W>>>>,
     free: Vec<usize>,
-    /// Sockets whose last connection is over, and until when its peer may need an answer.
+    /// Sockets without connections, which stay open while a peer may still need a reply.
     closing: BinaryHeap<Reverse<Closing>>,
 }
 
@@ -41,7 +41,7 @@ impl<W> Default for SocketPool<W> {
 }
 
 impl<W> SocketPool<W> {
-    /// A token for a socket that is about to be opened.
+    /// Reserves a token for a socket that is about to be opened.
     pub(crate) fn reserve(&mut self) -> Token {
         let index = self.free.pop().unwrap_or_else(|| {
             self.open.push(None);
@@ -50,7 +50,8 @@ impl<W> SocketPool<W> {
         Token(index + 1)
     }
 
-    /// The socket that a token was reserved for is open, or could not be opened.
+    /// Stores the socket for a reserved token, or frees the token if the socket could not be
+    /// opened.
     pub(crate) fn settle(&mut self, token: Token, udp: Option<&Arc<UdpIo<W>>>) {
         let index = token.0 - 1;
         match udp {
@@ -59,18 +60,19 @@ impl<W> SocketPool<W> {
         }
     }
 
-    /// The socket whose events have this token.
+    /// Returns the socket that is registered with this token.
     pub(crate) fn get(&self, token: Token) -> Option<&Arc<UdpIo<W>>> {
         self.open.get(token.0.checked_sub(1)?)?.as_ref()
     }
 
-    /// The only connection of this socket is over; until `quiet_at` its peer may need an answer.
+    /// Schedules a socket to close after its last connection, whose peer may need a reply until
+    /// `quiet_at`.
     pub(crate) fn retire(&mut self, now: Time, udp: &UdpIo<W>, quiet_at: Time) {
         let at = quiet_at.max(now + REST).next_millisecond();
         self.closing.push(Reverse((at, udp.token.0 - 1, 0)));
     }
 
-    /// Plans the end of all sockets: no connection uses them, and none will.
+    /// Schedules all sockets to close. No connection may use them now or later.
     pub(crate) fn retire_all(&mut self, at: Time) {
         if self.closing.is_empty() {
             let open = (0..self.open.len()).filter(|index| self.open[*index].is_some());
@@ -98,12 +100,12 @@ impl<W> SocketPool<W> {
         self.closing.extend(kept);
     }
 
-    /// When [`SocketPool::expire`] has something to do.
+    /// Returns when the next socket is due to close.
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.closing.peek().map(|Reverse((at, ..))| *at)
     }
 
-    /// Closes the sockets whose time has come.
+    /// Closes the sockets that are due.
     pub(crate) fn expire(&mut self, now: Time, registry: &Registry) {
         while self
             .closing
@@ -115,7 +117,7 @@ impl<W> SocketPool<W> {
             };
             let udp = self.open[index].as_ref();
             if delays < DELAYS_MAX && udp.is_some_and(|udp| udp.holds_any()) {
-                // What a stream said last, a reset perhaps, has not left yet.
+                // A final packet, such as a reset, is still queued.
                 self.closing.push(Reverse((now + REST, index, delays + 1)));
             } else {
                 self.close_at(registry, index);
@@ -123,7 +125,7 @@ impl<W> SocketPool<W> {
         }
     }
 
-    /// Closes a socket, whoever still holds it.
+    /// Closes a socket, even if other references to it remain.
     pub(crate) fn close(&mut self, registry: &Registry, token: Token) {
         self.close_at(registry, token.0 - 1);
     }
@@ -135,7 +137,6 @@ impl<W> SocketPool<W> {
         }
     }
 
-    /// Closes all.
     pub(crate) fn close_all(&mut self, registry: &Registry) {
         self.closing.clear();
         for index in 0..self.open.len() {
@@ -143,12 +144,12 @@ impl<W> SocketPool<W> {
         }
     }
 
-    /// Whether something waits for one that is full, or for a queue below it.
+    /// Whether any socket has packets queued because of backpressure.
     pub(crate) fn hold_any(&self) -> bool {
         self.open.iter().flatten().any(|udp| udp.holds_any())
     }
 
-    /// Whether none is open.
+    /// Whether all sockets are closed.
     pub(crate) fn is_empty(&self) -> bool {
         self.open.iter().all(Option::is_none)
     }

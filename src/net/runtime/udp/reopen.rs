@@ -10,13 +10,14 @@ use super::UdpIo;
 use crate::runtime::sys::socket::Socket;
 use crate::runtime::sys::{Registry, lock};
 
-/// Time between two tries to open another socket in the place of one whose address has gone.
+/// The minimum time between two attempts to replace a socket.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 
 impl<W> UdpIo<W> {
-    /// Opens another socket in the place of one stream's, if this host now has another address towards the peer.
-    /// True if it has: the stream goes on from there. Otherwise the socket stays, and may serve again when the
-    /// address has come back. A socket whose address was chosen, or which many share, is never replaced.
+    /// Replaces a single stream's socket if this host now reaches the peer from another address.
+    ///
+    /// Returns true if it did. Otherwise the old socket stays, and works again if its address
+    /// returns. A pinned or shared socket is never replaced.
     pub(crate) fn reopen(&self, now: Time, registry: &Registry) -> bool {
         if !self.is_replaceable() || !self.may_reopen(now) {
             return false;
@@ -30,7 +31,7 @@ impl<W> UdpIo<W> {
         }
     }
 
-    /// Whether this host no longer has the address of one stream's socket.
+    /// Whether the socket is replaceable and this host no longer has its address.
     pub(crate) fn has_lost_address(&self) -> bool {
         if !self.is_replaceable() {
             return false;
@@ -38,7 +39,7 @@ impl<W> UdpIo<W> {
         let Ok(local) = self.with_socket(Socket::local_addr) else {
             return false;
         };
-        // The whole address, as one of a link alone is nothing without its scope.
+        // Copy the whole address, because a link-local one needs its scope ID.
         let mut any_port = local;
         any_port.set_port(0);
         let bound = UdpSocket::bind(any_port);

@@ -1,7 +1,8 @@
-//! What a congested queue below the socket has turned away: the queue of a slow device, or of a path with a limit.
+//! Holds packets that a full device queue has refused, as on a slow or rate-limited interface.
 //!
-//! Nobody says when it has room, so it is tried again soon. Meanwhile the connection waits that sent it: its next packets would go the same
-//! way. The others that share the socket go theirs.
+//! No event reports free space in such a queue, so the packets are retried on a timer. Their
+//! connection waits meanwhile, because its next packets would take the same route. The socket's
+//! other connections continue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,18 +13,20 @@ use aqueduct_proto::time::Time;
 use super::{Hindrance, UdpIo, Unsent};
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
-/// How often it is tried again before it counts as lost: a device that drops what its other end does not take says the same, each time.
+/// Retries without progress after which a batch is treated as lost. A virtual device whose other
+/// end drops packets returns the same error every time.
 const TRIES_MAX: u8 = 3;
-/// Refusals after which the others wait for the next time: each costs a copy of a batch, and the loop serves more than these.
+/// The most refusals in one round of retries. Each costs a copy of a batch, and the event loop has
+/// other work to do.
 const REFUSALS_MAX: usize = 8;
 
-/// What waits for queues below a socket; at most one batch of each connection.
+/// The batches that wait for a device queue, at most one per connection.
 #[derive(Debug)]
 pub(super) struct RetryQueue<W> {
-    /// Whether there are any: spares the lock.
+    /// Whether the socket counts as congested. It can be read without the lock.
     any: AtomicBool,
     rows: Mutex<VecDeque<Retry<W>>>,
-    /// Whether the shard knows that it is to be tried again; guarded by the shard's lock.
+    /// Whether the shard has scheduled a retry. Guarded by the shard's lock.
     is_planned: AtomicBool,
 }
 
@@ -40,13 +43,14 @@ impl<W> Default for RetryQueue<W> {
 #[derive(Debug)]
 struct Retry<W> {
     unsent: Unsent,
-    /// Who waits for it; `None`: the socket was full before, and whoever sent it waits for that.
+    /// The connection to resume. It is `None` if the batch came from the socket's send queue, which
+    /// resumes the connection itself.
     waiter: Option<Arc<W>>,
     tries: u8,
 }
 
 impl<W> RetryQueue<W> {
-    /// As if there were any, until it is tried again.
+    /// Makes the socket count as congested until the next retry, even if this queue is empty.
     pub(super) fn linger(&self) {
         self.any.store(true, Ordering::Release);
     }
@@ -59,23 +63,24 @@ impl<W> RetryQueue<W> {
 }
 
 impl<W> UdpIo<W> {
-    /// Whether it holds what a queue below the socket did not take.
+    /// Whether the socket holds packets that a device queue has refused.
     pub(crate) fn is_congested(&self) -> bool {
         self.retry_queue.any.load(Ordering::Acquire)
     }
 
-    /// Notes whether it is planned to try again; whether it was.
+    /// Records whether a retry is scheduled, and returns the previous value.
     pub(crate) fn plan_retry(&self, is_planned: bool) -> bool {
         self.retry_queue
             .is_planned
             .swap(is_planned, Ordering::Relaxed)
     }
 
-    /// Keeps what a queue below the socket did not take. Its connection sends nothing more until [`UdpIo::retry`] gives it back.
+    /// Queues packets that a device queue has refused. Their connection must not send until
+    /// [`UdpIo::retry`] returns it.
     pub(crate) fn hold(&self, unsent: Unsent, waiter: Option<&Arc<W>>) {
         let mut rows = lock(&self.retry_queue.rows);
         if self.read_socket().is_none() {
-            // It was closed meanwhile, and nobody will try again.
+            // The socket was closed meanwhile, so a queued packet would never be retried.
             return;
         }
         rows.push_back(Retry {
@@ -86,8 +91,9 @@ impl<W> UdpIo<W> {
         self.retry_queue.any.store(true, Ordering::Release);
     }
 
-    /// Tries again to send what was kept; the connections that go on. While they do, it still counts as jammed: they may have their last
-    /// words to say.
+    /// Retries the queued packets, and returns the connections that may resume. If there are any,
+    /// the socket still counts as congested, so that it does not close before they send their final
+    /// packets.
     pub(crate) fn retry(&self, now: Time) -> Vec<Arc<W>> {
         let (mut freed, mut refusals) = (Vec::new(), 0);
         let mut left = std::mem::take(&mut *lock(&self.retry_queue.rows));
@@ -112,7 +118,7 @@ impl<W> UdpIo<W> {
         freed
     }
 
-    /// Tries it again: whether it has left by now, or is as good as lost.
+    /// Retries one batch. Returns true if it has now been sent, or is treated as lost.
     fn is_over(&self, now: Time, retry: &mut Retry<W>, refusals: &mut usize) -> bool {
         let Unsent { to, bytes, segment } = &mut retry.unsent;
         let Err(stuck) = self.try_send(now, to, bytes, *segment) else {
@@ -127,7 +133,8 @@ impl<W> UdpIo<W> {
         bytes.drain(..stuck.at);
         let is_lost = retry.tries >= TRIES_MAX;
         if is_lost {
-            // Some of them, one by one: a queue may be too short for a batch, always.
+            // Send as many datagrams as possible individually, because the device queue may always
+            // be too short for a whole batch.
             let mut datagrams = bytes.chunks((*segment).max(1));
             let _ = datagrams.try_for_each(|one| self.send_once(to, one, *segment));
         }

@@ -6,7 +6,7 @@ use mio::Poll;
 use super::offload::{OFFLOAD_PATHS_MAX, OFFLOAD_PAUSE};
 use super::*;
 
-/// A port, and a plain socket that it sends to.
+/// The socket under test, and a plain socket that it sends to.
 struct Rig {
     udp: UdpIo<()>,
     peer: std::net::UdpSocket,
@@ -25,7 +25,7 @@ impl Rig {
         Rig { udp, peer, poll }
     }
 
-    /// Whether the socket took all of it.
+    /// Sends datagrams of these lengths. Returns false if the socket stalled.
     fn send(&self, now: Time, lens: &[usize]) -> bool {
         match self.try_send(now, lens) {
             Sent::All => true,
@@ -49,7 +49,7 @@ impl Rig {
         self.udp.send(now, &to, &batch)
     }
 
-    /// The next datagrams: the number that fills each, and its length.
+    /// Receives `count` datagrams, and returns the fill byte and the length of each.
     fn receive(&self, count: usize) -> Vec<(u8, usize)> {
         let mut buf = [0; 2_048];
         let mut next = || {
@@ -76,7 +76,7 @@ fn a_batch_that_the_path_refuses_leaves_at_once_one_by_one() {
     assert_eq!(rig.receive(3), [(0, 1_000), (1, 1_000), (2, 300)]);
     assert!(rig.is_silent());
 
-    // For a minute no batch is tried on this path: a fault in store hits the first datagram alone.
+    // GSO stays off on this path for a minute, so an injected loss hits only the first datagram.
     lock(&rig.udp.faults).push_back(SendFailure::Lost);
     assert!(rig.send(now + OFFLOAD_PAUSE - Duration::from_nanos(1), &[500, 500]));
     assert_eq!(rig.receive(1), [(1, 500)]);
@@ -110,7 +110,8 @@ fn a_full_socket_keeps_what_it_did_not_take_and_sends_it_in_order() {
 fn a_batch_that_gets_stuck_half_way_goes_on_where_it_stopped() {
     let rig = Rig::new(&[SendFailure::Offload, SendFailure::Poisoned]);
     let now = Time::from_millis(1);
-    // The first datagram meets the news of another packet and is tried again.
+    // The first datagram is lost. The second gets an ICMP error about an earlier packet, and is
+    // retried.
     assert!(rig.send(now, &[10]));
     assert!(rig.send(now, &[20]));
     assert_eq!(rig.receive(1), [(0, 20)]);
@@ -155,7 +156,8 @@ fn a_closed_port_loses_what_it_is_given() {
     );
 }
 
-/// What `Turns::send` and another thread's `Shard::on_stall` do, in the order that loses the interest.
+/// Interleaves `EventLoop::flush_socket` with another thread's `Shard::on_stall`, in the order that
+/// could lose the write interest.
 #[test]
 fn a_stall_between_flush_and_unwatch_is_not_forgotten() {
     let mut rig = Rig::new(&[SendFailure::Full]);
@@ -163,13 +165,13 @@ fn a_stall_between_flush_and_unwatch_is_not_forgotten() {
     let now = Time::from_millis(1);
     assert!(!rig.send(now, &[100]));
     rig.udp.watch_writable(&registry);
-    // turn.rs, `Turns::send`: the socket has room again.
+    // The event loop finds that the socket has space again.
     assert!(rig.udp.flush(now).is_some());
-    //   meanwhile another thread sends, meets a full socket, and asks for the event (cell.rs, `settle`)
+    // Meanwhile another thread fills the socket, and registers for the writable event.
     lock(&rig.udp.faults).push_back(SendFailure::Full);
     assert!(!rig.send(now, &[100]));
     rig.udp.watch_writable(&registry);
-    // turn.rs, `Turns::send` goes on:
+    // The event loop continues, and updates the registration.
     rig.udp.watch_writable(&registry);
     assert!(rig.udp.is_stalled());
     let mut events = mio::Events::with_capacity(8);
@@ -182,7 +184,8 @@ fn a_stall_between_flush_and_unwatch_is_not_forgotten() {
     );
 }
 
-/// The interface says so, or only an ICMP message: the second try tells.
+/// The first error may come from an ICMP message. Only the second shows that the interface rejects
+/// the size.
 #[test]
 fn datagrams_that_are_too_large_are_told_after_the_second_refusal() {
     use SendFailure::{Offload, TooLarge};
@@ -228,7 +231,7 @@ fn a_way_that_is_gone_is_told_once_the_second_try_fails_too() {
     assert!(rig.is_silent());
     assert!(!rig.udp.is_stalled(), "nothing waits for it");
 
-    // As a batch is refused in the same words, nothing is learned about batches.
+    // A missing route makes a batch fail like unsupported GSO, which must not disable GSO.
     lock(&rig.udp.faults).extend([Offload, Away, Away]);
     assert_eq!(rig.try_send(now, &[100, 100]), Sent::Away { before: 0 });
     assert!(!rig.udp.is_paused(now, "127.0.0.1".parse().unwrap()));
@@ -248,7 +251,7 @@ fn what_waits_for_a_full_socket_is_lost_when_the_way_is_gone() {
     assert!(rig.is_silent());
 }
 
-/// Many share it, or it is where it was: there is nothing to move to.
+/// Neither a shared socket nor one whose address is unchanged is replaced.
 #[test]
 fn a_socket_is_replaced_only_by_one_of_another_address() {
     let rig = Rig::new(&[]);

@@ -15,7 +15,7 @@ use crate::runtime::shard::{Backlog, Shard};
 use crate::runtime::sys::{MutexGuard, clock, current_id};
 use crate::runtime::waiters::{Blocked, Limit};
 
-/// Buffered bytes from which a wait counts as part of a bulk transfer.
+/// With at least this many bytes buffered, a wait counts as part of a bulk transfer.
 const STREAMING_MIN: u64 = 16 << 10;
 
 fn is_streaming(side: Side, connection: &Connection) -> bool {
@@ -27,9 +27,10 @@ fn is_streaming(side: Side, connection: &Connection) -> bool {
 }
 
 impl ConnectionRef {
-    /// Tries `attempt` until it has an answer, sleeping between the tries.
+    /// Calls `attempt` until it returns `Some`, and blocks between the calls.
     ///
-    /// `timeout` reads the limit from the options; the attempt must not change anything if it has none.
+    /// `limit` derives the timeout from the stream's options. An attempt that returns `None` must
+    /// not modify the connection.
     pub(crate) fn block_on<T>(
         &self,
         side: Side,
@@ -39,7 +40,8 @@ impl ConnectionRef {
         if self.shard.is_inherited() {
             return Err(Blocked::Forked);
         }
-        // Declared before the guard, because dropping it locks connections.
+        // Declared before the guard so that it is dropped after it, because its drop locks
+        // connections.
         let mut waiting: Option<Waiting> = None;
         let mut state = self.lock();
         let mut deadline = None;
@@ -82,7 +84,8 @@ impl ConnectionRef {
         }
     }
 
-    /// Waits for anything to happen: leads, asks to, or sleeps. False once `until` has passed.
+    /// Waits once, by driving the event loop, acquiring the driver lock or sleeping. Returns false
+    /// if `until` has passed.
     fn wait_as<'s>(
         &'s self,
         waiting: &mut Waiting,
@@ -97,7 +100,8 @@ impl ConnectionRef {
         if until.is_some_and(|until| until <= clock::now()) {
             return (state, false);
         }
-        // From here on whoever changes the connection wakes the poll, not only the waiters.
+        // While this is set, a thread that changes the connection also wakes the event loop,
+        // because this thread is not waiting on the condition variable.
         state.driver = Some(current_id());
         drop(state);
         waiting.drive(until);
@@ -108,14 +112,17 @@ impl ConnectionRef {
 }
 
 impl Backlog {
-    /// Takes the connection that has waited longest; true if there was no room before. Who waits may take the turns of `shard`, if one
-    /// alone brings connections.
+    /// Waits for the oldest queued connection, and also returns whether the queue was full.
+    ///
+    /// `shard` is the listener's shard if it has only one. The thread may then drive its event
+    /// loop.
     pub(crate) fn accept(
         &self,
         shard: Option<&Arc<Shard>>,
         limit: Limit,
     ) -> Result<(OwnedConnection, bool), Blocked> {
-        // Before the lock, so that it goes after it: who leaves the turns locks what he has served.
+        // Declared before the guard so that it is dropped after it, because its drop locks
+        // connections.
         let mut waiting: Option<Waiting> = None;
         let mut state = self.lock();
         let limit = if state.nonblocking { Limit::Now } else { limit };
@@ -148,7 +155,8 @@ impl Backlog {
         }
     }
 
-    /// Waits for a connection: leads, asks to, or sleeps. False once `until` has passed.
+    /// Waits once, by driving the event loop, acquiring the driver lock or sleeping. Returns false
+    /// if `until` has passed.
     fn wait_as<'s>(
         &'s self,
         waiting: &mut Waiting,

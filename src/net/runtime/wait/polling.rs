@@ -1,6 +1,6 @@
-//! Waiting without a thread: a task tries, and leaves its waker if there is no answer yet.
+//! Waiting from a task: attempts an operation, and registers a waker if it would block.
 //!
-//! The waker is left under the lock under which the answer was looked for, so that no change comes in between.
+//! The attempt and the registration happen under the same lock, so no wakeup can be lost.
 
 #[cfg(feature = "tokio")]
 use std::future::poll_fn;
@@ -13,10 +13,11 @@ use crate::runtime::waiters::Blocked;
 use crate::runtime::waiters::tasks::WakerSlot;
 
 impl ConnectionRef {
-    /// Tries `attempt`; if it has no answer, perhaps once more after a look into the sockets; if it has none then,
-    /// the task is woken when it may have one, from each of the seats.
+    /// Calls `attempt`, and may call it again after polling the sockets. If it still returns
+    /// `None`, registers the waker in each of `slots`.
     ///
-    /// As for [`ConnectionRef::block_on`], the attempt must not change anything if it has no answer.
+    /// As in [`ConnectionRef::block_on`], an attempt that returns `None` must not modify the
+    /// connection.
     pub(crate) fn poll_on<T, const N: usize>(
         &self,
         slots: &[(Side, &WakerSlot); N],
@@ -24,7 +25,7 @@ impl ConnectionRef {
         mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Poll<Result<T, Blocked>> {
         self.shard.expect_tasks();
-        // Dropped on return, when the connection's lock has been released.
+        // The replaced wakers are dropped on return, after the connection's lock has been released.
         let mut replaced = [const { None }; N];
         let enter = |state: &mut ConnectionState| {
             state.compact();
@@ -46,7 +47,7 @@ impl ConnectionRef {
         outcome.map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Tries `attempt` once, and if it has no answer, once more after a look into the sockets.
+    /// Calls `attempt`. If it returns `None`, polls the sockets and calls it once more.
     pub(crate) fn try_on<T>(
         &self,
         mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
@@ -59,7 +60,7 @@ impl ConnectionRef {
         outcome.unwrap_or(Err(Blocked::Nonblocking))
     }
 
-    /// Tries `attempt`; if it has no answer, does `or_else` before anybody else can change anything.
+    /// Calls `attempt`. If it returns `None`, calls `or_else` before releasing the lock.
     fn try_here<T>(
         &self,
         attempt: &mut impl FnMut(&mut ConnectionState) -> Option<T>,
@@ -82,7 +83,7 @@ impl ConnectionRef {
         Some(Ok(answer))
     }
 
-    /// Waits until `attempt` has an answer. Dropped before, it has changed nothing.
+    /// Waits until `attempt` returns `Some`. Cancelling the future has no effect on the connection.
     #[cfg(feature = "tokio")]
     pub(crate) async fn wait_on<T, const N: usize>(
         &self,
@@ -103,13 +104,13 @@ impl ConnectionRef {
         .await
     }
 
-    /// Gives a seat back.
+    /// Releases a task's waker slot.
     pub(crate) fn leave(&self, side: Side, slot: &WakerSlot) {
         self.waiters(side).tasks.leave(slot);
     }
 }
 
-/// The seats of one future.
+/// The waker slots of one future, which are released on drop.
 #[cfg(feature = "tokio")]
 struct Registration<'c, const N: usize> {
     conn: &'c ConnectionRef,

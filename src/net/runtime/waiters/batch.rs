@@ -13,7 +13,7 @@ thread_local! {
     static HELD: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Wakes a task, or holds the waker if it is not the first inside [`collect`].
+/// Wakes a task. Inside [`collect`], all wakers after the first are held instead.
 pub(super) fn wake(waker: Waker) {
     let count = COUNT.get();
     COUNT.set(count.map(|count| count + 1));
@@ -25,7 +25,8 @@ pub(super) fn wake(waker: Waker) {
 
 /// Runs `work`, and returns its result and the number of tasks that it woke.
 ///
-/// All but the first of those are passed to `deliver` instead, which must take them.
+/// Only the first task is woken directly. The other wakers are passed to `deliver`, which must
+/// remove them from the vector.
 pub(crate) fn collect<T>(
     work: impl FnOnce() -> T,
     deliver: impl FnOnce(&mut Vec<Waker>),

@@ -1,17 +1,17 @@
-//! Tasks that wait: wakers, in the place of threads that sleep.
+//! The wakers of waiting tasks.
 //!
-//! Each task has a [`WakerSlot`] of its own, so that the latest waker of one poll function replaces the earlier
-//! one, and futures that wait at the same time do not disturb each other.
+//! Each future or poll function has its own [`WakerSlot`]. A new waker replaces only the previous
+//! one in its slot, so concurrent futures do not overwrite each other's wakers.
 
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use crate::runtime::sys::{AtomicUsize, Mutex, lock};
 
-/// The number of a seat that was never taken.
+/// The index of a slot that is not in use.
 const NONE: usize = usize::MAX;
 
-/// Where one task waits, at one [`Tasks`] only. Whoever owns it gives it back with [`Tasks::leave`].
+/// A task's entry in a single [`Tasks`]. Its owner must release it with [`Tasks::leave`].
 #[derive(Debug)]
 pub(crate) struct WakerSlot(AtomicUsize);
 
@@ -24,22 +24,22 @@ impl Default for WakerSlot {
 /// Wakers that wait for one kind of event.
 #[derive(Debug, Default)]
 pub(crate) struct Tasks {
-    /// `None` before the first: most streams are read by threads, or rest.
+    /// Allocated on first use, because most streams are idle or are read by threads.
     rows: Mutex<Option<Box<Rows>>>,
-    /// Wakers in the rows.
+    /// The number of registered wakers.
     count: AtomicUsize,
 }
 
-/// Never longer than the most seats that were taken at once.
+/// The table of wakers. Its length is the peak number of slots in use.
 #[derive(Debug, Default)]
 struct Rows {
     wakers: Vec<Option<Waker>>,
-    /// Rows that belong to no seat.
+    /// The indices that belong to no slot.
     free: Vec<usize>,
 }
 
 impl Tasks {
-    /// Has the task woken once, at the next [`Tasks::wake`]. Returns the waker that this replaces.
+    /// Registers a waker for the next [`Tasks::wake`] only. Returns the waker that it replaces.
     #[must_use = "drop the waker after releasing all locks, because its destructor may take them"]
     pub(crate) fn enter(&self, slot: &WakerSlot, waker: &Waker) -> Option<Waker> {
         let mut rows = lock(&self.rows);
@@ -60,7 +60,7 @@ impl Tasks {
         }
     }
 
-    /// Gives a seat back; its task is woken no more.
+    /// Releases a slot, and drops its waker without waking it.
     pub(crate) fn leave(&self, slot: &WakerSlot) {
         let row = slot.0.swap(NONE, Ordering::Relaxed);
         if row == NONE {
@@ -80,7 +80,7 @@ impl Tasks {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Wakes every task that waits, outside the lock: a waker may run anything.
+    /// Wakes all waiting tasks. It releases its lock first, because a waker can run arbitrary code.
     pub(crate) fn wake(&self) {
         if !self.any() {
             return;
@@ -88,7 +88,7 @@ impl Tasks {
         let mut rows = lock(&self.rows);
         let wakers = rows.iter_mut().flat_map(|rows| &mut rows.wakers);
         let mut waiting = wakers.filter_map(Option::take);
-        // Nearly always there is one, and then nothing is allocated.
+        // There is nearly always a single waker, and this avoids an allocation for it.
         let first = waiting.next();
         let others: Vec<Waker> = waiting.collect();
         drop(rows);
@@ -119,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    /// A waker that counts.
+    /// A waker that counts its wakeups.
     #[derive(Default)]
     struct Notifier(AtomicUsize);
 

@@ -4,7 +4,7 @@ use super::*;
 
 const BURST: u8 = 100;
 
-/// Stops the client's clock, which never runs backwards, by setting it ahead.
+/// Freezes the client connection's clock by setting it an hour ahead, since it never decreases.
 fn frozen() -> (Rig, Time) {
     let rig = Rig::new();
     let later = clock::now() + Duration::from_secs(3_600);

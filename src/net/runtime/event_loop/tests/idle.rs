@@ -1,9 +1,9 @@
-//! A connection that is idle is packed by the loop, and serves as before.
+//! The event loop packs an idle connection, which keeps working afterwards.
 
 use super::*;
 
 impl Rig {
-    /// Lets all deadlines of the client come; in the end it has none.
+    /// Fires the client's deadlines until none is left.
     fn wait_out(&mut self) {
         while let Some(due) = { self.client.shard.context.timers().sleep() } {
             self.client.event_loop().finish(due);
@@ -47,7 +47,7 @@ fn an_idle_probe_leaves_a_connection_compacted() {
                 .event_loop()
                 .finish(due.expect("a probe is scheduled"));
         }
-        // The acknowledgement alone compacts it again, without a timer.
+        // Receiving the probe's ACK must pack the connection again, without a timer.
         let is_compacted = (0..100_000).any(|_| {
             rig.server.iterate();
             rig.client.iterate();

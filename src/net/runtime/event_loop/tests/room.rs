@@ -1,16 +1,16 @@
-//! Connections that share a socket, when it is full, or when the way of one of them is.
+//! Send backpressure on a shared socket, from a full send buffer or a full device queue.
 
 use super::*;
 use crate::runtime::sys::socket::SendFailure::{Congested, Full};
 
-/// Writes so many bytes, which leave at once if they can.
+/// Writes `len` bytes and flushes the connection.
 fn write(conn: &ConnectionRef, len: usize) {
     let written = conn.with(|state, _| state.connection().write(&vec![5; len]));
     assert_eq!(written, Ok(len));
 }
 
 impl Rig {
-    /// Turns until all of these have arrived.
+    /// Runs both event loops until all data on these connections is acknowledged.
     fn settle(&mut self, connections: &[ConnectionRef]) {
         let is_done = |conn: &ConnectionRef| conn.lock().connection().is_all_acked();
         while !connections.iter().all(is_done) {
@@ -19,14 +19,14 @@ impl Rig {
         }
     }
 
-    /// Tries again to send what the port holds, as if the time for it had come.
+    /// Retries the socket's queued packets, as if the retry timer had expired.
     fn retry(&mut self) {
         self.client.loop_state.retries.push(self.client.udp.clone());
         self.client.event_loop().send(clock::now());
     }
 }
 
-/// Whoever always has more to send would fill the socket each time that it has room, before the others.
+/// Otherwise a connection that always has data would refill the socket and starve the others.
 #[test]
 fn who_has_filled_a_socket_goes_on_after_those_who_found_it_full() {
     let mut rig = Rig::new();
@@ -48,12 +48,12 @@ fn who_has_filled_a_socket_goes_on_after_those_who_found_it_full() {
     rig.settle(&connections);
 }
 
-/// The queue of a slow device is full; who sends by another way does not wait for it.
+/// A full queue on a slow device must not delay connections that use another route.
 #[test]
 fn a_full_queue_below_the_socket_holds_up_nobody_but_who_sends_there() {
     let mut rig = Rig::new();
     let (congested, other) = (rig.conn.clone(), rig.another());
-    // As if it were planned: on a busy machine the loop would try again by itself before the other is done.
+    // Mark a retry as scheduled, so that the loop does not retry before `other` has finished.
     rig.client.udp.plan_retry(true);
     rig.client.udp.fail([Congested]);
     write(&congested, 1_000);
@@ -63,7 +63,7 @@ fn a_full_queue_below_the_socket_holds_up_nobody_but_who_sends_there() {
     rig.settle(&[other]);
     assert!(!congested.lock().connection().is_all_acked());
     rig.retry();
-    // Once more, as its connection may have had more to say.
+    // The socket counts as congested for one more retry, while the resumed connection sends.
     rig.retry();
     assert!(!rig.client.udp.holds_any());
     let lost = |conn: &ConnectionRef| conn.lock().connection().info(clock::now()).packets_lost;
@@ -75,7 +75,8 @@ fn a_full_queue_below_the_socket_holds_up_nobody_but_who_sends_there() {
     );
 }
 
-/// A virtual device says `ENOBUFS` for what its other end drops, each time anew: the connection goes on, as after any loss.
+/// A virtual device returns `ENOBUFS` whenever its other end drops a packet. The connection must
+/// treat that as ordinary loss.
 #[test]
 fn what_a_device_never_takes_is_given_up() {
     let mut rig = Rig::new();
@@ -84,7 +85,7 @@ fn what_a_device_never_takes_is_given_up() {
     write(&conn, 1_000);
     for tries in 1..=3 {
         assert!(rig.client.udp.holds_any(), "after {tries} tries");
-        // The last time its datagrams are tried one by one, too.
+        // The last retry also tries the datagrams individually, which takes a second fault.
         rig.client
             .udp
             .fail(vec![Congested; if tries < 3 { 1 } else { 2 }]);

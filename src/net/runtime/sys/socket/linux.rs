@@ -1,10 +1,12 @@
-//! The Linux socket: segmentation offload both ways, the error queue, the count of drops.
+//! The Linux socket, with GSO, GRO, the ICMP error queue and the kernel's drop counter.
 //!
-//! It does not use `quinn-udp` as the other platforms do, for four reasons: the control buffer of its
-//! receive has no room for `SO_RXQ_OVFL`; it does not read the error queue; a connected socket may send
-//! without naming the address again, which spares the kernel a route look-up for each call; and it opens
-//! two IPv6 sockets to find out what the kernel can do, each time, which costs ten times as much as
-//! opening the socket itself (the kernel patches its code when the first GRO socket of a family comes).
+//! Unlike the other platforms, it does not use `quinn-udp`, because that crate:
+//!
+//! * has no space for `SO_RXQ_OVFL` in its control buffer;
+//! * does not read the error queue;
+//! * passes the destination on every send, which costs a connected socket a route lookup;
+//! * probes the kernel's features with two IPv6 sockets each time. That costs ten times as much as
+//!   opening the socket, since the kernel patches its code for the first GRO socket of a family.
 
 mod headers;
 mod marking;
@@ -46,7 +48,8 @@ pub(crate) struct Socket {
     pub(super) io: std::net::UdpSocket,
     v4: bool,
     connected: bool,
-    /// The one address at which strangers reach it, if it has but one: the kernel need not tell it with each datagram.
+    /// The bound IP address of an unconnected socket, unless it is a wildcard. This saves
+    /// requesting the destination address with each datagram.
     sole_ip: Option<IpAddr>,
     marking: Marking,
     /// The upper six bits of the TOS byte.
@@ -55,7 +58,7 @@ pub(crate) struct Socket {
     pub(super) has_gso: bool,
 }
 
-/// Memory to receive into; one serves any number of sockets.
+/// Receive buffers, which any number of sockets can share.
 #[derive(Debug)]
 pub(crate) struct Receiver {
     slabs: Slabs,
@@ -77,24 +80,23 @@ impl Receiver {
         }
     }
 
-    /// The first `len` bytes received.
+    /// Returns the first `len` received bytes.
     pub(crate) fn bytes(&self, len: usize) -> &[u8] {
         self.slabs.bytes(len)
     }
 
-    /// The same, before any connection has kept a part of them.
+    /// Like `bytes`, but mutable. Call it before any connection references the buffer.
     pub(crate) fn bytes_mut(&mut self, len: usize) -> &mut [u8] {
         self.slabs.bytes_mut(len)
     }
 
-    /// Where they lie.
+    /// Returns the slab that holds the received bytes.
     pub(crate) fn slab(&self) -> Option<&Arc<Slab>> {
         Some(self.slabs.latest())
     }
 }
 
 impl Socket {
-    /// Opens a socket.
     pub(crate) fn open(options: &SocketOptions) -> io::Result<Self> {
         Ok(Self::new(open_plain(options)?, options))
     }
@@ -120,7 +122,7 @@ impl Socket {
         let connected = options.peer.is_some();
         let is_any = options.bind.ip().to_canonical().is_unspecified();
         let sole_ip = (!connected && !is_any).then(|| options.bind.ip());
-        // Sent datagrams are never cut to pieces on the way, and none is refused because of an estimate.
+        // Forbid fragmentation, and do not let the kernel's path MTU estimate reject datagrams.
         let mut probing = set_ip_mtu_discover(&io, Ipv4PathMtuDiscovery::PROBE);
         if !v4 {
             probing = probing.and(set_ipv6_mtu_discover(&io, Ipv6PathMtuDiscovery::PROBE));
@@ -144,30 +146,29 @@ impl Socket {
         }
     }
 
-    /// Its own address.
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.io.local_addr()
     }
 
-    /// Bytes of its receive buffer, as the system counts them; 0 if it does not say.
+    /// Returns the receive buffer size in the kernel's accounting, or 0 if it is unknown.
     pub(crate) fn receive_buffer(&self) -> usize {
         SockRef::from(&self.io).recv_buffer_size().unwrap_or(0)
     }
 
-    /// Sets the time to live (or hop limit) of what leaves.
+    /// Sets the TTL or hop limit of outgoing packets.
     pub(crate) fn set_ttl(&self, ttl: u32) -> io::Result<()> {
         super::set_ttl(&SockRef::from(&self.io), self.v4, ttl)
     }
 
-    /// The time to live (or hop limit) of what leaves.
+    /// Returns the TTL or hop limit of outgoing packets.
     pub(crate) fn ttl(&self) -> io::Result<u32> {
         super::ttl(&SockRef::from(&self.io), self.v4)
     }
 
-    /// Receives one train of datagrams.
+    /// Receives one datagram or GRO batch.
     ///
     /// # Errors
-    /// `WouldBlock` when there is none; any other says nothing about the socket's future.
+    /// `WouldBlock` if there is none. The socket remains usable after any error.
     pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
         let Receiver { slabs, control } = into;
         let mut slices = [IoSliceMut::new(slabs.space())];
@@ -199,7 +200,7 @@ impl Socket {
         Ok(train)
     }
 
-    /// Takes one ICMP error from the error queue; the packet that it quotes lies in `into` then.
+    /// Takes one entry from the error queue, and stores the packet that it quotes in `into`.
     pub(crate) fn receive_error(&self, into: &mut Receiver) -> Option<IcmpReport> {
         let Receiver { slabs, control } = into;
         let mut slices = [IoSliceMut::new(slabs.space())];
@@ -223,10 +224,12 @@ impl Socket {
     }
 }
 
-/// Sets the options without which a socket works all the same, only worse: batches arrive one by one, a
-/// peer that is gone is found out by a timeout, drops are not counted. What the kernel refused.
+/// Sets the optional socket options, and returns the errors of those that the kernel rejected.
+///
+/// Without them the socket still works, but batches arrive as single datagrams, a closed port is
+/// detected only by a timeout, and drops are not counted.
 fn wishes(io: &std::net::UdpSocket, v4: bool, has_many_ips: bool) -> [Option<Errno>; 6] {
-    // IPv6 sockets may carry IPv4 too, and then get its marks.
+    // An IPv6 socket may also carry IPv4, so it gets the IPv4 options too.
     let (mut ecn, mut errors, mut addresses) = (Ok(()), Ok(()), Ok(()));
     if !v4 {
         ecn = setsockopt(io, Ipv6RecvTClass, &true);
@@ -265,7 +268,7 @@ impl Source for Socket {
 }
 
 impl RecvBatch {
-    /// Takes in what a control message says.
+    /// Applies the contents of a control message.
     fn note(&mut self, note: &ControlMessageOwned) {
         match note {
             ControlMessageOwned::UdpGroSegments(stride) => {
@@ -295,7 +298,7 @@ fn socket_addr(address: &SockaddrStorage) -> Option<SocketAddr> {
     Some(std::net::SocketAddrV6::new(v6.ip(), v6.port(), v6.flowinfo(), v6.scope_id()).into())
 }
 
-/// What an entry of the error queue says, if it is ICMP and this crate believes it.
+/// Decodes an entry of the error queue, if it is an ICMP error of a kind that this crate trusts.
 fn icmp_error(note: &ControlMessageOwned) -> Option<Icmp> {
     let (ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _)) =
         note

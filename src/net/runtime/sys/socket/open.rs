@@ -1,4 +1,4 @@
-//! Opening a plain UDP socket, and the options that all systems have.
+//! Opens UDP sockets, and sets the options that all systems support.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,17 +7,18 @@ use socket2::{Domain, Protocol, SockRef, Type};
 
 use super::{SocketOptions, ports};
 
-/// Every system grants this much, and less serves nobody.
+/// The smallest buffer size to fall back to. Every system grants it, and less would be useless.
 const BUFFER_MIN: usize = 64 << 10;
 
-/// What waits in a socket to be sent delays all that its connections send next, and a slow device sends it slowly. So much keeps the
-/// quickest busy until the loop comes again.
+/// The largest send buffer to request. Queued data delays all later packets on the socket,
+/// especially on a slow device. This much keeps the fastest device busy until the loop's next
+/// iteration.
 const SEND_BUFFER_MAX: usize = 512 << 10;
 
-/// How often the system is asked for another port. Each time costs a socket.
+/// How many times the system is asked for a different port. Each attempt opens a socket.
 const REBINDS_MAX: usize = 8;
 
-/// Opens a plain socket. Address reuse stays off: a second bind of a port must fail.
+/// Opens and binds a socket. `SO_REUSEADDR` stays off, so that a second bind of the port fails.
 pub(super) fn open_plain(options: &SocketOptions) -> io::Result<std::net::UdpSocket> {
     let mut socket = new_nonblocking(Domain::for_address(options.bind))?;
     #[cfg(target_os = "linux")]
@@ -63,7 +64,7 @@ pub(super) fn adopt_plain(socket: &std::net::UdpSocket, options: &SocketOptions)
     }
     socket.set_nonblocking(true)?;
     // A privileged owner may have forced buffers above the system's limit, and any request would
-    // shrink them. Another socket shows what a request yields.
+    // shrink them. So use a temporary socket to find out what size a request would yield.
     let sample = new_nonblocking(Domain::for_address(options.bind))?;
     widen(&sample, options.buffer);
     if socket.recv_buffer_size()? < sample.recv_buffer_size()? {
@@ -76,7 +77,7 @@ pub(super) fn adopt_plain(socket: &std::net::UdpSocket, options: &SocketOptions)
     Ok(())
 }
 
-/// Reports a lack of ports as TCP's `connect` does.
+/// Converts ephemeral port exhaustion to the error that TCP's `connect` reports.
 fn without_port(error: io::Error, options: &SocketOptions) -> io::Error {
     if error.kind() != io::ErrorKind::AddrInUse || options.peer.is_none() {
         return error;
@@ -97,12 +98,12 @@ pub(crate) fn new_nonblocking(domain: Domain) -> io::Result<socket2::Socket> {
     Ok(socket)
 }
 
-/// Asks for large kernel buffers. A refusal is not fatal: the stream is slower, not wrong.
+/// Requests large kernel buffers. A refusal is not an error, since it only reduces throughput.
 fn widen(socket: &socket2::Socket, bytes: usize) {
     let to_send = bytes.min(SEND_BUFFER_MAX);
     ask_for_most(bytes, |bytes| socket.set_recv_buffer_size(bytes));
     ask_for_most(to_send, |bytes| socket.set_send_buffer_size(bytes));
-    // What the kernel grants is the same for all sockets that ask for as much: read it back once.
+    // The kernel grants the same size for the same request, so check the result only once.
     if READ_BACK.swap(bytes, Ordering::Relaxed) != bytes {
         let to_receive = socket.recv_buffer_size().unwrap_or(0);
         warn_if_small(bytes, to_receive, "net.core.rmem_max");
@@ -111,18 +112,18 @@ fn widen(socket: &socket2::Socket, bytes: usize) {
     }
 }
 
-/// Asks for `bytes`, and for half as much each time that this is refused: Linux grants what it may and refuses nothing, BSDs
-/// refuse what is above their limit and leave a buffer that some milliseconds fill.
+/// Requests `bytes`, and halves the request each time it is refused. Linux silently caps the size.
+/// The BSDs reject a size above their limit and keep a default that fills within milliseconds.
 fn ask_for_most(mut bytes: usize, ask: impl Fn(usize) -> io::Result<()>) {
     while ask(bytes).is_err() && bytes / 2 >= BUFFER_MIN {
         bytes /= 2;
     }
 }
 
-/// The buffer size whose grant was read back last.
+/// The last requested buffer size whose result was checked.
 static READ_BACK: AtomicUsize = AtomicUsize::new(0);
 
-/// Tells the operator what to do about buffers that stay small; half of what was asked still serves well.
+/// Logs a warning that names the sysctl to raise, if less than half of the request was granted.
 fn warn_if_small(asked: usize, granted: usize, sysctl: &str) {
     if granted < asked / 2 {
         tracing::warn!(
@@ -133,7 +134,7 @@ fn warn_if_small(asked: usize, granted: usize, sysctl: &str) {
     }
 }
 
-/// Sets the time to live of what `socket` sends; `v4` tells its family.
+/// Sets the TTL or hop limit of outgoing packets. `v4` is true for an IPv4 socket.
 pub(super) fn set_ttl(socket: &SockRef<'_>, v4: bool, ttl: u32) -> io::Result<()> {
     if v4 {
         socket.set_ttl_v4(ttl)
@@ -145,7 +146,7 @@ pub(super) fn set_ttl(socket: &SockRef<'_>, v4: bool, ttl: u32) -> io::Result<()
     }
 }
 
-/// The time to live of what `socket` sends.
+/// Returns the TTL or hop limit of outgoing packets.
 pub(super) fn ttl(socket: &SockRef<'_>, v4: bool) -> io::Result<u32> {
     if v4 {
         socket.ttl_v4()
@@ -160,7 +161,7 @@ mod tests {
 
     use super::*;
 
-    /// haproxy #2473, quic-go #2255: the system's own choice overflowed within milliseconds.
+    /// The default buffer can overflow within milliseconds (haproxy #2473, quic-go #2255).
     #[test]
     fn a_buffer_that_is_refused_is_asked_for_by_halves() {
         for (granted, asked) in [(usize::MAX, 1), (3 << 20, 3), (0, 8)] {

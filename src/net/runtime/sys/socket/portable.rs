@@ -1,4 +1,4 @@
-//! The socket of every other platform: what `quinn-udp` offers there.
+//! The socket for platforms other than Linux, built on `quinn-udp`.
 
 #[cfg(any(test, feature = "_portable"))]
 pub(super) mod emulation;
@@ -37,7 +37,7 @@ pub(crate) struct Socket {
     pub(super) emulation: emulation::Emulation,
 }
 
-/// Memory to receive into; one serves any number of sockets.
+/// Receive buffers, which any number of sockets can share.
 #[derive(Debug)]
 pub(crate) struct Receiver {
     slabs: Slabs,
@@ -50,24 +50,23 @@ impl Receiver {
         }
     }
 
-    /// The first `len` bytes received.
+    /// Returns the first `len` received bytes.
     pub(crate) fn bytes(&self, len: usize) -> &[u8] {
         self.slabs.bytes(len)
     }
 
-    /// The same, before any connection has kept a part of them.
+    /// Like `bytes`, but mutable. Call it before any connection references the buffer.
     pub(crate) fn bytes_mut(&mut self, len: usize) -> &mut [u8] {
         self.slabs.bytes_mut(len)
     }
 
-    /// Where they lie.
+    /// Returns the slab that holds the received bytes.
     pub(crate) fn slab(&self) -> Option<&Arc<Slab>> {
         Some(self.slabs.latest())
     }
 }
 
 impl Socket {
-    /// Opens a socket.
     pub(crate) fn open(options: &SocketOptions) -> io::Result<Self> {
         Ok(Self::new(open_plain(options)?, options.bind, options.peer))
     }
@@ -95,33 +94,32 @@ impl Socket {
         }
     }
 
-    /// Its own address.
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.io.local_addr()
     }
 
-    /// Bytes of its receive buffer, as the system counts them; 0 if it does not say.
+    /// Returns the receive buffer size in the kernel's accounting, or 0 if it is unknown.
     pub(crate) fn receive_buffer(&self) -> usize {
         SockRef::from(&self.io).recv_buffer_size().unwrap_or(0)
     }
 
-    /// Sets the time to live (or hop limit) of what leaves.
+    /// Sets the TTL or hop limit of outgoing packets.
     pub(crate) fn set_ttl(&self, ttl: u32) -> io::Result<()> {
         super::set_ttl(&SockRef::from(&self.io), self.v4, ttl)
     }
 
-    /// The time to live (or hop limit) of what leaves.
+    /// Returns the TTL or hop limit of outgoing packets.
     pub(crate) fn ttl(&self) -> io::Result<u32> {
         super::ttl(&SockRef::from(&self.io), self.v4)
     }
 
-    /// Receives one train of datagrams.
+    /// Receives one datagram or GRO batch.
     ///
     /// # Errors
-    /// `WouldBlock` when there is none; any other says nothing about the socket's future.
+    /// `WouldBlock` if there is none. The socket remains usable after any error.
     pub(crate) fn receive(&self, into: &mut Receiver) -> io::Result<RecvBatch> {
         if lock(&self.icmp).is_some() {
-            // A send has consumed the error. This makes the event loop fetch it.
+            // An earlier call stored an ICMP error. Failing here makes the event loop fetch it.
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let mut receive = || self.receive_into(into.slabs.space());
@@ -171,10 +169,10 @@ impl Socket {
         })
     }
 
-    /// Sends datagrams of `segment` bytes each, but the last, in one call.
+    /// Sends `bytes` in one call, as datagrams of `segment` bytes. The last one may be shorter.
     ///
     /// # Errors
-    /// See [`SendFailure`]; nothing was sent then.
+    /// See [`SendFailure`]. On an error, nothing was sent.
     pub(crate) fn send(
         &self,
         to: &Transmit,
@@ -201,7 +199,8 @@ impl Socket {
                 self.send(to, bytes, segment)
             }
             Err(error) => {
-                // An unreachable host may also mean that the local address has gone.
+                // Record only a closed port. "Host unreachable" may instead mean that this host has
+                // lost its address.
                 if Icmp::of(error.kind()) == Some(Icmp::PortUnreachable) {
                     self.note_icmp(&error);
                 }
@@ -230,7 +229,7 @@ impl Socket {
             .try_io(|| state.try_send((&self.io).into(), &message))
     }
 
-    /// This socket gathers nothing: a datagram must be in one piece.
+    /// Returns false, because this socket does not support scatter-gather sends.
     pub(crate) fn gather(&self, _to: &Transmit, _slices: &[io::IoSlice<'_>]) -> bool {
         false
     }

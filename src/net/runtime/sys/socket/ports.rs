@@ -24,11 +24,11 @@ use crate::runtime::sys::{Namespace, clock};
 
 /// How long a NAT may remember a flow. RFC 4787 REQ-5 recommends five minutes.
 const MEMORY_SECONDS: u16 = 300;
-/// Ports among which the oldest is taken when none is fresh.
+/// The most ports that are examined. If none of them is fresh, the least recently used is chosen.
 const CANDIDATES_MAX: usize = 64;
-/// Ports that may turn out to be bound before the system is left to choose.
+/// The most binds that may fail with `AddrInUse` before the choice is left to the system.
 const BINDS_MAX: usize = 64;
-/// How long the system's port range is trusted. Reading it costs as much as opening a socket.
+/// How long the system's port range is cached. Reading it costs as much as opening a socket.
 const RANGE_LIFE: Duration = Duration::from_millis(10);
 
 const PORTS: usize = 1 << 16;
@@ -87,7 +87,7 @@ impl Drop for PortUse {
     }
 }
 
-/// Seconds of the clock, wrapping. Zero stands for "never".
+/// Returns the time in seconds, wrapping around. Zero is reserved for "never".
 fn stamp(now: Time) -> u16 {
     ((now - Time::ZERO).as_secs() as u16).wrapping_add(1).max(1)
 }
@@ -101,7 +101,7 @@ struct History {
     by_flow: [AtomicU16; FLOW_SLOTS],
     by_unconnected: [AtomicU16; PORTS],
     by_any: [AtomicU16; PORTS],
-    /// How far each destination has walked.
+    /// Each destination's position in its permutation of the port range.
     cursors: [AtomicU32; CURSORS],
 }
 
@@ -127,7 +127,7 @@ impl History {
         self.by_any[usize::from(port)].store(now, Relaxed);
     }
 
-    /// Seconds since `peer` may have seen `port`, up to [`MEMORY_SECONDS`].
+    /// Returns the seconds since `peer` may last have seen `port`, at most [`MEMORY_SECONDS`].
     fn age(&self, port: u16, peer: Option<usize>, now: u16) -> u16 {
         let age = |slot: &AtomicU16| match slot.load(Relaxed) {
             0 => MEMORY_SECONDS,
@@ -141,10 +141,10 @@ impl History {
         }
     }
 
-    /// Takes the next fresh port of the walk, or else the oldest of the next few.
+    /// Takes the next fresh port in the peer's permutation, or else the oldest of the next few.
     fn choose(&self, range: &PortRange, peer: Option<SocketAddr>, now: u16) -> Option<u16> {
         let peer = peer.map(hash);
-        // A forked child must not repeat its parent's walk.
+        // Include the process ID, so that a forked child does not repeat its parent's order.
         let walk = range.walk(HASHER.hash_one((peer, std::process::id())));
         let cursor = &self.cursors[peer.unwrap_or(0) % CURSORS];
         let start = cursor.load(Relaxed);
@@ -214,7 +214,7 @@ impl PortRange {
         u32::from(self.ports.end() - self.ports.start()) + 1
     }
 
-    /// No server answers a SYN from a reflector port.
+    /// Excludes reserved ports, and ports used in reflection attacks, whose SYNs servers ignore.
     fn allows(&self, port: u16) -> bool {
         !is_reflector(port) && !self.reserved.iter().any(|span| span.contains(&port))
     }

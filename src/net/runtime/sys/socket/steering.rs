@@ -1,7 +1,8 @@
-//! Several sockets on one address, and which of them the kernel gives a packet to.
+//! Steers packets among several sockets on one address, with `SO_REUSEPORT` and a BPF program.
 //!
-//! The first one binds the address for itself alone, so that a second program's bind fails as ever; then it lets the others in. A program in
-//! the kernel reads the packet as [`steering_byte`](aqueduct_proto::wire::steering_byte) does.
+//! The first socket binds the address exclusively, so that a conflict with another program is still
+//! detected. It then enables `SO_REUSEPORT` for the others. The BPF program selects a socket by the
+//! same rule as [`steering_byte`](aqueduct_proto::wire::steering_byte).
 
 use std::io;
 
@@ -12,23 +13,24 @@ use socket2::SockRef;
 
 use super::Socket;
 
-/// Instructions of classic BPF (linux/bpf_common.h). The accumulator becomes a byte or a word of the packet, ...
+/// Classic BPF opcodes (linux/bpf_common.h) that load a byte or a word of the packet at offset `k`.
 const BYTE: u16 = 0x30;
 const WORD: u16 = 0x20;
-/// ... what it has in common with `k`, its remainder by `k`, ...
+/// Opcodes that replace the accumulator `a` with `a & k` or `a % k`.
 const AND: u16 = 0x54;
 const MOD: u16 = 0x94;
-/// ... and what the program returns. `IS` skips `jf` instructions if it is not `k`.
+/// The opcode that skips `jf` instructions unless the accumulator equals `k`.
 const IS: u16 = 0x15;
 const RETURN: u16 = 0x16;
 
 impl Socket {
-    /// Lets others join it at its address.
+    /// Allows other sockets to bind this socket's address.
     pub(crate) fn let_in(&self) -> io::Result<()> {
         SockRef::from(&self.io).set_reuse_port(true)
     }
 
-    /// Has each packet come to the socket of its shard: they count in the order in which they were bound.
+    /// Makes the kernel deliver each packet to its shard's socket. Sockets are numbered in bind
+    /// order.
     pub(crate) fn steer(&self, count: usize) -> io::Result<()> {
         let mut filter = program(count.try_into().map_err(io::Error::other)?);
         let program = sock_fprog {
@@ -40,23 +42,24 @@ impl Socket {
     }
 }
 
-/// What [`steering_byte`](aqueduct_proto::wire::steering_byte) does, modulo `count`. A packet that is too short gets 0.
+/// Returns a program that computes [`steering_byte`](aqueduct_proto::wire::steering_byte) modulo
+/// `count`. It yields 0 for a packet that is too short.
 fn program(count: u32) -> [sock_filter; 16] {
     [
         (BYTE, 0, 0),
         (AND, 0, 0x0f),
-        (IS, 10, 1), // a SYN
+        (IS, 10, 1), // Skip to the last case unless it is a SYN.
         (WORD, 0, 40),
-        (IS, 5, 0), // without a rendezvous token
+        (IS, 5, 0), // A SYN without a rendezvous token.
         (WORD, 0, 44),
         (IS, 3, 0),
         (BYTE, 0, 25),
         (MOD, 0, count),
         (RETURN, 0, 0),
-        (BYTE, 0, 47), // with one
+        (BYTE, 0, 47), // A SYN with a token.
         (MOD, 0, count),
         (RETURN, 0, 0),
-        (BYTE, 0, 8), // any other packet
+        (BYTE, 0, 8), // Any other packet.
         (MOD, 0, count),
         (RETURN, 0, 0),
     ]
@@ -71,7 +74,7 @@ mod tests {
     use super::*;
     use aqueduct_proto::wire::steering_byte;
 
-    /// Whom the kernel gives a packet to is whom the shards take for its owner.
+    /// The BPF program and `steering_byte` must choose the same shard for every packet.
     #[test]
     fn the_kernel_steers_as_the_shards_do() {
         let count = 5;
@@ -95,7 +98,7 @@ mod tests {
                 let mut packet = [0; 256];
                 packet[0] = 0x10 | kind;
                 (packet[8], packet[25]) = (number, number.wrapping_mul(7));
-                // Of the SYNs some have a token, in the one half of the field or the other.
+                // Give some SYNs a rendezvous token, in either half of the field.
                 packet[40 + usize::from(number % 8)] = number / 20;
                 packet[47] ^= number / 30;
                 sender.send_to(&packet, at).unwrap();
@@ -104,7 +107,7 @@ mod tests {
                 assert_eq!(received.unwrap().len, packet.len(), "{kind} {number}");
             }
         }
-        // Too short to say anything.
+        // A packet that is too short to steer goes to the first socket.
         sender.send_to(&[0x13], at).unwrap();
         assert_eq!(sockets[0].receive(&mut into).unwrap().len, 1);
     }

@@ -14,7 +14,7 @@ fn to(to: SocketAddr) -> Transmit {
     }
 }
 
-/// Tries until there is an answer: loopback delivers at once, but on another processor's time.
+/// Retries until `attempt` succeeds, because loopback delivery may finish on another CPU.
 fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
     for _ in 0..1_000_000 {
         if let Some(answer) = attempt() {
@@ -25,7 +25,7 @@ fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
     panic!("nothing came");
 }
 
-/// The same tests for both kinds of socket.
+/// Generates the tests that both the Linux and the portable socket must pass.
 macro_rules! contract {
     ($name:ident, $module:ident, $quoted:expr) => {
         mod $name {
@@ -108,7 +108,8 @@ macro_rules! contract {
                 assert_eq!(receiver.bytes(train.len), b"six");
             }
 
-            /// Both kinds of socket, both families: neighbours with other marks, and long runs of one mark.
+            /// Covers connected and unconnected sockets in both address families, with alternating
+            /// ECN marks and long runs of one mark.
             #[test]
             fn each_datagram_has_its_own_mark() {
                 let (none, ect0, ce) = (None, Some(Ecn::Ect0), Some(Ecn::Ce));
@@ -158,7 +159,8 @@ macro_rules! contract {
                 }
             }
 
-            /// One mark for each train is exact only if the kernel puts no others into it.
+            /// A batch has a single ECN mark, so the kernel must not merge datagrams whose marks
+            /// differ.
             #[test]
             fn datagrams_of_different_marks_come_in_different_trains() {
                 let b = Socket::open(&loopback()).unwrap();
@@ -198,7 +200,8 @@ macro_rules! contract {
             fn a_connected_socket_hears_that_the_port_is_closed_and_still_sends() {
                 let closed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
                 let address = closed.local_addr().unwrap();
-                // This keeps the port from other tests, and closes it to every other sender.
+                // Connecting the socket to itself reserves the port, but makes it appear closed to
+                // other senders.
                 closed.connect(address).unwrap();
                 let socket = Socket::open(&SocketOptions::toward(address, 1 << 20)).unwrap();
                 let mut receiver = Receiver::new();

@@ -1,6 +1,8 @@
-//! Memory for the header of a message with notes: `sendmsg` would allocate it at each call, `sendmmsg` borrows it.
+//! Caches message headers for sends with control messages. nix's `sendmsg` allocates on every call,
+//! but its `sendmmsg` can borrow a header.
 //!
-//! The kernel reads all of a header's room as notes, so each thread has one for each length that it needs: a handful.
+//! The kernel parses a header's whole control buffer, so each thread keeps one header for each of
+//! the few buffer lengths that it uses.
 
 use std::cell::RefCell;
 
@@ -10,11 +12,11 @@ use nix::sys::socket::{ControlMessage, MultiHeaders, SockaddrStorage};
 type Header = MultiHeaders<SockaddrStorage>;
 
 thread_local! {
-    /// By the bytes that they have for notes.
+    /// The cached headers, each with the length of its control buffer.
     static KEPT: RefCell<Vec<(usize, Header)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Lends a header that these notes fill.
+/// Calls `send` with a header whose control buffer exactly fits the given messages.
 pub(super) fn with_header<T>(notes: &[ControlMessage<'_>], send: impl Fn(&mut Header) -> T) -> T {
     let room = notes.iter().map(room_for).sum();
     let new = || Header::preallocate(1, Some(vec![0; room]));
@@ -27,11 +29,11 @@ pub(super) fn with_header<T>(notes: &[ControlMessage<'_>], send: impl Fn(&mut He
         });
         send(&mut kept[index].1)
     });
-    // Where a thread ends its headers are gone, and what the exit of the process drains is still to be sent.
+    // The exit handler still sends data after the thread's thread-locals have been destroyed.
     sent.unwrap_or_else(|_| send(&mut new()))
 }
 
-/// `CMSG_SPACE` of cmsg(3).
+/// Returns the buffer space for a control message, like `CMSG_SPACE` in cmsg(3).
 fn room_for(note: &ControlMessage<'_>) -> usize {
     let len = match *note {
         ControlMessage::UdpGsoSegments(size) => size_of_val(size),

@@ -1,31 +1,33 @@
-//! The ECN bits that a socket puts on what it sends. They follow the traffic, but not a bare ACK now and then.
+//! Keeps a socket's default ECN bits equal to those of most of its traffic.
 //!
-//! A datagram with other bits must bring them along in a note, which takes a dearer system call and, on a connected
-//! socket, another look at the routes.
+//! A datagram with different bits needs a control message, which makes the system call slower and
+//! costs a connected socket a route lookup. An occasional pure ACK does not change the default.
 //!
-//! Invariant: the bits do not change while any thread sends.
+//! Invariant: the default does not change while any thread is sending.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
-/// Messages in a row with other bits than the socket's, after which it takes theirs.
+/// After this many consecutive sends with different ECN bits, the socket's default changes.
 const STRAYS_MAX: u8 = 3;
 
-/// What is known of one socket; a new one marks nothing.
+/// The default ECN bits of one socket, initially Not-ECT.
 #[derive(Debug, Default)]
 pub(super) struct Marking {
     bits: RwLock<u8>,
-    /// Messages in a row that had others. Threads may miscount them.
+    /// The number of consecutive sends with different bits. Concurrent sends may miscount.
     strays: AtomicU8,
 }
 
 impl Marking {
-    /// The socket's bits, to be held while a message is sent that is to have the `wanted` ones. `set` gives it those, and says
-    /// whether it could.
+    /// Returns the socket's default bits. Hold the guard while sending a message that needs
+    /// `wanted`.
+    ///
+    /// To change the default to `wanted`, it calls `set`, which returns whether that succeeded.
     pub(super) fn hold(&self, wanted: u8, set: impl FnOnce() -> bool) -> RwLockReadGuard<'_, u8> {
         let mut strays = self.strays.load(Ordering::Relaxed);
         if strays == STRAYS_MAX {
-            // Nobody waits for another's system call to spare himself a note.
+            // Saving a control message is not worth waiting for another thread's system call.
             let bits = self.bits.try_write().ok();
             if let Some(mut bits) = bits.filter(|bits| **bits != wanted && set()) {
                 *bits = wanted;

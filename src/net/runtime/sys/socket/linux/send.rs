@@ -1,4 +1,4 @@
-//! Sending on Linux: each message by the cheapest call that can say what it needs.
+//! Sends on Linux, using the cheapest system call that supports each message.
 
 use std::io::IoSlice;
 use std::net::{IpAddr, SocketAddr};
@@ -16,10 +16,10 @@ use super::headers::with_header;
 use super::{Socket, ecn_bits};
 
 impl Socket {
-    /// Sends datagrams of `segment` bytes each, but the last, in one call.
+    /// Sends `bytes` in one call, as datagrams of `segment` bytes. The last one may be shorter.
     ///
     /// # Errors
-    /// See [`SendFailure`]; nothing was sent then.
+    /// See [`SendFailure`]. On an error, nothing was sent.
     pub(crate) fn send(
         &self,
         to: &Transmit,
@@ -37,12 +37,12 @@ impl Socket {
             .map_err(|errno| SendFailure::of(&errno.into(), batch))
     }
 
-    /// Sends one datagram that consists of these slices; whether it has left.
+    /// Sends these slices as one datagram. Returns true on success.
     pub(crate) fn gather(&self, to: &Transmit, slices: &[IoSlice<'_>]) -> bool {
         self.send_slices(to, slices, None).is_ok()
     }
 
-    /// Sends with the notes that it takes: the size of segments, a mark, a source.
+    /// Sends with the control messages that are needed for GSO, ECN and the source address.
     fn send_slices(
         &self,
         to: &Transmit,
@@ -66,7 +66,7 @@ impl Socket {
         self.send_message(&to.to, slices, notes)
     }
 
-    /// Marks all that leaves from now on; whether the kernel does.
+    /// Sets the socket's default TOS byte. Returns true on success.
     fn set_tos(&self, tos: u8) -> bool {
         let set = set_ip_tos(&self.io, tos).and_then(|()| match self.v4 {
             true => Ok(()),
@@ -78,7 +78,8 @@ impl Socket {
         set.is_ok()
     }
 
-    /// Sends one datagram without notes: the kernel has no header to fetch, and no vector.
+    /// Sends one datagram without control messages. This saves the kernel copying a header and an
+    /// iovec.
     fn send_plain(&self, to: &SocketAddr, bytes: &[u8]) -> Result<(), Errno> {
         let sent = rustix::io::retry_on_intr(|| match self.connected {
             true => rustix::net::send(&self.io, bytes, SendFlags::DONTWAIT),
@@ -119,7 +120,7 @@ impl Socket {
     }
 }
 
-/// The local address that a datagram shall come from, as the kernel wants it.
+/// A datagram's source address, in the form of `IP_PKTINFO` or `IPV6_PKTINFO`.
 enum Source4or6 {
     V4(libc::in_pktinfo),
     V6(libc::in6_pktinfo),

@@ -40,7 +40,7 @@ impl Emulation {
         }
     }
 
-    /// Calls `receive`, or fails in its place.
+    /// Calls `receive`, or returns an injected error instead.
     pub(super) fn receive<T>(
         &self,
         is_connected: bool,
