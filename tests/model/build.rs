@@ -1,4 +1,4 @@
-//! Has the sources be compiled for the model.
+//! Sets `cfg(model)`, which compiles `src/net` against the simulated system.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

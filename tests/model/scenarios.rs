@@ -22,7 +22,7 @@ use aqueduct_model::{Delivered, Endpoint, Listener, Stream};
 use aqueduct_proto::config::{BusyPoll, Config};
 use aqueduct_testkit::tier;
 
-/// Runs of each scenario, unless `AQUEDUCT_MODEL` says otherwise.
+/// The number of runs of each scenario, unless `AQUEDUCT_MODEL` overrides it.
 const RUNS: usize = 100;
 
 fn number(variable: &str, default: usize) -> usize {
@@ -30,7 +30,7 @@ fn number(variable: &str, default: usize) -> usize {
     given.map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Explores `scenario`; where nothing is lost it must be over soon.
+/// Explores a scenario without packet loss, and asserts that each run ends within [`SOON`].
 fn soon(scenario: impl Fn() + Send + Sync + Clone + 'static) {
     explored(move || {
         scenario();
@@ -39,7 +39,7 @@ fn soon(scenario: impl Fn() + Send + Sync + Clone + 'static) {
     });
 }
 
-/// Explores `scenario`, however long it takes in the model.
+/// Explores a scenario without a limit on its virtual time.
 fn explored(scenario: impl Fn() + Send + Sync + Clone + 'static) {
     let seed = number("AQUEDUCT_SEED", 4);
     println!("AQUEDUCT_SEED={seed}");
@@ -81,7 +81,7 @@ fn receive(stream: &mut Stream, expected: &[u8]) {
     assert_eq!(got, expected);
 }
 
-/// Sends back what comes, to its end.
+/// Echoes data until the end of the stream.
 fn echo(stream: &mut Stream) {
     let mut buffer = [0; 64];
     loop {
@@ -154,7 +154,8 @@ fn a_shard_without_waiters_answers_at_once() {
         let (listener, address) = listener(&config);
         without_timers(|| {
             for _ in 0..2 {
-                // Each `accept` may drive the listener's loop, and leaves it to the next connect.
+                // Each `accept` may drive the listener's loop, which must keep running for the next
+                // connect.
                 let mut client = Stream::connect_with(address, &config).expect("it answers");
                 client.write_all(b"x").expect("open");
                 receive(&mut listener.accept().expect("it comes").0, b"x");
@@ -171,7 +172,8 @@ fn many_wait_on_one_socket() {
             let mut streams: Vec<Stream> = (0..2)
                 .map(|_| listener.accept().expect("it comes").0)
                 .collect();
-            // In the order against that of the accepts, one of them written by another thread.
+            // Write to the second stream from another thread, so that the order can differ from
+            // that of the accepts.
             let mut second = streams.pop().expect("two");
             let writing = spawn(move || second.write_all(b"to whom").expect("open"));
             let mut first = streams.pop().expect("two");
@@ -285,7 +287,7 @@ fn a_reader_who_comes_late_takes_nobodys_wake_up() {
 
 #[test]
 fn a_shutdown_by_another_thread_ends_a_wait() {
-    // Of reading alone no packet tells: nothing comes back that would end the wait in its stead.
+    // A read shutdown sends no packet, so no reply from the peer can hide a missing wakeup.
     for how in [Shutdown::Both, Shutdown::Read] {
         explored(move || {
             let (listener, address) = listener(&with(BusyPoll::Off));
@@ -293,7 +295,7 @@ fn a_shutdown_by_another_thread_ends_a_wait() {
             let closing = reading.try_clone().expect("a handle");
             let reader = spawn(move || reading.read(&mut [0; 8]).expect("no reset"));
             let (server, _) = listener.accept().expect("it comes");
-            // The timers of the handshake are over then, and the reader sleeps in the poll.
+            // Wait until the handshake's timers have expired and the reader sleeps in the poll.
             sleep(Duration::from_millis(40));
             let begin = elapsed();
             closing.shutdown(how).expect("open");
@@ -329,7 +331,7 @@ fn who_asks_for_the_turns_and_gives_up_leaves_them_to_somebody() {
         let at_once = Some(Duration::from_nanos(1));
         server.set_read_timeout(at_once).expect("not zero");
         for _ in 0..2 {
-            // The shard's own thread takes the turns meanwhile.
+            // Give the background thread time to take the driver lock.
             sleep(Duration::from_millis(5));
             let error = server.read(&mut [0; 8]).expect_err("nothing comes");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
@@ -347,7 +349,8 @@ fn the_background_repairs_what_is_lost_while_nobody_waits() {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let server = spawn(move || receive(&mut listener.accept().expect("it comes").0, b"lost"));
         let mut client = Stream::connect(address).expect("it answers");
-        // The shard's own thread sleeps then until it is told of an earlier deadline.
+        // Wait until the background thread sleeps, so that the write must wake it for an earlier
+        // deadline.
         sleep(Duration::from_millis(40));
         lose(1);
         client.write_all(b"lost").expect("open");
@@ -356,7 +359,8 @@ fn the_background_repairs_what_is_lost_while_nobody_waits() {
     });
 }
 
-/// The socket is full now and then, or a queue below it: what was refused leaves soon, and so does what others wanted to send meanwhile.
+/// Some sends meet a full socket or device queue. The refused packets, and the data that other
+/// threads wrote meanwhile, must be sent promptly.
 #[test]
 fn who_finds_no_room_goes_on_once_there_is_some() {
     soon(|| {

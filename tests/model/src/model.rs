@@ -1,8 +1,9 @@
-//! What the runtime stands on in the model: locks, threads, time, polls and sockets of a world whose every step
-//! `shuttle` chooses. `tests/model` says what is explored; nothing here is part of the crate that users get.
+//! Simulated locks, threads, time, polling and sockets, in which `shuttle` schedules every step.
 //!
-//! Time stands still while any thread can go on. When all wait, it goes to the earliest deadline; if there is
-//! none, nobody can ever go on, and that is the failure that the model looks for.
+//! `scenarios.rs` has the tests. None of this is part of the published crate.
+//!
+//! Time does not jump while any thread can run. When all are blocked, it jumps to the earliest
+//! deadline. If there is none, the run fails as a deadlock.
 
 mod network;
 mod poll;
@@ -26,15 +27,16 @@ pub use thread::{JoinHandle, sleep, spawn};
 pub use world::{blocked, elapsed, finish, lose, refuse};
 pub(crate) use world::{now, seed};
 
-/// Steps of one run after which it counts as one that never ends.
+/// The number of steps after which a run fails as a livelock.
 const STEPS_MAX: usize = 2_000_000;
-/// Bytes of a thread's stack.
+/// The stack size of each thread.
 const STACK_BYTES: usize = 512 << 10;
-/// Priorities that one run in two changes at chosen moments (the depth of "probabilistic concurrency testing").
+/// The depth for probabilistic concurrency testing (PCT), which bounds the priority changes in a
+/// run.
 const DEPTH: usize = 4;
 
-/// Runs `scenario` `runs` times, each in another order of steps: half of them chosen evenly, half by priorities that
-/// change seldom, which finds what needs one thread to stand still for long. `seed` decides all of them.
+/// Runs `scenario` under `runs` schedules derived from `seed`. Half are uniformly random. The
+/// others use PCT, which finds bugs that need one thread to be delayed for a long time.
 pub fn explore(seed: u64, runs: usize, scenario: impl Fn() + Send + Sync + Clone + 'static) {
     let half = runs.div_ceil(2);
     run(RandomScheduler::new_from_seed(seed, half), scenario.clone());
@@ -49,5 +51,5 @@ fn run(scheduler: impl Scheduler + 'static, scenario: impl Fn() + Send + Sync + 
     Runner::new(scheduler, config).run(scenario);
 }
 
-/// A time that no scenario should need where nothing is lost: what takes longer was saved by a timer.
+/// The time limit for a scenario without packet loss. A longer run must have depended on a timer.
 pub const SOON: Duration = Duration::from_millis(20);

@@ -1,4 +1,4 @@
-//! UDP in memory: what is sent arrives at once, in order, and without an end of room.
+//! In-memory UDP sockets, with immediate in-order delivery and unlimited buffers.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +14,7 @@ use super::sync::{Mutex, held};
 use super::world::world;
 use crate::runtime::sys::socket::{IcmpReport, RecvBatch, SendFailure, SocketOptions};
 
-/// What has arrived at a socket.
+/// A socket's receive queue.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox(Mutex<Arrived>);
 
@@ -40,7 +40,7 @@ impl Inbox {
     }
 }
 
-/// Memory to receive into.
+/// A receive buffer.
 #[derive(Debug)]
 pub(crate) struct Receiver(Vec<u8>);
 
@@ -93,7 +93,7 @@ impl Socket {
         })
     }
 
-    /// The model has no real sockets to adopt.
+    /// Fails, because the model cannot use real sockets.
     pub(crate) fn adopt(_: std::net::UdpSocket, _: &SocketOptions) -> io::Result<Self> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -169,7 +169,7 @@ impl Socket {
         Ok(())
     }
 
-    /// This socket gathers nothing: a datagram must be in one piece.
+    /// Returns false, because this socket does not support scatter-gather sends.
     pub(crate) fn gather(&self, _to: &Transmit, _slices: &[io::IoSlice<'_>]) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! What `mio` is for the runtime: events that are told once, when they come (as epoll's edges).
+//! Simulates `mio`, with edge-triggered events as in epoll.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,11 +12,11 @@ use super::network::Socket;
 use super::sync::{Condvar, Mutex, MutexGuard, held};
 use super::world::now;
 
-/// As `mio::Token`.
+/// Replaces `mio::Token`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Token(pub(crate) usize);
 
-/// As `mio::Interest`.
+/// Replaces `mio::Interest`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Interest(u8);
 
@@ -33,7 +33,7 @@ impl BitOr for Interest {
     }
 }
 
-/// As `mio::event::Event`.
+/// Replaces `mio::event::Event`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Event {
     token: Token,
@@ -54,7 +54,7 @@ impl Event {
     }
 }
 
-/// As `mio::Events`.
+/// Replaces `mio::Events`.
 #[derive(Debug)]
 pub(crate) struct Events(Vec<Event>);
 
@@ -76,7 +76,7 @@ impl Events {
     }
 }
 
-/// Events that nobody has taken, and who waits for them.
+/// The pending events of one poll, and the condition variable that signals them.
 #[derive(Debug, Default)]
 struct Edges {
     state: Mutex<EdgeState>,
@@ -127,7 +127,7 @@ impl Edges {
 
 const TIMER: Token = Token(usize::MAX);
 
-/// As the runtime's timer on Linux.
+/// Replaces the runtime's Linux `TimerFd`.
 #[derive(Debug)]
 pub(crate) struct TimerFd {
     edges: Arc<Edges>,
@@ -143,7 +143,7 @@ impl TimerFd {
     pub(crate) fn set(&mut self, now: Time, until: Time) -> bool {
         if now < until && !(now < self.at && self.at <= until) {
             self.at = until;
-            // As in the kernel, setting the timer discards an expiry that nobody has seen.
+            // As in the kernel, setting the timer discards an expiry that has not been polled.
             self.edges.change(|state| {
                 state.pending.remove(&TIMER);
                 state.timer = Some(until);
@@ -153,7 +153,7 @@ impl TimerFd {
     }
 }
 
-/// As the runtime's standby on Linux.
+/// Replaces the runtime's Linux `Standby`.
 #[derive(Debug)]
 pub(crate) struct Standby(Arc<Edges>);
 
@@ -189,7 +189,7 @@ impl Standby {
     }
 }
 
-/// As `mio::Registry`.
+/// Replaces `mio::Registry`.
 #[derive(Clone, Debug)]
 pub(crate) struct Registry(Arc<Edges>);
 
@@ -225,7 +225,7 @@ impl Registry {
         Ok(())
     }
 
-    /// An edge.
+    /// Adds a pending event for `token`.
     pub(super) fn tell(&self, token: Token, what: Interest) {
         self.0.change(|state| {
             let known = state.pending.entry(token).or_insert(what);
@@ -234,7 +234,7 @@ impl Registry {
     }
 }
 
-/// As `mio::Poll`.
+/// Replaces `mio::Poll`.
 #[derive(Debug)]
 pub(crate) struct Poll(Registry);
 
@@ -258,7 +258,7 @@ impl Poll {
     }
 }
 
-/// As `mio::Waker`.
+/// Replaces `mio::Waker`.
 #[derive(Debug)]
 pub(crate) struct Waker {
     registry: Registry,

@@ -1,4 +1,4 @@
-//! Locks as `std::sync` has them.
+//! Replacements for the locks of `std::sync`.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -10,15 +10,15 @@ pub(crate) use shuttle::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::world::{self, Woken};
 
-/// What a lock guards. Nothing here is poisoned.
+/// Unwraps a lock result, ignoring poisoning.
 pub(super) fn held<T>(result: LockResult<T>) -> T {
     result.unwrap_or_else(PoisonError::into_inner)
 }
 
-/// As `std::sync::Mutex`, without poison.
+/// Replaces `std::sync::Mutex`, without poisoning.
 pub(crate) struct Mutex<T>(shuttle::sync::Mutex<T>);
 
-/// As `std::sync::MutexGuard`.
+/// Replaces `std::sync::MutexGuard`.
 pub(crate) struct MutexGuard<'a, T> {
     held: shuttle::sync::MutexGuard<'a, T>,
     of: &'a Mutex<T>,
@@ -68,7 +68,7 @@ impl<T> DerefMut for MutexGuard<'_, T> {
     }
 }
 
-/// As `std::sync::Condvar`; its waits know the time of the model.
+/// Replaces `std::sync::Condvar`. Its timeouts use the model's virtual time.
 #[derive(Default)]
 pub(crate) struct Condvar(OnceLock<u64>);
 

@@ -1,4 +1,4 @@
-//! Threads as `std::thread` has them, which the world counts.
+//! Replacements for `std::thread`. Threads are counted, to detect when all of them are blocked.
 
 use std::io;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ pub(crate) use shuttle::thread::ThreadId;
 use super::sync::{Condvar, Mutex, held};
 use super::world;
 
-/// As `std::thread::Builder`.
+/// Replaces `std::thread::Builder`.
 pub(crate) struct Builder;
 
 impl Builder {
@@ -27,23 +27,23 @@ impl Builder {
     }
 }
 
-/// The name of this thread.
+/// Returns the ID of the calling thread.
 pub(crate) fn current_id() -> ThreadId {
     shuttle::thread::current().id()
 }
 
-/// Does nothing for a time of the model.
+/// Sleeps in virtual time.
 pub fn sleep(time: Duration) {
     let mutex = Mutex::new(());
     drop(Condvar::new().wait_timeout(held(mutex.lock()), time));
 }
 
-/// Waits for a thread to end.
+/// A handle for waiting until a thread ends.
 pub struct JoinHandle<T> {
     answer: Arc<(Mutex<Option<T>>, Condvar)>,
 }
 
-/// Begins a thread.
+/// Spawns a thread.
 pub fn spawn<T: Send + 'static>(act: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     let answer = Arc::new((Mutex::new(None), Condvar::new()));
     let theirs = answer.clone();
@@ -57,7 +57,7 @@ pub fn spawn<T: Send + 'static>(act: impl FnOnce() -> T + Send + 'static) -> Joi
 }
 
 impl<T> JoinHandle<T> {
-    /// What the thread returned. It sleeps as any other thread: time may pass.
+    /// Waits for the thread and returns its result. Virtual time may pass meanwhile.
     pub fn join(self) -> T {
         let (slot, told) = &*self.answer;
         let mut slot = held(slot.lock());

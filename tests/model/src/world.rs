@@ -1,4 +1,4 @@
-//! The time of the model, and who sleeps until what.
+//! The model's virtual clock, and its list of blocked threads.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use shuttle::sync::{Condvar, Mutex, MutexGuard};
 use super::network::Inbox;
 use super::sync::held;
 
-/// What reading the clock takes: a thread that looks again and again comes to an end.
+/// The time that each clock reading takes, so that busy polling eventually ends.
 const READING: Duration = Duration::from_nanos(500);
 
 shuttle::lazy_static! {
@@ -20,34 +20,34 @@ shuttle::lazy_static! {
     static ref MOVED: Condvar = Condvar::new();
 }
 
-/// What all threads of a run share.
+/// The state that all threads of a run share.
 pub(super) struct World {
     now: Time,
     /// The part of `now` in which every thread was blocked.
     blocked: Duration,
-    /// Threads that have begun and not ended, the one that runs the scenario included.
+    /// The number of live threads, including the one that runs the scenario.
     threads: usize,
     sleepers: Vec<Sleeper>,
     next_ticket: u64,
     /// The UDP sockets that are open.
     pub(super) inboxes: BTreeMap<SocketAddr, Arc<Inbox>>,
     pub(super) next_port: u16,
-    /// Sends of which nothing arrives, from now on.
+    /// The number of upcoming sends that are silently lost.
     pub(super) to_lose: u32,
-    /// Sends that are refused, from now on.
+    /// The number of upcoming sends that fail with backpressure.
     pub(super) to_refuse: u32,
 }
 
-/// A thread that waits.
+/// A blocked thread.
 struct Sleeper {
     ticket: u64,
-    /// The condition variable that it waits at.
+    /// The ID of the condition variable that the thread waits on.
     at: u64,
     until: Option<Time>,
     woken: Woken,
 }
 
-/// Why a sleeper may go on.
+/// Whether a blocked thread has been woken, and by what.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Woken {
     NotYet,
@@ -80,7 +80,8 @@ impl World {
         sleepers.filter(|sleeper| sleeper.woken == Woken::NotYet)
     }
 
-    /// Lets time pass if nobody can do anything before it has.
+    /// Advances the clock to the earliest deadline if all threads are blocked. Returns true if it
+    /// did.
     fn pass(&mut self) -> bool {
         if self.asleep().count() < self.threads {
             return false;
@@ -103,12 +104,13 @@ pub(super) fn world() -> MutexGuard<'static, World> {
     held(WORLD.lock())
 }
 
-/// The name of a new condition variable.
+/// Returns an ID for a new condition variable.
 pub(super) fn ticket() -> u64 {
     world().ticket()
 }
 
-/// Notes that this thread will wait at `at`. Between this and [`sleep`] it may be woken already.
+/// Registers the calling thread as a waiter on the condition variable `at`. It can be woken from
+/// now on, even before it calls [`sleep`].
 pub(super) fn lie_down(at: u64, timeout: Option<Duration>) -> u64 {
     let mut world = world();
     let ticket = world.ticket();
@@ -122,7 +124,7 @@ pub(super) fn lie_down(at: u64, timeout: Option<Duration>) -> u64 {
     ticket
 }
 
-/// Sleeps; why it ended.
+/// Blocks until the waiter with this ticket is woken, and returns the cause.
 pub(super) fn sleep(ticket: u64) -> Woken {
     let mut world = world();
     loop {
@@ -139,7 +141,7 @@ pub(super) fn sleep(ticket: u64) -> Woken {
     }
 }
 
-/// Wakes those who sleep at `at`: all, or one of them, whichever.
+/// Wakes all waiters on the condition variable `at`, or a random one of them.
 pub(super) fn wake(at: u64, all: bool) {
     let mut world = world();
     let mut here: Vec<&mut Sleeper> = world.sleepers.iter_mut().collect();
@@ -158,42 +160,42 @@ pub(super) fn wake(at: u64, all: bool) {
     MOVED.notify_all();
 }
 
-/// A thread begins.
+/// Counts a new thread.
 pub(super) fn enter() {
     world().threads += 1;
 }
 
-/// A thread ends: perhaps all others wait.
+/// Counts a thread's exit, after which all remaining threads may be blocked.
 pub(super) fn leave() {
     world().threads -= 1;
     MOVED.notify_all();
 }
 
-/// What time it is in the model.
+/// Returns the virtual time.
 pub(crate) fn now() -> Time {
     let mut world = world();
     world.now += READING;
     world.now
 }
 
-/// A seed for an endpoint.
+/// Returns a seed for an endpoint.
 pub(crate) fn seed() -> [u8; 32] {
     let mut seed = [0; 32];
     thread_rng().fill(&mut seed);
     seed
 }
 
-/// Loses the next `sends`, whoever sends.
+/// Drops the packets of the next `sends` send calls, on any socket.
 pub fn lose(sends: u32) {
     world().to_lose = sends;
 }
 
-/// Refuses the next `sends`, whoever sends: the socket is full, or a queue below it.
+/// Makes the next `sends` send calls, on any socket, fail with a full send buffer or device queue.
 pub fn refuse(sends: u32) {
     world().to_refuse = sends;
 }
 
-/// How much time has passed in this run.
+/// Returns the virtual time since the start of this run.
 pub fn elapsed() -> Duration {
     world().now - Time::from_millis(1)
 }
@@ -203,7 +205,7 @@ pub fn blocked() -> Duration {
     world().blocked
 }
 
-/// Waits until all other threads have ended, however long that takes in the model.
+/// Waits until all other threads have ended, with no limit on virtual time.
 pub fn finish() {
     crate::runtime::disown_common();
     loop {
@@ -211,7 +213,7 @@ pub fn finish() {
         if world.threads == 1 {
             return;
         }
-        // All others wait for a time to come.
+        // If all other threads are blocked, advance the clock to their next deadline.
         let rest = world.asleep().count();
         if rest + 1 == world.threads && world.asleep().any(|sleeper| sleeper.until.is_some()) {
             world.threads -= 1;
