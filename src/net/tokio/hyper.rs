@@ -114,11 +114,7 @@ mod tests {
         let check = |connector: Connector, uri: &str| connector.check_scheme(&uri.parse().unwrap());
         let error = check(Connector::default(), "https://bank:444/x").unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
-        assert!(
-            error
-                .to_string()
-                .contains("https://bank:444 wants encryption")
-        );
+        assert!(error.to_string().contains("https://bank:444 needs TLS"));
         assert!(check(Connector::default(), "http://bank/x").is_ok());
         assert!(check(Connector::default().within_tls(), "https://bank/x").is_ok());
     }
