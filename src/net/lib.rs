@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn every_public_type_may_go_wherever_a_tcp_stream_goes() {
+    fn public_types_have_tcp_stream_auto_traits() {
         is_as_free_as_a_tcp_stream::<Stream>();
         is_as_free_as_a_tcp_stream::<Listener>();
         is_as_free_as_a_tcp_stream::<Incoming<'static>>();

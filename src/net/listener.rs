@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_of_the_loop_is_an_error_on_every_stream_and_never_a_hang() {
+    fn event_loop_panic_fails_every_stream() {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let clients: Vec<Stream> = (0..4)
             .map(|_| Stream::connect(listener.local_addr().unwrap()).unwrap())
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_in_the_turn_of_a_waiting_thread_is_its_error_too() {
+    fn event_loop_panic_fails_a_driving_reader() {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let _client = Stream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut server, _) = listener.accept().unwrap();
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_asks_for_the_turns_and_goes_leaves_them_to_somebody() {
+    fn loop_keeps_running_after_abandoned_lock_request() {
         use std::time::Duration;
 
         use crate::runtime::{WaitTarget, Waiting};

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn families_take_turns_and_the_resolvers_first_begins() {
+    fn address_families_alternate_in_resolver_order() {
         let (a, b, c, d) = (v6(1), v6(2), v4(3), v4(4));
         assert_eq!(order(&[a, b, c, d]), [a, c, b, d]);
         assert_eq!(order(&[c, a, b]), [c, a, b]);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_begins_after_a_quarter_of_a_second_or_at_once_after_a_failure() {
+    fn next_attempt_starts_after_delay_or_failure() {
         let mut race = Race::new([v4(1), v4(2), v4(3), v4(4)]);
         let quarter = AT + STAGGER;
         assert_eq!(race.step(AT), Step::Begin(v4(1)));
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_addresses_without_number_are_bounded() {
+    fn attempts_to_unresponsive_addresses_are_bounded() {
         let mut race = Race::new((0..10_000).map(v4));
         let (mut now, mut begun) = (AT, 0);
         loop {

@@ -94,7 +94,7 @@ fn echo(stream: &mut Stream) {
 }
 
 #[test]
-fn a_ping_pong_of_two_threads() {
+fn two_threads_complete_a_ping_pong() {
     for busy_poll in [BusyPoll::Off, BusyPoll::Always] {
         soon(move || {
             let (listener, address) = listener(&with(busy_poll));
@@ -111,7 +111,7 @@ fn a_ping_pong_of_two_threads() {
 }
 
 #[test]
-fn a_thread_per_connection_server_with_a_backend_never_waits_for_a_timer() {
+fn threaded_proxy_never_waits_for_a_timer() {
     explored(|| {
         let config = with(BusyPoll::Off);
         let (backend, backend_address) = listener(&config);
@@ -148,7 +148,7 @@ fn a_thread_per_connection_server_with_a_backend_never_waits_for_a_timer() {
 }
 
 #[test]
-fn a_shard_without_waiters_answers_at_once() {
+fn shard_without_waiters_completes_handshakes_promptly() {
     explored(|| {
         let config = with(BusyPoll::Off);
         let (listener, address) = listener(&config);
@@ -165,7 +165,7 @@ fn a_shard_without_waiters_answers_at_once() {
 }
 
 #[test]
-fn many_wait_on_one_socket() {
+fn all_readers_on_a_shared_socket_are_woken() {
     soon(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let server = spawn(move || {
@@ -197,7 +197,7 @@ fn many_wait_on_one_socket() {
 }
 
 #[test]
-fn one_stream_is_read_and_written_by_two_threads_with_full_buffers() {
+fn concurrent_read_and_write_progress_with_full_buffers() {
     let narrow = Config::new()
         .with_send_buffer(2_400)
         .with_receive_window(2_400);
@@ -220,7 +220,7 @@ fn one_stream_is_read_and_written_by_two_threads_with_full_buffers() {
 }
 
 #[test]
-fn who_accepts_makes_way_for_who_reads() {
+fn blocked_acceptor_does_not_starve_a_reader() {
     soon(|| {
         let both = endpoint(&with(BusyPoll::Off));
         let address = both.local_addr().expect("it has one");
@@ -240,7 +240,7 @@ fn who_accepts_makes_way_for_who_reads() {
 }
 
 #[test]
-fn one_thread_waits_for_two_sockets_in_turn() {
+fn one_thread_reads_two_sockets_alternately() {
     soon(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let server = spawn(move || {
@@ -269,7 +269,7 @@ fn one_thread_waits_for_two_sockets_in_turn() {
 }
 
 #[test]
-fn a_reader_who_comes_late_takes_nobodys_wake_up() {
+fn late_reader_does_not_steal_a_wakeup() {
     explored(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let client = Stream::connect(address).expect("it answers");
@@ -286,7 +286,7 @@ fn a_reader_who_comes_late_takes_nobodys_wake_up() {
 }
 
 #[test]
-fn a_shutdown_by_another_thread_ends_a_wait() {
+fn shutdown_from_another_thread_wakes_reader() {
     // A read shutdown sends no packet, so no reply from the peer can hide a missing wakeup.
     for how in [Shutdown::Both, Shutdown::Read] {
         explored(move || {
@@ -323,7 +323,7 @@ fn a_read_may_begin_while_an_accept_ends() {
 }
 
 #[test]
-fn who_asks_for_the_turns_and_gives_up_leaves_them_to_somebody() {
+fn loop_keeps_running_after_lock_requester_times_out() {
     explored(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let mut client = Stream::connect(address).expect("it answers");
@@ -344,7 +344,7 @@ fn who_asks_for_the_turns_and_gives_up_leaves_them_to_somebody() {
 }
 
 #[test]
-fn the_background_repairs_what_is_lost_while_nobody_waits() {
+fn background_thread_retransmits_without_waiters() {
     explored(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let server = spawn(move || receive(&mut listener.accept().expect("it comes").0, b"lost"));
@@ -362,7 +362,7 @@ fn the_background_repairs_what_is_lost_while_nobody_waits() {
 /// Some sends meet a full socket or device queue. The refused packets, and the data that other
 /// threads wrote meanwhile, must be sent promptly.
 #[test]
-fn who_finds_no_room_goes_on_once_there_is_some() {
+fn senders_resume_after_backpressure() {
     soon(|| {
         let config = with(BusyPoll::Off);
         let (listener, to) = listener(&config);
@@ -390,7 +390,7 @@ fn who_finds_no_room_goes_on_once_there_is_some() {
 }
 
 #[test]
-fn the_end_of_the_peer_ends_a_read() {
+fn peer_close_or_reset_ends_a_read() {
     for reset in [false, true] {
         soon(move || {
             let (listener, address) = listener(&with(BusyPoll::Off));

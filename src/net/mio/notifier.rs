@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_ring_is_one_event_and_silence_is_none() {
+    fn notifier_produces_events_only_while_set() {
         for tone in [Tone::Readable, Tone::Writable] {
             let mut poll = Poll::new().unwrap();
             let mut events = Events::with_capacity(4);

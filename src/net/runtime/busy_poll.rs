@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_is_twice_the_mean_of_short_waits_where_a_third_of_the_waits_are_short() {
+    fn budget_is_twice_the_mean_short_wait() {
         let mut spin = Spin::new();
         assert_eq!(spin.budget(ADAPTIVE), BUDGET_MAX);
         for round in 0..300 {
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_is_the_longest_where_most_waits_are_short() {
+    fn budget_is_maximal_when_most_waits_are_short() {
         let mut spin = Spin::new();
         for round in 0..300 {
             wait(&mut spin, micros(if round % 4 == 0 { 900 } else { 6 }));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wait_in_five_does_not_pay_and_one_in_three_does() {
+    fn polling_pauses_when_few_waits_are_short() {
         let mut spins = [Spin::new(), Spin::new()];
         let mut looked = [0, 0];
         for round in 0..10_000 {
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_that_never_end_soon_cost_next_to_nothing() {
+    fn long_waits_spend_little_time_polling() {
         let mut spin = Spin::new();
         let spent: Duration = (0..100_000).map(|_| wait(&mut spin, micros(200))).sum();
         // The waits add up to 20 s.
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_found_out_that_it_pays_again() {
+    fn polling_resumes_when_waits_become_short() {
         let mut spin = Spin::new();
         for _ in 0..100_000 {
             wait(&mut spin, micros(200));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_modes_do_not_ask() {
+    fn off_and_always_modes_ignore_history() {
         let mut spin = Spin::new();
         for _ in 0..100 {
             wait(&mut spin, micros(200));
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_knows_three_words() {
+    fn parses_busy_poll_mode_names() {
         let modes = [BusyPoll::Off, BusyPoll::Adaptive, BusyPoll::Always];
         assert_eq!(["off", "adaptive", "always"].map(named), modes.map(Some));
         assert_eq!(named("on"), None);

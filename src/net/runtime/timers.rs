@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_deadline_does_not_swallow_the_end_of_a_wait() {
+    fn later_deadline_keeps_pending_timer_expiry() {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
         let mut timers = Timers::new(poll.registry()).unwrap();
         let (now, hour) = (clock::now(), Duration::from_secs(3_600));

@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_waiter_is_woken_and_a_deadline_ends_the_wait() {
+    fn wait_ends_on_wakeup_or_deadline() {
         let shared = Arc::new((Mutex::new(false), Waiters::default()));
         let theirs = shared.clone();
         let waiter = std::thread::spawn(move || {

@@ -67,7 +67,7 @@ mod tests {
     use crate::tokio::Listener;
 
     #[tokio::test]
-    async fn bytes_go_there_and_the_end_follows() {
+    async fn futures_io_transfers_data_then_eof() {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let mut client = Stream::connect(listener.local_addr().unwrap())
             .await

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_to_be_encrypted_is_not_sent_in_the_clear() {
+    fn https_uri_is_rejected_without_tls() {
         let check = |connector: Connector, uri: &str| connector.check_scheme(&uri.parse().unwrap());
         let error = check(Connector::default(), "https://bank:444/x").unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_uri_says_where_to_connect() {
+    fn uri_yields_host_and_port() {
         let of = |uri: &str| {
             let uri: Uri = uri.parse().unwrap();
             destination(&uri).map(|(host, port)| (host.to_owned(), port))

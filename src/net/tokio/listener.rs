@@ -245,12 +245,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_of_the_loop_is_an_error_on_every_task_and_never_a_hang() {
+    async fn event_loop_panic_fails_every_task() {
         a_panic_is_everybodys_error().await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_panic_of_the_loop_is_an_error_in_a_runtime_with_workers_too() {
+    async fn event_loop_panic_fails_tasks_on_worker_threads() {
         a_panic_is_everybodys_error().await;
     }
 }

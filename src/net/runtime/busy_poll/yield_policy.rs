@@ -61,14 +61,14 @@ mod tests {
     }
 
     #[test]
-    fn it_yields_late_when_alone_at_once_beside_a_peer_and_not_beside_who_computes() {
+    fn next_yield_depends_on_last_yield_duration() {
         assert_eq!(first_after(1), Some(POLLS_PER_YIELD));
         assert_eq!(first_after(20), Some(1));
         assert_eq!(first_after(3_000), None);
     }
 
     #[test]
-    fn a_thread_that_computes_takes_little_of_the_time() {
+    fn time_lost_to_cpu_bound_threads_is_bounded() {
         let (wait, slice) = (Duration::from_micros(50), Duration::from_millis(3));
         let (mut yield_policy, mut now, mut lost) =
             (YieldPolicy::default(), Time::ZERO, Duration::ZERO);

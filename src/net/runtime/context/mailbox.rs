@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_for_others_has_a_bound() {
+    fn forwarded_packet_queue_is_bounded() {
         let poll = Poll::new().unwrap();
         let mailbox = Mailbox::new(mio::Waker::new(poll.registry(), Token(0)).unwrap());
         let packet = |len| ForwardedPacket::Error {
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn many_wake_ups_are_one_event_and_no_command_is_lost() {
+    fn wakeups_merge_without_losing_commands() {
         let mut poll = Poll::new().unwrap();
         let mailbox = Mailbox::new(mio::Waker::new(poll.registry(), Token(0)).unwrap());
         let mut events = Events::with_capacity(8);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_is_heard_although_a_wake_up_was_seen_and_not_obeyed() {
+    fn force_wake_signals_despite_pending_wakeup() {
         let mut poll = Poll::new().unwrap();
         let mailbox = Mailbox::new(mio::Waker::new(poll.registry(), Token(0)).unwrap());
         let mut events = Events::with_capacity(8);

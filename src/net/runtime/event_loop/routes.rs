@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_of_a_link_names_the_link() {
+    fn link_local_address_gets_peer_scope_id() {
         let meta = |from: &str, to: &str| Meta {
             from: from.parse().unwrap(),
             to_ip: Some(to.parse().unwrap()),

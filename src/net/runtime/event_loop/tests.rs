@@ -184,7 +184,7 @@ impl Rig {
 }
 
 #[test]
-fn a_probe_timeout_fires_if_the_socket_holds_nothing() {
+fn probe_timeout_fires_when_socket_is_empty() {
     let mut rig = Rig::new();
     rig.conn
         .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
@@ -203,7 +203,7 @@ fn a_probe_timeout_fires_if_the_socket_holds_nothing() {
 
 /// Simulates a process that is suspended just after it has polled for events.
 #[test]
-fn an_answer_that_came_after_the_poll_is_read_before_a_timeout_fires() {
+fn ack_arriving_after_poll_prevents_timeout() {
     let mut rig = Rig::new();
     let (sent, due) = rig.answer_behind(0);
     rig.client.event_loop().serve(due, WaitTarget::Nothing);
@@ -211,7 +211,7 @@ fn an_answer_that_came_after_the_poll_is_read_before_a_timeout_fires() {
 }
 
 #[test]
-fn an_answer_behind_more_datagrams_than_a_turn_receives_is_read_before_a_timeout_fires() {
+fn ack_queued_behind_many_datagrams_prevents_timeout() {
     let mut rig = Rig::new();
     let (sent, due) = rig.answer_behind(3 * DATAGRAMS_PER_ITERATION);
     rig.client.event_loop().wait(&mut at_once()).unwrap();
@@ -223,7 +223,7 @@ fn an_answer_behind_more_datagrams_than_a_turn_receives_is_read_before_a_timeout
 /// sample that is too low would stay the minimum for ten seconds, and the path would seem to have a
 /// standing queue.
 #[test]
-fn a_thread_that_was_stopped_measures_no_round_trip_shorter_than_the_true_one() {
+fn stale_clock_reading_does_not_lower_min_rtt() {
     let mut rig = Rig::new();
     let shortest = |rig: &Rig| {
         let info = rig.conn.lock().connection().info(clock::now());
@@ -247,7 +247,7 @@ fn a_thread_that_was_stopped_measures_no_round_trip_shorter_than_the_true_one() 
 
 /// A writing thread can find the probe timeout expired before the event loop does.
 #[test]
-fn a_thread_that_writes_leaves_the_timeout_to_who_reads_the_socket() {
+fn writer_leaves_probe_timeout_to_event_loop() {
     let mut rig = Rig::new();
     let (sent, due) = rig.answer_behind(0);
     rig.conn.flush(rig.conn.lock(), due);
@@ -261,7 +261,7 @@ fn a_thread_that_writes_leaves_the_timeout_to_who_reads_the_socket() {
 
 /// A timeout is delayed by only a bounded number of queued datagrams.
 #[test]
-fn a_flood_stops_no_timeout() {
+fn datagram_flood_does_not_block_timeouts() {
     let mut rig = Rig::new();
     rig.conn
         .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
@@ -282,7 +282,7 @@ fn a_flood_stops_no_timeout() {
 /// Other connections hold all the memory, and the blocked writer has nothing in flight whose ACK
 /// could wake it.
 #[test]
-fn a_writer_without_memory_has_a_time_to_try_again() {
+fn write_refused_for_memory_schedules_a_retry() {
     let memory = EndpointConfig::default().with_memory(1 << 20);
     let config = Config::default().with_idle_probe(None);
     let mut rig = Rig::from(Host::with(1, memory), config);
@@ -306,7 +306,7 @@ fn a_writer_without_memory_has_a_time_to_try_again() {
 }
 
 #[test]
-fn a_datagram_without_its_end_is_counted_and_not_looked_at() {
+fn truncated_datagram_is_counted_but_not_parsed() {
     let mut side = Host::new(1);
     let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
     stranger.send_to(&[0; 100], side.udp.local).unwrap();
@@ -345,7 +345,7 @@ impl Controller for Wide {
 }
 
 #[test]
-fn connections_of_one_socket_send_by_turns() {
+fn connections_sharing_a_socket_send_round_robin() {
     const LENGTH: u64 = 400_000;
     let config = Config::new()
         .with_congestion(Congestion::custom(|_| Box::new(Wide)))
@@ -388,7 +388,7 @@ fn connections_of_one_socket_send_by_turns() {
 /// that skipped the poll.
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 #[test]
-fn nobody_rests_before_all_sockets_were_asked() {
+fn driver_polls_all_sockets_before_sleeping() {
     let mut side = Host::new(1);
     let options = SocketOptions::at("127.0.0.1:0".parse().unwrap(), 1 << 20);
     let other = side.shard.open_socket(&options).unwrap();

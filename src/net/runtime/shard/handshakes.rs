@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_table_of_handshakes_evicts_the_stalled_and_the_greedy() {
+    fn full_table_evicts_stalled_or_dominant_handshakes() {
         let [greedy, other] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
         let (mut table, handle) = (Handshakes::default(), |index| Handle {
             index,

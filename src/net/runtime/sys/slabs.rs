@@ -71,7 +71,7 @@ mod tests {
     use aqueduct_proto::limits::SLAB_BYTES;
 
     #[test]
-    fn what_somebody_keeps_is_not_written_over_and_comes_back_when_he_is_done() {
+    fn pinned_slab_is_reused_only_after_release() {
         let mut slabs = Slabs::new();
         let mut pinned = Vec::new();
         for value in 0..u8::try_from(2 * KEPT_MAX).unwrap() {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn while_nobody_keeps_anything_there_is_one() {
+    fn unpinned_slab_is_reused_for_every_receive() {
         let mut slabs = Slabs::new();
         let first = slabs.space().as_ptr();
         for _ in 0..100 {

@@ -71,7 +71,7 @@ mod tests {
     use crate::runtime::sys::clock;
 
     #[test]
-    fn it_rings_for_the_earliest_wish_never_before_and_again_for_the_next() {
+    fn timer_fires_at_earliest_deadline_and_rearms() {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
         let mut alarm = TimerFd::new(poll.registry()).unwrap();
         for _ in 0..3 {

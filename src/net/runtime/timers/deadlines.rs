@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_that_all_move_back_cost_one_wake_up_together() {
+    fn postponed_deadlines_share_one_wakeup() {
         let mut deadlines = Deadlines::default();
         for index in 1..=10 {
             for millis in [index, 100 + index] {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_that_moves_back_fires_once_at_the_later_time() {
+    fn postponed_deadline_fires_once_at_later_time() {
         let mut deadlines = Deadlines::default();
         deadlines.set(handle(3), Some(Time::from_micros(5)));
         deadlines.set(handle(3), Some(Time::from_micros(9)));
@@ -189,7 +189,7 @@ mod tests {
 
     /// Resetting a timer for each packet can take a fifth of the CPU time (quic-go #2601).
     #[test]
-    fn a_deadline_that_moves_on_with_every_packet_is_one_entry() {
+    fn repeatedly_postponed_deadline_uses_one_heap_entry() {
         let mut deadlines = Deadlines::default();
         for micros in 1..100_000 {
             deadlines.set(handle(0), Some(Time::from_micros(micros)));
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_owner_of_the_slot_does_not_inherit_the_deadline() {
+    fn reused_slot_does_not_inherit_deadline() {
         let mut deadlines = Deadlines::default();
         deadlines.set(handle(0), Some(Time::from_micros(5)));
         deadlines.remove(handle(0));
@@ -243,7 +243,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
         #[test]
-        fn the_queue_fires_what_a_map_would_fire(ops in proptest::collection::vec(op(), 1..200)) {
+        fn deadline_queue_matches_reference_model(ops in proptest::collection::vec(op(), 1..200)) {
             let mut deadlines = Deadlines::default();
             let mut model = BTreeMap::new();
             let mut now = 0;

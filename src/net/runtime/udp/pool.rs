@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_socket_gets_a_second_to_take_what_was_said_last() {
+    fn queued_packets_delay_socket_close_one_second() {
         let mut rig = Rig::new();
         let udp = rig.open();
         udp.fill();

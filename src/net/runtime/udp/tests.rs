@@ -69,7 +69,7 @@ impl Rig {
 }
 
 #[test]
-fn a_batch_that_the_path_refuses_leaves_at_once_one_by_one() {
+fn rejected_gso_batch_is_sent_as_single_datagrams() {
     let rig = Rig::new(&[SendFailure::Offload]);
     let now = Time::from_millis(1);
     assert!(rig.send(now, &[1_000, 1_000, 300]));
@@ -86,7 +86,7 @@ fn a_batch_that_the_path_refuses_leaves_at_once_one_by_one() {
 }
 
 #[test]
-fn a_full_socket_keeps_what_it_did_not_take_and_sends_it_in_order() {
+fn full_socket_queues_datagrams_in_order() {
     use SendFailure::{Full, Offload};
     let rig = Rig::new(&[Offload]);
     let now = Time::from_millis(1);
@@ -107,7 +107,7 @@ fn a_full_socket_keeps_what_it_did_not_take_and_sends_it_in_order() {
 }
 
 #[test]
-fn a_batch_that_gets_stuck_half_way_goes_on_where_it_stopped() {
+fn partly_sent_batch_returns_its_remainder() {
     let rig = Rig::new(&[SendFailure::Offload, SendFailure::Poisoned]);
     let now = Time::from_millis(1);
     // The first datagram is lost. The second gets an ICMP error about an earlier packet, and is
@@ -130,7 +130,7 @@ fn a_batch_that_gets_stuck_half_way_goes_on_where_it_stopped() {
 }
 
 #[test]
-fn paths_without_offload_are_remembered_within_a_bound() {
+fn list_of_paths_without_gso_is_bounded() {
     let rig = Rig::new(&[]);
     for last in 0..200 {
         rig.udp.pause_offload(Time::ZERO, [10, 0, 0, last].into());
@@ -145,7 +145,7 @@ fn paths_without_offload_are_remembered_within_a_bound() {
 }
 
 #[test]
-fn a_closed_port_loses_what_it_is_given() {
+fn closed_socket_discards_sends() {
     let rig = Rig::new(&[]);
     rig.udp.close(rig.poll.registry());
     assert!(rig.send(Time::ZERO, &[100]));
@@ -159,7 +159,7 @@ fn a_closed_port_loses_what_it_is_given() {
 /// Interleaves `EventLoop::flush_socket` with another thread's `Shard::on_stall`, in the order that
 /// could lose the write interest.
 #[test]
-fn a_stall_between_flush_and_unwatch_is_not_forgotten() {
+fn concurrent_stall_keeps_write_interest() {
     let mut rig = Rig::new(&[SendFailure::Full]);
     let registry = rig.poll.registry().try_clone().unwrap();
     let now = Time::from_millis(1);
@@ -187,7 +187,7 @@ fn a_stall_between_flush_and_unwatch_is_not_forgotten() {
 /// The first error may come from an ICMP message. Only the second shows that the interface rejects
 /// the size.
 #[test]
-fn datagrams_that_are_too_large_are_told_after_the_second_refusal() {
+fn oversized_datagram_is_reported_after_second_failure() {
     use SendFailure::{Offload, TooLarge};
     let rig = Rig::new(&[TooLarge]);
     let now = Time::from_millis(1);
@@ -220,7 +220,7 @@ fn datagrams_that_are_too_large_are_told_after_the_second_refusal() {
 }
 
 #[test]
-fn a_way_that_is_gone_is_told_once_the_second_try_fails_too() {
+fn missing_route_is_reported_after_second_failure() {
     use SendFailure::{Away, Offload};
     let rig = Rig::new(&[Away]);
     let now = Time::from_millis(1);
@@ -240,7 +240,7 @@ fn a_way_that_is_gone_is_told_once_the_second_try_fails_too() {
 }
 
 #[test]
-fn what_waits_for_a_full_socket_is_lost_when_the_way_is_gone() {
+fn queued_packets_are_dropped_without_a_route() {
     use SendFailure::{Away, Full};
     let rig = Rig::new(&[Full]);
     let now = Time::from_millis(1);
@@ -253,7 +253,7 @@ fn what_waits_for_a_full_socket_is_lost_when_the_way_is_gone() {
 
 /// Neither a shared socket nor one whose address is unchanged is replaced.
 #[test]
-fn a_socket_is_replaced_only_by_one_of_another_address() {
+fn socket_is_not_replaced_without_address_change() {
     let rig = Rig::new(&[]);
     let registry = rig.poll.registry();
     assert!(!rig.udp.reopen(Time::from_millis(1), registry));
@@ -266,14 +266,14 @@ fn a_socket_is_replaced_only_by_one_of_another_address() {
 }
 
 #[test]
-fn another_socket_is_not_tried_more_often_than_each_tenth_of_a_second() {
+fn socket_replacement_is_rate_limited() {
     let rig = Rig::new(&[]);
     let tries = (0..1_000).filter(|ms| rig.udp.may_reopen(Time::from_millis(*ms)));
     assert_eq!(tries.count(), 10);
 }
 
 #[test]
-fn a_socket_that_closes_forgets_what_waits_for_it() {
+fn closing_a_socket_clears_its_send_queue() {
     let rig = Rig::new(&[SendFailure::Full]);
     assert!(!rig.send(Time::from_millis(1), &[700]));
     rig.udp.close(rig.poll.registry());
@@ -282,7 +282,7 @@ fn a_socket_that_closes_forgets_what_waits_for_it() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_datagram_is_gathered_whole_or_not_at_all() {
+fn scatter_gather_send_is_all_or_nothing() {
     let rig = Rig::new(&[]);
     let to = Transmit {
         to: rig.peer.local_addr().unwrap(),

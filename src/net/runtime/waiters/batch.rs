@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn all_wakeups_but_the_first_are_handed_over_even_after_a_panic() {
+    fn later_wakeups_are_deferred_even_after_panic() {
         let (counter, mut held) = (Arc::new(Counter::default()), Vec::new());
         let wake_three = || (0..3).for_each(|_| wake(counter.clone().into()));
         let woken = || counter.0.load(Ordering::Relaxed);

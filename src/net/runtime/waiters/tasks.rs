@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_is_woken_once_and_the_latest_waker_of_a_seat_counts() {
+    fn latest_waker_of_each_slot_is_woken_once() {
         let tasks = Tasks::default();
         let (slots, bells): (Vec<_>, Vec<_>) = (0..3)
             .map(|_| (WakerSlot::default(), Notifier::new()))
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_leaves_is_not_woken_and_leaves_room() {
+    fn released_slot_is_reused_and_not_woken() {
         let tasks = Tasks::default();
         let (notifier, waker) = Notifier::new();
         for _ in 0..1_000 {

@@ -45,12 +45,12 @@ fn check_that_a_burst_leaves_on(end: impl Fn(&Rig, Time)) {
 }
 
 #[test]
-fn a_flush_sends_the_burst() {
+fn flush_sends_coalesced_writes() {
     check_that_a_burst_leaves_on(|rig, _| rig.conn.send_held(rig.conn.lock()));
 }
 
 #[test]
-fn a_read_sends_the_burst() {
+fn read_sends_coalesced_writes() {
     check_that_a_burst_leaves_on(|rig, _| {
         let read = |state: &mut ConnectionState| state.connection().read(&mut [0]).ok();
         let outcome = rig.conn.block_on(Side::Read, |_| Limit::Now, read);
@@ -59,7 +59,7 @@ fn a_read_sends_the_burst() {
 }
 
 #[test]
-fn a_timer_sends_the_burst() {
+fn timer_sends_coalesced_writes() {
     check_that_a_burst_leaves_on(|rig, now| {
         let later = now + Duration::from_micros(250);
         let due = rig.client.shard.context.timers().pop_due(later);
@@ -69,7 +69,7 @@ fn a_timer_sends_the_burst() {
 }
 
 #[test]
-fn writes_with_pauses_or_with_nodelay_leave_at_once() {
+fn spaced_or_nodelay_writes_are_not_coalesced() {
     for (pause, nodelay) in [(101, false), (0, true)] {
         let (rig, mut now) = frozen();
         rig.conn.lock().options.nodelay = nodelay;

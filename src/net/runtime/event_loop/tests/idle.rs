@@ -16,7 +16,7 @@ impl Rig {
 }
 
 #[test]
-fn an_idle_connection_is_packed_has_no_deadline_and_wakes_for_a_packet() {
+fn idle_connection_is_compacted_and_still_receives() {
     let mut rig = Rig::new();
     for message in [b"first", b"again"] {
         rig.wait_out();
@@ -58,7 +58,7 @@ fn an_idle_probe_leaves_a_connection_compacted() {
 }
 
 #[test]
-fn a_look_leaves_a_connection_packed() {
+fn state_query_leaves_connection_compacted() {
     let mut rig = Rig::new();
     rig.wait_out();
     assert!(rig.conn.ask(|state| state.connection().is_open()));

@@ -8,7 +8,7 @@ const SENDERS: usize = 48;
 const UPLOAD: usize = 1 << 20;
 
 #[test]
-fn senders_share_a_stock_socket_buffer_with_little_loss() {
+fn incast_into_default_socket_buffer_loses_little() {
     let config = Config::default().with_udp_payload_max(1_472);
     let mut server = Host::with_buffer(2, EndpointConfig::default(), 212_992);
     let backlog = Arc::new(Backlog::new(8, Arc::new(config)));

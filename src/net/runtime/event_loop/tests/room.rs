@@ -28,7 +28,7 @@ impl Rig {
 
 /// Otherwise a connection that always has data would refill the socket and starve the others.
 #[test]
-fn who_has_filled_a_socket_goes_on_after_those_who_found_it_full() {
+fn connection_that_filled_the_socket_resumes_last() {
     let mut rig = Rig::new();
     let connections = [rig.conn.clone(), rig.another(), rig.another()];
     let handles = connections.each_ref().map(|conn| conn.handle);
@@ -50,7 +50,7 @@ fn who_has_filled_a_socket_goes_on_after_those_who_found_it_full() {
 
 /// A full queue on a slow device must not delay connections that use another route.
 #[test]
-fn a_full_queue_below_the_socket_holds_up_nobody_but_who_sends_there() {
+fn full_device_queue_blocks_only_its_connection() {
     let mut rig = Rig::new();
     let (congested, other) = (rig.conn.clone(), rig.another());
     // Mark a retry as scheduled, so that the loop does not retry before `other` has finished.
@@ -78,7 +78,7 @@ fn a_full_queue_below_the_socket_holds_up_nobody_but_who_sends_there() {
 /// A virtual device returns `ENOBUFS` whenever its other end drops a packet. The connection must
 /// treat that as ordinary loss.
 #[test]
-fn what_a_device_never_takes_is_given_up() {
+fn batch_is_dropped_after_repeated_enobufs() {
     let mut rig = Rig::new();
     let conn = rig.conn.clone();
     rig.client.udp.fail([Congested]);

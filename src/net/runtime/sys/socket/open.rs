@@ -163,7 +163,7 @@ mod tests {
 
     /// The default buffer can overflow within milliseconds (haproxy #2473, quic-go #2255).
     #[test]
-    fn a_buffer_that_is_refused_is_asked_for_by_halves() {
+    fn refused_buffer_size_is_halved_and_retried() {
         for (granted, asked) in [(usize::MAX, 1), (3 << 20, 3), (0, 8)] {
             let log = RefCell::new(Vec::new());
             ask_for_most(8 << 20, |bytes| {
@@ -186,7 +186,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_socket_has_the_buffer_that_was_asked_for_as_far_as_the_kernel_lets_it() {
+    fn socket_gets_requested_buffer_up_to_rmem_max() {
         let most =
             std::fs::read_to_string("/proc/sys/net/core/rmem_max").expect("a setting of Linux");
         let most: usize = most.trim().parse().expect("a number");

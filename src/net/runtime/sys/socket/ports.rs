@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_closed_late_is_skipped() {
+    fn recently_closed_port_is_chosen_last() {
         static HISTORY: History = History::new();
         let range = PortRange::parse("40000 40002", "").unwrap();
         let choose = |now| HISTORY.choose(&range, peer(), now).unwrap();

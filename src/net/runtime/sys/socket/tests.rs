@@ -37,7 +37,7 @@ macro_rules! contract {
             }
 
             #[test]
-            fn a_batch_arrives_as_the_datagrams_that_it_was_made_of() {
+            fn batch_preserves_datagram_boundaries() {
                 let a = Socket::open(&loopback()).unwrap();
                 let b = Socket::open(&loopback()).unwrap();
                 let mut receiver = Receiver::new();
@@ -59,7 +59,7 @@ macro_rules! contract {
             }
 
             #[test]
-            fn marks_and_addresses_come_with_the_datagram() {
+            fn datagram_carries_ecn_and_addresses() {
                 let a = Socket::open(&loopback()).unwrap();
                 let any = SocketOptions {
                     bind: (Ipv4Addr::UNSPECIFIED, 0).into(),
@@ -88,7 +88,7 @@ macro_rules! contract {
             }
 
             #[test]
-            fn ipv6_carries_marks_too() {
+            fn ipv6_datagram_carries_ecn() {
                 let options = SocketOptions {
                     bind: (Ipv6Addr::LOCALHOST, 0).into(),
                     ..loopback()
@@ -111,7 +111,7 @@ macro_rules! contract {
             /// Covers connected and unconnected sockets in both address families, with alternating
             /// ECN marks and long runs of one mark.
             #[test]
-            fn each_datagram_has_its_own_mark() {
+            fn each_datagram_keeps_its_ecn_mark() {
                 let (none, ect0, ce) = (None, Some(Ecn::Ect0), Some(Ecn::Ce));
                 let runs = [
                     (none, 2),
@@ -162,7 +162,7 @@ macro_rules! contract {
             /// A batch has a single ECN mark, so the kernel must not merge datagrams whose marks
             /// differ.
             #[test]
-            fn datagrams_of_different_marks_come_in_different_trains() {
+            fn gro_does_not_merge_different_ecn_marks() {
                 let b = Socket::open(&loopback()).unwrap();
                 let address = b.local_addr().unwrap();
                 let a = Socket::open(&SocketOptions::toward(address, 1 << 20)).unwrap();
@@ -186,7 +186,7 @@ macro_rules! contract {
             }
 
             #[test]
-            fn a_port_is_not_shared() {
+            fn second_bind_of_a_port_fails() {
                 let a = Socket::open(&loopback()).unwrap();
                 let same = SocketOptions {
                     bind: a.local_addr().unwrap(),
@@ -197,7 +197,7 @@ macro_rules! contract {
             }
 
             #[test]
-            fn a_connected_socket_hears_that_the_port_is_closed_and_still_sends() {
+            fn connected_socket_reports_port_unreachable() {
                 let closed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
                 let address = closed.local_addr().unwrap();
                 // Connecting the socket to itself reserves the port, but makes it appear closed to
@@ -216,7 +216,7 @@ macro_rules! contract {
             }
 
             #[test]
-            fn a_dual_stack_socket_has_one_ttl_for_both_families() {
+            fn dual_stack_ttl_applies_to_both_families() {
                 let any = SocketOptions::at((Ipv6Addr::UNSPECIFIED, 0).into(), 1 << 20);
                 let Ok(io) = open_plain(&any) else {
                     return aqueduct_testkit::skip("IPv6 is unavailable");
@@ -236,7 +236,7 @@ contract!(portably, portable, b"");
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_kernel_without_gso_gets_no_batches() {
+fn batch_is_rejected_without_kernel_gso() {
     let mut socket = linux::Socket::open(&loopback()).unwrap();
     socket.has_gso = false;
     let own = to(socket.local_addr().unwrap());
@@ -248,7 +248,7 @@ fn a_kernel_without_gso_gets_no_batches() {
 }
 
 #[test]
-fn a_portable_socket_works_where_the_system_rejects_addresses_or_options() {
+fn portable_socket_tolerates_rejected_addresses_and_options() {
     let changes: [fn(&mut portable::Socket); 2] = [
         |socket| socket.emulation = portable::emulation::Emulation::MacOs,
         |socket| socket.state = None,
@@ -294,7 +294,7 @@ fn drops_of_a_full_receive_buffer_are_counted() {
 }
 
 #[test]
-fn errors_of_a_send_never_say_that_the_socket_is_broken() {
+fn send_errors_are_classified_as_non_fatal() {
     use SendFailure::*;
     let of = |kind: io::ErrorKind, batch| SendFailure::of(&kind.into(), batch);
     assert_eq!(of(io::ErrorKind::WouldBlock, true), Full);

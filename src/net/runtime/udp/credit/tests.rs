@@ -64,7 +64,7 @@ impl Socket {
 }
 
 #[test]
-fn senders_get_equal_turns_within_the_pool() {
+fn senders_get_equal_credit_within_the_pool() {
     let mut socket = Socket::overflowed(128);
     for id in (0..128).cycle().take(128 * 100) {
         socket.senders[id].received += socket.credit_of(id);
@@ -108,7 +108,7 @@ fn a_short_message_does_not_wait_behind_uploads() {
 }
 
 #[test]
-fn the_pool_is_lifted_only_after_the_contention() {
+fn credit_limit_is_lifted_after_contention_ends() {
     let mut socket = Socket::overflowed(3);
     for id in (0..3).cycle().take(30) {
         socket.now += LIFT_AFTER / 2;
@@ -129,7 +129,7 @@ fn the_pool_is_lifted_only_after_the_contention() {
 }
 
 #[test]
-fn a_distant_sender_is_exempt_once_its_rtt_is_confirmed() {
+fn confirmed_high_rtt_sender_has_no_credit_limit() {
     for (millis, expected_probes) in [(5, RTT_PROBES), (40, 0)] {
         let socket = Socket::overflowed(0);
         let (id, mut share, mut probes) = (Arc::new(0), Share::default(), 0);

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bits_follow_a_run_and_no_stray() {
+    fn default_ecn_changes_only_after_consecutive_mismatches() {
         let marking = Marking::default();
         let held = [2, 2, 2, 0, 2, 2, 2, 2, 0, 2].map(|bits| *marking.hold(bits, || true));
         assert_eq!(held, [0, 0, 0, 0, 0, 0, 0, 2, 2, 2]);
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn they_stay_while_another_thread_sends() {
+    fn default_ecn_is_stable_during_concurrent_send() {
         let marking = Marking::default();
         let _sending = marking.hold(0, || true);
         let other = || (0..300).all(|_| *marking.hold(2, || panic!("changed")) == 0);
