@@ -173,8 +173,8 @@ fn open_shards(
     let mut options = SocketOptions::at(bind, endpoint.socket_buffer());
     let mut sockets = vec![Socket::open(&options)?];
     if endpoint.shards() > 1 {
-        (options.bind, options.joins) = (sockets[0].local_addr()?, true);
-        sockets[0].let_in()?;
+        (options.bind, options.reuse_port) = (sockets[0].local_addr()?, true);
+        sockets[0].enable_reuse_port()?;
         match Socket::open(&options) {
             Ok(second) => sockets.push(second),
             // gVisor shares a port only among sockets that had `SO_REUSEPORT` when they were bound.

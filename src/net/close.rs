@@ -8,7 +8,7 @@ use aqueduct_proto::error::CloseReason;
 
 use super::Stream;
 use super::delivery::{Delivered, wait};
-use super::error::{StreamError, failed, of_blocked};
+use super::error::{StreamError, blocked_error, failed};
 use crate::runtime::{self, Blocked};
 
 /// The result of a successful [`Stream::close`].
@@ -68,7 +68,7 @@ impl Stream {
         match wait(conn, what, timeout) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(reason)) => Err(failed(conn.peer, reason)),
-            Err(why @ (Blocked::LoopEnded | Blocked::Forked)) => Err(of_blocked(conn.peer, why)),
+            Err(why @ (Blocked::LoopEnded | Blocked::Forked)) => Err(blocked_error(conn.peer, why)),
             Err(_) => Err(StreamError::Undelivered { peer: conn.peer }.into()),
         }
     }
@@ -84,7 +84,7 @@ impl Stream {
         let conn = self.conn();
         self.begin_close();
         let outcome = wait(conn, Delivered::Acked, timeout);
-        how_it_ended(conn, outcome)
+        close_result(conn, outcome)
     }
 
     /// Sends FIN, unless dropping this handle will reset the connection (RFC 2525 s2.17).
@@ -99,7 +99,7 @@ impl Stream {
 }
 
 /// Converts the outcome of the wait for acknowledgement into the result of `close`.
-pub(super) fn how_it_ended(
+pub(super) fn close_result(
     conn: &runtime::ConnectionRef,
     outcome: Result<Result<(), CloseReason>, Blocked>,
 ) -> Result<Closed, CloseError> {

@@ -7,16 +7,16 @@ use std::time::Duration;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 
-use super::error::{failed, of_blocked};
+use super::error::{blocked_error, failed};
 use super::race::{Race, Step};
 use crate::runtime::{self, Blocked, ConnectionState, Limit, OwnedConnection, Side};
 
 /// A thread can block on only one connection attempt, so it polls the others at this interval.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Connects to the addresses in a [`Race`] and returns the first connection that opens. If all
 /// fail, returns the last error.
-pub(super) fn open_first<A: ToSocketAddrs>(
+pub(super) fn connect_first<A: ToSocketAddrs>(
     addr: A,
     begin: impl Fn(SocketAddr) -> io::Result<OwnedConnection>,
 ) -> io::Result<OwnedConnection> {
@@ -38,7 +38,7 @@ pub(super) fn open_first<A: ToSocketAddrs>(
                 Some((_, Err(error))) => error,
                 None => continue,
             },
-            Step::Lost => return Err(last.unwrap_or_else(no_address)),
+            Step::AllFailed => return Err(last.unwrap_or_else(no_address)),
         };
         last = Some(error);
         race.on_failed(runtime::now());
@@ -60,7 +60,7 @@ fn wait(
 ) -> Option<(OwnedConnection, io::Result<()>)> {
     let newest = attempts.len().checked_sub(1)?;
     for at in 0..newest {
-        let opened = is_opened(&mut attempts[at].0.lock());
+        let opened = handshake_result(&mut attempts[at].0.lock());
         if let Some(opened) = opened {
             return Some(outcome(attempts.swap_remove(at), Ok(opened)));
         }
@@ -68,13 +68,13 @@ fn wait(
     let left = until.map(|until| until - runtime::now());
     let limit = match left {
         None if newest == 0 => Limit::Never,
-        None => Limit::After(LOOK),
+        None => Limit::After(POLL_INTERVAL),
         Some(left) if newest == 0 => Limit::After(left),
-        Some(left) => Limit::After(left.min(LOOK)),
+        Some(left) => Limit::After(left.min(POLL_INTERVAL)),
     };
     match attempts[newest]
         .0
-        .block_on(Side::Write, |_| limit, is_opened)
+        .block_on(Side::Write, |_| limit, handshake_result)
     {
         Err(Blocked::TimedOut) => None,
         opened => Some(outcome(attempts.swap_remove(newest), opened)),
@@ -88,13 +88,13 @@ fn outcome(
     let peer = owner.0.peer;
     let outcome = match opened {
         Ok(opened) => opened.map_err(|reason| failed(peer, reason)),
-        Err(blocked) => Err(of_blocked(peer, blocked)),
+        Err(blocked) => Err(blocked_error(peer, blocked)),
     };
     (owner, outcome)
 }
 
 /// Returns the result of the handshake, or `None` while it is in progress.
-pub(super) fn is_opened(state: &mut ConnectionState) -> Option<Result<(), CloseReason>> {
+pub(super) fn handshake_result(state: &mut ConnectionState) -> Option<Result<(), CloseReason>> {
     if let Some(reason) = state.failure() {
         return Some(Err(reason));
     }

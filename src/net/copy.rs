@@ -26,9 +26,9 @@ impl<'a> WriteStep<'a> {
     pub(crate) fn new(conn: &ConnectionRef, bufs: &'a [IoSlice<'a>], from: usize) -> Self {
         let step = WriteStep { bufs, from };
         let mut len = 0;
-        for piece in step.pieces() {
-            len += piece.len();
-            for byte in piece.iter().step_by(PAGE).chain(piece.last()) {
+        for chunk in step.chunks() {
+            len += chunk.len();
+            for byte in chunk.iter().step_by(PAGE).chain(chunk.last()) {
                 std::hint::black_box(*byte);
             }
         }
@@ -38,25 +38,25 @@ impl<'a> WriteStep<'a> {
         step
     }
 
-    fn pieces(self) -> impl Iterator<Item = &'a [u8]> {
+    fn chunks(self) -> impl Iterator<Item = &'a [u8]> {
         let (mut skip, mut left) = (self.from, STEP_MAX);
-        let pieces = self.bufs.iter().map(move |buf| {
+        let chunks = self.bufs.iter().map(move |buf| {
             let start = skip.min(buf.len());
             let len = left.min(buf.len() - start);
             (skip, left) = (skip - start, left - len);
             &buf[start..start + len]
         });
-        pieces.filter(|piece| !piece.is_empty())
+        chunks.filter(|chunk| !chunk.is_empty())
     }
 
     /// Writes what fits. Returns an error only if no bytes were accepted.
     pub(crate) fn write(self, connection: &mut Connection) -> Result<usize, WriteError> {
         let mut taken = 0;
-        for piece in self.pieces() {
-            match connection.write(piece) {
+        for chunk in self.chunks() {
+            match connection.write(chunk) {
                 Ok(len) => {
                     taken += len;
-                    if len < piece.len() {
+                    if len < chunk.len() {
                         break;
                     }
                 }

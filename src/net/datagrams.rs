@@ -5,7 +5,7 @@ use std::io;
 use aqueduct_proto::connection::DatagramError;
 
 use super::Stream;
-use super::error::{StreamError, check_process, of_blocked};
+use super::error::{StreamError, blocked_error, check_process};
 use crate::runtime::Side;
 
 impl Stream {
@@ -59,7 +59,7 @@ impl Stream {
             },
         );
         let data = received
-            .map_err(|blocked| of_blocked(conn.peer, blocked))?
+            .map_err(|blocked| blocked_error(conn.peer, blocked))?
             .map_err(|error| self.datagram_error(error))?;
         Ok(copy(&data, buf))
     }
@@ -84,7 +84,7 @@ impl Stream {
     /// later. Returns `None` if the peer accepts no datagrams or the connection is closed.
     pub fn datagram_len_max(&self) -> Option<usize> {
         self.conn()
-            .ask(|state| state.connection().datagram_len_max())
+            .inspect(|state| state.connection().datagram_len_max())
     }
 
     pub(super) fn datagram_error(&self, error: DatagramError) -> io::Error {

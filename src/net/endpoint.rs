@@ -12,8 +12,8 @@ use aqueduct_proto::error::ResetCode;
 use aqueduct_proto::time::Time;
 
 use super::binding::{Binding, BoundShard, Start};
-use super::connect::{no_address, open_first};
-use super::stream::{as_the_kernel_tells, connect_error, this_host_if_unspecified};
+use super::connect::{connect_first, no_address};
+use super::stream::{connect_error, loopback_if_unspecified, normalize_addr};
 use super::{Listener, Stream};
 use crate::runtime::{self, ConnectionRef, OwnedConnection};
 
@@ -95,7 +95,7 @@ impl Endpoint {
     /// # Errors
     /// As [`Stream::connect`].
     pub fn connect<A: ToSocketAddrs>(&self, addr: A) -> io::Result<Stream> {
-        let owner = open_first(addr, |addr| self.begin(addr))?;
+        let owner = connect_first(addr, |addr| self.begin(addr))?;
         Ok(Stream::from_owner(owner, &self.config))
     }
 
@@ -103,8 +103,8 @@ impl Endpoint {
     pub(super) fn begin(&self, addr: SocketAddr) -> io::Result<OwnedConnection> {
         self.binding.check_process()?;
         let BoundShard { shard, udp } = self.binding.next();
-        let addr = as_the_kernel_tells(this_host_if_unspecified(addr));
-        let addr = as_reached_from(udp.local, addr)?;
+        let addr = normalize_addr(loopback_if_unspecified(addr));
+        let addr = to_socket_family(udp.local, addr)?;
         shard
             .connect(udp, |endpoint, now| {
                 endpoint.connect(now, addr, self.config.clone())
@@ -141,11 +141,11 @@ impl Endpoint {
         let [.., last] = token.to_be_bytes();
         let shards = &self.binding.shards;
         let BoundShard { shard, udp } = &shards[usize::from(last) % shards.len()];
-        let is_reached = |addr: &SocketAddr| addr.is_ipv4() == udp.local.is_ipv4();
+        let is_same_family = |addr: &SocketAddr| addr.is_ipv4() == udp.local.is_ipv4();
         let all: Vec<_> = addr.to_socket_addrs()?.collect();
-        let addr = all.iter().copied().find(is_reached);
+        let addr = all.iter().copied().find(is_same_family);
         let addr = addr.or(all.first().copied()).ok_or_else(no_address)?;
-        let addr = as_reached_from(udp.local, as_the_kernel_tells(addr))?;
+        let addr = to_socket_family(udp.local, normalize_addr(addr))?;
         shard
             .connect(udp, |endpoint, now| {
                 endpoint.connect_rendezvous(now, addr, token, self.config.clone())
@@ -253,7 +253,7 @@ impl fmt::Debug for Endpoint {
 
 /// Settings for an [`Endpoint`].
 #[derive(Clone, Debug, Default)]
-#[must_use = "bind it"]
+#[must_use = "call `bind` or `build` to create the endpoint"]
 pub struct EndpointBuilder {
     endpoint: EndpointConfig,
     config: Config,
@@ -309,7 +309,7 @@ impl EndpointBuilder {
     /// `InvalidInput` with a [`ConfigError`](aqueduct_proto::config::ConfigError) for an invalid
     /// configuration, or the system's error, such as `AddrInUse`.
     pub fn bind<A: ToSocketAddrs>(self, addr: A) -> io::Result<Endpoint> {
-        self.bind_served(addr, runtime::start)
+        self.bind_with_driver(addr, runtime::start)
     }
 
     /// Builds the endpoint on a socket that is already bound. See [`Endpoint::from_socket`].
@@ -318,10 +318,10 @@ impl EndpointBuilder {
     /// `InvalidInput` for an invalid configuration, more than one shard, or a socket that is not a
     /// bound UDP socket.
     pub fn build(self, socket: UdpSocket) -> io::Result<Endpoint> {
-        self.build_served(socket, runtime::start)
+        self.build_with_driver(socket, runtime::start)
     }
 
-    pub(super) fn build_served(self, socket: UdpSocket, start: Start) -> io::Result<Endpoint> {
+    pub(super) fn build_with_driver(self, socket: UdpSocket, start: Start) -> io::Result<Endpoint> {
         Ok(Endpoint {
             binding: Binding::from_socket(
                 socket,
@@ -335,7 +335,7 @@ impl EndpointBuilder {
     }
 
     /// Binds an endpoint whose shards are started by `start`.
-    pub(super) fn bind_served<A: ToSocketAddrs>(
+    pub(super) fn bind_with_driver<A: ToSocketAddrs>(
         self,
         addr: A,
         start: Start,
@@ -349,7 +349,7 @@ impl EndpointBuilder {
 
 /// Converts `addr` to the address family of a socket bound to `local`. An IPv6 socket sends to and
 /// receives from IPv4 peers by their IPv4-mapped addresses.
-fn as_reached_from(local: SocketAddr, mut addr: SocketAddr) -> io::Result<SocketAddr> {
+fn to_socket_family(local: SocketAddr, mut addr: SocketAddr) -> io::Result<SocketAddr> {
     match (local.is_ipv4(), addr.ip().to_canonical()) {
         (true, IpAddr::V6(_)) => {
             let why = format!("cannot reach IPv6 address {addr} from IPv4 socket {local}");

@@ -92,7 +92,7 @@ pub(super) fn invalid(error: ConfigError) -> io::Error {
 }
 
 /// Converts a read error. `Blocked` becomes `WouldBlock`.
-pub(super) fn of_read(peer: SocketAddr, error: ReadError) -> io::Error {
+pub(super) fn read_error(peer: SocketAddr, error: ReadError) -> io::Error {
     match error {
         ReadError::Blocked => io::ErrorKind::WouldBlock.into(),
         ReadError::Failed(reason) => failed(peer, reason),
@@ -101,7 +101,7 @@ pub(super) fn of_read(peer: SocketAddr, error: ReadError) -> io::Error {
 }
 
 /// Converts a write error. `Blocked` becomes `WouldBlock`.
-pub(super) fn of_write(peer: SocketAddr, error: WriteError) -> io::Error {
+pub(super) fn write_error(peer: SocketAddr, error: WriteError) -> io::Error {
     match error {
         WriteError::Blocked => io::ErrorKind::WouldBlock.into(),
         WriteError::Closed => StreamError::WriteClosed { peer }.into(),
@@ -111,7 +111,7 @@ pub(super) fn of_write(peer: SocketAddr, error: WriteError) -> io::Error {
 }
 
 /// Converts the reason why a wait ended early to the error that the platform's TCP would report.
-pub(super) fn of_blocked(peer: SocketAddr, blocked: Blocked) -> io::Error {
+pub(super) fn blocked_error(peer: SocketAddr, blocked: Blocked) -> io::Error {
     match blocked {
         Blocked::TimedOut if cfg!(windows) => io::ErrorKind::TimedOut.into(),
         Blocked::Nonblocking | Blocked::TimedOut => io::ErrorKind::WouldBlock.into(),

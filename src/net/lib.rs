@@ -47,7 +47,7 @@ mod tests {
 
     use super::*;
 
-    fn is_as_free_as_a_tcp_stream<T>()
+    fn assert_auto_traits<T>()
     where
         T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe + Debug + 'static,
     {
@@ -55,12 +55,12 @@ mod tests {
 
     #[test]
     fn public_types_have_tcp_stream_auto_traits() {
-        is_as_free_as_a_tcp_stream::<Stream>();
-        is_as_free_as_a_tcp_stream::<Listener>();
-        is_as_free_as_a_tcp_stream::<Incoming<'static>>();
-        is_as_free_as_a_tcp_stream::<Endpoint>();
-        is_as_free_as_a_tcp_stream::<EndpointBuilder>();
-        is_as_free_as_a_tcp_stream::<StreamError>();
-        is_as_free_as_a_tcp_stream::<CloseError>();
+        assert_auto_traits::<Stream>();
+        assert_auto_traits::<Listener>();
+        assert_auto_traits::<Incoming<'static>>();
+        assert_auto_traits::<Endpoint>();
+        assert_auto_traits::<EndpointBuilder>();
+        assert_auto_traits::<StreamError>();
+        assert_auto_traits::<CloseError>();
     }
 }

@@ -13,7 +13,7 @@ use aqueduct_proto::config::{Config, EndpointConfig};
 
 use super::Stream;
 use super::binding::{Binding, Start};
-use super::error::of_blocked;
+use super::error::blocked_error;
 #[cfg(feature = "tokio")]
 use crate::runtime::Shard;
 #[cfg(feature = "_tasks")]
@@ -63,7 +63,7 @@ impl Listener {
     /// # Errors
     /// As [`Listener::bind`], or `InvalidInput` for an invalid configuration.
     pub fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
-        Listener::bind_served(addr, config, runtime::start)
+        Listener::bind_with_driver(addr, config, runtime::start)
     }
 
     /// Listens on a socket that is already bound. See
@@ -72,10 +72,10 @@ impl Listener {
     /// # Errors
     /// `InvalidInput` if the socket is not a bound UDP socket.
     pub fn from_socket(socket: UdpSocket) -> io::Result<Listener> {
-        Listener::from_socket_served(socket, runtime::start)
+        Listener::from_socket_with_driver(socket, runtime::start)
     }
 
-    pub(super) fn from_socket_served(socket: UdpSocket, start: Start) -> io::Result<Listener> {
+    pub(super) fn from_socket_with_driver(socket: UdpSocket, start: Start) -> io::Result<Listener> {
         let config = Arc::new(Config::default());
         let namespace = runtime::Namespace::current();
         let binding =
@@ -84,7 +84,7 @@ impl Listener {
     }
 
     /// Binds a listener whose shard is started by `start`.
-    pub(super) fn bind_served(
+    pub(super) fn bind_with_driver(
         addr: impl ToSocketAddrs,
         config: &Config,
         start: Start,
@@ -135,13 +135,13 @@ impl Listener {
         } = &*self.listening;
         binding.check_process()?;
         // A thread can drive only one event loop, so with several shards it drives none.
-        let alone = match &binding.shards[..] {
-            [alone] => Some(&alone.shard),
+        let sole_shard = match &binding.shards[..] {
+            [sole_shard] => Some(&sole_shard.shard),
             _ => None,
         };
         let (owner, was_full) = backlog
-            .accept(alone, Limit::Never)
-            .map_err(|blocked| of_blocked(binding.local(), blocked))?;
+            .accept(sole_shard, Limit::Never)
+            .map_err(|blocked| blocked_error(binding.local(), blocked))?;
         if was_full {
             binding.shards().for_each(|shard| shard.resume(backlog));
         }
@@ -167,7 +167,7 @@ impl Listener {
         binding.check_process()?;
         binding.shards().for_each(|shard| shard.expect_tasks());
         let (owner, was_full) = ready!(backlog.poll_accept(slot, cx))
-            .map_err(|blocked| of_blocked(binding.local(), blocked))?;
+            .map_err(|blocked| blocked_error(binding.local(), blocked))?;
         if was_full {
             binding.shards().for_each(|shard| shard.resume(backlog));
         }
@@ -374,7 +374,7 @@ mod tests {
 
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let shard = listener.listening.binding.shards[0].shard.clone();
-        let pass = |time| {
+        let sleep = |time| {
             let mutex = std::sync::Mutex::new(());
             let guard = mutex.lock().unwrap();
             drop(std::sync::Condvar::new().wait_timeout(guard, time).unwrap());
@@ -382,9 +382,9 @@ mod tests {
         for wait in [0, 1, 5, 20].map(Duration::from_millis) {
             // Let the background thread take the driver lock. On request it releases the lock, and
             // may then sleep.
-            pass(Duration::from_millis(10));
+            sleep(Duration::from_millis(10));
             let waiting = Waiting::enter(&shard, WaitTarget::Nothing, BusyPoll::Off);
-            pass(wait);
+            sleep(wait);
             drop(waiting);
             let client = Stream::connect(listener.local_addr().unwrap()).unwrap();
             let (server, _) = listener.accept().unwrap();

@@ -121,7 +121,7 @@ impl Stream {
     /// Never fails.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
         let conn = self.conn();
-        let reason = conn.ask(|state| state.connection().take_error());
+        let reason = conn.inspect(|state| state.connection().take_error());
         Ok(reason.map(|reason| failed(conn.peer, reason)))
     }
 
@@ -161,7 +161,9 @@ impl Stream {
     /// # Errors
     /// Never fails.
     pub fn user_timeout(&self) -> io::Result<Option<Duration>> {
-        Ok(self.conn().ask(|state| state.connection().user_timeout()))
+        Ok(self
+            .conn()
+            .inspect(|state| state.connection().user_timeout()))
     }
 }
 

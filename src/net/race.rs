@@ -18,7 +18,7 @@ use std::time::Duration;
 use aqueduct_proto::time::Time;
 
 /// The delay between the starts of two attempts (RFC 8305 s5, Connection Attempt Delay).
-pub(super) const STAGGER: Duration = Duration::from_millis(250);
+pub(super) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The most addresses that are tried for one name. Any others are ignored.
 const ADDRESSES_MAX: usize = 64;
 /// The most concurrent attempts, each with its own socket. A further one waits until one fails.
@@ -41,7 +41,7 @@ pub(super) enum Step {
     /// Wait for a running attempt to finish, at most until this time.
     Wait(Option<Time>),
     /// All attempts have failed.
-    Lost,
+    AllFailed,
 }
 
 impl Race {
@@ -59,7 +59,7 @@ impl Race {
             .into_iter()
             .partition(|addr| addr.is_ipv6() == begins_with_v6);
         Race {
-            waiting: in_turns(first, second),
+            waiting: interleave(first, second),
             running: 0,
             next_at: Time::ZERO,
         }
@@ -71,11 +71,11 @@ impl Race {
         let next = may_begin.then(|| self.waiting.pop_front()).flatten();
         if let Some(addr) = next {
             self.running += 1;
-            self.next_at = now + STAGGER;
+            self.next_at = now + ATTEMPT_DELAY;
             return Step::Begin(addr);
         }
         if self.running == 0 {
-            return Step::Lost;
+            return Step::AllFailed;
         }
         let is_next = !self.waiting.is_empty() && self.running < RUNNING_MAX;
         Step::Wait(is_next.then_some(self.next_at))
@@ -90,7 +90,7 @@ impl Race {
 }
 
 /// Alternates between the two lists, then appends the rest of the longer one.
-fn in_turns(
+fn interleave(
     mut first: VecDeque<SocketAddr>,
     mut second: VecDeque<SocketAddr>,
 ) -> VecDeque<SocketAddr> {
@@ -124,7 +124,7 @@ mod tests {
             begun.push(addr);
             race.on_failed(AT);
         }
-        assert_eq!(race.step(AT), Step::Lost);
+        assert_eq!(race.step(AT), Step::AllFailed);
         begun
     }
 
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn next_attempt_starts_after_delay_or_failure() {
         let mut race = Race::new([v4(1), v4(2), v4(3), v4(4)]);
-        let quarter = AT + STAGGER;
+        let quarter = AT + ATTEMPT_DELAY;
         assert_eq!(race.step(AT), Step::Begin(v4(1)));
         assert_eq!(race.step(AT), Step::Wait(Some(quarter)));
         assert_eq!(
@@ -152,17 +152,17 @@ mod tests {
         let soon = quarter + Duration::from_millis(10);
         race.on_failed(soon);
         assert_eq!(race.step(soon), Step::Begin(v4(3)));
-        assert_eq!(race.step(soon), Step::Wait(Some(soon + STAGGER)));
-        assert_eq!(race.step(soon + STAGGER), Step::Begin(v4(4)));
+        assert_eq!(race.step(soon), Step::Wait(Some(soon + ATTEMPT_DELAY)));
+        assert_eq!(race.step(soon + ATTEMPT_DELAY), Step::Begin(v4(4)));
         assert_eq!(
-            race.step(soon + STAGGER),
+            race.step(soon + ATTEMPT_DELAY),
             Step::Wait(None),
-            "nobody is left"
+            "no address is left"
         );
         for _ in 0..3 {
             race.on_failed(soon);
         }
-        assert_eq!(race.step(soon), Step::Lost);
+        assert_eq!(race.step(soon), Step::AllFailed);
     }
 
     #[test]
@@ -174,7 +174,7 @@ mod tests {
                 Step::Begin(_) => begun += 1,
                 Step::Wait(Some(at)) => now = at,
                 Step::Wait(None) => break,
-                Step::Lost => panic!("nobody has failed"),
+                Step::AllFailed => panic!("no attempt has failed"),
             }
         }
         assert_eq!(begun, RUNNING_MAX);
@@ -188,6 +188,6 @@ mod tests {
         for _ in 0..RUNNING_MAX {
             race.on_failed(now);
         }
-        assert_eq!(race.step(now), Step::Lost);
+        assert_eq!(race.step(now), Step::AllFailed);
     }
 }

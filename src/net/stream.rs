@@ -14,9 +14,9 @@ use aqueduct_proto::error::ResetCode;
 use bytes::Bytes;
 
 use super::binding::retry_after_cleanup;
-use super::connect::{is_opened, open_first};
+use super::connect::{connect_first, handshake_result};
 use super::copy::{WriteStep, read_rest, read_step};
-use super::error::{StreamError, check_process, failed, of_blocked, of_read, of_write};
+use super::error::{StreamError, blocked_error, check_process, failed, read_error, write_error};
 use super::exit::drain_at_exit;
 use crate::runtime::{self, ConnectionRef, Limit, OwnedConnection, Shard, Side, SocketOptions};
 
@@ -93,7 +93,7 @@ impl Stream {
     /// As [`Stream::connect`], or `InvalidInput` if a configuration value is out of range.
     pub fn connect_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Stream> {
         let config = Arc::new(config.clone());
-        let owner = open_first(addr, |addr| begin(&runtime::common()?, addr, &config))?;
+        let owner = connect_first(addr, |addr| begin(&runtime::common()?, addr, &config))?;
         Ok(Stream::from_owner(owner, &config))
     }
 
@@ -108,11 +108,11 @@ impl Stream {
     /// Blocks until the handshake completes, and returns the stream.
     pub(super) fn opened(owner: OwnedConnection, config: &Config) -> io::Result<Stream> {
         let conn = &owner.0;
-        let opened = conn.block_on(Side::Write, |_| Limit::Never, is_opened);
+        let opened = conn.block_on(Side::Write, |_| Limit::Never, handshake_result);
         match opened {
             Ok(Ok(())) => Ok(Stream::from_owner(owner, config)),
             Ok(Err(reason)) => Err(failed(conn.peer, reason)),
-            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+            Err(blocked) => Err(blocked_error(conn.peer, blocked)),
         }
     }
 
@@ -130,7 +130,7 @@ impl Stream {
     /// `NotConnected` if the connection has failed.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         let peer = self.conn().peer;
-        if self.conn().ask(|state| state.has_failed()) {
+        if self.conn().inspect(|state| state.has_failed()) {
             return Err(StreamError::NotConnected { peer }.into());
         }
         Ok(peer)
@@ -227,12 +227,12 @@ impl Stream {
     /// Returns the key that the peer has authenticated with, in secure mode.
     pub fn peer_key(&self) -> Option<PeerKey> {
         self.conn()
-            .ask(|state| state.connection().peer_key().cloned())
+            .inspect(|state| state.connection().peer_key().cloned())
     }
 
     /// Returns the connection's statistics, like `TCP_INFO`.
     pub fn info(&self) -> Info {
-        let mut info = self.conn().ask(|state| {
+        let mut info = self.conn().inspect(|state| {
             let now = state.now(runtime::now());
             state.connection().info(now)
         });
@@ -254,8 +254,8 @@ impl Stream {
             },
         );
         match outcome {
-            Ok(outcome) => outcome.map_err(|error| of_read(conn.peer, error)),
-            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+            Ok(outcome) => outcome.map_err(|error| read_error(conn.peer, error)),
+            Err(blocked) => Err(blocked_error(conn.peer, blocked)),
         }
     }
 
@@ -303,8 +303,8 @@ impl Stream {
             },
         );
         match outcome {
-            Ok(outcome) => outcome.map_err(|error| of_write(conn.peer, error)),
-            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+            Ok(outcome) => outcome.map_err(|error| write_error(conn.peer, error)),
+            Err(blocked) => Err(blocked_error(conn.peer, blocked)),
         }
     }
 }
@@ -321,7 +321,7 @@ pub(super) fn begin(
     config: &Arc<Config>,
 ) -> io::Result<OwnedConnection> {
     drain_at_exit();
-    let addr = as_the_kernel_tells(this_host_if_unspecified(addr));
+    let addr = normalize_addr(loopback_if_unspecified(addr));
     let buffer = EndpointConfig::default().socket_buffer();
     let options = SocketOptions::toward(addr, buffer);
     let udp = retry_after_cleanup(None, || shard.open_socket(&options))?;
@@ -333,7 +333,7 @@ pub(super) fn begin(
 }
 
 /// Replaces a wildcard destination with the loopback address, as the kernel does.
-pub(super) fn this_host_if_unspecified(mut addr: SocketAddr) -> SocketAddr {
+pub(super) fn loopback_if_unspecified(mut addr: SocketAddr) -> SocketAddr {
     if addr.ip().is_unspecified() {
         addr.set_ip(match addr {
             SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
@@ -345,7 +345,7 @@ pub(super) fn this_host_if_unspecified(mut addr: SocketAddr) -> SocketAddr {
 
 /// Normalizes an address to the form in which the kernel reports a packet's source, so that the two
 /// compare equal. It has no flow label, and a scope ID only if it is link-local.
-pub(super) fn as_the_kernel_tells(mut addr: SocketAddr) -> SocketAddr {
+pub(super) fn normalize_addr(mut addr: SocketAddr) -> SocketAddr {
     if let SocketAddr::V6(addr) = &mut addr {
         addr.set_flowinfo(0);
         if !addr.ip().is_unicast_link_local() {

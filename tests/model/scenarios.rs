@@ -31,16 +31,16 @@ fn number(variable: &str, default: usize) -> usize {
 }
 
 /// Explores a scenario without packet loss, and asserts that each run ends within [`SOON`].
-fn soon(scenario: impl Fn() + Send + Sync + Clone + 'static) {
-    explored(move || {
+fn explore_without_loss(scenario: impl Fn() + Send + Sync + Clone + 'static) {
+    explore_unbounded(move || {
         scenario();
         let took = elapsed();
-        assert!(took < SOON, "a timer had to save it: {took:?}");
+        assert!(took < SOON, "a timer hid a lost wakeup: {took:?}");
     });
 }
 
 /// Explores a scenario without a limit on its virtual time.
-fn explored(scenario: impl Fn() + Send + Sync + Clone + 'static) {
+fn explore_unbounded(scenario: impl Fn() + Send + Sync + Clone + 'static) {
     let seed = number("AQUEDUCT_SEED", 4);
     println!("AQUEDUCT_SEED={seed}");
     explore(
@@ -67,7 +67,7 @@ fn endpoint(config: &Config) -> Endpoint {
 
 fn listener(config: &Config) -> (Listener, SocketAddr) {
     let listener = endpoint(config).listen().expect("the only listener");
-    let address = listener.local_addr().expect("it has one");
+    let address = listener.local_addr().expect("a local address");
     (listener, address)
 }
 
@@ -77,7 +77,7 @@ fn with(busy_poll: BusyPoll) -> Config {
 
 fn receive(stream: &mut Stream, expected: &[u8]) {
     let mut got = vec![0; expected.len()];
-    stream.read_exact(&mut got).expect("all of it comes");
+    stream.read_exact(&mut got).expect("read");
     assert_eq!(got, expected);
 }
 
@@ -96,10 +96,10 @@ fn echo(stream: &mut Stream) {
 #[test]
 fn two_threads_complete_a_ping_pong() {
     for busy_poll in [BusyPoll::Off, BusyPoll::Always] {
-        soon(move || {
+        explore_without_loss(move || {
             let (listener, address) = listener(&with(busy_poll));
-            let server = spawn(move || echo(&mut listener.accept().expect("it comes").0));
-            let mut client = Stream::connect_with(address, &with(busy_poll)).expect("it answers");
+            let server = spawn(move || echo(&mut listener.accept().expect("accept").0));
+            let mut client = Stream::connect_with(address, &with(busy_poll)).expect("connect");
             for message in [b"ping", b"pong"] {
                 client.write_all(message).expect("open");
                 receive(&mut client, message);
@@ -112,7 +112,7 @@ fn two_threads_complete_a_ping_pong() {
 
 #[test]
 fn threaded_proxy_never_waits_for_a_timer() {
-    explored(|| {
+    explore_unbounded(|| {
         let config = with(BusyPoll::Off);
         let (backend, backend_address) = listener(&config);
         let (service, address) = listener(&config);
@@ -120,21 +120,21 @@ fn threaded_proxy_never_waits_for_a_timer() {
             let handle = std::sync::Arc::new(handle);
             spawn(move || {
                 let threads = [(); 2].map(|()| {
-                    let (stream, handle) = (listener.accept().expect("it comes").0, handle.clone());
+                    let (stream, handle) = (listener.accept().expect("accept").0, handle.clone());
                     spawn(move || handle(stream))
                 });
                 threads.into_iter().for_each(|thread| thread.join());
             })
         };
-        let ask = move |address| {
+        let request = move |address| {
             let config = with(BusyPoll::Off);
-            let mut stream = Stream::connect_with(address, &config).expect("it answers");
+            let mut stream = Stream::connect_with(address, &config).expect("connect");
             stream.write_all(b"ping").expect("open");
             receive(&mut stream, b"ping");
         };
         let forward = move |mut stream: Stream| {
             receive(&mut stream, b"ping");
-            ask(backend_address);
+            request(backend_address);
             stream.write_all(b"ping").expect("open");
             echo(&mut stream);
         };
@@ -142,23 +142,23 @@ fn threaded_proxy_never_waits_for_a_timer() {
             serve(backend, Box::new(|mut stream| echo(&mut stream))),
             serve(service, Box::new(forward)),
         ];
-        without_timers(|| (0..2).for_each(|_| ask(address)));
+        without_timers(|| (0..2).for_each(|_| request(address)));
         servers.into_iter().for_each(|server| server.join());
     });
 }
 
 #[test]
 fn shard_without_waiters_completes_handshakes_promptly() {
-    explored(|| {
+    explore_unbounded(|| {
         let config = with(BusyPoll::Off);
         let (listener, address) = listener(&config);
         without_timers(|| {
             for _ in 0..2 {
                 // Each `accept` may drive the listener's loop, which must keep running for the next
                 // connect.
-                let mut client = Stream::connect_with(address, &config).expect("it answers");
+                let mut client = Stream::connect_with(address, &config).expect("connect");
                 client.write_all(b"x").expect("open");
-                receive(&mut listener.accept().expect("it comes").0, b"x");
+                receive(&mut listener.accept().expect("accept").0, b"x");
             }
         });
     });
@@ -166,18 +166,18 @@ fn shard_without_waiters_completes_handshakes_promptly() {
 
 #[test]
 fn all_readers_on_a_shared_socket_are_woken() {
-    soon(|| {
+    explore_without_loss(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let server = spawn(move || {
             let mut streams: Vec<Stream> = (0..2)
-                .map(|_| listener.accept().expect("it comes").0)
+                .map(|_| listener.accept().expect("accept").0)
                 .collect();
             // Write to the second stream from another thread, so that the order can differ from
             // that of the accepts.
             let mut second = streams.pop().expect("two");
-            let writing = spawn(move || second.write_all(b"to whom").expect("open"));
+            let writing = spawn(move || second.write_all(b"message").expect("open"));
             let mut first = streams.pop().expect("two");
-            first.write_all(b"to whom").expect("open");
+            first.write_all(b"message").expect("open");
             writing.join();
         });
         let all = endpoint(&with(BusyPoll::Off));
@@ -185,8 +185,8 @@ fn all_readers_on_a_shared_socket_are_woken() {
             .map(|_| {
                 let all = all.clone();
                 spawn(move || {
-                    let mut stream = all.connect(address).expect("it answers");
-                    receive(&mut stream, b"to whom");
+                    let mut stream = all.connect(address).expect("connect");
+                    receive(&mut stream, b"message");
                 })
             })
             .collect();
@@ -201,11 +201,11 @@ fn concurrent_read_and_write_progress_with_full_buffers() {
     let narrow = Config::new()
         .with_send_buffer(2_400)
         .with_receive_window(2_400);
-    soon(move || {
+    explore_without_loss(move || {
         let (listener, address) = listener(&narrow);
         let message: Vec<u8> = (0..=255).cycle().take(5_000).collect();
-        let server = spawn(move || echo(&mut listener.accept().expect("it comes").0));
-        let mut reading = Stream::connect_with(address, &narrow).expect("it answers");
+        let server = spawn(move || echo(&mut listener.accept().expect("accept").0));
+        let mut reading = Stream::connect_with(address, &narrow).expect("connect");
         let mut writing = reading.try_clone().expect("a handle");
         let sent = message.clone();
         let writer = spawn(move || {
@@ -221,15 +221,15 @@ fn concurrent_read_and_write_progress_with_full_buffers() {
 
 #[test]
 fn blocked_acceptor_does_not_starve_a_reader() {
-    soon(|| {
+    explore_without_loss(|| {
         let both = endpoint(&with(BusyPoll::Off));
-        let address = both.local_addr().expect("it has one");
-        let listener = both.listen().expect("the only one");
+        let address = both.local_addr().expect("a local address");
+        let listener = both.listen().expect("the only listener");
         let (one, other) = (listener.try_clone().expect("a handle"), listener);
-        let first = spawn(move || echo(&mut one.accept().expect("it comes").0));
-        let second = spawn(move || echo(&mut other.accept().expect("it comes").0));
+        let first = spawn(move || echo(&mut one.accept().expect("accept").0));
+        let second = spawn(move || echo(&mut other.accept().expect("accept").0));
         for message in [b"first", b"other"] {
-            let mut client = Stream::connect(address).expect("it answers");
+            let mut client = Stream::connect(address).expect("connect");
             client.write_all(message).expect("open");
             receive(&mut client, message);
         }
@@ -241,11 +241,11 @@ fn blocked_acceptor_does_not_starve_a_reader() {
 
 #[test]
 fn one_thread_reads_two_sockets_alternately() {
-    soon(|| {
+    explore_without_loss(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
         let server = spawn(move || {
             let mut streams: Vec<Stream> = (0..2)
-                .map(|_| listener.accept().expect("it comes").0)
+                .map(|_| listener.accept().expect("accept").0)
                 .collect();
             for _ in 0..2 {
                 for stream in &mut streams {
@@ -254,8 +254,11 @@ fn one_thread_reads_two_sockets_alternately() {
                 }
             }
         });
-        let mut clients =
-            [(); 2].map(|()| endpoint(&with(BusyPoll::Off)).connect(address).expect("up"));
+        let mut clients = [(); 2].map(|()| {
+            endpoint(&with(BusyPoll::Off))
+                .connect(address)
+                .expect("connect")
+        });
         for _ in 0..2 {
             for client in &mut clients {
                 client.write_all(b"x").expect("open");
@@ -270,10 +273,10 @@ fn one_thread_reads_two_sockets_alternately() {
 
 #[test]
 fn late_reader_does_not_steal_a_wakeup() {
-    explored(|| {
+    explore_unbounded(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
-        let client = Stream::connect(address).expect("it answers");
-        let (mut server, _) = listener.accept().expect("it comes");
+        let client = Stream::connect(address).expect("connect");
+        let (mut server, _) = listener.accept().expect("accept");
         let readers = [(); 3].map(|()| {
             let mut reading = client.try_clone().expect("a handle");
             spawn(move || receive(&mut reading, b"x"))
@@ -289,12 +292,12 @@ fn late_reader_does_not_steal_a_wakeup() {
 fn shutdown_from_another_thread_wakes_reader() {
     // A read shutdown sends no packet, so no reply from the peer can hide a missing wakeup.
     for how in [Shutdown::Both, Shutdown::Read] {
-        explored(move || {
+        explore_unbounded(move || {
             let (listener, address) = listener(&with(BusyPoll::Off));
-            let mut reading = Stream::connect(address).expect("it answers");
+            let mut reading = Stream::connect(address).expect("connect");
             let closing = reading.try_clone().expect("a handle");
             let reader = spawn(move || reading.read(&mut [0; 8]).expect("no reset"));
-            let (server, _) = listener.accept().expect("it comes");
+            let (server, _) = listener.accept().expect("accept");
             // Wait until the handshake's timers have expired and the reader sleeps in the poll.
             sleep(Duration::from_millis(40));
             let begin = elapsed();
@@ -308,13 +311,13 @@ fn shutdown_from_another_thread_wakes_reader() {
 
 #[test]
 fn a_read_may_begin_while_an_accept_ends() {
-    soon(|| {
+    explore_without_loss(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
-        let mut first = Stream::connect(address).expect("it answers");
-        let (mut server, _) = listener.accept().expect("it comes");
-        let acceptor = spawn(move || drop(listener.accept().expect("it comes")));
+        let mut first = Stream::connect(address).expect("connect");
+        let (mut server, _) = listener.accept().expect("accept");
+        let acceptor = spawn(move || drop(listener.accept().expect("accept")));
         let reader = spawn(move || receive(&mut server, b"first"));
-        let second = Stream::connect(address).expect("it answers");
+        let second = Stream::connect(address).expect("connect");
         first.write_all(b"first").expect("open");
         reader.join();
         acceptor.join();
@@ -324,31 +327,31 @@ fn a_read_may_begin_while_an_accept_ends() {
 
 #[test]
 fn loop_keeps_running_after_lock_requester_times_out() {
-    explored(|| {
+    explore_unbounded(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
-        let mut client = Stream::connect(address).expect("it answers");
-        let (mut server, _) = listener.accept().expect("it comes");
+        let mut client = Stream::connect(address).expect("connect");
+        let (mut server, _) = listener.accept().expect("accept");
         let at_once = Some(Duration::from_nanos(1));
         server.set_read_timeout(at_once).expect("not zero");
         for _ in 0..2 {
             // Give the background thread time to take the driver lock.
             sleep(Duration::from_millis(5));
-            let error = server.read(&mut [0; 8]).expect_err("nothing comes");
+            let error = server.read(&mut [0; 8]).expect_err("no data was sent");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
         }
         client.write_all(b"x").expect("open");
         let acked = client.wait_delivered(Delivered::Acked, Duration::from_millis(30));
-        acked.expect("somebody receives it");
+        acked.expect("the server's loop still runs");
         drop((server, listener));
     });
 }
 
 #[test]
 fn background_thread_retransmits_without_waiters() {
-    explored(|| {
+    explore_unbounded(|| {
         let (listener, address) = listener(&with(BusyPoll::Off));
-        let server = spawn(move || receive(&mut listener.accept().expect("it comes").0, b"lost"));
-        let mut client = Stream::connect(address).expect("it answers");
+        let server = spawn(move || receive(&mut listener.accept().expect("accept").0, b"lost"));
+        let mut client = Stream::connect(address).expect("connect");
         // Wait until the background thread sleeps, so that the write must wake it for an earlier
         // deadline.
         sleep(Duration::from_millis(40));
@@ -363,28 +366,28 @@ fn background_thread_retransmits_without_waiters() {
 /// threads wrote meanwhile, must be sent promptly.
 #[test]
 fn senders_resume_after_backpressure() {
-    soon(|| {
+    explore_without_loss(|| {
         let config = with(BusyPoll::Off);
         let (listener, to) = listener(&config);
         let client = endpoint(&config);
         let server = spawn(move || {
             let echoes = [0, 1].map(|_| {
-                let (mut stream, _) = listener.accept().expect("a stream comes");
+                let (mut stream, _) = listener.accept().expect("accept");
                 spawn(move || echo(&mut stream))
             });
             echoes.into_iter().for_each(|echo| echo.join());
         });
         let streams = [0, 1].map(|_| client.connect(to).expect("a listener"));
         refuse(3);
-        let talks = streams.map(|mut stream| {
+        let clients = streams.map(|mut stream| {
             spawn(move || {
-                for question in [b"one", b"two"] {
-                    stream.write_all(question).expect("no reset");
-                    receive(&mut stream, question);
+                for message in [b"one", b"two"] {
+                    stream.write_all(message).expect("no reset");
+                    receive(&mut stream, message);
                 }
             })
         });
-        talks.into_iter().for_each(|talk| talk.join());
+        clients.into_iter().for_each(|thread| thread.join());
         server.join();
     });
 }
@@ -392,10 +395,10 @@ fn senders_resume_after_backpressure() {
 #[test]
 fn peer_close_or_reset_ends_a_read() {
     for reset in [false, true] {
-        soon(move || {
+        explore_without_loss(move || {
             let (listener, address) = listener(&with(BusyPoll::Off));
             let server = spawn(move || {
-                let (stream, _) = listener.accept().expect("it comes");
+                let (stream, _) = listener.accept().expect("accept");
                 if reset {
                     stream.abort(300);
                 }
@@ -416,24 +419,24 @@ fn peer_close_or_reset_ends_a_read() {
 
 #[test]
 fn timeouts_end_waits_in_time() {
-    explored(|| {
+    explore_unbounded(|| {
         let nowhere = "127.0.0.1:9".parse().expect("an address");
         let begin = elapsed();
         let limit = Duration::from_millis(70);
-        let error = Stream::connect_timeout(&nowhere, limit).expect_err("nobody is there");
+        let error = Stream::connect_timeout(&nowhere, limit).expect_err("no listener");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         let took = elapsed() - begin;
         assert!(took >= limit && took < limit + SOON, "{took:?}");
 
         let (listener, address) = listener(&with(BusyPoll::Adaptive));
-        let mut client = Stream::connect(address).expect("it answers");
-        let (mut server, _) = listener.accept().expect("it comes");
+        let mut client = Stream::connect(address).expect("connect");
+        let (mut server, _) = listener.accept().expect("accept");
         let idle = spawn(move || {
             server
                 .set_read_timeout(Some(Duration::from_millis(30)))
                 .expect("not zero");
             let begin = elapsed();
-            let error = server.read(&mut [0; 8]).expect_err("nothing comes");
+            let error = server.read(&mut [0; 8]).expect_err("no data was sent");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
             let took = elapsed() - begin;
             assert!(

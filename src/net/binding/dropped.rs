@@ -146,8 +146,8 @@ pub(super) fn has_connections(local: SocketAddr) -> bool {
 pub(super) fn reclaim(local: SocketAddr, config: &Arc<EndpointConfig>) -> Option<Parts> {
     let mut all = lock(&DROPPED);
     all.retain(Dropped::is_open);
-    let suits = |it: &Dropped| it.is_at(local) && it.parts.len() == config.shards();
-    let index = all.iter().position(suits)?;
+    let is_match = |it: &Dropped| it.is_at(local) && it.parts.len() == config.shards();
+    let index = all.iter().position(is_match)?;
     let dropped = all.remove(index);
     drop(all);
     let reclaim = |(shard, udp): &(Weak<Shard>, Arc<Udp>)| {
@@ -169,7 +169,7 @@ pub(super) fn reclaim(local: SocketAddr, config: &Arc<EndpointConfig>) -> Option
 /// Returns the address of a dropped binding that still uses this port.
 pub(super) fn user_of(port: u16) -> Option<SocketAddr> {
     let dropped = lock(&DROPPED);
-    let is_here = |it: &&Dropped| it.is_open() && it.namespace.is_current();
-    let mut open = dropped.iter().filter(is_here);
+    let is_local = |it: &&Dropped| it.is_open() && it.namespace.is_current();
+    let mut open = dropped.iter().filter(is_local);
     open.find_map(|dropped| (dropped.local.port() == port).then_some(dropped.local))
 }

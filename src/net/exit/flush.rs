@@ -98,7 +98,7 @@ struct Pending {
 
 impl Pending {
     fn of(conn: ConnectionRef) -> Option<Pending> {
-        let (info, failure) = conn.ask(|state| {
+        let (info, failure) = conn.inspect(|state| {
             let now = state.now(runtime::now());
             let is_done = state.connection().is_all_acked();
             (!is_done).then(|| (state.connection().info(now), state.failure()))

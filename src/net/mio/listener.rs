@@ -10,7 +10,7 @@ use mio::event::Source;
 use mio::{Interest, Registry, Token};
 
 use super::Stream;
-use super::notifier::{Sign, Signs, Tone};
+use super::notifier::{EventKind, Readiness, StreamReadiness};
 use crate::Listener as Blocking;
 
 /// A non-blocking listener, like `mio::net::TcpListener`.
@@ -18,10 +18,10 @@ use crate::Listener as Blocking;
 /// Register it for `READABLE`, and accept until `WouldBlock`. See the [module](super).
 pub struct Listener {
     inner: Blocking,
-    sign: Sign,
+    readiness: Readiness,
     /// The notifiers for the next stream. They are created before a connection is dequeued, so that
     /// running out of descriptors does not lose it.
-    next: Mutex<Option<Signs>>,
+    next: Mutex<Option<StreamReadiness>>,
 }
 
 impl Listener {
@@ -48,7 +48,7 @@ impl Listener {
     pub fn from_std(listener: Blocking) -> io::Result<Listener> {
         Ok(Listener {
             inner: listener,
-            sign: Sign::new(Tone::Readable)?,
+            readiness: Readiness::new(EventKind::Readable)?,
             next: Mutex::default(),
         })
     }
@@ -60,26 +60,28 @@ impl Listener {
     /// stays queued.
     pub fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         let ready = self.next().take();
-        self.sign.quiet();
-        let mut cx = Context::from_waker(&self.sign.waker);
-        let signs = ready.map_or_else(Signs::new, Ok).inspect_err(|_| {
-            self.inner.watch(&self.sign.slot, &cx);
-        })?;
-        match self.inner.poll_accept(&self.sign.slot, &mut cx) {
+        self.readiness.clear();
+        let mut cx = Context::from_waker(&self.readiness.waker);
+        let notifiers = ready
+            .map_or_else(StreamReadiness::new, Ok)
+            .inspect_err(|_| {
+                self.inner.watch(&self.readiness.slot, &cx);
+            })?;
+        match self.inner.poll_accept(&self.readiness.slot, &mut cx) {
             Poll::Pending => {
-                *self.next() = Some(signs);
+                *self.next() = Some(notifiers);
                 Err(io::ErrorKind::WouldBlock.into())
             }
             Poll::Ready(accepted) => {
                 // More connections may be queued.
-                self.sign.ring();
+                self.readiness.set();
                 let (stream, peer) = accepted?;
-                Ok((Stream::with_signs(stream, signs), peer))
+                Ok((Stream::with_readiness(stream, notifiers), peer))
             }
         }
     }
 
-    fn next(&self) -> MutexGuard<'_, Option<Signs>> {
+    fn next(&self) -> MutexGuard<'_, Option<StreamReadiness>> {
         self.next.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -107,7 +109,8 @@ impl Source for Listener {
         token: Token,
         interests: Interest,
     ) -> io::Result<()> {
-        self.sign.listen(registry, token, interests.is_readable())
+        self.readiness
+            .set_registered(registry, token, interests.is_readable())
     }
 
     fn reregister(
@@ -120,13 +123,13 @@ impl Source for Listener {
     }
 
     fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        self.sign.listen(registry, Token(0), false)
+        self.readiness.set_registered(registry, Token(0), false)
     }
 }
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        self.inner.leave(&self.sign.slot);
+        self.inner.leave(&self.readiness.slot);
     }
 }
 

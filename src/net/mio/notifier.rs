@@ -16,7 +16,7 @@ const FULL: u64 = u64::MAX - 1;
 
 /// The kind of mio event that a notifier produces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Tone {
+pub(super) enum EventKind {
     /// The descriptor is readable while the notifier is set.
     Readable,
     /// The descriptor is writable while the notifier is set.
@@ -27,25 +27,25 @@ pub(super) enum Tone {
 #[derive(Debug)]
 struct Notifier {
     fd: EventFd,
-    tone: Tone,
+    kind: EventKind,
     /// The lock is held across the system call, so that the flag and the descriptor always agree.
-    rings: Mutex<bool>,
+    is_set: Mutex<bool>,
 }
 
 impl Notifier {
     fn set(&self, on: bool) {
-        let mut rings = self.rings.lock().unwrap_or_else(PoisonError::into_inner);
-        if *rings == on {
+        let mut is_set = self.is_set.lock().unwrap_or_else(PoisonError::into_inner);
+        if *is_set == on {
             return;
         }
-        let counts = on == (self.tone == Tone::Readable);
-        let done = match (counts, self.tone) {
+        let is_nonzero = on == (self.kind == EventKind::Readable);
+        let done = match (is_nonzero, self.kind) {
             (false, _) => self.fd.read().map(drop),
-            (true, Tone::Readable) => self.fd.write(1).map(drop),
-            (true, Tone::Writable) => self.fd.write(FULL).map(drop),
+            (true, EventKind::Readable) => self.fd.write(1).map(drop),
+            (true, EventKind::Writable) => self.fd.write(FULL).map(drop),
         };
         match done {
-            Ok(()) => *rings = on,
+            Ok(()) => *is_set = on,
             Err(error) => tracing::warn!(%error, "cannot signal readiness to mio"),
         }
     }
@@ -59,24 +59,24 @@ impl Wake for Notifier {
 
 /// A notifier with its waker, its waker slot and its registration with mio.
 #[derive(Debug)]
-pub(super) struct Sign {
+pub(super) struct Readiness {
     pub(super) slot: WakerSlot,
     pub(super) waker: Waker,
     notifier: Arc<Notifier>,
     is_registered: bool,
 }
 
-impl Sign {
+impl Readiness {
     /// Creates a notifier that is initially set.
-    pub(super) fn new(tone: Tone) -> io::Result<Self> {
+    pub(super) fn new(kind: EventKind) -> io::Result<Self> {
         let fd = EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC)?;
         let notifier = Arc::new(Notifier {
             fd,
-            tone,
-            rings: Mutex::new(tone == Tone::Writable),
+            kind,
+            is_set: Mutex::new(kind == EventKind::Writable),
         });
         notifier.set(true);
-        Ok(Sign {
+        Ok(Readiness {
             slot: WakerSlot::default(),
             waker: notifier.clone().into(),
             notifier,
@@ -85,26 +85,26 @@ impl Sign {
     }
 
     /// Signals that an operation may succeed.
-    pub(super) fn ring(&self) {
+    pub(super) fn set(&self) {
         self.notifier.set(true);
     }
 
     /// Clears the readiness after an operation would have blocked. The next wakeup sets it again.
-    pub(super) fn quiet(&self) {
+    pub(super) fn clear(&self) {
         self.notifier.set(false);
     }
 
     /// Registers the descriptor with mio if `wanted` is true, and deregisters it otherwise.
-    pub(super) fn listen(
+    pub(super) fn set_registered(
         &mut self,
         registry: &Registry,
         token: Token,
         wanted: bool,
     ) -> io::Result<()> {
         let fd = self.notifier.fd.as_fd().as_raw_fd();
-        let interest = match self.notifier.tone {
-            Tone::Readable => Interest::READABLE,
-            Tone::Writable => Interest::WRITABLE,
+        let interest = match self.notifier.kind {
+            EventKind::Readable => Interest::READABLE,
+            EventKind::Writable => Interest::WRITABLE,
         };
         match (self.is_registered, wanted) {
             (false, true) => registry.register(&mut SourceFd(&fd), token, interest)?,
@@ -119,17 +119,17 @@ impl Sign {
 
 /// The read and write notifiers of a stream.
 #[derive(Debug)]
-pub(super) struct Signs {
-    pub(super) read: Sign,
-    pub(super) write: Sign,
+pub(super) struct StreamReadiness {
+    pub(super) read: Readiness,
+    pub(super) write: Readiness,
 }
 
-impl Signs {
+impl StreamReadiness {
     /// Creates both notifiers, initially set.
     pub(super) fn new() -> io::Result<Self> {
-        Ok(Signs {
-            read: Sign::new(Tone::Readable)?,
-            write: Sign::new(Tone::Writable)?,
+        Ok(StreamReadiness {
+            read: Readiness::new(EventKind::Readable)?,
+            write: Readiness::new(EventKind::Writable)?,
         })
     }
 }
@@ -144,23 +144,27 @@ mod tests {
 
     #[test]
     fn notifier_produces_events_only_while_set() {
-        for tone in [Tone::Readable, Tone::Writable] {
+        for kind in [EventKind::Readable, EventKind::Writable] {
             let mut poll = Poll::new().unwrap();
             let mut events = Events::with_capacity(4);
-            let mut sign = Sign::new(tone).unwrap();
-            sign.listen(poll.registry(), Token(3), true).unwrap();
+            let mut readiness = Readiness::new(kind).unwrap();
+            readiness
+                .set_registered(poll.registry(), Token(3), true)
+                .unwrap();
             for _ in 0..3 {
                 poll.poll(&mut events, None).unwrap();
-                let event = events.iter().next().expect("it rings");
-                assert_eq!(event.is_readable(), tone == Tone::Readable);
-                assert_eq!(event.is_writable(), tone == Tone::Writable);
-                sign.quiet();
+                let event = events.iter().next().expect("the notifier is set");
+                assert_eq!(event.is_readable(), kind == EventKind::Readable);
+                assert_eq!(event.is_writable(), kind == EventKind::Writable);
+                readiness.clear();
                 poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
                 assert!(events.is_empty());
-                sign.waker.wake_by_ref();
-                sign.ring();
+                readiness.waker.wake_by_ref();
+                readiness.set();
             }
-            sign.listen(poll.registry(), Token(3), false).unwrap();
+            readiness
+                .set_registered(poll.registry(), Token(3), false)
+                .unwrap();
             poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
             assert!(events.is_empty());
         }

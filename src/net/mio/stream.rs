@@ -12,11 +12,11 @@ use aqueduct_proto::crypto::PeerKey;
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
 
-use super::notifier::{Sign, Signs};
+use super::notifier::{Readiness, StreamReadiness};
 use crate::Stream as Blocking;
-use crate::connect::is_opened;
+use crate::connect::handshake_result;
 use crate::copy::{WriteStep, read_rest, read_step, write_rest};
-use crate::error::{StreamError, of_blocked, of_read, of_write};
+use crate::error::{StreamError, blocked_error, read_error, write_error};
 use crate::runtime::{self, Blocked, ConnectionRef, ConnectionState, Side};
 use crate::stream::begin;
 
@@ -25,8 +25,8 @@ use crate::stream::begin;
 /// Register it, and read or write until `WouldBlock` after each event. See the [module](super).
 pub struct Stream {
     inner: Blocking,
-    read: Sign,
-    write: Sign,
+    read: Readiness,
+    write: Readiness,
 }
 
 impl Stream {
@@ -49,16 +49,17 @@ impl Stream {
         let config = Arc::new(config.clone());
         let owner = begin(&runtime::common()?, addr, &config)?;
         let stream = Stream::from_std(Blocking::from_owner(owner, &config))?;
-        stream.read.quiet();
-        stream.write.quiet();
+        stream.read.clear();
+        stream.write.clear();
         let waits = [(Side::Read, &stream.read), (Side::Write, &stream.write)];
-        for (side, sign) in waits {
-            let mut cx = Context::from_waker(&sign.waker);
-            let opened = stream
-                .conn()
-                .poll_on(&[(side, &sign.slot)], &mut cx, is_opened);
+        for (side, readiness) in waits {
+            let mut cx = Context::from_waker(&readiness.waker);
+            let opened =
+                stream
+                    .conn()
+                    .poll_on(&[(side, &readiness.slot)], &mut cx, handshake_result);
             if opened.is_ready() {
-                sign.ring();
+                readiness.set();
             }
         }
         Ok(stream)
@@ -69,10 +70,13 @@ impl Stream {
     /// # Errors
     /// If the process is out of file descriptors.
     pub fn from_std(stream: Blocking) -> io::Result<Stream> {
-        Ok(Stream::with_signs(stream, Signs::new()?))
+        Ok(Stream::with_readiness(stream, StreamReadiness::new()?))
     }
 
-    pub(super) fn with_signs(inner: Blocking, Signs { read, write }: Signs) -> Stream {
+    pub(super) fn with_readiness(
+        inner: Blocking,
+        StreamReadiness { read, write }: StreamReadiness,
+    ) -> Stream {
         Stream { inner, read, write }
     }
 
@@ -85,7 +89,7 @@ impl Stream {
     /// # Errors
     /// `NotConnected` if the connection is not yet established, was reset or has failed.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        if !self.conn().ask(|state| state.connection().is_open()) {
+        if !self.conn().inspect(|state| state.connection().is_open()) {
             let peer = self.conn().peer;
             return Err(StreamError::NotConnected { peer }.into());
         }
@@ -176,8 +180,8 @@ impl Stream {
         });
         let peer = self.conn().peer;
         match outcome {
-            Ok(outcome) => outcome.map_err(|error| of_read(peer, error)),
-            Err(blocked) => Err(of_blocked(peer, blocked)),
+            Ok(outcome) => outcome.map_err(|error| read_error(peer, error)),
+            Err(blocked) => Err(blocked_error(peer, blocked)),
         }
     }
 
@@ -191,8 +195,8 @@ impl Stream {
         });
         let peer = self.conn().peer;
         match outcome {
-            Ok(outcome) => outcome.map_err(|error| of_write(peer, error)),
-            Err(blocked) => Err(of_blocked(peer, blocked)),
+            Ok(outcome) => outcome.map_err(|error| write_error(peer, error)),
+            Err(blocked) => Err(blocked_error(peer, blocked)),
         }
     }
 
@@ -200,7 +204,7 @@ impl Stream {
     fn attempt<T>(
         &self,
         side: Side,
-        sign: &Sign,
+        readiness: &Readiness,
         mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Result<T, Blocked> {
         let conn = self.conn();
@@ -208,12 +212,12 @@ impl Stream {
             Err(Blocked::Nonblocking) => {}
             outcome => return outcome,
         }
-        sign.quiet();
-        let mut cx = Context::from_waker(&sign.waker);
-        match conn.poll_on(&[(side, &sign.slot)], &mut cx, attempt) {
+        readiness.clear();
+        let mut cx = Context::from_waker(&readiness.waker);
+        match conn.poll_on(&[(side, &readiness.slot)], &mut cx, attempt) {
             Poll::Pending => Err(Blocked::Nonblocking),
             Poll::Ready(outcome) => {
-                sign.ring();
+                readiness.set();
                 outcome
             }
         }
@@ -278,8 +282,10 @@ impl Source for Stream {
         token: Token,
         interests: Interest,
     ) -> io::Result<()> {
-        self.read.listen(registry, token, interests.is_readable())?;
-        self.write.listen(registry, token, interests.is_writable())
+        self.read
+            .set_registered(registry, token, interests.is_readable())?;
+        self.write
+            .set_registered(registry, token, interests.is_writable())
     }
 
     fn reregister(
@@ -292,8 +298,8 @@ impl Source for Stream {
     }
 
     fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        self.read.listen(registry, Token(0), false)?;
-        self.write.listen(registry, Token(0), false)
+        self.read.set_registered(registry, Token(0), false)?;
+        self.write.set_registered(registry, Token(0), false)
     }
 }
 

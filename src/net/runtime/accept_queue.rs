@@ -52,7 +52,7 @@ impl<T> AcceptQueue<T> {
     }
 
     /// Wakes one waiter for each of `count` new connections.
-    pub(crate) fn announce(&self, count: usize) {
+    pub(crate) fn wake_acceptors(&self, count: usize) {
         (0..count).for_each(|_| self.acceptors.wake_one());
     }
 

@@ -23,11 +23,11 @@ use aqueduct_proto::config::BusyPoll;
 /// The longest polling time of one wait. It is about the worst-case cost of waking a thread.
 const BUDGET_MAX: Duration = Duration::from_micros(50);
 /// The number of waits whose outcome is kept, one for each bit of [`Spin::hits`].
-const MEMORY: u32 = u16::BITS;
+const HISTORY_LEN: u32 = u16::BITS;
 /// With fewer hits than this in the history, polling pauses.
-const HITS_MIN: u32 = MEMORY / 4;
+const HITS_MIN: u32 = HISTORY_LEN / 4;
 /// With this many hits in the history, misses are rare enough to allow the maximum budget.
-const HITS_MANY: u32 = MEMORY / 2;
+const HITS_MANY: u32 = HISTORY_LEN / 2;
 /// The number of waits that get the maximum budget after a pause. One hit among them resumes
 /// polling.
 const TRIAL: u32 = 4;
@@ -92,24 +92,24 @@ impl Spin {
         self.hits = (self.hits << 1) | u16::from(!slept);
         if self.trial > 0 {
             self.trial -= 1;
-            self.judge_trial();
+            self.evaluate_trial();
         } else if self.hits.count_ones() < HITS_MIN {
-            self.rest();
+            self.start_pause();
         }
     }
 
     /// Resumes polling if the trial had a hit. If it ended without one, starts a longer pause.
-    fn judge_trial(&mut self) {
+    fn evaluate_trial(&mut self) {
         let recent = self.hits & ((1 << TRIAL) - 1);
-        if recent.count_ones() * MEMORY >= HITS_MIN * TRIAL {
+        if recent.count_ones() * HISTORY_LEN >= HITS_MIN * TRIAL {
             (self.trial, self.next_pause) = (0, PAUSE_MIN);
             self.hits = u16::MAX;
         } else if self.trial == 0 {
-            self.rest();
+            self.start_pause();
         }
     }
 
-    fn rest(&mut self) {
+    fn start_pause(&mut self) {
         self.pause = self.next_pause;
         self.next_pause = (2 * self.next_pause).min(PAUSE_MAX);
     }
@@ -122,7 +122,7 @@ pub(crate) fn mode(configured: BusyPoll) -> BusyPoll {
     static PROCESS: OnceLock<(Option<BusyPoll>, bool)> = OnceLock::new();
     let (forced, has_many) = *PROCESS.get_or_init(|| {
         let forced = std::env::var("AQUEDUCT_BUSY_POLL").ok();
-        (forced.as_deref().and_then(named), has_many_processors())
+        (forced.as_deref().and_then(parse_mode), has_multiple_cpus())
     });
     match forced.unwrap_or(configured) {
         BusyPoll::Adaptive if !has_many => BusyPoll::Off,
@@ -132,12 +132,12 @@ pub(crate) fn mode(configured: BusyPoll) -> BusyPoll {
 
 /// Whether a peer can run while this thread polls. A thread that is pinned to one CPU counts too if
 /// the machine has more, because the peer may run on those.
-fn has_many_processors() -> bool {
-    thread::available_parallelism().map_or(1, usize::from) >= 2 || is_bound_beside_others()
+fn has_multiple_cpus() -> bool {
+    thread::available_parallelism().map_or(1, usize::from) >= 2 || is_pinned_on_multicore()
 }
 
 #[cfg(all(target_os = "linux", not(model)))]
-fn is_bound_beside_others() -> bool {
+fn is_pinned_on_multicore() -> bool {
     use nix::sched::{CpuSet, sched_getaffinity};
     use nix::unistd::{Pid, SysconfVar, sysconf};
 
@@ -152,11 +152,11 @@ fn is_bound_beside_others() -> bool {
 }
 
 #[cfg(any(not(target_os = "linux"), model))]
-fn is_bound_beside_others() -> bool {
+fn is_pinned_on_multicore() -> bool {
     false
 }
 
-fn named(name: &str) -> Option<BusyPoll> {
+fn parse_mode(name: &str) -> Option<BusyPoll> {
     match name {
         "off" => Some(BusyPoll::Off),
         "adaptive" => Some(BusyPoll::Adaptive),
@@ -215,15 +215,15 @@ mod tests {
     #[test]
     fn polling_pauses_when_few_waits_are_short() {
         let mut spins = [Spin::new(), Spin::new()];
-        let mut looked = [0, 0];
+        let mut polled = [0, 0];
         for round in 0..10_000 {
             for (index, every) in [5, 3].into_iter().enumerate() {
                 let after = if round % every == 0 { 5 } else { 1_000 };
-                looked[index] += u32::from(!wait(&mut spins[index], micros(after)).is_zero());
+                polled[index] += u32::from(!wait(&mut spins[index], micros(after)).is_zero());
             }
         }
-        assert!(looked[0] < 2_500, "it looked {} times of 10000", looked[0]);
-        assert_eq!(looked[1], 10_000);
+        assert!(polled[0] < 2_500, "polled {} times of 10000", polled[0]);
+        assert_eq!(polled[1], 10_000);
     }
 
     #[test]
@@ -259,7 +259,10 @@ mod tests {
     #[test]
     fn parses_busy_poll_mode_names() {
         let modes = [BusyPoll::Off, BusyPoll::Adaptive, BusyPoll::Always];
-        assert_eq!(["off", "adaptive", "always"].map(named), modes.map(Some));
-        assert_eq!(named("on"), None);
+        assert_eq!(
+            ["off", "adaptive", "always"].map(parse_mode),
+            modes.map(Some)
+        );
+        assert_eq!(parse_mode("on"), None);
     }
 }

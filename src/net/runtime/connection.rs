@@ -59,7 +59,7 @@ pub(crate) struct SharedConnection {
     /// Threads and tasks that wait to write, or for the handshake.
     writers: Waiters,
     /// Threads and tasks that wait for delivery. They are woken by every ACK, unlike writing tasks.
-    watchers: Waiters,
+    delivery_waiters: Waiters,
 }
 
 /// The part of a connection that its mutex guards.
@@ -149,7 +149,7 @@ impl SharedConnection {
             turnstile: Mutex::default(),
             readers: Waiters::default(),
             writers: Waiters::default(),
-            watchers: Waiters::default(),
+            delivery_waiters: Waiters::default(),
         }
     }
 
@@ -188,12 +188,12 @@ impl SharedConnection {
         drop(lock(&self.turnstile));
     }
 
-    /// Runs a closure that needs no flush afterwards. A packed connection is packed again.
-    pub(crate) fn ask<T>(&self, question: impl FnOnce(&mut ConnectionState) -> T) -> T {
+    /// Runs a closure that needs no flush afterwards. An idle connection is compacted again.
+    pub(crate) fn inspect<T>(&self, query: impl FnOnce(&mut ConnectionState) -> T) -> T {
         let mut state = self.lock();
-        let answer = question(&mut state);
+        let result = query(&mut state);
         state.compact();
-        answer
+        result
     }
 
     /// Returns the connection's busy-poll mode if it is readable and a task is waiting to read it.
@@ -279,9 +279,9 @@ impl SharedConnection {
 
     /// Wakes all waiters, including one that is driving the event loop.
     pub(crate) fn wake_all(&self) {
-        let led = self.lock().is_driven_by_another();
+        let must_wake_loop = self.lock().is_driven_by_another();
         self.wake_waiters();
-        if led {
+        if must_wake_loop {
             self.context.mailbox.wake();
         }
     }
@@ -289,14 +289,14 @@ impl SharedConnection {
     fn wake_waiters(&self) {
         self.readers.wake();
         self.writers.wake();
-        self.watchers.wake();
+        self.delivery_waiters.wake();
     }
 
     pub(super) fn waiters(&self, side: Side) -> &Waiters {
         match side {
             Side::Read => &self.readers,
             Side::Write => &self.writers,
-            Side::Delivery => &self.watchers,
+            Side::Delivery => &self.delivery_waiters,
         }
     }
 }
@@ -335,7 +335,7 @@ impl ConnectionState {
         self.latest
     }
 
-    /// Packs the connection again if it was unpacked but is still idle.
+    /// Compacts the connection again if it is still idle after an access.
     pub(super) fn compact(&mut self) {
         self.slot.compact(self.latest);
     }
@@ -349,7 +349,7 @@ impl ConnectionState {
     /// Whether the event loop can skip the flush, because the driving thread is waiting for this
     /// connection and will flush it after reading. A response can then carry the ACK. The flush is
     /// not skipped if there is data or a window update to send.
-    pub(super) fn is_left_to_waiter(&mut self) -> bool {
+    pub(super) fn can_defer_flush(&mut self) -> bool {
         self.driver == Some(current_id())
             && self.connection().unread() <= SHORT_MESSAGE
             && self.connection().is_quiet()

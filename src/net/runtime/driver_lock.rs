@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!                 requests or finds it free                leaves
-//!   background  ----------------------------> application ---------> nobody
+//!   background  ----------------------------> application ---------> free
 //!        ^                                                              |
 //!        +------------------- on the loop's next event -----------------+
 //! ```
@@ -39,7 +39,7 @@ pub(crate) struct DriverLock<T> {
     /// Set when the background thread starts.
     standby: OnceLock<Standby>,
     /// A thread that has requested the lock waits here.
-    asking: Condvar,
+    handed_over: Condvar,
     /// A task has waited on the shard. Tasks cannot drive, so no handover is deferred from then on.
     has_tasks: AtomicBool,
 }
@@ -52,7 +52,7 @@ struct State<T> {
     /// How the lock was last released.
     handover: Handover,
     /// A thread waits for the holder to release the lock.
-    asked: bool,
+    is_requested: bool,
     /// The number of threads that wait to read or to write, including the holder.
     waiting: usize,
     /// The number of threads that wait in `accept`.
@@ -66,7 +66,7 @@ struct State<T> {
     /// The background thread sleeps without a timeout.
     asleep: bool,
     /// A tokio task replaces the background thread.
-    driven: bool,
+    is_task_driven: bool,
     /// The driver task found the lock taken, and must be woken when it is released.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     missed: bool,
@@ -76,7 +76,7 @@ struct State<T> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Holder {
-    Nobody,
+    Free,
     Background,
     Application(Rank),
 }
@@ -116,7 +116,7 @@ enum Rank {
 impl Rank {
     fn of(target: WaitTarget) -> Self {
         match target {
-            WaitTarget::Arrival => Rank::Accept,
+            WaitTarget::Accept => Rank::Accept,
             _ => Rank::Stream,
         }
     }
@@ -127,22 +127,22 @@ impl<T> DriverLock<T> {
         DriverLock {
             state: Mutex::new(State {
                 loop_state: Some(Box::new(loop_state)),
-                holder: Holder::Nobody,
+                holder: Holder::Free,
                 handover: Handover::Immediate,
-                asked: false,
+                is_requested: false,
                 waiting: 0,
                 accepting: 0,
                 waits_since_accept: 0,
                 releases: 0,
                 standby_rounds: STANDBY_ROUNDS,
                 asleep: false,
-                driven: false,
+                is_task_driven: false,
                 #[cfg(all(feature = "tokio", target_os = "linux"))]
                 missed: false,
                 ended: false,
             }),
             standby: OnceLock::new(),
-            asking: Condvar::new(),
+            handed_over: Condvar::new(),
             has_tasks: AtomicBool::new(false),
         }
     }
@@ -209,7 +209,7 @@ impl<T> DriverLock<T> {
 
     pub(crate) fn next_step(&self) -> Step {
         let state = self.lock();
-        if state.asked {
+        if state.is_requested {
             Step::Yield
         } else if Standby::CAN_WATCH && state.standby_rounds > 0 && state.waiting < 2 {
             Step::Poll
@@ -219,11 +219,11 @@ impl<T> DriverLock<T> {
     }
 
     /// Releases the lock. `handover` applies unless a thread has requested it.
-    pub(crate) fn give_back(&self, loop_state: Box<T>, handover: Handover) {
+    pub(crate) fn release(&self, loop_state: Box<T>, handover: Handover) {
         let mut state = self.lock();
         state.put(loop_state);
-        if state.asked {
-            self.asking.notify_all();
+        if state.is_requested {
+            self.handed_over.notify_all();
         } else {
             state.standby_rounds = state.standby_rounds.saturating_sub(1);
             self.hand_over(&mut state, handover);
@@ -244,7 +244,7 @@ impl<T> DriverLock<T> {
             spawn()?;
             self.standby.get_or_init(|| standby);
         }
-        state.driven = false;
+        state.is_task_driven = false;
         Ok(())
     }
 
@@ -253,7 +253,7 @@ impl<T> DriverLock<T> {
         let mut state = self.lock();
         state.ended = true;
         self.wake_background();
-        self.asking.notify_all();
+        self.handed_over.notify_all();
         state.loop_state.take()
     }
 
@@ -261,22 +261,22 @@ impl<T> DriverLock<T> {
 
     /// Whether a tokio task drives the loop in place of the background thread.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn is_driven(&self) -> bool {
-        self.lock().driven
+    pub(crate) fn is_task_driven(&self) -> bool {
+        self.lock().is_task_driven
     }
 
     /// Records that a tokio task now drives the loop.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn begin_task(&self) {
-        self.lock().driven = true;
+        self.lock().is_task_driven = true;
     }
 
     /// Takes the lock for the driver task, unless a thread holds it or has requested it. In that
     /// case the task is woken when the lock is released.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn take_for_driver(&self) -> Option<Box<T>> {
+    pub(crate) fn take_for_task(&self) -> Option<Box<T>> {
         let mut state = self.lock();
-        let is_free = state.driven && state.is_free();
+        let is_free = state.is_task_driven && state.is_free();
         state.missed = !is_free;
         let loop_state = if is_free {
             state.loop_state.take()
@@ -291,13 +291,13 @@ impl<T> DriverLock<T> {
 
     /// Releases the lock. Returns true if the task failed to take it meanwhile, and must run again.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn give_back_by_driver(&self, loop_state: Box<T>) -> bool {
+    pub(crate) fn release_from_task(&self, loop_state: Box<T>) -> bool {
         let mut state = self.lock();
         state.put(loop_state);
         // Notify only on request, because it makes a system call even without a waiter.
-        if state.asked {
-            self.asking.notify_all();
-        } else if !state.driven {
+        if state.is_requested {
+            self.handed_over.notify_all();
+        } else if !state.is_task_driven {
             // A background thread replaced the task while the task held the lock.
             self.hand_over(&mut state, Handover::Immediate);
         }
@@ -318,14 +318,14 @@ impl<T> DriverLock<T> {
         let mut ticket = Ticket {
             rank,
             loop_state: None,
-            has_asked: false,
+            has_requested: false,
             is_alone: state.waiting <= 1,
         };
-        if state.ended || state.asked {
+        if state.ended || state.is_requested {
             return ticket;
         }
-        let may_ask = match state.holder {
-            Holder::Nobody => {
+        let may_request = match state.holder {
+            Holder::Free => {
                 if state.handover == Handover::OnEvent {
                     self.standby.get().inspect(|standby| standby.unwatch());
                 }
@@ -339,9 +339,9 @@ impl<T> DriverLock<T> {
             }
             Holder::Application(Rank::Stream) => false,
         };
-        if may_ask && state.is_best(rank) {
-            state.asked = true;
-            ticket.has_asked = true;
+        if may_request && state.should_request(rank) {
+            state.is_requested = true;
+            ticket.has_requested = true;
             interrupt();
         }
         ticket
@@ -353,12 +353,12 @@ impl<T> DriverLock<T> {
         let mut state = self.lock();
         while state.loop_state.is_none() && !state.ended {
             state = self
-                .asking
+                .handed_over
                 .wait(state)
                 .unwrap_or_else(PoisonError::into_inner);
         }
-        state.asked = false;
-        ticket.has_asked = false;
+        state.is_requested = false;
+        ticket.has_requested = false;
         ticket.loop_state = state.loop_state.take();
         if ticket.loop_state.is_some() {
             state.holder = Holder::Application(ticket.rank);
@@ -366,14 +366,14 @@ impl<T> DriverLock<T> {
     }
 
     /// Hands the lock from a thread in `accept` to a reader or writer that has requested it.
-    pub(crate) fn make_way(&self, ticket: &mut Ticket<T>) {
+    pub(crate) fn yield_if_requested(&self, ticket: &mut Ticket<T>) {
         if ticket.rank == Rank::Stream {
             return;
         }
         let mut state = self.lock();
-        if let Some(loop_state) = ticket.loop_state.take_if(|_| state.asked) {
+        if let Some(loop_state) = ticket.loop_state.take_if(|_| state.is_requested) {
             state.put(loop_state);
-            self.asking.notify_all();
+            self.handed_over.notify_all();
         }
     }
 
@@ -382,11 +382,11 @@ impl<T> DriverLock<T> {
     pub(crate) fn stop(&self, ticket: &mut Ticket<T>) -> bool {
         let mut state = self.lock();
         state.ended = true;
-        let is_driven = state.driven;
+        let is_task_driven = state.is_task_driven;
         drop(state);
         self.wake_background();
         ticket.loop_state = None;
-        is_driven
+        is_task_driven
     }
 
     /// Whether the calling thread is the only one that waits on the shard.
@@ -417,17 +417,17 @@ impl<T> DriverLock<T> {
     ) {
         let mut state = self.lock();
         *state.count(ticket.rank) -= 1;
-        if ticket.has_asked {
-            state.asked = false;
+        if ticket.has_requested {
+            state.is_requested = false;
         }
-        if state.driven {
+        if state.is_task_driven {
             wake_task();
         }
         if let Some(loop_state) = ticket.loop_state.take() {
             state.put(loop_state);
             state.releases += 1;
             state.standby_rounds = STANDBY_ROUNDS;
-        } else if ticket.has_asked && state.holder == Holder::Nobody {
+        } else if ticket.has_requested && state.holder == Holder::Free {
             // The lock was released for this thread, perhaps with work left.
             handover = Handover::Immediate;
         } else {
@@ -438,9 +438,9 @@ impl<T> DriverLock<T> {
         if handover == Handover::Deferred && has_waiters {
             handover = Handover::Immediate;
         }
-        if state.asked {
-            self.asking.notify_all();
-        } else if !state.driven {
+        if state.is_requested {
+            self.handed_over.notify_all();
+        } else if !state.is_task_driven {
             self.hand_over(&mut state, handover);
         }
     }
@@ -455,12 +455,12 @@ impl<T> State<T> {
     }
 
     fn is_free(&self) -> bool {
-        self.holder == Holder::Nobody && !self.asked
+        self.holder == Holder::Free && !self.is_requested
     }
 
     /// Whether a thread that has just begun to wait should request the lock. It should if no other
     /// waiter has the same or a higher rank.
-    fn is_best(&self, rank: Rank) -> bool {
+    fn should_request(&self, rank: Rank) -> bool {
         match rank {
             Rank::Stream => self.waiting == 1,
             Rank::Accept => self.waiting == 0 && self.accepting == 1,
@@ -469,7 +469,7 @@ impl<T> State<T> {
 
     fn put(&mut self, loop_state: Box<T>) {
         self.loop_state = Some(loop_state);
-        self.holder = Holder::Nobody;
+        self.holder = Holder::Free;
     }
 }
 
@@ -491,7 +491,7 @@ pub(crate) struct Ticket<T> {
     rank: Rank,
     /// The guarded value, while this thread holds the lock.
     loop_state: Option<Box<T>>,
-    has_asked: bool,
+    has_requested: bool,
     is_alone: bool,
 }
 
@@ -503,7 +503,7 @@ impl<T> Ticket<T> {
     }
 
     pub(crate) fn role(&self) -> Role {
-        match (&self.loop_state, self.has_asked) {
+        match (&self.loop_state, self.has_requested) {
             (Some(_), _) => Role::Driver,
             (None, true) => Role::Requester,
             (None, false) => Role::Follower,
@@ -524,7 +524,7 @@ pub(crate) enum WaitTarget {
     /// A packet for this connection.
     Packet(Handle),
     /// An incoming connection.
-    Arrival,
+    Accept,
     /// Data on any connection that a task is waiting to read.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     Data,

@@ -29,7 +29,7 @@ use super::driver_lock::WaitTarget;
 use super::shard::loop_state::LoopState;
 use super::shard::{Shard, ShardState};
 use super::sys::clock;
-use super::sys::socket::{RecvBatch, is_packet_error};
+use super::sys::socket::{RecvBatch, is_icmp_error};
 
 /// The most datagrams that one iteration receives, including empty and malformed ones. The GRO
 /// batch that reaches the limit is still processed whole.
@@ -49,7 +49,7 @@ const DATAGRAM_BYTES: usize = 8 << 10;
 const DATAGRAMS_BEFORE_TIMEOUT: usize = 4_096;
 /// The most consecutive iterations that read only sockets known to be ready, without polling for
 /// events. This bounds the delay for the other sockets.
-const UNASKED_MAX: u32 = 8;
+const SKIPPED_POLLS_MAX: u32 = 8;
 /// If a batch of fewer datagrams contains what the driving thread waits for, the iteration stops
 /// receiving, so that the thread gets it without another system call.
 const SHORT_BATCH: usize = 8;
@@ -103,16 +103,16 @@ impl<'a> EventLoop<'a> {
     /// blames the peer.
     pub(crate) fn iterate(&mut self, options: &mut WaitOptions) -> io::Result<Flow> {
         if !self.state.ready.is_empty()
-            && self.state.erring.is_empty()
-            && self.state.unasked < UNASKED_MAX
+            && self.state.with_errors.is_empty()
+            && self.state.skipped_polls < SKIPPED_POLLS_MAX
         {
-            self.state.unasked += 1;
+            self.state.skipped_polls += 1;
             let now = clock::now();
             if self.receive(now, DATAGRAMS_PER_ITERATION, WaitTarget::Nothing) > 0 {
                 return Ok(self.finish(now));
             }
         }
-        self.state.unasked = 0;
+        self.state.skipped_polls = 0;
         let received = self.wait(options)?;
         let now = clock::now();
         Ok(match received {
@@ -137,7 +137,7 @@ impl<'a> EventLoop<'a> {
             return (Flow::Continue, HotPoll::Nothing);
         }
         self.shard.context.timers().awake();
-        let found = match self.data() {
+        let found = match self.data_for_task() {
             Some(_) if !bulk_is_data && received >= SHORT_BATCH => HotPoll::Bulk,
             Some(mode) => HotPoll::Data(mode),
             None => HotPoll::Something,
@@ -148,7 +148,7 @@ impl<'a> EventLoop<'a> {
     /// Returns the busy-poll mode of a connection that received data for a waiting task in this
     /// iteration, if there is one.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    fn data(&self) -> Option<BusyPoll> {
+    fn data_for_task(&self) -> Option<BusyPoll> {
         self.state
             .touched
             .iter()
@@ -157,20 +157,20 @@ impl<'a> EventLoop<'a> {
 
     /// Finishes the work that the poll would not report again, and arms the timer. Returns false if
     /// some of it is left.
-    pub(crate) fn settle(&mut self) -> bool {
+    pub(crate) fn finish_pending(&mut self) -> bool {
         if self.state.has_consumed_event {
             let now = clock::now();
             if self.receive(now, DATAGRAMS_PER_ITERATION, WaitTarget::Nothing) > 0 {
-                self.announce();
+                self.wake_acceptors();
                 self.flush_remaining();
             }
         }
-        !self.state.has_consumed_event && self.state.erring.is_empty() && self.arm_timer()
+        !self.state.has_consumed_event && self.state.with_errors.is_empty() && self.arm_timer()
     }
 
     /// Runs the steps of an iteration that follow the wait.
     fn serve(&mut self, now: Time, target: WaitTarget) -> Flow {
-        self.sort_events();
+        self.dispatch_events();
         self.receive(now, DATAGRAMS_PER_ITERATION, target);
         self.finish(now)
     }
@@ -182,7 +182,7 @@ impl<'a> EventLoop<'a> {
             flow = Flow::Stop;
         }
         self.flush(now);
-        self.announce();
+        self.wake_acceptors();
         self.send(now);
         flow
     }
@@ -195,7 +195,7 @@ impl<'a> EventLoop<'a> {
     }
 
     /// Adds each socket that reported an event to the lists for reading, writing and errors.
-    fn sort_events(&mut self) {
+    fn dispatch_events(&mut self) {
         if self.state.events.is_empty() {
             return;
         }
@@ -218,7 +218,7 @@ impl<'a> EventLoop<'a> {
                 self.state.writable.push(udp.clone());
             }
             if event.is_error() {
-                self.state.erring.push(udp.clone());
+                self.state.with_errors.push(udp.clone());
             }
         }
     }
@@ -228,11 +228,11 @@ impl<'a> EventLoop<'a> {
         let mut flow = Flow::Continue;
         for command in self.shard.context.mailbox.take() {
             match command {
-                Command::Review if self.shard.review() => flow = Flow::Stop,
-                Command::Review => {}
+                Command::CheckFinished if self.shard.check_finished() => flow = Flow::Stop,
+                Command::CheckFinished => {}
                 Command::ForwardedPacket(packet) => self.handle_forwarded(&packet),
                 #[cfg(test)]
-                Command::Panic => panic!("asked for by a test"),
+                Command::Panic => panic!("injected by a test"),
             }
         }
         flow
@@ -243,9 +243,9 @@ impl<'a> EventLoop<'a> {
     /// Receives from the ready sockets round-robin, until all are empty, `most` datagrams have been
     /// read or `target` may be satisfied. Returns the number of datagrams.
     fn receive(&mut self, now: Time, most: usize, target: WaitTarget) -> usize {
-        for udp in std::mem::take(&mut self.state.erring) {
+        for udp in std::mem::take(&mut self.state.with_errors) {
             if self.receive_errors(&udp, now) {
-                self.state.erring.push(udp);
+                self.state.with_errors.push(udp);
             }
         }
         let (mut datagrams, touched) = (0, self.state.touched.len());
@@ -259,8 +259,8 @@ impl<'a> EventLoop<'a> {
                     // Read the clock again. If the thread was preempted, the batch may have arrived
                     // after `now`, and the stale time would give an RTT sample below the true RTT.
                     let now = clock::now().max(now);
-                    let came = self.deliver(&udp, now, &batch);
-                    datagrams += came;
+                    let count = self.deliver(&udp, now, &batch);
+                    datagrams += count;
                     if self
                         .state
                         .hot
@@ -272,11 +272,11 @@ impl<'a> EventLoop<'a> {
                     self.state.ready.push_back(udp);
                     let is_enough = most == DATAGRAMS_PER_ITERATION
                         && self.state.touched.len() >= touched + CONNECTIONS_PER_ITERATION;
-                    if is_enough || (came < SHORT_BATCH && self.is_granted(target)) {
+                    if is_enough || (count < SHORT_BATCH && self.may_have_received(target)) {
                         break;
                     }
                 }
-                Err(error) if is_passing(&error) => {
+                Err(error) if is_transient(&error) => {
                     datagrams += 1;
                     self.receive_errors(&udp, now);
                     self.state.ready.push_back(udp);
@@ -294,15 +294,15 @@ impl<'a> EventLoop<'a> {
     }
 
     /// Whether this iteration may have received what the driver is waiting for.
-    fn is_granted(&self, target: WaitTarget) -> bool {
+    fn may_have_received(&self, target: WaitTarget) -> bool {
         match target {
             WaitTarget::Nothing => false,
             WaitTarget::Packet(handle) => {
                 self.state.touched.iter().any(|conn| conn.handle == handle)
             }
-            WaitTarget::Arrival => self.state.admitted > 0,
+            WaitTarget::Accept => self.state.admitted > 0,
             #[cfg(all(feature = "tokio", target_os = "linux"))]
-            WaitTarget::Data => self.data().is_some(),
+            WaitTarget::Data => self.data_for_task().is_some(),
         }
     }
 
@@ -374,7 +374,7 @@ impl<'a> EventLoop<'a> {
             return Flow::Continue;
         }
         self.state.retries.extend(self.shard.run_housekeeping(now));
-        if self.shard.review() {
+        if self.shard.check_finished() {
             Flow::Stop
         } else {
             Flow::Continue
@@ -410,8 +410,8 @@ impl<'a> EventLoop<'a> {
 
 /// Whether a receive error leaves the socket readable: an interrupt, or an ICMP error about a
 /// packet.
-fn is_passing(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::Interrupted || is_packet_error(error)
+fn is_transient(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::Interrupted || is_icmp_error(error)
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ use super::udp::pool::SocketPool;
 use super::waiters::Waiters;
 
 /// The delay before packets that met send backpressure are retried.
-const RETRY: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The accept queue of a listener.
 pub(crate) type Backlog = AcceptQueue<OwnedConnection>;
@@ -91,7 +91,7 @@ pub(crate) struct ShardState {
     /// owns the shard.
     owned: bool,
     /// The end of the last TIME_WAIT period. Until then, a peer may still need a reply.
-    quiet_at: Time,
+    time_wait_end: Time,
 }
 
 impl Shard {
@@ -112,7 +112,7 @@ impl Shard {
                 backlog: None,
                 handshakes: Handshakes::default(),
                 owned: true,
-                quiet_at: Time::ZERO,
+                time_wait_end: Time::ZERO,
             }),
             context: Arc::new(ShardContext::new(poll.registry())?),
             driver_lock: DriverLock::new(LoopState::new(poll)),
@@ -128,7 +128,7 @@ impl Shard {
     /// Whether the caller is a forked child. It must not use the shard, because its packets would
     /// reach the parent's peers.
     pub(crate) fn is_inherited(&self) -> bool {
-        self.process.is_parent()
+        self.process.is_inherited()
     }
 
     /// Records that a task may wait on this shard.
@@ -154,7 +154,7 @@ impl Shard {
     ) -> io::Result<Arc<Udp>> {
         let token = self.lock().sockets.reserve();
         let udp = Udp::new(&self.context.registry, token, socket, options).map(Arc::new);
-        self.lock().sockets.settle(token, udp.as_ref().ok());
+        self.lock().sockets.finish_open(token, udp.as_ref().ok());
         udp
     }
 
@@ -227,17 +227,17 @@ impl Shard {
         quantum: usize,
     ) -> bool {
         let outcome = conn.flush(state, now, quantum);
-        self.settle(conn, now, &outcome);
+        self.apply_outcome(conn, now, &outcome);
         while let Some((next, grant)) = conn.udp().credit.next(now) {
             let mut state = next.admit(grant);
             let now = state.now(now);
-            self.settle(&next, now, &next.flush(state, now, usize::MAX));
+            self.apply_outcome(&next, now, &next.flush(state, now, usize::MAX));
         }
         outcome.more
     }
 
     /// Applies the outcome of a flush to the endpoint and the shard.
-    fn settle(&self, conn: &Arc<SharedConnection>, now: Time, outcome: &FlushOutcome) {
+    fn apply_outcome(&self, conn: &Arc<SharedConnection>, now: Time, outcome: &FlushOutcome) {
         let nothing = outcome.opened.is_none() && outcome.closed.is_none() && !outcome.is_held;
         if nothing && outcome.stalled.is_none() {
             return;
@@ -263,7 +263,7 @@ impl Shard {
         if outcome.is_held {
             self.on_stall(&mut state, now, conn.udp());
         }
-        self.plan_housekeeping(&state);
+        self.schedule_housekeeping(&state);
         if state.live == 0 {
             drop(state);
             self.idle.wake();
@@ -277,13 +277,13 @@ impl Shard {
         if udp.is_stalled() {
             udp.watch_writable(&self.context.registry);
         }
-        if !udp.plan_retry(true) {
-            state.retries.push((now + RETRY, udp.clone()));
+        if !udp.set_retry_scheduled(true) {
+            state.retries.push((now + RETRY_DELAY, udp.clone()));
         }
     }
 
     /// Updates the housekeeping deadline, and wakes the event loop if it would sleep past it.
-    pub(crate) fn plan_housekeeping(&self, state: &ShardState) {
+    pub(crate) fn schedule_housekeeping(&self, state: &ShardState) {
         let housekeeping = [
             state.endpoint.poll_timeout(),
             state.sockets.deadline(),
@@ -293,8 +293,8 @@ impl Shard {
             state.retries.first().map(|(at, _)| *at),
         ];
         let housekeeping = housekeeping.into_iter().flatten().min();
-        let hurry = self.context.timers().set_housekeeping(housekeeping);
-        if hurry {
+        let must_wake = self.context.timers().set_housekeeping(housekeeping);
+        if must_wake {
             self.context.mailbox.wake();
         }
     }
@@ -313,11 +313,11 @@ impl Shard {
         let due = state.retries.partition_point(|(at, _)| *at <= now);
         let retries: Vec<_> = state.retries.drain(..due).map(|(_, udp)| udp).collect();
         for udp in &retries {
-            udp.plan_retry(false);
+            udp.set_retry_scheduled(false);
         }
         let wakes_idle = state.wake_idle_at.take_if(|at| *at <= now).is_some();
         let check = state.check_expendable_at.take_if(|at| *at <= now);
-        self.plan_housekeeping(&state);
+        self.schedule_housekeeping(&state);
         drop(state);
         if wakes_idle {
             self.idle.wake();
@@ -331,7 +331,7 @@ impl Shard {
     /// Records that no new connections will be opened, so the loop can end after the last one.
     pub(crate) fn disown(&self) {
         self.lock().owned = false;
-        self.context.mailbox.send(Command::Review);
+        self.context.mailbox.send(Command::CheckFinished);
     }
 
     /// Closes the sockets now if there are no connections and none is in TIME_WAIT, so that their
@@ -340,30 +340,30 @@ impl Shard {
     pub(crate) fn close_unused(&self) {
         let mut state = self.lock();
         let now = state.now(clock::now());
-        let is_unused = state.live == 0 && self.group().is_none() && state.quiet_at <= now;
+        let is_unused = state.live == 0 && self.group().is_none() && state.time_wait_end <= now;
         // A final packet, such as a reset, may still be queued behind a full socket.
-        if is_unused && !state.sockets.hold_any() {
+        if is_unused && !state.sockets.has_queued_packets() {
             state.sockets.close_all(&self.context.registry);
         }
     }
 
     /// Schedules the sockets to close if the shard is disowned and has no connections. Returns true
     /// once they are closed and the loop can end.
-    pub(crate) fn review(&self) -> bool {
+    pub(crate) fn check_finished(&self) -> bool {
         let mut state = self.lock();
         if state.owned || state.live > 0 {
             return false;
         }
         self.retire(&mut state);
-        self.plan_housekeeping(&state);
+        self.schedule_housekeeping(&state);
         state.sockets.is_empty()
     }
 
     /// Schedules the sockets of a finished shard to close. The sockets of a group close together.
     fn retire(&self, state: &mut ShardState) {
         let at = match self.group() {
-            Some(group) => group.leave(state.quiet_at),
-            None => Some(state.quiet_at),
+            Some(group) => group.leave(state.time_wait_end),
+            None => Some(state.time_wait_end),
         };
         if let Some(at) = at {
             state.sockets.retire_all(at);
@@ -380,7 +380,7 @@ impl Shard {
         state.live = 0;
         state.sockets.close_all(&self.context.registry);
         if let Some(group) = self.group() {
-            group.leave(state.quiet_at);
+            group.leave(state.time_wait_end);
         }
         let backlog = state.backlog.take();
         drop(state);
@@ -519,14 +519,14 @@ impl ShardState {
         self.live -= 1;
         self.handshakes.remove(conn.handle);
         self.endpoint.remove(now, conn.handle, farewell);
-        let quiet_at = match farewell {
+        let time_wait_end = match farewell {
             Farewell::TimeWait(last) => now + last.three_pto,
             Farewell::Spent => now,
         };
-        self.quiet_at = self.quiet_at.max(quiet_at);
-        self.orphans.remove(conn.handle, quiet_at);
+        self.time_wait_end = self.time_wait_end.max(time_wait_end);
+        self.orphans.remove(conn.handle, time_wait_end);
         if conn.udp().single {
-            self.sockets.retire(now, conn.udp(), quiet_at);
+            self.sockets.retire(now, conn.udp(), time_wait_end);
         }
     }
 }

@@ -64,7 +64,7 @@ pub(crate) fn without_signals<T>(spawn: impl FnOnce() -> T) -> T {
 
 fn run(shard: Arc<Shard>) {
     // Dropping this guard ends the shard and fails its streams, even during a panic.
-    let _ending = Ending(shard.clone());
+    let _guard = EndOnDrop(shard.clone());
     while let Some(mut loop_state) = shard.driver_lock.take_for_background() {
         loop {
             let step = shard.driver_lock.next_step();
@@ -73,7 +73,7 @@ fn run(shard: Arc<Shard>) {
                 ..WaitOptions::default()
             };
             if step == Step::Yield {
-                break shard.driver_lock.give_back(loop_state, Handover::Immediate);
+                break shard.driver_lock.release(loop_state, Handover::Immediate);
             }
             match EventLoop::new(&shard, &mut loop_state).iterate(&mut options) {
                 Ok(Flow::Continue) => {}
@@ -85,16 +85,16 @@ fn run(shard: Arc<Shard>) {
             }
             let is_done = step == Step::Poll && !loop_state.has_more();
             if is_done && EventLoop::new(&shard, &mut loop_state).arm_timer() {
-                break shard.driver_lock.give_back(loop_state, Handover::OnEvent);
+                break shard.driver_lock.release(loop_state, Handover::OnEvent);
             }
         }
     }
 }
 
 /// Ends the shard when its thread exits, for any reason.
-struct Ending(Arc<Shard>);
+struct EndOnDrop(Arc<Shard>);
 
-impl Drop for Ending {
+impl Drop for EndOnDrop {
     fn drop(&mut self) {
         self.0.end();
     }

@@ -37,13 +37,13 @@ impl Timers {
     /// Sets a connection's deadline. Returns true if the caller must wake the loop.
     pub(crate) fn set(&mut self, handle: Handle, at: Option<Time>) -> bool {
         self.deadlines.set(handle, at);
-        at.is_some_and(|at| self.hurry(at))
+        at.is_some_and(|at| self.shorten_sleep(at))
     }
 
     /// Sets the housekeeping deadline. Returns true if the caller must wake the loop.
     pub(super) fn set_housekeeping(&mut self, at: Option<Time>) -> bool {
         self.housekeeping = at;
-        at.is_some_and(|at| self.hurry(at))
+        at.is_some_and(|at| self.shorten_sleep(at))
     }
 
     /// Removes the deadline of a closed connection.
@@ -85,7 +85,7 @@ impl Timers {
     }
 
     /// Shortens the loop's sleep to end by `at`. Returns true if that requires waking it.
-    fn hurry(&mut self, at: Time) -> bool {
+    fn shorten_sleep(&mut self, at: Time) -> bool {
         if at >= self.asleep_until {
             return false;
         }

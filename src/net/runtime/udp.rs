@@ -70,18 +70,18 @@ pub(crate) struct UdpIo<W> {
 struct SendQueue<W> {
     unsent: VecDeque<Unsent>,
     /// Connections that found the socket full.
-    starved: Vec<Arc<W>>,
+    blocked: Vec<Arc<W>>,
     /// Connections whose send filled the socket. They resume last, so that a connection that always
     /// has data cannot starve the others.
-    sated: Vec<Arc<W>>,
+    fillers: Vec<Arc<W>>,
 }
 
 impl<W> Default for SendQueue<W> {
     fn default() -> Self {
         SendQueue {
             unsent: VecDeque::default(),
-            starved: Vec::default(),
-            sated: Vec::default(),
+            blocked: Vec::default(),
+            fillers: Vec::default(),
         }
     }
 }
@@ -107,23 +107,23 @@ pub(crate) enum Sent {
     TooLarge { before: usize },
     /// This host has no route to the peer, or has lost the socket's address. The first `before`
     /// datagrams were sent, and the others are treated as lost.
-    Away { before: usize },
+    NoRoute { before: usize },
 }
 
 /// Where and why the sending of a batch stopped.
-struct Stuck {
+struct PartialSend {
     /// The number of bytes that were sent.
     at: usize,
-    why: Hindrance,
+    why: StopReason,
 }
 
 /// The reason why a batch was not sent completely.
 #[derive(Clone, Copy)]
-enum Hindrance {
+enum StopReason {
     Full,
     Congested,
     TooLarge,
-    Away,
+    NoRoute,
 }
 
 impl<W> UdpIo<W> {
@@ -205,22 +205,22 @@ impl<W> UdpIo<W> {
     /// Sends a batch, and queues the rest if the send buffer fills. The caller must then schedule a
     /// retry.
     pub(crate) fn send(&self, now: Time, to: &Transmit, batch: &Batch) -> Sent {
-        let to = self.addressed(to);
+        let to = self.with_needed_source(to);
         let segment = batch.segment_size();
-        let Err(stuck) = self.try_send(now, &to, batch.bytes(), segment) else {
+        let Err(partial) = self.try_send(now, &to, batch.bytes(), segment) else {
             return Sent::All;
         };
-        let before = stuck.at / segment.max(1);
+        let before = partial.at / segment.max(1);
         let rest = || Unsent {
             to,
-            bytes: batch.bytes()[stuck.at..].to_vec(),
+            bytes: batch.bytes()[partial.at..].to_vec(),
             segment,
         };
-        match stuck.why {
-            Hindrance::TooLarge => Sent::TooLarge { before },
-            Hindrance::Away => Sent::Away { before },
-            Hindrance::Congested => Sent::Congested(rest()),
-            Hindrance::Full => {
+        match partial.why {
+            StopReason::TooLarge => Sent::TooLarge { before },
+            StopReason::NoRoute => Sent::NoRoute { before },
+            StopReason::Congested => Sent::Congested(rest()),
+            StopReason::Full => {
                 let mut send_queue = lock(&self.send_queue);
                 if self.read_socket().is_none() {
                     // The socket was closed meanwhile, so a queued packet would never be retried.
@@ -234,7 +234,7 @@ impl<W> UdpIo<W> {
     }
 
     /// Removes the source address from `to`, unless the socket is bound to a wildcard and needs it.
-    fn addressed(&self, to: &Transmit) -> Transmit {
+    fn with_needed_source(&self, to: &Transmit) -> Transmit {
         let from_ip = to
             .from_ip
             .filter(|_| self.local.ip().to_canonical().is_unspecified());
@@ -247,7 +247,7 @@ impl<W> UdpIo<W> {
     }
 
     /// Whether any packets are queued because of backpressure.
-    pub(crate) fn holds_any(&self) -> bool {
+    pub(crate) fn has_queued_packets(&self) -> bool {
         self.is_stalled() || self.is_congested()
     }
 
@@ -257,11 +257,11 @@ impl<W> UdpIo<W> {
         let mut send_queue = lock(&self.send_queue);
         let stalled = self.is_stalled();
         if stalled {
-            let row = match has_filled {
-                true => &mut send_queue.sated,
-                false => &mut send_queue.starved,
+            let queue = match has_filled {
+                true => &mut send_queue.fillers,
+                false => &mut send_queue.blocked,
             };
-            row.push(waiter.clone());
+            queue.push(waiter.clone());
         }
         stalled
     }
@@ -272,20 +272,20 @@ impl<W> UdpIo<W> {
         let mut send_queue = lock(&self.send_queue);
         while let Some(mut unsent) = send_queue.unsent.pop_front() {
             let sent = self.try_send(now, &unsent.to, &unsent.bytes, unsent.segment);
-            let Err(stuck) = sent else { continue };
-            unsent.bytes.drain(..stuck.at);
-            match stuck.why {
-                Hindrance::Full => {
+            let Err(partial) = sent else { continue };
+            unsent.bytes.drain(..partial.at);
+            match partial.why {
+                StopReason::Full => {
                     send_queue.unsent.push_front(unsent);
                     return None;
                 }
-                Hindrance::Congested => self.hold(unsent, None),
+                StopReason::Congested => self.hold(unsent, None),
                 // The route may have changed while the packet was queued. Treat it as lost.
-                Hindrance::TooLarge | Hindrance::Away => {}
+                StopReason::TooLarge | StopReason::NoRoute => {}
             }
         }
-        let mut waiting = std::mem::take(&mut send_queue.starved);
-        waiting.append(&mut send_queue.sated);
+        let mut waiting = std::mem::take(&mut send_queue.blocked);
+        waiting.append(&mut send_queue.fillers);
         if !waiting.is_empty() {
             // Keep the socket from closing before these connections have sent their final packets.
             self.retry_queue.linger();
@@ -298,8 +298,8 @@ impl<W> UdpIo<W> {
     /// send.
     pub(crate) fn park_again(&self, mut waiting: Vec<Arc<W>>) {
         let mut send_queue = lock(&self.send_queue);
-        waiting.append(&mut send_queue.starved);
-        send_queue.starved = waiting;
+        waiting.append(&mut send_queue.blocked);
+        send_queue.blocked = waiting;
     }
 
     /// Registers for writable events if the socket is stalled, and deregisters otherwise. It holds
@@ -364,18 +364,18 @@ impl<W> UdpIo<W> {
         to: &Transmit,
         bytes: &[u8],
         segment: usize,
-    ) -> Result<(), Stuck> {
+    ) -> Result<(), PartialSend> {
         let is_batch = bytes.len() > segment;
         let mut refused = false;
         if is_batch && !self.is_paused(now, to.to.ip()) {
             match self.send_once(to, bytes, segment) {
                 Err(SendFailure::Offload) => refused = true,
-                sent => return settle(sent, 0),
+                sent => return check_progress(sent, 0),
             }
         }
         for (index, datagram) in bytes.chunks(segment.max(1)).enumerate() {
             let sent = self.send_once(to, datagram, segment);
-            settle(sent, index * segment)?;
+            check_progress(sent, index * segment)?;
             // A batch that is too large or has no route fails with the same error as unsupported
             // GSO. Only a successful single datagram shows that GSO was the cause.
             if sent.is_ok() && std::mem::take(&mut refused) {
@@ -391,9 +391,9 @@ impl<W> UdpIo<W> {
         let Some(socket) = socket.as_ref() else {
             return Err(SendFailure::Lost);
         };
-        match self.hand_down(socket, to, bytes, segment) {
-            Err(SendFailure::Poisoned | SendFailure::TooLarge | SendFailure::Away) => {
-                self.hand_down(socket, to, bytes, segment)
+        match self.send_raw(socket, to, bytes, segment) {
+            Err(SendFailure::EarlierIcmp | SendFailure::TooLarge | SendFailure::NoRoute) => {
+                self.send_raw(socket, to, bytes, segment)
             }
             sent => sent,
         }
@@ -411,7 +411,7 @@ impl<W> UdpIo<W> {
         lock(&self.faults).extend(faults);
     }
 
-    fn hand_down(
+    fn send_raw(
         &self,
         socket: &Socket,
         to: &Transmit,
@@ -443,17 +443,17 @@ impl<W> UdpIo<W> {
 
 /// Decides whether a send result stops its batch at offset `at`. Backpressure, oversized datagrams
 /// and a missing route do. Any other failure is treated as packet loss.
-fn settle(sent: Result<(), SendFailure>, at: usize) -> Result<(), Stuck> {
+fn check_progress(sent: Result<(), SendFailure>, at: usize) -> Result<(), PartialSend> {
     let why = match sent {
-        Err(SendFailure::Full) => Hindrance::Full,
-        Err(SendFailure::Congested) => Hindrance::Congested,
-        Err(SendFailure::TooLarge) => Hindrance::TooLarge,
-        Err(SendFailure::Away) => Hindrance::Away,
-        Ok(()) | Err(SendFailure::Poisoned | SendFailure::Offload | SendFailure::Lost) => {
+        Err(SendFailure::Full) => StopReason::Full,
+        Err(SendFailure::Congested) => StopReason::Congested,
+        Err(SendFailure::TooLarge) => StopReason::TooLarge,
+        Err(SendFailure::NoRoute) => StopReason::NoRoute,
+        Ok(()) | Err(SendFailure::EarlierIcmp | SendFailure::Offload | SendFailure::Lost) => {
             return Ok(());
         }
     };
-    Err(Stuck { at, why })
+    Err(PartialSend { at, why })
 }
 
 #[cfg(test)]

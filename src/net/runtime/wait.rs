@@ -72,7 +72,7 @@ impl<'s> Waiting<'s> {
         match catch_unwind(AssertUnwindSafe(|| {
             event_loop.iterate(&mut driving.options)
         })) {
-            Ok(Ok(Flow::Continue)) => self.shard.driver_lock.make_way(&mut self.ticket),
+            Ok(Ok(Flow::Continue)) => self.shard.driver_lock.yield_if_requested(&mut self.ticket),
             Ok(Ok(Flow::Stop)) | Err(_) => self.stop(),
             Ok(Err(error)) => {
                 tracing::warn!(%error, "event loop failed; closing its connections");
@@ -109,7 +109,7 @@ impl<'s> Waiting<'s> {
         let may_defer = is_hot || !Standby::CAN_WATCH;
         if may_defer && self.shard.driver_lock.is_sole_waiter() {
             Handover::Deferred
-        } else if Standby::CAN_WATCH && event_loop.settle() {
+        } else if Standby::CAN_WATCH && event_loop.finish_pending() {
             Handover::OnEvent
         } else {
             Handover::Immediate
@@ -125,9 +125,9 @@ impl Drop for Waiting<'_> {
             self.stop();
         }
         let (shard, handover) = (self.shard, handover.unwrap_or(Handover::Immediate));
-        shard
-            .driver_lock
-            .leave(&mut self.ticket, handover, || shard.context.mailbox.ring());
+        shard.driver_lock.leave(&mut self.ticket, handover, || {
+            shard.context.mailbox.force_wake()
+        });
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct Waiters {
     condvar: Condvar,
     count: AtomicUsize,
     /// A thread has begun to wait since the last [`Wakeup`] was created.
-    is_uncalled: AtomicBool,
+    has_new_waiter: AtomicBool,
     /// Two threads have waited at the same time. This is never reset.
     is_shared: AtomicBool,
     /// The waiting tasks. They register under the same mutex that waiting threads use.
@@ -49,7 +49,7 @@ impl Waiters {
         if self.count.fetch_add(1, Ordering::Relaxed) > 0 {
             self.is_shared.store(true, Ordering::SeqCst);
         }
-        self.is_uncalled.store(true, Ordering::Relaxed);
+        self.has_new_waiter.store(true, Ordering::Relaxed);
         let woken = match deadline {
             None => (
                 self.condvar
@@ -112,25 +112,25 @@ impl Waiters {
     }
 
     /// Prepares to wake the waiting threads, but no tasks. The caller must hold the mutex.
-    pub(crate) fn call_threads(&self) -> Wakeup<'_> {
+    pub(crate) fn prepare_thread_wakeup(&self) -> Wakeup<'_> {
         Wakeup {
-            threads: self.take_uncalled(),
+            threads: self.take_new_waiters(),
             #[cfg(feature = "_tasks")]
             tasks: None,
         }
     }
 
     /// Prepares to wake all waiting threads and tasks. The caller must hold the mutex.
-    pub(crate) fn call(&self) -> Wakeup<'_> {
+    pub(crate) fn prepare_wakeup(&self) -> Wakeup<'_> {
         Wakeup {
-            threads: self.take_uncalled(),
+            threads: self.take_new_waiters(),
             #[cfg(feature = "_tasks")]
             tasks: Some(&self.tasks),
         }
     }
 
-    fn take_uncalled(&self) -> Option<&Self> {
-        (self.any_thread() && self.is_uncalled.swap(false, Ordering::Relaxed)).then_some(self)
+    fn take_new_waiters(&self) -> Option<&Self> {
+        (self.any_thread() && self.has_new_waiter.swap(false, Ordering::Relaxed)).then_some(self)
     }
 
     fn notify(&self) {

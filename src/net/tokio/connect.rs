@@ -11,8 +11,8 @@ use tokio::net::ToSocketAddrs;
 
 use super::lookup::lookup_host;
 use crate::Stream as Blocking;
-use crate::connect::{is_opened, no_address};
-use crate::error::{failed, of_blocked};
+use crate::connect::{handshake_result, no_address};
+use crate::error::{blocked_error, failed};
 use crate::race::{Race, Step};
 use crate::runtime::tokio::Sleep;
 use crate::runtime::{self, OwnedConnection, Side, WakerSlot};
@@ -35,10 +35,10 @@ impl Attempt {
         let Some(OwnedConnection(conn)) = &self.owner else {
             return Poll::Pending;
         };
-        let opened = conn.poll_on(&[(Side::Write, &self.slot)], cx, is_opened);
+        let opened = conn.poll_on(&[(Side::Write, &self.slot)], cx, handshake_result);
         opened.map(|opened| match opened {
             Ok(opened) => opened.map_err(|reason| failed(conn.peer, reason)),
-            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+            Err(blocked) => Err(blocked_error(conn.peer, blocked)),
         })
     }
 
@@ -61,7 +61,7 @@ impl Drop for Attempt {
 }
 
 /// The attempts of one `connect`.
-struct Runners<B> {
+struct Attempts<B> {
     race: Race,
     begin: B,
     attempts: Vec<Attempt>,
@@ -69,7 +69,7 @@ struct Runners<B> {
     last: Option<io::Error>,
 }
 
-impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Runners<B> {
+impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Attempts<B> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<OwnedConnection>> {
         loop {
             match self.race.step(runtime::now()) {
@@ -93,7 +93,9 @@ impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Runners<B> {
                         return Poll::Pending;
                     }
                 }
-                Step::Lost => return Poll::Ready(Err(self.last.take().unwrap_or_else(no_address))),
+                Step::AllFailed => {
+                    return Poll::Ready(Err(self.last.take().unwrap_or_else(no_address)));
+                }
             }
         }
     }
@@ -122,18 +124,18 @@ impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Runners<B> {
 
 /// Connects to the addresses in a [`Race`] and returns the first connection that opens. If all
 /// fail, returns the last error.
-pub(super) async fn open_first<A: ToSocketAddrs>(
+pub(super) async fn connect_first<A: ToSocketAddrs>(
     addr: A,
     config: &Config,
     begin: impl Fn(SocketAddr) -> io::Result<OwnedConnection>,
 ) -> io::Result<Blocking> {
-    let mut runners = Runners {
+    let mut attempts = Attempts {
         race: Race::new(lookup_host(addr).await?),
         begin,
         attempts: Vec::new(),
         sleep: Sleep::default(),
         last: None,
     };
-    let owner = poll_fn(|cx| runners.poll(cx)).await?;
+    let owner = poll_fn(|cx| attempts.poll(cx)).await?;
     Ok(Blocking::from_owner(owner, config))
 }

@@ -7,7 +7,7 @@ use aqueduct_proto::error::CloseReason;
 
 use super::Stream;
 use crate::datagrams::copy;
-use crate::error::of_blocked;
+use crate::error::blocked_error;
 use crate::runtime::Side;
 
 impl Stream {
@@ -59,7 +59,7 @@ impl Stream {
             })
             .await;
         let data = received
-            .map_err(|blocked| of_blocked(conn.peer, blocked))?
+            .map_err(|blocked| blocked_error(conn.peer, blocked))?
             .map_err(|error| self.blocking().datagram_error(error))?;
         Ok(copy(&data, buf))
     }
@@ -76,7 +76,7 @@ impl Stream {
                 outcome => Some(outcome),
             });
         let data = received
-            .map_err(|blocked| of_blocked(self.conn().peer, blocked))?
+            .map_err(|blocked| blocked_error(self.conn().peer, blocked))?
             .map_err(|error| self.blocking().datagram_error(error))?;
         Ok(copy(&data, buf))
     }

@@ -13,7 +13,7 @@ pub(super) struct Direction {
     pub(super) may_try: AtomicBool,
     /// The stream's progress (bytes arrived, or the write limit) when `try_io` last returned
     /// `WouldBlock`. The direction is not ready again until that value changes.
-    pub(super) not_enough: AtomicU64,
+    pub(super) blocked_at: AtomicU64,
 }
 
 impl Direction {
@@ -21,35 +21,35 @@ impl Direction {
         Direction {
             slot: WakerSlot::default(),
             may_try: AtomicBool::new(may_try),
-            not_enough: AtomicU64::new(u64::MAX),
+            blocked_at: AtomicU64::new(u64::MAX),
         }
     }
 
-    pub(super) fn note(&self, had_answer: bool) {
-        self.may_try.store(had_answer, Ordering::Relaxed);
+    pub(super) fn set_ready(&self, is_ready: bool) {
+        self.may_try.store(is_ready, Ordering::Relaxed);
     }
 
     pub(super) fn may_try(&self) -> bool {
         self.may_try.load(Ordering::Relaxed)
     }
 
-    pub(super) fn wants_more_than(&self, progress: u64) {
-        self.not_enough.store(progress, Ordering::Relaxed);
-        self.note(false);
+    pub(super) fn clear_ready_at(&self, progress: u64) {
+        self.blocked_at.store(progress, Ordering::Relaxed);
+        self.set_ready(false);
     }
 
     /// Whether the stream has progressed since `try_io` last returned `WouldBlock`.
-    pub(super) fn has_gone_on(&self, progress: u64) -> bool {
-        progress != self.not_enough.load(Ordering::Relaxed)
+    pub(super) fn has_progressed(&self, progress: u64) -> bool {
+        progress != self.blocked_at.load(Ordering::Relaxed)
     }
 
     pub(super) fn may_read(&self, connection: &Connection) -> bool {
-        let has_more = || self.has_gone_on(connection.arrived());
+        let has_more = || self.has_progressed(connection.arrived());
         self.may_try() || connection.is_read_ended() || connection.is_readable() && has_more()
     }
 
     pub(super) fn may_write(&self, connection: &Connection) -> bool {
-        let has_more = || self.has_gone_on(connection.write_limit());
+        let has_more = || self.has_progressed(connection.write_limit());
         self.may_try() || connection.is_ended() || connection.is_writable() && has_more()
     }
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use aqueduct_proto::endpoint::DropReason;
 use tokio::net::ToSocketAddrs;
 
-use super::connect::open_first;
+use super::connect::connect_first;
 use super::lookup::lookup_host;
 use super::{Listener, Stream};
-use crate::connect::is_opened;
-use crate::error::{failed, of_blocked};
+use crate::connect::handshake_result;
+use crate::error::{blocked_error, failed};
 use crate::runtime::{self, Side};
 use crate::{Endpoint as Blocking, EndpointBuilder, Report};
 
@@ -70,7 +70,7 @@ impl Endpoint {
         builder: EndpointBuilder,
     ) -> io::Result<Endpoint> {
         let addrs: Vec<SocketAddr> = lookup_host(addr).await?.collect();
-        let inner = builder.bind_served(&addrs[..], runtime::tokio::start)?;
+        let inner = builder.bind_with_driver(&addrs[..], runtime::tokio::start)?;
         Ok(Endpoint { inner })
     }
 
@@ -98,7 +98,7 @@ impl Endpoint {
     /// # Panics
     /// As [`Endpoint::bind`].
     pub fn from_socket_with(socket: UdpSocket, builder: EndpointBuilder) -> io::Result<Endpoint> {
-        let inner = builder.build_served(socket, runtime::tokio::start)?;
+        let inner = builder.build_with_driver(socket, runtime::tokio::start)?;
         Ok(Endpoint { inner })
     }
 
@@ -115,7 +115,7 @@ impl Endpoint {
     /// # Cancel safety
     /// As [`Stream::connect`].
     pub async fn connect<A: ToSocketAddrs>(&self, addr: A) -> io::Result<Stream> {
-        let inner = open_first(addr, self.inner.config(), |addr| self.inner.begin(addr)).await?;
+        let inner = connect_first(addr, self.inner.config(), |addr| self.inner.begin(addr)).await?;
         Ok(Stream::new(inner, false))
     }
 
@@ -134,9 +134,9 @@ impl Endpoint {
         let addrs: Vec<SocketAddr> = lookup_host(addr).await?.collect();
         let owner = self.inner.begin_rendezvous(&addrs[..], token)?;
         let (conn, peer) = (&owner.0, owner.0.peer);
-        conn.wait_on([Side::Write], is_opened)
+        conn.wait_on([Side::Write], handshake_result)
             .await
-            .map_err(|blocked| of_blocked(peer, blocked))?
+            .map_err(|blocked| blocked_error(peer, blocked))?
             .map_err(|reason| failed(peer, reason))?;
         let inner = crate::Stream::from_owner(owner, self.inner.config());
         Ok(Stream::new(inner, false))

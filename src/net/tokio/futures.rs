@@ -52,7 +52,7 @@ impl AsyncWrite for Stream {
 
     /// Shuts down writing, so that a FIN follows the written data. It does not wait for delivery.
     fn poll_close(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.shut_writing())
+        Poll::Ready(self.shutdown_write())
     }
 }
 

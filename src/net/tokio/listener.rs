@@ -66,7 +66,7 @@ impl Listener {
     /// Cancelling leaves no socket bound.
     pub async fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
         let addrs: Vec<SocketAddr> = lookup_host(addr).await?.collect();
-        Listener::from_std(Blocking::bind_served(
+        Listener::from_std(Blocking::bind_with_driver(
             &addrs[..],
             config,
             runtime::tokio::start,
@@ -81,7 +81,10 @@ impl Listener {
     /// # Panics
     /// As [`Listener::bind`].
     pub fn from_socket(socket: UdpSocket) -> io::Result<Listener> {
-        Listener::from_std(Blocking::from_socket_served(socket, runtime::tokio::start)?)
+        Listener::from_std(Blocking::from_socket_with_driver(
+            socket,
+            runtime::tokio::start,
+        )?)
     }
 
     /// Converts from the blocking type. Its driver and other handles are unaffected.
@@ -134,9 +137,9 @@ impl Listener {
         slot: &WakerSlot,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<(Stream, SocketAddr)>> {
-        let turn = ready!(coop::poll_proceed(cx));
+        let budget = ready!(coop::poll_proceed(cx));
         let accepted = ready!(self.inner.poll_accept(slot, cx));
-        turn.made_progress();
+        budget.made_progress();
         Poll::Ready(accepted.map(|(stream, peer)| (Stream::new(stream, true), peer)))
     }
 
@@ -219,7 +222,7 @@ mod tests {
 
     /// The panic occurs in the driver task, or in an application task that polls the sockets
     /// itself.
-    async fn a_panic_is_everybodys_error() {
+    async fn assert_panic_fails_all_tasks() {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let mut clients = Vec::new();
@@ -246,11 +249,11 @@ mod tests {
 
     #[tokio::test]
     async fn event_loop_panic_fails_every_task() {
-        a_panic_is_everybodys_error().await;
+        assert_panic_fails_all_tasks().await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn event_loop_panic_fails_tasks_on_worker_threads() {
-        a_panic_is_everybodys_error().await;
+        assert_panic_fails_all_tasks().await;
     }
 }

@@ -39,7 +39,7 @@ fn reunite(reader: OwnedReadHalf, writer: OwnedWriteHalf) -> Result<Stream, Reun
         return Err(ReuniteError(reader, writer));
     }
     writer.forget();
-    Ok(Arc::into_inner(reader.stream).expect("there are two halves, and one has gone"))
+    Ok(Arc::into_inner(reader.stream).expect("the write half has been dropped"))
 }
 
 impl OwnedReadHalf {
@@ -73,7 +73,7 @@ impl Drop for OwnedWriteHalf {
     fn drop(&mut self) {
         if mem::take(&mut self.ends_writing) {
             // If the connection has already closed, there is nothing to shut down.
-            let _ = self.stream.shut_writing();
+            let _ = self.stream.shutdown_write();
         }
     }
 }

@@ -7,7 +7,7 @@ use tokio::io::{Interest, Ready};
 use tokio::task::coop;
 
 use super::Stream;
-use crate::error::of_blocked;
+use crate::error::blocked_error;
 use crate::runtime::{ConnectionState, Side, WakerSlot};
 
 impl Stream {
@@ -27,7 +27,7 @@ impl Stream {
                 self.readiness(state, interest)
             })
             .await;
-        ready.map_err(|blocked| of_blocked(self.conn().peer, blocked))
+        ready.map_err(|blocked| blocked_error(self.conn().peer, blocked))
     }
 
     /// Waits until the stream may be readable.
@@ -80,7 +80,7 @@ impl Stream {
             .poll_on(&[slot], cx, |state| self.readiness(state, interest));
         ready.map(|ready| match ready {
             Ok(_) => Ok(()),
-            Err(blocked) => Err(of_blocked(self.conn().peer, blocked)),
+            Err(blocked) => Err(blocked_error(self.conn().peer, blocked)),
         })
     }
 
@@ -91,7 +91,7 @@ impl Stream {
             state.connection().wait_for_room();
         }
         let connection = state.connection();
-        let signs = [
+        let states = [
             (
                 Ready::READABLE,
                 interest.is_readable() && self.read.may_read(connection),
@@ -110,8 +110,8 @@ impl Stream {
             ),
             (Ready::ERROR, interest.is_error() && state.has_failed()),
         ];
-        let seen = signs.into_iter().filter(|(_, is_so)| *is_so);
-        let ready = seen.fold(Ready::EMPTY, |all, (sign, _)| all | sign);
+        let seen = states.into_iter().filter(|(_, is_set)| *is_set);
+        let ready = seen.fold(Ready::EMPTY, |all, (flag, _)| all | flag);
         (!ready.is_empty()).then_some(ready)
     }
 
@@ -138,14 +138,14 @@ impl Stream {
         let blocks = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
         if outcome.as_ref().is_err_and(blocks) {
             if interest.is_readable() {
-                self.read.wants_more_than(arrived);
+                self.read.clear_ready_at(arrived);
             }
             if interest.is_writable() {
                 // Memory can be freed without any change of the write limit, so do not wait for
                 // one.
                 let lacks_memory = self.conn().lock().connection().lacks_memory();
                 self.write
-                    .wants_more_than(if lacks_memory { u64::MAX } else { limit });
+                    .clear_ready_at(if lacks_memory { u64::MAX } else { limit });
             }
         }
         outcome

@@ -13,11 +13,11 @@ use socket2::Domain;
 
 use super::{Listener, Stream};
 use crate::binding::{Binding, retry_after_cleanup, vacate};
-use crate::connect::is_opened;
-use crate::error::{failed, invalid, of_blocked};
+use crate::connect::handshake_result;
+use crate::error::{blocked_error, failed, invalid};
 use crate::exit::drain_at_exit;
 use crate::runtime::{self, Namespace, OwnedConnection, Side, SocketOptions};
-use crate::stream::{as_the_kernel_tells, connect_error, this_host_if_unspecified};
+use crate::stream::{connect_error, loopback_if_unspecified, normalize_addr};
 
 /// The largest backlog that [`EndpointConfig`] accepts.
 const BACKLOG_MAX: u32 = 1 << 20;
@@ -161,9 +161,9 @@ impl Socket {
         let state = self.state().clone();
         let owner = self.begin(addr, &state)?;
         let (conn, peer) = (&owner.0, owner.0.peer);
-        conn.wait_on([Side::Write], is_opened)
+        conn.wait_on([Side::Write], handshake_result)
             .await
-            .map_err(|blocked| of_blocked(peer, blocked))?
+            .map_err(|blocked| blocked_error(peer, blocked))?
             .map_err(|reason| failed(peer, reason))?;
         let stream = crate::Stream::from_owner(owner, &state.config);
         stream.set_linger(state.linger)?;
@@ -202,7 +202,7 @@ impl Socket {
     fn begin(self, peer: SocketAddr, state: &State) -> io::Result<OwnedConnection> {
         self.check_family(peer)?;
         state.config.validate().map_err(invalid)?;
-        let peer = as_the_kernel_tells(this_host_if_unspecified(peer));
+        let peer = normalize_addr(loopback_if_unspecified(peer));
         match state.address {
             Address::Unbound => self.bind_ephemeral(self.any, Some(peer))?,
             Address::Bound => {}

@@ -203,7 +203,7 @@ macro_rules! writing_half {
                 self: std::pin::Pin<&mut Self>,
                 _cx: &mut std::task::Context<'_>,
             ) -> std::task::Poll<std::io::Result<()>> {
-                std::task::Poll::Ready(self.stream.shut_writing())
+                std::task::Poll::Ready(self.stream.shutdown_write())
             }
         }
     };

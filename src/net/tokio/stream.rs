@@ -14,13 +14,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::ToSocketAddrs;
 use tokio::task::coop;
 
-use super::connect::open_first;
+use super::connect::connect_first;
 use super::direction::Direction;
 use crate::Stream as Blocking;
-use crate::close::{CloseError, Closed, how_it_ended};
+use crate::close::{CloseError, Closed, close_result};
 use crate::copy::{STEP_MAX, WriteStep, read_rest, read_step, write_rest};
 use crate::delivery::{Delivered, delivery};
-use crate::error::{failed, invalid, of_blocked, of_read, of_write};
+use crate::error::{blocked_error, failed, invalid, read_error, write_error};
 use crate::runtime::{self, Blocked, ConnectionRef, Side};
 use crate::stream::begin;
 
@@ -98,7 +98,7 @@ impl Stream {
         config: Arc<Config>,
     ) -> io::Result<Stream> {
         config.validate().map_err(invalid)?;
-        let inner = open_first(addr, &config, |addr| {
+        let inner = connect_first(addr, &config, |addr| {
             begin(&runtime::tokio::common()?, addr, &config)
         })
         .await?;
@@ -199,9 +199,9 @@ impl Stream {
     pub fn try_write_vectored(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
         let conn = self.conn();
         let step = WriteStep::new(conn, bufs, 0);
-        let outcome = conn.try_on(|state| answer_of_write(state.write(|it| step.write(it))));
-        self.write.note(outcome.is_ok());
-        Ok(write_rest(conn, bufs, of_writing(conn, outcome)?))
+        let outcome = conn.try_on(|state| completed_write(state.write(|it| step.write(it))));
+        self.write.set_ready(outcome.is_ok());
+        Ok(write_rest(conn, bufs, write_result(conn, outcome)?))
     }
 
     fn try_reading(
@@ -209,9 +209,9 @@ impl Stream {
         mut read: impl FnMut(&mut Connection) -> Result<usize, ReadError>,
     ) -> io::Result<usize> {
         let conn = self.conn();
-        let outcome = conn.try_on(|state| answer_of_read(read(state.connection())));
-        self.read.note(outcome.is_ok());
-        of_reading(conn, outcome)
+        let outcome = conn.try_on(|state| completed_read(read(state.connection())));
+        self.read.set_ready(outcome.is_ok());
+        read_result(conn, outcome)
     }
 
     // --- peeking ---
@@ -229,10 +229,10 @@ impl Stream {
         let conn = self.conn();
         let outcome = conn
             .wait_on([Side::Read], |state| {
-                answer_of_read(state.connection().peek(buf))
+                completed_read(state.connection().peek(buf))
             })
             .await;
-        of_reading(conn, outcome)
+        read_result(conn, outcome)
     }
 
     /// Polls for data and appends it to `buf` without consuming it. Returns the number of bytes.
@@ -268,7 +268,7 @@ impl Stream {
         match outcome {
             Ok(Ok(())) => Ok(()),
             Ok(Err(reason)) => Err(failed(conn.peer, reason)),
-            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+            Err(blocked) => Err(blocked_error(conn.peer, blocked)),
         }
     }
 
@@ -285,7 +285,7 @@ impl Stream {
         let outcome = conn
             .wait_on([Side::Delivery], |state| delivery(state, Delivered::Acked))
             .await;
-        how_it_ended(conn, outcome)
+        close_result(conn, outcome)
     }
 
     // --- shared by the `AsyncRead` and `AsyncWrite` implementations ---
@@ -325,15 +325,15 @@ impl Stream {
         cx: &mut Context<'_>,
         mut read: impl FnMut(&mut Connection) -> Result<usize, ReadError>,
     ) -> Poll<io::Result<usize>> {
-        let turn = ready!(coop::poll_proceed(cx));
+        let budget = ready!(coop::poll_proceed(cx));
         let conn = self.conn();
         let polled = conn.poll_on(&[(Side::Read, &self.read.slot)], cx, |state| {
-            answer_of_read(read(state.connection()))
+            completed_read(read(state.connection()))
         });
-        self.read.note(polled.is_ready());
+        self.read.set_ready(polled.is_ready());
         let outcome = ready!(polled);
-        turn.made_progress();
-        Poll::Ready(of_reading(conn, outcome))
+        budget.made_progress();
+        Poll::Ready(read_result(conn, outcome))
     }
 
     pub(super) fn poll_write_in(
@@ -349,16 +349,16 @@ impl Stream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let turn = ready!(coop::poll_proceed(cx));
+        let budget = ready!(coop::poll_proceed(cx));
         let conn = self.conn();
         let step = WriteStep::new(conn, bufs, 0);
         let polled = conn.poll_on(&[(Side::Write, &self.write.slot)], cx, |state| {
-            answer_of_write(state.write(|connection| step.write(connection)))
+            completed_write(state.write(|connection| step.write(connection)))
         });
-        self.write.note(polled.is_ready());
+        self.write.set_ready(polled.is_ready());
         let outcome = ready!(polled);
-        turn.made_progress();
-        Poll::Ready(of_writing(conn, outcome).map(|first| write_rest(conn, bufs, first)))
+        budget.made_progress();
+        Poll::Ready(write_result(conn, outcome).map(|first| write_rest(conn, bufs, first)))
     }
 
     pub(super) fn poll_flush_in(&self) -> Poll<io::Result<()>> {
@@ -366,7 +366,7 @@ impl Stream {
     }
 
     /// Shuts down writing. As in tokio, this succeeds even if the connection has already failed.
-    pub(super) fn shut_writing(&self) -> io::Result<()> {
+    pub(super) fn shutdown_write(&self) -> io::Result<()> {
         match self.inner.shutdown(Shutdown::Write) {
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
             outcome => outcome,
@@ -374,31 +374,31 @@ impl Stream {
     }
 }
 
-fn answer_of_read(outcome: Result<usize, ReadError>) -> Option<Result<usize, ReadError>> {
+fn completed_read(outcome: Result<usize, ReadError>) -> Option<Result<usize, ReadError>> {
     (outcome != Err(ReadError::Blocked)).then_some(outcome)
 }
 
-fn answer_of_write(outcome: Result<usize, WriteError>) -> Option<Result<usize, WriteError>> {
+fn completed_write(outcome: Result<usize, WriteError>) -> Option<Result<usize, WriteError>> {
     (outcome != Err(WriteError::Blocked)).then_some(outcome)
 }
 
-fn of_reading(
+fn read_result(
     conn: &ConnectionRef,
     outcome: Result<Result<usize, ReadError>, Blocked>,
 ) -> io::Result<usize> {
     match outcome {
-        Ok(outcome) => outcome.map_err(|error| of_read(conn.peer, error)),
-        Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+        Ok(outcome) => outcome.map_err(|error| read_error(conn.peer, error)),
+        Err(blocked) => Err(blocked_error(conn.peer, blocked)),
     }
 }
 
-fn of_writing(
+fn write_result(
     conn: &ConnectionRef,
     outcome: Result<Result<usize, WriteError>, Blocked>,
 ) -> io::Result<usize> {
     match outcome {
-        Ok(outcome) => outcome.map_err(|error| of_write(conn.peer, error)),
-        Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+        Ok(outcome) => outcome.map_err(|error| write_error(conn.peer, error)),
+        Err(blocked) => Err(blocked_error(conn.peer, blocked)),
     }
 }
 
@@ -440,7 +440,7 @@ impl AsyncWrite for Stream {
 
     /// Shuts down writing, so that a FIN follows the written data. It does not wait for delivery.
     fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.shut_writing())
+        Poll::Ready(self.shutdown_write())
     }
 }
 

@@ -16,26 +16,26 @@ use crate::runtime::sys::socket::{IcmpReport, RecvBatch, SendFailure, SocketOpti
 
 /// A socket's receive queue.
 #[derive(Debug, Default)]
-pub(crate) struct Inbox(Mutex<Arrived>);
+pub(crate) struct Inbox(Mutex<InboxState>);
 
 #[derive(Debug, Default)]
-struct Arrived {
+struct InboxState {
     datagrams: VecDeque<(SocketAddr, Vec<u8>)>,
     watcher: Option<(Registry, Token)>,
 }
 
 impl Inbox {
-    fn lock(&self) -> super::MutexGuard<'_, Arrived> {
+    fn lock(&self) -> super::MutexGuard<'_, InboxState> {
         held(self.0.lock())
     }
 
     fn push(&self, from: SocketAddr, datagram: &[u8]) {
-        let mut arrived = self.lock();
-        arrived.datagrams.push_back((from, datagram.to_vec()));
-        let watcher = arrived.watcher.clone();
-        drop(arrived);
+        let mut inbox = self.lock();
+        inbox.datagrams.push_back((from, datagram.to_vec()));
+        let watcher = inbox.watcher.clone();
+        drop(inbox);
         if let Some((registry, token)) = watcher {
-            registry.tell(token, Interest::READABLE);
+            registry.push_event(token, Interest::READABLE);
         }
     }
 }
@@ -120,7 +120,7 @@ impl Socket {
             None => return Err(io::ErrorKind::WouldBlock.into()),
         };
         into.0 = datagram;
-        assert!(into.0.len() <= SLAB_BYTES, "a datagram of 64 KiB and more");
+        assert!(into.0.len() <= SLAB_BYTES, "the datagram exceeds a slab");
         Ok(RecvBatch {
             meta: Meta {
                 from,
@@ -175,11 +175,11 @@ impl Socket {
     }
 
     pub(super) fn watch(&mut self, registry: Registry, token: Token) {
-        let mut arrived = self.inbox.lock();
-        if !arrived.datagrams.is_empty() {
-            registry.tell(token, Interest::READABLE);
+        let mut inbox = self.inbox.lock();
+        if !inbox.datagrams.is_empty() {
+            registry.push_event(token, Interest::READABLE);
         }
-        arrived.watcher = Some((registry, token));
+        inbox.watcher = Some((registry, token));
     }
 
     pub(super) fn unwatch(&mut self) {

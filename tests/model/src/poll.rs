@@ -80,7 +80,7 @@ impl Events {
 #[derive(Debug, Default)]
 struct Edges {
     state: Mutex<EdgeState>,
-    came: Condvar,
+    changed: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -111,8 +111,8 @@ impl Edges {
                 return state;
             }
             state = match until.into_iter().chain(state.timer).min() {
-                None => held(self.came.wait(state)),
-                Some(until) => held(self.came.wait_timeout(state, until - now)).0,
+                None => held(self.changed.wait(state)),
+                Some(until) => held(self.changed.wait_timeout(state, until - now)).0,
             };
         }
     }
@@ -121,7 +121,7 @@ impl Edges {
         let mut state = held(self.state.lock());
         change(&mut state);
         drop(state);
-        self.came.notify_all();
+        self.changed.notify_all();
     }
 }
 
@@ -205,7 +205,7 @@ impl Registry {
         what: Interest,
     ) -> io::Result<()> {
         if what.0 & Interest::WRITABLE.0 != 0 {
-            self.tell(token, Interest::WRITABLE);
+            self.push_event(token, Interest::WRITABLE);
         }
         socket.watch(self.clone(), token);
         Ok(())
@@ -226,7 +226,7 @@ impl Registry {
     }
 
     /// Adds a pending event for `token`.
-    pub(super) fn tell(&self, token: Token, what: Interest) {
+    pub(super) fn push_event(&self, token: Token, what: Interest) {
         self.0.change(|state| {
             let known = state.pending.entry(token).or_insert(what);
             *known = *known | what;
@@ -272,7 +272,7 @@ impl Waker {
     }
 
     pub(crate) fn wake(&self) -> io::Result<()> {
-        self.registry.tell(self.token, Interest::READABLE);
+        self.registry.push_event(self.token, Interest::READABLE);
         Ok(())
     }
 }

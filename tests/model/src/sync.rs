@@ -102,7 +102,7 @@ impl Condvar {
         guard: MutexGuard<'a, T>,
         timeout: Option<Duration>,
     ) -> (MutexGuard<'a, T>, Woken) {
-        let ticket = world::lie_down(self.name(), timeout);
+        let ticket = world::register_waiter(self.name(), timeout);
         let of = guard.of;
         drop(guard);
         let woken = world::sleep(ticket);

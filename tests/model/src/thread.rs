@@ -40,46 +40,46 @@ pub fn sleep(time: Duration) {
 
 /// A handle for waiting until a thread ends.
 pub struct JoinHandle<T> {
-    answer: Arc<(Mutex<Option<T>>, Condvar)>,
+    result: Arc<(Mutex<Option<T>>, Condvar)>,
 }
 
 /// Spawns a thread.
 pub fn spawn<T: Send + 'static>(act: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    let answer = Arc::new((Mutex::new(None), Condvar::new()));
-    let theirs = answer.clone();
+    let result = Arc::new((Mutex::new(None), Condvar::new()));
+    let theirs = result.clone();
     begin(move || {
-        let given = act();
-        let (slot, told) = &*theirs;
-        *held(slot.lock()) = Some(given);
-        told.notify_all();
+        let value = act();
+        let (slot, done) = &*theirs;
+        *held(slot.lock()) = Some(value);
+        done.notify_all();
     });
-    JoinHandle { answer }
+    JoinHandle { result }
 }
 
 impl<T> JoinHandle<T> {
     /// Waits for the thread and returns its result. Virtual time may pass meanwhile.
     pub fn join(self) -> T {
-        let (slot, told) = &*self.answer;
+        let (slot, done) = &*self.result;
         let mut slot = held(slot.lock());
         loop {
-            if let Some(given) = slot.take() {
-                return given;
+            if let Some(value) = slot.take() {
+                return value;
             }
-            slot = held(told.wait(slot));
+            slot = held(done.wait(slot));
         }
     }
 }
 
 fn begin(act: impl FnOnce() + Send + 'static) {
-    struct Leaving;
-    impl Drop for Leaving {
+    struct ExitGuard;
+    impl Drop for ExitGuard {
         fn drop(&mut self) {
             world::leave();
         }
     }
     world::enter();
     shuttle::thread::spawn(move || {
-        let _leaving = Leaving;
+        let _guard = ExitGuard;
         act();
     });
 }

@@ -13,11 +13,11 @@ use super::network::Inbox;
 use super::sync::held;
 
 /// The time that each clock reading takes, so that busy polling eventually ends.
-const READING: Duration = Duration::from_nanos(500);
+const CLOCK_READ_COST: Duration = Duration::from_nanos(500);
 
 shuttle::lazy_static! {
     static ref WORLD: Mutex<World> = Mutex::new(World::new());
-    static ref MOVED: Condvar = Condvar::new();
+    static ref CHANGED: Condvar = Condvar::new();
 }
 
 /// The state that all threads of a run share.
@@ -51,8 +51,8 @@ struct Sleeper {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Woken {
     NotYet,
-    Told,
-    InTime,
+    Notified,
+    TimedOut,
 }
 
 impl World {
@@ -82,18 +82,18 @@ impl World {
 
     /// Advances the clock to the earliest deadline if all threads are blocked. Returns true if it
     /// did.
-    fn pass(&mut self) -> bool {
+    fn advance_clock(&mut self) -> bool {
         if self.asleep().count() < self.threads {
             return false;
         }
         let until = self.asleep().filter_map(|sleeper| sleeper.until).min();
-        let until = until.expect("somebody waits for what will never come: nobody can go on");
+        let until = until.expect("deadlock: all threads are blocked without a deadline");
         self.blocked += until - self.now;
         self.now = self.now.max(until);
         for sleeper in &mut self.sleepers {
             let is_over = sleeper.until.is_some_and(|until| until <= self.now);
             if is_over && sleeper.woken == Woken::NotYet {
-                sleeper.woken = Woken::InTime;
+                sleeper.woken = Woken::TimedOut;
             }
         }
         true
@@ -111,7 +111,7 @@ pub(super) fn ticket() -> u64 {
 
 /// Registers the calling thread as a waiter on the condition variable `at`. It can be woken from
 /// now on, even before it calls [`sleep`].
-pub(super) fn lie_down(at: u64, timeout: Option<Duration>) -> u64 {
+pub(super) fn register_waiter(at: u64, timeout: Option<Duration>) -> u64 {
     let mut world = world();
     let ticket = world.ticket();
     let until = timeout.map(|timeout| world.now + timeout);
@@ -128,36 +128,36 @@ pub(super) fn lie_down(at: u64, timeout: Option<Duration>) -> u64 {
 pub(super) fn sleep(ticket: u64) -> Woken {
     let mut world = world();
     loop {
-        let place = world.sleepers.iter().position(|one| one.ticket == ticket);
-        let place = place.expect("a sleeper goes only when it wakes");
-        if world.sleepers[place].woken != Woken::NotYet {
-            return world.sleepers.remove(place).woken;
+        let index = world.sleepers.iter().position(|one| one.ticket == ticket);
+        let index = index.expect("only its own thread removes a sleeper");
+        if world.sleepers[index].woken != Woken::NotYet {
+            return world.sleepers.remove(index).woken;
         }
-        if world.pass() {
-            MOVED.notify_all();
+        if world.advance_clock() {
+            CHANGED.notify_all();
             continue;
         }
-        world = held(MOVED.wait(world));
+        world = held(CHANGED.wait(world));
     }
 }
 
 /// Wakes all waiters on the condition variable `at`, or a random one of them.
 pub(super) fn wake(at: u64, all: bool) {
     let mut world = world();
-    let mut here: Vec<&mut Sleeper> = world.sleepers.iter_mut().collect();
-    here.retain(|sleeper| sleeper.at == at && sleeper.woken == Woken::NotYet);
-    if here.is_empty() {
+    let mut waiters: Vec<&mut Sleeper> = world.sleepers.iter_mut().collect();
+    waiters.retain(|sleeper| sleeper.at == at && sleeper.woken == Woken::NotYet);
+    if waiters.is_empty() {
         return;
     }
     if !all {
-        let one = thread_rng().gen_range(0..here.len());
-        here = vec![here.swap_remove(one)];
+        let one = thread_rng().gen_range(0..waiters.len());
+        waiters = vec![waiters.swap_remove(one)];
     }
-    for sleeper in here {
-        sleeper.woken = Woken::Told;
+    for sleeper in waiters {
+        sleeper.woken = Woken::Notified;
     }
     drop(world);
-    MOVED.notify_all();
+    CHANGED.notify_all();
 }
 
 /// Counts a new thread.
@@ -168,13 +168,13 @@ pub(super) fn enter() {
 /// Counts a thread's exit, after which all remaining threads may be blocked.
 pub(super) fn leave() {
     world().threads -= 1;
-    MOVED.notify_all();
+    CHANGED.notify_all();
 }
 
 /// Returns the virtual time.
 pub(crate) fn now() -> Time {
     let mut world = world();
-    world.now += READING;
+    world.now += CLOCK_READ_COST;
     world.now
 }
 
@@ -214,16 +214,16 @@ pub fn finish() {
             return;
         }
         // If all other threads are blocked, advance the clock to their next deadline.
-        let rest = world.asleep().count();
-        if rest + 1 == world.threads && world.asleep().any(|sleeper| sleeper.until.is_some()) {
+        let blocked = world.asleep().count();
+        if blocked + 1 == world.threads && world.asleep().any(|sleeper| sleeper.until.is_some()) {
             world.threads -= 1;
-            world.pass();
+            world.advance_clock();
             world.threads += 1;
-        } else if rest + 1 == world.threads {
-            panic!("a thread of the crate never ends");
+        } else if blocked + 1 == world.threads {
+            panic!("a library thread never exits");
         }
         drop(world);
-        MOVED.notify_all();
+        CHANGED.notify_all();
         shuttle::thread::yield_now();
     }
 }

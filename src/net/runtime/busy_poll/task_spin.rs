@@ -42,7 +42,7 @@ impl TaskSpin {
     }
 
     /// Returns whether to poll again, after a poll that found nothing.
-    pub(crate) fn goes_on(&mut self, now: Time) -> bool {
+    pub(crate) fn should_continue(&mut self, now: Time) -> bool {
         let wait = *self.wait.get_or_insert_with(|| Wait {
             began: now,
             budget: self.spin.budget(super::mode(self.mode)),

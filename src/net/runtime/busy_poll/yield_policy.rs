@@ -8,7 +8,7 @@
 //! However, yielding to a CPU-bound thread loses a whole time slice, whereas a sleeping thread
 //! would have been woken at once.
 //!
-//! Invariant: lost time slices take at most 1/[`RESTRAINT`] of the elapsed time.
+//! Invariant: lost time slices take at most 1/[`BACKOFF_FACTOR`] of the elapsed time.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ use aqueduct_proto::time::Time;
 /// Empty polls before a yield. By then, a peer on another CPU has usually responded.
 const POLLS_PER_YIELD: u32 = 16;
 /// A yield that takes longer than this let another thread run. The system call itself is faster.
-const ALONE_MAX: Duration = Duration::from_micros(4);
+const UNCONTENDED_MAX: Duration = Duration::from_micros(4);
 /// A thread that keeps the CPU for longer than this is CPU-bound, not a peer that responds.
-const ANSWER_MAX: Duration = Duration::from_micros(700);
+const RESPONSE_MAX: Duration = Duration::from_micros(700);
 /// The longest plausible time slice. A longer yield means that the process was stopped.
 const SLICE_MAX: Duration = Duration::from_millis(30);
 /// After losing a time slice, the thread does not yield for this multiple of its length.
-const RESTRAINT: u32 = 32;
+const BACKOFF_FACTOR: u32 = 32;
 
 /// The outcome of a shard's recent yields.
 #[derive(Clone, Debug, Default)]
@@ -39,12 +39,12 @@ impl YieldPolicy {
         now >= self.not_before && (self.is_shared || attempt % POLLS_PER_YIELD == 0)
     }
 
-    /// Records a yield that was called at `left` and returned at `back`.
-    pub(crate) fn on_yield(&mut self, left: Time, back: Time) {
-        let away = back - left;
-        self.is_shared = ALONE_MAX < away && away <= ANSWER_MAX;
-        if away > ANSWER_MAX {
-            self.not_before = back + away.min(SLICE_MAX) * RESTRAINT;
+    /// Records a yield that was called at `start` and returned at `end`.
+    pub(crate) fn on_yield(&mut self, start: Time, end: Time) {
+        let elapsed = end - start;
+        self.is_shared = UNCONTENDED_MAX < elapsed && elapsed <= RESPONSE_MAX;
+        if elapsed > RESPONSE_MAX {
+            self.not_before = end + elapsed.min(SLICE_MAX) * BACKOFF_FACTOR;
         }
     }
 }
@@ -55,9 +55,9 @@ mod tests {
 
     /// Returns the number of the first poll that yields, after a yield that took `micros`.
     fn first_after(micros: u64) -> Option<u32> {
-        let (mut yield_policy, back) = (YieldPolicy::default(), Time::from_micros(micros));
-        yield_policy.on_yield(Time::ZERO, back);
-        (1..1_000).find(|attempt| yield_policy.is_due(back, *attempt))
+        let (mut yield_policy, end) = (YieldPolicy::default(), Time::from_micros(micros));
+        yield_policy.on_yield(Time::ZERO, end);
+        (1..1_000).find(|attempt| yield_policy.is_due(end, *attempt))
     }
 
     #[test]
@@ -80,7 +80,7 @@ mod tests {
             now += wait;
         }
         assert!(
-            lost > slice && lost * RESTRAINT <= now - Time::ZERO,
+            lost > slice && lost * BACKOFF_FACTOR <= now - Time::ZERO,
             "{lost:?} of {now:?}"
         );
     }

@@ -18,7 +18,7 @@ const FLUSH_ROUNDS_MAX: usize = 8;
 
 /// The results of a flush that affect the shard or the waiters.
 #[derive(Debug, Default)]
-#[must_use = "pass it to `Shard::settle`"]
+#[must_use = "pass it to `Shard::apply_outcome`"]
 pub(crate) struct FlushOutcome {
     pub(crate) opened: Option<ConnectionId>,
     pub(crate) closed: Option<Farewell>,
@@ -67,12 +67,12 @@ impl SharedConnection {
         state.touched = outcome.more;
         state.write_trace();
         self.move_deadline(&mut state, due, &mut outcome);
-        let calls = self.calls(&outcome);
-        let told = outcome.readers || outcome.writers || outcome.delivered;
-        outcome.wake_loop |= told && state.is_driven_by_another();
+        let wakeups = self.wakeups(&outcome);
+        let has_wakeups = outcome.readers || outcome.writers || outcome.delivered;
+        outcome.wake_loop |= has_wakeups && state.is_driven_by_another();
         drop(state);
         self.context.batches.give(batch);
-        calls.into_iter().flatten().for_each(Wakeup::wake);
+        wakeups.into_iter().flatten().for_each(Wakeup::wake);
         if outcome.wake_loop {
             self.context.mailbox.wake();
         }
@@ -80,17 +80,21 @@ impl SharedConnection {
     }
 
     /// Selects the waiters to wake once the lock is released.
-    fn calls(&self, outcome: &FlushOutcome) -> [Option<Wakeup<'_>>; 3] {
+    fn wakeups(&self, outcome: &FlushOutcome) -> [Option<Wakeup<'_>>; 3] {
         let writers = match outcome.writers {
-            true => Some(self.writers.call()),
+            true => Some(self.writers.prepare_wakeup()),
             // Wake blocked writer threads on every ACK, even if it frees little space. Waiting
             // until a third of the buffer is free saves wakeups, but costs a sixth of the loopback
             // throughput.
-            false => outcome.delivered.then(|| self.writers.call_threads()),
+            false => outcome
+                .delivered
+                .then(|| self.writers.prepare_thread_wakeup()),
         };
-        let readers = outcome.readers.then(|| self.readers.call());
-        let watchers = outcome.delivered.then(|| self.watchers.call());
-        [readers, writers, watchers]
+        let readers = outcome.readers.then(|| self.readers.prepare_wakeup());
+        let delivery_waiters = outcome
+            .delivered
+            .then(|| self.delivery_waiters.prepare_wakeup());
+        [readers, writers, delivery_waiters]
     }
 
     /// Sends until nothing is left, the socket is full or `quantum` bytes are sent. Returns true
@@ -103,8 +107,8 @@ impl SharedConnection {
         quantum: usize,
         outcome: &mut FlushOutcome,
     ) -> bool {
-        let mut left = std::mem::take(&mut state.deficit);
-        while left < quantum {
+        let mut sent = std::mem::take(&mut state.deficit);
+        while sent < quantum {
             // Even if the socket has space by now, connections that queued earlier send first.
             if state.parked || state.congested {
                 return false;
@@ -117,7 +121,7 @@ impl SharedConnection {
             let Some(to) = state.connection().poll_transmit(now, batch) else {
                 return false;
             };
-            left += batch.bytes().len();
+            sent += batch.bytes().len();
             match self.send(state.connection(), now, &to, batch) {
                 Sent::All => {}
                 Sent::Stalled => {
@@ -130,7 +134,7 @@ impl SharedConnection {
                     self.udp().hold(unsent, Some(self));
                 }
                 Sent::TooLarge { before } => state.connection().handle_refused(now, batch, before),
-                Sent::Away { before } => {
+                Sent::NoRoute { before } => {
                     if self.udp().reopen(now, &self.context.registry) {
                         state.connection().handle_moved(now, before);
                     } else if state.connection().state() == TcpState::SynSent {
@@ -141,7 +145,7 @@ impl SharedConnection {
                 }
             }
         }
-        state.deficit = left - quantum;
+        state.deficit = sent - quantum;
         !state.parked && !state.congested
     }
 
@@ -178,7 +182,7 @@ impl SharedConnection {
 
     /// Registers the retry timer after a write was refused for lack of memory. Without it, no
     /// packet from the peer might ever wake the writer.
-    pub(in crate::runtime) fn remember_to_try_again(&self, state: &mut ConnectionState) {
+    pub(in crate::runtime) fn schedule_memory_retry(&self, state: &mut ConnectionState) {
         if state.connection().lacks_memory() {
             let mut outcome = FlushOutcome::default();
             let due = state.connection().poll_timeout();
@@ -189,8 +193,8 @@ impl SharedConnection {
         }
     }
 
-    /// Registers the connection's next deadline with the shard: a protocol timer, the time to pack
-    /// it, or the expiry of its receive credit. Packs the connection if that is already due.
+    /// Registers the connection's next deadline with the shard: a protocol timer, the time to
+    /// compact it, or the expiry of its receive credit. Compacts it now if that is already due.
     fn move_deadline(
         &self,
         state: &mut ConnectionState,
@@ -229,14 +233,14 @@ impl ConnectionState {
                 Event::Stalled(since) => outcome.stalled = Some(since),
                 Event::Failed(reason) => {
                     self.failure = Some(Box::new(reason));
-                    outcome.tell_everybody();
+                    outcome.wake_all();
                 }
                 Event::Closed(farewell) => {
                     self.closed = true;
                     outcome.closed = Some(farewell);
                     let cid = self.connection().local_cid();
                     outcome.sealed_ack = self.connection().take_sealed_ack().map(|ack| (cid, ack));
-                    outcome.tell_everybody();
+                    outcome.wake_all();
                 }
             }
         }
@@ -244,7 +248,7 @@ impl ConnectionState {
 }
 
 impl FlushOutcome {
-    fn tell_everybody(&mut self) {
+    fn wake_all(&mut self) {
         (self.readers, self.writers, self.delivered) = (true, true, true);
     }
 }

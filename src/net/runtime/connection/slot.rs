@@ -25,28 +25,28 @@ static SPARES: Mutex<Vec<Box<Connection>>> = Mutex::new(Vec::new());
 /// A connection that is either unpacked or packed.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlot {
-    awake: Option<Box<Connection>>,
+    unpacked: Option<Box<Connection>>,
     packed: Option<Packed>,
     /// The start of the idle period in which the connection was last packed.
-    silence: Option<Time>,
+    packed_idle_since: Option<Time>,
 }
 
 impl ConnectionSlot {
     pub(super) fn new(connection: Connection) -> Self {
         ConnectionSlot {
-            awake: Box::new(connection).into(),
+            unpacked: Box::new(connection).into(),
             packed: None,
-            silence: None,
+            packed_idle_since: None,
         }
     }
 
     /// Packs the connection if it has been idle for long enough. If it is idle but not yet due,
     /// returns when it will be.
     pub(crate) fn compact(&mut self, now: Time) -> Option<Time> {
-        let since = self.awake.as_ref()?.idle_since()?;
-        let has_come_back = self.silence.is_some_and(|before| before != since);
+        let since = self.unpacked.as_ref()?.idle_since()?;
+        let was_reactivated = self.packed_idle_since.is_some_and(|before| before != since);
         let due = since
-            + if has_come_back {
+            + if was_reactivated {
                 COMPACT_AFTER
             } else {
                 FIRST_COMPACT_AFTER
@@ -54,20 +54,21 @@ impl ConnectionSlot {
         if now < due {
             return Some(due);
         }
-        self.packed = self.awake.take().map(pack);
-        self.silence = Some(since);
+        self.packed = self.unpacked.take().map(pack);
+        self.packed_idle_since = Some(since);
         None
     }
 
     #[cfg(test)]
     pub(crate) fn is_packed(&self) -> bool {
-        self.awake.is_none()
+        self.unpacked.is_none()
     }
 
     /// Returns the connection, deserializing it first if it is packed.
     #[inline]
     pub(super) fn unpacked(&mut self) -> &mut Connection {
-        self.awake.get_or_insert_with(|| unpack(&mut self.packed))
+        self.unpacked
+            .get_or_insert_with(|| unpack(&mut self.packed))
     }
 }
 

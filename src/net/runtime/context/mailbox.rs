@@ -10,16 +10,16 @@ use crate::runtime::sys::socket::Icmp;
 use crate::runtime::sys::{AtomicBool, Mutex, Waker, lock};
 
 /// The limits on queued packets from other shards. Further ones are dropped, as by a full socket.
-const OFFERS_MAX: usize = 1_024;
-const OFFERED_BYTES_MAX: usize = 4 << 20;
+const FORWARDED_MAX: usize = 1_024;
+const FORWARDED_BYTES_MAX: usize = 4 << 20;
 /// A lower limit for packets that are forwarded to all shards, because every shard processes them.
-const QUESTIONS_MAX: usize = 64;
+const BROADCASTS_MAX: usize = 64;
 
 /// A request to an event loop.
 #[derive(Debug)]
 pub(crate) enum Command {
     /// Check whether the loop can end, because an owner has released the shard.
-    Review,
+    CheckFinished,
     /// Process a packet that arrived on another shard's socket.
     ForwardedPacket(ForwardedPacket),
     /// Panic, to simulate a bug in the loop.
@@ -83,14 +83,14 @@ impl Mailbox {
     }
 
     /// Queues a packet from another shard, or drops it if the mailbox is full.
-    pub(crate) fn offer(&self, packet: ForwardedPacket, is_for_all: bool) {
-        let most = if is_for_all {
-            QUESTIONS_MAX
+    pub(crate) fn offer(&self, packet: ForwardedPacket, is_broadcast: bool) {
+        let most = if is_broadcast {
+            BROADCASTS_MAX
         } else {
-            OFFERS_MAX
+            FORWARDED_MAX
         };
         let mut queue = lock(&self.queue);
-        if queue.commands.len() < most && queue.bytes < OFFERED_BYTES_MAX {
+        if queue.commands.len() < most && queue.bytes < FORWARDED_BYTES_MAX {
             queue.bytes += packet.len();
             queue.commands.push(Command::ForwardedPacket(packet));
             drop(queue);
@@ -101,18 +101,18 @@ impl Mailbox {
     /// Wakes the loop. This makes a system call only if no wakeup is pending.
     pub(crate) fn wake(&self) {
         if !self.woken.swap(true, Ordering::AcqRel) {
-            self.alert();
+            self.signal();
         }
     }
 
     /// Wakes the loop even if a wakeup is pending. The driver task may have consumed that event,
     /// failed to take the driver lock, and gone back to waiting.
-    pub(crate) fn ring(&self) {
+    pub(crate) fn force_wake(&self) {
         self.woken.store(true, Ordering::Release);
-        self.alert();
+        self.signal();
     }
 
-    fn alert(&self) {
+    fn signal(&self) {
         if let Err(error) = self.waker.wake() {
             report(&error);
         }
@@ -148,13 +148,13 @@ mod tests {
             error: Icmp::PortUnreachable,
             quoted: vec![0; len].into(),
         };
-        let kept = |len, is_for_all| {
-            (0..2_000).for_each(|_| mailbox.offer(packet(len), is_for_all));
+        let kept = |len, is_broadcast| {
+            (0..2_000).for_each(|_| mailbox.offer(packet(len), is_broadcast));
             mailbox.take().len()
         };
-        assert_eq!(kept(1, true), QUESTIONS_MAX);
-        assert_eq!(kept(1, false), OFFERS_MAX);
-        assert_eq!(kept(64 << 10, false), OFFERED_BYTES_MAX / (64 << 10));
+        assert_eq!(kept(1, true), BROADCASTS_MAX);
+        assert_eq!(kept(1, false), FORWARDED_MAX);
+        assert_eq!(kept(64 << 10, false), FORWARDED_BYTES_MAX / (64 << 10));
     }
 
     #[test]
@@ -164,7 +164,7 @@ mod tests {
         let mut events = Events::with_capacity(8);
         for round in 0..3 {
             for _ in 0..=round {
-                mailbox.send(Command::Review);
+                mailbox.send(Command::CheckFinished);
             }
             poll.poll(&mut events, None).unwrap();
             assert_eq!(events.iter().count(), 1);
@@ -180,12 +180,12 @@ mod tests {
         let mut poll = Poll::new().unwrap();
         let mailbox = Mailbox::new(mio::Waker::new(poll.registry(), Token(0)).unwrap());
         let mut events = Events::with_capacity(8);
-        mailbox.send(Command::Review);
+        mailbox.send(Command::CheckFinished);
         poll.poll(&mut events, None).unwrap();
         mailbox.wake();
         poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
         assert!(events.is_empty());
-        mailbox.ring();
+        mailbox.force_wake();
         poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
         assert!(!events.is_empty());
         assert_eq!(mailbox.take().len(), 1);

@@ -33,10 +33,10 @@ impl EventLoop<'_> {
         };
         let quoted = self.state.receiver.bytes(report.quoted);
         match route_icmp(self.shard, udp, now, (report.to, error, quoted)) {
-            Some(blamed) => self.state.touched.extend(blamed),
+            Some(to_flush) => self.state.touched.extend(to_flush),
             None => {
                 if let Some(group) = self.shard.group() {
-                    group.pass_error(report.to, error, quoted);
+                    group.forward_error(report.to, error, quoted);
                 }
             }
         }

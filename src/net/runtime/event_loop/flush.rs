@@ -35,7 +35,7 @@ impl EventLoop<'_> {
                 return;
             };
             let mut state = conn.lock();
-            if state.is_left_to_waiter() {
+            if state.can_defer_flush() {
                 continue;
             }
             let now = state.now(now);
@@ -48,14 +48,14 @@ impl EventLoop<'_> {
     /// Wakes the waiters in `accept`, once per iteration. If a thread were woken for each
     /// connection, it would preempt the loop while the loop holds the shard's lock, and then block
     /// again on a request that is still in the socket.
-    pub(super) fn announce(&mut self) {
+    pub(super) fn wake_acceptors(&mut self) {
         let admitted = std::mem::take(&mut self.state.admitted);
         if admitted == 0 {
             return;
         }
         let backlog = self.shard.lock().backlog.clone();
         if let Some(backlog) = backlog {
-            backlog.announce(admitted);
+            backlog.wake_acceptors(admitted);
         }
     }
 
@@ -79,7 +79,7 @@ impl EventLoop<'_> {
             };
             self.flush_socket(&udp, now);
             for conn in freed {
-                self.go_on(&conn, conn.end_backpressure(), now);
+                self.resume(&conn, conn.end_backpressure(), now);
             }
         }
     }
@@ -90,23 +90,23 @@ impl EventLoop<'_> {
             waiting = udp.flush(now);
             udp.watch_writable(&self.shard.context.registry);
         }
-        if udp.holds_any() {
+        if udp.has_queued_packets() {
             let mut state = self.shard.lock();
             let now = state.now(now);
             self.shard.on_stall(&mut state, now, udp);
-            self.shard.plan_housekeeping(&state);
+            self.shard.schedule_housekeeping(&state);
         }
         let mut waiting = waiting.unwrap_or_default().into_iter();
         while !udp.is_stalled() {
             let Some(conn) = waiting.next() else { return };
-            self.go_on(&conn, conn.unpark(), now);
+            self.resume(&conn, conn.unpark(), now);
         }
         udp.park_again(waiting.collect());
     }
 
     /// Lets a connection send one quantum after backpressure. If it has more, it goes behind the
     /// other waiting connections.
-    fn go_on(
+    fn resume(
         &mut self,
         conn: &Arc<SharedConnection>,
         mut state: MutexGuard<'_, ConnectionState>,

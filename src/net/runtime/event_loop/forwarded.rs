@@ -31,8 +31,8 @@ impl EventLoop<'_> {
                 self.evict_stalled(&mut state, now);
             }
             ForwardedPacket::Error { to, error, quoted } => {
-                let blamed = route_icmp(shard, udp, now, (*to, *error, quoted));
-                self.state.touched.extend(blamed.flatten());
+                let to_flush = route_icmp(shard, udp, now, (*to, *error, quoted));
+                self.state.touched.extend(to_flush.flatten());
             }
         }
     }

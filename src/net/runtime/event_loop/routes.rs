@@ -11,7 +11,7 @@ use aqueduct_proto::wire::{Body, Meta, Packet, Slab, Succession, Transmit};
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
 use crate::runtime::shard::group::ShardGroup;
-use crate::runtime::shard::handshakes::Room;
+use crate::runtime::shard::handshakes::Admission;
 use crate::runtime::shard::{Backlog, Shard, ShardState};
 use crate::runtime::sys::socket::{Receiver, RecvBatch};
 use crate::runtime::udp::Sent;
@@ -33,7 +33,7 @@ pub(super) struct Routes<'a, 'd> {
     slab: Option<&'d Arc<Slab>>,
     len: usize,
     /// The number of connections that were added to the accept queue.
-    arrivals: usize,
+    admitted: usize,
 }
 
 impl<'a, 'd> Routes<'a, 'd> {
@@ -58,12 +58,12 @@ impl<'a, 'd> Routes<'a, 'd> {
             group: shard.group(),
             slab: receiver.slab(),
             len: batch.len,
-            arrivals: 0,
+            admitted: 0,
         }
     }
 
     /// Prepares to route a single datagram, without forwarding it to another shard.
-    pub(super) fn passed_on(
+    pub(super) fn for_datagram(
         shard: &'a Arc<Shard>,
         state: &'a mut ShardState,
         udp: &'a Arc<Udp>,
@@ -82,7 +82,7 @@ impl<'a, 'd> Routes<'a, 'd> {
             group: None,
             slab: None,
             len: datagram.len(),
-            arrivals: 0,
+            admitted: 0,
         }
     }
 
@@ -92,19 +92,21 @@ impl<'a, 'd> Routes<'a, 'd> {
         let mut next = self.next();
         while let Some((route, len)) = next {
             next = match route {
-                Route::Connection(handle, packet) => self.run(handle, &packet, len, touched),
+                Route::Connection(handle, packet) => {
+                    self.deliver_to_connection(handle, &packet, len, touched)
+                }
                 Route::Arrival(arrival, packet) => {
                     self.admit(arrival, &packet, len, touched);
                     self.next()
                 }
                 Route::Reply(to) => {
-                    self.answer(&to);
+                    self.send_reply(&to);
                     self.next()
                 }
                 Route::Drop(_) => self.next(),
             };
         }
-        self.arrivals
+        self.admitted
     }
 
     /// Returns the route and the length of the next datagram that belongs to this shard.
@@ -112,7 +114,7 @@ impl<'a, 'd> Routes<'a, 'd> {
         let datagram = loop {
             let datagram = self.take_datagram()?;
             let group = self.group;
-            if !group.is_some_and(|it| it.pass_on(self.meta, datagram)) {
+            if !group.is_some_and(|it| it.forward_datagram(self.meta, datagram)) {
                 break datagram;
             }
         };
@@ -133,7 +135,7 @@ impl<'a, 'd> Routes<'a, 'd> {
     }
 
     /// Takes the run of consecutive packets that follows the last datagram on the same connection.
-    fn take_succession(&mut self) -> Option<Succession<'d>> {
+    fn take_packet_run(&mut self) -> Option<Succession<'d>> {
         let packets = Succession::after(self.latest, self.rest)?;
         self.rest = &self.rest[packets.bytes().len()..];
         Some(packets)
@@ -142,7 +144,7 @@ impl<'a, 'd> Routes<'a, 'd> {
     /// Passes `first` and the following packets for the same connection to it under one lock, since
     /// a batch nearly always belongs to one connection. Returns the first route that leads
     /// elsewhere.
-    fn run(
+    fn deliver_to_connection(
         &mut self,
         handle: Handle,
         first: &Packet<'d>,
@@ -168,7 +170,7 @@ impl<'a, 'd> Routes<'a, 'd> {
         let was_open = held.connection().is_open();
         held.connection().handle_packet(now, self.meta, first, len);
         let other = loop {
-            if let Some(packets) = self.take_succession() {
+            if let Some(packets) = self.take_packet_run() {
                 held.connection()
                     .handle_succession(now, self.meta, &packets);
             }
@@ -205,18 +207,18 @@ impl<'a, 'd> Routes<'a, 'd> {
         let backlog = self.state.backlog.clone()?;
         if !backlog.has_room() {
             // Another shard has filled the accept queue.
-            self.fill(&backlog);
+            self.stop_admitting(&backlog);
             return None;
         }
         let ip = arrival.remote().ip();
-        match self.state.handshakes.make_room(self.now, ip) {
-            Room::Free => {}
-            Room::InsteadOf(handle) => touched.extend(self.state.abort_handshake(handle)),
-            Room::None => return None,
+        match self.state.handshakes.reserve(self.now, ip) {
+            Admission::Free => {}
+            Admission::Evicted(handle) => touched.extend(self.state.abort_handshake(handle)),
+            Admission::Full => return None,
         }
         let config = backlog.config.clone();
         let accepted = self.state.endpoint.accept(self.now, arrival, config);
-        let local = reached_at(self.udp.local, self.meta);
+        let local = destination_addr(self.udp.local, self.meta);
         let conn = self.state.insert(self.shard, self.udp, accepted, local);
         let mut held = conn.lock();
         let now = held.now(self.now);
@@ -236,34 +238,34 @@ impl<'a, 'd> Routes<'a, 'd> {
     fn enqueue(&mut self, conn: Arc<SharedConnection>) {
         if let Some(backlog) = self.state.backlog.clone() {
             backlog.push(OwnedConnection(ConnectionRef::new(self.shard, conn)));
-            self.arrivals += 1;
+            self.admitted += 1;
             if !backlog.has_room() {
-                self.fill(&backlog);
+                self.stop_admitting(&backlog);
             }
         }
     }
 
     /// Stops admitting connections until `accept` frees space in the queue.
-    fn fill(&mut self, backlog: &Backlog) {
+    fn stop_admitting(&mut self, backlog: &Backlog) {
         let endpoint = &mut self.state.endpoint;
         endpoint.set_listening(Listening::Full, &backlog.config);
     }
 
     /// Sends the endpoint's stateless reply. Under backpressure it may be dropped, like any packet.
-    fn answer(&mut self, to: &Transmit) {
+    fn send_reply(&mut self, to: &Transmit) {
         if self.udp.is_stalled() {
             return;
         }
         if self.udp.send(self.now, to, &self.state.reply) == Sent::Stalled {
             self.shard.on_stall(self.state, self.now, self.udp);
-            self.shard.plan_housekeeping(self.state);
+            self.shard.schedule_housekeeping(self.state);
         }
     }
 }
 
 /// Returns the destination address of a packet received on a socket bound to `local`, which may be
 /// a wildcard. A link-local address gets the scope ID of the peer's address.
-fn reached_at(local: SocketAddr, meta: &Meta) -> SocketAddr {
+fn destination_addr(local: SocketAddr, meta: &Meta) -> SocketAddr {
     let mut at = local;
     if let Some(ip) = meta
         .to_ip
@@ -291,11 +293,11 @@ mod tests {
             ecn: None,
         };
         let any = "[::]:80".parse().unwrap();
-        let at = reached_at(any, &meta("[fe80::1%3]:900", "fe80::2"));
+        let at = destination_addr(any, &meta("[fe80::1%3]:900", "fe80::2"));
         assert_eq!(at, "[fe80::2%3]:80".parse().unwrap());
-        let at = reached_at(any, &meta("[2001:db8::1]:900", "2001:db8::2"));
+        let at = destination_addr(any, &meta("[2001:db8::1]:900", "2001:db8::2"));
         assert_eq!(at, "[2001:db8::2]:80".parse().unwrap());
         let bound = "[2001:db8::9]:80".parse().unwrap();
-        assert_eq!(reached_at(bound, &meta("[::1]:900", "::1")), bound);
+        assert_eq!(destination_addr(bound, &meta("[::1]:900", "::1")), bound);
     }
 }

@@ -36,13 +36,13 @@ impl SealedBatch<'_> {
             stride,
             group,
         } = self;
-        let mut arrivals = 0;
+        let mut admitted = 0;
         while !rest.is_empty() {
             let first = &rest[..stride.min(rest.len())];
             let Some(handle) = state.endpoint.find_sealed(first) else {
-                if !group.is_some_and(|group| group.pass_on(meta, first)) {
-                    arrivals +=
-                        Routes::passed_on(shard, state, udp, now, (meta, first)).deliver(touched);
+                if !group.is_some_and(|group| group.forward_datagram(meta, first)) {
+                    admitted += Routes::for_datagram(shard, state, udp, now, (meta, first))
+                        .deliver(touched);
                 }
                 rest = rest.split_at_mut(first.len()).1;
                 continue;
@@ -64,6 +64,6 @@ impl SealedBatch<'_> {
                 }
             }
         }
-        arrivals
+        admitted
     }
 }

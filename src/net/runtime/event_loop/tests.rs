@@ -1,10 +1,10 @@
 //! Steps the event loop manually over loopback sockets, at times that each test chooses.
 
+mod backpressure;
 mod coalesce;
 mod idle;
 #[cfg(all(target_os = "linux", not(feature = "_portable")))]
 mod incast;
-mod room;
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use crate::runtime::sys::socket::{Receiver, RecvBatch, SocketOptions};
 use crate::runtime::waiters::{Blocked, Limit};
 
 /// Returns options for an iteration that does not block.
-fn at_once() -> WaitOptions {
+fn nonblocking() -> WaitOptions {
     WaitOptions {
         limit: Some(Time::ZERO),
         ..WaitOptions::default()
@@ -69,7 +69,7 @@ impl Host {
 
     /// Runs one iteration without blocking.
     fn iterate(&mut self) {
-        self.event_loop().iterate(&mut at_once()).unwrap();
+        self.event_loop().iterate(&mut nonblocking()).unwrap();
     }
 }
 
@@ -126,7 +126,7 @@ impl Rig {
     }
 
     /// Opens another connection, and returns its client side.
-    fn another(&mut self) -> ConnectionRef {
+    fn add_connection(&mut self) -> ConnectionRef {
         let owners = connect(&mut self.client, &mut self.server, &self.backlog);
         let conn = owners[0].0.clone();
         self.owners.extend(owners);
@@ -144,15 +144,15 @@ impl Rig {
     /// Sends two packets, and leaves their ACK unread in the client's socket behind `before` junk
     /// datagrams. The client's last poll precedes the ACK. Returns the client's count of sent
     /// packets and its probe deadline.
-    fn answer_behind(&mut self, before: usize) -> (u64, Time) {
+    fn queue_ack_behind(&mut self, before: usize) -> (u64, Time) {
         self.conn
             .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
-        self.client.event_loop().wait(&mut at_once()).unwrap();
-        let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
+        self.client.event_loop().wait(&mut nonblocking()).unwrap();
+        let junk_sender = UdpSocket::bind("127.0.0.1:0").unwrap();
         for _ in 0..before {
-            stranger.send_to(&[0; 1], self.client.udp.local).unwrap();
+            junk_sender.send_to(&[0; 1], self.client.udp.local).unwrap();
         }
-        while !self.has_answered() {
+        while !self.server_has_all_data() {
             self.server.iterate();
         }
         let mut state = self.conn.lock();
@@ -169,17 +169,17 @@ impl Rig {
     }
 
     /// Whether the server has received all the written data.
-    fn has_answered(&self) -> bool {
+    fn server_has_all_data(&self) -> bool {
         let connections = self.server.shard.connections();
         let info = connections[0].lock().connection().info(clock::now());
         info.bytes_received == 2_200
     }
 
     /// Asserts that the client read the ACK in time: nothing is in flight, and it sent no probe.
-    fn assert_heard(&self, sent: u64) {
+    fn assert_acked_without_probe(&self, sent: u64) {
         let info = self.conn.lock().connection().info(clock::now());
-        let heard = info.packets_in_flight == 0 && info.packets_sent == sent;
-        assert!(heard, "{info:?}");
+        let is_acked = info.packets_in_flight == 0 && info.packets_sent == sent;
+        assert!(is_acked, "{info:?}");
     }
 }
 
@@ -198,25 +198,25 @@ fn probe_timeout_fires_when_socket_is_empty() {
         .serve(due.at.next_millisecond(), WaitTarget::Nothing);
     let info = rig.conn.lock().connection().info(clock::now());
     assert_eq!(info.pto_count, 1);
-    assert!(info.packets_sent > sent, "a probe has left");
+    assert!(info.packets_sent > sent, "a probe was sent");
 }
 
 /// Simulates a process that is suspended just after it has polled for events.
 #[test]
 fn ack_arriving_after_poll_prevents_timeout() {
     let mut rig = Rig::new();
-    let (sent, due) = rig.answer_behind(0);
+    let (sent, due) = rig.queue_ack_behind(0);
     rig.client.event_loop().serve(due, WaitTarget::Nothing);
-    rig.assert_heard(sent);
+    rig.assert_acked_without_probe(sent);
 }
 
 #[test]
 fn ack_queued_behind_many_datagrams_prevents_timeout() {
     let mut rig = Rig::new();
-    let (sent, due) = rig.answer_behind(3 * DATAGRAMS_PER_ITERATION);
-    rig.client.event_loop().wait(&mut at_once()).unwrap();
+    let (sent, due) = rig.queue_ack_behind(3 * DATAGRAMS_PER_ITERATION);
+    rig.client.event_loop().wait(&mut nonblocking()).unwrap();
     rig.client.event_loop().serve(due, WaitTarget::Nothing);
-    rig.assert_heard(sent);
+    rig.assert_acked_without_probe(sent);
 }
 
 /// Simulates a process that is suspended after reading the clock, while the ACK arrives. An RTT
@@ -234,13 +234,13 @@ fn stale_clock_reading_does_not_lower_min_rtt() {
     rig.conn
         .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
     let left = clock::now();
-    while !rig.has_answered() {
+    while !rig.server_has_all_data() {
         rig.server.iterate();
     }
     let took = clock::now() - left;
-    rig.client.event_loop().wait(&mut at_once()).unwrap();
+    rig.client.event_loop().wait(&mut nonblocking()).unwrap();
     rig.client.event_loop().serve(stale, WaitTarget::Nothing);
-    assert_eq!(rig.in_flight(), 0, "the answer was read");
+    assert_eq!(rig.in_flight(), 0, "the ACK was read");
     let after = shortest(&rig);
     assert!(after >= before.min(took), "{after:?} {before:?} {took:?}");
 }
@@ -249,14 +249,14 @@ fn stale_clock_reading_does_not_lower_min_rtt() {
 #[test]
 fn writer_leaves_probe_timeout_to_event_loop() {
     let mut rig = Rig::new();
-    let (sent, due) = rig.answer_behind(0);
+    let (sent, due) = rig.queue_ack_behind(0);
     rig.conn.flush(rig.conn.lock(), due);
     assert_eq!(
         rig.conn.lock().connection().info(clock::now()).packets_sent,
         sent
     );
     rig.client.event_loop().serve(due, WaitTarget::Nothing);
-    rig.assert_heard(sent);
+    rig.assert_acked_without_probe(sent);
 }
 
 /// A timeout is delayed by only a bounded number of queued datagrams.
@@ -266,9 +266,9 @@ fn datagram_flood_does_not_block_timeouts() {
     rig.conn
         .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
     let due = rig.conn.lock().connection().poll_timeout().unwrap();
-    let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let junk_sender = UdpSocket::bind("127.0.0.1:0").unwrap();
     for _ in 0..300 {
-        stranger.send_to(&[0; 1], rig.client.udp.local).unwrap();
+        junk_sender.send_to(&[0; 1], rig.client.udp.local).unwrap();
     }
     rig.client.loop_state.overdue.push(rig.conn.shared.clone());
     let due = due.at.next_millisecond();
@@ -286,7 +286,7 @@ fn write_refused_for_memory_schedules_a_retry() {
     let memory = EndpointConfig::default().with_memory(1 << 20);
     let config = Config::default().with_idle_probe(None);
     let mut rig = Rig::from(Host::with(1, memory), config);
-    let others: Vec<_> = (0..20).map(|_| rig.another()).collect();
+    let others: Vec<_> = (0..20).map(|_| rig.add_connection()).collect();
     while let Some(due) = { rig.conn.lock().connection().poll_timeout() } {
         let now = due.at.next_millisecond();
         rig.conn.flush(rig.conn.fire(now), now);
@@ -308,8 +308,8 @@ fn write_refused_for_memory_schedules_a_retry() {
 #[test]
 fn truncated_datagram_is_counted_but_not_parsed() {
     let mut side = Host::new(1);
-    let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
-    stranger.send_to(&[0; 100], side.udp.local).unwrap();
+    let junk_sender = UdpSocket::bind("127.0.0.1:0").unwrap();
+    junk_sender.send_to(&[0; 100], side.udp.local).unwrap();
     let batch = loop {
         if let Ok(batch) = side.udp.receive(&mut side.loop_state.receiver) {
             break batch;
@@ -329,9 +329,9 @@ fn truncated_datagram_is_counted_but_not_parsed() {
 
 /// A congestion controller with a fixed 1 MiB window.
 #[derive(Debug)]
-struct Wide;
+struct FixedWindow;
 
-impl Controller for Wide {
+impl Controller for FixedWindow {
     fn on_ack(&mut self, _: &AckSample) {}
     fn on_congestion(&mut self, _: &Congested) {}
     fn on_mtu(&mut self, _: u16) {}
@@ -348,10 +348,10 @@ impl Controller for Wide {
 fn connections_sharing_a_socket_send_round_robin() {
     const LENGTH: u64 = 400_000;
     let config = Config::new()
-        .with_congestion(Congestion::custom(|_| Box::new(Wide)))
+        .with_congestion(Congestion::custom(|_| Box::new(FixedWindow)))
         .with_receive_window(1 << 20);
     let mut rig = Rig::with(config);
-    let connections = [rig.conn.clone(), rig.another(), rig.another()];
+    let connections = [rig.conn.clone(), rig.add_connection(), rig.add_connection()];
     let sent = |conn: &ConnectionRef| conn.lock().connection().info(clock::now()).bytes_sent;
     for conn in &connections {
         let mut state = conn.lock();
@@ -361,18 +361,21 @@ fn connections_sharing_a_socket_send_round_robin() {
         rig.client.loop_state.touched.push_back(conn.shared.clone());
     }
     let quantum = u64::try_from(QUANTUM).unwrap();
-    for turn in 0..2 {
+    for round in 0..2 {
         rig.client.event_loop().flush(clock::now());
         for conn in &connections {
             let sent = sent(conn);
             assert!(
-                sent > turn * 65_507 / 2 && sent <= (turn + 1) * quantum + 65_507,
-                "turn {turn}: {sent}"
+                sent > round * 65_507 / 2 && sent <= (round + 1) * quantum + 65_507,
+                "round {round}: {sent}"
             );
         }
     }
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    assert!(rig.client.loop_state.has_more(), "a runtime's task goes on");
+    assert!(
+        rig.client.loop_state.has_more(),
+        "the driver task must run again"
+    );
     // The remaining data must be sent by later iterations.
     while connections
         .iter()
@@ -392,21 +395,21 @@ fn driver_polls_all_sockets_before_sleeping() {
     let mut side = Host::new(1);
     let options = SocketOptions::at("127.0.0.1:0".parse().unwrap(), 1 << 20);
     let other = side.shard.open_socket(&options).unwrap();
-    let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let junk_sender = UdpSocket::bind("127.0.0.1:0").unwrap();
     for _ in 0..=DATAGRAMS_PER_ITERATION {
-        stranger.send_to(&[0; 1], side.udp.local).unwrap();
+        junk_sender.send_to(&[0; 1], side.udp.local).unwrap();
     }
     side.iterate();
-    assert!(side.loop_state.has_more(), "one datagram more is there");
-    stranger.send_to(&[0; 1], other.local).unwrap();
+    assert!(side.loop_state.has_more(), "one datagram is left");
+    junk_sender.send_to(&[0; 1], other.local).unwrap();
     side.iterate();
     let is_empty = side.loop_state.ready.is_empty();
     assert!(
         is_empty && side.loop_state.has_more(),
-        "the other was not asked"
+        "the second socket was not polled yet"
     );
     side.iterate();
     assert!(!side.loop_state.has_more());
     let left = other.receive(&mut Receiver::new());
-    assert!(left.is_err(), "the other was read");
+    assert!(left.is_err(), "the second socket was read");
 }

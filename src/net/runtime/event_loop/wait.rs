@@ -19,7 +19,7 @@ impl EventLoop<'_> {
     /// of datagrams received while busy-polling.
     pub(super) fn wait(&mut self, options: &mut WaitOptions) -> io::Result<usize> {
         let is_idle = self.state.ready.is_empty()
-            && self.state.erring.is_empty()
+            && self.state.with_errors.is_empty()
             && self.state.touched.is_empty();
         let polled = if is_idle {
             let until = self.shard.context.timers().sleep();
@@ -47,14 +47,14 @@ impl EventLoop<'_> {
         // The previous wait's events have been handled, and must not end this wait.
         self.state.events.clear();
         if now < spin_until {
-            self.aim(options.target);
+            self.select_hot_socket(options.target);
         }
         for attempt in 1.. {
             if now >= spin_until {
                 break;
             }
             if self.state.yield_policy.is_due(now, attempt) {
-                now = self.give_way(now);
+                now = self.yield_cpu(now);
             }
             let received = self.spin(now, attempt, options.target)?;
             if received > 0 || !self.state.events.is_empty() {
@@ -75,7 +75,7 @@ impl EventLoop<'_> {
     }
 
     /// Directs busy polling at the socket of the connection that the thread waits for.
-    fn aim(&mut self, target: WaitTarget) {
+    fn select_hot_socket(&mut self, target: WaitTarget) {
         let WaitTarget::Packet(handle) = target else {
             return;
         };
@@ -97,7 +97,7 @@ impl EventLoop<'_> {
     }
 
     /// Yields the CPU to other threads, and returns the time afterwards.
-    fn give_way(&mut self, now: Time) -> Time {
+    fn yield_cpu(&mut self, now: Time) -> Time {
         yield_now();
         let back = clock::now();
         self.state.yield_policy.on_yield(now, back);

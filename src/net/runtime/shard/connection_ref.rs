@@ -35,12 +35,12 @@ impl ConnectionRef {
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut ConnectionState, Time) -> T) -> T {
         let mut state = self.lock();
         let now = state.now(clock::now());
-        let answer = act(&mut state, now);
+        let result = act(&mut state, now);
         // A packet from a forked child would corrupt its parent's connection.
         if !self.shard.is_inherited() {
             self.flush(state, now);
         }
-        answer
+        result
     }
 
     /// Closes the connection according to its linger option, once the application is done with it.
@@ -55,7 +55,7 @@ impl ConnectionRef {
                 state.connection().release(now, linger);
             }
         });
-        self.shard.plan_expendable_check();
+        self.shard.schedule_expendable_check();
     }
 
     /// Sends any writes that are held for coalescing, and releases the lock.
@@ -67,7 +67,7 @@ impl ConnectionRef {
     }
 
     /// Releases the lock after an application call has completed, and flushes first if necessary.
-    pub(crate) fn conclude(&self, mut state: MutexGuard<'_, ConnectionState>) {
+    pub(crate) fn finish_call(&self, mut state: MutexGuard<'_, ConnectionState>) {
         let has_written = std::mem::take(&mut state.coalescer.has_written);
         let must_send = !has_written && state.coalescer.end_burst();
         if must_send || state.touched || !state.connection().is_quiet() {

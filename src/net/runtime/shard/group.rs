@@ -37,7 +37,7 @@ struct GroupState {
     /// The number of members that have connections or may still get some.
     busy: usize,
     /// The latest end of TIME_WAIT among the members that have left.
-    quiet_at: Time,
+    time_wait_end: Time,
 }
 
 impl ShardGroup {
@@ -45,7 +45,7 @@ impl ShardGroup {
     pub(super) fn views(members: &[(Weak<ShardContext>, Arc<Udp>)]) -> impl Iterator<Item = Self> {
         let shared = Arc::new(Mutex::new(GroupState {
             busy: members.len(),
-            quiet_at: Time::ZERO,
+            time_wait_end: Time::ZERO,
         }));
         members
             .iter()
@@ -59,23 +59,23 @@ impl ShardGroup {
             })
     }
 
-    /// Records that this member is finished, and needs its socket only until `quiet_at`.
+    /// Records that this member is finished, and needs its socket only until `time_wait_end`.
     ///
     /// Once all members have left, returns the time at which their sockets may close. They must
     /// close together: if one closed early, the kernel would renumber the rest and misroute
     /// packets.
-    pub(crate) fn leave(&self, quiet_at: Time) -> Option<Time> {
+    pub(crate) fn leave(&self, time_wait_end: Time) -> Option<Time> {
         let mut shared = lock(&self.shared);
-        shared.quiet_at = shared.quiet_at.max(quiet_at);
+        shared.time_wait_end = shared.time_wait_end.max(time_wait_end);
         let is_first = !self.has_left.swap(true, Ordering::Relaxed);
         shared.busy -= usize::from(is_first);
-        let (busy, quiet_at) = (shared.busy, shared.quiet_at);
+        let (busy, time_wait_end) = (shared.busy, shared.time_wait_end);
         drop(shared);
         if busy == 0 && is_first {
             let others = self.others().filter_map(|index| self.all[index].upgrade());
-            others.for_each(|context| context.mailbox.send(Command::Review));
+            others.for_each(|context| context.mailbox.send(Command::CheckFinished));
         }
-        (busy == 0).then_some(quiet_at)
+        (busy == 0).then_some(time_wait_end)
     }
 
     /// Undoes [`ShardGroup::leave`].
@@ -86,24 +86,24 @@ impl ShardGroup {
 
     /// Forwards a datagram to the shard that owns it, or an UNKNOWN packet to all other shards.
     /// Returns true if the caller must not process it.
-    pub(crate) fn pass_on(&self, meta: &Meta, datagram: &[u8]) -> bool {
+    pub(crate) fn forward_datagram(&self, meta: &Meta, datagram: &[u8]) -> bool {
         let packet = || ForwardedPacket::Datagram {
             meta: *meta,
             bytes: datagram.into(),
         };
         let Some(byte) = steering_byte(datagram) else {
             if datagram.len() == UNKNOWN_LEN {
-                self.tell_others(packet);
+                self.broadcast(packet);
             }
             return false;
         };
         let owner = usize::from(byte) % self.all.len();
-        owner != self.own && self.tell(owner, packet(), false)
+        owner != self.own && self.send_to(owner, packet(), false)
     }
 
     /// Forwards an ICMP error. A quoted SYN identifies its shard, and other errors go to all
     /// shards.
-    pub(crate) fn pass_error(&self, to: SocketAddr, error: Icmp, quoted: &[u8]) {
+    pub(crate) fn forward_error(&self, to: SocketAddr, error: Icmp, quoted: &[u8]) {
         let packet = || ForwardedPacket::Error {
             to,
             error,
@@ -112,9 +112,9 @@ impl ShardGroup {
         match wire::quoted(quoted) {
             Some((Kind::Syn, ..)) => {
                 let own_id = quoted.get(24).copied().unwrap_or(0);
-                self.tell(usize::from(own_id) % self.all.len(), packet(), false);
+                self.send_to(usize::from(own_id) % self.all.len(), packet(), false);
             }
-            Some((kind, ..)) if kind.is_numbered() => self.tell_others(packet),
+            Some((kind, ..)) if kind.is_numbered() => self.broadcast(packet),
             _ => {}
         }
     }
@@ -123,19 +123,19 @@ impl ShardGroup {
         (0..self.all.len()).filter(|index| *index != self.own)
     }
 
-    fn tell_others(&self, packet: impl Fn() -> ForwardedPacket) {
+    fn broadcast(&self, packet: impl Fn() -> ForwardedPacket) {
         for index in self.others() {
-            self.tell(index, packet(), true);
+            self.send_to(index, packet(), true);
         }
     }
 
     /// Forwards a packet to one shard. Returns false if that shard has ended.
-    fn tell(&self, index: usize, packet: ForwardedPacket, is_for_all: bool) -> bool {
+    fn send_to(&self, index: usize, packet: ForwardedPacket, is_broadcast: bool) -> bool {
         let context = self.all[index]
             .upgrade()
             .filter(|context| !context.has_ended());
         if let Some(context) = &context {
-            context.mailbox.offer(packet, is_for_all);
+            context.mailbox.offer(packet, is_broadcast);
         }
         context.is_some()
     }

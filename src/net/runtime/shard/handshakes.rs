@@ -24,20 +24,20 @@ struct Entry {
 
 /// Whether another handshake may begin.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Room {
+pub(crate) enum Admission {
     Free,
     /// This handshake was evicted to make space, and the caller must abort it.
-    InsteadOf(Handle),
+    Evicted(Handle),
     /// The table is full. The client will retransmit.
-    None,
+    Full,
 }
 
 impl Handshakes {
     /// Finds space for a handshake. If the table is full, evicts the oldest one if it has stalled
     /// or its IP address holds more than half of the table.
-    pub(crate) fn make_room(&mut self, now: Time, ip: IpAddr) -> Room {
+    pub(crate) fn reserve(&mut self, now: Time, ip: IpAddr) -> Admission {
         if self.0.len() < TLS_HANDSHAKES_MAX {
-            return Room::Free;
+            return Admission::Free;
         }
         let oldest = &self.0[0];
         let is_greedy = || {
@@ -45,11 +45,11 @@ impl Handshakes {
             oldest.ip != ip && count > TLS_HANDSHAKES_MAX / 2
         };
         if now - oldest.began < STALLED_AFTER && !is_greedy() {
-            return Room::None;
+            return Admission::Full;
         }
         self.0
             .pop_front()
-            .map_or(Room::Free, |it| Room::InsteadOf(it.handle))
+            .map_or(Admission::Free, |it| Admission::Evicted(it.handle))
     }
 
     pub(crate) fn insert(&mut self, now: Time, ip: IpAddr, handle: Handle) {
@@ -86,17 +86,17 @@ mod tests {
             generation: 0,
         });
         for index in (0..).take(TLS_HANDSHAKES_MAX) {
-            assert_eq!(table.make_room(Time::ZERO, greedy), Room::Free);
+            assert_eq!(table.reserve(Time::ZERO, greedy), Admission::Free);
             table.insert(Time::ZERO, greedy, handle(index));
         }
-        assert_eq!(table.make_room(Time::ZERO, greedy), Room::None);
+        assert_eq!(table.reserve(Time::ZERO, greedy), Admission::Full);
         assert_eq!(
-            table.make_room(Time::ZERO, other),
-            Room::InsteadOf(handle(0))
+            table.reserve(Time::ZERO, other),
+            Admission::Evicted(handle(0))
         );
         table.insert(Time::ZERO, other, handle(5_000));
         let later = Time::ZERO + STALLED_AFTER;
-        assert_eq!(table.make_room(later, greedy), Room::InsteadOf(handle(1)));
+        assert_eq!(table.reserve(later, greedy), Admission::Evicted(handle(1)));
         assert!(table.remove(handle(2)) && !table.remove(handle(1)));
     }
 }

@@ -47,7 +47,7 @@ impl Shard {
             }
             let replaced = self.idle.tasks.enter(&registration.1, cx.waker());
             state.wake_idle_at = Some(state.wake_idle_at.map_or(deadline, |at| at.min(deadline)));
-            self.plan_housekeeping(&state);
+            self.schedule_housekeeping(&state);
             drop(state);
             drop(replaced);
             Poll::Pending

@@ -51,24 +51,25 @@ impl Shard {
 
     /// Whether closing the sockets now could lose data, a FIN or a reset.
     pub(crate) fn is_delivering(&self) -> bool {
-        let is_unacked = |conn: &SharedConnection| conn.ask(|it| !it.connection().is_all_acked());
-        self.any_connection(is_unacked) || self.lock().sockets.hold_any()
+        let is_unacked =
+            |conn: &SharedConnection| conn.inspect(|it| !it.connection().is_all_acked());
+        self.any_connection(is_unacked) || self.lock().sockets.has_queued_packets()
     }
 
     /// Makes the loop call `notify` once this disowned shard has no streams and nothing to deliver.
     pub(crate) fn notify_when_expendable(&self, notify: fn()) {
         self.on_expendable.get_or_init(|| notify);
-        self.plan_expendable_check();
+        self.schedule_expendable_check();
     }
 
-    pub(super) fn plan_expendable_check(&self) {
+    pub(super) fn schedule_expendable_check(&self) {
         if self.on_expendable.get().is_none() {
             return;
         }
         let mut state = self.lock();
         if !state.owned && state.check_expendable_at.is_none() {
             state.check_expendable_at = Some(state.now(clock::now()) + EXPENDABLE_CHECK_INTERVAL);
-            self.plan_housekeeping(&state);
+            self.schedule_housekeeping(&state);
         }
     }
 
@@ -78,7 +79,7 @@ impl Shard {
             return;
         }
         if self.is_delivering() {
-            self.plan_expendable_check();
+            self.schedule_expendable_check();
         } else if let Some(notify) = self.on_expendable.get() {
             notify();
         }
@@ -95,9 +96,9 @@ impl Shard {
             conn.with(|state, _| state.connection().fail(CloseReason::Ended));
         }
         let mut state = self.lock();
-        state.quiet_at = state.now(clock::now());
+        state.time_wait_end = state.now(clock::now());
         state.sockets.close_all(&self.context.registry);
         drop(state);
-        self.context.mailbox.send(Command::Review);
+        self.context.mailbox.send(Command::CheckFinished);
     }
 }

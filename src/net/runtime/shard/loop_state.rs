@@ -23,7 +23,7 @@ pub(crate) struct LoopState {
     /// A socket in `ready` got there by an event, so the poll will not report its datagrams again.
     pub(crate) has_consumed_event: bool,
     /// Sockets whose error queue may have entries.
-    pub(crate) erring: Vec<Arc<Udp>>,
+    pub(crate) with_errors: Vec<Arc<Udp>>,
     /// Sockets that have reported space in their send buffer.
     pub(crate) writable: Vec<Arc<Udp>>,
     /// Sockets whose queued packets are due for a retry.
@@ -31,7 +31,7 @@ pub(crate) struct LoopState {
     /// The last active socket, which busy polling reads directly.
     pub(crate) hot: Option<Arc<Udp>>,
     /// The number of consecutive iterations that read ready sockets without polling for events.
-    pub(crate) unasked: u32,
+    pub(crate) skipped_polls: u32,
     /// The flush list: connections that must be flushed before the loop sleeps.
     pub(crate) touched: VecDeque<Arc<SharedConnection>>,
     /// The number of connections added to the accept queue since its waiters were last woken.
@@ -55,11 +55,11 @@ impl LoopState {
             receiver: Receiver::new(),
             ready: VecDeque::new(),
             has_consumed_event: false,
-            erring: Vec::new(),
+            with_errors: Vec::new(),
             writable: Vec::new(),
             retries: Vec::new(),
             hot: None,
-            unasked: 0,
+            skipped_polls: 0,
             touched: VecDeque::new(),
             admitted: 0,
             overdue: Vec::new(),
@@ -74,7 +74,8 @@ impl LoopState {
     /// work undone or did not collect all events.
     pub(crate) fn has_more(&self) -> bool {
         let is_full = self.events.iter().nth(EVENTS_MAX - 1).is_some();
-        let is_left = !self.ready.is_empty() || !self.erring.is_empty() || !self.touched.is_empty();
-        is_full || is_left || self.unasked > 0
+        let is_left =
+            !self.ready.is_empty() || !self.with_errors.is_empty() || !self.touched.is_empty();
+        is_full || is_left || self.skipped_polls > 0
     }
 }

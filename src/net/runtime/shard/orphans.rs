@@ -52,12 +52,12 @@ impl SharedSocket {
 }
 
 impl Orphans {
-    /// Removes a closed connection, whose peer may need a reply until `quiet_at`.
-    pub(super) fn remove(&mut self, handle: Handle, quiet_at: Time) {
+    /// Removes a closed connection, whose peer may need a reply until `time_wait_end`.
+    pub(super) fn remove(&mut self, handle: Handle, time_wait_end: Time) {
         self.waiting.retain(|it| *it != handle);
         for socket in &mut self.shared {
             if socket.users.remove(&handle) {
-                socket.close_at = socket.close_at.max(quiet_at + UNUSED_LIFE);
+                socket.close_at = socket.close_at.max(time_wait_end + UNUSED_LIFE);
             }
         }
     }
@@ -150,7 +150,7 @@ impl Shard {
         // Any other failure to send the probe is treated as packet loss.
         if shared.send(now, &to, &state.reply) == Sent::Stalled {
             self.on_stall(state, now, &shared);
-            self.plan_housekeeping(state);
+            self.schedule_housekeeping(state);
         }
         true
     }
@@ -212,7 +212,7 @@ impl Shard {
         let token = state.sockets.reserve();
         let udp = Udp::open(&self.context.registry, token, &options);
         let udp = udp.ok().map(Arc::new);
-        state.sockets.settle(token, udp.as_ref());
+        state.sockets.finish_open(token, udp.as_ref());
         sockets.push(SharedSocket {
             udp: udp.clone()?,
             users: BTreeSet::from([conn.handle]),
@@ -224,5 +224,5 @@ impl Shard {
 
 /// Whether the connection's own socket has queued packets, or the connection waits for space in it.
 fn is_sending(conn: &SharedConnection, held: &ConnectionState) -> bool {
-    conn.udp().holds_any() || held.is_waiting_for_socket()
+    conn.udp().has_queued_packets() || held.is_waiting_for_socket()
 }

@@ -18,10 +18,7 @@ static ORIGIN: OnceLock<Instant> = OnceLock::new();
 
 /// Returns the current time, which is monotonic across all threads.
 #[cfg(not(model))]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this is the one place that reads a clock"
-)]
+#[expect(clippy::disallowed_methods, reason = "only this module reads a clock")]
 pub fn now() -> Time {
     let now = Instant::now();
     let origin = *ORIGIN.get_or_init(|| now);
@@ -63,10 +60,7 @@ pub fn boot() -> Time {
 
 /// Returns the time since the Unix epoch, unless the system's clock is before it. It can jump.
 #[cfg(not(model))]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this is the one place that reads a clock"
-)]
+#[expect(clippy::disallowed_methods, reason = "only this module reads a clock")]
 pub fn wall() -> Option<Duration> {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.ok()

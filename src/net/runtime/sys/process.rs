@@ -16,7 +16,7 @@ impl Process {
     /// Whether this value identifies an ancestor of the calling process, which is then a forked
     /// child.
     #[inline]
-    pub(crate) fn is_parent(&self) -> bool {
+    pub(crate) fn is_inherited(&self) -> bool {
         self.0.clone().detected_fork()
     }
 }
@@ -27,7 +27,7 @@ impl Process {
         Ok(Process())
     }
 
-    pub(crate) fn is_parent(&self) -> bool {
+    pub(crate) fn is_inherited(&self) -> bool {
         false
     }
 }

@@ -42,7 +42,7 @@ impl Slabs {
                 }
             }
         }
-        let slab = Arc::get_mut(&mut self.latest).expect("it is new, or was found free");
+        let slab = Arc::get_mut(&mut self.latest).expect("the slab is new or unreferenced");
         slab.space()
     }
 
@@ -82,10 +82,10 @@ mod tests {
         for (value, slab) in (0..).zip(&pinned) {
             assert!((**slab).as_ref() == vec![value; SLAB_BYTES]);
         }
-        let places: Vec<_> = pinned.iter().map(|slab| Arc::as_ptr(slab).addr()).collect();
+        let addresses: Vec<_> = pinned.iter().map(|slab| Arc::as_ptr(slab).addr()).collect();
         drop(pinned);
         slabs.space();
-        assert!(places.contains(&Arc::as_ptr(slabs.latest()).addr()));
+        assert!(addresses.contains(&Arc::as_ptr(slabs.latest()).addr()));
     }
 
     #[test]

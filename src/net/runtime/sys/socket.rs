@@ -112,7 +112,7 @@ pub(crate) enum SendFailure {
     Congested,
     /// The call reported an ICMP error about an earlier packet, perhaps to another peer, and sent
     /// nothing.
-    Poisoned,
+    EarlierIcmp,
     /// The datagrams exceed the interface's MTU. Trust this only if a retry fails too, because the
     /// first error may come from an ICMP message, which can be forged.
     TooLarge,
@@ -120,7 +120,7 @@ pub(crate) enum SendFailure {
     Offload,
     /// This host has no route to the peer, or has lost the socket's address. Trust this only if a
     /// retry fails too, because the first error may come from an ICMP message.
-    Away,
+    NoRoute,
     /// Any other error, which is treated as packet loss.
     Lost,
 }
@@ -137,12 +137,12 @@ impl SendFailure {
             InvalidInput if batch => return SendFailure::Offload,
             // Linux returns EINVAL if the host has lost the IPv4 address of a connected socket.
             InvalidInput | AddrNotAvailable | NetworkDown | NetworkUnreachable
-            | HostUnreachable => return SendFailure::Away,
+            | HostUnreachable => return SendFailure::NoRoute,
             _ => {}
         }
         match error.raw_os_error() {
             Some(code) if code == codes::EMSGSIZE => SendFailure::TooLarge,
-            _ if is_packet_error(error) => SendFailure::Poisoned,
+            _ if is_icmp_error(error) => SendFailure::EarlierIcmp,
             Some(code) if code == codes::ENOBUFS => SendFailure::Congested,
             Some(code) if code == codes::EIO && batch => SendFailure::Offload,
             _ => SendFailure::Lost,
@@ -152,7 +152,7 @@ impl SendFailure {
 
 /// Whether an error reports an ICMP message about an earlier packet, so that repeating the call may
 /// succeed. Linux has more such errors than `io::ErrorKind` has variants.
-pub(crate) fn is_packet_error(error: &io::Error) -> bool {
+pub(crate) fn is_icmp_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable};
     let kinds = [
         ConnectionRefused,
@@ -161,7 +161,7 @@ pub(crate) fn is_packet_error(error: &io::Error) -> bool {
         NetworkUnreachable,
     ];
     let code = error.raw_os_error();
-    kinds.contains(&error.kind()) || code.is_some_and(|code| codes::NEWS.contains(&code))
+    kinds.contains(&error.kind()) || code.is_some_and(|code| codes::ICMP_ERRORS.contains(&code))
 }
 
 #[cfg(all(unix, not(model)))]
@@ -169,7 +169,7 @@ mod codes {
     pub(super) use libc::{EIO, EMSGSIZE, ENOBUFS};
 
     /// The errors caused by ICMP messages that `io::ErrorKind` does not identify.
-    pub(super) const NEWS: &[i32] = &[
+    pub(super) const ICMP_ERRORS: &[i32] = &[
         EMSGSIZE,
         libc::EPROTO,
         libc::ENOPROTOOPT,
@@ -187,7 +187,7 @@ mod codes {
     pub(super) const EMSGSIZE: i32 = 10_040;
     /// The errors caused by ICMP messages: `WSAEMSGSIZE`, `WSAENETRESET` (an expired TTL) and
     /// `WSAEHOSTDOWN`.
-    pub(super) const NEWS: &[i32] = &[EMSGSIZE, 10_052, 10_064];
+    pub(super) const ICMP_ERRORS: &[i32] = &[EMSGSIZE, 10_052, 10_064];
     pub(super) const ENOBUFS: i32 = 10_055;
     pub(super) const EIO: i32 = 5;
 }
@@ -201,8 +201,8 @@ pub(crate) struct SocketOptions {
     pub(crate) peer: Option<SocketAddr>,
     /// The requested size of the kernel's send and receive buffers, in bytes.
     pub(crate) buffer: usize,
-    /// Whether to set `SO_REUSEPORT` and join sockets on this address. See [`Socket::let_in`].
-    pub(crate) joins: bool,
+    /// Whether to join other sockets on this address. See [`Socket::enable_reuse_port`].
+    pub(crate) reuse_port: bool,
     /// The network namespace of the thread that opens it.
     pub(crate) namespace: Namespace,
     /// Whether the application chose the address, device or TOS, so the socket must not be
@@ -217,7 +217,7 @@ impl SocketOptions {
             bind,
             peer: None,
             buffer,
-            joins: false,
+            reuse_port: false,
             namespace: Namespace::current(),
             is_pinned: false,
         }
@@ -238,7 +238,7 @@ impl Socket {
     ///
     /// # Errors
     /// Always `Unsupported`, because only Linux lets a program choose which socket gets a packet.
-    pub(crate) fn let_in(&self) -> io::Result<()> {
+    pub(crate) fn enable_reuse_port(&self) -> io::Result<()> {
         let text = "several shards of an endpoint need Linux";
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
     }
@@ -246,9 +246,9 @@ impl Socket {
     /// Would make the kernel deliver each packet to the socket of its shard.
     ///
     /// # Errors
-    /// As [`Socket::let_in`].
+    /// As [`Socket::enable_reuse_port`].
     pub(crate) fn steer(&self, _count: usize) -> io::Result<()> {
-        self.let_in()
+        self.enable_reuse_port()
     }
 }
 

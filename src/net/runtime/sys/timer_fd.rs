@@ -19,7 +19,7 @@ use super::{Interest, Registry, Token};
 const TIMER: Token = Token(usize::MAX);
 /// The longest timer duration, because `time_t` may have 32 bits. Later deadlines take several
 /// steps.
-const FURTHEST: Duration = Duration::from_secs(86_400);
+const DURATION_MAX: Duration = Duration::from_secs(86_400);
 
 /// The timer of one shard.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl TimerFd {
         if now < self.at && self.at <= until {
             return true;
         }
-        let after = (until - now).min(FURTHEST);
+        let after = (until - now).min(DURATION_MAX);
         let once = Expiration::OneShot(TimeSpec::from_duration(after));
         let is_set = self.timer.set(once, TimerSetTimeFlags::empty()).is_ok();
         if is_set {
@@ -73,13 +73,13 @@ mod tests {
     #[test]
     fn timer_fires_at_earliest_deadline_and_rearms() {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
-        let mut alarm = TimerFd::new(poll.registry()).unwrap();
+        let mut timer = TimerFd::new(poll.registry()).unwrap();
         for _ in 0..3 {
             let now = clock::now();
             let soon = now + Duration::from_micros(300);
-            assert!(!alarm.set(now, now), "nobody sleeps for what is due");
-            assert!(alarm.set(now, Time::MAX) && alarm.set(now, soon) && alarm.set(now, Time::MAX));
-            assert_eq!(alarm.at, soon);
+            assert!(!timer.set(now, now), "an expired deadline is not armed");
+            assert!(timer.set(now, Time::MAX) && timer.set(now, soon) && timer.set(now, Time::MAX));
+            assert_eq!(timer.at, soon);
             poll.poll(&mut events, None).unwrap();
             assert!(clock::now() >= soon);
         }

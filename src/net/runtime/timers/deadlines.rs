@@ -11,7 +11,7 @@ use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
 
 /// The number of stale entries that is always tolerated. Rebuilding for fewer is not worth it.
-const RUBBISH_MIN: usize = 64;
+const STALE_MIN: usize = 64;
 /// The most outdated entries that one call of `pop_due` handles before they expire.
 const AHEAD_MAX: usize = 64;
 
@@ -126,7 +126,7 @@ impl Deadlines {
 
     /// Rebuilds the heap if more than half of its entries are stale.
     fn sweep(&mut self) {
-        if self.heap.len() <= 2 * self.live + RUBBISH_MIN {
+        if self.heap.len() <= 2 * self.live + STALE_MIN {
             return;
         }
         let slots = &self.slots;
@@ -135,7 +135,7 @@ impl Deadlines {
             slot.generation == handle.generation && slot.armed == *at
         });
         // Leave room to reach the next rebuild without growing.
-        self.heap.shrink_to(2 * (2 * self.live + RUBBISH_MIN));
+        self.heap.shrink_to(2 * (2 * self.live + STALE_MIN));
     }
 }
 
@@ -220,8 +220,8 @@ mod tests {
         for micros in (0..100_000).rev() {
             deadlines.set(handle(0), Some(Time::from_micros(micros)));
         }
-        assert!(deadlines.heap.len() <= 2 + RUBBISH_MIN);
-        assert!(deadlines.heap.capacity() <= 4 * (2 + RUBBISH_MIN));
+        assert!(deadlines.heap.len() <= 2 + STALE_MIN);
+        assert!(deadlines.heap.capacity() <= 4 * (2 + STALE_MIN));
     }
 
     #[derive(Clone, Debug)]

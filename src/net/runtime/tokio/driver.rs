@@ -77,7 +77,7 @@ pub(crate) fn common() -> io::Result<Arc<Shard>> {
     };
     let id = handle.id();
     let mut known = lock(&COMMON);
-    known.retain(|(_, shard)| is_driven(shard));
+    known.retain(|(_, shard)| is_task_driven(shard));
     let found = known.iter().find(|(of, _)| *of == id);
     if let Some(shard) = found.and_then(|(.., shard)| shard.upgrade()) {
         return Ok(shard);
@@ -89,9 +89,9 @@ pub(crate) fn common() -> io::Result<Arc<Shard>> {
     Ok(shard)
 }
 
-fn is_driven(shard: &Weak<Shard>) -> bool {
+fn is_task_driven(shard: &Weak<Shard>) -> bool {
     let shard = shard.upgrade().filter(|shard| !shard.is_inherited());
-    shard.is_some_and(|it| it.driver_lock.is_driven() && !it.context.has_ended())
+    shard.is_some_and(|it| it.driver_lock.is_task_driven() && !it.context.has_ended())
 }
 
 /// Creates a shard and its driver task, without spawning the task.
@@ -135,7 +135,7 @@ struct Driver {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum PollScope {
     /// All sockets, in a full iteration.
-    Whole,
+    All,
     /// The last active socket first. A full iteration follows unless that has data for a task.
     HotFirst,
     /// Only the last active socket, while busy-polling.
@@ -165,7 +165,7 @@ impl Driver {
             shared: shard.task.get_or_init(Arc::default).clone(),
             has_other_workers: Handle::current().metrics().num_workers() > 1,
             owner,
-            due: Some(PollScope::Whole),
+            due: Some(PollScope::All),
             spin: TaskSpin::new(),
             watch: Watch::new(shard, serve)?,
         })
@@ -217,9 +217,9 @@ impl Driver {
             self.due = match advance {
                 Advance::Ended => return Poll::Ready(()),
                 Advance::Idle if !is_loaded => None,
-                Advance::Idle | Advance::Busy => Some(PollScope::Whole),
+                Advance::Idle | Advance::Busy => Some(PollScope::All),
             };
-            if self.watches(found) {
+            if self.keeps_spinning(found) {
                 self.due = Some(PollScope::HotOnly);
             }
             if self.due.is_some() {
@@ -236,7 +236,7 @@ impl Driver {
     }
 
     /// Records the result of a poll, and returns whether to continue busy-polling.
-    fn watches(&mut self, found: HotPoll) -> bool {
+    fn keeps_spinning(&mut self, found: HotPoll) -> bool {
         let now = clock::now();
         match found {
             HotPoll::Nothing => {}
@@ -246,7 +246,7 @@ impl Driver {
                 return false;
             }
         }
-        self.due.is_none() && self.spin.goes_on(now)
+        self.due.is_none() && self.spin.should_continue(now)
     }
 }
 
@@ -262,7 +262,7 @@ impl Drop for Driver {
         if self.owner == ShardOwner::Runtime {
             self.shard.disown();
         }
-        if self.shard.review() {
+        if self.shard.check_finished() {
             self.shard.end();
         } else if let Err(error) = thread::serve(&self.shard) {
             tracing::warn!(%error, "cannot start a thread for the streams of a dropped runtime");
@@ -286,9 +286,9 @@ enum Advance {
 /// Runs the loop without blocking, if the shard has a driver task and the driver lock is free. This
 /// lets an application task read data that is still in a socket.
 pub(crate) fn poll_now(shard: &Arc<Shard>) {
-    let advance = || advance(shard, PollScope::Whole, Yielding::Avoided).0;
-    if shard.driver_lock.is_driven() && advance() == Advance::Busy {
-        shard.context.mailbox.ring();
+    let advance = || advance(shard, PollScope::All, Yielding::Avoided).0;
+    if shard.driver_lock.is_task_driven() && advance() == Advance::Busy {
+        shard.context.mailbox.force_wake();
     }
 }
 
@@ -296,11 +296,11 @@ pub(crate) fn poll_now(shard: &Arc<Shard>) {
 fn serve(shard: &Arc<Shard>) -> bool {
     // Deliver the deferred wakeups first, because the worker that holds them may be blocked.
     shard.task.get().inspect(|task| task.wake_by_ref());
-    let Some(loop_state) = shard.driver_lock.take_for_driver() else {
+    let Some(loop_state) = shard.driver_lock.take_for_task() else {
         return false;
     };
     if run_iterations(shard, loop_state) == Advance::Busy {
-        shard.context.mailbox.ring();
+        shard.context.mailbox.force_wake();
     }
     true
 }
@@ -309,27 +309,31 @@ fn serve(shard: &Arc<Shard>) -> bool {
 /// polls find nothing.
 pub(crate) fn is_poll_due(shard: &Shard) -> bool {
     shard.task.get().is_some_and(|task| {
-        let dry = task.empty_polls.load(Ordering::Relaxed);
+        let empty_polls = task.empty_polls.load(Ordering::Relaxed);
         // Under load, receiving more would only lengthen the runtime's queue.
         !task.is_loaded.load(Ordering::Relaxed)
-            && (dry < EMPTY_POLLS_MAX || dry % EMPTY_POLLS_PAUSE == 0)
+            && (empty_polls < EMPTY_POLLS_MAX || empty_polls % EMPTY_POLLS_PAUSE == 0)
     })
 }
 
 /// Records whether an application task found data by polling the sockets, or has to wait.
 pub(crate) fn on_poll(shard: &Shard, has_found: bool) {
     if let Some(task) = shard.task.get() {
-        let dry = task.empty_polls.load(Ordering::Relaxed);
-        let dry = if has_found { 0 } else { dry.wrapping_add(1) };
-        task.empty_polls.store(dry, Ordering::Relaxed);
+        let empty_polls = task.empty_polls.load(Ordering::Relaxed);
+        let empty_polls = if has_found {
+            0
+        } else {
+            empty_polls.wrapping_add(1)
+        };
+        task.empty_polls.store(empty_polls, Ordering::Relaxed);
     }
 }
 
 /// Runs the loop without blocking. Also returns what the last active socket yielded, if `scope`
 /// reads that first.
 fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance, HotPoll) {
-    let Some(mut loop_state) = shard.driver_lock.take_for_driver() else {
-        let is_over = shard.context.has_ended() || !shard.driver_lock.is_driven();
+    let Some(mut loop_state) = shard.driver_lock.take_for_task() else {
+        let is_over = shard.context.has_ended() || !shard.driver_lock.is_task_driven();
         let advance = if is_over {
             Advance::Ended
         } else {
@@ -338,11 +342,11 @@ fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance
         return (advance, HotPoll::Nothing);
     };
     let mut found = HotPoll::Nothing;
-    if scope != PollScope::Whole {
-        let glanced = catch_unwind(AssertUnwindSafe(|| {
+    if scope != PollScope::All {
+        let polled = catch_unwind(AssertUnwindSafe(|| {
             EventLoop::new(shard, &mut loop_state).poll_hot(yielding == Yielding::Free)
         }));
-        let Ok((Flow::Continue, poll_hot)) = glanced else {
+        let Ok((Flow::Continue, poll_hot)) = polled else {
             return (stop(shard, loop_state), found);
         };
         found = poll_hot;
@@ -350,9 +354,9 @@ fn advance(shard: &Arc<Shard>, scope: PollScope, yielding: Yielding) -> (Advance
         if has_data || (scope == PollScope::HotOnly && found == HotPoll::Nothing) {
             // Let the reader run first. The rest of the work is done while its response is in
             // flight.
-            let was_missed = shard.driver_lock.give_back_by_driver(loop_state);
-            let goes_on = has_data || was_missed;
-            let advance = if goes_on {
+            let was_missed = shard.driver_lock.release_from_task(loop_state);
+            let should_continue = has_data || was_missed;
+            let advance = if should_continue {
                 Advance::Busy
             } else {
                 Advance::Idle
@@ -367,14 +371,14 @@ fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance
     loop_state.served = 0;
     for _ in 0..ITERATIONS_PER_POLL {
         // Neither sleep nor busy-poll here, because the reactor does the waiting.
-        let mut passing = WaitOptions {
+        let mut options = WaitOptions {
             limit: Some(Time::ZERO),
             ..WaitOptions::default()
         };
-        let turned = catch_unwind(AssertUnwindSafe(|| {
-            EventLoop::new(shard, &mut loop_state).iterate(&mut passing)
+        let iterated = catch_unwind(AssertUnwindSafe(|| {
+            EventLoop::new(shard, &mut loop_state).iterate(&mut options)
         }));
-        if !matches!(turned, Ok(Ok(Flow::Continue))) {
+        if !matches!(iterated, Ok(Ok(Flow::Continue))) {
             return stop(shard, loop_state);
         }
         if !loop_state.has_more() || loop_state.served >= CONNECTIONS_PER_ITERATION {
@@ -382,7 +386,7 @@ fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance
         }
     }
     let has_more = loop_state.has_more() || !EventLoop::new(shard, &mut loop_state).arm_timer();
-    let was_missed = shard.driver_lock.give_back_by_driver(loop_state);
+    let was_missed = shard.driver_lock.release_from_task(loop_state);
     if has_more || was_missed {
         Advance::Busy
     } else {

@@ -109,7 +109,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        if !self.fallback.process.is_parent() {
+        if !self.fallback.process.is_inherited() {
             self.fallback.send(Message::Remove(self.key));
         }
     }
@@ -118,7 +118,7 @@ impl Drop for Watch {
 impl Fallback {
     fn of_process(serve: Serve) -> io::Result<Arc<Fallback>> {
         let mut known = lock(&FALLBACK);
-        if let Some(fallback) = known.as_ref().filter(|it| !it.process.is_parent()) {
+        if let Some(fallback) = known.as_ref().filter(|it| !it.process.is_inherited()) {
             return Ok(fallback.clone());
         }
         let fallback = Arc::new(Fallback {
@@ -251,8 +251,9 @@ impl Worker {
         let Some(entry) = self.entries.get_mut(&key) else {
             return;
         };
-        let is_driven = |it: &Arc<Shard>| it.driver_lock.is_driven() && !it.context.has_ended();
-        let Some(shard) = entry.shard.upgrade().filter(is_driven) else {
+        let is_task_driven =
+            |it: &Arc<Shard>| it.driver_lock.is_task_driven() && !it.context.has_ended();
+        let Some(shard) = entry.shard.upgrade().filter(is_task_driven) else {
             return;
         };
         // A waker that panics must not stop the service of other shards.

@@ -39,7 +39,7 @@ impl Registration {
     /// If the current runtime has no reactor.
     #[expect(
         deprecated,
-        reason = "its successor is unsafe to call; an owned descriptor keeps what that one asks for"
+        reason = "the replacement is unsafe, and an owned descriptor already meets its contract"
     )]
     pub(super) fn new(registry: &Arc<Registry>) -> io::Result<Self> {
         let outer = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use crate::runtime::sys::clock;
 
 /// The shortest timer duration, because a duration of zero would disarm the timer.
-const SOONEST: Duration = Duration::from_nanos(1);
+const DURATION_MIN: Duration = Duration::from_nanos(1);
 
 /// A reusable timer.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl Sleep {
             return Poll::Pending;
         }
         if self.timer.as_ref().is_none_or(|(at, _)| *at != until) {
-            self.timer = Some((until, ring_at(until)?));
+            self.timer = Some((until, timer_at(until)?));
         }
         let Some((_, timer)) = &self.timer else {
             return Poll::Pending;
@@ -48,12 +48,12 @@ impl Sleep {
 
 #[expect(
     deprecated,
-    reason = "its successor is unsafe to call; an owned descriptor keeps what that one asks for"
+    reason = "the replacement is unsafe, and an owned descriptor already meets its contract"
 )]
-fn ring_at(until: Time) -> io::Result<AsyncFd<OwnedFd>> {
+fn timer_at(until: Time) -> io::Result<AsyncFd<OwnedFd>> {
     let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
     let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?;
-    let after = TimeSpec::from_duration((until - clock::now()).max(SOONEST));
+    let after = TimeSpec::from_duration((until - clock::now()).max(DURATION_MIN));
     timer.set(Expiration::OneShot(after), TimerSetTimeFlags::empty())?;
     AsyncFd::with_interest(timer.into(), Interest::READABLE)
 }

@@ -9,7 +9,7 @@ const KEPT_MAX: usize = 4;
 
 /// A pool of batches.
 #[derive(Debug, Default)]
-#[expect(clippy::vec_box, reason = "they change hands at every drain")]
+#[expect(clippy::vec_box, reason = "a batch is moved in and out at every flush")]
 pub(crate) struct Batches(Mutex<Vec<Box<Batch>>>);
 
 impl Batches {

@@ -31,7 +31,7 @@ const ALLOWANCE: u64 = 32 << 10;
 const LEASE: Duration = Duration::from_millis(20);
 /// A sender with at least this RTT is exempt, because its data in flight is mostly in the network
 /// and not in the socket buffer.
-const NEAR_RTT: Duration = Inflow::NEAR_RTT;
+const LOW_RTT: Duration = Inflow::NEAR_RTT;
 /// A busy machine can inflate a low RTT up to this. Such a path is measured again before it is
 /// exempted.
 const DOUBTFUL_RTT: Duration = Duration::from_millis(30);
@@ -70,15 +70,15 @@ pub(crate) struct Share {
     /// The size of the last grant.
     granted: u64,
     expires: Time,
-    place: Place,
+    queue_state: QueueState,
     rtt_probes: u8,
     probed_at: Time,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Place {
+enum QueueState {
     #[default]
-    Outside,
+    NotQueued,
     Queued,
     /// The connection has left the queue, and a grant is reserved for it.
     Admitted,
@@ -92,12 +92,12 @@ pub(crate) struct Grant(());
 impl Share {
     /// Accepts a grant. [`SharedCredit::update`] must follow.
     pub(crate) fn admit(&mut self, _grant: Grant) {
-        self.place = Place::Admitted;
+        self.queue_state = QueueState::Admitted;
     }
 
     /// Whether the share has no limit and is not queued, and so may be dropped.
     pub(crate) fn is_unused(&self) -> bool {
-        self.limit == 0 && self.charged == 0 && self.place == Place::Outside
+        self.limit == 0 && self.charged == 0 && self.queue_state == QueueState::NotQueued
     }
 
     /// Returns the time by which [`SharedCredit::update`] must be called again.
@@ -115,12 +115,12 @@ impl Share {
     }
 
     fn is_in_doubt(&self, inflow: Inflow) -> bool {
-        let doubtful = NEAR_RTT..DOUBTFUL_RTT;
+        let doubtful = LOW_RTT..DOUBTFUL_RTT;
         self.rtt_probes < RTT_PROBES && inflow.min_rtt.is_none_or(|rtt| doubtful.contains(&rtt))
     }
 
-    fn takes_turns(&self, inflow: Inflow) -> bool {
-        inflow.min_rtt.is_some_and(|rtt| rtt < NEAR_RTT) || self.is_in_doubt(inflow)
+    fn is_limited(&self, inflow: Inflow) -> bool {
+        inflow.min_rtt.is_some_and(|rtt| rtt < LOW_RTT) || self.is_in_doubt(inflow)
     }
 
     fn grant(&mut self, now: Time, inflow: Inflow, bytes: u64) {
@@ -159,7 +159,7 @@ impl<W> SharedCredit<W> {
     }
 
     /// Returns the size of a grant while others wait.
-    fn turn(&self) -> u64 {
+    fn grant_size(&self) -> u64 {
         (self.pool / 2).clamp(GRANT_MIN, GRANT_MAX)
     }
 
@@ -173,19 +173,19 @@ impl<W> SharedCredit<W> {
         inflow: Option<Inflow>,
     ) -> Option<u64> {
         let mut state = lock(&self.state);
-        let reserved = match share.place {
-            Place::Admitted => {
-                share.place = Place::Outside;
-                Some(self.turn())
+        let reserved = match share.queue_state {
+            QueueState::Admitted => {
+                share.queue_state = QueueState::NotQueued;
+                Some(self.grant_size())
             }
-            Place::Outside | Place::Queued => None,
+            QueueState::NotQueued | QueueState::Queued => None,
         };
         state.charged -= share.charged + reserved.unwrap_or(0);
         if state.queue.is_empty() && now - state.contended_at >= LIFT_AFTER {
             self.is_active.store(false, Ordering::Release);
         }
         let is_active = self.is_active();
-        let Some(inflow) = inflow.filter(|it| is_active && share.takes_turns(*it)) else {
+        let Some(inflow) = inflow.filter(|it| is_active && share.is_limited(*it)) else {
             (share.limit, share.charged) = (0, 0);
             return None;
         };
@@ -201,13 +201,13 @@ impl<W> SharedCredit<W> {
             (share.limit, share.charged) = (inflow.received + ALLOWANCE, 0);
         } else if let Some(bytes) = reserved {
             share.grant(now, inflow, bytes);
-        } else if is_short && share.place == Place::Outside {
+        } else if is_short && share.queue_state == QueueState::NotQueued {
             let free = self.pool.saturating_sub(state.charged);
-            if state.queue.is_empty() && free >= self.turn() {
+            if state.queue.is_empty() && free >= self.grant_size() {
                 share.grant(now, inflow, free);
             } else {
                 state.queue.push_back(Arc::downgrade(waiter));
-                share.place = Place::Queued;
+                share.queue_state = QueueState::Queued;
             }
         }
         state.charged += share.charged;
@@ -221,11 +221,11 @@ impl<W> SharedCredit<W> {
             return None;
         }
         let mut state = lock(&self.state);
-        if state.charged + self.turn() > self.pool {
+        if state.charged + self.grant_size() > self.pool {
             return None;
         }
         let waiter = std::iter::from_fn(|| state.queue.pop_front()).find_map(|it| it.upgrade())?;
-        state.charged += self.turn();
+        state.charged += self.grant_size();
         state.contended_at = state.contended_at.max(now);
         Some((waiter, Grant(())))
     }

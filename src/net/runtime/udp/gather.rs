@@ -20,13 +20,13 @@ impl<W> UdpIo<W> {
         payload: impl Iterator<Item = &'p [u8]>,
     ) -> bool {
         let (mut slices, mut count) = ([IoSlice::new(header); SLICES_MAX], 1);
-        for piece in payload {
+        for chunk in payload {
             let Some(slice) = slices.get_mut(count) else {
                 return false;
             };
-            (*slice, count) = (IoSlice::new(piece), count + 1);
+            (*slice, count) = (IoSlice::new(chunk), count + 1);
         }
-        let (to, socket) = (self.addressed(to), self.read_socket());
+        let (to, socket) = (self.with_needed_source(to), self.read_socket());
         socket
             .as_ref()
             .is_some_and(|socket| socket.gather(&to, &slices[..count]))

@@ -13,9 +13,9 @@ use super::UdpIo;
 use crate::runtime::sys::{Registry, Token};
 
 /// The minimum time that a socket stays open after its last connection.
-const REST: Duration = Duration::from_millis(20);
+const CLOSE_DELAY: Duration = Duration::from_millis(20);
 
-/// How many times a socket with queued packets postpones closing by [`REST`]: one second in all.
+/// How many times queued packets may postpone a close by [`CLOSE_DELAY`]: one second in all.
 const DELAYS_MAX: u8 = 50;
 
 /// A socket's closing time, its index, and how many times the close was postponed.
@@ -52,7 +52,7 @@ impl<W> SocketPool<W> {
 
     /// Stores the socket for a reserved token, or frees the token if the socket could not be
     /// opened.
-    pub(crate) fn settle(&mut self, token: Token, udp: Option<&Arc<UdpIo<W>>>) {
+    pub(crate) fn finish_open(&mut self, token: Token, udp: Option<&Arc<UdpIo<W>>>) {
         let index = token.0 - 1;
         match udp {
             Some(udp) => self.open[index] = Some(udp.clone()),
@@ -66,9 +66,9 @@ impl<W> SocketPool<W> {
     }
 
     /// Schedules a socket to close after its last connection, whose peer may need a reply until
-    /// `quiet_at`.
-    pub(crate) fn retire(&mut self, now: Time, udp: &UdpIo<W>, quiet_at: Time) {
-        let at = quiet_at.max(now + REST).next_millisecond();
+    /// `time_wait_end`.
+    pub(crate) fn retire(&mut self, now: Time, udp: &UdpIo<W>, time_wait_end: Time) {
+        let at = time_wait_end.max(now + CLOSE_DELAY).next_millisecond();
         self.closing.push(Reverse((at, udp.token.0 - 1, 0)));
     }
 
@@ -93,7 +93,7 @@ impl<W> SocketPool<W> {
                 break;
             };
             match &self.open[index] {
-                Some(udp) if !udp.single || udp.holds_any() => kept.push(entry),
+                Some(udp) if !udp.single || udp.has_queued_packets() => kept.push(entry),
                 _ => self.close_at(registry, index),
             }
         }
@@ -116,9 +116,10 @@ impl<W> SocketPool<W> {
                 break;
             };
             let udp = self.open[index].as_ref();
-            if delays < DELAYS_MAX && udp.is_some_and(|udp| udp.holds_any()) {
+            if delays < DELAYS_MAX && udp.is_some_and(|udp| udp.has_queued_packets()) {
                 // A final packet, such as a reset, is still queued.
-                self.closing.push(Reverse((now + REST, index, delays + 1)));
+                self.closing
+                    .push(Reverse((now + CLOSE_DELAY, index, delays + 1)));
             } else {
                 self.close_at(registry, index);
             }
@@ -145,8 +146,11 @@ impl<W> SocketPool<W> {
     }
 
     /// Whether any socket has packets queued because of backpressure.
-    pub(crate) fn hold_any(&self) -> bool {
-        self.open.iter().flatten().any(|udp| udp.holds_any())
+    pub(crate) fn has_queued_packets(&self) -> bool {
+        self.open
+            .iter()
+            .flatten()
+            .any(|udp| udp.has_queued_packets())
     }
 
     /// Whether all sockets are closed.
@@ -187,7 +191,7 @@ mod tests {
         fn open(&mut self) -> Arc<UdpIo<()>> {
             let token = self.sockets.reserve();
             let udp = Arc::new(UdpIo::open(&self.registry, token, &self.options).unwrap());
-            self.sockets.settle(token, Some(&udp));
+            self.sockets.finish_open(token, Some(&udp));
             udp
         }
     }
@@ -199,8 +203,8 @@ mod tests {
         rig.sockets.retire(NOW, &udp, NOW);
         rig.sockets.expire(NOW, &rig.registry);
         assert!(udp.ttl().is_ok(), "late packets are still answered");
-        assert_eq!(rig.sockets.deadline(), Some(NOW + REST));
-        rig.sockets.expire(NOW + REST, &rig.registry);
+        assert_eq!(rig.sockets.deadline(), Some(NOW + CLOSE_DELAY));
+        rig.sockets.expire(NOW + CLOSE_DELAY, &rig.registry);
         assert!(rig.sockets.is_empty() && udp.ttl().is_err());
     }
 
@@ -214,10 +218,10 @@ mod tests {
         for _ in 0..DELAYS_MAX {
             now = rig.sockets.deadline().unwrap();
             rig.sockets.expire(now, &rig.registry);
-            assert!(udp.ttl().is_ok(), "it is open");
+            assert!(udp.ttl().is_ok(), "the socket is still open");
         }
-        assert_eq!(now, NOW + REST * u32::from(DELAYS_MAX));
-        rig.sockets.expire(now + REST, &rig.registry);
+        assert_eq!(now, NOW + CLOSE_DELAY * u32::from(DELAYS_MAX));
+        rig.sockets.expire(now + CLOSE_DELAY, &rig.registry);
         assert!(rig.sockets.is_empty() && udp.ttl().is_err());
     }
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use aqueduct_proto::time::Time;
 
-use super::{Hindrance, UdpIo, Unsent};
+use super::{StopReason, UdpIo, Unsent};
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
 /// Retries without progress after which a batch is treated as lost. A virtual device whose other
@@ -25,17 +25,17 @@ const REFUSALS_MAX: usize = 8;
 pub(super) struct RetryQueue<W> {
     /// Whether the socket counts as congested. It can be read without the lock.
     any: AtomicBool,
-    rows: Mutex<VecDeque<Retry<W>>>,
+    entries: Mutex<VecDeque<Retry<W>>>,
     /// Whether the shard has scheduled a retry. Guarded by the shard's lock.
-    is_planned: AtomicBool,
+    is_scheduled: AtomicBool,
 }
 
 impl<W> Default for RetryQueue<W> {
     fn default() -> Self {
         RetryQueue {
             any: AtomicBool::default(),
-            rows: Mutex::default(),
-            is_planned: AtomicBool::default(),
+            entries: Mutex::default(),
+            is_scheduled: AtomicBool::default(),
         }
     }
 }
@@ -56,9 +56,9 @@ impl<W> RetryQueue<W> {
     }
 
     pub(super) fn clear(&self) {
-        let rows = std::mem::take(&mut *lock(&self.rows));
+        let entries = std::mem::take(&mut *lock(&self.entries));
         self.any.store(false, Ordering::Release);
-        drop(rows);
+        drop(entries);
     }
 }
 
@@ -69,21 +69,21 @@ impl<W> UdpIo<W> {
     }
 
     /// Records whether a retry is scheduled, and returns the previous value.
-    pub(crate) fn plan_retry(&self, is_planned: bool) -> bool {
+    pub(crate) fn set_retry_scheduled(&self, is_scheduled: bool) -> bool {
         self.retry_queue
-            .is_planned
-            .swap(is_planned, Ordering::Relaxed)
+            .is_scheduled
+            .swap(is_scheduled, Ordering::Relaxed)
     }
 
     /// Queues packets that a device queue has refused. Their connection must not send until
     /// [`UdpIo::retry`] returns it.
     pub(crate) fn hold(&self, unsent: Unsent, waiter: Option<&Arc<W>>) {
-        let mut rows = lock(&self.retry_queue.rows);
+        let mut entries = lock(&self.retry_queue.entries);
         if self.read_socket().is_none() {
             // The socket was closed meanwhile, so a queued packet would never be retried.
             return;
         }
-        rows.push_back(Retry {
+        entries.push_back(Retry {
             unsent,
             waiter: waiter.cloned(),
             tries: 0,
@@ -96,12 +96,12 @@ impl<W> UdpIo<W> {
     /// packets.
     pub(crate) fn retry(&self, now: Time) -> Vec<Arc<W>> {
         let (mut freed, mut refusals) = (Vec::new(), 0);
-        let mut left = std::mem::take(&mut *lock(&self.retry_queue.rows));
+        let mut left = std::mem::take(&mut *lock(&self.retry_queue.entries));
         for _ in 0..left.len() {
             let Some(mut retry) = left.pop_front() else {
                 break;
             };
-            if self.is_over(now, &mut retry, &mut refusals) {
+            if self.retry_one(now, &mut retry, &mut refusals) {
                 freed.extend(retry.waiter);
             } else {
                 left.push_back(retry);
@@ -110,27 +110,27 @@ impl<W> UdpIo<W> {
                 break;
             }
         }
-        let mut rows = lock(&self.retry_queue.rows);
-        left.append(&mut rows);
-        *rows = left;
-        let any = !rows.is_empty() || !freed.is_empty();
+        let mut entries = lock(&self.retry_queue.entries);
+        left.append(&mut entries);
+        *entries = left;
+        let any = !entries.is_empty() || !freed.is_empty();
         self.retry_queue.any.store(any, Ordering::Release);
         freed
     }
 
     /// Retries one batch. Returns true if it has now been sent, or is treated as lost.
-    fn is_over(&self, now: Time, retry: &mut Retry<W>, refusals: &mut usize) -> bool {
+    fn retry_one(&self, now: Time, retry: &mut Retry<W>, refusals: &mut usize) -> bool {
         let Unsent { to, bytes, segment } = &mut retry.unsent;
-        let Err(stuck) = self.try_send(now, to, bytes, *segment) else {
+        let Err(partial) = self.try_send(now, to, bytes, *segment) else {
             return true;
         };
         *refusals += 1;
-        match stuck.why {
-            Hindrance::Congested if stuck.at == 0 => retry.tries += 1,
-            Hindrance::Congested | Hindrance::Full => retry.tries = 0,
-            Hindrance::TooLarge | Hindrance::Away => return true,
+        match partial.why {
+            StopReason::Congested if partial.at == 0 => retry.tries += 1,
+            StopReason::Congested | StopReason::Full => retry.tries = 0,
+            StopReason::TooLarge | StopReason::NoRoute => return true,
         }
-        bytes.drain(..stuck.at);
+        bytes.drain(..partial.at);
         let is_lost = retry.tries >= TRIES_MAX;
         if is_lost {
             // Send as many datagrams as possible individually, because the device queue may always

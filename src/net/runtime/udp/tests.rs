@@ -30,7 +30,7 @@ impl Rig {
         match self.try_send(now, lens) {
             Sent::All => true,
             Sent::Stalled => false,
-            sent => panic!("loopback takes all of it: {sent:?}"),
+            sent => panic!("unexpected outcome on loopback: {sent:?}"),
         }
     }
 
@@ -82,7 +82,10 @@ fn rejected_gso_batch_is_sent_as_single_datagrams() {
     assert_eq!(rig.receive(1), [(1, 500)]);
     lock(&rig.udp.faults).push_back(SendFailure::Lost);
     assert!(rig.send(now + OFFLOAD_PAUSE, &[500, 500]));
-    assert!(rig.is_silent(), "one batch again, and lost as one");
+    assert!(
+        rig.is_silent(),
+        "GSO is back on, so the whole batch is lost"
+    );
 }
 
 #[test]
@@ -92,7 +95,7 @@ fn full_socket_queues_datagrams_in_order() {
     let now = Time::from_millis(1);
     assert!(
         rig.send(now, &[100]),
-        "one datagram is no batch: the fault counts as loss"
+        "a GSO error on a single datagram counts as loss"
     );
     lock(&rig.udp.faults).extend([Full]);
     assert!(!rig.send(now, &[700, 700, 50]));
@@ -108,7 +111,7 @@ fn full_socket_queues_datagrams_in_order() {
 
 #[test]
 fn partly_sent_batch_returns_its_remainder() {
-    let rig = Rig::new(&[SendFailure::Offload, SendFailure::Poisoned]);
+    let rig = Rig::new(&[SendFailure::Offload, SendFailure::EarlierIcmp]);
     let now = Time::from_millis(1);
     // The first datagram is lost. The second gets an ICMP error about an earlier packet, and is
     // retried.
@@ -119,14 +122,14 @@ fn partly_sent_batch_returns_its_remainder() {
     rig.udp.pause_offload(now, "127.0.0.1".parse().unwrap());
     lock(&rig.udp.faults).extend([SendFailure::Lost, SendFailure::Congested]);
     let Sent::Congested(rest) = rig.try_send(now, &[300, 300, 7]) else {
-        panic!("a queue is full");
+        panic!("expected a full device queue");
     };
     assert_eq!(rest.bytes, [[1; 300].as_slice(), &[2; 7]].concat());
     assert!(
         rig.is_silent(),
         "the first counts as lost, and is not sent again"
     );
-    assert!(!rig.udp.is_stalled(), "others go on");
+    assert!(!rig.udp.is_stalled(), "other connections can still send");
 }
 
 #[test]
@@ -180,7 +183,7 @@ fn concurrent_stall_keeps_write_interest() {
         .unwrap();
     assert!(
         events.iter().any(|event| event.is_writable()),
-        "stalled, and nobody will say that there is room"
+        "the stalled socket is not registered for writable events"
     );
 }
 
@@ -195,7 +198,7 @@ fn oversized_datagram_is_reported_after_second_failure() {
     assert_eq!(
         rig.receive(1),
         [(0, 10)],
-        "the first one was news of another"
+        "a single failure may concern an earlier packet"
     );
     let mut batch = Batch::new();
     for _ in 0..3 {
@@ -214,26 +217,29 @@ fn oversized_datagram_is_reported_after_second_failure() {
         assert!(!rig.udp.is_stalled() && rig.is_silent());
         assert!(
             lock(&rig.udp.without_offload).is_empty(),
-            "not the offload's fault"
+            "GSO must stay enabled"
         );
     }
 }
 
 #[test]
 fn missing_route_is_reported_after_second_failure() {
-    use SendFailure::{Away, Offload};
-    let rig = Rig::new(&[Away]);
+    use SendFailure::{NoRoute, Offload};
+    let rig = Rig::new(&[NoRoute]);
     let now = Time::from_millis(1);
-    assert!(rig.send(now, &[100]), "it was the news of another packet");
+    assert!(
+        rig.send(now, &[100]),
+        "a single failure may concern an earlier packet"
+    );
     assert_eq!(rig.receive(1), [(0, 100)]);
-    lock(&rig.udp.faults).extend([Away, Away]);
-    assert_eq!(rig.try_send(now, &[100]), Sent::Away { before: 0 });
+    lock(&rig.udp.faults).extend([NoRoute, NoRoute]);
+    assert_eq!(rig.try_send(now, &[100]), Sent::NoRoute { before: 0 });
     assert!(rig.is_silent());
-    assert!(!rig.udp.is_stalled(), "nothing waits for it");
+    assert!(!rig.udp.is_stalled(), "nothing is queued");
 
     // A missing route makes a batch fail like unsupported GSO, which must not disable GSO.
-    lock(&rig.udp.faults).extend([Offload, Away, Away]);
-    assert_eq!(rig.try_send(now, &[100, 100]), Sent::Away { before: 0 });
+    lock(&rig.udp.faults).extend([Offload, NoRoute, NoRoute]);
+    assert_eq!(rig.try_send(now, &[100, 100]), Sent::NoRoute { before: 0 });
     assert!(!rig.udp.is_paused(now, "127.0.0.1".parse().unwrap()));
     assert!(rig.send(now, &[100, 100]));
     assert_eq!(rig.receive(2), [(0, 100), (1, 100)]);
@@ -241,11 +247,11 @@ fn missing_route_is_reported_after_second_failure() {
 
 #[test]
 fn queued_packets_are_dropped_without_a_route() {
-    use SendFailure::{Away, Full};
+    use SendFailure::{Full, NoRoute};
     let rig = Rig::new(&[Full]);
     let now = Time::from_millis(1);
     assert!(!rig.send(now, &[100]));
-    lock(&rig.udp.faults).extend([Away, Away]);
+    lock(&rig.udp.faults).extend([NoRoute, NoRoute]);
     assert!(rig.udp.flush(now).unwrap().is_empty());
     assert!(!rig.udp.is_stalled());
     assert!(rig.is_silent());
@@ -262,7 +268,7 @@ fn socket_is_not_replaced_without_address_change() {
     assert!(!udp.reopen(Time::from_millis(1), registry));
     assert!(!udp.has_lost_address());
     let local = udp.with_socket(Socket::local_addr).unwrap();
-    assert_eq!(local, udp.local, "the socket has stayed");
+    assert_eq!(local, udp.local, "the socket was not replaced");
 }
 
 #[test]

@@ -52,9 +52,9 @@ impl ConnectionRef {
             if let Some(waiting) = &mut waiting {
                 waiting.is_streaming = is_streaming(side, state.connection());
             }
-            if let Some(answer) = attempt(&mut state) {
-                self.conclude(state);
-                return Ok(answer);
+            if let Some(result) = attempt(&mut state) {
+                self.finish_call(state);
+                return Ok(result);
             }
             if state.coalescer.end_burst() || state.touched {
                 let now = state.now(clock::now());
@@ -62,7 +62,7 @@ impl ConnectionRef {
                 state = self.lock();
                 continue;
             }
-            self.remember_to_try_again(&mut state);
+            self.schedule_memory_retry(&mut state);
             let until = match limit(&state.options) {
                 Limit::Now => return Err(Blocked::Nonblocking),
                 Limit::Never => None,
@@ -140,7 +140,7 @@ impl Backlog {
             if let (None, Some(shard)) = (&waiting, shard) {
                 waiting = Some(Waiting::enter(
                     shard,
-                    WaitTarget::Arrival,
+                    WaitTarget::Accept,
                     self.config.busy_poll(),
                 ));
             }

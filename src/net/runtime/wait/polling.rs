@@ -73,14 +73,14 @@ impl ConnectionRef {
         if state.orphaned {
             return Some(Err(Blocked::LoopEnded));
         }
-        let Some(answer) = attempt(&mut state) else {
-            self.remember_to_try_again(&mut state);
+        let Some(result) = attempt(&mut state) else {
+            self.schedule_memory_retry(&mut state);
             or_else(&mut state);
             self.send_held(state);
             return None;
         };
-        self.conclude(state);
-        Some(Ok(answer))
+        self.finish_call(state);
+        Some(Ok(result))
     }
 
     /// Waits until `attempt` returns `Some`. Cancelling the future has no effect on the connection.

@@ -25,14 +25,14 @@ impl Default for WakerSlot {
 #[derive(Debug, Default)]
 pub(crate) struct Tasks {
     /// Allocated on first use, because most streams are idle or are read by threads.
-    rows: Mutex<Option<Box<Rows>>>,
+    table: Mutex<Option<Box<Table>>>,
     /// The number of registered wakers.
     count: AtomicUsize,
 }
 
 /// The table of wakers. Its length is the peak number of slots in use.
 #[derive(Debug, Default)]
-struct Rows {
+struct Table {
     wakers: Vec<Option<Waker>>,
     /// The indices that belong to no slot.
     free: Vec<usize>,
@@ -42,14 +42,14 @@ impl Tasks {
     /// Registers a waker for the next [`Tasks::wake`] only. Returns the waker that it replaces.
     #[must_use = "drop the waker after releasing all locks, because its destructor may take them"]
     pub(crate) fn enter(&self, slot: &WakerSlot, waker: &Waker) -> Option<Waker> {
-        let mut rows = lock(&self.rows);
-        let rows = rows.get_or_insert_default();
-        let mut row = slot.0.load(Ordering::Relaxed);
-        if row == NONE {
-            row = rows.reserve();
-            slot.0.store(row, Ordering::Relaxed);
+        let mut table = lock(&self.table);
+        let table = table.get_or_insert_default();
+        let mut index = slot.0.load(Ordering::Relaxed);
+        if index == NONE {
+            index = table.reserve();
+            slot.0.store(index, Ordering::Relaxed);
         }
-        match &mut rows.wakers[row] {
+        match &mut table.wakers[index] {
             Some(known) if known.will_wake(waker) => None,
             Some(known) => Some(std::mem::replace(known, waker.clone())),
             none => {
@@ -62,13 +62,13 @@ impl Tasks {
 
     /// Releases a slot, and drops its waker without waking it.
     pub(crate) fn leave(&self, slot: &WakerSlot) {
-        let row = slot.0.swap(NONE, Ordering::Relaxed);
-        if row == NONE {
+        let index = slot.0.swap(NONE, Ordering::Relaxed);
+        if index == NONE {
             return;
         }
-        let waker = lock(&self.rows).as_mut().and_then(|rows| {
-            rows.free.push(row);
-            rows.wakers[row].take()
+        let waker = lock(&self.table).as_mut().and_then(|table| {
+            table.free.push(index);
+            table.wakers[index].take()
         });
         if waker.is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
@@ -85,13 +85,13 @@ impl Tasks {
         if !self.any() {
             return;
         }
-        let mut rows = lock(&self.rows);
-        let wakers = rows.iter_mut().flat_map(|rows| &mut rows.wakers);
+        let mut table = lock(&self.table);
+        let wakers = table.iter_mut().flat_map(|table| &mut table.wakers);
         let mut waiting = wakers.filter_map(Option::take);
         // There is nearly always a single waker, and this avoids an allocation for it.
         let first = waiting.next();
         let others: Vec<Waker> = waiting.collect();
-        drop(rows);
+        drop(table);
         let woken = usize::from(first.is_some()) + others.len();
         self.count.fetch_sub(woken, Ordering::Relaxed);
         for waker in first.into_iter().chain(others) {
@@ -103,7 +103,7 @@ impl Tasks {
     }
 }
 
-impl Rows {
+impl Table {
     fn reserve(&mut self) -> usize {
         self.free.pop().unwrap_or_else(|| {
             self.wakers.push(None);
@@ -135,7 +135,7 @@ mod tests {
             (notifier.clone(), notifier.into())
         }
 
-        fn rung(&self) -> usize {
+        fn wakeups(&self) -> usize {
             self.0.load(Ordering::Relaxed)
         }
     }
@@ -143,10 +143,10 @@ mod tests {
     #[test]
     fn latest_waker_of_each_slot_is_woken_once() {
         let tasks = Tasks::default();
-        let (slots, bells): (Vec<_>, Vec<_>) = (0..3)
+        let (slots, notifiers): (Vec<_>, Vec<_>) = (0..3)
             .map(|_| (WakerSlot::default(), Notifier::new()))
             .unzip();
-        for (slot, (_, waker)) in slots.iter().zip(&bells) {
+        for (slot, (_, waker)) in slots.iter().zip(&notifiers) {
             assert!(tasks.enter(slot, waker).is_none());
         }
         let (late, late_waker) = Notifier::new();
@@ -154,8 +154,11 @@ mod tests {
         tasks.wake();
         tasks.wake();
         assert!(!tasks.any());
-        let rung: Vec<_> = bells.iter().map(|(notifier, _)| notifier.rung()).collect();
-        assert_eq!((rung, late.rung()), (vec![1, 0, 1], 1));
+        let wakeups: Vec<_> = notifiers
+            .iter()
+            .map(|(notifier, _)| notifier.wakeups())
+            .collect();
+        assert_eq!((wakeups, late.wakeups()), (vec![1, 0, 1], 1));
     }
 
     #[test]
@@ -170,9 +173,9 @@ mod tests {
         }
         assert!(!tasks.any());
         tasks.wake();
-        assert_eq!(notifier.rung(), 0);
+        assert_eq!(notifier.wakeups(), 0);
         assert_eq!(
-            lock(&tasks.rows).as_ref().map(|rows| rows.wakers.len()),
+            lock(&tasks.table).as_ref().map(|table| table.wakers.len()),
             Some(1)
         );
     }

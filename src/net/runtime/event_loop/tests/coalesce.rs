@@ -23,12 +23,12 @@ fn unsent(conn: &ConnectionRef) -> u64 {
 }
 
 /// Writes a burst, calls `end`, and checks that all of it then arrives without any ACK.
-fn check_that_a_burst_leaves_on(end: impl Fn(&Rig, Time)) {
+fn assert_burst_is_sent_by(end: impl Fn(&Rig, Time)) {
     let (mut rig, now) = frozen();
     let packets = |rig: &Rig| rig.conn.lock().connection().info(now).packets_sent;
     let before = packets(&rig);
     write(&rig.conn, 0);
-    assert_eq!(unsent(&rig.conn), 0, "a lone write leaves at once");
+    assert_eq!(unsent(&rig.conn), 0, "a single write is sent at once");
     (1..BURST).for_each(|byte| write(&rig.conn, byte));
     assert_eq!(unsent(&rig.conn), 20 * u64::from(BURST - 4));
     end(&rig, now);
@@ -46,12 +46,12 @@ fn check_that_a_burst_leaves_on(end: impl Fn(&Rig, Time)) {
 
 #[test]
 fn flush_sends_coalesced_writes() {
-    check_that_a_burst_leaves_on(|rig, _| rig.conn.send_held(rig.conn.lock()));
+    assert_burst_is_sent_by(|rig, _| rig.conn.send_held(rig.conn.lock()));
 }
 
 #[test]
 fn read_sends_coalesced_writes() {
-    check_that_a_burst_leaves_on(|rig, _| {
+    assert_burst_is_sent_by(|rig, _| {
         let read = |state: &mut ConnectionState| state.connection().read(&mut [0]).ok();
         let outcome = rig.conn.block_on(Side::Read, |_| Limit::Now, read);
         assert_eq!(outcome, Err(Blocked::Nonblocking));
@@ -60,7 +60,7 @@ fn read_sends_coalesced_writes() {
 
 #[test]
 fn timer_sends_coalesced_writes() {
-    check_that_a_burst_leaves_on(|rig, now| {
+    assert_burst_is_sent_by(|rig, now| {
         let later = now + Duration::from_micros(250);
         let due = rig.client.shard.context.timers().pop_due(later);
         assert_eq!(due, Some(rig.conn.handle));

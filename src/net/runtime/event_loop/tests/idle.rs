@@ -1,10 +1,10 @@
-//! The event loop packs an idle connection, which keeps working afterwards.
+//! The event loop compacts an idle connection, which keeps working afterwards.
 
 use super::*;
 
 impl Rig {
     /// Fires the client's deadlines until none is left.
-    fn wait_out(&mut self) {
+    fn run_all_timers(&mut self) {
         while let Some(due) = { self.client.shard.context.timers().sleep() } {
             self.client.event_loop().finish(due);
         }
@@ -19,7 +19,7 @@ impl Rig {
 fn idle_connection_is_compacted_and_still_receives() {
     let mut rig = Rig::new();
     for message in [b"first", b"again"] {
-        rig.wait_out();
+        rig.run_all_timers();
         assert!(rig.is_packed());
         let theirs = &rig.owners[1].0;
         theirs.with(|state, _| state.connection().write(message).unwrap());
@@ -37,7 +37,7 @@ fn an_idle_probe_leaves_a_connection_compacted() {
     let mut rig = Rig::with(Config::default());
     let sent = |rig: &Rig| {
         rig.conn
-            .ask(|it| it.connection().info(clock::now()).packets_sent)
+            .inspect(|it| it.connection().info(clock::now()).packets_sent)
     };
     for _ in 0..4 {
         let before = sent(&rig);
@@ -47,7 +47,7 @@ fn an_idle_probe_leaves_a_connection_compacted() {
                 .event_loop()
                 .finish(due.expect("a probe is scheduled"));
         }
-        // Receiving the probe's ACK must pack the connection again, without a timer.
+        // Receiving the probe's ACK must compact the connection again, without a timer.
         let is_compacted = (0..100_000).any(|_| {
             rig.server.iterate();
             rig.client.iterate();
@@ -60,8 +60,8 @@ fn an_idle_probe_leaves_a_connection_compacted() {
 #[test]
 fn state_query_leaves_connection_compacted() {
     let mut rig = Rig::new();
-    rig.wait_out();
-    assert!(rig.conn.ask(|state| state.connection().is_open()));
+    rig.run_all_timers();
+    assert!(rig.conn.inspect(|state| state.connection().is_open()));
     assert!(rig.is_packed());
     let is_delivered =
         |state: &mut ConnectionState| state.connection().is_all_acked().then_some(());

@@ -37,7 +37,10 @@ fn incast_into_default_socket_buffer_loses_little() {
     let info = |conn: &OwnedConnection| conn.0.lock().connection().info(clock::now());
     let lost: u64 = pairs.iter().map(|it| info(&it[0]).packets_lost).sum();
     let sent: u64 = pairs.iter().map(|it| info(&it[0]).packets_sent).sum();
-    assert!(server.udp.drops() > 0, "the first flights fit the buffer");
+    assert!(
+        server.udp.drops() > 0,
+        "the first flights must overflow the buffer"
+    );
     println!("lost {lost} of {sent} packets");
     assert!(lost * 100 <= sent * 3);
 }

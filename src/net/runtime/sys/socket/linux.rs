@@ -131,7 +131,10 @@ impl Socket {
             // Some gVisor releases lack the option.
             tracing::debug!(%errno, "IP_PMTUDISC_PROBE is not supported");
         }
-        for errno in wishes(&io, v4, is_any && !connected).into_iter().flatten() {
+        for errno in set_optional_options(&io, v4, is_any && !connected)
+            .into_iter()
+            .flatten()
+        {
             tracing::debug!(%errno, "a socket option is not supported");
         }
         Socket {
@@ -183,7 +186,7 @@ impl Socket {
             .as_ref()
             .and_then(socket_addr)
             .ok_or(Errno::EAFNOSUPPORT)?;
-        let mut train = RecvBatch {
+        let mut batch = RecvBatch {
             meta: Meta {
                 from,
                 to_ip: self.sole_ip,
@@ -194,10 +197,10 @@ impl Socket {
             truncated: message.flags.contains(MsgFlags::MSG_TRUNC),
             drops: None,
         };
-        for note in message.cmsgs().into_iter().flatten() {
-            train.note(&note);
+        for cmsg in message.cmsgs().into_iter().flatten() {
+            batch.apply_cmsg(&cmsg);
         }
-        Ok(train)
+        Ok(batch)
     }
 
     /// Takes one entry from the error queue, and stores the packet that it quotes in `into`.
@@ -215,7 +218,7 @@ impl Socket {
             .cmsgs()
             .into_iter()
             .flatten()
-            .find_map(|note| icmp_error(&note));
+            .find_map(|cmsg| icmp_error(&cmsg));
         Some(IcmpReport {
             to: message.address.as_ref().and_then(socket_addr)?,
             quoted: message.bytes,
@@ -228,7 +231,11 @@ impl Socket {
 ///
 /// Without them the socket still works, but batches arrive as single datagrams, a closed port is
 /// detected only by a timeout, and drops are not counted.
-fn wishes(io: &std::net::UdpSocket, v4: bool, has_many_ips: bool) -> [Option<Errno>; 6] {
+fn set_optional_options(
+    io: &std::net::UdpSocket,
+    v4: bool,
+    has_many_ips: bool,
+) -> [Option<Errno>; 6] {
     // An IPv6 socket may also carry IPv4, so it gets the IPv4 options too.
     let (mut ecn, mut errors, mut addresses) = (Ok(()), Ok(()), Ok(()));
     if !v4 {
@@ -269,8 +276,8 @@ impl Source for Socket {
 
 impl RecvBatch {
     /// Applies the contents of a control message.
-    fn note(&mut self, note: &ControlMessageOwned) {
-        match note {
+    fn apply_cmsg(&mut self, cmsg: &ControlMessageOwned) {
+        match cmsg {
             ControlMessageOwned::UdpGroSegments(stride) => {
                 self.stride = usize::try_from(*stride).unwrap_or(self.len);
             }
@@ -299,9 +306,9 @@ fn socket_addr(address: &SockaddrStorage) -> Option<SocketAddr> {
 }
 
 /// Decodes an entry of the error queue, if it is an ICMP error of a kind that this crate trusts.
-fn icmp_error(note: &ControlMessageOwned) -> Option<Icmp> {
+fn icmp_error(cmsg: &ControlMessageOwned) -> Option<Icmp> {
     let (ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _)) =
-        note
+        cmsg
     else {
         return None;
     };

@@ -22,7 +22,7 @@ const REBINDS_MAX: usize = 8;
 pub(super) fn open_plain(options: &SocketOptions) -> io::Result<std::net::UdpSocket> {
     let mut socket = new_nonblocking(Domain::for_address(options.bind))?;
     #[cfg(target_os = "linux")]
-    if options.joins {
+    if options.reuse_port {
         socket.set_reuse_port(true)?;
     }
     if options.bind.port() != 0 {
@@ -33,14 +33,14 @@ pub(super) fn open_plain(options: &SocketOptions) -> io::Result<std::net::UdpSoc
     if let Some(peer) = options.peer {
         socket.connect(&peer.into())?;
     }
-    widen(&socket, options.buffer);
+    enlarge_buffers(&socket, options.buffer);
     Ok(socket.into())
 }
 
 /// Lets the system choose the port, and choose again if that one was used recently.
 fn bind_any(mut socket: socket2::Socket, options: &SocketOptions) -> io::Result<socket2::Socket> {
     let bound = socket.bind(&options.bind.into());
-    bound.map_err(|error| without_port(error, options))?;
+    bound.map_err(|error| port_exhaustion_error(error, options))?;
     for _ in 0..REBINDS_MAX {
         let local = socket.local_addr()?.as_socket();
         if local.is_none_or(|local| ports::is_fresh(local.port(), options.peer)) {
@@ -66,19 +66,19 @@ pub(super) fn adopt_plain(socket: &std::net::UdpSocket, options: &SocketOptions)
     // A privileged owner may have forced buffers above the system's limit, and any request would
     // shrink them. So use a temporary socket to find out what size a request would yield.
     let sample = new_nonblocking(Domain::for_address(options.bind))?;
-    widen(&sample, options.buffer);
+    enlarge_buffers(&sample, options.buffer);
     if socket.recv_buffer_size()? < sample.recv_buffer_size()? {
-        ask_for_most(options.buffer, |bytes| socket.set_recv_buffer_size(bytes));
+        request_buffer(options.buffer, |bytes| socket.set_recv_buffer_size(bytes));
     }
     if socket.send_buffer_size()? < sample.send_buffer_size()? {
         let to_send = options.buffer.min(SEND_BUFFER_MAX);
-        ask_for_most(to_send, |bytes| socket.set_send_buffer_size(bytes));
+        request_buffer(to_send, |bytes| socket.set_send_buffer_size(bytes));
     }
     Ok(())
 }
 
 /// Converts ephemeral port exhaustion to the error that TCP's `connect` reports.
-fn without_port(error: io::Error, options: &SocketOptions) -> io::Error {
+fn port_exhaustion_error(error: io::Error, options: &SocketOptions) -> io::Error {
     if error.kind() != io::ErrorKind::AddrInUse || options.peer.is_none() {
         return error;
     }
@@ -99,10 +99,10 @@ pub(crate) fn new_nonblocking(domain: Domain) -> io::Result<socket2::Socket> {
 }
 
 /// Requests large kernel buffers. A refusal is not an error, since it only reduces throughput.
-fn widen(socket: &socket2::Socket, bytes: usize) {
+fn enlarge_buffers(socket: &socket2::Socket, bytes: usize) {
     let to_send = bytes.min(SEND_BUFFER_MAX);
-    ask_for_most(bytes, |bytes| socket.set_recv_buffer_size(bytes));
-    ask_for_most(to_send, |bytes| socket.set_send_buffer_size(bytes));
+    request_buffer(bytes, |bytes| socket.set_recv_buffer_size(bytes));
+    request_buffer(to_send, |bytes| socket.set_send_buffer_size(bytes));
     // The kernel grants the same size for the same request, so check the result only once.
     if READ_BACK.swap(bytes, Ordering::Relaxed) != bytes {
         let to_receive = socket.recv_buffer_size().unwrap_or(0);
@@ -114,8 +114,8 @@ fn widen(socket: &socket2::Socket, bytes: usize) {
 
 /// Requests `bytes`, and halves the request each time it is refused. Linux silently caps the size.
 /// The BSDs reject a size above their limit and keep a default that fills within milliseconds.
-fn ask_for_most(mut bytes: usize, ask: impl Fn(usize) -> io::Result<()>) {
-    while ask(bytes).is_err() && bytes / 2 >= BUFFER_MIN {
+fn request_buffer(mut bytes: usize, request: impl Fn(usize) -> io::Result<()>) {
+    while request(bytes).is_err() && bytes / 2 >= BUFFER_MIN {
         bytes /= 2;
     }
 }
@@ -166,7 +166,7 @@ mod tests {
     fn refused_buffer_size_is_halved_and_retried() {
         for (granted, asked) in [(usize::MAX, 1), (3 << 20, 3), (0, 8)] {
             let log = RefCell::new(Vec::new());
-            ask_for_most(8 << 20, |bytes| {
+            request_buffer(8 << 20, |bytes| {
                 log.borrow_mut().push(bytes);
                 if bytes <= granted {
                     return Ok(());
@@ -177,18 +177,22 @@ mod tests {
             assert_eq!(log.into_inner(), halves);
         }
         let log = RefCell::new(Vec::new());
-        ask_for_most(4_096, |bytes| {
+        request_buffer(4_096, |bytes| {
             log.borrow_mut().push(bytes);
             Ok(())
         });
-        assert_eq!(log.into_inner(), [4_096], "what is small is asked for, too");
+        assert_eq!(
+            log.into_inner(),
+            [4_096],
+            "a size below the minimum is still requested"
+        );
     }
 
     #[cfg(target_os = "linux")]
     #[test]
     fn socket_gets_requested_buffer_up_to_rmem_max() {
         let most =
-            std::fs::read_to_string("/proc/sys/net/core/rmem_max").expect("a setting of Linux");
+            std::fs::read_to_string("/proc/sys/net/core/rmem_max").expect("the sysctl is readable");
         let most: usize = most.trim().parse().expect("a number");
         let options = SocketOptions::at("127.0.0.1:0".parse().expect("an address"), 8 << 20);
         let socket = open_plain(&options).expect("a free port");

@@ -125,7 +125,7 @@ impl Socket {
         let mut receive = || self.receive_into(into.slabs.space());
         #[cfg(any(test, feature = "_portable"))]
         let mut receive = || self.emulation.receive(self.peer.is_some(), &mut receive);
-        let meta = receive().inspect_err(|error| self.note_icmp(error))?;
+        let meta = receive().inspect_err(|error| self.record_icmp(error))?;
         Ok(RecvBatch {
             meta: Meta {
                 from: meta.addr,
@@ -153,7 +153,7 @@ impl Socket {
     }
 
     /// Records an ICMP error. Only a connected socket reveals which peer it concerns.
-    fn note_icmp(&self, error: &io::Error) {
+    fn record_icmp(&self, error: &io::Error) {
         if let Some(icmp) = self.peer.and(Icmp::of(error.kind())) {
             *lock(&self.icmp) = Some(icmp);
         }
@@ -202,7 +202,7 @@ impl Socket {
                 // Record only a closed port. "Host unreachable" may instead mean that this host has
                 // lost its address.
                 if Icmp::of(error.kind()) == Some(Icmp::PortUnreachable) {
-                    self.note_icmp(&error);
+                    self.record_icmp(&error);
                 }
                 Err(SendFailure::of(&error, batch))
             }

@@ -249,7 +249,7 @@ mod tests {
         static HISTORY: History = History::new();
         let range = PortRange::parse("1024\t30000\n", "2000,3000-3009\n").unwrap();
         let allowed: BTreeSet<_> = range.ports.clone().filter(|it| range.allows(*it)).collect();
-        assert_eq!(allowed.len(), 28_977 - 11 - 5, "five reflect");
+        assert_eq!(allowed.len(), 28_977 - 11 - 5, "five are reflector ports");
         let round = |now| -> Vec<_> {
             let choose = |_| HISTORY.choose(&range, peer(), now).unwrap();
             allowed.iter().map(choose).collect()

@@ -14,18 +14,18 @@ use socket2::SockRef;
 use super::Socket;
 
 /// Classic BPF opcodes (linux/bpf_common.h) that load a byte or a word of the packet at offset `k`.
-const BYTE: u16 = 0x30;
-const WORD: u16 = 0x20;
+const LOAD_BYTE: u16 = 0x30;
+const LOAD_WORD: u16 = 0x20;
 /// Opcodes that replace the accumulator `a` with `a & k` or `a % k`.
 const AND: u16 = 0x54;
 const MOD: u16 = 0x94;
 /// The opcode that skips `jf` instructions unless the accumulator equals `k`.
-const IS: u16 = 0x15;
+const JEQ: u16 = 0x15;
 const RETURN: u16 = 0x16;
 
 impl Socket {
     /// Allows other sockets to bind this socket's address.
-    pub(crate) fn let_in(&self) -> io::Result<()> {
+    pub(crate) fn enable_reuse_port(&self) -> io::Result<()> {
         SockRef::from(&self.io).set_reuse_port(true)
     }
 
@@ -46,20 +46,20 @@ impl Socket {
 /// `count`. It yields 0 for a packet that is too short.
 fn program(count: u32) -> [sock_filter; 16] {
     [
-        (BYTE, 0, 0),
+        (LOAD_BYTE, 0, 0),
         (AND, 0, 0x0f),
-        (IS, 10, 1), // Skip to the last case unless it is a SYN.
-        (WORD, 0, 40),
-        (IS, 5, 0), // A SYN without a rendezvous token.
-        (WORD, 0, 44),
-        (IS, 3, 0),
-        (BYTE, 0, 25),
+        (JEQ, 10, 1), // Skip to the last case unless it is a SYN.
+        (LOAD_WORD, 0, 40),
+        (JEQ, 5, 0), // A SYN without a rendezvous token.
+        (LOAD_WORD, 0, 44),
+        (JEQ, 3, 0),
+        (LOAD_BYTE, 0, 25),
         (MOD, 0, count),
         (RETURN, 0, 0),
-        (BYTE, 0, 47), // A SYN with a token.
+        (LOAD_BYTE, 0, 47), // A SYN with a token.
         (MOD, 0, count),
         (RETURN, 0, 0),
-        (BYTE, 0, 8), // Any other packet.
+        (LOAD_BYTE, 0, 8), // Any other packet.
         (MOD, 0, count),
         (RETURN, 0, 0),
     ]
@@ -81,15 +81,15 @@ mod tests {
         let first = Socket::open(&SocketOptions::at("127.0.0.1:0".parse().unwrap(), 1 << 16));
         let mut sockets = vec![first.unwrap()];
         let at = sockets[0].local_addr().unwrap();
-        let joins = SocketOptions {
-            joins: true,
+        let reuse_port = SocketOptions {
+            reuse_port: true,
             ..SocketOptions::at(at, 1 << 16)
         };
-        Socket::open(&joins).unwrap_err();
-        sockets[0].let_in().unwrap();
-        sockets.extend((1..count).map(|_| Socket::open(&joins).unwrap()));
+        Socket::open(&reuse_port).unwrap_err();
+        sockets[0].enable_reuse_port().unwrap();
+        sockets.extend((1..count).map(|_| Socket::open(&reuse_port).unwrap()));
         sockets[0].steer(count).unwrap();
-        UdpSocket::bind(at).expect_err("a program that does not ask for it cannot join");
+        UdpSocket::bind(at).expect_err("a socket without SO_REUSEPORT cannot bind");
 
         let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
         let mut into = Receiver::new();

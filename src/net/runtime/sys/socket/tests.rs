@@ -17,12 +17,12 @@ fn to(to: SocketAddr) -> Transmit {
 /// Retries until `attempt` succeeds, because loopback delivery may finish on another CPU.
 fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
     for _ in 0..1_000_000 {
-        if let Some(answer) = attempt() {
-            return answer;
+        if let Some(result) = attempt() {
+            return result;
         }
         std::thread::yield_now();
     }
-    panic!("nothing came");
+    panic!("nothing was received");
 }
 
 /// Generates the tests that both the Linux and the portable socket must pass.
@@ -46,11 +46,11 @@ macro_rules! contract {
                 let mut got = Vec::new();
                 let mut lens = Vec::new();
                 while got.len() < bytes.len() {
-                    let train = receive(&b, &mut receiver);
-                    assert_eq!(train.meta.from, a.local_addr().unwrap());
-                    let datagrams = receiver.bytes(train.len).chunks(train.stride);
+                    let batch = receive(&b, &mut receiver);
+                    assert_eq!(batch.meta.from, a.local_addr().unwrap());
+                    let datagrams = receiver.bytes(batch.len).chunks(batch.stride);
                     lens.extend(datagrams.map(<[u8]>::len));
-                    got.extend_from_slice(receiver.bytes(train.len));
+                    got.extend_from_slice(receiver.bytes(batch.len));
                 }
                 assert_eq!(got, bytes);
                 assert_eq!(lens, [[1_000; 9].as_slice(), &[500]].concat());
@@ -73,9 +73,9 @@ macro_rules! contract {
                     ..to((Ipv4Addr::LOCALHOST, port).into())
                 };
                 a.send(&marked, b"hello", 5).unwrap();
-                let train = receive(&b, &mut receiver);
-                assert_eq!(train.meta.ecn, Some(Ecn::Ect0));
-                assert_eq!(train.meta.to_ip, Some(Ipv4Addr::LOCALHOST.into()));
+                let batch = receive(&b, &mut receiver);
+                assert_eq!(batch.meta.ecn, Some(Ecn::Ect0));
+                assert_eq!(batch.meta.to_ip, Some(Ipv4Addr::LOCALHOST.into()));
 
                 let other = Ipv4Addr::new(127, 0, 0, 2);
                 let from_other = Transmit {
@@ -83,8 +83,8 @@ macro_rules! contract {
                     ..to(a.local_addr().unwrap())
                 };
                 b.send(&from_other, b"x", 1).unwrap();
-                let train = receive(&a, &mut receiver);
-                assert_eq!(train.meta.from, SocketAddr::from((other, port)));
+                let batch = receive(&a, &mut receiver);
+                assert_eq!(batch.meta.from, SocketAddr::from((other, port)));
             }
 
             #[test]
@@ -102,10 +102,10 @@ macro_rules! contract {
                     ..to(a.local_addr().unwrap())
                 };
                 a.send(&marked, b"six", 3).unwrap();
-                let train = receive(&a, &mut receiver);
-                assert_eq!(train.meta.ecn, Some(Ecn::Ce));
-                assert_eq!(train.meta.to_ip, Some(Ipv6Addr::LOCALHOST.into()));
-                assert_eq!(receiver.bytes(train.len), b"six");
+                let batch = receive(&a, &mut receiver);
+                assert_eq!(batch.meta.ecn, Some(Ecn::Ce));
+                assert_eq!(batch.meta.to_ip, Some(Ipv6Addr::LOCALHOST.into()));
+                assert_eq!(receiver.bytes(batch.len), b"six");
             }
 
             /// Covers connected and unconnected sockets in both address families, with alternating
@@ -151,8 +151,8 @@ macro_rules! contract {
                                     ..to(address)
                                 };
                                 a.send(&marked, b"mark", 4).unwrap();
-                                let train = receive(&b, &mut receiver);
-                                assert_eq!(train.meta.ecn, mark, "{options:?}");
+                                let batch = receive(&b, &mut receiver);
+                                assert_eq!(batch.meta.ecn, mark, "{options:?}");
                             }
                         }
                     }
@@ -177,11 +177,11 @@ macro_rules! contract {
                 let mut receiver = Receiver::new();
                 let mut got = 0;
                 while got < 16_000 {
-                    let train = receive(&b, &mut receiver);
-                    let bytes = receiver.bytes(train.len);
+                    let batch = receive(&b, &mut receiver);
+                    let bytes = receiver.bytes(batch.len);
                     assert!(bytes.iter().all(|tag| *tag == bytes[0]));
-                    assert_eq!(train.meta.ecn, marks[usize::from(bytes[0])]);
-                    got += train.len;
+                    assert_eq!(batch.meta.ecn, marks[usize::from(bytes[0])]);
+                    got += batch.len;
                 }
             }
 
@@ -285,8 +285,8 @@ fn drops_of_a_full_receive_buffer_are_counted() {
     // The count comes with a datagram that was queued after the drops.
     let mut receiver = Receiver::new();
     let mut drops = 0;
-    while let Ok(train) = b.receive(&mut receiver) {
-        drops = drops.max(train.drops.unwrap_or(0));
+    while let Ok(batch) = b.receive(&mut receiver) {
+        drops = drops.max(batch.drops.unwrap_or(0));
     }
     a.send(&destination, b"last", 4).unwrap();
     let last = eventually(|| b.receive(&mut receiver).ok());
@@ -298,7 +298,7 @@ fn send_errors_are_classified_as_non_fatal() {
     use SendFailure::*;
     let of = |kind: io::ErrorKind, batch| SendFailure::of(&kind.into(), batch);
     assert_eq!(of(io::ErrorKind::WouldBlock, true), Full);
-    assert_eq!(of(io::ErrorKind::ConnectionRefused, false), Poisoned);
+    assert_eq!(of(io::ErrorKind::ConnectionRefused, false), EarlierIcmp);
     assert_eq!(of(io::ErrorKind::InvalidInput, true), Offload);
     for kind in [
         io::ErrorKind::InvalidInput,
@@ -307,7 +307,7 @@ fn send_errors_are_classified_as_non_fatal() {
         io::ErrorKind::HostUnreachable,
         io::ErrorKind::NetworkDown,
     ] {
-        assert_eq!(of(kind, false), Away, "{kind:?}");
+        assert_eq!(of(kind, false), NoRoute, "{kind:?}");
     }
     assert_eq!(of(io::ErrorKind::PermissionDenied, false), Lost);
     let raw = |code, batch| SendFailure::of(&io::Error::from_raw_os_error(code), batch);

@@ -74,8 +74,8 @@ fn senders_get_equal_credit_within_the_pool() {
         assert!(lock(&socket.credit.state).queue.len() <= 128);
     }
     for sender in &socket.senders {
-        let turns = sender.received / (POOL / 2);
-        assert!((99..=104).contains(&turns), "{turns}");
+        let grants = sender.received / (POOL / 2);
+        assert!((99..=104).contains(&grants), "{grants}");
     }
 }
 

@@ -17,14 +17,14 @@ thread_local! {
 }
 
 /// Calls `send` with a header whose control buffer exactly fits the given messages.
-pub(super) fn with_header<T>(notes: &[ControlMessage<'_>], send: impl Fn(&mut Header) -> T) -> T {
-    let room = notes.iter().map(room_for).sum();
-    let new = || Header::preallocate(1, Some(vec![0; room]));
+pub(super) fn with_header<T>(cmsgs: &[ControlMessage<'_>], send: impl Fn(&mut Header) -> T) -> T {
+    let space = cmsgs.iter().map(cmsg_space).sum();
+    let new = || Header::preallocate(1, Some(vec![0; space]));
     let sent = KEPT.try_with(|kept| {
         let mut kept = kept.borrow_mut();
-        let known = kept.iter().position(|(has, _)| *has == room);
+        let known = kept.iter().position(|(has, _)| *has == space);
         let index = known.unwrap_or_else(|| {
-            kept.push((room, new()));
+            kept.push((space, new()));
             kept.len() - 1
         });
         send(&mut kept[index].1)
@@ -34,14 +34,14 @@ pub(super) fn with_header<T>(notes: &[ControlMessage<'_>], send: impl Fn(&mut He
 }
 
 /// Returns the buffer space for a control message, like `CMSG_SPACE` in cmsg(3).
-fn room_for(note: &ControlMessage<'_>) -> usize {
-    let len = match *note {
+fn cmsg_space(cmsg: &ControlMessage<'_>) -> usize {
+    let len = match *cmsg {
         ControlMessage::UdpGsoSegments(size) => size_of_val(size),
         ControlMessage::Ipv4Tos(bits) => size_of_val(bits),
         ControlMessage::Ipv6TClass(bits) => size_of_val(bits),
         ControlMessage::Ipv4PacketInfo(source) => size_of_val(source),
         ControlMessage::Ipv6PacketInfo(source) => size_of_val(source),
-        _ => unreachable!("no other note is sent"),
+        _ => unreachable!("no other control message is sent"),
     };
     size_of::<cmsghdr>() + len.next_multiple_of(size_of::<usize>())
 }

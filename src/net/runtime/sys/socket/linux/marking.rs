@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 /// After this many consecutive sends with different ECN bits, the socket's default changes.
-const STRAYS_MAX: u8 = 3;
+const MISMATCHES_MAX: u8 = 3;
 
 /// The default ECN bits of one socket, initially Not-ECT.
 #[derive(Debug, Default)]
 pub(super) struct Marking {
     bits: RwLock<u8>,
     /// The number of consecutive sends with different bits. Concurrent sends may miscount.
-    strays: AtomicU8,
+    mismatches: AtomicU8,
 }
 
 impl Marking {
@@ -25,18 +25,18 @@ impl Marking {
     ///
     /// To change the default to `wanted`, it calls `set`, which returns whether that succeeded.
     pub(super) fn hold(&self, wanted: u8, set: impl FnOnce() -> bool) -> RwLockReadGuard<'_, u8> {
-        let mut strays = self.strays.load(Ordering::Relaxed);
-        if strays == STRAYS_MAX {
+        let mut mismatches = self.mismatches.load(Ordering::Relaxed);
+        if mismatches == MISMATCHES_MAX {
             // Saving a control message is not worth waiting for another thread's system call.
             let bits = self.bits.try_write().ok();
             if let Some(mut bits) = bits.filter(|bits| **bits != wanted && set()) {
                 *bits = wanted;
             }
-            strays = 0;
+            mismatches = 0;
         }
         let bits = self.bits.read().unwrap_or_else(PoisonError::into_inner);
-        let strays = if *bits == wanted { 0 } else { strays + 1 };
-        self.strays.store(strays, Ordering::Relaxed);
+        let mismatches = if *bits == wanted { 0 } else { mismatches + 1 };
+        self.mismatches.store(mismatches, Ordering::Relaxed);
         bits
     }
 }

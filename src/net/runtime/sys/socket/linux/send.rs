@@ -49,21 +49,21 @@ impl Socket {
         slices: &[IoSlice<'_>],
         segment: Option<&u16>,
     ) -> Result<(), Errno> {
-        let mut notes = [segment.map(ControlMessage::UdpGsoSegments), None, None];
+        let mut cmsgs = [segment.map(ControlMessage::UdpGsoSegments), None, None];
         let ecn = ecn_bits(to.ecn);
         let tos = self.dscp | ecn;
         let class = i32::from(tos);
         let own = self.marking.hold(ecn, || self.set_tos(tos));
         if *own != ecn {
-            notes[1] = Some(if to.to.ip().to_canonical().is_ipv4() {
+            cmsgs[1] = Some(if to.to.ip().to_canonical().is_ipv4() {
                 ControlMessage::Ipv4Tos(&tos)
             } else {
                 ControlMessage::Ipv6TClass(&class)
             });
         }
-        let source = to.from_ip.map(Source4or6::new);
-        notes[2] = source.as_ref().map(Source4or6::note);
-        self.send_message(&to.to, slices, notes)
+        let source = to.from_ip.map(PacketInfo::new);
+        cmsgs[2] = source.as_ref().map(PacketInfo::cmsg);
+        self.send_message(&to.to, slices, cmsgs)
     }
 
     /// Sets the socket's default TOS byte. Returns true on success.
@@ -93,23 +93,23 @@ impl Socket {
         &self,
         to: &SocketAddr,
         slices: &[IoSlice<'_>],
-        notes: [Option<ControlMessage<'_>>; 3],
+        cmsgs: [Option<ControlMessage<'_>>; 3],
     ) -> Result<(), Errno> {
-        if let ([bytes], [None, None, None]) = (slices, &notes) {
+        if let ([bytes], [None, None, None]) = (slices, &cmsgs) {
             return self.send_plain(to, bytes);
         }
         let address = (!self.connected).then(|| SockaddrStorage::from(*to));
         let (mut used, mut count) = ([ControlMessage::UdpGsoSegments(&0); 3], 0);
-        for note in notes.into_iter().flatten() {
-            used[count] = note;
+        for cmsg in cmsgs.into_iter().flatten() {
+            used[count] = cmsg;
             count += 1;
         }
-        let (fd, notes, flags) = (self.io.as_raw_fd(), &used[..count], MsgFlags::MSG_DONTWAIT);
+        let (fd, cmsgs, flags) = (self.io.as_raw_fd(), &used[..count], MsgFlags::MSG_DONTWAIT);
         loop {
-            let sent = match notes {
-                [] => sendmsg(fd, slices, notes, flags, address.as_ref()).map(drop),
-                _ => with_header(notes, |header| {
-                    sendmmsg(fd, header, &[slices], [address], notes, flags).map(drop)
+            let sent = match cmsgs {
+                [] => sendmsg(fd, slices, cmsgs, flags, address.as_ref()).map(drop),
+                _ => with_header(cmsgs, |header| {
+                    sendmmsg(fd, header, &[slices], [address], cmsgs, flags).map(drop)
                 }),
             };
             match sent {
@@ -121,22 +121,22 @@ impl Socket {
 }
 
 /// A datagram's source address, in the form of `IP_PKTINFO` or `IPV6_PKTINFO`.
-enum Source4or6 {
+enum PacketInfo {
     V4(libc::in_pktinfo),
     V6(libc::in6_pktinfo),
 }
 
-impl Source4or6 {
+impl PacketInfo {
     fn new(ip: IpAddr) -> Self {
         match ip {
-            IpAddr::V4(ip) => Source4or6::V4(libc::in_pktinfo {
+            IpAddr::V4(ip) => PacketInfo::V4(libc::in_pktinfo {
                 ipi_ifindex: 0,
                 ipi_spec_dst: libc::in_addr {
                     s_addr: u32::from_ne_bytes(ip.octets()),
                 },
                 ipi_addr: libc::in_addr { s_addr: 0 },
             }),
-            IpAddr::V6(ip) => Source4or6::V6(libc::in6_pktinfo {
+            IpAddr::V6(ip) => PacketInfo::V6(libc::in6_pktinfo {
                 ipi6_addr: libc::in6_addr {
                     s6_addr: ip.octets(),
                 },
@@ -145,10 +145,10 @@ impl Source4or6 {
         }
     }
 
-    fn note(&self) -> ControlMessage<'_> {
+    fn cmsg(&self) -> ControlMessage<'_> {
         match self {
-            Source4or6::V4(info) => ControlMessage::Ipv4PacketInfo(info),
-            Source4or6::V6(info) => ControlMessage::Ipv6PacketInfo(info),
+            PacketInfo::V4(info) => ControlMessage::Ipv4PacketInfo(info),
+            PacketInfo::V6(info) => ControlMessage::Ipv6PacketInfo(info),
         }
     }
 }

@@ -11,7 +11,7 @@ fn write(conn: &ConnectionRef, len: usize) {
 
 impl Rig {
     /// Runs both event loops until all data on these connections is acknowledged.
-    fn settle(&mut self, connections: &[ConnectionRef]) {
+    fn run_until_acked(&mut self, connections: &[ConnectionRef]) {
         let is_done = |conn: &ConnectionRef| conn.lock().connection().is_all_acked();
         while !connections.iter().all(is_done) {
             self.client.iterate();
@@ -30,7 +30,7 @@ impl Rig {
 #[test]
 fn connection_that_filled_the_socket_resumes_last() {
     let mut rig = Rig::new();
-    let connections = [rig.conn.clone(), rig.another(), rig.another()];
+    let connections = [rig.conn.clone(), rig.add_connection(), rig.add_connection()];
     let handles = connections.each_ref().map(|conn| conn.handle);
     rig.client.udp.fail([Full]);
     for conn in &connections {
@@ -45,34 +45,30 @@ fn connection_that_filled_the_socket_resumes_last() {
             .shard
             .flush(conn, conn.unpark(), clock::now(), usize::MAX);
     }
-    rig.settle(&connections);
+    rig.run_until_acked(&connections);
 }
 
 /// A full queue on a slow device must not delay connections that use another route.
 #[test]
 fn full_device_queue_blocks_only_its_connection() {
     let mut rig = Rig::new();
-    let (congested, other) = (rig.conn.clone(), rig.another());
+    let (congested, other) = (rig.conn.clone(), rig.add_connection());
     // Mark a retry as scheduled, so that the loop does not retry before `other` has finished.
-    rig.client.udp.plan_retry(true);
+    rig.client.udp.set_retry_scheduled(true);
     rig.client.udp.fail([Congested]);
     write(&congested, 1_000);
     write(&congested, 1_000);
-    assert!(rig.client.udp.holds_any() && !rig.client.udp.is_stalled());
+    assert!(rig.client.udp.has_queued_packets() && !rig.client.udp.is_stalled());
     write(&other, 100_000);
-    rig.settle(&[other]);
+    rig.run_until_acked(&[other]);
     assert!(!congested.lock().connection().is_all_acked());
     rig.retry();
     // The socket counts as congested for one more retry, while the resumed connection sends.
     rig.retry();
-    assert!(!rig.client.udp.holds_any());
+    assert!(!rig.client.udp.has_queued_packets());
     let lost = |conn: &ConnectionRef| conn.lock().connection().info(clock::now()).packets_lost;
-    rig.settle(std::slice::from_ref(&congested));
-    assert_eq!(
-        lost(&congested),
-        0,
-        "what was turned away has left after all"
-    );
+    rig.run_until_acked(std::slice::from_ref(&congested));
+    assert_eq!(lost(&congested), 0, "the refused packets were sent later");
 }
 
 /// A virtual device returns `ENOBUFS` whenever its other end drops a packet. The connection must
@@ -84,7 +80,7 @@ fn batch_is_dropped_after_repeated_enobufs() {
     rig.client.udp.fail([Congested]);
     write(&conn, 1_000);
     for tries in 1..=3 {
-        assert!(rig.client.udp.holds_any(), "after {tries} tries");
+        assert!(rig.client.udp.has_queued_packets(), "after {tries} tries");
         // The last retry also tries the datagrams individually, which takes a second fault.
         rig.client
             .udp
@@ -92,6 +88,6 @@ fn batch_is_dropped_after_repeated_enobufs() {
         rig.retry();
     }
     rig.retry();
-    assert!(!rig.client.udp.holds_any());
-    rig.settle(&[conn]);
+    assert!(!rig.client.udp.has_queued_packets());
+    rig.run_until_acked(&[conn]);
 }
