@@ -1,4 +1,4 @@
-//! Ending well: was everything delivered, and what if the process ends first?
+//! [`Stream::close`] and [`Stream::wait_delivered`], which report whether data was delivered.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use aqueduct_proto::error::CloseReason;
 
 use super::Stream;
 use super::delivery::{Delivered, wait};
-use super::error::{StreamError, failed, of_blocked};
+use super::error::{StreamError, blocked_error, failed};
 use crate::runtime::{self, Blocked};
 
 /// The result of a successful [`Stream::close`].
@@ -68,7 +68,7 @@ impl Stream {
         match wait(conn, what, timeout) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(reason)) => Err(failed(conn.peer, reason)),
-            Err(why @ (Blocked::LoopEnded | Blocked::Forked)) => Err(of_blocked(conn.peer, why)),
+            Err(why @ (Blocked::LoopEnded | Blocked::Forked)) => Err(blocked_error(conn.peer, why)),
             Err(_) => Err(StreamError::Undelivered { peer: conn.peer }.into()),
         }
     }
@@ -84,7 +84,7 @@ impl Stream {
         let conn = self.conn();
         self.begin_close();
         let outcome = wait(conn, Delivered::Acked, timeout);
-        how_it_ended(conn, outcome)
+        close_result(conn, outcome)
     }
 
     /// Sends FIN, unless dropping this handle will reset the connection (RFC 2525 s2.17).
@@ -98,8 +98,8 @@ impl Stream {
     }
 }
 
-/// What a close found: everything acknowledged, or why not.
-pub(super) fn how_it_ended(
+/// Converts the outcome of the wait for acknowledgement into the result of `close`.
+pub(super) fn close_result(
     conn: &runtime::ConnectionRef,
     outcome: Result<Result<(), CloseReason>, Blocked>,
 ) -> Result<Closed, CloseError> {

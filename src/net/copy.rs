@@ -10,7 +10,7 @@ use aqueduct_proto::connection::{Connection, ReadError, WriteError};
 
 use crate::runtime::ConnectionRef;
 
-/// The most bytes that are copied under the lock at a time: some tens of microseconds.
+/// The most bytes that are copied with the lock held. That takes some tens of microseconds.
 pub(crate) const STEP_MAX: usize = 256 << 10;
 const PAGE: usize = 4 << 10;
 
@@ -26,9 +26,9 @@ impl<'a> WriteStep<'a> {
     pub(crate) fn new(conn: &ConnectionRef, bufs: &'a [IoSlice<'a>], from: usize) -> Self {
         let step = WriteStep { bufs, from };
         let mut len = 0;
-        for piece in step.pieces() {
-            len += piece.len();
-            for byte in piece.iter().step_by(PAGE).chain(piece.last()) {
+        for chunk in step.chunks() {
+            len += chunk.len();
+            for byte in chunk.iter().step_by(PAGE).chain(chunk.last()) {
                 std::hint::black_box(*byte);
             }
         }
@@ -38,25 +38,25 @@ impl<'a> WriteStep<'a> {
         step
     }
 
-    fn pieces(self) -> impl Iterator<Item = &'a [u8]> {
+    fn chunks(self) -> impl Iterator<Item = &'a [u8]> {
         let (mut skip, mut left) = (self.from, STEP_MAX);
-        let pieces = self.bufs.iter().map(move |buf| {
+        let chunks = self.bufs.iter().map(move |buf| {
             let start = skip.min(buf.len());
             let len = left.min(buf.len() - start);
             (skip, left) = (skip - start, left - len);
             &buf[start..start + len]
         });
-        pieces.filter(|piece| !piece.is_empty())
+        chunks.filter(|chunk| !chunk.is_empty())
     }
 
-    /// Writes what fits. An error counts only if nothing was accepted before it.
+    /// Writes what fits. Returns an error only if no bytes were accepted.
     pub(crate) fn write(self, connection: &mut Connection) -> Result<usize, WriteError> {
         let mut taken = 0;
-        for piece in self.pieces() {
-            match connection.write(piece) {
+        for chunk in self.chunks() {
+            match connection.write(chunk) {
                 Ok(len) => {
                     taken += len;
-                    if len < piece.len() {
+                    if len < chunk.len() {
                         break;
                     }
                 }
@@ -79,7 +79,7 @@ impl<'a> WriteStep<'a> {
     }
 }
 
-/// Reads one step into `bufs`, from their byte `from` on.
+/// Reads up to [`STEP_MAX`] bytes into `bufs`, starting at offset `from`.
 pub(crate) fn read_step(
     connection: &mut Connection,
     bufs: &mut [IoSliceMut<'_>],
@@ -93,7 +93,7 @@ pub(crate) fn read_step(
         if start == end {
             continue;
         }
-        // An error is reported once: leave it to the next call, as this one returns data.
+        // An error is reported only once. This call returns data, so leave it to the next call.
         if !(is_first && filled == 0) && connection.unread() == 0 {
             break;
         }
@@ -117,7 +117,7 @@ pub(crate) fn read_rest(conn: &ConnectionRef, bufs: &mut [IoSliceMut<'_>], first
     total
 }
 
-/// Continues a write whose first step accepted `first` bytes, while there is room.
+/// Continues a write whose first step accepted `first` bytes, until the send buffer is full.
 #[cfg(feature = "_tasks")]
 pub(crate) fn write_rest(conn: &ConnectionRef, bufs: &[IoSlice<'_>], first: usize) -> usize {
     let (mut total, mut last) = (first, first);
@@ -140,7 +140,7 @@ mod tests {
     use crate::{Delivered, Endpoint, Stream};
 
     #[test]
-    fn a_step_is_bounded_and_a_call_is_not() {
+    fn large_reads_and_writes_span_several_steps() {
         const LEN: usize = 3 * STEP_MAX + 17;
         let config = Config::new().with_receive_window(4 << 20);
         let endpoint = Endpoint::builder().config(config).bind("127.0.0.1:0");

@@ -1,4 +1,4 @@
-//! [`Listener`]: connections that others open.
+//! [`Listener`]: accepts incoming connections.
 
 use std::fmt;
 use std::io;
@@ -13,7 +13,7 @@ use aqueduct_proto::config::{Config, EndpointConfig};
 
 use super::Stream;
 use super::binding::{Binding, Start};
-use super::error::of_blocked;
+use super::error::blocked_error;
 #[cfg(feature = "tokio")]
 use crate::runtime::Shard;
 #[cfg(feature = "_tasks")]
@@ -40,11 +40,11 @@ pub struct Listener {
     listening: Arc<Listening>,
 }
 
-/// What the handles of one listener share.
+/// The state that all handles of a listener share.
 struct Listening {
     binding: Arc<Binding>,
     backlog: Arc<Backlog>,
-    /// What the connections to come begin with.
+    /// The configuration of accepted streams.
     config: Arc<Config>,
     linger: Option<Duration>,
 }
@@ -63,18 +63,19 @@ impl Listener {
     /// # Errors
     /// As [`Listener::bind`], or `InvalidInput` for an invalid configuration.
     pub fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
-        Listener::bind_served(addr, config, runtime::start)
+        Listener::bind_with_driver(addr, config, runtime::start)
     }
 
-    /// Listens on a socket that is already bound. See [`Endpoint::from_socket`](crate::Endpoint::from_socket).
+    /// Listens on a socket that is already bound. See
+    /// [`Endpoint::from_socket`](crate::Endpoint::from_socket).
     ///
     /// # Errors
     /// `InvalidInput` if the socket is not a bound UDP socket.
     pub fn from_socket(socket: UdpSocket) -> io::Result<Listener> {
-        Listener::from_socket_served(socket, runtime::start)
+        Listener::from_socket_with_driver(socket, runtime::start)
     }
 
-    pub(super) fn from_socket_served(socket: UdpSocket, start: Start) -> io::Result<Listener> {
+    pub(super) fn from_socket_with_driver(socket: UdpSocket, start: Start) -> io::Result<Listener> {
         let config = Arc::new(Config::default());
         let namespace = runtime::Namespace::current();
         let binding =
@@ -83,7 +84,7 @@ impl Listener {
     }
 
     /// Binds a listener whose shard is started by `start`.
-    pub(super) fn bind_served(
+    pub(super) fn bind_with_driver(
         addr: impl ToSocketAddrs,
         config: &Config,
         start: Start,
@@ -133,14 +134,14 @@ impl Listener {
             binding, backlog, ..
         } = &*self.listening;
         binding.check_process()?;
-        // Who waits for several shards leads none of them.
-        let alone = match &binding.shards[..] {
-            [alone] => Some(&alone.shard),
+        // A thread can drive only one event loop, so with several shards it drives none.
+        let sole_shard = match &binding.shards[..] {
+            [sole_shard] => Some(&sole_shard.shard),
             _ => None,
         };
         let (owner, was_full) = backlog
-            .accept(alone, Limit::Never)
-            .map_err(|blocked| of_blocked(binding.local(), blocked))?;
+            .accept(sole_shard, Limit::Never)
+            .map_err(|blocked| blocked_error(binding.local(), blocked))?;
         if was_full {
             binding.shards().for_each(|shard| shard.resume(backlog));
         }
@@ -153,7 +154,7 @@ impl Listener {
         (Stream::from_owner(owner, &self.listening.config), peer)
     }
 
-    /// As [`Listener::accept`], for a task.
+    /// Polls for an incoming connection, and registers the waker in `slot` if there is none.
     #[cfg(feature = "_tasks")]
     pub(super) fn poll_accept(
         &self,
@@ -166,26 +167,25 @@ impl Listener {
         binding.check_process()?;
         binding.shards().for_each(|shard| shard.expect_tasks());
         let (owner, was_full) = ready!(backlog.poll_accept(slot, cx))
-            .map_err(|blocked| of_blocked(binding.local(), blocked))?;
+            .map_err(|blocked| blocked_error(binding.local(), blocked))?;
         if was_full {
             binding.shards().for_each(|shard| shard.resume(backlog));
         }
         Poll::Ready(Ok(self.accepted(owner)))
     }
 
-    /// Has whoever waits in the seat woken by the next connection that comes.
+    /// Registers the waker in `slot`, to be woken by the next incoming connection.
     #[cfg(all(feature = "mio", target_os = "linux"))]
     pub(super) fn watch(&self, slot: &WakerSlot, cx: &Context<'_>) {
         self.listening.backlog.watch(slot, cx);
     }
 
-    /// Gives the seat of a task back.
+    /// Releases a task's waker slot.
     #[cfg(feature = "_tasks")]
     pub(super) fn leave(&self, slot: &WakerSlot) {
         self.listening.backlog.leave(slot);
     }
 
-    /// What serves it.
     #[cfg(feature = "tokio")]
     pub(super) fn shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
         self.listening.binding.shards()
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_of_the_loop_is_an_error_on_every_stream_and_never_a_hang() {
+    fn event_loop_panic_fails_every_stream() {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let clients: Vec<Stream> = (0..4)
             .map(|_| Stream::connect(listener.local_addr().unwrap()).unwrap())
@@ -353,19 +353,20 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_in_the_turn_of_a_waiting_thread_is_its_error_too() {
+    fn event_loop_panic_fails_a_driving_reader() {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let _client = Stream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut server, _) = listener.accept().unwrap();
         let shard = listener.listening.binding.shards[0].shard.clone();
         let reading = thread::spawn(move || server.read(&mut [0; 8]));
-        // Whoever takes the turns then, the reader or the shard's own thread, meets it.
+        // The panic occurs in whichever thread drives the loop: the reader or the background
+        // thread.
         shard.context.mailbox.send(Command::Panic);
         assert!(is_loop_ended(&reading.join().unwrap().unwrap_err()));
     }
 
     #[test]
-    fn whoever_asks_for_the_turns_and_goes_leaves_them_to_somebody() {
+    fn loop_keeps_running_after_abandoned_lock_request() {
         use std::time::Duration;
 
         use crate::runtime::{WaitTarget, Waiting};
@@ -373,16 +374,17 @@ mod tests {
 
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let shard = listener.listening.binding.shards[0].shard.clone();
-        let pass = |time| {
+        let sleep = |time| {
             let mutex = std::sync::Mutex::new(());
             let guard = mutex.lock().unwrap();
             drop(std::sync::Condvar::new().wait_timeout(guard, time).unwrap());
         };
         for wait in [0, 1, 5, 20].map(Duration::from_millis) {
-            // Time for the shard's own thread to take the turns; asked, it lets go and may fall asleep.
-            pass(Duration::from_millis(10));
+            // Let the background thread take the driver lock. On request it releases the lock, and
+            // may then sleep.
+            sleep(Duration::from_millis(10));
             let waiting = Waiting::enter(&shard, WaitTarget::Nothing, BusyPoll::Off);
-            pass(wait);
+            sleep(wait);
             drop(waiting);
             let client = Stream::connect(listener.local_addr().unwrap()).unwrap();
             let (server, _) = listener.accept().unwrap();

@@ -1,4 +1,4 @@
-//! [`Stream`]: opening, reading, writing.
+//! [`Stream`]: blocking connect, read and write.
 
 use std::fmt;
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
@@ -14,9 +14,9 @@ use aqueduct_proto::error::ResetCode;
 use bytes::Bytes;
 
 use super::binding::retry_after_cleanup;
-use super::connect::{is_opened, open_first};
+use super::connect::{connect_first, handshake_result};
 use super::copy::{WriteStep, read_rest, read_step};
-use super::error::{StreamError, check_process, failed, of_blocked, of_read, of_write};
+use super::error::{StreamError, blocked_error, check_process, failed, read_error, write_error};
 use super::exit::drain_at_exit;
 use crate::runtime::{self, ConnectionRef, Limit, OwnedConnection, Shard, Side, SocketOptions};
 
@@ -56,7 +56,8 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Connects from a new UDP socket, on a port that this process has not used for the peer lately.
+    /// Connects from a new UDP socket, on a port that this process has not recently used for the
+    /// peer.
     ///
     /// Several addresses are raced as in RFC 8305: families alternate, and the next attempt starts
     /// after 250 ms or a failure.
@@ -92,11 +93,11 @@ impl Stream {
     /// As [`Stream::connect`], or `InvalidInput` if a configuration value is out of range.
     pub fn connect_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Stream> {
         let config = Arc::new(config.clone());
-        let owner = open_first(addr, |addr| begin(&runtime::common()?, addr, &config))?;
+        let owner = connect_first(addr, |addr| begin(&runtime::common()?, addr, &config))?;
         Ok(Stream::from_owner(owner, &config))
     }
 
-    /// The first handle to an open connection, with the options that its configuration says.
+    /// Creates the first handle to a connection, and applies the stream options in `config`.
     pub(super) fn from_owner(owner: OwnedConnection, config: &Config) -> Stream {
         owner.0.lock().options.nodelay = config.nodelay();
         Stream {
@@ -104,14 +105,14 @@ impl Stream {
         }
     }
 
-    /// Waits until a connection that was begun is open.
+    /// Blocks until the handshake completes, and returns the stream.
     pub(super) fn opened(owner: OwnedConnection, config: &Config) -> io::Result<Stream> {
         let conn = &owner.0;
-        let opened = conn.block_on(Side::Write, |_| Limit::Never, is_opened);
+        let opened = conn.block_on(Side::Write, |_| Limit::Never, handshake_result);
         match opened {
             Ok(Ok(())) => Ok(Stream::from_owner(owner, config)),
             Ok(Err(reason)) => Err(failed(conn.peer, reason)),
-            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+            Err(blocked) => Err(blocked_error(conn.peer, blocked)),
         }
     }
 
@@ -129,7 +130,7 @@ impl Stream {
     /// `NotConnected` if the connection has failed.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         let peer = self.conn().peer;
-        if self.conn().ask(|state| state.has_failed()) {
+        if self.conn().inspect(|state| state.has_failed()) {
             return Err(StreamError::NotConnected { peer }.into());
         }
         Ok(peer)
@@ -226,12 +227,12 @@ impl Stream {
     /// Returns the key that the peer has authenticated with, in secure mode.
     pub fn peer_key(&self) -> Option<PeerKey> {
         self.conn()
-            .ask(|state| state.connection().peer_key().cloned())
+            .inspect(|state| state.connection().peer_key().cloned())
     }
 
     /// Returns the connection's statistics, like `TCP_INFO`.
     pub fn info(&self) -> Info {
-        let mut info = self.conn().ask(|state| {
+        let mut info = self.conn().inspect(|state| {
             let now = state.now(runtime::now());
             state.connection().info(now)
         });
@@ -253,8 +254,8 @@ impl Stream {
             },
         );
         match outcome {
-            Ok(outcome) => outcome.map_err(|error| of_read(conn.peer, error)),
-            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+            Ok(outcome) => outcome.map_err(|error| read_error(conn.peer, error)),
+            Err(blocked) => Err(blocked_error(conn.peer, blocked)),
         }
     }
 
@@ -302,8 +303,8 @@ impl Stream {
             },
         );
         match outcome {
-            Ok(outcome) => outcome.map_err(|error| of_write(conn.peer, error)),
-            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+            Ok(outcome) => outcome.map_err(|error| write_error(conn.peer, error)),
+            Err(blocked) => Err(blocked_error(conn.peer, blocked)),
         }
     }
 }
@@ -313,14 +314,14 @@ fn connect_one(addr: SocketAddr, config: &Arc<Config>) -> io::Result<Stream> {
     Stream::opened(owner, config)
 }
 
-/// Begins a connection over a socket of its own.
+/// Starts a connection on a new socket, without waiting for the handshake.
 pub(super) fn begin(
     shard: &Arc<Shard>,
     addr: SocketAddr,
     config: &Arc<Config>,
 ) -> io::Result<OwnedConnection> {
     drain_at_exit();
-    let addr = as_the_kernel_tells(this_host_if_unspecified(addr));
+    let addr = normalize_addr(loopback_if_unspecified(addr));
     let buffer = EndpointConfig::default().socket_buffer();
     let options = SocketOptions::toward(addr, buffer);
     let udp = retry_after_cleanup(None, || shard.open_socket(&options))?;
@@ -331,8 +332,8 @@ pub(super) fn begin(
         .map_err(connect_error)
 }
 
-/// The address of a listener that is bound to all addresses means this host, as in the kernel.
-pub(super) fn this_host_if_unspecified(mut addr: SocketAddr) -> SocketAddr {
+/// Replaces a wildcard destination with the loopback address, as the kernel does.
+pub(super) fn loopback_if_unspecified(mut addr: SocketAddr) -> SocketAddr {
     if addr.ip().is_unspecified() {
         addr.set_ip(match addr {
             SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
@@ -342,9 +343,9 @@ pub(super) fn this_host_if_unspecified(mut addr: SocketAddr) -> SocketAddr {
     addr
 }
 
-/// The address as packets that come from there have it: without flow information, and with a scope only if it is local to
-/// a link. What a connection is called towards is compared with that.
-pub(super) fn as_the_kernel_tells(mut addr: SocketAddr) -> SocketAddr {
+/// Normalizes an address to the form in which the kernel reports a packet's source, so that the two
+/// compare equal. It has no flow label, and a scope ID only if it is link-local.
+pub(super) fn normalize_addr(mut addr: SocketAddr) -> SocketAddr {
     if let SocketAddr::V6(addr) = &mut addr {
         addr.set_flowinfo(0);
         if !addr.ip().is_unicast_link_local() {
@@ -354,7 +355,7 @@ pub(super) fn as_the_kernel_tells(mut addr: SocketAddr) -> SocketAddr {
     addr
 }
 
-/// The error of a connection that could not be begun.
+/// Converts the error of a connection that could not be started.
 pub(super) fn connect_error(error: ConnectError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }

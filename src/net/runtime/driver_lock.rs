@@ -5,13 +5,14 @@
 //!
 //! ```text
 //!                 requests or finds it free                leaves
-//!   background  ----------------------------> application ---------> nobody
+//!   background  ----------------------------> application ---------> free
 //!        ^                                                              |
 //!        +------------------- on the loop's next event -----------------+
 //! ```
 //!
 //! While the lock is free, the background thread watches the loop from its [`Standby`]. The one
-//! exception is [`Handover::Deferred`], which never applies while anything waits on the shard.
+//! exception is [`Handover::Deferred`], which never applies while a thread or task waits on the
+//! shard.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -22,13 +23,13 @@ use aqueduct_proto::endpoint::Handle;
 
 use super::sys::{AtomicBool, Condvar, Mutex, MutexGuard, Registry, Standby, lock};
 
-/// After a deferred handover, the background thread takes the lock within two of these.
+/// After a deferred handover, the background thread takes the lock within two ticks.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
-/// How often the background thread returns to standby after an application thread has driven. After
-/// that it keeps the lock, which saves two system calls per event.
+/// How many times the background thread returns to standby after an application thread has driven.
+/// After that it keeps the lock, which saves two system calls per event.
 const STANDBY_ROUNDS: u8 = 8;
-/// Waits of readers and writers that a thread in `accept` serves before it must hand over. A
-/// connection for a single request ends before a handover would pay off.
+/// How many reads or writes may block while a thread in `accept` drives, before that thread must
+/// hand over. A connection for a single request ends before a handover would pay off.
 const WAITS_SERVED_BY_ACCEPTOR: u8 = 4;
 
 /// Guards the state of an event loop.
@@ -38,7 +39,7 @@ pub(crate) struct DriverLock<T> {
     /// Set when the background thread starts.
     standby: OnceLock<Standby>,
     /// A thread that has requested the lock waits here.
-    asking: Condvar,
+    handed_over: Condvar,
     /// A task has waited on the shard. Tasks cannot drive, so no handover is deferred from then on.
     has_tasks: AtomicBool,
 }
@@ -51,31 +52,31 @@ struct State<T> {
     /// How the lock was last released.
     handover: Handover,
     /// A thread waits for the holder to release the lock.
-    asked: bool,
-    /// Threads that wait to read or to write, including the holder.
+    is_requested: bool,
+    /// The number of threads that wait to read or to write, including the holder.
     waiting: usize,
-    /// Threads that wait in `accept`.
+    /// The number of threads that wait in `accept`.
     accepting: usize,
-    /// Readers and writers that have waited since a thread last entered `accept`.
+    /// The number of reads and writes that have blocked since a thread last entered `accept`.
     waits_since_accept: u8,
-    /// How often application threads have released the lock.
+    /// How many times application threads have released the lock.
     releases: u64,
-    /// What is left of [`STANDBY_ROUNDS`].
+    /// How many of the [`STANDBY_ROUNDS`] remain.
     standby_rounds: u8,
     /// The background thread sleeps without a timeout.
     asleep: bool,
-    /// A tokio task takes the place of the background thread.
-    driven: bool,
-    /// The task found the lock taken.
+    /// A tokio task replaces the background thread.
+    is_task_driven: bool,
+    /// The driver task found the lock taken, and must be woken when it is released.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     missed: bool,
-    /// The loop is to end, or has ended.
+    /// The loop has been told to end, or has ended.
     ended: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Holder {
-    Nobody,
+    Free,
     Background,
     Application(Rank),
 }
@@ -88,7 +89,7 @@ pub(crate) enum Handover {
     /// As soon as the loop has an event.
     OnEvent,
     /// After a [`TICK`] in which no application thread has driven. This is for a sole waiter that
-    /// is about to return, and which a second thread would only slow down.
+    /// is expected to block again soon, and which a second thread would only slow down.
     Deferred,
 }
 
@@ -103,19 +104,19 @@ pub(crate) enum Step {
     Block,
 }
 
-/// What a thread of the application waits for.
+/// The priority of an application thread's claim to the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Rank {
-    /// A connection that nobody has accepted yet: makes way.
+    /// The thread waits in `accept`, and hands the lock to a reader or writer on request.
     Accept,
-    /// Its own connection.
+    /// The thread waits on a stream, and keeps the lock until its wait ends.
     Stream,
 }
 
 impl Rank {
     fn of(target: WaitTarget) -> Self {
         match target {
-            WaitTarget::Arrival => Rank::Accept,
+            WaitTarget::Accept => Rank::Accept,
             _ => Rank::Stream,
         }
     }
@@ -126,22 +127,22 @@ impl<T> DriverLock<T> {
         DriverLock {
             state: Mutex::new(State {
                 loop_state: Some(Box::new(loop_state)),
-                holder: Holder::Nobody,
+                holder: Holder::Free,
                 handover: Handover::Immediate,
-                asked: false,
+                is_requested: false,
                 waiting: 0,
                 accepting: 0,
                 waits_since_accept: 0,
                 releases: 0,
                 standby_rounds: STANDBY_ROUNDS,
                 asleep: false,
-                driven: false,
+                is_task_driven: false,
                 #[cfg(all(feature = "tokio", target_os = "linux"))]
                 missed: false,
                 ended: false,
             }),
             standby: OnceLock::new(),
-            asking: Condvar::new(),
+            handed_over: Condvar::new(),
             has_tasks: AtomicBool::new(false),
         }
     }
@@ -174,9 +175,10 @@ impl<T> DriverLock<T> {
         }
     }
 
-    // --- the background thread --------------------------------------------------------------------
+    // --- the background thread ---
 
-    /// Waits until the background thread is needed. Returns `None` when the loop is to end.
+    /// Blocks until the background thread is needed, and takes the lock. Returns `None` if the loop
+    /// must end.
     pub(crate) fn take_for_background(&self) -> Option<Box<T>> {
         let mut state = self.lock();
         // Whether a whole tick has passed without a release.
@@ -207,7 +209,7 @@ impl<T> DriverLock<T> {
 
     pub(crate) fn next_step(&self) -> Step {
         let state = self.lock();
-        if state.asked {
+        if state.is_requested {
             Step::Yield
         } else if Standby::CAN_WATCH && state.standby_rounds > 0 && state.waiting < 2 {
             Step::Poll
@@ -217,18 +219,19 @@ impl<T> DriverLock<T> {
     }
 
     /// Releases the lock. `handover` applies unless a thread has requested it.
-    pub(crate) fn give_back(&self, loop_state: Box<T>, handover: Handover) {
+    pub(crate) fn release(&self, loop_state: Box<T>, handover: Handover) {
         let mut state = self.lock();
         state.put(loop_state);
-        if state.asked {
-            self.asking.notify_all();
+        if state.is_requested {
+            self.handed_over.notify_all();
         } else {
             state.standby_rounds = state.standby_rounds.saturating_sub(1);
             self.hand_over(&mut state, handover);
         }
     }
 
-    /// Replaces the task, if any, with a background thread. Calls `spawn` unless there is one.
+    /// Replaces the driver task, if any, with a background thread. Calls `spawn` unless that thread
+    /// already exists.
     pub(crate) fn begin_background(
         &self,
         registry: &Arc<Registry>,
@@ -237,11 +240,11 @@ impl<T> DriverLock<T> {
         let mut state = self.lock();
         if self.standby.get().is_none() {
             let standby = Standby::new(registry)?;
-            // The new thread needs the mutex first, so it finds the standby set.
+            // The new thread first locks the mutex held here, so it will find the standby set.
             spawn()?;
             self.standby.get_or_init(|| standby);
         }
-        state.driven = false;
+        state.is_task_driven = false;
         Ok(())
     }
 
@@ -250,29 +253,30 @@ impl<T> DriverLock<T> {
         let mut state = self.lock();
         state.ended = true;
         self.wake_background();
-        self.asking.notify_all();
+        self.handed_over.notify_all();
         state.loop_state.take()
     }
 
-    // --- a runtime's task ---------------------------------------------------------------------------
+    // --- the driver task ---
 
-    /// Whether a runtime's task takes the turns.
+    /// Whether a tokio task drives the loop in place of the background thread.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn is_driven(&self) -> bool {
-        self.lock().driven
+    pub(crate) fn is_task_driven(&self) -> bool {
+        self.lock().is_task_driven
     }
 
-    /// A runtime's task begins to take the turns.
+    /// Records that a tokio task now drives the loop.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     pub(crate) fn begin_task(&self) {
-        self.lock().driven = true;
+        self.lock().is_task_driven = true;
     }
 
-    /// Takes the turns if nobody holds them or asks for them. Otherwise whoever lets go tells the task.
+    /// Takes the lock for the driver task, unless a thread holds it or has requested it. In that
+    /// case the task is woken when the lock is released.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn take_for_driver(&self) -> Option<Box<T>> {
+    pub(crate) fn take_for_task(&self) -> Option<Box<T>> {
         let mut state = self.lock();
-        let is_free = state.driven && state.is_free();
+        let is_free = state.is_task_driven && state.is_free();
         state.missed = !is_free;
         let loop_state = if is_free {
             state.loop_state.take()
@@ -285,22 +289,22 @@ impl<T> DriverLock<T> {
         loop_state
     }
 
-    /// Lets go; whether the task wanted them meanwhile.
+    /// Releases the lock. Returns true if the task failed to take it meanwhile, and must run again.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
-    pub(crate) fn give_back_by_driver(&self, loop_state: Box<T>) -> bool {
+    pub(crate) fn release_from_task(&self, loop_state: Box<T>) -> bool {
         let mut state = self.lock();
         state.put(loop_state);
-        // A system call, whether or not anybody waits.
-        if state.asked {
-            self.asking.notify_all();
-        } else if !state.driven {
-            // A thread has taken over from the task, and found it at work.
+        // Notify only on request, because it makes a system call even without a waiter.
+        if state.is_requested {
+            self.handed_over.notify_all();
+        } else if !state.is_task_driven {
+            // A background thread replaced the task while the task held the lock.
             self.hand_over(&mut state, Handover::Immediate);
         }
         std::mem::take(&mut state.missed)
     }
 
-    // --- threads of the application -----------------------------------------------------------------
+    // --- application threads ---
 
     /// Registers a waiting thread. Calls `interrupt` if the holder must be woken to hand over.
     pub(crate) fn enter(&self, target: WaitTarget, interrupt: impl FnOnce()) -> Ticket<T> {
@@ -314,14 +318,14 @@ impl<T> DriverLock<T> {
         let mut ticket = Ticket {
             rank,
             loop_state: None,
-            has_asked: false,
+            has_requested: false,
             is_alone: state.waiting <= 1,
         };
-        if state.ended || state.asked {
+        if state.ended || state.is_requested {
             return ticket;
         }
-        let may_ask = match state.holder {
-            Holder::Nobody => {
+        let may_request = match state.holder {
+            Holder::Free => {
                 if state.handover == Handover::OnEvent {
                     self.standby.get().inspect(|standby| standby.unwatch());
                 }
@@ -335,25 +339,26 @@ impl<T> DriverLock<T> {
             }
             Holder::Application(Rank::Stream) => false,
         };
-        if may_ask && state.is_best(rank) {
-            state.asked = true;
-            ticket.has_asked = true;
+        if may_request && state.should_request(rank) {
+            state.is_requested = true;
+            ticket.has_requested = true;
             interrupt();
         }
         ticket
     }
 
-    /// Waits for the holder to hand over. The caller must hold no lock, as the holder may need it.
+    /// Blocks until the driver lock is handed over. The caller must hold no other lock, because the
+    /// current holder may need it.
     pub(crate) fn obtain(&self, ticket: &mut Ticket<T>) {
         let mut state = self.lock();
         while state.loop_state.is_none() && !state.ended {
             state = self
-                .asking
+                .handed_over
                 .wait(state)
                 .unwrap_or_else(PoisonError::into_inner);
         }
-        state.asked = false;
-        ticket.has_asked = false;
+        state.is_requested = false;
+        ticket.has_requested = false;
         ticket.loop_state = state.loop_state.take();
         if ticket.loop_state.is_some() {
             state.holder = Holder::Application(ticket.rank);
@@ -361,26 +366,27 @@ impl<T> DriverLock<T> {
     }
 
     /// Hands the lock from a thread in `accept` to a reader or writer that has requested it.
-    pub(crate) fn make_way(&self, ticket: &mut Ticket<T>) {
+    pub(crate) fn yield_if_requested(&self, ticket: &mut Ticket<T>) {
         if ticket.rank == Rank::Stream {
             return;
         }
         let mut state = self.lock();
-        if let Some(loop_state) = ticket.loop_state.take_if(|_| state.asked) {
+        if let Some(loop_state) = ticket.loop_state.take_if(|_| state.is_requested) {
             state.put(loop_state);
-            self.asking.notify_all();
+            self.handed_over.notify_all();
         }
     }
 
-    /// Stops the event loop. Returns true if no background thread will end the shard.
+    /// Stops the event loop. Returns true if the caller must end the shard, because there is no
+    /// background thread to do so.
     pub(crate) fn stop(&self, ticket: &mut Ticket<T>) -> bool {
         let mut state = self.lock();
         state.ended = true;
-        let is_driven = state.driven;
+        let is_task_driven = state.is_task_driven;
         drop(state);
         self.wake_background();
         ticket.loop_state = None;
-        is_driven
+        is_task_driven
     }
 
     /// Whether the calling thread is the only one that waits on the shard.
@@ -411,17 +417,17 @@ impl<T> DriverLock<T> {
     ) {
         let mut state = self.lock();
         *state.count(ticket.rank) -= 1;
-        if ticket.has_asked {
-            state.asked = false;
+        if ticket.has_requested {
+            state.is_requested = false;
         }
-        if state.driven {
+        if state.is_task_driven {
             wake_task();
         }
         if let Some(loop_state) = ticket.loop_state.take() {
             state.put(loop_state);
             state.releases += 1;
             state.standby_rounds = STANDBY_ROUNDS;
-        } else if ticket.has_asked && state.holder == Holder::Nobody {
+        } else if ticket.has_requested && state.holder == Holder::Free {
             // The lock was released for this thread, perhaps with work left.
             handover = Handover::Immediate;
         } else {
@@ -432,9 +438,9 @@ impl<T> DriverLock<T> {
         if handover == Handover::Deferred && has_waiters {
             handover = Handover::Immediate;
         }
-        if state.asked {
-            self.asking.notify_all();
-        } else if !state.driven {
+        if state.is_requested {
+            self.handed_over.notify_all();
+        } else if !state.is_task_driven {
             self.hand_over(&mut state, handover);
         }
     }
@@ -449,11 +455,12 @@ impl<T> State<T> {
     }
 
     fn is_free(&self) -> bool {
-        self.holder == Holder::Nobody && !self.asked
+        self.holder == Holder::Free && !self.is_requested
     }
 
-    /// Whether a thread that has just begun to wait is worth a handover.
-    fn is_best(&self, rank: Rank) -> bool {
+    /// Whether a thread that has just begun to wait should request the lock. It should if no other
+    /// waiter has the same or a higher rank.
+    fn should_request(&self, rank: Rank) -> bool {
         match rank {
             Rank::Stream => self.waiting == 1,
             Rank::Accept => self.waiting == 0 && self.accepting == 1,
@@ -462,18 +469,19 @@ impl<T> State<T> {
 
     fn put(&mut self, loop_state: Box<T>) {
         self.loop_state = Some(loop_state);
-        self.holder = Holder::Nobody;
+        self.holder = Holder::Free;
     }
 }
 
-/// What a waiting thread has to do.
+/// What a waiting thread must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Role {
-    /// Take a turn: [`Waiting::iterate`].
+    /// It holds the driver lock, and runs an iteration of the event loop.
     Driver,
-    /// Let go of every lock and call [`Waiting::obtain`].
+    /// It has requested the driver lock. It releases all other locks and calls
+    /// [`DriverLock::obtain`].
     Requester,
-    /// Sleep until woken.
+    /// It sleeps until the driver wakes it.
     Follower,
 }
 
@@ -483,18 +491,19 @@ pub(crate) struct Ticket<T> {
     rank: Rank,
     /// The guarded value, while this thread holds the lock.
     loop_state: Option<Box<T>>,
-    has_asked: bool,
+    has_requested: bool,
     is_alone: bool,
 }
 
 impl<T> Ticket<T> {
-    /// Whether at most one reader or writer was waiting on entry. Others would need the CPU.
+    /// Whether the thread may busy-poll. It may not if several readers or writers were waiting on
+    /// entry, because they need the CPU.
     pub(crate) fn may_spin(&self) -> bool {
         self.is_alone
     }
 
     pub(crate) fn role(&self) -> Role {
-        match (&self.loop_state, self.has_asked) {
+        match (&self.loop_state, self.has_requested) {
             (Some(_), _) => Role::Driver,
             (None, true) => Role::Requester,
             (None, false) => Role::Follower,
@@ -506,17 +515,17 @@ impl<T> Ticket<T> {
     }
 }
 
-/// What the thread that takes the turns waits for.
+/// What the thread or task that drives the event loop is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) enum WaitTarget {
-    /// Nothing of its own.
+    /// Nothing in particular.
     #[default]
     Nothing,
     /// A packet for this connection.
     Packet(Handle),
-    /// Somebody new.
-    Arrival,
-    /// Data for any connection whose task waits for some.
+    /// An incoming connection.
+    Accept,
+    /// Data on any connection that a task is waiting to read.
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     Data,
 }

@@ -17,7 +17,7 @@ use super::shard::Shard;
 use super::shard::loop_state::LoopState;
 use super::sys::{Standby, clock};
 
-/// Brief waits in a row after which the thread is expected back at once.
+/// After this many consecutive brief waits, the thread is expected to block again at once.
 const HOT_STREAK: u8 = 8;
 
 /// A blocked thread, which drives the event loop while it holds the driver lock.
@@ -72,7 +72,7 @@ impl<'s> Waiting<'s> {
         match catch_unwind(AssertUnwindSafe(|| {
             event_loop.iterate(&mut driving.options)
         })) {
-            Ok(Ok(Flow::Continue)) => self.shard.driver_lock.make_way(&mut self.ticket),
+            Ok(Ok(Flow::Continue)) => self.shard.driver_lock.yield_if_requested(&mut self.ticket),
             Ok(Ok(Flow::Stop)) | Err(_) => self.stop(),
             Ok(Err(error)) => {
                 tracing::warn!(%error, "event loop failed; closing its connections");
@@ -87,7 +87,8 @@ impl<'s> Waiting<'s> {
         }
     }
 
-    /// Prepares the loop, if this thread holds it, for a time without a driver.
+    /// Prepares the event loop for a time without a driver, if this thread holds the driver lock.
+    /// Returns when the background thread must take over.
     fn wind_down(&mut self) -> Handover {
         let Some(loop_state) = self.ticket.held() else {
             return Handover::Immediate;
@@ -108,7 +109,7 @@ impl<'s> Waiting<'s> {
         let may_defer = is_hot || !Standby::CAN_WATCH;
         if may_defer && self.shard.driver_lock.is_sole_waiter() {
             Handover::Deferred
-        } else if Standby::CAN_WATCH && event_loop.settle() {
+        } else if Standby::CAN_WATCH && event_loop.finish_pending() {
             Handover::OnEvent
         } else {
             Handover::Immediate
@@ -124,17 +125,17 @@ impl Drop for Waiting<'_> {
             self.stop();
         }
         let (shard, handover) = (self.shard, handover.unwrap_or(Handover::Immediate));
-        shard
-            .driver_lock
-            .leave(&mut self.ticket, handover, || shard.context.mailbox.ring());
+        shard.driver_lock.leave(&mut self.ticket, handover, || {
+            shard.context.mailbox.force_wake()
+        });
     }
 }
 
-/// What one lead has been like so far.
+/// The state of a wait in which this thread drives the event loop.
 #[derive(Debug)]
 struct Driving {
     began: Time,
-    /// How long it was to look before it slept.
+    /// How long the wait may busy-poll before it sleeps.
     budget: Duration,
     options: WaitOptions,
 }

@@ -1,4 +1,4 @@
-//! Connecting to one of several addresses, for tasks.
+//! Connects asynchronously to one of several addresses.
 
 use std::future::poll_fn;
 use std::io;
@@ -11,13 +11,13 @@ use tokio::net::ToSocketAddrs;
 
 use super::lookup::lookup_host;
 use crate::Stream as Blocking;
-use crate::connect::{is_opened, no_address};
-use crate::error::{failed, of_blocked};
+use crate::connect::{handshake_result, no_address};
+use crate::error::{blocked_error, failed};
 use crate::race::{Race, Step};
 use crate::runtime::tokio::Sleep;
 use crate::runtime::{self, OwnedConnection, Side, WakerSlot};
 
-/// A connection that is not open yet, and where the task waits for it.
+/// A connection whose handshake is in progress, and the waker slot for it.
 struct Attempt {
     owner: Option<OwnedConnection>,
     slot: WakerSlot,
@@ -35,10 +35,10 @@ impl Attempt {
         let Some(OwnedConnection(conn)) = &self.owner else {
             return Poll::Pending;
         };
-        let opened = conn.poll_on(&[(Side::Write, &self.slot)], cx, is_opened);
+        let opened = conn.poll_on(&[(Side::Write, &self.slot)], cx, handshake_result);
         opened.map(|opened| match opened {
             Ok(opened) => opened.map_err(|reason| failed(conn.peer, reason)),
-            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+            Err(blocked) => Err(blocked_error(conn.peer, blocked)),
         })
     }
 
@@ -61,7 +61,7 @@ impl Drop for Attempt {
 }
 
 /// The attempts of one `connect`.
-struct Runners<B> {
+struct Attempts<B> {
     race: Race,
     begin: B,
     attempts: Vec<Attempt>,
@@ -69,13 +69,13 @@ struct Runners<B> {
     last: Option<io::Error>,
 }
 
-impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Runners<B> {
+impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Attempts<B> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<OwnedConnection>> {
         loop {
             match self.race.step(runtime::now()) {
                 Step::Begin(addr) => match (self.begin)(addr) {
                     Ok(owner) => self.attempts.push(Attempt::new(owner)),
-                    // What an address that was called has said tells more.
+                    // An earlier attempt's error is more useful than a failure to start this one.
                     Err(error) => {
                         let error = self.last.take().unwrap_or(error);
                         self.on_failed(error);
@@ -93,18 +93,20 @@ impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Runners<B> {
                         return Poll::Pending;
                     }
                 }
-                Step::Lost => return Poll::Ready(Err(self.last.take().unwrap_or_else(no_address))),
+                Step::AllFailed => {
+                    return Poll::Ready(Err(self.last.take().unwrap_or_else(no_address)));
+                }
             }
         }
     }
 
-    /// Whether it is time for the next address. Without a descriptor for a timer nobody wakes the task then, but what has
-    /// begun does.
+    /// Whether it is time to try the next address. If no timer can be created, the task is woken
+    /// only when a running attempt finishes.
     fn is_due(&mut self, until: Time, cx: &mut Context<'_>) -> bool {
         matches!(self.sleep.poll(until, cx), Poll::Ready(Ok(())))
     }
 
-    /// Takes the first attempt out that is open or has failed.
+    /// Removes and returns the first attempt that has opened or failed.
     fn poll_attempts(&mut self, cx: &mut Context<'_>) -> Poll<(Attempt, io::Result<()>)> {
         for at in 0..self.attempts.len() {
             if let Poll::Ready(opened) = self.attempts[at].poll(cx) {
@@ -120,19 +122,20 @@ impl<B: Fn(SocketAddr) -> io::Result<OwnedConnection>> Runners<B> {
     }
 }
 
-/// Begins connections to the addresses in a [`Race`], until one is open; the error of the last one that failed.
-pub(super) async fn open_first<A: ToSocketAddrs>(
+/// Connects to the addresses in a [`Race`] and returns the first connection that opens. If all
+/// fail, returns the last error.
+pub(super) async fn connect_first<A: ToSocketAddrs>(
     addr: A,
     config: &Config,
     begin: impl Fn(SocketAddr) -> io::Result<OwnedConnection>,
 ) -> io::Result<Blocking> {
-    let mut runners = Runners {
+    let mut attempts = Attempts {
         race: Race::new(lookup_host(addr).await?),
         begin,
         attempts: Vec::new(),
         sleep: Sleep::default(),
         last: None,
     };
-    let owner = poll_fn(|cx| runners.poll(cx)).await?;
+    let owner = poll_fn(|cx| attempts.poll(cx)).await?;
     Ok(Blocking::from_owner(owner, config))
 }

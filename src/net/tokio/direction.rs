@@ -6,13 +6,14 @@ use aqueduct_proto::connection::Connection;
 
 use crate::runtime::WakerSlot;
 
-/// One direction, as the tasks of one stream wait for it.
+/// The state of the read or the write direction of an async stream.
 pub(super) struct Direction {
     pub(super) slot: WakerSlot,
-    /// Whether a try is worth it because the last one had an answer, as tokio keeps readiness until a try has none.
+    /// Whether the last operation completed. As in tokio, readiness persists until one would block.
     pub(super) may_try: AtomicBool,
-    /// How far the direction had come when a try found it ready and yet not enough: until it has gone on, no other is worth it.
-    pub(super) not_enough: AtomicU64,
+    /// The stream's progress (bytes arrived, or the write limit) when `try_io` last returned
+    /// `WouldBlock`. The direction is not ready again until that value changes.
+    pub(super) blocked_at: AtomicU64,
 }
 
 impl Direction {
@@ -20,35 +21,35 @@ impl Direction {
         Direction {
             slot: WakerSlot::default(),
             may_try: AtomicBool::new(may_try),
-            not_enough: AtomicU64::new(u64::MAX),
+            blocked_at: AtomicU64::new(u64::MAX),
         }
     }
 
-    pub(super) fn note(&self, had_answer: bool) {
-        self.may_try.store(had_answer, Ordering::Relaxed);
+    pub(super) fn set_ready(&self, is_ready: bool) {
+        self.may_try.store(is_ready, Ordering::Relaxed);
     }
 
     pub(super) fn may_try(&self) -> bool {
         self.may_try.load(Ordering::Relaxed)
     }
 
-    pub(super) fn wants_more_than(&self, progress: u64) {
-        self.not_enough.store(progress, Ordering::Relaxed);
-        self.note(false);
+    pub(super) fn clear_ready_at(&self, progress: u64) {
+        self.blocked_at.store(progress, Ordering::Relaxed);
+        self.set_ready(false);
     }
 
-    /// Whether there may be more than the last try in vain has seen.
-    pub(super) fn has_gone_on(&self, progress: u64) -> bool {
-        progress != self.not_enough.load(Ordering::Relaxed)
+    /// Whether the stream has progressed since `try_io` last returned `WouldBlock`.
+    pub(super) fn has_progressed(&self, progress: u64) -> bool {
+        progress != self.blocked_at.load(Ordering::Relaxed)
     }
 
     pub(super) fn may_read(&self, connection: &Connection) -> bool {
-        let has_more = || self.has_gone_on(connection.arrived());
+        let has_more = || self.has_progressed(connection.arrived());
         self.may_try() || connection.is_read_ended() || connection.is_readable() && has_more()
     }
 
     pub(super) fn may_write(&self, connection: &Connection) -> bool {
-        let has_more = || self.has_gone_on(connection.write_limit());
+        let has_more = || self.has_progressed(connection.write_limit());
         self.may_try() || connection.is_ended() || connection.is_writable() && has_more()
     }
 }

@@ -1,4 +1,4 @@
-//! [`Stream`]: reading, writing and waiting, for tasks.
+//! [`Stream`]: async connect, read and write.
 
 use std::fmt;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -14,17 +14,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::ToSocketAddrs;
 use tokio::task::coop;
 
-use super::connect::open_first;
+use super::connect::connect_first;
 use super::direction::Direction;
 use crate::Stream as Blocking;
-use crate::close::{CloseError, Closed, how_it_ended};
+use crate::close::{CloseError, Closed, close_result};
 use crate::copy::{STEP_MAX, WriteStep, read_rest, read_step, write_rest};
 use crate::delivery::{Delivered, delivery};
-use crate::error::{failed, invalid, of_blocked, of_read, of_write};
+use crate::error::{blocked_error, failed, invalid, read_error, write_error};
 use crate::runtime::{self, Blocked, ConnectionRef, Side};
 use crate::stream::begin;
 
-/// Bytes that [`Stream::try_read_buf`] takes at most in one call: they pass through memory of its own.
+/// The most bytes that one [`Stream::try_read_buf`] reads, because it copies through a stack
+/// buffer.
 const TRY_READ_BUF_MAX: usize = 1 << 14;
 
 /// A reliable byte stream over UDP, like `tokio::net::TcpStream`.
@@ -97,7 +98,7 @@ impl Stream {
         config: Arc<Config>,
     ) -> io::Result<Stream> {
         config.validate().map_err(invalid)?;
-        let inner = open_first(addr, &config, |addr| {
+        let inner = connect_first(addr, &config, |addr| {
             begin(&runtime::tokio::common()?, addr, &config)
         })
         .await?;
@@ -125,7 +126,8 @@ impl Stream {
         self.inner.try_clone()
     }
 
-    /// A stream; `accepted` ones are tried before anybody waits for them.
+    /// Wraps a blocking stream. If `accepted` is true it starts as readable, since data may have
+    /// arrived.
     pub(super) fn new(inner: Blocking, accepted: bool) -> Stream {
         Stream {
             inner,
@@ -143,7 +145,7 @@ impl Stream {
         self.inner.conn()
     }
 
-    // --- without waiting ----------------------------------------------------------------------------
+    // --- non-blocking operations ---
 
     /// Reads available data without waiting.
     ///
@@ -197,9 +199,9 @@ impl Stream {
     pub fn try_write_vectored(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
         let conn = self.conn();
         let step = WriteStep::new(conn, bufs, 0);
-        let outcome = conn.try_on(|state| answer_of_write(state.write(|it| step.write(it))));
-        self.write.note(outcome.is_ok());
-        Ok(write_rest(conn, bufs, of_writing(conn, outcome)?))
+        let outcome = conn.try_on(|state| completed_write(state.write(|it| step.write(it))));
+        self.write.set_ready(outcome.is_ok());
+        Ok(write_rest(conn, bufs, write_result(conn, outcome)?))
     }
 
     fn try_reading(
@@ -207,12 +209,12 @@ impl Stream {
         mut read: impl FnMut(&mut Connection) -> Result<usize, ReadError>,
     ) -> io::Result<usize> {
         let conn = self.conn();
-        let outcome = conn.try_on(|state| answer_of_read(read(state.connection())));
-        self.read.note(outcome.is_ok());
-        of_reading(conn, outcome)
+        let outcome = conn.try_on(|state| completed_read(read(state.connection())));
+        self.read.set_ready(outcome.is_ok());
+        read_result(conn, outcome)
     }
 
-    // --- peeking ------------------------------------------------------------------------------------
+    // --- peeking ---
 
     /// Copies received data into `buf` without consuming it.
     ///
@@ -222,15 +224,15 @@ impl Stream {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
-        // Who looks again and again at half of a message lets other tasks, and the timers, run.
+        // A task that peeks in a loop at a partial message must let other tasks and timers run.
         coop::consume_budget().await;
         let conn = self.conn();
         let outcome = conn
             .wait_on([Side::Read], |state| {
-                answer_of_read(state.connection().peek(buf))
+                completed_read(state.connection().peek(buf))
             })
             .await;
-        of_reading(conn, outcome)
+        read_result(conn, outcome)
     }
 
     /// Polls for data and appends it to `buf` without consuming it. Returns the number of bytes.
@@ -247,7 +249,7 @@ impl Stream {
         Poll::Ready(Ok(len))
     }
 
-    // --- beyond tokio's -----------------------------------------------------------------------------
+    // --- methods that tokio's `TcpStream` lacks ---
 
     /// Waits until all data written so far is delivered. Use `tokio::time::timeout` to limit the
     /// wait.
@@ -266,7 +268,7 @@ impl Stream {
         match outcome {
             Ok(Ok(())) => Ok(()),
             Ok(Err(reason)) => Err(failed(conn.peer, reason)),
-            Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+            Err(blocked) => Err(blocked_error(conn.peer, blocked)),
         }
     }
 
@@ -283,10 +285,10 @@ impl Stream {
         let outcome = conn
             .wait_on([Side::Delivery], |state| delivery(state, Delivered::Acked))
             .await;
-        how_it_ended(conn, outcome)
+        close_result(conn, outcome)
     }
 
-    // --- what the traits are made of ----------------------------------------------------------------
+    // --- shared by the `AsyncRead` and `AsyncWrite` implementations ---
 
     pub(super) fn poll_read_in(
         &self,
@@ -301,7 +303,7 @@ impl Stream {
         Poll::Ready(Ok(()))
     }
 
-    /// Polls `read` with the part of the buffer that is free; it is not advanced.
+    /// Polls `read` with the unfilled part of `buf`, without advancing `buf`.
     fn poll_filling(
         &self,
         cx: &mut Context<'_>,
@@ -310,27 +312,28 @@ impl Stream {
         read: impl Fn(&mut Connection, &mut [u8]) -> Result<usize, ReadError>,
     ) -> Poll<io::Result<usize>> {
         self.poll_reading(cx, |connection| {
-            // Memory that was never written to is cleared first: no more of it than there is to put into it.
+            // Uninitialized memory must be zeroed first, so initialize only as much as the data
+            // needs.
             let most = buf.remaining().min(connection.unread().clamp(1, max));
             read(connection, buf.initialize_unfilled_to(most))
         })
     }
 
-    /// Polls `read` until it has an answer.
+    /// Polls `read`, and registers the waker if it would block.
     pub(super) fn poll_reading(
         &self,
         cx: &mut Context<'_>,
         mut read: impl FnMut(&mut Connection) -> Result<usize, ReadError>,
     ) -> Poll<io::Result<usize>> {
-        let turn = ready!(coop::poll_proceed(cx));
+        let budget = ready!(coop::poll_proceed(cx));
         let conn = self.conn();
         let polled = conn.poll_on(&[(Side::Read, &self.read.slot)], cx, |state| {
-            answer_of_read(read(state.connection()))
+            completed_read(read(state.connection()))
         });
-        self.read.note(polled.is_ready());
+        self.read.set_ready(polled.is_ready());
         let outcome = ready!(polled);
-        turn.made_progress();
-        Poll::Ready(of_reading(conn, outcome))
+        budget.made_progress();
+        Poll::Ready(read_result(conn, outcome))
     }
 
     pub(super) fn poll_write_in(
@@ -346,24 +349,24 @@ impl Stream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let turn = ready!(coop::poll_proceed(cx));
+        let budget = ready!(coop::poll_proceed(cx));
         let conn = self.conn();
         let step = WriteStep::new(conn, bufs, 0);
         let polled = conn.poll_on(&[(Side::Write, &self.write.slot)], cx, |state| {
-            answer_of_write(state.write(|connection| step.write(connection)))
+            completed_write(state.write(|connection| step.write(connection)))
         });
-        self.write.note(polled.is_ready());
+        self.write.set_ready(polled.is_ready());
         let outcome = ready!(polled);
-        turn.made_progress();
-        Poll::Ready(of_writing(conn, outcome).map(|first| write_rest(conn, bufs, first)))
+        budget.made_progress();
+        Poll::Ready(write_result(conn, outcome).map(|first| write_rest(conn, bufs, first)))
     }
 
     pub(super) fn poll_flush_in(&self) -> Poll<io::Result<()>> {
         Poll::Ready(io::Write::flush(&mut &self.inner))
     }
 
-    /// Ends the writing side; of a connection that is over this is no error, as in tokio.
-    pub(super) fn shut_writing(&self) -> io::Result<()> {
+    /// Shuts down writing. As in tokio, this succeeds even if the connection has already failed.
+    pub(super) fn shutdown_write(&self) -> io::Result<()> {
         match self.inner.shutdown(Shutdown::Write) {
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
             outcome => outcome,
@@ -371,31 +374,31 @@ impl Stream {
     }
 }
 
-fn answer_of_read(outcome: Result<usize, ReadError>) -> Option<Result<usize, ReadError>> {
+fn completed_read(outcome: Result<usize, ReadError>) -> Option<Result<usize, ReadError>> {
     (outcome != Err(ReadError::Blocked)).then_some(outcome)
 }
 
-fn answer_of_write(outcome: Result<usize, WriteError>) -> Option<Result<usize, WriteError>> {
+fn completed_write(outcome: Result<usize, WriteError>) -> Option<Result<usize, WriteError>> {
     (outcome != Err(WriteError::Blocked)).then_some(outcome)
 }
 
-fn of_reading(
+fn read_result(
     conn: &ConnectionRef,
     outcome: Result<Result<usize, ReadError>, Blocked>,
 ) -> io::Result<usize> {
     match outcome {
-        Ok(outcome) => outcome.map_err(|error| of_read(conn.peer, error)),
-        Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+        Ok(outcome) => outcome.map_err(|error| read_error(conn.peer, error)),
+        Err(blocked) => Err(blocked_error(conn.peer, blocked)),
     }
 }
 
-fn of_writing(
+fn write_result(
     conn: &ConnectionRef,
     outcome: Result<Result<usize, WriteError>, Blocked>,
 ) -> io::Result<usize> {
     match outcome {
-        Ok(outcome) => outcome.map_err(|error| of_write(conn.peer, error)),
-        Err(blocked) => Err(of_blocked(conn.peer, blocked)),
+        Ok(outcome) => outcome.map_err(|error| write_error(conn.peer, error)),
+        Err(blocked) => Err(blocked_error(conn.peer, blocked)),
     }
 }
 
@@ -435,9 +438,9 @@ impl AsyncWrite for Stream {
         self.poll_flush_in()
     }
 
-    /// Ends the writing side: FIN after everything written. Does not wait for the peer to have it.
+    /// Shuts down writing, so that a FIN follows the written data. It does not wait for delivery.
     fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.shut_writing())
+        Poll::Ready(self.shutdown_write())
     }
 }
 

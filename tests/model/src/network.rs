@@ -1,4 +1,4 @@
-//! UDP in memory: what is sent arrives at once, in order, and without an end of room.
+//! In-memory UDP sockets, with immediate in-order delivery and unlimited buffers.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,33 +14,33 @@ use super::sync::{Mutex, held};
 use super::world::world;
 use crate::runtime::sys::socket::{IcmpReport, RecvBatch, SendFailure, SocketOptions};
 
-/// What has arrived at a socket.
+/// A socket's receive queue.
 #[derive(Debug, Default)]
-pub(crate) struct Inbox(Mutex<Arrived>);
+pub(crate) struct Inbox(Mutex<InboxState>);
 
 #[derive(Debug, Default)]
-struct Arrived {
+struct InboxState {
     datagrams: VecDeque<(SocketAddr, Vec<u8>)>,
     watcher: Option<(Registry, Token)>,
 }
 
 impl Inbox {
-    fn lock(&self) -> super::MutexGuard<'_, Arrived> {
+    fn lock(&self) -> super::MutexGuard<'_, InboxState> {
         held(self.0.lock())
     }
 
     fn push(&self, from: SocketAddr, datagram: &[u8]) {
-        let mut arrived = self.lock();
-        arrived.datagrams.push_back((from, datagram.to_vec()));
-        let watcher = arrived.watcher.clone();
-        drop(arrived);
+        let mut inbox = self.lock();
+        inbox.datagrams.push_back((from, datagram.to_vec()));
+        let watcher = inbox.watcher.clone();
+        drop(inbox);
         if let Some((registry, token)) = watcher {
-            registry.tell(token, Interest::READABLE);
+            registry.push_event(token, Interest::READABLE);
         }
     }
 }
 
-/// Memory to receive into.
+/// A receive buffer.
 #[derive(Debug)]
 pub(crate) struct Receiver(Vec<u8>);
 
@@ -93,7 +93,7 @@ impl Socket {
         })
     }
 
-    /// The model has no real sockets to adopt.
+    /// Fails, because the model cannot use real sockets.
     pub(crate) fn adopt(_: std::net::UdpSocket, _: &SocketOptions) -> io::Result<Self> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -120,7 +120,7 @@ impl Socket {
             None => return Err(io::ErrorKind::WouldBlock.into()),
         };
         into.0 = datagram;
-        assert!(into.0.len() <= SLAB_BYTES, "a datagram of 64 KiB and more");
+        assert!(into.0.len() <= SLAB_BYTES, "the datagram exceeds a slab");
         Ok(RecvBatch {
             meta: Meta {
                 from,
@@ -169,17 +169,17 @@ impl Socket {
         Ok(())
     }
 
-    /// This socket gathers nothing: a datagram must be in one piece.
+    /// Returns false, because this socket does not support scatter-gather sends.
     pub(crate) fn gather(&self, _to: &Transmit, _slices: &[io::IoSlice<'_>]) -> bool {
         false
     }
 
     pub(super) fn watch(&mut self, registry: Registry, token: Token) {
-        let mut arrived = self.inbox.lock();
-        if !arrived.datagrams.is_empty() {
-            registry.tell(token, Interest::READABLE);
+        let mut inbox = self.inbox.lock();
+        if !inbox.datagrams.is_empty() {
+            registry.push_event(token, Interest::READABLE);
         }
-        arrived.watcher = Some((registry, token));
+        inbox.watcher = Some((registry, token));
     }
 
     pub(super) fn unwatch(&mut self) {

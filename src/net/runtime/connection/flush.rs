@@ -1,4 +1,4 @@
-//! A drain: sends what there is to send, wakes who waits, moves the deadline, tells the shard.
+//! Flushes a connection: sends its packets, wakes its waiters and updates its deadline.
 
 use std::sync::Arc;
 
@@ -12,32 +12,32 @@ use crate::runtime::sys::socket::route_error;
 use crate::runtime::udp::Sent;
 use crate::runtime::waiters::Wakeup;
 
-/// How often one drain looks at transmits, events and timeouts in turn, before it leaves the rest to the
-/// loop: a bound against a connection that always has one thing more.
+/// The most rounds of transmits, events and timeouts in one flush. The event loop handles the rest,
+/// so that a connection whose timer is always due cannot hold the thread.
 const FLUSH_ROUNDS_MAX: usize = 8;
 
-/// What a drain found that concerns others than the connection.
+/// The results of a flush that affect the shard or the waiters.
 #[derive(Debug, Default)]
-#[must_use = "pass it to `Shard::settle`"]
+#[must_use = "pass it to `Shard::apply_outcome`"]
 pub(crate) struct FlushOutcome {
     pub(crate) opened: Option<ConnectionId>,
     pub(crate) closed: Option<Farewell>,
     /// The encrypted ACK for the TIME_WAIT entry of this local ID.
     pub(crate) sealed_ack: Option<(ConnectionId, Box<[u8]>)>,
-    /// The port holds what was not taken.
+    /// The socket has queued packets that it could not send.
     pub(crate) is_held: bool,
-    /// The connection holds data that has stood still since then.
+    /// The connection has held data without progress since this time.
     pub(crate) stalled: Option<Time>,
     readers: bool,
     writers: bool,
     delivered: bool,
     wake_loop: bool,
-    /// The quantum was used up, and perhaps more wants to leave.
+    /// The quantum was used up, so there may be more to send.
     pub(crate) more: bool,
 }
 
 impl SharedConnection {
-    /// Flushes this connection. The caller serves those that wait for its receive credit.
+    /// Flushes this connection. The caller must then grant any receive credit that this has freed.
     pub(crate) fn flush(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, ConnectionState>,
@@ -56,7 +56,8 @@ impl SharedConnection {
             outcome.more = self.transmit(&mut state, now, &mut batch, quantum, &mut outcome);
             state.take_events(&mut outcome);
             let due = state.connection().poll_timeout();
-            // What waits for the peer is the loop's: the peer's answer may lie in the socket, unread.
+            // Leave a timeout that blames the peer to the event loop, because the peer's ACK may be
+            // in the socket, unread.
             let fires = due.is_some_and(|due| due.at <= now) && !state.connection().is_overdue(now);
             if !fires || outcome.more || rounds.next().is_none() {
                 break due;
@@ -66,32 +67,38 @@ impl SharedConnection {
         state.touched = outcome.more;
         state.write_trace();
         self.move_deadline(&mut state, due, &mut outcome);
-        let calls = self.calls(&outcome);
-        let told = outcome.readers || outcome.writers || outcome.delivered;
-        outcome.wake_loop |= told && state.is_driven_by_another();
+        let wakeups = self.wakeups(&outcome);
+        let has_wakeups = outcome.readers || outcome.writers || outcome.delivered;
+        outcome.wake_loop |= has_wakeups && state.is_driven_by_another();
         drop(state);
         self.context.batches.give(batch);
-        calls.into_iter().flatten().for_each(Wakeup::wake);
+        wakeups.into_iter().flatten().for_each(Wakeup::wake);
         if outcome.wake_loop {
             self.context.mailbox.wake();
         }
         outcome
     }
 
-    /// Whom the news concern.
-    fn calls(&self, outcome: &FlushOutcome) -> [Option<Wakeup<'_>>; 3] {
+    /// Selects the waiters to wake once the lock is released.
+    fn wakeups(&self, outcome: &FlushOutcome) -> [Option<Wakeup<'_>>; 3] {
         let writers = match outcome.writers {
-            true => Some(self.writers.call()),
-            // Though there may be little room: to wake them for a third of the buffer alone spares wake-ups, but over
-            // loopback a bulk transfer lost a sixth of its rate by it.
-            false => outcome.delivered.then(|| self.writers.call_threads()),
+            true => Some(self.writers.prepare_wakeup()),
+            // Wake blocked writer threads on every ACK, even if it frees little space. Waiting
+            // until a third of the buffer is free saves wakeups, but costs a sixth of the loopback
+            // throughput.
+            false => outcome
+                .delivered
+                .then(|| self.writers.prepare_thread_wakeup()),
         };
-        let readers = outcome.readers.then(|| self.readers.call());
-        let watchers = outcome.delivered.then(|| self.watchers.call());
-        [readers, writers, watchers]
+        let readers = outcome.readers.then(|| self.readers.prepare_wakeup());
+        let delivery_waiters = outcome
+            .delivered
+            .then(|| self.delivery_waiters.prepare_wakeup());
+        [readers, writers, delivery_waiters]
     }
 
-    /// Sends until there is nothing more to send, or `quantum` bytes have left; whether it was the latter.
+    /// Sends until nothing is left, the socket is full or `quantum` bytes are sent. Returns true
+    /// only in the last case.
     fn transmit(
         self: &Arc<Self>,
         state: &mut ConnectionState,
@@ -100,9 +107,9 @@ impl SharedConnection {
         quantum: usize,
         outcome: &mut FlushOutcome,
     ) -> bool {
-        let mut left = std::mem::take(&mut state.deficit);
-        while left < quantum {
-            // Others that wait have their turns first, though there may be room by now.
+        let mut sent = std::mem::take(&mut state.deficit);
+        while sent < quantum {
+            // Even if the socket has space by now, connections that queued earlier send first.
             if state.parked || state.congested {
                 return false;
             }
@@ -114,7 +121,7 @@ impl SharedConnection {
             let Some(to) = state.connection().poll_transmit(now, batch) else {
                 return false;
             };
-            left += batch.bytes().len();
+            sent += batch.bytes().len();
             match self.send(state.connection(), now, &to, batch) {
                 Sent::All => {}
                 Sent::Stalled => {
@@ -127,7 +134,7 @@ impl SharedConnection {
                     self.udp().hold(unsent, Some(self));
                 }
                 Sent::TooLarge { before } => state.connection().handle_refused(now, batch, before),
-                Sent::Away { before } => {
+                Sent::NoRoute { before } => {
                     if self.udp().reopen(now, &self.context.registry) {
                         state.connection().handle_moved(now, before);
                     } else if state.connection().state() == TcpState::SynSent {
@@ -138,11 +145,12 @@ impl SharedConnection {
                 }
             }
         }
-        state.deficit = left - quantum;
+        state.deficit = sent - quantum;
         !state.parked && !state.congested
     }
 
-    /// Sends a batch. A hollow one that the socket does not take at once is filled, and goes the way of all others.
+    /// Sends a batch. If a scatter-gather datagram cannot be sent at once, its payload is copied
+    /// into the batch, which is then sent normally.
     fn send(&self, connection: &Connection, now: Time, to: &Transmit, batch: &mut Batch) -> Sent {
         if let Some((header, missing)) = batch.hollow() {
             if self
@@ -156,7 +164,7 @@ impl SharedConnection {
         self.udp().send(now, to, batch)
     }
 
-    /// Limits what the peer is offered to this connection's share of the socket buffer.
+    /// Limits the advertised window to this connection's share of the socket's receive buffer.
     fn share_credit(self: &Arc<Self>, state: &mut ConnectionState, now: Time) {
         let credit = &self.udp().credit;
         if !credit.is_active() && state.share.is_none() {
@@ -172,9 +180,9 @@ impl SharedConnection {
         }
     }
 
-    /// A write was refused for lack of memory: nothing may ever come from the peer that would wake its writer, but a timer does, of
-    /// which the loop has to know.
-    pub(in crate::runtime) fn remember_to_try_again(&self, state: &mut ConnectionState) {
+    /// Registers the retry timer after a write was refused for lack of memory. Without it, no
+    /// packet from the peer might ever wake the writer.
+    pub(in crate::runtime) fn schedule_memory_retry(&self, state: &mut ConnectionState) {
         if state.connection().lacks_memory() {
             let mut outcome = FlushOutcome::default();
             let due = state.connection().poll_timeout();
@@ -185,7 +193,8 @@ impl SharedConnection {
         }
     }
 
-    /// Tells the shard when to look again: for a timer of the connection, or to pack it. If that time has come, it is packed.
+    /// Registers the connection's next deadline with the shard: a protocol timer, the time to
+    /// compact it, or the expiry of its receive credit. Compacts it now if that is already due.
     fn move_deadline(
         &self,
         state: &mut ConnectionState,
@@ -206,7 +215,7 @@ impl SharedConnection {
 }
 
 impl ConnectionState {
-    /// Writes what the connection did, if somebody wants to know.
+    /// Writes the connection's pending trace events, if tracing is enabled.
     fn write_trace(&mut self) {
         self.slot.unpacked().write_trace(&mut self.tracer);
     }
@@ -224,14 +233,14 @@ impl ConnectionState {
                 Event::Stalled(since) => outcome.stalled = Some(since),
                 Event::Failed(reason) => {
                     self.failure = Some(Box::new(reason));
-                    outcome.tell_everybody();
+                    outcome.wake_all();
                 }
                 Event::Closed(farewell) => {
                     self.closed = true;
                     outcome.closed = Some(farewell);
                     let cid = self.connection().local_cid();
                     outcome.sealed_ack = self.connection().take_sealed_ack().map(|ack| (cid, ack));
-                    outcome.tell_everybody();
+                    outcome.wake_all();
                 }
             }
         }
@@ -239,13 +248,13 @@ impl ConnectionState {
 }
 
 impl FlushOutcome {
-    fn tell_everybody(&mut self) {
+    fn wake_all(&mut self) {
         (self.readers, self.writers, self.delivered) = (true, true, true);
     }
 }
 
-/// When the loop looks at a deadline: at a whole millisecond, so that many are looked at together, but
-/// at the pacer's exactly.
+/// Rounds a deadline up to a whole millisecond, so that many fire in one wakeup. Pacing deadlines
+/// stay exact.
 fn rounded(due: Deadline) -> Time {
     if due.why == Timer::Pacing {
         due.at

@@ -1,4 +1,4 @@
-//! How other threads reach a sleeping loop: a list of commands, and a wake-up that is asked for once.
+//! Lets other threads send commands to an event loop and wake it. Repeated wakeups are merged.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,32 +9,32 @@ use aqueduct_proto::wire::Meta;
 use crate::runtime::sys::socket::Icmp;
 use crate::runtime::sys::{AtomicBool, Mutex, Waker, lock};
 
-/// Packets that wait for another shard, and their bytes, beyond which more are dropped, as a full socket would drop them.
-const OFFERS_MAX: usize = 1_024;
-const OFFERED_BYTES_MAX: usize = 4 << 20;
-/// The same for those that all shards are asked about: each makes work for every one of them.
-const QUESTIONS_MAX: usize = 64;
+/// The limits on queued packets from other shards. Further ones are dropped, as by a full socket.
+const FORWARDED_MAX: usize = 1_024;
+const FORWARDED_BYTES_MAX: usize = 4 << 20;
+/// A lower limit for packets that are forwarded to all shards, because every shard processes them.
+const BROADCASTS_MAX: usize = 64;
 
-/// What a loop can be asked to do.
+/// A request to an event loop.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// Look whether anything is left to serve: an owner has gone.
-    Review,
-    /// Take what came to a sibling's socket.
+    /// Check whether the loop can end, because an owner has released the shard.
+    CheckFinished,
+    /// Process a packet that arrived on another shard's socket.
     ForwardedPacket(ForwardedPacket),
-    /// End as if the loop had a bug.
+    /// Panic, to simulate a bug in the loop.
     #[cfg(test)]
     Panic,
 }
 
-/// What came to another shard's socket.
+/// A packet that arrived on another shard's socket.
 #[derive(Debug)]
 pub(crate) enum ForwardedPacket {
     Datagram {
         meta: Meta,
         bytes: Box<[u8]>,
     },
-    /// An ICMP error about a packet to this address, which it quotes.
+    /// An ICMP error that quotes a packet sent to `to`.
     Error {
         to: SocketAddr,
         error: Icmp,
@@ -51,19 +51,19 @@ impl ForwardedPacket {
     }
 }
 
-/// What waits for the loop, and how many bytes of it are packets.
+/// The pending commands, and the total size of the packets among them.
 #[derive(Debug, Default)]
 struct Queue {
     commands: Vec<Command>,
     bytes: usize,
 }
 
-/// The letters for one loop.
+/// The command queue and waker of one event loop.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     queue: Mutex<Queue>,
     waker: Waker,
-    /// Whether a wake-up is on its way that the loop has not seen.
+    /// Whether a wakeup is pending that the loop has not yet handled.
     woken: AtomicBool,
 }
 
@@ -76,21 +76,21 @@ impl Mailbox {
         }
     }
 
-    /// Leaves a command and wakes the loop.
+    /// Queues a command and wakes the loop.
     pub(crate) fn send(&self, command: Command) {
         lock(&self.queue).commands.push(command);
         self.wake();
     }
 
-    /// Leaves what came to another shard's socket; it may be lost.
-    pub(crate) fn offer(&self, packet: ForwardedPacket, is_for_all: bool) {
-        let most = if is_for_all {
-            QUESTIONS_MAX
+    /// Queues a packet from another shard, or drops it if the mailbox is full.
+    pub(crate) fn offer(&self, packet: ForwardedPacket, is_broadcast: bool) {
+        let most = if is_broadcast {
+            BROADCASTS_MAX
         } else {
-            OFFERS_MAX
+            FORWARDED_MAX
         };
         let mut queue = lock(&self.queue);
-        if queue.commands.len() < most && queue.bytes < OFFERED_BYTES_MAX {
+        if queue.commands.len() < most && queue.bytes < FORWARDED_BYTES_MAX {
             queue.bytes += packet.len();
             queue.commands.push(Command::ForwardedPacket(packet));
             drop(queue);
@@ -98,26 +98,27 @@ impl Mailbox {
         }
     }
 
-    /// Wakes the loop; costs a system call only if none is on its way.
+    /// Wakes the loop. This makes a system call only if no wakeup is pending.
     pub(crate) fn wake(&self) {
         if !self.woken.swap(true, Ordering::AcqRel) {
-            self.alert();
+            self.signal();
         }
     }
 
-    /// Wakes the loop although a wake-up is on its way: a task that could not take the turns has seen that one, and rests.
-    pub(crate) fn ring(&self) {
+    /// Wakes the loop even if a wakeup is pending. The driver task may have consumed that event,
+    /// failed to take the driver lock, and gone back to waiting.
+    pub(crate) fn force_wake(&self) {
         self.woken.store(true, Ordering::Release);
-        self.alert();
+        self.signal();
     }
 
-    fn alert(&self) {
+    fn signal(&self) {
         if let Err(error) = self.waker.wake() {
             report(&error);
         }
     }
 
-    /// Takes all commands. Whoever writes one from now on wakes the loop again.
+    /// Takes all commands. The next command wakes the loop again.
     pub(crate) fn take(&self) -> Vec<Command> {
         if !self.woken.swap(false, Ordering::AcqRel) {
             return Vec::new();
@@ -139,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_for_others_has_a_bound() {
+    fn forwarded_packet_queue_is_bounded() {
         let poll = Poll::new().unwrap();
         let mailbox = Mailbox::new(mio::Waker::new(poll.registry(), Token(0)).unwrap());
         let packet = |len| ForwardedPacket::Error {
@@ -147,23 +148,23 @@ mod tests {
             error: Icmp::PortUnreachable,
             quoted: vec![0; len].into(),
         };
-        let kept = |len, is_for_all| {
-            (0..2_000).for_each(|_| mailbox.offer(packet(len), is_for_all));
+        let kept = |len, is_broadcast| {
+            (0..2_000).for_each(|_| mailbox.offer(packet(len), is_broadcast));
             mailbox.take().len()
         };
-        assert_eq!(kept(1, true), QUESTIONS_MAX);
-        assert_eq!(kept(1, false), OFFERS_MAX);
-        assert_eq!(kept(64 << 10, false), OFFERED_BYTES_MAX / (64 << 10));
+        assert_eq!(kept(1, true), BROADCASTS_MAX);
+        assert_eq!(kept(1, false), FORWARDED_MAX);
+        assert_eq!(kept(64 << 10, false), FORWARDED_BYTES_MAX / (64 << 10));
     }
 
     #[test]
-    fn many_wake_ups_are_one_event_and_no_command_is_lost() {
+    fn wakeups_merge_without_losing_commands() {
         let mut poll = Poll::new().unwrap();
         let mailbox = Mailbox::new(mio::Waker::new(poll.registry(), Token(0)).unwrap());
         let mut events = Events::with_capacity(8);
         for round in 0..3 {
             for _ in 0..=round {
-                mailbox.send(Command::Review);
+                mailbox.send(Command::CheckFinished);
             }
             poll.poll(&mut events, None).unwrap();
             assert_eq!(events.iter().count(), 1);
@@ -175,16 +176,16 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_is_heard_although_a_wake_up_was_seen_and_not_obeyed() {
+    fn force_wake_signals_despite_pending_wakeup() {
         let mut poll = Poll::new().unwrap();
         let mailbox = Mailbox::new(mio::Waker::new(poll.registry(), Token(0)).unwrap());
         let mut events = Events::with_capacity(8);
-        mailbox.send(Command::Review);
+        mailbox.send(Command::CheckFinished);
         poll.poll(&mut events, None).unwrap();
         mailbox.wake();
         poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
         assert!(events.is_empty());
-        mailbox.ring();
+        mailbox.force_wake();
         poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
         assert!(!events.is_empty());
         assert_eq!(mailbox.take().len(), 1);

@@ -1,4 +1,4 @@
-//! The datagrams of one train on their way through the endpoint to their connections.
+//! Routes the datagrams of a received batch through the endpoint to their connections.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -11,33 +11,33 @@ use aqueduct_proto::wire::{Body, Meta, Packet, Slab, Succession, Transmit};
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
 use crate::runtime::shard::group::ShardGroup;
-use crate::runtime::shard::handshakes::Room;
+use crate::runtime::shard::handshakes::Admission;
 use crate::runtime::shard::{Backlog, Shard, ShardState};
 use crate::runtime::sys::socket::{Receiver, RecvBatch};
 use crate::runtime::udp::Sent;
 
-/// The datagrams of one train on their way through the endpoint.
+/// The state of routing one batch.
 pub(super) struct Routes<'a, 'd> {
     shard: &'a Arc<Shard>,
     state: &'a mut ShardState,
     udp: &'a Arc<Udp>,
     meta: &'a Meta,
     now: Time,
-    /// The datagrams that are still to go, each `stride` bytes but the last, and the one before them.
+    /// The datagrams that remain. All but the last are `stride` bytes long.
     rest: &'d [u8],
     stride: usize,
     latest: &'d [u8],
-    /// Who may be meant, if others serve this address.
+    /// The shards that share this address, to which misrouted datagrams are forwarded.
     group: Option<&'a ShardGroup>,
-    /// Where the train lies, and its length.
+    /// The buffer that holds the batch, if connections may keep references into it.
     slab: Option<&'d Arc<Slab>>,
     len: usize,
-    /// The connections that were added to the accept queue.
-    arrivals: usize,
+    /// The number of connections that were added to the accept queue.
+    admitted: usize,
 }
 
 impl<'a, 'd> Routes<'a, 'd> {
-    /// The datagrams of this train, which the receiver holds.
+    /// Prepares to route `batch`, whose bytes are in `receiver`.
     pub(super) fn new(
         shard: &'a Arc<Shard>,
         state: &'a mut ShardState,
@@ -58,12 +58,12 @@ impl<'a, 'd> Routes<'a, 'd> {
             group: shard.group(),
             slab: receiver.slab(),
             len: batch.len,
-            arrivals: 0,
+            admitted: 0,
         }
     }
 
-    /// One datagram that a sibling has passed on.
-    pub(super) fn passed_on(
+    /// Prepares to route a single datagram, without forwarding it to another shard.
+    pub(super) fn for_datagram(
         shard: &'a Arc<Shard>,
         state: &'a mut ShardState,
         udp: &'a Arc<Udp>,
@@ -82,36 +82,39 @@ impl<'a, 'd> Routes<'a, 'd> {
             group: None,
             slab: None,
             len: datagram.len(),
-            arrivals: 0,
+            admitted: 0,
         }
     }
 
-    /// Passes each datagram on; the connections to drain are touched. How many new ones have come in.
+    /// Routes all datagrams, and adds their connections to the flush list. Returns the number of
+    /// connections that were added to the accept queue.
     pub(super) fn deliver(&mut self, touched: &mut VecDeque<Arc<SharedConnection>>) -> usize {
         let mut next = self.next();
         while let Some((route, len)) = next {
             next = match route {
-                Route::Connection(handle, packet) => self.run(handle, &packet, len, touched),
+                Route::Connection(handle, packet) => {
+                    self.deliver_to_connection(handle, &packet, len, touched)
+                }
                 Route::Arrival(arrival, packet) => {
                     self.admit(arrival, &packet, len, touched);
                     self.next()
                 }
                 Route::Reply(to) => {
-                    self.answer(&to);
+                    self.send_reply(&to);
                     self.next()
                 }
                 Route::Drop(_) => self.next(),
             };
         }
-        self.arrivals
+        self.admitted
     }
 
-    /// Where the next datagram goes, and its length.
+    /// Returns the route and the length of the next datagram that belongs to this shard.
     fn next(&mut self) -> Option<(Route<'d>, usize)> {
         let datagram = loop {
             let datagram = self.take_datagram()?;
             let group = self.group;
-            if !group.is_some_and(|it| it.pass_on(self.meta, datagram)) {
+            if !group.is_some_and(|it| it.forward_datagram(self.meta, datagram)) {
                 break datagram;
             }
         };
@@ -131,16 +134,17 @@ impl<'a, 'd> Routes<'a, 'd> {
         (len > 0).then_some(datagram)
     }
 
-    /// What continues the latest datagram, and so is for the same connection.
-    fn take_succession(&mut self) -> Option<Succession<'d>> {
+    /// Takes the run of consecutive packets that follows the last datagram on the same connection.
+    fn take_packet_run(&mut self) -> Option<Succession<'d>> {
         let packets = Succession::after(self.latest, self.rest)?;
         self.rest = &self.rest[packets.bytes().len()..];
         Some(packets)
     }
 
-    /// Hands a connection its packet and all that follow for it, under one lock: the rest of a train is
-    /// nearly always for the same connection. Returns the first route that is not.
-    fn run(
+    /// Passes `first` and the following packets for the same connection to it under one lock, since
+    /// a batch nearly always belongs to one connection. Returns the first route that leads
+    /// elsewhere.
+    fn deliver_to_connection(
         &mut self,
         handle: Handle,
         first: &Packet<'d>,
@@ -148,8 +152,9 @@ impl<'a, 'd> Routes<'a, 'd> {
         touched: &mut VecDeque<Arc<SharedConnection>>,
     ) -> Option<(Route<'d>, usize)> {
         let conn = self.state.conn(handle).cloned();
-        // A stream that owns its socket hears nothing that comes to another's, unless it migrates
-        // there. Any server can send UNKNOWN, so that does not show that the peer was reached.
+        // A connection ignores packets that arrive on a socket other than its own, unless it is
+        // migrating there. Any server can send UNKNOWN, so that does not prove that the peer was
+        // reached.
         let is_from_peer = !matches!(first.body, Body::Unknown);
         let Some(conn) = conn.filter(|conn| {
             Arc::ptr_eq(conn.udp(), self.udp)
@@ -165,7 +170,7 @@ impl<'a, 'd> Routes<'a, 'd> {
         let was_open = held.connection().is_open();
         held.connection().handle_packet(now, self.meta, first, len);
         let other = loop {
-            if let Some(packets) = self.take_succession() {
+            if let Some(packets) = self.take_packet_run() {
                 held.connection()
                     .handle_succession(now, self.meta, &packets);
             }
@@ -190,8 +195,8 @@ impl<'a, 'd> Routes<'a, 'd> {
         other
     }
 
-    /// Makes the connection that a third packet opens. A secure one is queued for `accept` only when
-    /// its handshake completes.
+    /// Creates the connection for the third packet of a handshake. A secure connection is queued
+    /// for `accept` only when its TLS handshake completes.
     fn admit(
         &mut self,
         arrival: Arrival,
@@ -201,19 +206,19 @@ impl<'a, 'd> Routes<'a, 'd> {
     ) -> Option<()> {
         let backlog = self.state.backlog.clone()?;
         if !backlog.has_room() {
-            // Another shard has filled it.
-            self.fill(&backlog);
+            // Another shard has filled the accept queue.
+            self.stop_admitting(&backlog);
             return None;
         }
         let ip = arrival.remote().ip();
-        match self.state.handshakes.make_room(self.now, ip) {
-            Room::Free => {}
-            Room::InsteadOf(handle) => touched.extend(self.state.abort_handshake(handle)),
-            Room::None => return None,
+        match self.state.handshakes.reserve(self.now, ip) {
+            Admission::Free => {}
+            Admission::Evicted(handle) => touched.extend(self.state.abort_handshake(handle)),
+            Admission::Full => return None,
         }
         let config = backlog.config.clone();
         let accepted = self.state.endpoint.accept(self.now, arrival, config);
-        let local = reached_at(self.udp.local, self.meta);
+        let local = destination_addr(self.udp.local, self.meta);
         let conn = self.state.insert(self.shard, self.udp, accepted, local);
         let mut held = conn.lock();
         let now = held.now(self.now);
@@ -233,34 +238,34 @@ impl<'a, 'd> Routes<'a, 'd> {
     fn enqueue(&mut self, conn: Arc<SharedConnection>) {
         if let Some(backlog) = self.state.backlog.clone() {
             backlog.push(OwnedConnection(ConnectionRef::new(self.shard, conn)));
-            self.arrivals += 1;
+            self.admitted += 1;
             if !backlog.has_room() {
-                self.fill(&backlog);
+                self.stop_admitting(&backlog);
             }
         }
     }
 
-    /// Strangers wait until somebody accepts.
-    fn fill(&mut self, backlog: &Backlog) {
+    /// Stops admitting connections until `accept` frees space in the queue.
+    fn stop_admitting(&mut self, backlog: &Backlog) {
         let endpoint = &mut self.state.endpoint;
         endpoint.set_listening(Listening::Full, &backlog.config);
     }
 
-    /// Sends what the endpoint answers to a stranger; what is full drops it, as the network might.
-    fn answer(&mut self, to: &Transmit) {
+    /// Sends the endpoint's stateless reply. Under backpressure it may be dropped, like any packet.
+    fn send_reply(&mut self, to: &Transmit) {
         if self.udp.is_stalled() {
             return;
         }
         if self.udp.send(self.now, to, &self.state.reply) == Sent::Stalled {
             self.shard.on_stall(self.state, self.now, self.udp);
-            self.shard.plan_housekeeping(self.state);
+            self.shard.schedule_housekeeping(self.state);
         }
     }
 }
 
-/// The address at which a packet has reached a socket that is bound to `local`, perhaps to all addresses. One that is local
-/// to a link is of the same link as the peer's.
-fn reached_at(local: SocketAddr, meta: &Meta) -> SocketAddr {
+/// Returns the destination address of a packet received on a socket bound to `local`, which may be
+/// a wildcard. A link-local address gets the scope ID of the peer's address.
+fn destination_addr(local: SocketAddr, meta: &Meta) -> SocketAddr {
     let mut at = local;
     if let Some(ip) = meta
         .to_ip
@@ -281,18 +286,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_of_a_link_names_the_link() {
+    fn link_local_address_gets_peer_scope_id() {
         let meta = |from: &str, to: &str| Meta {
             from: from.parse().unwrap(),
             to_ip: Some(to.parse().unwrap()),
             ecn: None,
         };
         let any = "[::]:80".parse().unwrap();
-        let at = reached_at(any, &meta("[fe80::1%3]:900", "fe80::2"));
+        let at = destination_addr(any, &meta("[fe80::1%3]:900", "fe80::2"));
         assert_eq!(at, "[fe80::2%3]:80".parse().unwrap());
-        let at = reached_at(any, &meta("[2001:db8::1]:900", "2001:db8::2"));
+        let at = destination_addr(any, &meta("[2001:db8::1]:900", "2001:db8::2"));
         assert_eq!(at, "[2001:db8::2]:80".parse().unwrap());
         let bound = "[2001:db8::9]:80".parse().unwrap();
-        assert_eq!(reached_at(bound, &meta("[::1]:900", "::1")), bound);
+        assert_eq!(destination_addr(bound, &meta("[::1]:900", "::1")), bound);
     }
 }

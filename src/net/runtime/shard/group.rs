@@ -1,8 +1,8 @@
-//! [`ShardGroup`]: the shards that serve one address together, and what came to the wrong one.
+//! Shards that share one address, and the forwarding of packets between them.
 //!
-//! Each has a socket of its own on that address, and the kernel gives a packet to that of its connection's shard ([`steering_byte`]). It
-//! cannot do so for all: a train may hold packets of several connections, and UNKNOWN and the kernel's errors name none of ours. Those
-//! are passed on here.
+//! Each shard has its own socket on the address, and the kernel steers each packet to the shard of
+//! its connection ([`steering_byte`]). It cannot steer everything: a GRO batch may mix connections,
+//! and UNKNOWN packets and ICMP errors carry no local connection ID. Those are forwarded here.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -17,27 +17,27 @@ use crate::runtime::context::mailbox::{Command, ForwardedPacket};
 use crate::runtime::sys::socket::Icmp;
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
-/// Bytes of an UNKNOWN: its header alone.
+/// The length of an UNKNOWN packet, which is only a header.
 const UNKNOWN_LEN: usize = 32;
 
-/// The shards of one address, as one of them sees them.
+/// One member's view of the shards that share an address.
 #[derive(Debug)]
 pub(crate) struct ShardGroup {
     all: Box<[Weak<ShardContext>]>,
     own: usize,
-    /// The socket of the one who looks.
+    /// This member's socket.
     pub(crate) udp: Arc<Udp>,
     has_left: AtomicBool,
     shared: Arc<Mutex<GroupState>>,
 }
 
-/// What they know in common.
+/// The state that all members share.
 #[derive(Debug)]
 struct GroupState {
-    /// How many have something to serve, or will have.
+    /// The number of members that have connections or may still get some.
     busy: usize,
-    /// When the last one who had left may close its socket.
-    quiet_at: Time,
+    /// The latest end of TIME_WAIT among the members that have left.
+    time_wait_end: Time,
 }
 
 impl ShardGroup {
@@ -45,7 +45,7 @@ impl ShardGroup {
     pub(super) fn views(members: &[(Weak<ShardContext>, Arc<Udp>)]) -> impl Iterator<Item = Self> {
         let shared = Arc::new(Mutex::new(GroupState {
             busy: members.len(),
-            quiet_at: Time::ZERO,
+            time_wait_end: Time::ZERO,
         }));
         members
             .iter()
@@ -59,20 +59,23 @@ impl ShardGroup {
             })
     }
 
-    /// The one who looks has nothing to serve any more, and will not; its socket may close then. When all of them may, once that is so
-    /// of all: where one socket closes alone, the kernel puts another in its place, and gives it what is for others.
-    pub(crate) fn leave(&self, quiet_at: Time) -> Option<Time> {
+    /// Records that this member is finished, and needs its socket only until `time_wait_end`.
+    ///
+    /// Once all members have left, returns the time at which their sockets may close. They must
+    /// close together: if one closed early, the kernel would renumber the rest and misroute
+    /// packets.
+    pub(crate) fn leave(&self, time_wait_end: Time) -> Option<Time> {
         let mut shared = lock(&self.shared);
-        shared.quiet_at = shared.quiet_at.max(quiet_at);
+        shared.time_wait_end = shared.time_wait_end.max(time_wait_end);
         let is_first = !self.has_left.swap(true, Ordering::Relaxed);
         shared.busy -= usize::from(is_first);
-        let (busy, quiet_at) = (shared.busy, shared.quiet_at);
+        let (busy, time_wait_end) = (shared.busy, shared.time_wait_end);
         drop(shared);
         if busy == 0 && is_first {
             let others = self.others().filter_map(|index| self.all[index].upgrade());
-            others.for_each(|context| context.mailbox.send(Command::Review));
+            others.for_each(|context| context.mailbox.send(Command::CheckFinished));
         }
-        (busy == 0).then_some(quiet_at)
+        (busy == 0).then_some(time_wait_end)
     }
 
     /// Undoes [`ShardGroup::leave`].
@@ -81,24 +84,26 @@ impl ShardGroup {
         shared.busy += usize::from(self.has_left.swap(false, Ordering::Relaxed));
     }
 
-    /// Gives a datagram to the shard that it is for, or to all others if it does not say. True if it is another's.
-    pub(crate) fn pass_on(&self, meta: &Meta, datagram: &[u8]) -> bool {
+    /// Forwards a datagram to the shard that owns it, or an UNKNOWN packet to all other shards.
+    /// Returns true if the caller must not process it.
+    pub(crate) fn forward_datagram(&self, meta: &Meta, datagram: &[u8]) -> bool {
         let packet = || ForwardedPacket::Datagram {
             meta: *meta,
             bytes: datagram.into(),
         };
         let Some(byte) = steering_byte(datagram) else {
             if datagram.len() == UNKNOWN_LEN {
-                self.tell_others(packet);
+                self.broadcast(packet);
             }
             return false;
         };
         let owner = usize::from(byte) % self.all.len();
-        owner != self.own && self.tell(owner, packet(), false)
+        owner != self.own && self.send_to(owner, packet(), false)
     }
 
-    /// Asks whose packet an error is about: whom it quotes, if that is a SYN, otherwise all others.
-    pub(crate) fn pass_error(&self, to: SocketAddr, error: Icmp, quoted: &[u8]) {
+    /// Forwards an ICMP error. A quoted SYN identifies its shard, and other errors go to all
+    /// shards.
+    pub(crate) fn forward_error(&self, to: SocketAddr, error: Icmp, quoted: &[u8]) {
         let packet = || ForwardedPacket::Error {
             to,
             error,
@@ -107,9 +112,9 @@ impl ShardGroup {
         match wire::quoted(quoted) {
             Some((Kind::Syn, ..)) => {
                 let own_id = quoted.get(24).copied().unwrap_or(0);
-                self.tell(usize::from(own_id) % self.all.len(), packet(), false);
+                self.send_to(usize::from(own_id) % self.all.len(), packet(), false);
             }
-            Some((kind, ..)) if kind.is_numbered() => self.tell_others(packet),
+            Some((kind, ..)) if kind.is_numbered() => self.broadcast(packet),
             _ => {}
         }
     }
@@ -118,19 +123,19 @@ impl ShardGroup {
         (0..self.all.len()).filter(|index| *index != self.own)
     }
 
-    fn tell_others(&self, packet: impl Fn() -> ForwardedPacket) {
+    fn broadcast(&self, packet: impl Fn() -> ForwardedPacket) {
         for index in self.others() {
-            self.tell(index, packet(), true);
+            self.send_to(index, packet(), true);
         }
     }
 
-    /// Whether there is somebody to tell.
-    fn tell(&self, index: usize, packet: ForwardedPacket, is_for_all: bool) -> bool {
+    /// Forwards a packet to one shard. Returns false if that shard has ended.
+    fn send_to(&self, index: usize, packet: ForwardedPacket, is_broadcast: bool) -> bool {
         let context = self.all[index]
             .upgrade()
             .filter(|context| !context.has_ended());
         if let Some(context) = &context {
-            context.mailbox.offer(packet, is_for_all);
+            context.mailbox.offer(packet, is_broadcast);
         }
         context.is_some()
     }

@@ -8,7 +8,7 @@ use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::limits::TLS_HANDSHAKES_MAX;
 use aqueduct_proto::time::Time;
 
-/// An older handshake gives way to a new one when the table is full.
+/// When the table is full, a handshake of this age is evicted in favor of a new one.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// The handshakes in progress, oldest first.
@@ -24,19 +24,20 @@ struct Entry {
 
 /// Whether another handshake may begin.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Room {
+pub(crate) enum Admission {
     Free,
-    /// This one has been removed for it, and must be aborted.
-    InsteadOf(Handle),
-    /// Not now. The client will retransmit.
-    None,
+    /// This handshake was evicted to make space, and the caller must abort it.
+    Evicted(Handle),
+    /// The table is full. The client will retransmit.
+    Full,
 }
 
 impl Handshakes {
-    /// Makes room at the expense of a stalled handshake, or of an address that has half the table.
-    pub(crate) fn make_room(&mut self, now: Time, ip: IpAddr) -> Room {
+    /// Finds space for a handshake. If the table is full, evicts the oldest one if it has stalled
+    /// or its IP address holds more than half of the table.
+    pub(crate) fn reserve(&mut self, now: Time, ip: IpAddr) -> Admission {
         if self.0.len() < TLS_HANDSHAKES_MAX {
-            return Room::Free;
+            return Admission::Free;
         }
         let oldest = &self.0[0];
         let is_greedy = || {
@@ -44,11 +45,11 @@ impl Handshakes {
             oldest.ip != ip && count > TLS_HANDSHAKES_MAX / 2
         };
         if now - oldest.began < STALLED_AFTER && !is_greedy() {
-            return Room::None;
+            return Admission::Full;
         }
         self.0
             .pop_front()
-            .map_or(Room::Free, |it| Room::InsteadOf(it.handle))
+            .map_or(Admission::Free, |it| Admission::Evicted(it.handle))
     }
 
     pub(crate) fn insert(&mut self, now: Time, ip: IpAddr, handle: Handle) {
@@ -59,7 +60,7 @@ impl Handshakes {
         });
     }
 
-    /// Returns whether the connection was in the table.
+    /// Removes a connection, and returns whether it was in the table.
     pub(crate) fn remove(&mut self, handle: Handle) -> bool {
         let position = self.0.iter().rposition(|it| it.handle == handle);
         position.and_then(|at| self.0.remove(at)).is_some()
@@ -78,24 +79,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_table_of_handshakes_evicts_the_stalled_and_the_greedy() {
+    fn full_table_evicts_stalled_or_dominant_handshakes() {
         let [greedy, other] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
         let (mut table, handle) = (Handshakes::default(), |index| Handle {
             index,
             generation: 0,
         });
         for index in (0..).take(TLS_HANDSHAKES_MAX) {
-            assert_eq!(table.make_room(Time::ZERO, greedy), Room::Free);
+            assert_eq!(table.reserve(Time::ZERO, greedy), Admission::Free);
             table.insert(Time::ZERO, greedy, handle(index));
         }
-        assert_eq!(table.make_room(Time::ZERO, greedy), Room::None);
+        assert_eq!(table.reserve(Time::ZERO, greedy), Admission::Full);
         assert_eq!(
-            table.make_room(Time::ZERO, other),
-            Room::InsteadOf(handle(0))
+            table.reserve(Time::ZERO, other),
+            Admission::Evicted(handle(0))
         );
         table.insert(Time::ZERO, other, handle(5_000));
         let later = Time::ZERO + STALLED_AFTER;
-        assert_eq!(table.make_room(later, greedy), Room::InsteadOf(handle(1)));
+        assert_eq!(table.reserve(later, greedy), Admission::Evicted(handle(1)));
         assert!(table.remove(handle(2)) && !table.remove(handle(1)));
     }
 }

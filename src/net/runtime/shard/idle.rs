@@ -28,7 +28,7 @@ impl Shard {
         true
     }
 
-    /// The async form of [`Shard::wait_idle`]. It uses the shard's timer, not the runtime's.
+    /// Waits like [`Shard::wait_idle`], but asynchronously. It uses the shard's timer, not tokio's.
     #[cfg(feature = "tokio")]
     pub(crate) async fn until_idle(&self, deadline: Time) -> bool {
         struct Registration<'s>(&'s Shard, WakerSlot);
@@ -47,7 +47,7 @@ impl Shard {
             }
             let replaced = self.idle.tasks.enter(&registration.1, cx.waker());
             state.wake_idle_at = Some(state.wake_idle_at.map_or(deadline, |at| at.min(deadline)));
-            self.plan_housekeeping(&state);
+            self.schedule_housekeeping(&state);
             drop(state);
             drop(replaced);
             Poll::Pending

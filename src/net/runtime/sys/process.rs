@@ -13,9 +13,10 @@ impl Process {
         Ok(Process(guard))
     }
 
-    /// Whether the caller is a forked child of that process.
+    /// Whether this value identifies an ancestor of the calling process, which is then a forked
+    /// child.
     #[inline]
-    pub(crate) fn is_parent(&self) -> bool {
+    pub(crate) fn is_inherited(&self) -> bool {
         self.0.clone().detected_fork()
     }
 }
@@ -26,7 +27,7 @@ impl Process {
         Ok(Process())
     }
 
-    pub(crate) fn is_parent(&self) -> bool {
+    pub(crate) fn is_inherited(&self) -> bool {
         false
     }
 }

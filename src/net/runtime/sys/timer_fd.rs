@@ -1,8 +1,8 @@
-//! A timer among the events of a shard, so that a sleep needs no timeout of its own (Linux).
+//! A timerfd in a shard's epoll set, so that polling needs no timeout (Linux).
 //!
-//! For a timeout the kernel sets a timer at each sleep and cancels it at each wake-up, which in a virtual machine leaves the
-//! guest twice; and `epoll_wait` counts in milliseconds, where the pacer needs microseconds. This timer stays set
-//! from one sleep to the next. A runtime's reactor hears it, too.
+//! With a timeout, the kernel arms a timer at each sleep and cancels it at each wakeup, which costs
+//! a virtual machine two VM exits. `epoll_wait` also counts in milliseconds, while the pacer needs
+//! microseconds. This timer stays armed across sleeps, and tokio's reactor sees it too.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
@@ -15,16 +15,17 @@ use nix::sys::timerfd::{self, ClockId, Expiration, TimerFlags, TimerSetTimeFlags
 
 use super::{Interest, Registry, Token};
 
-/// The token of the timer: no port has it.
+/// The timer's token. No socket uses it.
 const TIMER: Token = Token(usize::MAX);
-/// What is further away is reached by steps: `time_t` may have 32 bits.
-const FURTHEST: Duration = Duration::from_secs(86_400);
+/// The longest timer duration, because `time_t` may have 32 bits. Later deadlines take several
+/// steps.
+const DURATION_MAX: Duration = Duration::from_secs(86_400);
 
 /// The timer of one shard.
 #[derive(Debug)]
 pub(crate) struct TimerFd {
     timer: timerfd::TimerFd,
-    /// It rings then, or a moment later; in the past: it has rung, or is about to.
+    /// The expiry time. If it is in the past, the timer has fired or is about to.
     at: Time,
 }
 
@@ -40,10 +41,11 @@ impl TimerFd {
         })
     }
 
-    /// Has an event come at `until` at the latest; false if none will, as when that time has passed. `now` was read after events
-    /// were taken last.
+    /// Ensures that an event occurs by `until`. Returns false if none will, as when that time has
+    /// passed. `now` must have been read after the last poll for events.
     ///
-    /// If it is set to ring before, it does, once, for nothing: deadlines mostly move back, and that costs no system call then.
+    /// A timer that is armed for an earlier time is left alone, and fires once needlessly.
+    /// Deadlines usually move later, so this saves a system call each time.
     pub(crate) fn set(&mut self, now: Time, until: Time) -> bool {
         if until <= now {
             return false;
@@ -51,7 +53,7 @@ impl TimerFd {
         if now < self.at && self.at <= until {
             return true;
         }
-        let after = (until - now).min(FURTHEST);
+        let after = (until - now).min(DURATION_MAX);
         let once = Expiration::OneShot(TimeSpec::from_duration(after));
         let is_set = self.timer.set(once, TimerSetTimeFlags::empty()).is_ok();
         if is_set {
@@ -69,15 +71,15 @@ mod tests {
     use crate::runtime::sys::clock;
 
     #[test]
-    fn it_rings_for_the_earliest_wish_never_before_and_again_for_the_next() {
+    fn timer_fires_at_earliest_deadline_and_rearms() {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
-        let mut alarm = TimerFd::new(poll.registry()).unwrap();
+        let mut timer = TimerFd::new(poll.registry()).unwrap();
         for _ in 0..3 {
             let now = clock::now();
             let soon = now + Duration::from_micros(300);
-            assert!(!alarm.set(now, now), "nobody sleeps for what is due");
-            assert!(alarm.set(now, Time::MAX) && alarm.set(now, soon) && alarm.set(now, Time::MAX));
-            assert_eq!(alarm.at, soon);
+            assert!(!timer.set(now, now), "an expired deadline is not armed");
+            assert!(timer.set(now, Time::MAX) && timer.set(now, soon) && timer.set(now, Time::MAX));
+            assert_eq!(timer.at, soon);
             poll.poll(&mut events, None).unwrap();
             assert!(clock::now() >= soon);
         }

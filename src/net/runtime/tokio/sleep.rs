@@ -1,4 +1,4 @@
-//! [`Sleep`]: a task waits for a time, with a reactor alone: no timer of the runtime's is asked for.
+//! [`Sleep`]: an async timer built on timerfd, which works without tokio's time driver.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -14,17 +14,17 @@ use tokio::runtime::Handle;
 
 use crate::runtime::sys::clock;
 
-/// A timer is never set to nothing, which would stop it.
-const SOONEST: Duration = Duration::from_nanos(1);
+/// The shortest timer duration, because a duration of zero would disarm the timer.
+const DURATION_MIN: Duration = Duration::from_nanos(1);
 
-/// Waits until one time after another.
+/// A reusable timer.
 #[derive(Debug, Default)]
 pub(crate) struct Sleep {
     timer: Option<(Time, AsyncFd<OwnedFd>)>,
 }
 
 impl Sleep {
-    /// Whether `until` has come; the task is woken when it does. Outside of a runtime nobody wakes it.
+    /// Returns `Ready` once `until` has passed. Outside a runtime, it does not wake the task then.
     pub(crate) fn poll(&mut self, until: Time, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if until <= clock::now() {
             self.timer = None;
@@ -34,12 +34,12 @@ impl Sleep {
             return Poll::Pending;
         }
         if self.timer.as_ref().is_none_or(|(at, _)| *at != until) {
-            self.timer = Some((until, ring_at(until)?));
+            self.timer = Some((until, timer_at(until)?));
         }
         let Some((_, timer)) = &self.timer else {
             return Poll::Pending;
         };
-        // It rings once, and no earlier.
+        // The timer fires only once and never early, so readiness means that the time has come.
         ready!(timer.poll_read_ready(cx))?.retain_ready();
         self.timer = None;
         Poll::Ready(Ok(()))
@@ -48,12 +48,12 @@ impl Sleep {
 
 #[expect(
     deprecated,
-    reason = "its successor is unsafe to call; an owned descriptor keeps what that one asks for"
+    reason = "the replacement is unsafe, and an owned descriptor already meets its contract"
 )]
-fn ring_at(until: Time) -> io::Result<AsyncFd<OwnedFd>> {
+fn timer_at(until: Time) -> io::Result<AsyncFd<OwnedFd>> {
     let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
     let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?;
-    let after = TimeSpec::from_duration((until - clock::now()).max(SOONEST));
+    let after = TimeSpec::from_duration((until - clock::now()).max(DURATION_MIN));
     timer.set(Expiration::OneShot(after), TimerSetTimeFlags::empty())?;
     AsyncFd::with_interest(timer.into(), Interest::READABLE)
 }

@@ -1,7 +1,8 @@
-//! What a congested queue below the socket has turned away: the queue of a slow device, or of a path with a limit.
+//! Holds packets that a full device queue has refused, as on a slow or rate-limited interface.
 //!
-//! Nobody says when it has room, so it is tried again soon. Meanwhile the connection waits that sent it: its next packets would go the same
-//! way. The others that share the socket go theirs.
+//! No event reports free space in such a queue, so the packets are retried on a timer. Their
+//! connection waits meanwhile, because its next packets would take the same route. The socket's
+//! other connections continue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,30 +10,32 @@ use std::sync::atomic::Ordering;
 
 use aqueduct_proto::time::Time;
 
-use super::{Hindrance, UdpIo, Unsent};
+use super::{StopReason, UdpIo, Unsent};
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
-/// How often it is tried again before it counts as lost: a device that drops what its other end does not take says the same, each time.
+/// Retries without progress after which a batch is treated as lost. A virtual device whose other
+/// end drops packets returns the same error every time.
 const TRIES_MAX: u8 = 3;
-/// Refusals after which the others wait for the next time: each costs a copy of a batch, and the loop serves more than these.
+/// The most refusals in one round of retries. Each costs a copy of a batch, and the event loop has
+/// other work to do.
 const REFUSALS_MAX: usize = 8;
 
-/// What waits for queues below a socket; at most one batch of each connection.
+/// The batches that wait for a device queue, at most one per connection.
 #[derive(Debug)]
 pub(super) struct RetryQueue<W> {
-    /// Whether there are any: spares the lock.
+    /// Whether the socket counts as congested. It can be read without the lock.
     any: AtomicBool,
-    rows: Mutex<VecDeque<Retry<W>>>,
-    /// Whether the shard knows that it is to be tried again; guarded by the shard's lock.
-    is_planned: AtomicBool,
+    entries: Mutex<VecDeque<Retry<W>>>,
+    /// Whether the shard has scheduled a retry. Guarded by the shard's lock.
+    is_scheduled: AtomicBool,
 }
 
 impl<W> Default for RetryQueue<W> {
     fn default() -> Self {
         RetryQueue {
             any: AtomicBool::default(),
-            rows: Mutex::default(),
-            is_planned: AtomicBool::default(),
+            entries: Mutex::default(),
+            is_scheduled: AtomicBool::default(),
         }
     }
 }
@@ -40,45 +43,47 @@ impl<W> Default for RetryQueue<W> {
 #[derive(Debug)]
 struct Retry<W> {
     unsent: Unsent,
-    /// Who waits for it; `None`: the socket was full before, and whoever sent it waits for that.
+    /// The connection to resume. It is `None` if the batch came from the socket's send queue, which
+    /// resumes the connection itself.
     waiter: Option<Arc<W>>,
     tries: u8,
 }
 
 impl<W> RetryQueue<W> {
-    /// As if there were any, until it is tried again.
+    /// Makes the socket count as congested until the next retry, even if this queue is empty.
     pub(super) fn linger(&self) {
         self.any.store(true, Ordering::Release);
     }
 
     pub(super) fn clear(&self) {
-        let rows = std::mem::take(&mut *lock(&self.rows));
+        let entries = std::mem::take(&mut *lock(&self.entries));
         self.any.store(false, Ordering::Release);
-        drop(rows);
+        drop(entries);
     }
 }
 
 impl<W> UdpIo<W> {
-    /// Whether it holds what a queue below the socket did not take.
+    /// Whether the socket holds packets that a device queue has refused.
     pub(crate) fn is_congested(&self) -> bool {
         self.retry_queue.any.load(Ordering::Acquire)
     }
 
-    /// Notes whether it is planned to try again; whether it was.
-    pub(crate) fn plan_retry(&self, is_planned: bool) -> bool {
+    /// Records whether a retry is scheduled, and returns the previous value.
+    pub(crate) fn set_retry_scheduled(&self, is_scheduled: bool) -> bool {
         self.retry_queue
-            .is_planned
-            .swap(is_planned, Ordering::Relaxed)
+            .is_scheduled
+            .swap(is_scheduled, Ordering::Relaxed)
     }
 
-    /// Keeps what a queue below the socket did not take. Its connection sends nothing more until [`UdpIo::retry`] gives it back.
+    /// Queues packets that a device queue has refused. Their connection must not send until
+    /// [`UdpIo::retry`] returns it.
     pub(crate) fn hold(&self, unsent: Unsent, waiter: Option<&Arc<W>>) {
-        let mut rows = lock(&self.retry_queue.rows);
+        let mut entries = lock(&self.retry_queue.entries);
         if self.read_socket().is_none() {
-            // It was closed meanwhile, and nobody will try again.
+            // The socket was closed meanwhile, so a queued packet would never be retried.
             return;
         }
-        rows.push_back(Retry {
+        entries.push_back(Retry {
             unsent,
             waiter: waiter.cloned(),
             tries: 0,
@@ -86,16 +91,17 @@ impl<W> UdpIo<W> {
         self.retry_queue.any.store(true, Ordering::Release);
     }
 
-    /// Tries again to send what was kept; the connections that go on. While they do, it still counts as jammed: they may have their last
-    /// words to say.
+    /// Retries the queued packets, and returns the connections that may resume. If there are any,
+    /// the socket still counts as congested, so that it does not close before they send their final
+    /// packets.
     pub(crate) fn retry(&self, now: Time) -> Vec<Arc<W>> {
         let (mut freed, mut refusals) = (Vec::new(), 0);
-        let mut left = std::mem::take(&mut *lock(&self.retry_queue.rows));
+        let mut left = std::mem::take(&mut *lock(&self.retry_queue.entries));
         for _ in 0..left.len() {
             let Some(mut retry) = left.pop_front() else {
                 break;
             };
-            if self.is_over(now, &mut retry, &mut refusals) {
+            if self.retry_one(now, &mut retry, &mut refusals) {
                 freed.extend(retry.waiter);
             } else {
                 left.push_back(retry);
@@ -104,30 +110,31 @@ impl<W> UdpIo<W> {
                 break;
             }
         }
-        let mut rows = lock(&self.retry_queue.rows);
-        left.append(&mut rows);
-        *rows = left;
-        let any = !rows.is_empty() || !freed.is_empty();
+        let mut entries = lock(&self.retry_queue.entries);
+        left.append(&mut entries);
+        *entries = left;
+        let any = !entries.is_empty() || !freed.is_empty();
         self.retry_queue.any.store(any, Ordering::Release);
         freed
     }
 
-    /// Tries it again: whether it has left by now, or is as good as lost.
-    fn is_over(&self, now: Time, retry: &mut Retry<W>, refusals: &mut usize) -> bool {
+    /// Retries one batch. Returns true if it has now been sent, or is treated as lost.
+    fn retry_one(&self, now: Time, retry: &mut Retry<W>, refusals: &mut usize) -> bool {
         let Unsent { to, bytes, segment } = &mut retry.unsent;
-        let Err(stuck) = self.try_send(now, to, bytes, *segment) else {
+        let Err(partial) = self.try_send(now, to, bytes, *segment) else {
             return true;
         };
         *refusals += 1;
-        match stuck.why {
-            Hindrance::Congested if stuck.at == 0 => retry.tries += 1,
-            Hindrance::Congested | Hindrance::Full => retry.tries = 0,
-            Hindrance::TooLarge | Hindrance::Away => return true,
+        match partial.why {
+            StopReason::Congested if partial.at == 0 => retry.tries += 1,
+            StopReason::Congested | StopReason::Full => retry.tries = 0,
+            StopReason::TooLarge | StopReason::NoRoute => return true,
         }
-        bytes.drain(..stuck.at);
+        bytes.drain(..partial.at);
         let is_lost = retry.tries >= TRIES_MAX;
         if is_lost {
-            // Some of them, one by one: a queue may be too short for a batch, always.
+            // Send as many datagrams as possible individually, because the device queue may always
+            // be too short for a whole batch.
             let mut datagrams = bytes.chunks((*segment).max(1));
             let _ = datagrams.try_for_each(|one| self.send_once(to, one, *segment));
         }

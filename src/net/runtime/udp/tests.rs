@@ -6,7 +6,7 @@ use mio::Poll;
 use super::offload::{OFFLOAD_PATHS_MAX, OFFLOAD_PAUSE};
 use super::*;
 
-/// A port, and a plain socket that it sends to.
+/// The socket under test, and a plain socket that it sends to.
 struct Rig {
     udp: UdpIo<()>,
     peer: std::net::UdpSocket,
@@ -25,12 +25,12 @@ impl Rig {
         Rig { udp, peer, poll }
     }
 
-    /// Whether the socket took all of it.
+    /// Sends datagrams of these lengths. Returns false if the socket stalled.
     fn send(&self, now: Time, lens: &[usize]) -> bool {
         match self.try_send(now, lens) {
             Sent::All => true,
             Sent::Stalled => false,
-            sent => panic!("loopback takes all of it: {sent:?}"),
+            sent => panic!("unexpected outcome on loopback: {sent:?}"),
         }
     }
 
@@ -49,7 +49,7 @@ impl Rig {
         self.udp.send(now, &to, &batch)
     }
 
-    /// The next datagrams: the number that fills each, and its length.
+    /// Receives `count` datagrams, and returns the fill byte and the length of each.
     fn receive(&self, count: usize) -> Vec<(u8, usize)> {
         let mut buf = [0; 2_048];
         let mut next = || {
@@ -69,30 +69,33 @@ impl Rig {
 }
 
 #[test]
-fn a_batch_that_the_path_refuses_leaves_at_once_one_by_one() {
+fn rejected_gso_batch_is_sent_as_single_datagrams() {
     let rig = Rig::new(&[SendFailure::Offload]);
     let now = Time::from_millis(1);
     assert!(rig.send(now, &[1_000, 1_000, 300]));
     assert_eq!(rig.receive(3), [(0, 1_000), (1, 1_000), (2, 300)]);
     assert!(rig.is_silent());
 
-    // For a minute no batch is tried on this path: a fault in store hits the first datagram alone.
+    // GSO stays off on this path for a minute, so an injected loss hits only the first datagram.
     lock(&rig.udp.faults).push_back(SendFailure::Lost);
     assert!(rig.send(now + OFFLOAD_PAUSE - Duration::from_nanos(1), &[500, 500]));
     assert_eq!(rig.receive(1), [(1, 500)]);
     lock(&rig.udp.faults).push_back(SendFailure::Lost);
     assert!(rig.send(now + OFFLOAD_PAUSE, &[500, 500]));
-    assert!(rig.is_silent(), "one batch again, and lost as one");
+    assert!(
+        rig.is_silent(),
+        "GSO is back on, so the whole batch is lost"
+    );
 }
 
 #[test]
-fn a_full_socket_keeps_what_it_did_not_take_and_sends_it_in_order() {
+fn full_socket_queues_datagrams_in_order() {
     use SendFailure::{Full, Offload};
     let rig = Rig::new(&[Offload]);
     let now = Time::from_millis(1);
     assert!(
         rig.send(now, &[100]),
-        "one datagram is no batch: the fault counts as loss"
+        "a GSO error on a single datagram counts as loss"
     );
     lock(&rig.udp.faults).extend([Full]);
     assert!(!rig.send(now, &[700, 700, 50]));
@@ -107,10 +110,11 @@ fn a_full_socket_keeps_what_it_did_not_take_and_sends_it_in_order() {
 }
 
 #[test]
-fn a_batch_that_gets_stuck_half_way_goes_on_where_it_stopped() {
-    let rig = Rig::new(&[SendFailure::Offload, SendFailure::Poisoned]);
+fn partly_sent_batch_returns_its_remainder() {
+    let rig = Rig::new(&[SendFailure::Offload, SendFailure::EarlierIcmp]);
     let now = Time::from_millis(1);
-    // The first datagram meets the news of another packet and is tried again.
+    // The first datagram is lost. The second gets an ICMP error about an earlier packet, and is
+    // retried.
     assert!(rig.send(now, &[10]));
     assert!(rig.send(now, &[20]));
     assert_eq!(rig.receive(1), [(0, 20)]);
@@ -118,18 +122,18 @@ fn a_batch_that_gets_stuck_half_way_goes_on_where_it_stopped() {
     rig.udp.pause_offload(now, "127.0.0.1".parse().unwrap());
     lock(&rig.udp.faults).extend([SendFailure::Lost, SendFailure::Congested]);
     let Sent::Congested(rest) = rig.try_send(now, &[300, 300, 7]) else {
-        panic!("a queue is full");
+        panic!("expected a full device queue");
     };
     assert_eq!(rest.bytes, [[1; 300].as_slice(), &[2; 7]].concat());
     assert!(
         rig.is_silent(),
         "the first counts as lost, and is not sent again"
     );
-    assert!(!rig.udp.is_stalled(), "others go on");
+    assert!(!rig.udp.is_stalled(), "other connections can still send");
 }
 
 #[test]
-fn paths_without_offload_are_remembered_within_a_bound() {
+fn list_of_paths_without_gso_is_bounded() {
     let rig = Rig::new(&[]);
     for last in 0..200 {
         rig.udp.pause_offload(Time::ZERO, [10, 0, 0, last].into());
@@ -144,7 +148,7 @@ fn paths_without_offload_are_remembered_within_a_bound() {
 }
 
 #[test]
-fn a_closed_port_loses_what_it_is_given() {
+fn closed_socket_discards_sends() {
     let rig = Rig::new(&[]);
     rig.udp.close(rig.poll.registry());
     assert!(rig.send(Time::ZERO, &[100]));
@@ -155,21 +159,22 @@ fn a_closed_port_loses_what_it_is_given() {
     );
 }
 
-/// What `Turns::send` and another thread's `Shard::on_stall` do, in the order that loses the interest.
+/// Interleaves `EventLoop::flush_socket` with another thread's `Shard::on_stall`, in the order that
+/// could lose the write interest.
 #[test]
-fn a_stall_between_flush_and_unwatch_is_not_forgotten() {
+fn concurrent_stall_keeps_write_interest() {
     let mut rig = Rig::new(&[SendFailure::Full]);
     let registry = rig.poll.registry().try_clone().unwrap();
     let now = Time::from_millis(1);
     assert!(!rig.send(now, &[100]));
     rig.udp.watch_writable(&registry);
-    // turn.rs, `Turns::send`: the socket has room again.
+    // The event loop finds that the socket has space again.
     assert!(rig.udp.flush(now).is_some());
-    //   meanwhile another thread sends, meets a full socket, and asks for the event (cell.rs, `settle`)
+    // Meanwhile another thread fills the socket, and registers for the writable event.
     lock(&rig.udp.faults).push_back(SendFailure::Full);
     assert!(!rig.send(now, &[100]));
     rig.udp.watch_writable(&registry);
-    // turn.rs, `Turns::send` goes on:
+    // The event loop continues, and updates the registration.
     rig.udp.watch_writable(&registry);
     assert!(rig.udp.is_stalled());
     let mut events = mio::Events::with_capacity(8);
@@ -178,13 +183,14 @@ fn a_stall_between_flush_and_unwatch_is_not_forgotten() {
         .unwrap();
     assert!(
         events.iter().any(|event| event.is_writable()),
-        "stalled, and nobody will say that there is room"
+        "the stalled socket is not registered for writable events"
     );
 }
 
-/// The interface says so, or only an ICMP message: the second try tells.
+/// The first error may come from an ICMP message. Only the second shows that the interface rejects
+/// the size.
 #[test]
-fn datagrams_that_are_too_large_are_told_after_the_second_refusal() {
+fn oversized_datagram_is_reported_after_second_failure() {
     use SendFailure::{Offload, TooLarge};
     let rig = Rig::new(&[TooLarge]);
     let now = Time::from_millis(1);
@@ -192,7 +198,7 @@ fn datagrams_that_are_too_large_are_told_after_the_second_refusal() {
     assert_eq!(
         rig.receive(1),
         [(0, 10)],
-        "the first one was news of another"
+        "a single failure may concern an earlier packet"
     );
     let mut batch = Batch::new();
     for _ in 0..3 {
@@ -211,46 +217,49 @@ fn datagrams_that_are_too_large_are_told_after_the_second_refusal() {
         assert!(!rig.udp.is_stalled() && rig.is_silent());
         assert!(
             lock(&rig.udp.without_offload).is_empty(),
-            "not the offload's fault"
+            "GSO must stay enabled"
         );
     }
 }
 
 #[test]
-fn a_way_that_is_gone_is_told_once_the_second_try_fails_too() {
-    use SendFailure::{Away, Offload};
-    let rig = Rig::new(&[Away]);
+fn missing_route_is_reported_after_second_failure() {
+    use SendFailure::{NoRoute, Offload};
+    let rig = Rig::new(&[NoRoute]);
     let now = Time::from_millis(1);
-    assert!(rig.send(now, &[100]), "it was the news of another packet");
+    assert!(
+        rig.send(now, &[100]),
+        "a single failure may concern an earlier packet"
+    );
     assert_eq!(rig.receive(1), [(0, 100)]);
-    lock(&rig.udp.faults).extend([Away, Away]);
-    assert_eq!(rig.try_send(now, &[100]), Sent::Away { before: 0 });
+    lock(&rig.udp.faults).extend([NoRoute, NoRoute]);
+    assert_eq!(rig.try_send(now, &[100]), Sent::NoRoute { before: 0 });
     assert!(rig.is_silent());
-    assert!(!rig.udp.is_stalled(), "nothing waits for it");
+    assert!(!rig.udp.is_stalled(), "nothing is queued");
 
-    // As a batch is refused in the same words, nothing is learned about batches.
-    lock(&rig.udp.faults).extend([Offload, Away, Away]);
-    assert_eq!(rig.try_send(now, &[100, 100]), Sent::Away { before: 0 });
+    // A missing route makes a batch fail like unsupported GSO, which must not disable GSO.
+    lock(&rig.udp.faults).extend([Offload, NoRoute, NoRoute]);
+    assert_eq!(rig.try_send(now, &[100, 100]), Sent::NoRoute { before: 0 });
     assert!(!rig.udp.is_paused(now, "127.0.0.1".parse().unwrap()));
     assert!(rig.send(now, &[100, 100]));
     assert_eq!(rig.receive(2), [(0, 100), (1, 100)]);
 }
 
 #[test]
-fn what_waits_for_a_full_socket_is_lost_when_the_way_is_gone() {
-    use SendFailure::{Away, Full};
+fn queued_packets_are_dropped_without_a_route() {
+    use SendFailure::{Full, NoRoute};
     let rig = Rig::new(&[Full]);
     let now = Time::from_millis(1);
     assert!(!rig.send(now, &[100]));
-    lock(&rig.udp.faults).extend([Away, Away]);
+    lock(&rig.udp.faults).extend([NoRoute, NoRoute]);
     assert!(rig.udp.flush(now).unwrap().is_empty());
     assert!(!rig.udp.is_stalled());
     assert!(rig.is_silent());
 }
 
-/// Many share it, or it is where it was: there is nothing to move to.
+/// Neither a shared socket nor one whose address is unchanged is replaced.
 #[test]
-fn a_socket_is_replaced_only_by_one_of_another_address() {
+fn socket_is_not_replaced_without_address_change() {
     let rig = Rig::new(&[]);
     let registry = rig.poll.registry();
     assert!(!rig.udp.reopen(Time::from_millis(1), registry));
@@ -259,18 +268,18 @@ fn a_socket_is_replaced_only_by_one_of_another_address() {
     assert!(!udp.reopen(Time::from_millis(1), registry));
     assert!(!udp.has_lost_address());
     let local = udp.with_socket(Socket::local_addr).unwrap();
-    assert_eq!(local, udp.local, "the socket has stayed");
+    assert_eq!(local, udp.local, "the socket was not replaced");
 }
 
 #[test]
-fn another_socket_is_not_tried_more_often_than_each_tenth_of_a_second() {
+fn socket_replacement_is_rate_limited() {
     let rig = Rig::new(&[]);
     let tries = (0..1_000).filter(|ms| rig.udp.may_reopen(Time::from_millis(*ms)));
     assert_eq!(tries.count(), 10);
 }
 
 #[test]
-fn a_socket_that_closes_forgets_what_waits_for_it() {
+fn closing_a_socket_clears_its_send_queue() {
     let rig = Rig::new(&[SendFailure::Full]);
     assert!(!rig.send(Time::from_millis(1), &[700]));
     rig.udp.close(rig.poll.registry());
@@ -279,7 +288,7 @@ fn a_socket_that_closes_forgets_what_waits_for_it() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_datagram_is_gathered_whole_or_not_at_all() {
+fn scatter_gather_send_is_all_or_nothing() {
     let rig = Rig::new(&[]);
     let to = Transmit {
         to: rig.peer.local_addr().unwrap(),

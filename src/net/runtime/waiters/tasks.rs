@@ -1,17 +1,17 @@
-//! Tasks that wait: wakers, in the place of threads that sleep.
+//! The wakers of waiting tasks.
 //!
-//! Each task has a [`WakerSlot`] of its own, so that the latest waker of one poll function replaces the earlier
-//! one, and futures that wait at the same time do not disturb each other.
+//! Each future or poll function has its own [`WakerSlot`]. A new waker replaces only the previous
+//! one in its slot, so concurrent futures do not overwrite each other's wakers.
 
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use crate::runtime::sys::{AtomicUsize, Mutex, lock};
 
-/// The number of a seat that was never taken.
+/// The index of a slot that is not in use.
 const NONE: usize = usize::MAX;
 
-/// Where one task waits, at one [`Tasks`] only. Whoever owns it gives it back with [`Tasks::leave`].
+/// A task's entry in a single [`Tasks`]. Its owner must release it with [`Tasks::leave`].
 #[derive(Debug)]
 pub(crate) struct WakerSlot(AtomicUsize);
 
@@ -24,32 +24,32 @@ impl Default for WakerSlot {
 /// Wakers that wait for one kind of event.
 #[derive(Debug, Default)]
 pub(crate) struct Tasks {
-    /// `None` before the first: most streams are read by threads, or rest.
-    rows: Mutex<Option<Box<Rows>>>,
-    /// Wakers in the rows.
+    /// Allocated on first use, because most streams are idle or are read by threads.
+    table: Mutex<Option<Box<Table>>>,
+    /// The number of registered wakers.
     count: AtomicUsize,
 }
 
-/// Never longer than the most seats that were taken at once.
+/// The table of wakers. Its length is the peak number of slots in use.
 #[derive(Debug, Default)]
-struct Rows {
+struct Table {
     wakers: Vec<Option<Waker>>,
-    /// Rows that belong to no seat.
+    /// The indices that belong to no slot.
     free: Vec<usize>,
 }
 
 impl Tasks {
-    /// Has the task woken once, at the next [`Tasks::wake`]. Returns the waker that this replaces.
+    /// Registers a waker for the next [`Tasks::wake`] only. Returns the waker that it replaces.
     #[must_use = "drop the waker after releasing all locks, because its destructor may take them"]
     pub(crate) fn enter(&self, slot: &WakerSlot, waker: &Waker) -> Option<Waker> {
-        let mut rows = lock(&self.rows);
-        let rows = rows.get_or_insert_default();
-        let mut row = slot.0.load(Ordering::Relaxed);
-        if row == NONE {
-            row = rows.reserve();
-            slot.0.store(row, Ordering::Relaxed);
+        let mut table = lock(&self.table);
+        let table = table.get_or_insert_default();
+        let mut index = slot.0.load(Ordering::Relaxed);
+        if index == NONE {
+            index = table.reserve();
+            slot.0.store(index, Ordering::Relaxed);
         }
-        match &mut rows.wakers[row] {
+        match &mut table.wakers[index] {
             Some(known) if known.will_wake(waker) => None,
             Some(known) => Some(std::mem::replace(known, waker.clone())),
             none => {
@@ -60,15 +60,15 @@ impl Tasks {
         }
     }
 
-    /// Gives a seat back; its task is woken no more.
+    /// Releases a slot, and drops its waker without waking it.
     pub(crate) fn leave(&self, slot: &WakerSlot) {
-        let row = slot.0.swap(NONE, Ordering::Relaxed);
-        if row == NONE {
+        let index = slot.0.swap(NONE, Ordering::Relaxed);
+        if index == NONE {
             return;
         }
-        let waker = lock(&self.rows).as_mut().and_then(|rows| {
-            rows.free.push(row);
-            rows.wakers[row].take()
+        let waker = lock(&self.table).as_mut().and_then(|table| {
+            table.free.push(index);
+            table.wakers[index].take()
         });
         if waker.is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
@@ -80,18 +80,18 @@ impl Tasks {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Wakes every task that waits, outside the lock: a waker may run anything.
+    /// Wakes all waiting tasks. It releases its lock first, because a waker can run arbitrary code.
     pub(crate) fn wake(&self) {
         if !self.any() {
             return;
         }
-        let mut rows = lock(&self.rows);
-        let wakers = rows.iter_mut().flat_map(|rows| &mut rows.wakers);
+        let mut table = lock(&self.table);
+        let wakers = table.iter_mut().flat_map(|table| &mut table.wakers);
         let mut waiting = wakers.filter_map(Option::take);
-        // Nearly always there is one, and then nothing is allocated.
+        // There is nearly always a single waker, and this avoids an allocation for it.
         let first = waiting.next();
         let others: Vec<Waker> = waiting.collect();
-        drop(rows);
+        drop(table);
         let woken = usize::from(first.is_some()) + others.len();
         self.count.fetch_sub(woken, Ordering::Relaxed);
         for waker in first.into_iter().chain(others) {
@@ -103,7 +103,7 @@ impl Tasks {
     }
 }
 
-impl Rows {
+impl Table {
     fn reserve(&mut self) -> usize {
         self.free.pop().unwrap_or_else(|| {
             self.wakers.push(None);
@@ -119,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    /// A waker that counts.
+    /// A waker that counts its wakeups.
     #[derive(Default)]
     struct Notifier(AtomicUsize);
 
@@ -135,18 +135,18 @@ mod tests {
             (notifier.clone(), notifier.into())
         }
 
-        fn rung(&self) -> usize {
+        fn wakeups(&self) -> usize {
             self.0.load(Ordering::Relaxed)
         }
     }
 
     #[test]
-    fn everybody_is_woken_once_and_the_latest_waker_of_a_seat_counts() {
+    fn latest_waker_of_each_slot_is_woken_once() {
         let tasks = Tasks::default();
-        let (slots, bells): (Vec<_>, Vec<_>) = (0..3)
+        let (slots, notifiers): (Vec<_>, Vec<_>) = (0..3)
             .map(|_| (WakerSlot::default(), Notifier::new()))
             .unzip();
-        for (slot, (_, waker)) in slots.iter().zip(&bells) {
+        for (slot, (_, waker)) in slots.iter().zip(&notifiers) {
             assert!(tasks.enter(slot, waker).is_none());
         }
         let (late, late_waker) = Notifier::new();
@@ -154,12 +154,15 @@ mod tests {
         tasks.wake();
         tasks.wake();
         assert!(!tasks.any());
-        let rung: Vec<_> = bells.iter().map(|(notifier, _)| notifier.rung()).collect();
-        assert_eq!((rung, late.rung()), (vec![1, 0, 1], 1));
+        let wakeups: Vec<_> = notifiers
+            .iter()
+            .map(|(notifier, _)| notifier.wakeups())
+            .collect();
+        assert_eq!((wakeups, late.wakeups()), (vec![1, 0, 1], 1));
     }
 
     #[test]
-    fn whoever_leaves_is_not_woken_and_leaves_room() {
+    fn released_slot_is_reused_and_not_woken() {
         let tasks = Tasks::default();
         let (notifier, waker) = Notifier::new();
         for _ in 0..1_000 {
@@ -170,9 +173,9 @@ mod tests {
         }
         assert!(!tasks.any());
         tasks.wake();
-        assert_eq!(notifier.rung(), 0);
+        assert_eq!(notifier.wakeups(), 0);
         assert_eq!(
-            lock(&tasks.rows).as_ref().map(|rows| rows.wakers.len()),
+            lock(&tasks.table).as_ref().map(|table| table.wakers.len()),
             Some(1)
         );
     }

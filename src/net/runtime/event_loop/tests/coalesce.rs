@@ -4,7 +4,7 @@ use super::*;
 
 const BURST: u8 = 100;
 
-/// Stops the client's clock, which never runs backwards, by setting it ahead.
+/// Freezes the client connection's clock by setting it an hour ahead, since it never decreases.
 fn frozen() -> (Rig, Time) {
     let rig = Rig::new();
     let later = clock::now() + Duration::from_secs(3_600);
@@ -23,12 +23,12 @@ fn unsent(conn: &ConnectionRef) -> u64 {
 }
 
 /// Writes a burst, calls `end`, and checks that all of it then arrives without any ACK.
-fn check_that_a_burst_leaves_on(end: impl Fn(&Rig, Time)) {
+fn assert_burst_is_sent_by(end: impl Fn(&Rig, Time)) {
     let (mut rig, now) = frozen();
     let packets = |rig: &Rig| rig.conn.lock().connection().info(now).packets_sent;
     let before = packets(&rig);
     write(&rig.conn, 0);
-    assert_eq!(unsent(&rig.conn), 0, "a lone write leaves at once");
+    assert_eq!(unsent(&rig.conn), 0, "a single write is sent at once");
     (1..BURST).for_each(|byte| write(&rig.conn, byte));
     assert_eq!(unsent(&rig.conn), 20 * u64::from(BURST - 4));
     end(&rig, now);
@@ -45,13 +45,13 @@ fn check_that_a_burst_leaves_on(end: impl Fn(&Rig, Time)) {
 }
 
 #[test]
-fn a_flush_sends_the_burst() {
-    check_that_a_burst_leaves_on(|rig, _| rig.conn.send_held(rig.conn.lock()));
+fn flush_sends_coalesced_writes() {
+    assert_burst_is_sent_by(|rig, _| rig.conn.send_held(rig.conn.lock()));
 }
 
 #[test]
-fn a_read_sends_the_burst() {
-    check_that_a_burst_leaves_on(|rig, _| {
+fn read_sends_coalesced_writes() {
+    assert_burst_is_sent_by(|rig, _| {
         let read = |state: &mut ConnectionState| state.connection().read(&mut [0]).ok();
         let outcome = rig.conn.block_on(Side::Read, |_| Limit::Now, read);
         assert_eq!(outcome, Err(Blocked::Nonblocking));
@@ -59,8 +59,8 @@ fn a_read_sends_the_burst() {
 }
 
 #[test]
-fn a_timer_sends_the_burst() {
-    check_that_a_burst_leaves_on(|rig, now| {
+fn timer_sends_coalesced_writes() {
+    assert_burst_is_sent_by(|rig, now| {
         let later = now + Duration::from_micros(250);
         let due = rig.client.shard.context.timers().pop_due(later);
         assert_eq!(due, Some(rig.conn.handle));
@@ -69,7 +69,7 @@ fn a_timer_sends_the_burst() {
 }
 
 #[test]
-fn writes_with_pauses_or_with_nodelay_leave_at_once() {
+fn spaced_or_nodelay_writes_are_not_coalesced() {
     for (pause, nodelay) in [(101, false), (0, true)] {
         let (rig, mut now) = frozen();
         rig.conn.lock().options.nodelay = nodelay;

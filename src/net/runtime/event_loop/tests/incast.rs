@@ -8,7 +8,7 @@ const SENDERS: usize = 48;
 const UPLOAD: usize = 1 << 20;
 
 #[test]
-fn senders_share_a_stock_socket_buffer_with_little_loss() {
+fn incast_into_default_socket_buffer_loses_little() {
     let config = Config::default().with_udp_payload_max(1_472);
     let mut server = Host::with_buffer(2, EndpointConfig::default(), 212_992);
     let backlog = Arc::new(Backlog::new(8, Arc::new(config)));
@@ -37,7 +37,10 @@ fn senders_share_a_stock_socket_buffer_with_little_loss() {
     let info = |conn: &OwnedConnection| conn.0.lock().connection().info(clock::now());
     let lost: u64 = pairs.iter().map(|it| info(&it[0]).packets_lost).sum();
     let sent: u64 = pairs.iter().map(|it| info(&it[0]).packets_sent).sum();
-    assert!(server.udp.drops() > 0, "the first flights fit the buffer");
+    assert!(
+        server.udp.drops() > 0,
+        "the first flights must overflow the buffer"
+    );
     println!("lost {lost} of {sent} packets");
     assert!(lost * 100 <= sent * 3);
 }

@@ -14,18 +14,18 @@ fn to(to: SocketAddr) -> Transmit {
     }
 }
 
-/// Tries until there is an answer: loopback delivers at once, but on another processor's time.
+/// Retries until `attempt` succeeds, because loopback delivery may finish on another CPU.
 fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
     for _ in 0..1_000_000 {
-        if let Some(answer) = attempt() {
-            return answer;
+        if let Some(result) = attempt() {
+            return result;
         }
         std::thread::yield_now();
     }
-    panic!("nothing came");
+    panic!("nothing was received");
 }
 
-/// The same tests for both kinds of socket.
+/// Generates the tests that both the Linux and the portable socket must pass.
 macro_rules! contract {
     ($name:ident, $module:ident, $quoted:expr) => {
         mod $name {
@@ -37,7 +37,7 @@ macro_rules! contract {
             }
 
             #[test]
-            fn a_batch_arrives_as_the_datagrams_that_it_was_made_of() {
+            fn batch_preserves_datagram_boundaries() {
                 let a = Socket::open(&loopback()).unwrap();
                 let b = Socket::open(&loopback()).unwrap();
                 let mut receiver = Receiver::new();
@@ -46,11 +46,11 @@ macro_rules! contract {
                 let mut got = Vec::new();
                 let mut lens = Vec::new();
                 while got.len() < bytes.len() {
-                    let train = receive(&b, &mut receiver);
-                    assert_eq!(train.meta.from, a.local_addr().unwrap());
-                    let datagrams = receiver.bytes(train.len).chunks(train.stride);
+                    let batch = receive(&b, &mut receiver);
+                    assert_eq!(batch.meta.from, a.local_addr().unwrap());
+                    let datagrams = receiver.bytes(batch.len).chunks(batch.stride);
                     lens.extend(datagrams.map(<[u8]>::len));
-                    got.extend_from_slice(receiver.bytes(train.len));
+                    got.extend_from_slice(receiver.bytes(batch.len));
                 }
                 assert_eq!(got, bytes);
                 assert_eq!(lens, [[1_000; 9].as_slice(), &[500]].concat());
@@ -59,7 +59,7 @@ macro_rules! contract {
             }
 
             #[test]
-            fn marks_and_addresses_come_with_the_datagram() {
+            fn datagram_carries_ecn_and_addresses() {
                 let a = Socket::open(&loopback()).unwrap();
                 let any = SocketOptions {
                     bind: (Ipv4Addr::UNSPECIFIED, 0).into(),
@@ -73,9 +73,9 @@ macro_rules! contract {
                     ..to((Ipv4Addr::LOCALHOST, port).into())
                 };
                 a.send(&marked, b"hello", 5).unwrap();
-                let train = receive(&b, &mut receiver);
-                assert_eq!(train.meta.ecn, Some(Ecn::Ect0));
-                assert_eq!(train.meta.to_ip, Some(Ipv4Addr::LOCALHOST.into()));
+                let batch = receive(&b, &mut receiver);
+                assert_eq!(batch.meta.ecn, Some(Ecn::Ect0));
+                assert_eq!(batch.meta.to_ip, Some(Ipv4Addr::LOCALHOST.into()));
 
                 let other = Ipv4Addr::new(127, 0, 0, 2);
                 let from_other = Transmit {
@@ -83,12 +83,12 @@ macro_rules! contract {
                     ..to(a.local_addr().unwrap())
                 };
                 b.send(&from_other, b"x", 1).unwrap();
-                let train = receive(&a, &mut receiver);
-                assert_eq!(train.meta.from, SocketAddr::from((other, port)));
+                let batch = receive(&a, &mut receiver);
+                assert_eq!(batch.meta.from, SocketAddr::from((other, port)));
             }
 
             #[test]
-            fn ipv6_carries_marks_too() {
+            fn ipv6_datagram_carries_ecn() {
                 let options = SocketOptions {
                     bind: (Ipv6Addr::LOCALHOST, 0).into(),
                     ..loopback()
@@ -102,15 +102,16 @@ macro_rules! contract {
                     ..to(a.local_addr().unwrap())
                 };
                 a.send(&marked, b"six", 3).unwrap();
-                let train = receive(&a, &mut receiver);
-                assert_eq!(train.meta.ecn, Some(Ecn::Ce));
-                assert_eq!(train.meta.to_ip, Some(Ipv6Addr::LOCALHOST.into()));
-                assert_eq!(receiver.bytes(train.len), b"six");
+                let batch = receive(&a, &mut receiver);
+                assert_eq!(batch.meta.ecn, Some(Ecn::Ce));
+                assert_eq!(batch.meta.to_ip, Some(Ipv6Addr::LOCALHOST.into()));
+                assert_eq!(receiver.bytes(batch.len), b"six");
             }
 
-            /// Both kinds of socket, both families: neighbours with other marks, and long runs of one mark.
+            /// Covers connected and unconnected sockets in both address families, with alternating
+            /// ECN marks and long runs of one mark.
             #[test]
-            fn each_datagram_has_its_own_mark() {
+            fn each_datagram_keeps_its_ecn_mark() {
                 let (none, ect0, ce) = (None, Some(Ecn::Ect0), Some(Ecn::Ce));
                 let runs = [
                     (none, 2),
@@ -150,17 +151,18 @@ macro_rules! contract {
                                     ..to(address)
                                 };
                                 a.send(&marked, b"mark", 4).unwrap();
-                                let train = receive(&b, &mut receiver);
-                                assert_eq!(train.meta.ecn, mark, "{options:?}");
+                                let batch = receive(&b, &mut receiver);
+                                assert_eq!(batch.meta.ecn, mark, "{options:?}");
                             }
                         }
                     }
                 }
             }
 
-            /// One mark for each train is exact only if the kernel puts no others into it.
+            /// A batch has a single ECN mark, so the kernel must not merge datagrams whose marks
+            /// differ.
             #[test]
-            fn datagrams_of_different_marks_come_in_different_trains() {
+            fn gro_does_not_merge_different_ecn_marks() {
                 let b = Socket::open(&loopback()).unwrap();
                 let address = b.local_addr().unwrap();
                 let a = Socket::open(&SocketOptions::toward(address, 1 << 20)).unwrap();
@@ -175,16 +177,16 @@ macro_rules! contract {
                 let mut receiver = Receiver::new();
                 let mut got = 0;
                 while got < 16_000 {
-                    let train = receive(&b, &mut receiver);
-                    let bytes = receiver.bytes(train.len);
+                    let batch = receive(&b, &mut receiver);
+                    let bytes = receiver.bytes(batch.len);
                     assert!(bytes.iter().all(|tag| *tag == bytes[0]));
-                    assert_eq!(train.meta.ecn, marks[usize::from(bytes[0])]);
-                    got += train.len;
+                    assert_eq!(batch.meta.ecn, marks[usize::from(bytes[0])]);
+                    got += batch.len;
                 }
             }
 
             #[test]
-            fn a_port_is_not_shared() {
+            fn second_bind_of_a_port_fails() {
                 let a = Socket::open(&loopback()).unwrap();
                 let same = SocketOptions {
                     bind: a.local_addr().unwrap(),
@@ -195,10 +197,11 @@ macro_rules! contract {
             }
 
             #[test]
-            fn a_connected_socket_hears_that_the_port_is_closed_and_still_sends() {
+            fn connected_socket_reports_port_unreachable() {
                 let closed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
                 let address = closed.local_addr().unwrap();
-                // This keeps the port from other tests, and closes it to every other sender.
+                // Connecting the socket to itself reserves the port, but makes it appear closed to
+                // other senders.
                 closed.connect(address).unwrap();
                 let socket = Socket::open(&SocketOptions::toward(address, 1 << 20)).unwrap();
                 let mut receiver = Receiver::new();
@@ -213,7 +216,7 @@ macro_rules! contract {
             }
 
             #[test]
-            fn a_dual_stack_socket_has_one_ttl_for_both_families() {
+            fn dual_stack_ttl_applies_to_both_families() {
                 let any = SocketOptions::at((Ipv6Addr::UNSPECIFIED, 0).into(), 1 << 20);
                 let Ok(io) = open_plain(&any) else {
                     return aqueduct_testkit::skip("IPv6 is unavailable");
@@ -233,7 +236,7 @@ contract!(portably, portable, b"");
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_kernel_without_gso_gets_no_batches() {
+fn batch_is_rejected_without_kernel_gso() {
     let mut socket = linux::Socket::open(&loopback()).unwrap();
     socket.has_gso = false;
     let own = to(socket.local_addr().unwrap());
@@ -245,7 +248,7 @@ fn a_kernel_without_gso_gets_no_batches() {
 }
 
 #[test]
-fn a_portable_socket_works_where_the_system_rejects_addresses_or_options() {
+fn portable_socket_tolerates_rejected_addresses_and_options() {
     let changes: [fn(&mut portable::Socket); 2] = [
         |socket| socket.emulation = portable::emulation::Emulation::MacOs,
         |socket| socket.state = None,
@@ -282,8 +285,8 @@ fn drops_of_a_full_receive_buffer_are_counted() {
     // The count comes with a datagram that was queued after the drops.
     let mut receiver = Receiver::new();
     let mut drops = 0;
-    while let Ok(train) = b.receive(&mut receiver) {
-        drops = drops.max(train.drops.unwrap_or(0));
+    while let Ok(batch) = b.receive(&mut receiver) {
+        drops = drops.max(batch.drops.unwrap_or(0));
     }
     a.send(&destination, b"last", 4).unwrap();
     let last = eventually(|| b.receive(&mut receiver).ok());
@@ -291,11 +294,11 @@ fn drops_of_a_full_receive_buffer_are_counted() {
 }
 
 #[test]
-fn errors_of_a_send_never_say_that_the_socket_is_broken() {
+fn send_errors_are_classified_as_non_fatal() {
     use SendFailure::*;
     let of = |kind: io::ErrorKind, batch| SendFailure::of(&kind.into(), batch);
     assert_eq!(of(io::ErrorKind::WouldBlock, true), Full);
-    assert_eq!(of(io::ErrorKind::ConnectionRefused, false), Poisoned);
+    assert_eq!(of(io::ErrorKind::ConnectionRefused, false), EarlierIcmp);
     assert_eq!(of(io::ErrorKind::InvalidInput, true), Offload);
     for kind in [
         io::ErrorKind::InvalidInput,
@@ -304,7 +307,7 @@ fn errors_of_a_send_never_say_that_the_socket_is_broken() {
         io::ErrorKind::HostUnreachable,
         io::ErrorKind::NetworkDown,
     ] {
-        assert_eq!(of(kind, false), Away, "{kind:?}");
+        assert_eq!(of(kind, false), NoRoute, "{kind:?}");
     }
     assert_eq!(of(io::ErrorKind::PermissionDenied, false), Lost);
     let raw = |code, batch| SendFailure::of(&io::Error::from_raw_os_error(code), batch);

@@ -1,40 +1,42 @@
-//! The ECN bits that a socket puts on what it sends. They follow the traffic, but not a bare ACK now and then.
+//! Keeps a socket's default ECN bits equal to those of most of its traffic.
 //!
-//! A datagram with other bits must bring them along in a note, which takes a dearer system call and, on a connected
-//! socket, another look at the routes.
+//! A datagram with different bits needs a control message, which makes the system call slower and
+//! costs a connected socket a route lookup. An occasional pure ACK does not change the default.
 //!
-//! Invariant: the bits do not change while any thread sends.
+//! Invariant: the default does not change while any thread is sending.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
-/// Messages in a row with other bits than the socket's, after which it takes theirs.
-const STRAYS_MAX: u8 = 3;
+/// After this many consecutive sends with different ECN bits, the socket's default changes.
+const MISMATCHES_MAX: u8 = 3;
 
-/// What is known of one socket; a new one marks nothing.
+/// The default ECN bits of one socket, initially Not-ECT.
 #[derive(Debug, Default)]
 pub(super) struct Marking {
     bits: RwLock<u8>,
-    /// Messages in a row that had others. Threads may miscount them.
-    strays: AtomicU8,
+    /// The number of consecutive sends with different bits. Concurrent sends may miscount.
+    mismatches: AtomicU8,
 }
 
 impl Marking {
-    /// The socket's bits, to be held while a message is sent that is to have the `wanted` ones. `set` gives it those, and says
-    /// whether it could.
+    /// Returns the socket's default bits. Hold the guard while sending a message that needs
+    /// `wanted`.
+    ///
+    /// To change the default to `wanted`, it calls `set`, which returns whether that succeeded.
     pub(super) fn hold(&self, wanted: u8, set: impl FnOnce() -> bool) -> RwLockReadGuard<'_, u8> {
-        let mut strays = self.strays.load(Ordering::Relaxed);
-        if strays == STRAYS_MAX {
-            // Nobody waits for another's system call to spare himself a note.
+        let mut mismatches = self.mismatches.load(Ordering::Relaxed);
+        if mismatches == MISMATCHES_MAX {
+            // Saving a control message is not worth waiting for another thread's system call.
             let bits = self.bits.try_write().ok();
             if let Some(mut bits) = bits.filter(|bits| **bits != wanted && set()) {
                 *bits = wanted;
             }
-            strays = 0;
+            mismatches = 0;
         }
         let bits = self.bits.read().unwrap_or_else(PoisonError::into_inner);
-        let strays = if *bits == wanted { 0 } else { strays + 1 };
-        self.strays.store(strays, Ordering::Relaxed);
+        let mismatches = if *bits == wanted { 0 } else { mismatches + 1 };
+        self.mismatches.store(mismatches, Ordering::Relaxed);
         bits
     }
 }
@@ -44,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bits_follow_a_run_and_no_stray() {
+    fn default_ecn_changes_only_after_consecutive_mismatches() {
         let marking = Marking::default();
         let held = [2, 2, 2, 0, 2, 2, 2, 2, 0, 2].map(|bits| *marking.hold(bits, || true));
         assert_eq!(held, [0, 0, 0, 0, 0, 0, 0, 2, 2, 2]);
@@ -52,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn they_stay_while_another_thread_sends() {
+    fn default_ecn_is_stable_during_concurrent_send() {
         let marking = Marking::default();
         let _sending = marking.hold(0, || true);
         let other = || (0..300).all(|_| *marking.hold(2, || panic!("changed")) == 0);

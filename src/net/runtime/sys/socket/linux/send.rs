@@ -1,4 +1,4 @@
-//! Sending on Linux: each message by the cheapest call that can say what it needs.
+//! Sends on Linux, using the cheapest system call that supports each message.
 
 use std::io::IoSlice;
 use std::net::{IpAddr, SocketAddr};
@@ -16,10 +16,10 @@ use super::headers::with_header;
 use super::{Socket, ecn_bits};
 
 impl Socket {
-    /// Sends datagrams of `segment` bytes each, but the last, in one call.
+    /// Sends `bytes` in one call, as datagrams of `segment` bytes. The last one may be shorter.
     ///
     /// # Errors
-    /// See [`SendFailure`]; nothing was sent then.
+    /// See [`SendFailure`]. On an error, nothing was sent.
     pub(crate) fn send(
         &self,
         to: &Transmit,
@@ -37,36 +37,36 @@ impl Socket {
             .map_err(|errno| SendFailure::of(&errno.into(), batch))
     }
 
-    /// Sends one datagram that consists of these slices; whether it has left.
+    /// Sends these slices as one datagram. Returns true on success.
     pub(crate) fn gather(&self, to: &Transmit, slices: &[IoSlice<'_>]) -> bool {
         self.send_slices(to, slices, None).is_ok()
     }
 
-    /// Sends with the notes that it takes: the size of segments, a mark, a source.
+    /// Sends with the control messages that are needed for GSO, ECN and the source address.
     fn send_slices(
         &self,
         to: &Transmit,
         slices: &[IoSlice<'_>],
         segment: Option<&u16>,
     ) -> Result<(), Errno> {
-        let mut notes = [segment.map(ControlMessage::UdpGsoSegments), None, None];
+        let mut cmsgs = [segment.map(ControlMessage::UdpGsoSegments), None, None];
         let ecn = ecn_bits(to.ecn);
         let tos = self.dscp | ecn;
         let class = i32::from(tos);
         let own = self.marking.hold(ecn, || self.set_tos(tos));
         if *own != ecn {
-            notes[1] = Some(if to.to.ip().to_canonical().is_ipv4() {
+            cmsgs[1] = Some(if to.to.ip().to_canonical().is_ipv4() {
                 ControlMessage::Ipv4Tos(&tos)
             } else {
                 ControlMessage::Ipv6TClass(&class)
             });
         }
-        let source = to.from_ip.map(Source4or6::new);
-        notes[2] = source.as_ref().map(Source4or6::note);
-        self.send_message(&to.to, slices, notes)
+        let source = to.from_ip.map(PacketInfo::new);
+        cmsgs[2] = source.as_ref().map(PacketInfo::cmsg);
+        self.send_message(&to.to, slices, cmsgs)
     }
 
-    /// Marks all that leaves from now on; whether the kernel does.
+    /// Sets the socket's default TOS byte. Returns true on success.
     fn set_tos(&self, tos: u8) -> bool {
         let set = set_ip_tos(&self.io, tos).and_then(|()| match self.v4 {
             true => Ok(()),
@@ -78,7 +78,8 @@ impl Socket {
         set.is_ok()
     }
 
-    /// Sends one datagram without notes: the kernel has no header to fetch, and no vector.
+    /// Sends one datagram without control messages. This saves the kernel copying a header and an
+    /// iovec.
     fn send_plain(&self, to: &SocketAddr, bytes: &[u8]) -> Result<(), Errno> {
         let sent = rustix::io::retry_on_intr(|| match self.connected {
             true => rustix::net::send(&self.io, bytes, SendFlags::DONTWAIT),
@@ -92,23 +93,23 @@ impl Socket {
         &self,
         to: &SocketAddr,
         slices: &[IoSlice<'_>],
-        notes: [Option<ControlMessage<'_>>; 3],
+        cmsgs: [Option<ControlMessage<'_>>; 3],
     ) -> Result<(), Errno> {
-        if let ([bytes], [None, None, None]) = (slices, &notes) {
+        if let ([bytes], [None, None, None]) = (slices, &cmsgs) {
             return self.send_plain(to, bytes);
         }
         let address = (!self.connected).then(|| SockaddrStorage::from(*to));
         let (mut used, mut count) = ([ControlMessage::UdpGsoSegments(&0); 3], 0);
-        for note in notes.into_iter().flatten() {
-            used[count] = note;
+        for cmsg in cmsgs.into_iter().flatten() {
+            used[count] = cmsg;
             count += 1;
         }
-        let (fd, notes, flags) = (self.io.as_raw_fd(), &used[..count], MsgFlags::MSG_DONTWAIT);
+        let (fd, cmsgs, flags) = (self.io.as_raw_fd(), &used[..count], MsgFlags::MSG_DONTWAIT);
         loop {
-            let sent = match notes {
-                [] => sendmsg(fd, slices, notes, flags, address.as_ref()).map(drop),
-                _ => with_header(notes, |header| {
-                    sendmmsg(fd, header, &[slices], [address], notes, flags).map(drop)
+            let sent = match cmsgs {
+                [] => sendmsg(fd, slices, cmsgs, flags, address.as_ref()).map(drop),
+                _ => with_header(cmsgs, |header| {
+                    sendmmsg(fd, header, &[slices], [address], cmsgs, flags).map(drop)
                 }),
             };
             match sent {
@@ -119,23 +120,23 @@ impl Socket {
     }
 }
 
-/// The local address that a datagram shall come from, as the kernel wants it.
-enum Source4or6 {
+/// A datagram's source address, in the form of `IP_PKTINFO` or `IPV6_PKTINFO`.
+enum PacketInfo {
     V4(libc::in_pktinfo),
     V6(libc::in6_pktinfo),
 }
 
-impl Source4or6 {
+impl PacketInfo {
     fn new(ip: IpAddr) -> Self {
         match ip {
-            IpAddr::V4(ip) => Source4or6::V4(libc::in_pktinfo {
+            IpAddr::V4(ip) => PacketInfo::V4(libc::in_pktinfo {
                 ipi_ifindex: 0,
                 ipi_spec_dst: libc::in_addr {
                     s_addr: u32::from_ne_bytes(ip.octets()),
                 },
                 ipi_addr: libc::in_addr { s_addr: 0 },
             }),
-            IpAddr::V6(ip) => Source4or6::V6(libc::in6_pktinfo {
+            IpAddr::V6(ip) => PacketInfo::V6(libc::in6_pktinfo {
                 ipi6_addr: libc::in6_addr {
                     s6_addr: ip.octets(),
                 },
@@ -144,10 +145,10 @@ impl Source4or6 {
         }
     }
 
-    fn note(&self) -> ControlMessage<'_> {
+    fn cmsg(&self) -> ControlMessage<'_> {
         match self {
-            Source4or6::V4(info) => ControlMessage::Ipv4PacketInfo(info),
-            Source4or6::V6(info) => ControlMessage::Ipv6PacketInfo(info),
+            PacketInfo::V4(info) => ControlMessage::Ipv4PacketInfo(info),
+            PacketInfo::V6(info) => ControlMessage::Ipv6PacketInfo(info),
         }
     }
 }

@@ -1,17 +1,17 @@
-//! Connections that share a socket, when it is full, or when the way of one of them is.
+//! Send backpressure on a shared socket, from a full send buffer or a full device queue.
 
 use super::*;
 use crate::runtime::sys::socket::SendFailure::{Congested, Full};
 
-/// Writes so many bytes, which leave at once if they can.
+/// Writes `len` bytes and flushes the connection.
 fn write(conn: &ConnectionRef, len: usize) {
     let written = conn.with(|state, _| state.connection().write(&vec![5; len]));
     assert_eq!(written, Ok(len));
 }
 
 impl Rig {
-    /// Turns until all of these have arrived.
-    fn settle(&mut self, connections: &[ConnectionRef]) {
+    /// Runs both event loops until all data on these connections is acknowledged.
+    fn run_until_acked(&mut self, connections: &[ConnectionRef]) {
         let is_done = |conn: &ConnectionRef| conn.lock().connection().is_all_acked();
         while !connections.iter().all(is_done) {
             self.client.iterate();
@@ -19,18 +19,18 @@ impl Rig {
         }
     }
 
-    /// Tries again to send what the port holds, as if the time for it had come.
+    /// Retries the socket's queued packets, as if the retry timer had expired.
     fn retry(&mut self) {
         self.client.loop_state.retries.push(self.client.udp.clone());
         self.client.event_loop().send(clock::now());
     }
 }
 
-/// Whoever always has more to send would fill the socket each time that it has room, before the others.
+/// Otherwise a connection that always has data would refill the socket and starve the others.
 #[test]
-fn who_has_filled_a_socket_goes_on_after_those_who_found_it_full() {
+fn connection_that_filled_the_socket_resumes_last() {
     let mut rig = Rig::new();
-    let connections = [rig.conn.clone(), rig.another(), rig.another()];
+    let connections = [rig.conn.clone(), rig.add_connection(), rig.add_connection()];
     let handles = connections.each_ref().map(|conn| conn.handle);
     rig.client.udp.fail([Full]);
     for conn in &connections {
@@ -45,52 +45,49 @@ fn who_has_filled_a_socket_goes_on_after_those_who_found_it_full() {
             .shard
             .flush(conn, conn.unpark(), clock::now(), usize::MAX);
     }
-    rig.settle(&connections);
+    rig.run_until_acked(&connections);
 }
 
-/// The queue of a slow device is full; who sends by another way does not wait for it.
+/// A full queue on a slow device must not delay connections that use another route.
 #[test]
-fn a_full_queue_below_the_socket_holds_up_nobody_but_who_sends_there() {
+fn full_device_queue_blocks_only_its_connection() {
     let mut rig = Rig::new();
-    let (congested, other) = (rig.conn.clone(), rig.another());
-    // As if it were planned: on a busy machine the loop would try again by itself before the other is done.
-    rig.client.udp.plan_retry(true);
+    let (congested, other) = (rig.conn.clone(), rig.add_connection());
+    // Mark a retry as scheduled, so that the loop does not retry before `other` has finished.
+    rig.client.udp.set_retry_scheduled(true);
     rig.client.udp.fail([Congested]);
     write(&congested, 1_000);
     write(&congested, 1_000);
-    assert!(rig.client.udp.holds_any() && !rig.client.udp.is_stalled());
+    assert!(rig.client.udp.has_queued_packets() && !rig.client.udp.is_stalled());
     write(&other, 100_000);
-    rig.settle(&[other]);
+    rig.run_until_acked(&[other]);
     assert!(!congested.lock().connection().is_all_acked());
     rig.retry();
-    // Once more, as its connection may have had more to say.
+    // The socket counts as congested for one more retry, while the resumed connection sends.
     rig.retry();
-    assert!(!rig.client.udp.holds_any());
+    assert!(!rig.client.udp.has_queued_packets());
     let lost = |conn: &ConnectionRef| conn.lock().connection().info(clock::now()).packets_lost;
-    rig.settle(std::slice::from_ref(&congested));
-    assert_eq!(
-        lost(&congested),
-        0,
-        "what was turned away has left after all"
-    );
+    rig.run_until_acked(std::slice::from_ref(&congested));
+    assert_eq!(lost(&congested), 0, "the refused packets were sent later");
 }
 
-/// A virtual device says `ENOBUFS` for what its other end drops, each time anew: the connection goes on, as after any loss.
+/// A virtual device returns `ENOBUFS` whenever its other end drops a packet. The connection must
+/// treat that as ordinary loss.
 #[test]
-fn what_a_device_never_takes_is_given_up() {
+fn batch_is_dropped_after_repeated_enobufs() {
     let mut rig = Rig::new();
     let conn = rig.conn.clone();
     rig.client.udp.fail([Congested]);
     write(&conn, 1_000);
     for tries in 1..=3 {
-        assert!(rig.client.udp.holds_any(), "after {tries} tries");
-        // The last time its datagrams are tried one by one, too.
+        assert!(rig.client.udp.has_queued_packets(), "after {tries} tries");
+        // The last retry also tries the datagrams individually, which takes a second fault.
         rig.client
             .udp
             .fail(vec![Congested; if tries < 3 { 1 } else { 2 }]);
         rig.retry();
     }
     rig.retry();
-    assert!(!rig.client.udp.holds_any());
-    rig.settle(&[conn]);
+    assert!(!rig.client.udp.has_queued_packets());
+    rig.run_until_acked(&[conn]);
 }
