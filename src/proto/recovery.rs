@@ -55,7 +55,7 @@ pub use report::{
 pub use rtt::{GRANULARITY, INITIAL_RTT, RttEstimator};
 pub use sent_packets::{Oldest, Resolved, SentPackets, Snapshot};
 
-/// A pause that ends the trust in the window, unless the probe timeout is longer.
+/// An idle period invalidates the congestion window if it is longer than both this and the PTO.
 const IDLE_MIN: Duration = Duration::from_secs(1);
 
 /// Loss recovery, congestion control and pacing of one connection.
@@ -97,38 +97,41 @@ pub struct Recovery {
     delivery: Delivery,
     usage: Usage,
     ecn: EcnValidation,
-    /// The peer counts the marks that it receives.
+    /// Whether the peer reports ECN counts.
     is_counting_marks: bool,
     lost_run: LostRun,
     loss_rate: LossRate,
     reordering: Reordering,
     episode: Episode,
-    /// The window shrinks by degrees.
+    /// The proportional rate reduction in progress, if any.
     reduction: Option<Reduction>,
-    /// The latest acknowledgement came before a timeout had asked for it.
+    /// Whether the latest ACK arrived without a probe timeout, so that the ACK clock is running.
     has_clock: bool,
-    /// The present path is known to be short, whatever its round trips take.
+    /// Whether the current path is known to be a low-RTT path, whatever the RTT samples show.
     is_near: bool,
     skips: Skips,
     mtu: u16,
     max_ack_delay_nanos: u32,
-    /// Bytes in flight on the present path.
+    /// Bytes in flight on the current path.
     bytes_in_flight: u64,
     largest_acked: Option<PacketNumber>,
-    /// The first packet of the present path: older ones say nothing about it.
+    /// The first packet sent on the current path. Older packets give no information about it.
     path_from: PacketNumber,
-    /// The first packet sent with a round trip known: older ones are no sign of persistent congestion.
+    /// The first packet sent after the first RTT sample. Older packets do not count toward
+    /// persistent congestion.
     sampled_from: Option<PacketNumber>,
-    /// Since when nothing is in flight, if something was.
+    /// When the last packet in flight was resolved. It is `None` while packets are in flight, and
+    /// before the first is sent.
     idle_since: Option<Time>,
     #[serde(skip)]
     untold: Option<Box<Untold>>,
     counts: Counts,
     /// See [`Recovery::take_lost_above_floor`].
     lost_above_floor: u8,
-    /// See `lossy_path.rs`.
+    /// Evidence that the path loses packets at random. See `lossy_path.rs`.
     lossy_score: u8,
-    /// For the connection's trace, whose other events are noted here too, in order.
+    /// The connection's trace. Events from outside recovery are recorded here too, to keep their
+    /// order.
     #[serde(skip)]
     log: Log,
 }
@@ -144,7 +147,7 @@ struct Counts {
 }
 
 impl Recovery {
-    /// Recovery whose first packet will be `first`, with congestion control of one's choice.
+    /// Creates the recovery state for a connection whose first packet number is `first`.
     pub fn new(first: PacketNumber, choice: Congestion, setup: Setup) -> Self {
         let mtu = setup.mtu;
         let controller = Algorithm::new(&choice, setup);
@@ -184,34 +187,37 @@ impl Recovery {
         }
     }
 
-    /// The number that the next numbered packet must have.
+    /// Returns the number that the next numbered packet must use.
     pub fn next_number(&self) -> PacketNumber {
         self.sent.next_number()
     }
 
-    /// The oldest number still tracked (in flight, or lost and remembered); `next_number` if none.
+    /// Returns the oldest packet number that is in flight or remembered as lost, or `next_number`
+    /// if there is none.
     pub fn oldest_tracked(&self) -> PacketNumber {
         self.sent.oldest_tracked()
     }
 
-    /// A round trip measured by the handshake.
+    /// Records the RTT that the handshake measured.
     pub fn on_handshake_rtt(&mut self, rtt: Duration) {
         self.sample_rtt(rtt, Duration::ZERO);
         self.repace(Time::ZERO);
     }
 
-    /// Sets the peer's longest acknowledgement delay, of at most 4 s.
+    /// Sets the peer's maximum ACK delay, which is capped at about 4 s.
     pub fn set_max_ack_delay(&mut self, delay: Duration) {
         self.max_ack_delay_nanos = u32::try_from(delay.as_nanos()).unwrap_or(u32::MAX);
     }
 
-    /// The peer counts marks: packets have them as soon as the congestion control is one that answers them.
+    /// Enables ECN because the peer reports ECN counts. Packets are marked as soon as the
+    /// congestion controller is one that responds to CE marks.
     pub fn start_ecn(&mut self) {
         self.is_counting_marks = true;
         self.begin_marking();
     }
 
-    /// Begins to mark if it may and does not yet: what [`Congestion::Auto`] chooses, the first acknowledgement decides.
+    /// Starts ECN validation if the peer and the controller support ECN and it is still off. With
+    /// [`Congestion::Auto`], the controller is known only after the first ACK.
     fn begin_marking(&mut self) {
         let is_off = self.is_counting_marks && self.ecn.state() == EcnState::Off;
         if is_off && self.controller.answers_marks() {
@@ -219,13 +225,15 @@ impl Recovery {
         }
     }
 
-    /// The ECN mark of the next packet.
+    /// Returns the ECN codepoint for the next packet.
     pub fn mark(&self) -> Option<Ecn> {
         self.ecn.may_mark().then_some(Ecn::Ect0)
     }
 
-    /// The path carries datagrams of `mtu` bytes. The window keeps its bytes, but never holds less than
-    /// two datagrams; before the first packet it starts anew.
+    /// Sets the maximum datagram size to `mtu` bytes.
+    ///
+    /// The window keeps its size in bytes, but holds at least two datagrams. If no packet has been
+    /// sent yet, congestion control starts over.
     pub fn set_mtu(&mut self, mtu: u16) {
         self.tell_sent();
         if self.counts.sent == 0 {
@@ -238,7 +246,7 @@ impl Recovery {
         self.repace(Time::ZERO);
     }
 
-    /// A numbered packet left. `last`: nothing more is waiting behind it.
+    /// Records a sent packet. `last` is true if nothing more is queued behind it.
     ///
     /// # Panics
     /// If its number is not `next_number()`.
@@ -275,56 +283,58 @@ impl Recovery {
         self.tell_later(told, packet.imm, last);
     }
 
-    /// Everything that may leave has left the core and found room below it; `limit` holds the rest back.
+    /// Records that everything allowed has been sent and accepted by the socket. `limit` is what
+    /// prevents sending more.
     pub fn on_drained(&mut self, now: Time, limit: Limit) {
         let (mtu, room) = (self.mtu, self.cwnd_room());
         let open_at =
             (!self.is_window_full()).then(|| self.pacer.ready_at(now, mtu, room).unwrap_or(now));
         self.delivery.on_drained(limit, open_at);
         self.pacer.on_drained(limit == Limit::Pacing);
-        // Between batches: the numbers within one follow each other.
+        // Skip only between batches, because the packet numbers of a batch must be consecutive.
         self.leave_out_a_number();
     }
 
-    /// Probe timeouts since something was acknowledged.
+    /// Returns the number of probe timeouts since a packet was last acknowledged.
     pub fn pto_count(&self) -> u32 {
         self.probe_timer.count()
     }
 
-    /// Whether a loss is being repaired: nothing sent after it was found is acknowledged yet.
+    /// Returns whether loss recovery is in progress: a probe is unacknowledged, or no packet sent
+    /// since the last window reduction has been acknowledged.
     pub fn is_repairing(&self) -> bool {
         let repaired = self.largest_acked >= Some(self.episode.until());
         self.probe_timer.count() > 0 || (self.largest_acked.is_some() && !repaired)
     }
 
-    /// Whether the window has no room for another packet.
+    /// Returns whether the window has no room for another full datagram.
     fn is_window_full(&self) -> bool {
         self.cwnd_room() < u64::from(self.mtu)
     }
 
-    /// Whether the number was sent and is neither acknowledged nor forgotten.
+    /// Returns whether the packet was sent and is neither acknowledged nor forgotten.
     pub fn is_outstanding(&self, number: PacketNumber) -> bool {
         self.sent.is_outstanding(number)
     }
 
-    /// The time of sending of the oldest packet in flight.
+    /// Returns when the oldest packet in flight was sent.
     pub fn oldest_in_flight(&self) -> Option<Time> {
         self.sent.oldest_in_flight().map(|packet| packet.sent_at)
     }
 
-    /// The probe timeout without back-off: srtt + max(4 rttvar, G) + the peer's delay.
+    /// Returns the probe timeout without backoff: `srtt + max(4 * rttvar, G) + max_ack_delay`.
     pub fn pto(&self) -> Duration {
         pto::timeout(&self.rtt, self.max_ack_delay())
     }
 
-    /// Forgets everything in flight: the connection was reset.
+    /// Forgets all packets in flight, after the connection was reset.
     pub fn clear(&mut self) {
         self.tell_sent();
         self.sent.clear();
         self.bytes_in_flight = 0;
     }
 
-    /// Numbers for people.
+    /// Returns the current statistics.
     pub fn snapshot(&self) -> RecoverySnapshot {
         RecoverySnapshot {
             srtt: self.rtt.srtt(),
@@ -351,52 +361,54 @@ impl Recovery {
         }
     }
 
-    /// Where the events of this connection are noted.
+    /// Returns the connection's trace log.
     pub(crate) fn log(&mut self) -> &mut Log {
         &mut self.log
     }
 
-    /// The peer's longest acknowledgement delay, as far as it is waited for.
+    /// Returns the peer's maximum ACK delay, as capped by [`Recovery::set_max_ack_delay`].
     pub(crate) fn max_ack_delay(&self) -> Duration {
         Duration::from_nanos(self.max_ack_delay_nanos.into())
     }
 
-    /// Returns the share of recent packets that the present path has lost, if it has lost any.
+    /// Returns the fraction of recent packets lost on the current path, or `None` without recent
+    /// loss.
     pub(crate) fn loss_rate(&self) -> Option<f64> {
         self.loss_rate.get()
     }
 
-    /// The round-trip estimator.
+    /// Returns the RTT estimator.
     pub fn rtt(&self) -> &RttEstimator {
         &self.rtt
     }
 
-    /// Numbered packets sent so far.
+    /// Returns how many numbered packets have been sent.
     pub fn packets_sent(&self) -> u64 {
         self.counts.sent
     }
 
-    /// Bytes in flight on the present path.
+    /// Returns the bytes in flight on the current path.
     pub fn bytes_in_flight(&self) -> u64 {
         self.bytes_in_flight
     }
 
-    /// Packets that the congestion window holds.
+    /// Returns how many full datagrams the congestion window holds.
     pub fn window_packets(&self) -> u64 {
         answer::packets(self.controller.cwnd(), self.mtu)
     }
 
-    /// The congestion window, bytes.
+    /// Returns the congestion window in bytes.
     pub fn cwnd(&self) -> u64 {
         self.controller.cwnd()
     }
 
-    /// Bytes that the pacer lets go in a second; 0 where nothing is paced.
+    /// Returns the pacing rate in bytes per second, or 0 if pacing is off.
     pub fn pacing_rate(&self) -> u64 {
         self.pacer.rate()
     }
 
-    /// Bytes of the window that are free; while it shrinks, those that may leave for what was delivered.
+    /// Returns the unused bytes of the congestion window. During proportional rate reduction, it
+    /// returns the bytes that PRR allows instead.
     pub fn cwnd_room(&self) -> u64 {
         match &self.reduction {
             Some(reduction) => reduction.allowance(),
@@ -404,8 +416,8 @@ impl Recovery {
         }
     }
 
-    /// Bytes that may leave before the next acknowledgement: of a path that is not paced, never the whole of
-    /// a large window at once.
+    /// Returns how many bytes may be sent before the next ACK. On an unpaced path, this keeps a
+    /// large window from being sent in one burst.
     pub fn burst_room(&self) -> u64 {
         self.cwnd_room().min(self.pacer.burst_room())
     }
@@ -417,7 +429,7 @@ impl Recovery {
         }
     }
 
-    /// What every acknowledgement and timeout leaves to do.
+    /// Does the housekeeping that follows every ACK and timeout.
     fn after_event(&mut self, now: Time) {
         self.forget_old_losses(now);
         self.settle_left_out();
@@ -429,8 +441,8 @@ impl Recovery {
         self.pacer.renew_burst(self.controller.cwnd());
     }
 
-    /// A packet is about to end a pause: after a long one the window says nothing about the path. How long
-    /// the pause was.
+    /// Ends the idle period, if any, before a packet is sent, and returns its length. After a long
+    /// one the window is stale, so the controller and the pacer restart.
     fn end_idle(&mut self, now: Time) -> Option<Duration> {
         let since = self.idle_since.take()?;
         let idle = now - since;
@@ -445,7 +457,7 @@ impl Recovery {
         Some(idle)
     }
 
-    /// A lost packet is remembered long enough for the acknowledgement of a late original to come.
+    /// Forgets lost packets once it is too late for an ACK to prove their loss spurious.
     fn forget_old_losses(&mut self, now: Time) {
         let (rtt, max_ack_delay) = (&self.rtt, self.max_ack_delay());
         self.sent.forget_lost(|| {

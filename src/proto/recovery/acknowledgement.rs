@@ -1,11 +1,9 @@
-//! An ACK block comes in: what it settles, what it measures, and what the controller hears of it.
+//! ACK processing, in four steps:
 //!
-//! ```text
-//!   settle          packets leave the flight; bytes are counted as delivered     sent_packets, delivery
-//!   measure         a round trip, if the newest of them is the one it names      rtt
-//!   detect_losses   what it overtook is lost; each loss, then one congestion     detection
-//!   report          one sample of all that                                       Controller::on_ack
-//! ```
+//! 1. Remove the newly acknowledged packets from flight, and count their bytes as delivered.
+//! 2. Take an RTT sample, if the largest number in the ACK block is newly acknowledged.
+//! 3. Detect losses. The controller is notified of each, and then of one congestion event.
+//! 4. Pass a summary of all this to `Controller::on_ack`.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -20,28 +18,28 @@ use crate::congestion::{AckSample, Controller, minimum_window};
 use crate::time::Time;
 use crate::wire::{AckFields, EcnCounts, PacketNumber};
 
-/// What one ACK block settled.
+/// The packets that one ACK block newly acknowledges.
 #[derive(Debug, Default)]
 struct NewlyAcked {
-    /// The largest number, and when it was sent if that says how long a round trip takes.
+    /// The largest packet number, with its send time if it can give an RTT sample.
     largest: Option<(PacketNumber, Option<Time>)>,
-    /// The newest packet of the present path that was still in flight, and what was known when it left.
+    /// The newest packet that was still in flight on the current path, and its delivery state.
     newest: Option<(PacketNumber, Snapshot)>,
-    /// Bytes of the longest datagram of the present path.
+    /// The size of the largest datagram on the current path, in bytes.
     largest_size: u16,
-    /// Bytes on the present path.
+    /// Bytes acknowledged on the current path.
     bytes: u64,
-    /// Of those, the bytes for which the window may grow.
+    /// The part of `bytes` that may grow the window.
     growth: u64,
-    /// With it, everything that the window was reduced for has arrived.
+    /// Whether this ACK proves the last loss of the recovery period spurious, like all the others.
     was_mistaken: bool,
-    /// Packets on the present path that left with an ECN mark.
+    /// Packets on the current path that were sent with ECT(0).
     marked: u64,
-    /// Packets newly reported with a congestion mark.
+    /// Packets newly reported as CE-marked.
     congested: u64,
 }
 
-/// The state before the block was looked at.
+/// The byte counts before the ACK block was processed.
 #[derive(Clone, Copy, Debug)]
 struct Before {
     inflight: u64,
@@ -49,11 +47,12 @@ struct Before {
 }
 
 impl Recovery {
-    /// An ACK block arrived: `ranges` highest first, and `counts` of ECN marks if it has them. Work is
-    /// proportional to what is newly resolved.
+    /// Processes an ACK block with its `ranges`, highest first, and its ECN `counts`, if any. The
+    /// cost is proportional to the number of packets newly acknowledged or lost.
     ///
     /// # Errors
-    /// [`AckOfUnsent`]; nothing has changed then.
+    /// Returns [`AckOfUnsent`] if a range covers a packet that was never sent. The state is then
+    /// unchanged.
     pub fn on_ack(
         &mut self,
         now: Time,
@@ -94,7 +93,7 @@ impl Recovery {
         self.has_clock = self.probe_timer.count() == 0;
         self.probe_timer
             .on_newly_acked(now, delay.min(self.max_ack_delay()));
-        // The delay that the block tells is that of the largest number it names (RFC 9002 s5.1).
+        // The block's ACK delay applies only to its largest packet number (RFC 9002 s5.1).
         let rtt = sent_at
             .filter(|_| named == Some(largest) && largest >= self.path_from)
             .filter(|_| !overslept && !self.is_repeated(delay))
@@ -123,21 +122,24 @@ impl Recovery {
         Ok(())
     }
 
-    /// Whether the driver has missed a deadline by more than a probe timeout: the process slept, and the
-    /// time that an acknowledgement waited in the socket is no round trip.
+    /// Returns whether the driver has missed a deadline by more than a PTO. The process was then
+    /// probably suspended, and an RTT sample would include the time that the ACK spent in the
+    /// socket buffer.
     fn has_overslept(&self, now: Time) -> bool {
         self.deadline().is_some_and(|due| due.at + self.pto() < now)
     }
 
-    /// Whether an acknowledgement `delay` after its packet's arrival can only be a repeated one: the answer in time
-    /// was lost, and a probe timeout of either side has asked again. How long the path was cut is no round trip.
-    /// RFC 9002 s5.3 takes no more off than the peer promised to wait, so the rest of a minute's cut would make a
-    /// probe timeout of more than a minute. Up to a probe timeout a peer may be late, and so be waited for.
+    /// Returns whether the ACK delay is so long that this must repeat an earlier ACK that was lost,
+    /// and was elicited by a probe timeout on either side.
+    ///
+    /// An RTT sample would then measure the outage. RFC 9002 s5.3 subtracts at most the peer's
+    /// maximum ACK delay, so a one-minute outage would raise the PTO above a minute. A delay of up
+    /// to one PTO counts as a slow peer, and does enter the RTT.
     fn is_repeated(&self, delay: Duration) -> bool {
         delay > self.pto() || delay >= AckFields::DELAY_MAX
     }
 
-    /// Takes what `ranges` name out of flight.
+    /// Removes the packets in `ranges` from flight and returns their totals.
     fn settle(
         &mut self,
         now: Time,
@@ -196,7 +198,8 @@ impl Recovery {
         newly
     }
 
-    /// Tells the controller what the block said of the present path, if it said anything.
+    /// Passes an `AckSample` to the controller, unless no bytes were acknowledged or lost on the
+    /// current path.
     fn report(
         &mut self,
         now: Time,
@@ -234,7 +237,7 @@ impl Recovery {
             rate,
             cwnd_limited,
         });
-        // BBR may have been chosen by this very acknowledgement, behind a loss that CUBIC had answered.
+        // This ACK may have switched `Auto` to BBR, just after CUBIC started PRR for a loss.
         if !self.controller.uses_prr() {
             self.reduction = None;
         }
@@ -243,7 +246,7 @@ impl Recovery {
 }
 
 impl NewlyAcked {
-    /// Keeps what is known of the packet, if it is the newest so far.
+    /// Keeps the packet's delivery state if it is the newest packet so far.
     fn note(&mut self, number: PacketNumber, packet: &Resolved) {
         if self.newest.is_none_or(|(newest, _)| number > newest) {
             self.newest = Some((number, packet.sent));

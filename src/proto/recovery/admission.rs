@@ -1,4 +1,4 @@
-//! May a packet leave now? The window's say and the pacer's, and at which rate that one runs, if at all.
+//! Decides whether the congestion window and the pacer allow a packet, and sets the pacing rate.
 
 use std::time::Duration;
 
@@ -7,25 +7,27 @@ use crate::congestion::Controller;
 use crate::limits::BURST_SEGMENTS;
 use crate::time::Time;
 
-/// Below this round trip nothing is paced: a timer would cost more than it spreads.
+/// Pacing is off below this RTT, where a timer would cost more than it gains.
 const PACED_RTT_MIN: Duration = Duration::from_micros(250);
-/// Until a path has delivered so many bytes its first flights leave faster than the controller says: no rate is known yet,
-/// and a short transfer is nothing but first flights. Spread over half the round trip each would be as late as that.
+/// Until a path has delivered this many bytes, it is paced faster than the controller asks. No rate
+/// is known yet, and a short transfer consists only of these first flights. Spreading each over
+/// half an RTT would delay it by that much.
 const FIRST_FLIGHTS: u64 = 64 << 10;
-/// So many times as fast: what bounds them is the window and the answers to the flight before.
+/// The pacing rate multiplier for the first flights. The window and the ACK clock still limit them.
 const FIRST_GAIN: u64 = 2;
-/// If no more than so much is left to send or in flight then, nothing is spread, as in a kernel without pacing: the answers to one flight
-/// set the pace of the next, and no later one has to bear the queue.
+/// The first flights are not paced at all if at most this many bytes are queued or in flight. As in
+/// a kernel without pacing, the ACKs of one flight clock the next, and no later flight suffers from
+/// the queue.
 const SHORT: u64 = 128 << 10;
 
 impl Recovery {
-    /// Whether a packet of `size` bytes may leave now.
+    /// Returns whether a packet of `size` bytes may be sent now, or what it must wait for.
     pub fn admission(&self, now: Time, size: u16, class: SendClass) -> Admission {
         let SendClass::Data { waiting } = class else {
             return Admission::Send;
         };
         let room = self.burst_room();
-        // A window smaller than the packet must not wait for an acknowledgement that nobody owes.
+        // With nothing in flight no ACK will arrive, so send even if the window is too small.
         if u64::from(size) > room && self.bytes_in_flight > 0 {
             return Admission::AwaitAck;
         }
@@ -38,7 +40,8 @@ impl Recovery {
         }
     }
 
-    /// Whether the present path is short, whatever its round trips take: nothing is paced then, unless bursts are to be short.
+    /// Sets whether the current path is a low-RTT path, whatever the RTT samples show. Such a path
+    /// is not paced, unless the configuration limits the burst size.
     pub(crate) fn set_near(&mut self, now: Time, is_near: bool) {
         if std::mem::replace(&mut self.is_near, is_near) != is_near {
             self.repace(now);
@@ -49,7 +52,8 @@ impl Recovery {
         self.is_near
     }
 
-    /// Whether the path gets its first flights, and has lost nothing.
+    /// Returns whether the path is still in its first flights, without loss or a configured burst
+    /// limit.
     fn is_beginning(&self) -> bool {
         self.delivery.delivered() < FIRST_FLIGHTS
             && self.delivery.lost() == 0

@@ -1,11 +1,8 @@
-//! What the sender does about congestion: the episode, the degrees by which its window shrinks, and the way
-//! back when it was a mistake.
+//! The sender's response to congestion. A loss or CE mark starts a recovery period, and
+//! proportional rate reduction (PRR) shrinks the flight to the new window. The reduction is undone
+//! if every loss of the period proves spurious.
 //!
-//! ```text
-//!   loss, mark --> begin_episode --> begin_reduction ... progress ... the flight is settled
-//!                        |                                     or
-//!                        +------ every loss of it arrives late ------> undo
-//! ```
+//! This module also schedules the skipped packet numbers of `skip.rs`, which depend on the window.
 
 use super::Recovery;
 use super::episode::Episode;
@@ -16,27 +13,30 @@ use crate::trace::Event;
 use crate::wire::PacketNumber;
 
 impl Recovery {
-    /// The window is reduced for the loss of `first`, or for a mark on a packet sent before it.
+    /// Starts a recovery period. `first` is the first lost packet, or the newest one that may have
+    /// been CE-marked.
     pub(super) fn begin_episode(&mut self, cause: Cause, first: PacketNumber) {
         self.episode = Episode::begin(cause, first, self.next_number());
     }
 
-    /// The controller has reduced its window: it is approached by degrees. `flight`: bytes in flight before
-    /// the event that showed the congestion.
+    /// Starts PRR toward the window that the controller has just reduced. `flight` is the bytes in
+    /// flight before the congestion event.
     ///
-    /// Acknowledgements set the pace, as long as they come by themselves. After a probe timeout they had stopped, and
-    /// with nothing left in flight none will come: then the pacer sets it, within the window (RFC 9002 s7.7).
+    /// PRR needs the ACK clock, which has stopped after a probe timeout or with nothing in flight.
+    /// In those cases only the window and the pacer limit sending (RFC 9002 s7.7).
     pub(super) fn begin_reduction(&mut self, flight: u64) {
         let mtu = u64::from(self.mtu);
         let is_clocked = self.controller.uses_prr() && self.has_clock && self.bytes_in_flight > 0;
         self.reduction = is_clocked.then(|| Reduction::new(self.controller.cwnd(), flight, mtu));
     }
 
-    /// `delivered` bytes arrived, `largest` the newest packet of them; nothing was found lost if `is_clean`.
+    /// Updates PRR for an ACK of `delivered` bytes. `largest` is its newest packet, and `is_clean`
+    /// means that it revealed no loss.
     ///
-    /// An acknowledgement is safe if a packet sent since the reduction arrived and nothing more was lost: what
-    /// the advance of SND.UNA shows in TCP, that repairs get through (RFC 9937 s6, SafeACK). The reduction is
-    /// over when everything sent before it is settled and the window is what it shall be.
+    /// An ACK is safe if it reveals no loss and acknowledges a packet sent since the reduction.
+    /// Like an advance of SND.UNA in TCP, this shows that retransmissions get through (RFC 9937 s6,
+    /// SafeACK). PRR ends when every packet sent before the reduction is acknowledged or lost, and
+    /// PRR allows the whole new window.
     pub(super) fn progress(&mut self, delivered: u64, largest: PacketNumber, is_clean: bool) {
         let Some(reduction) = &mut self.reduction else {
             return;
@@ -55,23 +55,24 @@ impl Recovery {
         }
     }
 
-    /// Nothing is in flight any more, by an acknowledgement, by age or because the peer has moved: none will come that
-    /// could set the pace. That ends the recovery that RFC 9937 paces, as its retransmission timeout does, and the
-    /// window is what the controller says.
+    /// Ends PRR if nothing is in flight, because no further ACK could drive it. This can follow an
+    /// ACK, the loss timer or a path change. The controller's window then applies, as it does after
+    /// a retransmission timeout in RFC 9937.
     pub(super) fn end_reduction_without_flight(&mut self) {
         if self.bytes_in_flight == 0 {
             self.reduction = None;
         }
     }
 
-    /// Every loss of the episode was a mistake: the window is what it was (RFC 4015, RFC 9438 s4.9).
+    /// Restores the window after every loss of the recovery period proved spurious (RFC 4015, RFC
+    /// 9438 s4.9).
     pub(super) fn undo(&mut self, now: Time) {
         self.reduction = None;
         self.log.note(now, || Event::Undone);
         self.controller.on_undo(now);
     }
 
-    /// One number in a window or so is never used (RFC 9000 s21.4).
+    /// Skips a packet number if one is due, which is about once per window (RFC 9000 s21.4).
     pub(super) fn leave_out_a_number(&mut self) {
         let next = self.next_number();
         if self.skips.is_due(next, self.sent.in_flight()) {
@@ -80,7 +81,7 @@ impl Recovery {
         }
     }
 
-    /// A number left out is forgotten when nobody can lie about it any more.
+    /// Retires the skipped number once it no longer affects loss detection, and schedules the next.
     pub(super) fn settle_left_out(&mut self) {
         let window = self.window_packets();
         let oldest = self.sent.oldest_tracked();
@@ -93,7 +94,7 @@ impl Recovery {
     }
 }
 
-/// How many datagrams a window holds.
+/// Returns how many full datagrams fit in `window` bytes.
 pub(super) fn packets(window: u64, mtu: u16) -> u64 {
     window / u64::from(mtu).max(1)
 }

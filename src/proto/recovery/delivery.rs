@@ -1,19 +1,20 @@
-//! How fast does the path deliver (draft-ietf-ccwg-bbr, "Delivery Rate Samples")?
+//! Delivery rate estimation (draft-ietf-ccwg-bbr, "Delivery Rate Samples").
 //!
-//! Every packet remembers how many bytes had been delivered when it left. Its acknowledgement tells how
-//! many more are delivered now, and how long they took: at the receiver, from the acknowledgement before it
-//! left to its own; at the sender, from the packet that this earlier one was for to itself. The longer of
-//! the two counts, since nothing arrives faster than it was sent.
+//! Each packet records how many bytes had been delivered when it was sent. Its ACK shows how many
+//! more were delivered since. Two intervals measure how long that took. The ACK interval runs from
+//! the last ACK before the packet was sent to the packet's own ACK. The send interval runs between
+//! the send times of the packets that these two ACKs acknowledged. The longer one is used, because
+//! data cannot arrive faster than it was sent.
 //!
 //! ```text
 //!   sent         first ............................ newest          send_elapsed = newest - first
 //!   acknowledged         first's .......................... newest's   ack_elapsed
 //! ```
 //!
-//! Such a sample says nothing of the path when the application had left it unused in between: a gap. What is
-//! sent after a gap is marked, until an acknowledgement of it shows that the gap has left the path. (The
-//! draft notes the end of the gap in bytes delivered, which must be corrected for every loss; a packet number
-//! needs no correction.)
+//! A sample underestimates the path if it spans a gap, in which the application had nothing to
+//! send. Packets sent after a gap are marked application-limited until one of them is acknowledged.
+//! The draft records the end of the gap in bytes delivered, which must be corrected for every loss.
+//! This module uses a packet number, which needs no correction.
 
 use std::time::Duration;
 
@@ -26,24 +27,25 @@ use crate::wire::PacketNumber;
 use super::report::Limit;
 use super::sent_packets::Snapshot;
 
-/// The sampler of one path.
+/// The delivery rate sampler of one path.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Delivery {
-    /// Bytes ever acknowledged.
+    /// Total bytes acknowledged.
     delivered: u64,
-    /// Bytes ever declared lost.
+    /// Total bytes declared lost.
     lost: u64,
-    /// When bytes were acknowledged last, or when the path began to be used again.
+    /// When bytes were last acknowledged, or when sending resumed after an idle period.
     delivered_at: Time,
-    /// When the newest acknowledged packet had been sent.
+    /// When the newest acknowledged packet was sent.
     first_sent_at: Time,
-    /// From when on the path has been open to data that did not come.
+    /// The time since which sending has been allowed, but the application has had no data.
     unused_from: Option<Time>,
-    /// Data waits for the pacer.
+    /// Whether data is waiting for the pacer.
     is_pacing: bool,
-    /// The first packet after the latest gap, until one from there on is acknowledged.
+    /// The first packet after the latest gap. It is cleared when that packet or a later one is
+    /// acknowledged.
     after_gap: Option<PacketNumber>,
-    /// The latest rate that the application did not limit, bytes a second.
+    /// The latest rate that was not application-limited, in bytes per second.
     latest: Option<u64>,
 }
 
@@ -63,7 +65,7 @@ impl Default for Delivery {
 }
 
 impl Delivery {
-    /// A packet leaves, with `inflight` bytes in flight before it.
+    /// Records a sent packet and returns its delivery state. `inflight` excludes the packet.
     pub(super) fn on_sent(
         &mut self,
         now: Time,
@@ -76,8 +78,8 @@ impl Delivery {
                 self.after_gap = Some(number);
             }
         }
-        // The time before the first packet in flight is no time of delivery; but what waited for the pacer
-        // was under way, even if the packets before it were acknowledged meanwhile.
+        // Idle time must not count toward the next interval. Waiting for the pacer is not idle
+        // time, even if all earlier packets were acknowledged meanwhile.
         if inflight == 0 && !self.is_pacing {
             self.first_sent_at = now;
             self.delivered_at = now;
@@ -93,8 +95,8 @@ impl Delivery {
         }
     }
 
-    /// Everything that may leave has left, down to the network; what holds the rest back is `limit`.
-    /// `open_at`: when the next packet might leave, if the window has room for it.
+    /// Records that everything allowed has been sent, and that `limit` prevents sending more.
+    /// `open_at` is when the pacer would allow the next packet, or `None` if the window is full.
     pub(super) fn on_drained(&mut self, limit: Limit, open_at: Option<Time>) {
         self.is_pacing = limit == Limit::Pacing;
         self.unused_from = match limit {
@@ -103,19 +105,20 @@ impl Delivery {
         };
     }
 
-    /// A packet arrived.
+    /// Counts `size` bytes as acknowledged.
     pub(super) fn on_delivered(&mut self, now: Time, size: u64) {
         self.delivered += size;
         self.delivered_at = now;
     }
 
-    /// A packet was declared lost.
+    /// Counts `size` bytes as lost.
     pub(super) fn on_lost(&mut self, size: u64) {
         self.lost += size;
     }
 
-    /// What the newest of the packets that were just acknowledged tells, after all of them were told to
-    /// [`Delivery::on_delivered`]. An interval shorter than `min_rtt` is no true one.
+    /// Returns the rate sample for the newest packet of an ACK. Call it after
+    /// [`Delivery::on_delivered`] has counted the whole ACK. An interval shorter than `min_rtt` is
+    /// invalid and gives no rate.
     pub(super) fn sample(
         &mut self,
         number: PacketNumber,
@@ -146,26 +149,26 @@ impl Delivery {
         }
     }
 
-    /// Bytes ever acknowledged.
+    /// Returns the total bytes acknowledged.
     pub(super) fn delivered(&self) -> u64 {
         self.delivered
     }
 
-    /// Bytes ever declared lost.
+    /// Returns the total bytes declared lost.
     pub(super) fn lost(&self) -> u64 {
         self.lost
     }
 
-    /// The latest rate that the application did not limit, bytes a second.
+    /// Returns the latest rate that was not application-limited, in bytes per second.
     pub(super) fn latest_rate(&self) -> Option<u64> {
         self.latest
     }
 }
 
-/// `bytes` in a time; `None` if the time is none.
+/// Returns the rate of `bytes` over `time`, or `None` if `time` is zero.
 fn bytes_per_second(bytes: u64, time: Duration) -> Option<u64> {
     let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-    // Division of 128 bits takes many times as long, and is for samples of 18 GB.
+    // 128-bit division is much slower, and is needed only for samples above 18 GB.
     if let Some(product) = bytes.checked_mul(1_000_000_000) {
         return product.checked_div(nanos);
     }

@@ -12,30 +12,30 @@ use crate::time::{Deadline, Time, Timer};
 use crate::trace::Event;
 use crate::wire::PacketNumber;
 
-/// Probes for one timeout (RFC 9002 s6.2.4).
+/// The most probes sent per probe timeout (RFC 9002 s6.2.4).
 const PROBES_MAX: usize = 2;
-/// Probe timeouts that a run of losses must be longer than (RFC 9002 s7.6.1).
+/// A run of losses is persistent congestion if it spans more than this many PTOs (RFC 9002 s7.6.1).
 const PERSISTENT_TIMEOUTS: u32 = 3;
 
-/// What was declared lost at one time.
+/// The result of one pass of loss detection.
 #[derive(Debug, Default)]
 pub(super) struct NewlyLost {
-    /// Anything was, on whatever path.
+    /// Whether any packet was lost, on any path.
     pub(super) any: bool,
-    /// Bytes on the present path, without those that asked about it.
+    /// Bytes lost on the current path, excluding MTU and path probes.
     pub(super) bytes: u64,
-    /// The window was reduced.
+    /// Whether the window was reduced.
     pub(super) is_congestion: bool,
 }
 
-/// Losses declared at one time, and which of them ask for a reduction.
+/// Sorts the losses of one pass by whether they require a window reduction.
 #[derive(Debug, Default)]
 struct Tally {
-    /// The first that the last reduction does not answer.
+    /// The first loss that starts a new recovery period.
     news: Option<PacketNumber>,
-    /// Packets that the episode of `news` answers, or the present one if there is none.
+    /// The losses that belong to the new recovery period, or to the current one if none starts.
     answered: u32,
-    /// The first repair that left too early to be news, and how many did.
+    /// The first lost retransmission that was sent too early to start a recovery period.
     early: Option<PacketNumber>,
     too_early: u32,
 }
@@ -54,7 +54,8 @@ impl Tally {
         self.answered += 1;
     }
 
-    /// Persistent congestion is news whatever was lost: an episode of its own can be undone.
+    /// On persistent congestion, lets early retransmissions start a recovery period too, so that
+    /// the window collapse can be undone.
     fn with_persistence(self, persistent: bool) -> Self {
         if !persistent || self.news.is_some() || self.early.is_none() {
             return self;
@@ -68,7 +69,8 @@ impl Tally {
 }
 
 impl Recovery {
-    /// The deadline has come: packets are lost by age, or probes are wanted. Nothing happens before it.
+    /// Handles the deadline by declaring packets lost or by requesting probes. Does nothing before
+    /// the deadline.
     pub fn on_timeout(&mut self, now: Time, out: &mut Outcome) {
         out.probes = 0;
         out.largest_newly_acked = None;
@@ -87,7 +89,8 @@ impl Recovery {
         self.after_event(now);
     }
 
-    /// When `on_timeout` must be called; `None` exactly when nothing ack-eliciting is in flight.
+    /// Returns when `on_timeout` must be called, or `None` exactly when no ack-eliciting packet is
+    /// in flight.
     pub fn deadline(&self) -> Option<Deadline> {
         let oldest = self.sent.oldest_in_flight()?;
         let age = || self.reordering.threshold(&self.rtt).age;
@@ -107,12 +110,14 @@ impl Recovery {
         )
     }
 
-    /// Returns and resets the count of lost packets that only a narrow path would refuse.
+    /// Returns and resets the count of lost packets above `DATAGRAM_FLOOR` but within
+    /// `DATAGRAM_MIN` bytes. Their loss may indicate an unusually small path MTU.
     pub(crate) fn take_lost_above_floor(&mut self) -> u8 {
         std::mem::take(&mut self.lost_above_floor)
     }
 
-    /// How many packets sent later the newest acknowledged one could be ahead of this one.
+    /// Returns how many packets the largest acknowledged one is ahead of `packet`, not counting
+    /// skipped numbers.
     fn overtaken_by(&self, packet: Oldest) -> u64 {
         self.largest_acked.map_or(0, |largest| {
             let left_out = self.skips.between(packet.number, largest);
@@ -120,8 +125,9 @@ impl Recovery {
         })
     }
 
-    /// Declares lost what is lost by now: each packet is told to the controller, then congestion once for
-    /// each round trip (RFC 9002 s7.3.2). `flight`: bytes in flight before the event that shows it.
+    /// Declares lost every packet that has passed a threshold. The controller is notified of each
+    /// loss, and of at most one congestion event per round trip (RFC 9002 s7.3.2). `flight` is the
+    /// bytes in flight before the ACK or timeout.
     pub(super) fn detect_losses(&mut self, now: Time, flight: u64, out: &mut Outcome) -> NewlyLost {
         let inflight = self.bytes_in_flight;
         let threshold = self.reordering.threshold(&self.rtt);
@@ -181,7 +187,8 @@ impl Recovery {
         newly
     }
 
-    /// Takes a lost packet out of the counts; how many bytes that says to be lost on the present path.
+    /// Updates the counters and the controller for a lost packet. Returns its size, or 0 if it was
+    /// a probe or was sent on an earlier path.
     fn count_loss(&mut self, now: Time, number: PacketNumber, packet: &Resolved) -> u64 {
         let size = u64::from(packet.size);
         self.counts.lost += 1;
@@ -212,10 +219,11 @@ impl Recovery {
         size
     }
 
-    /// Packets met congestion on their way: that is answered as a loss is, once for each round trip, and
-    /// repairs nothing (RFC 3168 s6.1.2, RFC 9002 s7.1). `largest` is the newest packet that may be one of
-    /// them, `inflight` the bytes in flight before losses were taken off. Whether the window was reduced.
-    /// `flight`: bytes in flight before the event.
+    /// Responds to CE marks as to a loss, at most once per round trip, but without retransmitting
+    /// (RFC 3168 s6.1.2, RFC 9002 s7.1). Returns whether the window was reduced.
+    ///
+    /// `largest` is the newest packet that may have been marked. `inflight` is the bytes in flight
+    /// before losses were subtracted, and `flight` is the bytes in flight before the ACK.
     pub(super) fn answer_marks(
         &mut self,
         now: Time,
@@ -249,7 +257,8 @@ impl Recovery {
         });
     }
 
-    /// Whether this lost packet makes the run of losses long enough (RFC 9002 s7.6.2).
+    /// Adds a lost packet to the run of losses, and returns whether the run is now persistent
+    /// congestion (RFC 9002 s7.6.2).
     fn is_persistent(&mut self, packet: Oldest) -> bool {
         let counts_from = self.sampled_from.map(|from| from.max(self.path_from));
         if counts_from.is_none_or(|from| packet.number < from) {
@@ -262,7 +271,8 @@ impl Recovery {
     }
 }
 
-/// What a probe of an earlier path found says nothing of the present one.
+/// Clears the MTU probe size of a packet from an earlier path, because its result does not apply to
+/// the current one.
 pub(super) fn of_path(contents: Contents, is_present: bool) -> Contents {
     Contents {
         mtu_probe: contents.mtu_probe.filter(|_| is_present),

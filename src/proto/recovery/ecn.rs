@@ -1,19 +1,20 @@
-//! Whether a path carries ECN marks, and what the peer's counts say about it (RFC 9000 s13.4, RFC 3168).
+//! Validates that a path carries ECN marks, using the peer's counts (RFC 9000 s13.4, RFC 3168).
 //!
 //! ```text
-//!         10 marked packets             counts that fit
+//!            start                      valid counts
 //!   Off --------------------> Testing ------------------> Capable
 //!                              |   ^                       |   |
-//!          ten lost, none came |   | ten lost in a row     |   | counts that do not fit
+//!    all ten test packets lost |   | ten lost in a row     |   | invalid counts
 //!                              v   +-----------------------+   v
 //!                            Failed <--------------------------+
 //! ```
 //!
-//! A path may clear the mark, change it, set it on everything, or drop what carries it. The counts in an acknowledgement are
-//! compared only if it raises the largest number and newly acknowledges marked packets: any other may be
-//! older than the last one compared, and then its counts prove nothing (RFC 9000 s13.4.2.1).
+//! A faulty path may clear the mark, change it, set CE on every packet, or drop marked packets. An
+//! ACK's counts are checked only if it raises the largest acknowledged number and newly
+//! acknowledges marked packets. Any other ACK may have been reordered, so its counts may be stale
+//! (RFC 9000 s13.4.2.1).
 //!
-//! Invariant: the peer never makes this side believe in more marks than it sent, whatever it counts.
+//! Invariant: whatever the peer reports, the CE count never exceeds the marked packets sent.
 
 #![deny(
     clippy::unwrap_used,
@@ -28,40 +29,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire::{EcnCounts, PacketNumber};
 
-/// Packets that a test marks; as many lost in a row are no accident (RFC 9000 A.4).
+/// The number of packets that a test marks. Losing this many in a row is not considered chance (RFC
+/// 9000 A.4).
 const TEST_PACKETS: u8 = 10;
-/// Packets in a row that met congestion, all while the window was as small as it gets: some thirty round trips. A router
-/// that is so congested cannot be relieved by this sender any more but by dropping what it sends.
+/// ECN is disabled after this many consecutive CE marks at the minimum window, which is about
+/// thirty round trips. The sender cannot slow down further, so a router that is really this
+/// congested must drop its packets.
 const HOPELESS_PACKETS: u8 = 64;
 
-/// How far the trust in a path's ECN goes.
+/// The state of ECN validation on a path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum EcnState {
-    /// Nothing is marked: the peer counts no marks, or the congestion control answers none.
+    /// No packets are marked, because the peer reports no ECN counts or the controller ignores CE.
     #[default]
     Off,
-    /// Ten packets are marked, to see what becomes of them.
+    /// Ten packets are marked to test the path.
     Testing,
-    /// The path carries marks: every numbered packet has one.
+    /// The path carries ECN, so every numbered packet is marked.
     Capable,
-    /// The path clears marks, changes them, sets them on everything, or drops what has one: nothing is marked any more.
+    /// No more packets are marked, because the path clears or changes marks, sets CE on every
+    /// packet, or drops marked packets.
     Failed,
 }
 
-/// What an acknowledgement says of marks.
+/// The ECN information of one ACK.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EcnReport {
-    /// Its counts, if it has any.
+    /// The ACK's ECN counts, if it has any.
     pub counts: Option<EcnCounts>,
-    /// Packets of the present path, sent with a mark, that it acknowledges for the first time.
+    /// How many marked packets on the current path the ACK newly acknowledges.
     pub newly_acked: u64,
-    /// Whether it names a larger number than every acknowledgement before.
+    /// Whether the ACK raises the largest acknowledged packet number.
     pub is_newest: bool,
-    /// The number that the next packet will have.
+    /// The next packet number to be sent.
     pub next: PacketNumber,
 }
 
-/// The validation of one connection's marks, path after path.
+/// The ECN validation state of a connection. Each new path is validated separately.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -88,29 +92,29 @@ pub struct EcnReport {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct EcnValidation {
     state: EcnState,
-    /// The counts that were compared last.
+    /// The peer's counts from the last ACK that was accepted.
     counted: EcnCounts,
-    /// Marked packets sent on all paths, less those that the peer has counted.
+    /// Marked packets sent on any path that the peer has not counted yet.
     uncounted: u64,
     /// Packets marked in this test.
     tested: u8,
-    /// The first number whose loss says something about this test, or about the trust that came of it.
+    /// The first packet of the current test. Losses of older packets are ignored.
     from: PacketNumber,
-    /// Marked packets lost since one was acknowledged.
+    /// Marked packets lost since a marked packet was last acknowledged.
     lost_in_row: u8,
-    /// Packets counted on this path that had all met congestion; settled once one had not.
+    /// CE marks counted on this path. It matters only until a packet arrives with ECT(0).
     congested: u8,
-    /// A packet of this path came with the mark that it left with.
+    /// Whether any packet on this path arrived with ECT(0) intact.
     is_kept: bool,
-    /// Packets that met congestion since one had not, or since the window was wider than its least.
+    /// Consecutive CE marks received while the window was at its minimum.
     in_vain: u8,
-    /// Packets that met congestion, on all paths.
+    /// Total CE marks on all paths.
     ce: u64,
 }
 
 impl EcnValidation {
-    /// Tests the path, from packet `next` on: both sides have agreed, or the path is new. What was learnt of an old one does
-    /// not count.
+    /// Starts testing the path at packet `next`, after ECN was negotiated or the path changed.
+    /// Earlier results are discarded.
     pub fn start(&mut self, next: PacketNumber) {
         self.state = EcnState::Testing;
         self.from = next;
@@ -121,12 +125,12 @@ impl EcnValidation {
         self.in_vain = 0;
     }
 
-    /// Nobody answers marks for now: nothing is marked until [`EcnValidation::start`].
+    /// Stops marking packets until [`EcnValidation::start`] is called.
     pub fn stop(&mut self) {
         self.state = EcnState::Off;
     }
 
-    /// Whether the next packet is to be marked ECT(0).
+    /// Returns whether the next packet should be marked ECT(0).
     pub fn may_mark(&self) -> bool {
         match self.state {
             EcnState::Off | EcnState::Failed => false,
@@ -135,16 +139,16 @@ impl EcnValidation {
         }
     }
 
-    /// A marked packet left.
+    /// Records that a marked packet was sent.
     pub fn on_marked_sent(&mut self) {
         self.uncounted = self.uncounted.saturating_add(1);
         self.tested = self.tested.saturating_add(1);
     }
 
-    /// A marked packet was declared lost.
+    /// Records that a marked packet was declared lost.
     ///
-    /// Ten of a test and none that came: the path drops what is marked. Ten in a row on a path that was
-    /// trusted: it may have changed, or been cut for a while, so it is tested again.
+    /// Losing all ten packets of a test means that the path drops marked packets. Ten consecutive
+    /// losses on a validated path may be an outage or a route change, so the path is tested again.
     pub fn on_marked_lost(&mut self, number: PacketNumber, next: PacketNumber) {
         if number < self.from {
             return;
@@ -160,9 +164,9 @@ impl EcnValidation {
         }
     }
 
-    /// An acknowledgement came: how many packets it newly reports to have met congestion.
+    /// Processes an ACK and returns how many CE marks it newly reports.
     pub fn on_ack(&mut self, report: &EcnReport) -> u64 {
-        // Counters of 0 need not be sent.
+        // The peer may omit counts that are all zero.
         let counts = report.counts.unwrap_or_default();
         match self.state {
             EcnState::Off | EcnState::Failed => {
@@ -173,7 +177,7 @@ impl EcnValidation {
             }
             EcnState::Testing | EcnState::Capable if report.newly_acked == 0 => 0,
             EcnState::Testing if !report.is_newest => {
-                // Marks are not dropped here; whether they are kept, other packets must show.
+                // Marked packets arrive, but this ACK's counts may be stale. Test with new packets.
                 self.start(report.next);
                 0
             }
@@ -188,7 +192,8 @@ impl EcnValidation {
         }
     }
 
-    /// Compares counts with what was sent; the new part of the CE count if they fit.
+    /// Checks the counts against the packets sent. Returns the increase in CE, or 0 if the counts
+    /// are invalid.
     fn compare(&mut self, counts: EcnCounts, newly_acked: u64) -> u64 {
         let before = self.counted;
         let uncounted = self.uncounted;
@@ -196,7 +201,7 @@ impl EcnValidation {
         if counts.ect1 != before.ect1 {
             self.fail("marks are changed to ECT(1)");
         } else if increase > uncounted {
-            // So does a count that went back: modulo 2^32 that is a long way forward.
+            // This also catches a count that decreased, which is a large increase modulo 2^32.
             self.fail("more marks are counted than were sent");
         } else if increase < newly_acked {
             self.fail("marks are cleared");
@@ -210,7 +215,8 @@ impl EcnValidation {
         0
     }
 
-    /// Ten packets and not one without congestion: that is no congestion, but a box that marks everything.
+    /// Fails validation if the first ten packets all arrive with CE, which indicates a middlebox
+    /// that marks everything.
     fn suspect(&mut self, ce: u64, is_kept: bool) {
         self.is_kept |= is_kept;
         let ce = u8::try_from(ce).unwrap_or(u8::MAX);
@@ -225,9 +231,12 @@ impl EcnValidation {
         }
     }
 
-    /// Marks were answered, and the window is at its least now, or is not. A box that begins to mark everything in
-    /// mid-transfer would hold it there for ever: without marks the path shows by drops whether it is congested, and a
-    /// sender that cannot slow down any more must let it drop (RFC 3168 s6.1.2, RFC 9000 s13.4.2).
+    /// Records whether the congestion window is at its minimum, and disables ECN if CE marks
+    /// persist there.
+    ///
+    /// A middlebox that starts marking every packet mid-transfer would otherwise pin the window at
+    /// its minimum. A sender that cannot slow down further must let the path signal congestion by
+    /// dropping packets (RFC 3168 s6.1.2, RFC 9000 s13.4.2).
     pub fn on_window(&mut self, is_least: bool) {
         if !is_least {
             self.in_vain = 0;
@@ -236,7 +245,7 @@ impl EcnValidation {
         }
     }
 
-    /// Takes over the peer's counts; how many more marked packets they tell of.
+    /// Stores the peer's counts and returns the increase in ECT(0) plus CE.
     fn settle(&mut self, counts: EcnCounts) -> u64 {
         let ect0 = distance(self.counted.ect0, counts.ect0);
         let increase = ect0.saturating_add(distance(self.counted.ce, counts.ce));
@@ -250,18 +259,18 @@ impl EcnValidation {
         self.state = EcnState::Failed;
     }
 
-    /// How far the trust in the present path goes.
+    /// Returns the validation state of the current path.
     pub fn state(&self) -> EcnState {
         self.state
     }
 
-    /// Packets that met congestion so far.
+    /// Returns the total number of CE marks reported.
     pub fn ce(&self) -> u64 {
         self.ce
     }
 }
 
-/// How far a counter has gone, modulo 2^32.
+/// Returns the increase of a counter, modulo 2^32.
 fn distance(before: u32, now: u32) -> u64 {
     u64::from(now.wrapping_sub(before))
 }

@@ -1,39 +1,40 @@
-//! One episode of congestion: from the reduction of the window until it proves to be a mistake, or the
-//! next one (RFC 9002 s7.3.2, RFC 4015, RFC 9438 s4.9).
+//! A recovery period and its undo state, which is kept from a window reduction until that is undone
+//! or the next one starts (RFC 9002 s7.3.2, RFC 4015, RFC 9438 s4.9).
 //!
 //! ```text
-//!   lost in earlier episodes | lost in this one | sent since the reduction
+//!   lost in earlier periods  | lost in this one | sent since the reduction
 //!                            ^ first            ^ until
 //! ```
-//! Losses are declared from the oldest packet upwards, so an episode owns a range of numbers. Every
-//! transmission has a number of its own, so a late acknowledgement proves that this very copy arrived: the
-//! count of mistakes is exact, and nothing is guessed from "few losses".
+//! Losses are declared oldest first, so each period covers a range of packet numbers. Every
+//! transmission has its own number, so a late ACK proves that this exact copy arrived. Spurious
+//! losses are therefore counted exactly, without heuristics.
 
 use serde::{Deserialize, Serialize};
 
 use crate::congestion::Cause;
 use crate::wire::PacketNumber;
 
-/// No packet sent since the reduction was acknowledged so far.
+/// Means that no packet sent since the reduction has been acknowledged yet.
 const NOT_YET: PacketNumber = PacketNumber::new(u64::MAX);
 
-/// What was declared lost since the last reduction, and how much of it was a mistake.
+/// Tracks the losses behind the last window reduction, and whether they were all spurious.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Episode {
-    /// The first packet declared lost in it.
+    /// The first packet declared lost in this period.
     first: PacketNumber,
-    /// The first packet sent since the reduction: losses of older ones are answered already.
+    /// The first packet sent since the reduction. Losing an older one causes no further reduction.
     until: PacketNumber,
-    /// Packets declared lost in it, of which none is known to have arrived.
+    /// How many packets were declared lost in this period and have not been acknowledged since.
     lost: u32,
-    /// The reduction can be taken back: it rests on losses alone, and was not taken back before.
+    /// Whether the reduction can be undone: it was caused only by loss, and has not been undone
+    /// yet.
     can_undo: bool,
-    /// The first packet sent after one since the reduction was acknowledged, or `NOT_YET`.
+    /// The first packet sent after recovery ended with an ACK at or above `until`, or `NOT_YET`.
     heard: PacketNumber,
 }
 
 impl Episode {
-    /// No reduction so far; `first` will be the first packet.
+    /// Returns the state before any reduction. `first` is the first packet number.
     pub(super) fn none(first: PacketNumber) -> Self {
         Episode {
             first,
@@ -44,7 +45,8 @@ impl Episode {
         }
     }
 
-    /// The window was reduced. `first`: the first packet that is lost for it; `next`: the next to be sent.
+    /// Starts a period after a reduction. `first` is the first lost packet, and `next` the next one
+    /// to be sent.
     pub(super) fn begin(cause: Cause, first: PacketNumber, next: PacketNumber) -> Self {
         Episode {
             first,
@@ -55,49 +57,53 @@ impl Episode {
         }
     }
 
-    /// Whether the loss of this packet asks for a reduction: it was sent after the last one.
+    /// Returns whether the packet was sent after the last reduction, so that its loss calls for
+    /// another.
     pub(super) fn is_news(&self, number: PacketNumber) -> bool {
         number >= self.until
     }
 
-    /// Whether a repair with this number left before anybody could know what the reduction had changed: it may have met the very
-    /// queue that the losses which it repairs had met, and then its own loss is no news. Kernels reduce no further for it either,
-    /// until all is repaired; new bytes that are lost always count.
+    /// Returns whether the packet was sent before any ACK could show the effect of the reduction.
+    ///
+    /// A retransmission sent that early may meet the same full queue as the original, so its loss
+    /// does not reduce the window again. Kernels also reduce no further until recovery completes.
+    /// Lost new data always counts.
     pub(super) fn is_too_early(&self, number: PacketNumber) -> bool {
         number < self.heard
     }
 
-    /// The first packet sent since the reduction.
+    /// Returns the first packet sent since the reduction.
     pub(super) fn until(&self) -> PacketNumber {
         self.until
     }
 
-    /// So many packets of this episode were declared lost.
+    /// Adds `packets` losses to this period.
     pub(super) fn on_lost(&mut self, packets: u32) {
         self.lost = self.lost.saturating_add(packets);
     }
 
-    /// A packet declared lost has arrived. True if it was the last of its episode of which that was not
-    /// known: everything that was answered was a mistake.
+    /// Records an ACK for a packet that was declared lost. Returns true if every loss of this
+    /// period has now proved spurious.
     pub(super) fn on_spurious(&mut self, number: PacketNumber) -> bool {
         if !self.can_undo || number < self.first || number >= self.until || self.lost == 0 {
             return false;
         }
         self.lost -= 1;
         if self.lost == 0 {
-            // What is found lost from now on has not been answered.
+            // The reduction is undone, so any further loss must start a new period.
             *self = Episode::none(self.first);
         }
         self.lost == 0
     }
 
-    /// A mark in the same round trip, or a repair that is lost, too: the congestion was real, whatever becomes of the losses.
+    /// Prevents undo, because a CE mark in the same round trip or a lost retransmission shows that
+    /// the congestion was real.
     pub(super) fn confirm(&mut self) {
         self.can_undo = false;
     }
 
-    /// A packet was acknowledged, and `next` is the next to be sent. True if the recovery is over by it, which happens once: it was
-    /// sent after the reduction (RFC 9002 s7.3.2).
+    /// Records an acknowledged packet, where `next` is the next one to be sent. Returns true for
+    /// the first ACK of a packet sent after the reduction, which ends recovery (RFC 9002 s7.3.2).
     pub(super) fn on_acked(&mut self, number: PacketNumber, next: PacketNumber) -> bool {
         let ends = self.heard == NOT_YET && number >= self.until;
         if ends {
@@ -115,7 +121,7 @@ mod tests {
         PacketNumber::new(n)
     }
 
-    /// Three packets lost of ten sent, from 4 on.
+    /// Returns a period in which three of ten packets were lost, starting at number 4.
     fn episode(cause: Cause) -> Episode {
         let mut episode = Episode::begin(cause, number(4), number(10));
         episode.on_lost(3);

@@ -1,4 +1,5 @@
-//! Is this packet lost now, or when (RFC 8985 s6.2, RFC 9002 s6.1, s7.6)? Pure decisions on numbers and times.
+//! The packet and time thresholds for loss, and the detection of persistent congestion (RFC 8985
+//! s6.2, RFC 9002 s6.1, s7.6). These rules depend only on packet numbers and times.
 
 use std::time::Duration;
 
@@ -10,17 +11,16 @@ use crate::time::Time;
 use crate::trace::LossTrigger;
 use crate::wire::PacketNumber;
 
-/// What becomes of a packet in flight.
+/// The result of checking a packet in flight against the loss thresholds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// It is lost.
     Lost,
-    /// It may still arrive.
+    /// The packet may still arrive.
     Waiting,
 }
 
-/// Judges a packet in flight, overtaken by so many numbers, none if it is 0. Older packets never fare better
-/// than newer ones.
+/// Checks whether a packet in flight is lost. `overtaken_by` is how far the largest acknowledged
+/// packet is ahead of it, or 0. If a packet is lost, so is every older packet in flight.
 pub(super) fn judge(now: Time, packet: Oldest, overtaken_by: u64, threshold: Threshold) -> Verdict {
     let too_far = is_too_far(overtaken_by, threshold);
     let too_old = lost_at(packet, overtaken_by, || threshold.age).is_some_and(|at| at <= now);
@@ -31,14 +31,14 @@ pub(super) fn judge(now: Time, packet: Oldest, overtaken_by: u64, threshold: Thr
     }
 }
 
-/// Whether so many numbers ahead are a sign of loss, whatever the time.
+/// Returns whether the packet threshold is reached.
 fn is_too_far(overtaken_by: u64, threshold: Threshold) -> bool {
     threshold
         .packets
         .is_some_and(|packets| overtaken_by >= packets)
 }
 
-/// By which rule a packet is lost that is.
+/// Returns which threshold declared a packet lost.
 pub(super) fn trigger(overtaken_by: u64, threshold: Threshold) -> LossTrigger {
     if is_too_far(overtaken_by, threshold) {
         LossTrigger::Reordering
@@ -47,7 +47,8 @@ pub(super) fn trigger(overtaken_by: u64, threshold: Threshold) -> LossTrigger {
     }
 }
 
-/// When a packet in flight is lost by its age; `None` while nothing sent after it was acknowledged.
+/// Returns when the time threshold declares a packet lost, or `None` if no later packet has been
+/// acknowledged.
 pub(super) fn lost_at(
     packet: Oldest,
     overtaken_by: u64,
@@ -56,7 +57,7 @@ pub(super) fn lost_at(
     (overtaken_by > 0).then(|| packet.sent_at + age())
 }
 
-/// The latest packets lost one after the other, none between them acknowledged: long enough a run is
+/// The latest run of lost packets with no acknowledged packet between them. A long enough run is
 /// persistent congestion (RFC 9002 s7.6.2).
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LostRun {
@@ -71,7 +72,7 @@ struct Span {
 }
 
 impl LostRun {
-    /// The packet is lost. How much later it was sent than the first packet of its run.
+    /// Adds a lost packet, and returns how long after the run's first packet it was sent.
     pub(super) fn on_lost(&mut self, packet: Oldest) -> Duration {
         let span = match self.span {
             Some(span) if span.next == packet.number => span,
@@ -88,14 +89,15 @@ impl LostRun {
         packet.sent_at - span.began
     }
 
-    /// The packet is lost, but its loss says nothing: the run goes on after it.
+    /// Continues the run past a lost probe or a skipped number, neither of which indicates
+    /// congestion.
     pub(super) fn pass_over(&mut self, number: PacketNumber) {
         if let Some(span) = self.span.as_mut().filter(|span| span.next == number) {
             span.next = number.next();
         }
     }
 
-    /// A packet that was declared lost has arrived: a run that held it is none.
+    /// Discards the run if it contains `number`, whose loss has proved spurious.
     pub(super) fn on_late_ack(&mut self, number: PacketNumber) {
         if self
             .span
@@ -105,7 +107,7 @@ impl LostRun {
         }
     }
 
-    /// The run has had its effect.
+    /// Discards the run.
     pub(super) fn clear(&mut self) {
         self.span = None;
     }
@@ -132,7 +134,7 @@ mod tests {
     #[test]
     fn a_packet_is_lost_by_distance_or_by_age() {
         use Verdict::{Lost, Waiting};
-        // The packet was sent at 100 ms; it is too old at 45.
+        // The packet was sent at 100 ms, and the time threshold is 45 ms.
         let table = [
             (0, 1_000, Waiting, Waiting),
             (1, 120, Waiting, Waiting),
@@ -188,7 +190,7 @@ mod tests {
         assert_eq!(run.on_lost(packet(6, 130)), Duration::from_millis(30));
         run.pass_over(PacketNumber::new(7));
         assert_eq!(run.on_lost(packet(8, 190)), Duration::from_millis(90));
-        // 9 was acknowledged: a new run begins.
+        // Packet 9 was acknowledged, so packet 10 starts a new run.
         assert_eq!(run.on_lost(packet(10, 300)), Duration::ZERO);
     }
 

@@ -6,17 +6,17 @@ use super::Contents;
 
 /// Both counts are halved at this many packets.
 const MEMORY: u16 = 1_024;
-/// One early loss counts as one in this many.
+/// The smallest divisor of the rate, so that one early loss does not look like a high rate.
 const PACKETS_MIN: u16 = 32;
 /// The estimate is reset after a run without loss in which it predicts this many losses.
 const MISSED_MAX: u32 = 32;
-/// By chance, this many more repair packets may be lost than twice their share.
+/// FEC repair packets may be lost at twice the overall rate, plus this many to allow for chance.
 const REPAIRS_MARGIN: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LossRate {
     all: Counts,
-    /// Packets without data, which on a lossy path are nearly all repair packets.
+    /// Packets without data, which on a lossy path are nearly all FEC repair packets.
     repairs: Counts,
     since_loss: u16,
 }
@@ -43,13 +43,13 @@ impl LossRate {
         self.count(contents, 1);
     }
 
-    /// Notes a loss behind a queue, which redundancy would only make longer.
+    /// Halves the estimate after a loss with a standing queue, which FEC would only make longer.
     pub(super) fn on_congestion(&mut self) {
         self.all.lost /= 2;
         self.repairs.lost /= 2;
     }
 
-    /// Takes back the loss of a packet that has arrived after all.
+    /// Removes a loss that has proved spurious.
     pub(super) fn on_spurious(&mut self) {
         self.all.lost = self.all.lost.saturating_sub(1);
     }
@@ -67,7 +67,7 @@ impl LossRate {
         }
     }
 
-    /// Returns the rate, or `None` if there is no recent loss that repair packets could make up for.
+    /// Returns the rate, or `None` if there is no recent loss that FEC could recover.
     pub(super) fn get(&self) -> Option<f64> {
         if self.all.lost == 0 {
             return None;

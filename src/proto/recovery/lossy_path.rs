@@ -1,19 +1,20 @@
-//! Moves `Congestion::Auto` from CUBIC to BBR when a short path keeps losing packets without a queue.
+//! Switches `Congestion::Auto` from CUBIC to BBR when a low-RTT path keeps losing packets without a
+//! queue.
 
 use std::time::Duration;
 
 use super::Recovery;
 use crate::congestion::{Algorithm, Bbr, Congestion};
 
-/// On a shorter path, even the small window that loss leaves to CUBIC carries a high rate.
+/// Below this RTT, CUBIC reaches a high rate even with the small window that random loss allows.
 const RTT_MIN: Duration = Duration::from_micros(250);
-/// The score at which BBR takes over. Each loss episode without a queue adds one.
+/// The score at which BBR takes over. Each recovery period without a queue adds one.
 const SCORE_MAX: u8 = 16;
-/// What an episode with a queue subtracts.
+/// Each recovery period with a queue subtracts this from the score.
 const QUEUE_PENALTY: u8 = 4;
 
 impl Recovery {
-    /// Scores a new loss episode.
+    /// Scores a new recovery period, and switches to BBR if the score reaches [`SCORE_MAX`].
     pub(super) fn reconsider_cubic(&mut self) {
         let is_chosen = matches!(
             (&self.choice, &self.controller),

@@ -1,9 +1,9 @@
-//! When may the next bytes leave (RFC 9002 s7.7)?
+//! Packet pacing (RFC 9002 s7.7).
 //!
-//! A token bucket that is filled at the pacing rate. It lets whole quanta through, one offload batch
-//! each, and then makes the sender wait until the next quantum is there: a packet sent alone costs
-//! many times what it costs in a batch. Credit is counted in billionths of a byte, so that a rate in
-//! bytes a second and a time in nanoseconds multiply without a remainder.
+//! A token bucket fills at the pacing rate. It releases one quantum, which is one offload batch,
+//! and then makes the sender wait for the next whole quantum, because a packet costs much more CPU
+//! time on its own than in a batch. Credit is counted in billionths of a byte, so that bytes per
+//! second times nanoseconds needs no rounding.
 
 use std::time::Duration;
 
@@ -13,33 +13,37 @@ use crate::congestion::initial_window;
 use crate::limits::{BATCH_BYTES_MAX, BURST_SEGMENTS};
 use crate::time::Time;
 
-/// Time whose worth of bytes the bucket holds: a late wake-up of so much loses nothing.
+/// The bucket holds this much time at the pacing rate, so a wakeup this late loses no credit.
 const BURST_NANOS: u64 = 2_000_000;
-/// The bucket never holds more, unless two datagrams are more.
+/// The largest bucket, unless a quantum plus one datagram is larger.
 const BURST_BYTES_MAX: u64 = 256 << 10;
-/// Data that waited for its quantum, and for nothing else, keeps what it earned for so long after that was complete.
-/// Timers come so late where the clock is coarse (15.6 ms) or the machine busy: with a bucket of two milliseconds a
-/// wake-up that is eight late would lose three quarters of the rate, and a controller that measures the rate would
-/// take that for the path's, over and over.
+/// While data waits only for the pacer, credit keeps accruing for this long after a quantum is
+/// ready.
+///
+/// Timers fire this late with a coarse clock (15.6 ms) or on a busy machine. With a 2 ms bucket, a
+/// wakeup that is 8 ms late would lose three quarters of the rate. A rate-based controller would
+/// mistake that for the path's rate, and lower its estimate repeatedly.
 const LATE_NANOS: u64 = 16_000_000;
-/// Time whose worth of bytes one quantum is: two wake-ups for each filling of the bucket.
+/// A quantum is this much time at the pacing rate, which gives two wakeups per bucket.
 const QUANTUM_NANOS: u64 = 1_000_000;
-/// Below this rate (100 Mbit/s) a quantum has few datagrams, because routers that limit a rate drop the tail of
-/// a longer burst.
+/// Below this rate (100 Mbit/s), quanta are kept short, because rate-limiting routers drop the tail
+/// of a longer burst.
 const FAST: u64 = 12_500_000;
-/// How many.
+/// The most datagrams in a quantum below [`FAST`].
 const SLOW_QUANTUM_DATAGRAMS: u64 = 8;
-/// What leaves at once where nothing is paced, between two acknowledgements, unless half the window is more: what a
-/// peer allows at first. With one batch (64 KiB) a window of two never filled, and so never grew: one batch, one
-/// acknowledgement, and each side asleep for half of the time (loopback, 1.1 GB/s).
+/// The bytes that may be sent between two ACKs without pacing, unless half the window is larger. It
+/// equals a peer's initial receive window.
+///
+/// With a limit of one batch (64 KiB), a two-batch window would never fill, and so never grow. The
+/// peers would alternate one batch and one ACK, each sleeping half the time (1.1 GB/s on loopback).
 const UNPACED_BURST: u64 = 256 << 10;
-/// The least datagrams in a quantum, where the path is slow. The bucket has room for one more than a quantum: if
-/// a quantum filled it, every wake-up that comes late, and all do, would lose what was earned meanwhile.
+/// The fewest datagrams in a quantum on a slow path. The bucket holds one datagram more than a
+/// quantum, because every wakeup is slightly late and would otherwise lose credit.
 const DATAGRAMS_MIN: u64 = 2;
 /// Credit for one byte.
 const BYTE: i64 = 1_000_000_000;
 
-/// A token bucket; without a rate it lets everything through.
+/// A token bucket pacer. With a rate of 0, it never delays a packet.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -48,7 +52,7 @@ const BYTE: i64 = 1_000_000_000;
 ///
 /// let mut pacer = Pacer::new(1_000);
 /// pacer.set_rate(Time::ZERO, 1_000_000);
-/// // An initial window may leave at once, the next two datagrams when they are paid for.
+/// // An initial window may be sent at once. The next two datagrams must wait for credit.
 /// for _ in 0..16 {
 ///     assert_eq!(pacer.ready_at(Time::ZERO, 1_000, u64::MAX), None);
 ///     pacer.on_sent(Time::ZERO, 1_000, false);
@@ -58,32 +62,34 @@ const BYTE: i64 = 1_000_000_000;
 /// ```
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pacer {
-    /// Bytes a second; 0 for no pacing.
+    /// The pacing rate in bytes per second, or 0 for no pacing.
     rate: u64,
-    /// Bytes of a full datagram.
+    /// The maximum datagram size in bytes.
     mtu: u64,
-    /// Datagrams that leave back to back at most.
+    /// The most datagrams that may be sent back to back.
     burst_max: u16,
-    /// Bytes that the bucket holds.
+    /// The bucket size in bytes.
     capacity: u64,
-    /// Bytes that leave together.
+    /// The bytes released at a time.
     quantum: u64,
-    /// Bytes that the controller wants to leave together, if it says so.
+    /// The quantum that the controller requests, if any, in bytes.
     wanted: Option<u64>,
-    /// Billionths of a byte that may leave; negative after packets that did not ask.
+    /// The sending credit in billionths of a byte. Packets that bypass the pacer can make it
+    /// negative.
     credit: i64,
-    /// Bytes that may still leave before the next acknowledgement while there is no rate.
+    /// Without pacing, the bytes that may still be sent before the next ACK.
     burst: u64,
-    /// When `credit` was true.
+    /// When `credit` was last updated.
     updated: Time,
-    /// A quantum is used up: the next one leaves when it is complete.
+    /// Whether a quantum has been used up, so that the sender must wait for a whole new one.
     exhausted: bool,
-    /// Data waits for that alone: whatever more time goes by is a wake-up that comes late.
+    /// Whether data is waiting only for the pacer, so that any further delay is a late wakeup.
     is_awaited: bool,
 }
 
 impl Pacer {
-    /// A pacer without a rate, for datagrams of at most `mtu` bytes, with credit for a first burst.
+    /// Creates a pacer for datagrams of up to `mtu` bytes, with no rate and with credit for a first
+    /// burst.
     pub fn new(mtu: u16) -> Self {
         let mut pacer = Pacer {
             rate: 0,
@@ -103,8 +109,9 @@ impl Pacer {
         pacer
     }
 
-    /// A pacer that lets at most so many datagrams leave back to back, if they are fewer than usual (44: whole
-    /// batches). Quantum, bucket and first burst have no more then, whatever a late wake-up loses by that.
+    /// Limits bursts to `datagrams`, if that is below the default of 44, which is a whole batch.
+    /// The limit applies to the quantum, the bucket and the first burst, even if late wakeups then
+    /// lose credit.
     #[must_use]
     pub fn with_burst_max(mut self, datagrams: u16) -> Self {
         self.burst_max = datagrams.max(1);
@@ -113,7 +120,7 @@ impl Pacer {
         self
     }
 
-    /// Paces at `rate` bytes a second from now on; 0: not at all.
+    /// Sets the pacing rate in bytes per second. A rate of 0 disables pacing.
     pub fn set_rate(&mut self, now: Time, rate: u64) {
         if rate == self.rate {
             return;
@@ -128,7 +135,7 @@ impl Pacer {
         }
     }
 
-    /// About `bytes` should leave together; `None` for what a millisecond carries.
+    /// Sets the preferred quantum in bytes. `None` means one millisecond at the pacing rate.
     pub fn set_quantum(&mut self, bytes: Option<u64>) {
         if bytes != self.wanted {
             self.wanted = bytes;
@@ -136,38 +143,39 @@ impl Pacer {
         }
     }
 
-    /// The path carries datagrams of `mtu` bytes.
+    /// Sets the maximum datagram size in bytes.
     pub fn set_mtu(&mut self, mtu: u16) {
         self.mtu = u64::from(mtu).max(1);
         self.resize();
     }
 
-    /// Bytes a second; 0 when not pacing.
+    /// Returns the pacing rate in bytes per second, or 0 if pacing is off.
     pub fn rate(&self) -> u64 {
         self.rate
     }
 
-    /// Bytes that may leave together.
+    /// Returns the bytes released at a time.
     pub fn quantum(&self) -> u64 {
         self.quantum
     }
 
-    /// Bytes that may leave at once after a pause.
+    /// Returns the bucket size, which is the largest burst in bytes after a pause.
     pub fn capacity(&self) -> u64 {
         self.capacity
     }
 
-    /// Something was acknowledged or lost, or nothing is in flight: the next burst may leave.
+    /// Allows another unpaced burst. Call it after an ACK or a loss, or when nothing is in flight.
     pub fn renew_burst(&mut self, cwnd: u64) {
         self.burst = UNPACED_BURST.max(cwnd / 2);
     }
 
-    /// Bytes that may leave before [`Pacer::renew_burst`]; where there is a rate, it alone counts.
+    /// Returns the bytes that may be sent before the next [`Pacer::renew_burst`]. This is unlimited
+    /// while pacing, because the rate applies instead.
     pub fn burst_room(&self) -> u64 {
         if self.rate == 0 { self.burst } else { u64::MAX }
     }
 
-    /// The path is new, or unknown again after a pause: credit for an initial window.
+    /// Resets the credit to an initial window, for a new path or after a long idle period.
     pub fn restart(&mut self, now: Time) {
         let window = initial_window(u16::try_from(self.mtu).unwrap_or(u16::MAX));
         let burst_max = self.mtu.saturating_mul(self.burst_max.into());
@@ -177,17 +185,19 @@ impl Pacer {
         self.is_awaited = false;
     }
 
-    /// All that may leave has left; `is_awaited`: more data waits, for this pacer alone.
+    /// Records that everything allowed has been sent. `is_awaited` is true if more data is waiting
+    /// only for the pacer.
     pub fn on_drained(&mut self, is_awaited: bool) {
         if self.is_awaited && !is_awaited {
-            // What a late wake-up found and did not spend is no credit for a later burst.
+            // Discard the extra credit of a late wakeup, so that it cannot enlarge a later burst.
             self.credit = self.credit.min(to_credit(self.capacity));
         }
         self.is_awaited = is_awaited;
     }
 
-    /// When `size` bytes may leave; `None` for now. `room`: all that may leave before the next
-    /// acknowledgement, for which a whole quantum need not be awaited.
+    /// Returns when `size` bytes may be sent, or `None` if they may be sent now. `room` is the most
+    /// that can be sent before the next ACK. If it is less than a quantum, the sender waits only
+    /// for that much credit.
     pub fn ready_at(&self, now: Time, size: u16, room: u64) -> Option<Time> {
         if self.rate == 0 {
             return None;
@@ -198,7 +208,7 @@ impl Pacer {
         } else {
             size
         };
-        // A bucket cannot hold more than it holds: a packet above that leaves from a full one.
+        // A packet larger than the bucket is sent as soon as the bucket is full.
         let needed = to_credit(bytes.min(self.capacity));
         let missing = needed.saturating_sub(self.credit_at(now));
         match u64::try_from(missing) {
@@ -209,7 +219,7 @@ impl Pacer {
         }
     }
 
-    /// How many datagrams of `size` bytes, each as long as the path carries, may leave now before one must wait.
+    /// Returns how many full-sized datagrams of `size` bytes may be sent now.
     pub fn room_for_more(&self, now: Time, size: u64) -> u64 {
         if self.rate == 0 {
             return u64::MAX;
@@ -224,12 +234,13 @@ impl Pacer {
         credit.checked_div(each).unwrap_or(0)
     }
 
-    /// `size` bytes left, whether they had asked or not. `last`: nothing more is waiting.
+    /// Charges a sent packet of `size` bytes, even if it bypassed the pacer. `last` is true if
+    /// nothing more is queued.
     pub fn on_sent(&mut self, now: Time, size: u16, last: bool) {
         self.credit = self.credit_at(now);
         self.updated = now;
         self.burst = self.burst.saturating_sub(u64::from(size));
-        // Without a rate there is no debt, only a first burst that is used up.
+        // Without pacing, packets use up the first burst's credit but incur no debt.
         let paced = self.rate > 0;
         let debt_max = if paced { self.capacity } else { 0 };
         let spent = self.credit.saturating_sub(to_credit(u64::from(size)));
@@ -237,7 +248,8 @@ impl Pacer {
         self.exhausted = paced && !last && self.credit < to_credit(self.mtu);
     }
 
-    /// The credit at `now`. Time fills the bucket; what it holds above that (a first burst) it keeps.
+    /// Returns the credit at `now`. It accrues up to the bucket size, but a larger first burst is
+    /// kept.
     fn credit_at(&self, now: Time) -> i64 {
         let full = to_credit(self.held());
         if self.credit >= full {
@@ -249,7 +261,8 @@ impl Pacer {
         self.credit.saturating_add(earned).min(full)
     }
 
-    /// Bytes that the bucket holds now: more than usual for data that waits, unless bursts are to be short.
+    /// Returns the current bucket size in bytes. It is enlarged while data waits for the pacer,
+    /// unless a burst limit is configured.
     fn held(&self) -> u64 {
         if !self.is_awaited || self.burst_max < BURST_SEGMENTS {
             return self.capacity;
@@ -258,12 +271,13 @@ impl Pacer {
         late.min(BURST_BYTES_MAX).max(self.capacity)
     }
 
-    /// Bucket and quantum for the current rate: whole datagrams, the quantum within one batch.
+    /// Recomputes the bucket and the quantum for the current rate. A quantum is a whole number of
+    /// datagrams that fit in one batch.
     fn resize(&mut self) {
         let batch = u64::try_from(BATCH_BYTES_MAX).unwrap_or(u64::MAX);
         let burst_max = u64::from(self.burst_max);
         let is_short = self.burst_max < BURST_SEGMENTS;
-        // The bucket has room for one datagram more than a quantum, and a short burst is all that it holds.
+        // The bucket holds a quantum plus one datagram, which must stay within the burst limit.
         let mut datagrams = u64::MAX;
         if is_short {
             datagrams = burst_max.saturating_sub(1).max(1);
@@ -288,9 +302,9 @@ impl Pacer {
     }
 }
 
-/// Bytes that `rate` yields in `nanos`.
+/// Returns the bytes sent in `nanos` nanoseconds at `rate`.
 fn worth(rate: u64, nanos: u64) -> u64 {
-    // Division of 128 bits takes many times as long, and is for rates that no path has.
+    // 128-bit division is much slower, and is needed only for unrealistic rates.
     if let Some(product) = rate.checked_mul(nanos) {
         return product / 1_000_000_000;
     }
@@ -298,7 +312,7 @@ fn worth(rate: u64, nanos: u64) -> u64 {
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
-/// Credit for `bytes`.
+/// Converts bytes to credit.
 fn to_credit(bytes: u64) -> i64 {
     i64::try_from(bytes)
         .unwrap_or(i64::MAX)

@@ -1,11 +1,11 @@
-//! Packets go somewhere else from now on: what that means for those on their way to where they went before.
+//! Handles the packets in flight when the path changes.
 //!
 //! ```text
 //!   sent to the old address | sent to the new one
 //!                           ^ path_from
 //! ```
-//! Invariant: a packet below `path_from` is not in flight as far as the window counts, and neither its
-//! acknowledgement nor its loss says anything about the present path.
+//! Invariant: a packet below `path_from` does not count against the congestion window, and neither
+//! its ACK nor its loss affects the estimates for the current path.
 
 use super::Recovery;
 use super::report::{Limit, Outcome};
@@ -13,8 +13,8 @@ use super::{RttEstimator, detection::of_path};
 use crate::time::Time;
 
 impl Recovery {
-    /// A new path: round trip, cwnd and mtu start anew (RFC 9000 s9.4); what is in flight stays tracked, but counts
-    /// neither as in flight on the new path nor as a sign of anything there.
+    /// Resets the RTT, the congestion window and the MTU for a new path (RFC 9000 s9.4). Packets in
+    /// flight stay tracked, but no longer affect congestion control.
     pub fn on_new_path(&mut self, mtu: u16) {
         self.rtt = RttEstimator::default();
         self.sampled_from = None;
@@ -26,22 +26,25 @@ impl Recovery {
         self.begin_marking();
     }
 
-    /// The peer has another port on the same host: round trip, window and trust in ECN stay (RFC 9000 s9.4), and
-    /// what is in flight is sent again at once, as [`Recovery::abandon_flight`] says.
+    /// Handles a NAT rebinding, in which only the peer's port changes. The RTT, the window and the
+    /// ECN state are kept (RFC 9000 s9.4). Packets in flight are retransmitted at once, as in
+    /// [`Recovery::abandon_flight`].
     pub fn on_rebound(&mut self, now: Time, out: &mut Outcome) {
         self.abandon_flight(now, out);
         self.leave_path();
         self.reduction = None;
-        // A reduction cannot be found mistaken any more: arrivals of the old path are not told apart.
+        // Late ACKs of old packets no longer count as spurious losses, so undo is impossible.
         self.episode.confirm();
-        // What was delivered until now tells no rate of what comes: the path stood still in between.
+        // The path has stalled, so mark the next rate samples as application-limited.
         self.delivery.on_drained(Limit::Application, Some(now));
         self.after_event(now);
     }
 
-    /// Everything in flight went to an address where the peer is no more. It is lost, and is to be sent again, but
-    /// no congestion has taken it: the controller does not hear of it, nor the ECN of the path. A late arrival is
-    /// still recognised.
+    /// Declares every packet in flight lost, because it was sent to an address that the peer has
+    /// left.
+    ///
+    /// The contents are returned for retransmission. This is not congestion, so neither the
+    /// controller nor ECN validation is notified. A late ACK is still recognized.
     pub fn abandon_flight(&mut self, now: Time, out: &mut Outcome) {
         while let Some(lost) = self.sent.lose_oldest(now) {
             self.counts.lost += 1;
@@ -57,12 +60,12 @@ impl Recovery {
         self.after_event(now);
     }
 
-    /// Makes the next probe timeout as short as the first.
+    /// Resets the exponential backoff of the probe timeout.
     pub(crate) fn reset_backoff(&mut self) {
         self.probe_timer.reset_backoff();
     }
 
-    /// The next packet is the first one of the present path.
+    /// Starts a new path at the next packet number.
     fn leave_path(&mut self) {
         self.exclude_flight();
         self.reset_backoff();

@@ -1,45 +1,46 @@
-//! How much may leave while the window shrinks: proportional rate reduction (RFC 9937).
+//! Proportional rate reduction, or PRR (RFC 9937).
 //!
-//! A window that is cut at once lets nothing leave until enough has arrived, then all together. Here
-//! each acknowledgement lets a share leave, so that after a round trip as much is in flight as the
-//! controller wants, and the clock of acknowledgements never stops.
+//! Cutting the window at once would stall the sender until enough ACKs arrive, and then release a
+//! burst. With PRR, each ACK releases a share of the bytes that it delivered. After one round trip
+//! the flight matches the controller's window, and the ACK clock never stops.
 //!
-//! Invariant: of what was sent, no more than was delivered and one datagram for each safe acknowledgement
-//! (RFC 9937 s5, the conservation and the slow-start reduction bound).
+//! Invariant: the bytes sent never exceed the bytes delivered plus one datagram per safe ACK (RFC
+//! 9937 s5, the conservative and slow-start reduction bounds).
 
 use serde::{Deserialize, Serialize};
 
-/// One reduction of the window, in bytes of datagrams. The names in brackets are those of RFC 9937 s6.
+/// The state of one window reduction. Sizes are in bytes, and the names in parentheses are from RFC
+/// 9937 s6.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Reduction {
-    /// What shall be in flight at the end (`ssthresh`).
+    /// The bytes in flight to reach by the end (`ssthresh`).
     target: u64,
-    /// In flight when it began, before anything was taken off (`RecoverFS`).
+    /// The bytes in flight just before the reduction (`RecoverFS`).
     flight: u64,
-    /// Delivered since (`prr_delivered`).
+    /// Bytes delivered since the reduction (`prr_delivered`).
     delivered: u64,
-    /// Sent since (`prr_out`).
+    /// Bytes sent since the reduction (`prr_out`).
     sent: u64,
-    /// What may leave now (`sndcnt`, less what left since).
+    /// Bytes that may be sent now (`sndcnt`, minus the bytes sent since it was computed).
     allowance: u64,
 }
 
-/// What an acknowledgement means for the reduction.
+/// The inputs to PRR from one ACK.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
-    /// Bytes that it newly delivered (`DeliveredData`).
+    /// Bytes newly delivered (`DeliveredData`).
     pub bytes: u64,
-    /// Bytes in flight after it, and after what it showed to be lost.
+    /// Bytes in flight after the ACK and the losses that it revealed.
     pub inflight: u64,
-    /// What was sent since arrives, and nothing more was lost (`SafeACK`).
+    /// Whether the ACK covers a packet sent since the reduction and reveals no loss (`SafeACK`).
     pub is_safe: bool,
-    /// Bytes of a full datagram (`SMSS`).
+    /// The maximum datagram size (`SMSS`).
     pub mtu: u64,
 }
 
 impl Reduction {
-    /// Recovery begins, with `flight` bytes in flight before the losses were found; `target` of them shall be
-    /// in flight at its end. A first datagram may leave at once, so that the repair does not wait.
+    /// Starts a reduction from `flight` to `target` bytes in flight. One datagram is allowed at
+    /// once, so that the first retransmission does not wait.
     pub(super) fn new(target: u64, flight: u64, mtu: u64) -> Self {
         Reduction {
             target,
@@ -50,23 +51,23 @@ impl Reduction {
         }
     }
 
-    /// Bytes that may leave now.
+    /// Returns the bytes that may be sent now.
     pub(super) fn allowance(&self) -> u64 {
         self.allowance
     }
 
-    /// Whether the window is as wide as it shall be, with so many bytes in flight.
+    /// Returns whether `inflight` plus the allowance reaches the target.
     pub(super) fn is_complete(&self, inflight: u64) -> bool {
         inflight.saturating_add(self.allowance) >= self.target
     }
 
-    /// A packet left, new or repeated or a probe.
+    /// Records a sent packet, whether it is new data, a retransmission or a probe.
     pub(super) fn on_sent(&mut self, size: u64) {
         self.sent = self.sent.saturating_add(size);
         self.allowance = self.allowance.saturating_sub(size);
     }
 
-    /// Something was delivered; also by the acknowledgement that began the recovery.
+    /// Recomputes the allowance for an ACK, including the ACK that started recovery.
     pub(super) fn on_delivered(&mut self, progress: Progress) {
         if progress.bytes == 0 {
             return;
@@ -77,12 +78,12 @@ impl Reduction {
         } else {
             self.bounded(progress)
         };
-        // The first repair leaves at once, and is not held back for a share of a datagram.
+        // Allow the first retransmission even if the share is less than a datagram.
         let least = if self.sent == 0 { progress.mtu } else { 0 };
         self.allowance = allowed.max(least);
     }
 
-    /// Sending keeps the proportion of target and flight to what is delivered.
+    /// Returns the allowance that keeps `sent / delivered` equal to `target / flight`.
     fn proportional(&self) -> u64 {
         let share = u128::from(self.delivered) * u128::from(self.target);
         let share = share.div_ceil(u128::from(self.flight));
@@ -91,8 +92,9 @@ impl Reduction {
             .saturating_sub(self.sent)
     }
 
-    /// Too little is in flight: as much as is delivered leaves, and a datagram more where that is safe. What was
-    /// allowed before and still waits for the pacer stays allowed; RFC 9937 takes it as sent at once.
+    /// Returns the allowance when the flight is below the target: the bytes delivered, plus one
+    /// datagram for a safe ACK. Allowance that is still waiting for the pacer carries over, whereas
+    /// RFC 9937 assumes that it is sent at once.
     fn bounded(&self, progress: Progress) -> u64 {
         let conserved = self.delivered.saturating_sub(self.sent);
         let unspent = if self.sent == 0 { 0 } else { self.allowance };
@@ -109,7 +111,7 @@ mod tests {
 
     const MTU: u64 = 1_000;
 
-    /// A path that acknowledges one packet after the other, of a hundred in flight when recovery began.
+    /// A flow in recovery whose packets are acknowledged one at a time.
     struct Flow {
         reduction: Reduction,
         inflight: u64,
@@ -127,7 +129,7 @@ mod tests {
             }
         }
 
-        /// One packet is acknowledged; how many leave.
+        /// Acknowledges one packet and returns how many packets that releases.
         fn ack(&mut self, is_safe: bool) -> u64 {
             self.inflight -= MTU;
             self.delivered += MTU;
@@ -154,7 +156,7 @@ mod tests {
         assert_eq!(reduction.allowance(), MTU);
         reduction.on_sent(MTU);
         assert_eq!(reduction.allowance(), 0);
-        // What came with the first acknowledgement is too little for a share: still one datagram.
+        // One datagram is allowed even if the share of the first ACK is smaller.
         let mut reduction = Reduction::new(0, 10 * MTU, MTU);
         reduction.on_delivered(Progress {
             bytes: 1,
@@ -252,7 +254,7 @@ mod tests {
     fn bytes_in_parts_of_datagrams_are_not_lost_by_rounding() {
         let mut reduction = Reduction::new(7 * MTU, 10 * MTU, MTU);
         reduction.on_sent(MTU);
-        // A thousand bytes arrive in a thousand acknowledgements: 9,000 allow 6,300, of which 1,000 left.
+        // 9,000 one-byte ACKs allow 6,300 bytes, of which 1,000 were already sent.
         for _ in 0..9_000 {
             reduction.on_delivered(Progress {
                 bytes: 1,

@@ -1,4 +1,4 @@
-//! When silence asks for a probe (RFC 9002 s6.2, RFC 6298 s5).
+//! The probe timeout, or PTO (RFC 9002 s6.2, RFC 6298 s5).
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use super::rtt::{GRANULARITY, RttEstimator};
 use crate::limits::BACKOFF_MAX;
 use crate::time::Time;
 
-/// The timeout before there is any round trip to compute one from (RFC 6298 s2.1).
+/// The timeout before the first RTT sample (RFC 6298 s2.1).
 const INITIAL_PTO: Duration = Duration::from_secs(1);
 
-/// The timeout without back-off: `srtt + max(4 rttvar, G) + delay` (RFC 9002 s6.2.1), where `delay` is
-/// how long the peer may keep its acknowledgement back. One second before the first sample.
+/// Returns the timeout without backoff: `srtt + max(4 * rttvar, G) + delay` (RFC 9002 s6.2.1),
+/// where `delay` is how long the peer may delay its ACK. It is one second before the first sample.
 pub(super) fn timeout(rtt: &RttEstimator, delay: Duration) -> Duration {
     match rtt.srtt() {
         Some(srtt) => srtt + (rtt.rttvar() * 4).max(GRANULARITY) + delay,
@@ -20,33 +20,33 @@ pub(super) fn timeout(rtt: &RttEstimator, delay: Duration) -> Duration {
     }
 }
 
-/// The probe timer: armed by what is sent and by what is newly acknowledged or lost, not by
-/// acknowledgements that say nothing new.
+/// The probe timer. It restarts when a packet is sent, newly acknowledged or lost, but not on a
+/// duplicate ACK.
 ///
-/// What is sent does not put it off for ever: the oldest packet in flight is acknowledged in its time, too, or there is
-/// silence (RFC 6298 s5.1, s5.3; RFC 9002 s6.2.1 starts anew with every packet). A window of two round trips would
-/// otherwise be sent to its end before anybody asks why nothing comes back.
+/// Sending cannot postpone it indefinitely, because it also runs from the oldest packet in flight
+/// (RFC 6298 s5.1, s5.3). RFC 9002 s6.2.1 restarts it on every packet, so a window of two round
+/// trips would be sent in full before the first probe.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProbeTimer {
-    /// When it was armed last, by whatever.
+    /// When the timer was last restarted, for any reason.
     armed_at: Time,
-    /// When it was armed last by something else than a packet that left.
+    /// When the timer was last restarted by an ACK, a loss or its own expiry.
     heard_at: Time,
-    /// Timeouts since something was acknowledged.
+    /// Timeouts since a packet was last acknowledged.
     count: u32,
-    /// The newest packet asked for an answer at once.
+    /// Whether the newest packet requested an immediate ACK.
     prompt: bool,
 }
 
 impl ProbeTimer {
-    /// A packet left; `prompt`: the peer must not delay its acknowledgement.
+    /// Restarts the timer for a sent packet. `prompt` is true if it requests an immediate ACK.
     pub(super) fn on_sent(&mut self, now: Time, prompt: bool) {
         self.armed_at = now;
         self.prompt = prompt;
     }
 
-    /// A packet was newly acknowledged: the path works. `waited`: how long the peer had kept that back, which is no part of
-    /// the time that the answer to a later packet takes.
+    /// Restarts the timer and resets the backoff for a newly acknowledged packet. The restart is
+    /// backdated by the peer's ACK delay `waited`, which does not delay the ACKs of later packets.
     pub(super) fn on_newly_acked(&mut self, now: Time, waited: Duration) {
         let heard = now - waited;
         self.armed_at = self.armed_at.max(heard);
@@ -54,13 +54,14 @@ impl ProbeTimer {
         self.count = 0;
     }
 
-    /// The timer fired; the next one is later even if nothing can be sent now.
+    /// Restarts the timer with more backoff after it fired, even if no probe can be sent now.
     pub(super) fn on_fired(&mut self, now: Time) {
         self.rearm(now);
         self.count = self.count.saturating_add(1);
     }
 
-    /// Packets were declared lost by age: their repair is on its way, and is given its time.
+    /// Restarts the timer after the time threshold declared a loss, to give the retransmission a
+    /// full PTO.
     pub(super) fn on_lost_by_age(&mut self, now: Time) {
         self.rearm(now);
     }
@@ -70,17 +71,17 @@ impl ProbeTimer {
         self.heard_at = now;
     }
 
-    /// Timeouts since something was acknowledged.
+    /// Returns the number of timeouts since a packet was last acknowledged.
     pub(super) fn count(&self) -> u32 {
         self.count
     }
 
-    /// Another path has its own patience.
+    /// Resets the backoff, as a new path requires.
     pub(super) fn reset_backoff(&mut self) {
         self.count = 0;
     }
 
-    /// When it fires, if something is in flight, the oldest of it sent at `oldest`.
+    /// Returns when the timer fires. `oldest` is the send time of the oldest packet in flight.
     pub(super) fn deadline(
         &self,
         rtt: &RttEstimator,
@@ -97,7 +98,8 @@ impl ProbeTimer {
     }
 }
 
-/// Twice as long with every timeout, up to a minute; a path slower than that keeps its own pace.
+/// Doubles `timeout` `count` times, up to one minute. A timeout that is already longer is
+/// unchanged.
 fn backed_off(timeout: Duration, count: u32) -> Duration {
     if count == 0 {
         return timeout;
@@ -112,7 +114,7 @@ mod tests {
     use super::*;
 
     const DELAY: Duration = Duration::from_millis(8);
-    /// An oldest packet that plays no part.
+    /// A send time for the oldest packet that is too late to affect the deadline.
     const LATEST: Time = Time::from_millis(1 << 40);
 
     fn rtt_of(millis: u64) -> RttEstimator {
@@ -129,7 +131,7 @@ mod tests {
         let mut rtt = RttEstimator::default();
         rtt.sample(Duration::from_millis(100), Duration::ZERO);
         assert_eq!(timeout(&rtt, DELAY), Duration::from_millis(100 + 200 + 8));
-        // The deviation has died away: the granularity stands in for it.
+        // The RTT variation has decayed to zero, so the timer granularity applies.
         assert_eq!(
             timeout(&rtt_of(40), DELAY),
             Duration::from_millis(40 + 1 + 8)
@@ -146,7 +148,7 @@ mod tests {
         assert_eq!(timer.deadline(&rtt, DELAY, LATEST), Time::from_millis(149));
     }
 
-    /// A window of several round trips that is sent into silence: the oldest packet's time counts.
+    /// When sending continues without ACKs, the deadline follows the oldest packet in flight.
     #[test]
     fn what_leaves_does_not_put_it_off_for_ever() {
         let rtt = rtt_of(40);
@@ -200,7 +202,7 @@ mod tests {
         );
     }
 
-    /// The packet behind the one that was acknowledged late left with it.
+    /// A packet sent together with the acknowledged one must not wait for the ACK delay twice.
     #[test]
     fn what_the_peer_waited_does_not_put_it_off_nor_is_it_ever_sooner_than_what_was_sent_asks() {
         let rtt = rtt_of(40);

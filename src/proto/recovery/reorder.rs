@@ -1,19 +1,18 @@
-//! How long a packet that was overtaken may still arrive: the adaptive reordering window (RFC 8985 s6.2).
+//! The adaptive reordering window, which sets how long a reordered packet may take (RFC 8985 s6.2).
 //!
 //! Once a later packet is acknowledged, a packet is lost at
 //!
 //! ```text
-//!   sent + max(srtt, latest round trip) + window
+//!   sent + max(srtt, latest RTT) + window
 //! ```
 //!
-//! RFC 8985 s7.2 counts from the round trip of the newest delivered packet alone. That is `latest`; it
-//! is exact on a path that keeps the order, where a packet sent earlier arrives earlier. What overtakes
-//! came by a faster way, though, and its short round trip is no measure for the one that it overtook: so
-//! the smoothed one counts too. The price is that a loss is found `srtt - latest` later when a queue drains.
+//! RFC 8985 s7.2 uses only the latest RTT, which is exact on a path that preserves order. But a
+//! packet that overtook another took a faster route, so its RTT is too short for the slower packet.
+//! Using the smoothed RTT as well covers that case. The cost is that a loss is detected `srtt -
+//! latest` later while a queue drains.
 //!
-//! No delay of acknowledgements is added. A receiver answers at once to a number that opens or closes a
-//! gap, so neither the news of the gap nor that of the late packet waits; where an acknowledgement did
-//! wait, `latest` holds the delay already.
+//! No ACK delay is added. A receiver immediately acknowledges a packet that opens or closes a gap,
+//! so neither event is reported late. If an ACK was delayed, the latest RTT already includes that.
 
 use std::time::Duration;
 
@@ -22,39 +21,41 @@ use serde::{Deserialize, Serialize};
 use super::rtt::{GRANULARITY, RttEstimator};
 use crate::wire::PacketNumber;
 
-/// How many packets must have overtaken one while the path is not known to reorder (RFC 9002 s6.1.1,
+/// The packet threshold, which applies until the path is known to reorder (RFC 9002 s6.1.1,
 /// kPacketThreshold; RFC 5681 s3.2).
 const PACKET_THRESHOLD: u64 = 3;
-/// Quarters of the smallest round trip that the window has at most: it would rather be a round trip wide
-/// than hold the repair back for longer.
+/// The widest window, in quarters of the minimum RTT. A wider one would delay retransmissions too
+/// much.
 const QUARTERS_MAX: u32 = 4;
-/// Recoveries without a spurious loss after which the window is narrow again (RFC 8985 s6.2, RACK.reo_wnd_persist).
+/// The window is reset after this many recovery periods without a spurious loss (RFC 8985 s6.2,
+/// RACK.reo_wnd_persist).
 const PERSIST: u8 = 16;
 
-/// What is known of the order in which the path delivers.
+/// The reordering observed on a path.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Reordering {
-    /// A packet arrived after one that was sent later, or was thought lost and was not.
+    /// Whether a reordered packet or a spurious loss has been seen.
     seen: bool,
-    /// Quarters of the smallest round trip.
+    /// The window in quarters of the minimum RTT.
     quarters: u32,
-    /// Recoveries until the window is narrow again.
+    /// The recovery periods left until the window is reset.
     persist: u8,
-    /// Only packets from here on were judged by the present window: one step for each round.
+    /// The first packet sent since the window was last widened. This limits widening to once per
+    /// round trip.
     widened_from: PacketNumber,
 }
 
-/// By how much a packet may be overtaken, and how old it may be, before it is lost.
+/// The thresholds at which a packet in flight is declared lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Threshold {
-    /// Lost once so many later packets could have been acknowledged; `None` once the path reorders.
+    /// The packet threshold, or `None` once the path is known to reorder.
     pub packets: Option<u64>,
-    /// Lost at this age.
+    /// The time threshold, measured from when the packet was sent.
     pub age: Duration,
 }
 
 impl Reordering {
-    /// A path of which nothing is known, whose first packet will be `first`.
+    /// Creates the state for a new path whose first packet number is `first`.
     pub(super) fn new(first: PacketNumber) -> Self {
         Reordering {
             seen: false,
@@ -64,12 +65,13 @@ impl Reordering {
         }
     }
 
-    /// A packet arrived that a later one had overtaken.
+    /// Records that a packet was acknowledged after a later one.
     pub(super) fn on_overtaken(&mut self) {
         self.seen = true;
     }
 
-    /// The packet `number`, declared lost, has arrived. `next`: the next number to be sent.
+    /// Widens the window because the loss of `number` was spurious. `next` is the next number to be
+    /// sent.
     pub(super) fn on_spurious(&mut self, number: PacketNumber, next: PacketNumber) {
         self.seen = true;
         self.persist = PERSIST;
@@ -79,7 +81,7 @@ impl Reordering {
         }
     }
 
-    /// A recovery is over.
+    /// Records the end of a recovery period.
     pub(super) fn on_recovered(&mut self) {
         self.persist = self.persist.saturating_sub(1);
         if self.persist == 0 {
@@ -87,8 +89,8 @@ impl Reordering {
         }
     }
 
-    /// The window: quarters of the smallest round trip, at most a smoothed one, and never finer than
-    /// clocks and timers are.
+    /// Returns the reordering window. It is at most the smoothed RTT, but at least the timer
+    /// granularity.
     pub(super) fn window(&self, rtt: &RttEstimator) -> Duration {
         let smoothed = rtt.expected();
         let smallest = rtt.min_rtt().unwrap_or(smoothed);
@@ -96,7 +98,7 @@ impl Reordering {
         window.max(GRANULARITY)
     }
 
-    /// What a packet in flight is judged by.
+    /// Returns the current loss thresholds.
     pub(super) fn threshold(&self, rtt: &RttEstimator) -> Threshold {
         Threshold {
             packets: (!self.seen).then_some(PACKET_THRESHOLD),
@@ -144,7 +146,7 @@ mod tests {
         let mut rtt = rtt_of(ms(80));
         rtt.sample(ms(160), Duration::ZERO);
         assert_eq!(reordering.threshold(&rtt).age, ms(160 + 20));
-        // The newest came fast: what it overtook did not.
+        // A short latest RTT does not lower the threshold below the smoothed RTT.
         rtt.sample(ms(40), Duration::ZERO);
         let expected = rtt.srtt().unwrap() + ms(10);
         assert_eq!(reordering.threshold(&rtt).age, expected);
@@ -164,7 +166,7 @@ mod tests {
         let mut reordering = Reordering::new(number(0));
         let rtt = rtt_of(ms(80));
         for (round, window) in [(1, 40), (2, 60), (3, 80), (4, 80), (5, 80)] {
-            // Ten packets of one flight are spurious, with a hundred sent: it counts once.
+            // Ten spurious losses in one flight of a hundred packets widen the window only once.
             for n in 0..10 {
                 reordering.on_spurious(number(round * 100 + n), number(round * 100 + 100));
             }

@@ -1,4 +1,4 @@
-//! What recovery is told about packets, and what it answers.
+//! The input and output types of loss recovery.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -9,47 +9,50 @@ use super::EcnState;
 use crate::time::Time;
 use crate::wire::{Offset, PacketNumber, range_len};
 
-/// What a packet carried: what must be repaired if it is lost, and what its acknowledgement proves.
+/// What a packet carried. This determines what its ACK confirms, and what to retransmit if it is
+/// lost.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Contents {
     /// The range of stream data.
     pub data: Range<Offset>,
-    /// The FIN.
+    /// Whether the packet carried the FIN.
     pub fin: bool,
-    /// It was a path-MTU probe of this many bytes; its loss is no sign of congestion.
+    /// The size in bytes that the packet tested, if it was an MTU probe. Its loss does not indicate
+    /// congestion.
     pub mtu_probe: Option<u16>,
-    /// It went to an address where the peer need not be: neither its loss nor its time says anything of the path.
+    /// Whether the packet probed an unvalidated address. It then gives no loss signal or RTT
+    /// sample.
     pub path_probe: bool,
-    /// A datagram of the application, which is not repeated.
+    /// Whether the packet carried an application datagram, which is not retransmitted.
     pub dgram: bool,
-    /// It left with an ECN mark, ECT(0): the peer must count it when it arrives.
+    /// Whether the packet was sent with ECT(0), so that the peer must count it.
     pub marked: bool,
-    /// Its bytes had left before: it repairs a loss, or asks after one.
+    /// Whether the data had been sent before, and is now a retransmission or a PTO probe.
     pub repair: bool,
 }
 
 impl Contents {
-    /// Whether its loss has other causes than congestion: it asked what the path carries, or who is there.
+    /// Returns whether this is an MTU or path probe, whose loss does not indicate congestion.
     pub(super) fn is_question(&self) -> bool {
         self.mtu_probe.is_some() || self.path_probe
     }
 }
 
-/// A numbered packet that has just left.
+/// A numbered packet that has just been sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SentPacket {
-    /// Its number.
+    /// The packet number.
     pub number: PacketNumber,
     /// The datagram size in bytes.
     pub size: u16,
-    /// IMM was set: the peer answers at once.
+    /// Whether the IMM flag was set, which requests an immediate ACK.
     pub imm: bool,
-    /// What it carried.
+    /// What the packet carried.
     pub contents: Contents,
 }
 
 impl SentPacket {
-    /// The one that continues it, with as many bytes of the stream.
+    /// Returns the following packet, which carries the next range of stream data of equal length.
     #[must_use]
     pub(super) fn next(self) -> Self {
         let len = range_len(&self.contents.data);
@@ -65,70 +68,74 @@ impl SentPacket {
     }
 }
 
-/// What an acknowledgement or a timeout means for the stream. The caller owns it, drains it, reuses it;
-/// what is found is added to its lists, while its other fields are those of the last call.
+/// The effects of an ACK or a timeout on the stream.
+///
+/// The caller drains and reuses it. The lists and `lost_large` accumulate, while the other fields
+/// are overwritten.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Contents that have arrived; also such as were declared lost before.
+    /// The contents of newly acknowledged packets, including those already declared lost.
     pub acked: Vec<Contents>,
-    /// Contents that must be sent again.
+    /// The contents of lost packets, to be retransmitted.
     pub lost: Vec<Contents>,
-    /// Packets of the present path that were lost, asked nothing, and were larger than what every path carries.
+    /// Lost packets on the current path that were larger than the minimum path MTU, excluding
+    /// probes.
     pub lost_large: u32,
-    /// Ack-eliciting packets that the probe timeout asks for, exempt from cwnd (RFC 9002 s6.2.4).
+    /// How many ack-eliciting probes to send, regardless of the congestion window (RFC 9002
+    /// s6.2.4).
     pub probes: u8,
     /// The largest packet newly acknowledged, if any was.
     pub largest_newly_acked: Option<PacketNumber>,
-    /// Bytes of the longest datagram newly acknowledged on the present path.
+    /// The size in bytes of the largest datagram newly acknowledged on the current path.
     pub largest_size: u16,
 }
 
-/// What a packet is sent for, as far as admission cares.
+/// The kind of packet to be sent, which determines the limits that apply to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SendClass {
-    /// Stream data: within cwnd and pacing.
+    /// Stream data, which is subject to the congestion window and pacing.
     Data {
-        /// Bytes that wait to be sent, this packet's included: where they are fewer than the pacer lets through at
-        /// once, they need not wait for more.
+        /// The bytes queued for sending, including this packet's. If they are less than a quantum,
+        /// the pacer does not wait for a whole one.
         waiting: u64,
     },
-    /// A probe or a control packet: exempt from both, but counted.
+    /// A probe or control packet. It is exempt from the window and pacing, but is charged to both.
     Probe,
 }
 
-/// Whether a packet may leave now.
+/// Whether a packet may be sent now, or what it must wait for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Admission {
-    /// Yes.
+    /// The packet may be sent now.
     Send,
-    /// The pacer says: at this time.
+    /// The pacer delays the packet until this time.
     At(Time),
-    /// cwnd is full, or an unpaced burst is: when something is acknowledged or lost.
+    /// The congestion window or the unpaced burst limit is used up until the next ACK or loss.
     AwaitAck,
 }
 
 /// What keeps a sender from sending more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Limit {
-    /// It has nothing to send: no new data, nothing lost to repeat.
+    /// The sender has no new data and nothing to retransmit.
     Application,
-    /// The peer's window.
+    /// The peer's receive window.
     Window,
     /// The congestion window.
     Cwnd,
-    /// The pacer: the next packet has its time.
+    /// The pacer is delaying the next packet.
     Pacing,
 }
 
-/// An acknowledgement names a packet that was never sent (security: the caller counts these).
+/// An ACK covers a packet that was never sent. The caller counts these as a possible attack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("ACK for a packet that was never sent")]
 pub struct AckOfUnsent;
 
-/// Numbers for `info()`.
+/// The recovery statistics that `info()` reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecoverySnapshot {
-    /// Smoothed round trip, once there was a sample.
+    /// The smoothed RTT, or `None` before the first sample.
     pub srtt: Option<Duration>,
     /// The RTT variation (mean deviation).
     pub rttvar: Duration,
@@ -138,36 +145,36 @@ pub struct RecoverySnapshot {
     pub latest_rtt: Option<Duration>,
     /// The congestion window in bytes.
     pub cwnd: u64,
-    /// Slow-start threshold, bytes; `u64::MAX` before the first loss.
+    /// The slow-start threshold in bytes, or `u64::MAX` before the first loss.
     pub ssthresh: u64,
-    /// Bytes in flight on the present path.
+    /// Bytes in flight on the current path.
     pub bytes_in_flight: u64,
-    /// Pacing rate, bytes a second; 0 when not pacing.
+    /// The pacing rate in bytes per second, or 0 if pacing is off.
     pub pacing_rate: u64,
-    /// Numbered packets sent: those acknowledged, those declared lost, and those in flight.
+    /// Numbered packets sent, which is the sum of those acknowledged, lost and in flight.
     pub packets_sent: u64,
-    /// Of those, acknowledged before they were declared lost.
+    /// Packets acknowledged without having been declared lost.
     pub packets_acked: u64,
-    /// Of those, declared lost, whatever became of them later.
+    /// Packets declared lost, including spurious losses.
     pub packets_lost: u64,
-    /// Of those declared lost, found to have arrived after all.
+    /// Packets declared lost and later acknowledged.
     pub packets_spurious: u64,
     /// Bytes of the packets declared lost.
     pub bytes_lost: u64,
-    /// Bytes of those that turned out to have arrived.
+    /// Bytes of the packets declared lost and later acknowledged.
     pub bytes_spurious: u64,
-    /// The latest delivery rate that the application did not limit, bytes of datagrams a second.
+    /// The latest delivery rate that was not application-limited, in datagram bytes per second.
     pub delivery_rate: Option<u64>,
-    /// The name of the algorithm.
+    /// The name of the congestion control algorithm.
     pub algorithm: &'static str,
-    /// What it is about: "slow start", ...
+    /// The controller's state, such as "slow start".
     pub state: &'static str,
-    /// Numbered packets in flight, on whatever path.
+    /// Numbered packets in flight on any path.
     pub packets_in_flight: u64,
-    /// Probe timeouts since something was acknowledged.
+    /// Probe timeouts since a packet was last acknowledged.
     pub pto_count: u32,
-    /// How far the trust in the present path's ECN goes.
+    /// The state of ECN validation on the current path.
     pub ecn: EcnState,
-    /// Packets that the peer received with a congestion mark.
+    /// Packets that the peer received with a CE mark.
     pub packets_marked: u64,
 }

@@ -1,22 +1,22 @@
-//! Recovery while nothing is sent: what it gives back, and what of it can be packed (`connection/packed.rs`).
+//! Frees memory on an idle connection, and supports compacting it (`connection/packed.rs`).
 
 use super::Recovery;
 use crate::congestion::Congestion;
 
 impl Recovery {
-    /// Nothing was sent for a while: memory is given back.
+    /// Releases unused buffers. Call it when nothing has been sent for a while.
     pub fn rest(&mut self) {
         self.tell_sent();
         self.untold = None;
         self.sent.shrink();
     }
 
-    /// Whether all that it knows is numbers: a controller of the user's is not, nor a trace.
+    /// Returns whether the state can be serialized, which a custom controller or a trace prevents.
     pub(crate) fn may_pack(&self) -> bool {
         !matches!(self.choice, Congestion::Custom(_)) && !self.log.is_on()
     }
 
-    /// It was unpacked, and is told again what it was made with.
+    /// Restores the configured algorithm, which is not serialized.
     pub(crate) fn on_unpacked(&mut self, choice: Congestion) {
         self.choice = choice;
     }

@@ -1,4 +1,4 @@
-//! How long a round trip takes (RFC 6298 s2, RFC 9002 s5).
+//! Round-trip time estimation (RFC 6298 s2, RFC 9002 s5).
 
 use std::time::Duration;
 
@@ -6,23 +6,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
 
-/// The granularity G that variance and loss thresholds never go below (RFC 9002 s6.1.2, kGranularity).
+/// The timer granularity G, which is the floor for the PTO's variance term and the reordering
+/// window (RFC 9002 s6.1.2, kGranularity).
 ///
-/// Packets are stamped with nanoseconds, but a thread wakes some 50 us late, and timers of common
-/// event loops count milliseconds. Less would take a late wake-up for a lost packet.
+/// Timestamps have nanosecond resolution, but a thread wakes about 50 us late, and common event
+/// loops have millisecond timers. A smaller value would mistake a late wakeup for a lost packet.
 pub const GRANULARITY: Duration = Duration::from_millis(1);
 
-/// The round trip that is assumed before the first sample (RFC 9002 s6.2.2).
+/// The RTT that is assumed before the first sample (RFC 9002 s6.2.2).
 pub const INITIAL_RTT: Duration = Duration::from_millis(333);
 
-/// The shortest round trip that is believed: what divides by it must not blow up.
+/// Samples are raised to at least this, so that dividing by an RTT is safe.
 const RTT_MIN: Duration = Duration::from_micros(1);
 
-/// How long a smallest round trip is believed, at most; half of it, at least. A path that has become longer
-/// without any loss is known as such after that (Linux keeps it for five minutes, too).
+/// The minimum RTT expires after between half of this time and all of it, so that a longer route is
+/// noticed even without loss. Linux also uses five minutes.
 const MIN_RTT_WINDOW: Duration = Duration::from_secs(300);
 
-/// Smoothed round trip, its deviation, and its minimum.
+/// Estimates the smoothed RTT, the RTT variation and the minimum RTT.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -42,11 +43,11 @@ pub struct RttEstimator {
     lately: Smallest,
 }
 
-/// The smallest of the samples of a window of time. Time goes on in steps of half a window: what is kept is
-/// the smallest sample of the present half and that of the half before.
+/// A windowed minimum of the RTT samples. The window advances by half its length at a time, so only
+/// the minima of the current and the previous half are kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Smallest {
-    /// When the present half began; `None` before the time was told.
+    /// When the current half began, or `None` before the first call to `advance`.
     began: Option<Time>,
     present: Option<Duration>,
     before: Option<Duration>,
@@ -70,10 +71,10 @@ impl RttEstimator {
         self.min_rtt().is_some_and(|min| floor > min + min / 8)
     }
 
-    /// Takes a round trip, of which the peer says that it spent `ack_delay` before answering.
+    /// Adds an RTT sample, which includes the `ack_delay` that the peer reported.
     ///
-    /// The delay is taken off, but never so much that less than `min_rtt` remains; `min_rtt` itself
-    /// knows no delay (RFC 9002 s5.2, s5.3). The caller bounds the delay by what the peer promised.
+    /// The delay is subtracted, but not below `min_rtt`, which itself uses the raw samples (RFC
+    /// 9002 s5.2, s5.3). The caller must cap the delay at the peer's maximum ACK delay.
     pub fn sample(&mut self, rtt: Duration, ack_delay: Duration) {
         let rtt = rtt.max(RTT_MIN);
         let min_rtt = self.lately.take(rtt);
@@ -88,55 +89,57 @@ impl RttEstimator {
         });
     }
 
-    /// The smoothed round trip; `None` before the first sample.
+    /// Returns the smoothed RTT, or `None` before the first sample.
     pub fn srtt(&self) -> Option<Duration> {
         self.estimate.map(|estimate| estimate.srtt)
     }
 
-    /// The mean deviation of the round trip; zero before the first sample.
+    /// Returns the mean deviation of the RTT, or zero before the first sample.
     pub fn rttvar(&self) -> Duration {
         self.estimate
             .map_or(Duration::ZERO, |estimate| estimate.rttvar)
     }
 
-    /// The latest round trip; `None` before the first sample.
+    /// Returns the latest RTT sample, or `None` before the first.
     pub fn latest(&self) -> Option<Duration> {
         self.estimate.map(|estimate| estimate.latest)
     }
 
-    /// The smallest round trip of the last minutes; `None` before the first sample.
+    /// Returns the minimum RTT of the last few minutes, or `None` before the first sample.
     pub fn min_rtt(&self) -> Option<Duration> {
         self.lately.smallest()
     }
 
-    /// Time goes on, and a sample follows: a minimum that is too old is forgotten for it.
+    /// Expires an old minimum RTT. Call it just before adding a sample.
     pub fn advance(&mut self, now: Time) {
         self.lately.advance(now);
     }
 
-    /// The larger of the smoothed round trip and the latest one: how long an answer may take without
-    /// being late (RFC 9002 s6.1.2). [`INITIAL_RTT`] before the first sample.
+    /// Returns the larger of the smoothed and the latest RTT, which is how long an ACK may take
+    /// without being late (RFC 9002 s6.1.2). Returns [`INITIAL_RTT`] before the first sample.
     pub fn expected(&self) -> Duration {
         self.estimate
             .map_or(INITIAL_RTT, |estimate| estimate.srtt.max(estimate.latest))
     }
 
-    /// The smaller of the smoothed round trip and the latest one: how fast a window may be spread. While a queue
-    /// drains the smoothed one stays behind by several round trips, and would hold a small window back by as much as
-    /// the queue was long. `None` before the first sample.
+    /// Returns the RTT to use for pacing, which is the smaller of the smoothed and the latest RTT,
+    /// or `None` before the first sample.
+    ///
+    /// While a queue drains, the smoothed RTT lags by several round trips. Pacing by it would delay
+    /// a small window by as much as the queue did.
     pub fn spreading(&self) -> Option<Duration> {
         self.estimate
             .map(|estimate| estimate.srtt.min(estimate.latest))
     }
 
-    /// The next sample becomes the minimum: the path may have changed (RFC 9002 s5.2).
+    /// Makes the next sample the minimum RTT, because the path may have changed (RFC 9002 s5.2).
     pub fn forget_min_rtt(&mut self) {
         self.lately.forget();
     }
 }
 
 impl Smallest {
-    /// Takes a sample; the smallest now.
+    /// Adds a sample and returns the new minimum.
     fn take(&mut self, rtt: Duration) -> Duration {
         let present = self.present.map_or(rtt, |least| least.min(rtt));
         self.present = Some(present);
@@ -163,7 +166,8 @@ impl Smallest {
 }
 
 impl Estimate {
-    /// RFC 9002 s5.3; the gains of 1/8 and 1/4 are those of RFC 6298 s2.3.
+    /// Returns the estimate after a sample (RFC 9002 s5.3), with the gains of 1/8 and 1/4 from RFC
+    /// 6298 s2.3.
     fn updated(self, latest: Duration, adjusted: Duration) -> Self {
         let deviation = self.srtt.abs_diff(adjusted);
         Estimate {
@@ -206,7 +210,7 @@ mod tests {
     #[test]
     fn later_samples_are_smoothed_by_an_eighth_and_a_quarter() {
         let mut rtt = RttEstimator::default();
-        // (sample, delay) -> (srtt, rttvar) in microseconds, computed by hand from RFC 9002 s5.3.
+        // Each row is (sample, delay, srtt, rttvar) in microseconds, following RFC 9002 s5.3.
         let table = [
             (100_000, 0, 100_000, 50_000),
             (180_000, 0, 110_000, 57_500),
@@ -260,14 +264,14 @@ mod tests {
             rtt.min_rtt().unwrap()
         };
         assert_eq!(take(0, 10), ms(10));
-        // The path has become longer. The old figure lives on for at least half a window, at most a whole.
+        // The RTT rises. The old minimum lasts between half a window and a whole one.
         for now in 1..300 {
             assert_eq!(take(now, 50), ms(10), "after {now} s");
         }
         for now in 300..310 {
             assert_eq!(take(now, 60), ms(50), "after {now} s");
         }
-        // After an hour of nothing the next sample stands alone.
+        // After an hour without samples, the next sample becomes the minimum.
         assert_eq!(take(4_000, 80), ms(80));
     }
 

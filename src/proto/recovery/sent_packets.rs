@@ -1,4 +1,4 @@
-//! Which numbered packets are still of interest, and what they carried.
+//! Tracks the packets that are in flight or were recently declared lost, and what they carried.
 //!
 //! A ring with one slot for every number from the oldest tracked one to the newest sent:
 //!
@@ -7,14 +7,13 @@
 //!             ^ first                             ^ oldest in flight           ^ next
 //! ```
 //!
-//! Invariant: nothing below the oldest packet in flight is in flight, and nothing above it is lost.
-//! Losses are declared from the oldest upwards only, and the cursor never moves back, so every slot is
-//! passed once in its life. An acknowledged slot says how far below it the next interesting one may
-//! be; an acknowledgement that repeats a long range steps over what it has settled before. So neither
-//! costs more than what is newly resolved, however much is in flight.
+//! Invariant: no packet newer than the oldest packet in flight is lost. Losses are declared oldest
+//! first, and the cursor never moves back, so it passes each slot once. An acknowledged slot stores
+//! how many slots to skip, so an ACK that repeats a long range jumps over it. The cost of both
+//! operations thus depends on the packets newly resolved, not on the number in flight.
 //!
-//! When a packet left, and what was known then, is kept once for all packets that left together; when it was
-//! declared lost, once for all that were declared lost together.
+//! Packets sent together share one send time and delivery state. Packets declared lost together
+//! share one loss time.
 
 mod batches;
 
@@ -32,13 +31,14 @@ pub(super) use batches::Mark;
 
 pub use batches::Snapshot;
 
-/// Slots whose memory an empty ring keeps until a rest: those of a window on one machine (1 MiB) in datagrams of
-/// 1,472 bytes, where it is empty after each of them.
+/// The capacity that an empty ring keeps until the connection is idle. It covers a loopback window
+/// (1 MiB) of 1,472-byte datagrams, because there the ring empties after every window.
 const SLOTS_KEPT: usize = 1_024;
-/// With nothing in flight, more slots than these are not kept for the sake of remembered losses.
+/// With nothing in flight, remembered losses are dropped if they keep more than this many slots
+/// alive.
 const REMEMBERED_WHEN_QUIET: usize = 256;
 
-/// The packets in flight, and those declared lost a short while ago.
+/// The packets that are in flight or were recently declared lost.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -60,36 +60,36 @@ const REMEMBERED_WHEN_QUIET: usize = 256;
 pub struct SentPackets {
     slots: VecDeque<Slot>,
     batches: Batches,
-    /// When packets were declared lost, oldest first; only of packets still remembered.
+    /// When the remembered packets were declared lost, oldest first.
     losses: VecDeque<Losses>,
-    /// The number of `slots[0]`.
+    /// The packet number of `slots[0]`.
     first: PacketNumber,
-    /// Slots before the oldest packet in flight; all of them, if none is in flight.
+    /// The index of the oldest packet in flight, or the number of slots if none is in flight.
     resolved: usize,
     /// Packets in flight.
     in_flight: usize,
 }
 
-/// What is known of one number.
+/// The state of one packet number.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Slot {
-    /// In flight, or lost and remembered.
+    /// The packet is in flight, or was declared lost and is still remembered.
     Tracked(Record),
-    /// Acknowledged: the slots from here down to `skip` - 1 below are acknowledged too.
+    /// The packet is acknowledged, and so are the `skip - 1` packets below it.
     Acked {
         /// Slots to step down, at least 1.
         skip: u32,
     },
 }
 
-/// 24 bytes for each packet.
+/// A tracked packet, packed into 24 bytes.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Record {
-    /// The first byte of the stream that it carried.
+    /// The stream offset of the packet's first byte.
     start: Offset,
-    /// The batch that it left with.
+    /// The index of the batch in which the packet was sent.
     batch: u32,
-    /// Bytes of the stream; of a path-MTU probe, the size that it probes.
+    /// The length of the stream data or, for an MTU probe, the size that it tests.
     len: u16,
     size: u16,
     fin: bool,
@@ -104,35 +104,35 @@ struct Record {
 /// Packets declared lost at the same time.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Losses {
-    /// The newest of them.
+    /// The newest packet of the group.
     through: PacketNumber,
     at: Time,
 }
 
-/// A packet that left the state "in flight", or that arrived after it was declared lost.
+/// A packet that has just been acknowledged or declared lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolved {
-    /// What was known when it was sent.
+    /// The delivery state when the packet was sent.
     pub sent: Snapshot,
-    /// It had been declared lost before.
+    /// Whether the packet had already been declared lost.
     pub was_lost: bool,
     /// The datagram size in bytes.
     pub size: u16,
-    /// What it carried.
+    /// What the packet carried.
     pub contents: Contents,
 }
 
-/// The oldest packet in flight, as far as loss detection cares.
+/// The number and send time of the oldest packet in flight, for loss detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Oldest {
-    /// Its number.
+    /// The packet number.
     pub number: PacketNumber,
     /// When the packet was sent.
     pub sent_at: Time,
 }
 
 impl SentPackets {
-    /// An empty ring whose first packet will be `first`; allocates nothing.
+    /// Creates an empty ring whose first packet number is `first`, without allocating.
     pub fn new(first: PacketNumber) -> Self {
         SentPackets {
             slots: VecDeque::new(),
@@ -144,12 +144,12 @@ impl SentPackets {
         }
     }
 
-    /// The number that the next packet must have.
+    /// Returns the number that the next packet must use.
     pub fn next_number(&self) -> PacketNumber {
         self.number_of(self.slots.len())
     }
 
-    /// The oldest number in flight or remembered; `next_number` if there is none.
+    /// Returns the oldest tracked packet number, or `next_number` if there is none.
     pub fn oldest_tracked(&self) -> PacketNumber {
         self.first
     }
@@ -170,7 +170,7 @@ impl SentPackets {
         }
     }
 
-    /// Whether the number was sent and is neither acknowledged nor forgotten.
+    /// Returns whether the packet was sent and is neither acknowledged nor forgotten.
     pub fn is_outstanding(&self, number: PacketNumber) -> bool {
         let Some(index) = self.index_of(number) else {
             return false;
@@ -178,7 +178,7 @@ impl SentPackets {
         matches!(self.slots.get(index), Some(Slot::Tracked(_)))
     }
 
-    /// Remembers a packet that left, and what was known then; it left not before the one sent last.
+    /// Adds a sent packet with its delivery state. Send times must not decrease.
     ///
     /// # Panics
     /// If its number is not [`SentPackets::next_number`], or its data longer than a datagram.
@@ -194,15 +194,16 @@ impl SentPackets {
         self.in_flight += 1;
     }
 
-    /// The next number is never sent: it counts as settled, and [`SentPackets::next_number`] is one more.
+    /// Skips the next packet number, which is then treated as already acknowledged.
     pub fn leave_out(&mut self) {
         self.slots.push_back(Slot::Acked { skip: 1 });
         self.settle();
     }
 
-    /// Settles the packets of `range` that are tracked, and tells each to `found`, highest first.
+    /// Marks the tracked packets in `range` as acknowledged, and calls `found` for each, highest
+    /// first.
     ///
-    /// Costs the number of those packets, not the length of the range.
+    /// The cost depends on the number of those packets, not on the length of the range.
     pub fn acknowledge(
         &mut self,
         range: RangeInclusive<PacketNumber>,
@@ -216,7 +217,7 @@ impl SentPackets {
         let (Some(low), Some(high)) = (self.index_of(start), self.index_of(end)) else {
             return;
         };
-        // `below` - 1 is the slot to look at next.
+        // The next slot to visit is `below - 1`.
         let mut below = high + 1;
         while below > low {
             let index = below - 1;
@@ -232,15 +233,17 @@ impl SentPackets {
                 }
             };
         }
-        // The next acknowledgement that repeats this range crosses it in one step.
+        // Let the next ACK that repeats this range cross it in one step.
         let skip = to_skip(high + 1 - below);
         self.slots[high] = Slot::Acked { skip };
         self.settle();
     }
 
-    /// Where to go on below the acknowledged slot `index`: one past the next slot to look at.
+    /// Jumps over the acknowledged slots from `index` down, and returns one past the next slot to
+    /// visit.
     ///
-    /// Doubles the slot's step on the way, so that repeated odd ranges become cheap too.
+    /// It also merges this skip with the next one (path compression), so that arbitrary repeated
+    /// ranges become cheap too.
     fn step_over(&mut self, index: usize, skip: u32) -> usize {
         let below = below(index, skip);
         let Some(next) = below.checked_sub(1) else {
@@ -254,7 +257,8 @@ impl SentPackets {
         self::below(index, skip)
     }
 
-    /// Declares the oldest packet in flight lost; it stays known until [`SentPackets::forget_lost`].
+    /// Declares the oldest packet in flight lost. It stays tracked until
+    /// [`SentPackets::forget_lost`].
     pub fn lose_oldest(&mut self, now: Time) -> Option<Resolved> {
         let Some(Slot::Tracked(record)) = self.slots.get_mut(self.resolved) else {
             return None;
@@ -275,8 +279,8 @@ impl SentPackets {
         }
     }
 
-    /// Takes the newest packet back, if it is in flight: it has not left after all, and its number is the next one
-    /// again. What was kept for its batch is put right by [`SentPackets::restore`], which must follow.
+    /// Removes the newest packet if it is in flight, so that its number is reused. The caller must
+    /// then call [`SentPackets::restore`] to roll back the batch state.
     pub(super) fn unsend_newest(&mut self) -> Option<Resolved> {
         let newest = self.slots.len().checked_sub(1)?;
         let Slot::Tracked(record) = self.slots[newest] else {
@@ -291,18 +295,19 @@ impl SentPackets {
         Some(resolved)
     }
 
-    /// What sending more changes beside the packets themselves.
+    /// Returns a checkpoint of the batch state, for [`SentPackets::restore`].
     pub(super) fn mark(&self) -> Mark {
         self.batches.mark()
     }
 
-    /// Everything sent since `mark` was taken back, and nothing else happened.
+    /// Rolls the batch state back to `mark`. Every packet sent since must have been removed, and
+    /// nothing else may have changed.
     pub(super) fn restore(&mut self, mark: Mark) {
         self.batches.restore(mark);
     }
 
-    /// Forgets the packets that were declared lost at or before the time that `declared` answers; it is
-    /// asked only if there is a loss to forget.
+    /// Forgets the packets that were declared lost at or before the time that `declared` returns.
+    /// It is called only if a lost packet is remembered.
     pub fn forget_lost(&mut self, declared: impl FnOnce() -> Time) {
         let Some(Slot::Tracked(Record { lost: true, .. })) = self.slots.front() else {
             return;
@@ -318,21 +323,22 @@ impl SentPackets {
         self.trim();
     }
 
-    /// With nothing in flight: gives the memory back, and forgets losses if many slots hang on them.
+    /// Clears the ring and frees its memory if nothing is in flight and remembered losses keep many
+    /// slots alive.
     pub fn quiet(&mut self) {
         if self.in_flight == 0 && self.slots.len() > REMEMBERED_WHEN_QUIET {
             self.clear();
         }
     }
 
-    /// Gives back the memory of an empty ring; for a connection that has been quiet for a while.
+    /// Frees the memory of an empty ring. Call it when the connection is idle.
     pub fn shrink(&mut self) {
         if self.slots.is_empty() {
             self.clear();
         }
     }
 
-    /// Forgets everything but the next number, and gives the memory back.
+    /// Forgets everything except the next packet number, and frees the memory.
     pub fn clear(&mut self) {
         self.first = self.next_number();
         self.slots = VecDeque::new();
@@ -343,13 +349,14 @@ impl SentPackets {
         self.in_flight = 0;
     }
 
-    /// Bytes of memory that the ring holds.
+    /// Returns the bytes of heap memory that the ring holds.
     pub fn memory(&self) -> usize {
         let losses = self.losses.capacity() * size_of::<Losses>();
         self.slots.capacity() * size_of::<Slot>() + losses + self.batches.memory()
     }
 
-    /// Restores the invariant after a slot was resolved.
+    /// Moves the cursor to the oldest packet in flight after a slot was resolved, and trims the
+    /// ring.
     fn settle(&mut self) {
         while self.resolved < self.slots.len() && !self.is_in_flight(self.resolved) {
             visit();
@@ -358,7 +365,7 @@ impl SentPackets {
         self.trim();
     }
 
-    /// Drops what nobody asks for any more: acknowledged slots at the front, and what belonged to them.
+    /// Drops the acknowledged slots at the front, with their loss times and batches.
     fn trim(&mut self) {
         while let Some(Slot::Acked { .. }) = self.slots.front() {
             self.drop_first();
@@ -384,7 +391,7 @@ impl SentPackets {
         self.first = self.first.next();
     }
 
-    /// The ring is empty.
+    /// Frees the excess capacity of an empty ring.
     fn release_memory(&mut self) {
         self.batches.clear();
         self.losses.shrink_to(0);
@@ -412,30 +419,30 @@ impl SentPackets {
 
 #[cfg(test)]
 thread_local! {
-    /// Slots that this thread has looked at: the work that was done, whatever the machine.
+    /// The number of slots that this thread has visited, as a machine-independent measure of work.
     static VISITS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
-/// A slot is looked at.
+/// Counts a slot visit in test builds.
 #[inline]
 fn visit() {
     #[cfg(test)]
     VISITS.with(|visits| visits.set(visits.get() + 1));
 }
 
-/// Slots that this thread has looked at so far.
+/// Returns the number of slots that this thread has visited.
 #[cfg(test)]
 pub(super) fn visits() -> u64 {
     VISITS.with(std::cell::Cell::get)
 }
 
-/// One past the slot to look at after stepping down `skip` slots from `index`.
+/// Returns one past the next slot to visit after stepping down `skip` slots from `index`.
 fn below(index: usize, skip: u32) -> usize {
     let skip = usize::try_from(skip).unwrap_or(usize::MAX);
     (index + 1).saturating_sub(skip)
 }
 
-/// A step as a slot holds it; a shorter one than asked for is right too, only slower.
+/// Converts a skip distance to `u32`, saturating. A shorter skip is slower but still correct.
 fn to_skip(slots: usize) -> u32 {
     u32::try_from(slots).unwrap_or(u32::MAX)
 }

@@ -1,12 +1,11 @@
-//! Numbers that are left out on purpose: who acknowledges one has not seen what it acknowledges
-//! (RFC 9000 s21.4, optimistic acknowledgements).
+//! Skips packet numbers to detect optimistic ACKs (RFC 9000 s21.4).
 //!
-//! A receiver that acknowledges packets before they arrive makes the sender believe in a shorter and wider
-//! path. It must guess their numbers, and one in a window or so does not exist. Which one, it learns
-//! only from the packets themselves.
+//! A receiver that acknowledges packets before they arrive makes the path look shorter and faster.
+//! To do so it must guess their numbers. About one number per window is skipped at random, so
+//! guessing soon acknowledges a packet that was never sent.
 //!
-//! An honest receiver sees a gap, and acknowledges at once what comes behind it: one more acknowledgement
-//! in a round trip. It forgets the gap with everything else that the sender no longer tracks.
+//! An honest receiver sees a gap and acknowledges the next packet immediately, which costs one
+//! extra ACK per round trip. It forgets the gap once the sender no longer tracks those packets.
 
 use std::hash::Hasher;
 use std::ops::RangeInclusive;
@@ -16,18 +15,18 @@ use siphasher::sip::SipHasher13;
 
 use crate::wire::PacketNumber;
 
-/// The second half of the key; the first is the seed.
+/// The second half of the SipHash key. The first half is the seed.
 const KEY: u64 = 0x736b_6970_6e75_6d62;
 
 /// How many earlier skipped numbers are remembered. A peer that acknowledges older ones gains
 /// nothing, because the packets around them are no longer tracked.
 const REMEMBERED: usize = 8;
 
-/// The number left out last, and when the next one is due.
+/// The recently skipped packet numbers, and the schedule for the next skip.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Skips {
     seed: u64,
-    /// Places drawn so far.
+    /// How many random skip positions have been drawn.
     count: u32,
     place: Place,
     /// The number that `place` describes.
@@ -36,21 +35,21 @@ pub(super) struct Skips {
     earlier: Option<Box<[u64; REMEMBERED]>>,
 }
 
-/// The next number to be left out, or the last one.
+/// What `Skips::number` means.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Place {
-    /// From this number on the next one may be left out.
+    /// The next skip is due at or after this number.
     Due,
-    /// It was left out, and is not settled.
+    /// This number was skipped and still affects loss detection.
     LeftOut,
-    /// None ever is.
+    /// Skipping is disabled.
     #[cfg(test)]
     Never,
 }
 
 impl Skips {
-    /// Draws from `seed`, which the peer must not know. `first` is the first number of the connection and
-    /// `window` how many packets may be in flight.
+    /// Schedules the first skip from `seed`, which the peer must not know. `first` is the
+    /// connection's first packet number, and `window` is the congestion window in packets.
     pub(super) fn new(seed: u64, first: PacketNumber, window: u64) -> Self {
         let mut skips = Skips {
             seed,
@@ -63,7 +62,7 @@ impl Skips {
         skips
     }
 
-    /// No number is ever left out: for tests that tell packets by their numbers.
+    /// Disables skipping, for tests that rely on consecutive packet numbers.
     #[cfg(test)]
     pub(super) fn never() -> Self {
         Skips {
@@ -75,28 +74,30 @@ impl Skips {
         }
     }
 
-    /// Whether `next` is to be left out, behind so many packets in flight. Not behind a lone one: a window that
-    /// holds a single packet does not grow by lies about it, and a dialogue shall not be answered twice.
+    /// Returns whether `next` should be skipped, with `in_flight` packets in flight.
+    ///
+    /// Nothing is skipped with fewer than two. Optimistic ACKs cannot grow a window that holds a
+    /// single packet, and request-response traffic should not pay for an extra ACK.
     pub(super) fn is_due(&self, next: PacketNumber, in_flight: usize) -> bool {
         in_flight > 1 && self.due().is_some_and(|due| next >= due)
     }
 
-    /// `number` is left out.
+    /// Records that `number` was skipped.
     pub(super) fn on_left_out(&mut self, number: PacketNumber) {
         (self.place, self.number) = (Place::LeftOut, number);
     }
 
-    /// From where on the next one is left out; `None` while the last is not settled.
+    /// Returns the number at which the next skip is due, or `None` until the last skip is retired.
     fn due(&self) -> Option<PacketNumber> {
         matches!(self.place, Place::Due).then_some(self.number)
     }
 
-    /// The number left out last, if it is not settled.
+    /// Returns the last skipped number, unless it has been retired.
     pub(super) fn left_out(&self) -> Option<PacketNumber> {
         matches!(self.place, Place::LeftOut).then_some(self.number)
     }
 
-    /// Whether `range` includes a number that is known to have been skipped.
+    /// Returns whether `range` includes a number that is known to have been skipped.
     pub(super) fn is_in(&self, range: &RangeInclusive<PacketNumber>) -> bool {
         let earlier = self.earlier.as_deref().into_iter().flatten();
         let earlier = earlier.take_while(|number| **number != 0);
@@ -106,7 +107,8 @@ impl Skips {
         newest_within.is_some_and(|number| number >= *range.start())
     }
 
-    /// How many of the numbers between these two were left out.
+    /// Returns 1 if the last skipped number is not retired and lies between `low` and `high`, and
+    /// otherwise 0.
     pub(super) fn between(&self, low: PacketNumber, high: PacketNumber) -> u64 {
         u64::from(
             self.left_out()
@@ -114,9 +116,9 @@ impl Skips {
         )
     }
 
-    /// Nothing below `oldest` is tracked any more, and `largest` was acknowledged. Returns the number left
-    /// out if it no longer affects loss detection; the next one is drawn then, for a window of `window` packets
-    /// from `next` on.
+    /// Retires and returns the skipped number once it is below both `oldest`, the oldest tracked
+    /// packet, and `largest`, the largest acknowledged. It then no longer affects loss detection,
+    /// and the next skip is scheduled for a window of `window` packets starting at `next`.
     pub(super) fn settle(
         &mut self,
         oldest: PacketNumber,
@@ -134,9 +136,9 @@ impl Skips {
         Some(settled)
     }
 
-    /// The window holds `window` packets from `next` on. If it has shrunk so far that the next number would be left out
-    /// only after more than two of it, another place is drawn, which is nearer: a window that shrinks step by step
-    /// never puts it off.
+    /// Reschedules the next skip if the window has shrunk so much that it is more than two windows
+    /// after `next`. The skip only ever moves closer, so a gradually shrinking window cannot
+    /// postpone it.
     pub(super) fn on_window(&mut self, next: PacketNumber, window: u64) {
         let furthest = next.plus(span(window).1);
         if self.due().is_some_and(|due| due > furthest) {
@@ -144,7 +146,7 @@ impl Skips {
         }
     }
 
-    /// The next one is due after half a window to two windows.
+    /// Schedules the next skip at random, between half a window and two windows after `next`.
     fn draw(&mut self, next: PacketNumber, window: u64) {
         let (least, most) = span(window);
         let mut hasher = SipHasher13::new_with_keys(self.seed, KEY);
@@ -156,7 +158,7 @@ impl Skips {
     }
 }
 
-/// The least and the most packets from one number left out to the next.
+/// Returns the minimum and maximum distance to the next skip, in packets.
 fn span(window: u64) -> (u64, u64) {
     let least = (window / 2).max(1);
     (least, window.saturating_mul(2).max(least))
@@ -170,7 +172,7 @@ mod tests {
         PacketNumber::new(n)
     }
 
-    /// The first number that is left out, of a connection of this seed.
+    /// Returns the first packet number that a connection with this seed skips.
     fn first_of(seed: u64, window: u64) -> u64 {
         let skips = Skips::new(seed, number(0), window);
         (0..).find(|&n| skips.is_due(number(n), 2)).unwrap()
@@ -184,7 +186,7 @@ mod tests {
             assert!((5..=20).contains(&place), "{place}");
             places[place] += 1;
         }
-        // 1,000 each on average, with a deviation of 31.
+        // Each position expects 1,000 hits, with a standard deviation of 31.
         assert!(
             places[5..].iter().all(|&count| count.abs_diff(1_000) < 150),
             "{places:?}"
@@ -212,7 +214,8 @@ mod tests {
         let mut skips = Skips::new(1, number(0), 10);
         skips.on_left_out(number(12));
         assert!(!skips.is_due(number(1_000), 10));
-        // Something older is still tracked; then nothing newer was acknowledged.
+        // The skip is not retired while an older packet is tracked, or until a newer one is
+        // acknowledged.
         assert_eq!(
             skips.settle(number(11), Some(number(20)), number(30), 10),
             None
@@ -230,7 +233,7 @@ mod tests {
         assert!(skips.is_due(number(50), 10));
     }
 
-    /// K15: one in a window, also in the one that is left after a collapse.
+    /// About one number per window is skipped even just after the window has collapsed.
     #[test]
     fn a_window_that_collapses_brings_the_next_place_near() {
         for seed in 0..1_000 {
@@ -239,14 +242,15 @@ mod tests {
             skips.on_window(next, 2);
             let due = skips.due().unwrap();
             assert!(due > next && due <= next.plus(4), "{due:?}");
-            // A wider window changes nothing, nor does one that still has it within reach.
+            // The schedule stays the same if the skip is still within two windows, or if the window
+            // grows.
             skips.on_window(next, 2);
             skips.on_window(next, 20_000);
             assert_eq!(skips.due(), Some(due));
         }
     }
 
-    /// Whatever the window does, the place only comes nearer: it cannot be put off for ever.
+    /// Window changes only move the skip closer, so it cannot be postponed indefinitely.
     #[test]
     fn windows_that_shrink_step_by_step_put_nothing_off() {
         for seed in 0..200 {

@@ -1,4 +1,5 @@
-//! Packets that leave behind one like them (`wire/succession.rs`): what was found for that one holds for them.
+//! A fast path for a run of consecutive, equal-sized packets. The checks made for the packet before
+//! the run also cover the run.
 
 use crate::congestion::Sent;
 use crate::time::Time;
@@ -6,8 +7,9 @@ use crate::time::Time;
 use super::{EcnState, Recovery, SentPacket};
 
 impl Recovery {
-    /// How many datagrams of `size` bytes may follow the one sent last, with room for two more behind them. 0
-    /// where each packet counts for itself: in a test of the path's ECN, and while the window shrinks.
+    /// Returns how many datagrams of `size` bytes may follow the last one sent, leaving window for
+    /// two more. Returns 0 during ECN testing and PRR, where each packet must be checked
+    /// separately.
     pub fn room_for_more(&self, now: Time, size: u16) -> u64 {
         if self.reduction.is_some() || self.ecn.state() == EcnState::Testing {
             return 0;
@@ -17,8 +19,9 @@ impl Recovery {
         room.min(self.pacer.room_for_more(now, size))
     }
 
-    /// As [`Recovery::on_sent`] for `count` packets that follow each other, of which `first` is the first: each is as long,
-    /// and carries as many bytes of the stream. There was room for all ([`Recovery::room_for_more`]), and more is waiting.
+    /// Records `count` consecutive packets starting with `first`, like repeated calls to
+    /// [`Recovery::on_sent`]. All have the same size and the same length of stream data.
+    /// [`Recovery::room_for_more`] must have allowed them, and more data must be queued.
     pub fn on_more_sent(&mut self, now: Time, first: &SentPacket, count: u64) {
         let size = u64::from(first.size);
         let mut snapshot = self
@@ -44,7 +47,7 @@ impl Recovery {
         }
         self.counts.sent += count;
         self.probe_timer.on_sent(now, false);
-        // All of them are parts of one batch, which is no longer than a datagram can be.
+        // The packets belong to one batch, whose total size fits in a `u16`.
         let all = u16::try_from(size * count).unwrap_or(u16::MAX);
         self.pacer.on_sent(now, all, false);
     }

@@ -1,4 +1,4 @@
-//! Scripted patterns of acknowledgements; a loop over a path; hostile peers against a naive twin.
+//! Tests of `Recovery` with scripted ACK patterns, and helpers for the submodules.
 
 mod large;
 mod loop_simulation;
@@ -14,7 +14,7 @@ use crate::time::Timer;
 use crate::wire::{AckFields, Offset};
 
 const MTU: u16 = 1_200;
-/// Data, with more behind it than ever leaves at once.
+/// Stream data with an unlimited backlog.
 const DATA: SendClass = SendClass::Data { waiting: u64::MAX };
 const DELAY_MAX: Duration = Duration::from_millis(8);
 
@@ -30,7 +30,7 @@ fn number(n: u64) -> PacketNumber {
     PacketNumber::new(n)
 }
 
-/// What packet `n` carries: a thousand bytes of its own.
+/// Returns the contents of packet `n`: the 1,000 bytes at offset `n * 1000`.
 fn contents(n: u64) -> Contents {
     let start = Offset::new(n * 1_000);
     Contents {
@@ -39,7 +39,7 @@ fn contents(n: u64) -> Contents {
     }
 }
 
-/// The packets whose contents these are.
+/// Returns the packet numbers that these contents were created for.
 fn packets(contents: &[Contents]) -> Vec<u64> {
     contents
         .iter()
@@ -47,7 +47,7 @@ fn packets(contents: &[Contents]) -> Vec<u64> {
         .collect()
 }
 
-/// A recovery from packet 0 on that knows a round trip, and the outcome of the last call.
+/// A `Recovery` that starts at packet 0, and the outcome of the last call to it.
 struct Script {
     recovery: Recovery,
     out: Outcome,
@@ -56,13 +56,13 @@ struct Script {
 impl Script {
     fn new() -> Self {
         let mut recovery = Recovery::new(number(0), Congestion::NewReno, Setup::new(MTU));
-        // Numbers are told by the packet here: none is left out.
+        // The scripts rely on consecutive packet numbers.
         recovery.skips = Skips::never();
         let out = Outcome::default();
         Script { recovery, out }
     }
 
-    /// After a handshake of `millis`.
+    /// Creates a script whose handshake measured an RTT of `millis` milliseconds.
     fn with_rtt(millis: u64) -> Self {
         let mut script = Script::new();
         script.recovery.set_max_ack_delay(DELAY_MAX);
@@ -127,7 +127,8 @@ impl Script {
             .map(|deadline| (deadline.at, deadline.why))
     }
 
-    /// Packets are conserved, and something in flight has a deadline.
+    /// Asserts that every packet is accounted for, and that a deadline is set exactly when packets
+    /// are in flight.
     fn check(&self) {
         let now = self.recovery.snapshot();
         let known = now.packets_acked + now.packets_lost + now.packets_in_flight;
@@ -169,7 +170,7 @@ fn a_packet_overtaken_by_one_is_lost_a_round_trip_and_a_quarter_after_it_was_sen
     script.send(at(0), 1);
     script.send(at(10), 1);
     script.ack(at(85), &[1..=1]);
-    // The latest round trip is 75 ms, the smoothed one a little less than 80 ms.
+    // The latest RTT is 75 ms, and the smoothed RTT is just below 80 ms.
     let expected = script.recovery.rtt().srtt().unwrap();
     let due = Time::ZERO + expected + ms(75) / 4;
     assert_eq!(script.deadline(), Some((due, Timer::Loss)));
@@ -186,7 +187,7 @@ fn a_lost_retransmission_is_found_without_a_timeout() {
     script.send(at(0), 4);
     script.ack(at(100), &[1..=3]);
     assert_eq!(script.lost(), [0]);
-    // The repair is packet 4, and it is lost again; 5, 6 and 7 arrive.
+    // The retransmission, packet 4, is lost too. Packets 5, 6 and 7 arrive.
     script.send_with(at(100), contents(0), false);
     script.send(at(100), 3);
     script.ack(at(200), &[5..=7, 1..=3]);
@@ -295,11 +296,11 @@ fn a_late_original_gives_the_round_trip_of_the_original() {
         "one packet in flight needs no two copies"
     );
     script.send(at(310), 1);
-    // The original needed 400 ms; the retransmission, sent at 310, is not taken for it.
+    // The original took 400 ms. Its ACK must not be attributed to the retransmission at 310 ms.
     script.ack(at(400), &[0..=0]);
     let srtt = script.recovery.rtt().srtt().unwrap();
     assert_eq!(srtt, (ms(100) * 7 + ms(400)) / 8);
-    // An answer to both: the newest number counts.
+    // An ACK of both copies takes its sample from the newer one.
     script.ack(at(410), &[0..=1]);
     assert_eq!(script.recovery.rtt().min_rtt(), Some(ms(100)));
 }
@@ -310,7 +311,7 @@ fn a_sample_needs_the_largest_number_of_the_block() {
     script.send(at(0), 4);
     script.ack(at(100), &[2..=2]);
     let before = *script.recovery.rtt();
-    // 1 is new, but the delay in the block is that of 2.
+    // Packet 1 is newly acknowledged, but the block's ACK delay applies to packet 2.
     script.ack(at(180), &[1..=2]);
     assert_eq!(script.acked(), [1]);
     assert_eq!(*script.recovery.rtt(), before);
@@ -397,12 +398,12 @@ fn the_window_is_reduced_once_for_a_round_trip() {
     script.send(at(0), 10);
     script.ack(at(100), &[1..=3]);
     assert_eq!((script.lost(), script.cwnd()), (vec![0], 6_000));
-    // Everything else of that flight may be lost too: it is one event.
+    // Further losses from the same flight belong to the same congestion event.
     script.send(at(100), 4);
     script.ack(at(200), &[10..=13]);
     assert_eq!(script.lost(), [4, 5, 6, 7, 8, 9]);
     assert_eq!(script.cwnd(), 6_960, "four fifths of a datagram more");
-    // The next flight is another round.
+    // A loss in a later flight reduces the window again.
     script.send(at(200), 5);
     script.ack(at(300), &[15..=18]);
     assert_eq!((script.lost(), script.cwnd()), (vec![14], 3_480));
@@ -417,7 +418,8 @@ fn packets_sent_before_a_reduction_do_not_widen_the_window_after_it() {
     assert_eq!(script.cwnd(), 6_000);
 }
 
-/// The first acknowledgement tells of a loss, which CUBIC answers, and of a round trip, by which BBR is chosen.
+/// The first ACK reveals a loss, to which CUBIC responds, and gives the RTT sample that selects
+/// BBR.
 #[test]
 fn bbr_does_not_begin_under_a_reduction_of_cubic() {
     let mut script = Script::new();
@@ -441,7 +443,7 @@ fn losses_over_three_timeouts_with_nothing_between_are_persistent_congestion() {
     script.ack(at(100) + limit, &[5..=5]);
     assert_eq!(script.lost(), [0, 1, 2]);
     assert_eq!(script.cwnd(), 2_400);
-    // Half of the six datagrams that were in flight, not of the ten that might have been.
+    // The threshold is half of the six datagrams in flight, not half of the unused window.
     assert_eq!(script.recovery.snapshot().ssthresh, 3_600);
 }
 
@@ -465,7 +467,7 @@ fn an_arrival_in_between_or_a_shorter_time_is_not_persistent() {
     assert_eq!(script.cwnd(), 3_600);
 }
 
-/// What goes to an address where the peer may never have been.
+/// A path challenge goes to an address that the peer may never have used.
 #[test]
 fn a_challenge_that_is_lost_is_no_congestion_and_one_that_is_answered_no_round_trip() {
     let challenge = Contents {
@@ -521,7 +523,7 @@ fn above_the_first_burst_the_pacer_says_when() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 60);
     script.ack(at(100), &[0..=59]);
-    // 88,000 bytes of window, twice in a round trip: 1,760,000 bytes a second in slow start.
+    // Slow start paces the 88,000-byte window twice per RTT, at 1,760,000 bytes per second.
     let rate = script.recovery.snapshot().pacing_rate;
     let srtt = script.recovery.rtt().srtt().unwrap();
     assert_eq!(u128::from(rate), 176_000 * 1_000_000_000 / srtt.as_nanos());
@@ -532,7 +534,7 @@ fn above_the_first_burst_the_pacer_says_when() {
     }
     assert_eq!(sent, 3, "the bucket of a slow path");
     let next = script.recovery.admission(at(100), MTU, DATA);
-    // Two datagrams more are paid for in 1.36 ms.
+    // Credit for two more datagrams accrues in 1.36 ms.
     assert_eq!(
         next,
         Admission::At(at(100) + Duration::from_nanos(1_363_637))
@@ -555,7 +557,7 @@ fn a_round_trip_below_250_microseconds_is_not_paced() {
 
 #[test]
 fn the_first_flights_leave_faster_unless_something_is_lost() {
-    // Windows that the pacer lets go in a round trip.
+    // Returns the pacing rate in windows per RTT.
     let windows = |script: &Script| {
         let snapshot = script.recovery.snapshot();
         (snapshot.pacing_rate / 10 + snapshot.cwnd / 2) / snapshot.cwnd
@@ -618,7 +620,7 @@ fn after_a_long_pause_the_burst_is_the_initial_window() {
         delivered = 1_200 * u64::try_from(count).unwrap();
     }
     let window = script.cwnd();
-    // Half a second is no long pause.
+    // Half a second of idle time does not invalidate the window.
     now += ms(500);
     script.send(now, 1);
     let last = script.recovery.next_number().prev().get();
@@ -630,7 +632,8 @@ fn after_a_long_pause_the_burst_is_the_initial_window() {
         script.send(now, 1);
         burst += 1;
     }
-    // The window is what was delivered in the last round trip; what leaves at once is no more for it.
+    // The window drops to the bytes delivered in the last round trip, but the burst is only an
+    // initial window.
     assert_eq!((burst, script.cwnd()), (13, delivered));
 }
 
@@ -646,7 +649,7 @@ fn a_new_path_starts_anew_and_what_is_in_flight_stays_tracked() {
     );
     assert_eq!(snapshot.packets_in_flight, 10);
     assert_eq!(script.deadline(), Some((at(1_000), Timer::Probe)));
-    // Old packets are repaired, but neither their times nor their losses count for the new path.
+    // Old packets are retransmitted, but their RTTs and losses do not affect the new path.
     script.send(at(10), 1);
     script.ack(at(700), &[3..=5]);
     assert_eq!(script.lost(), [0, 1, 2]);
@@ -698,7 +701,7 @@ fn an_idle_connection_holds_almost_nothing() {
     );
 }
 
-/// A process that was stopped finds old acknowledgements in its socket: their age is no round trip.
+/// A suspended process finds old ACKs in its socket, which would inflate the RTT.
 #[test]
 fn a_process_that_slept_takes_no_sample_of_its_sleep() {
     let mut script = Script::with_rtt(30);
@@ -713,7 +716,7 @@ fn a_process_that_slept_takes_no_sample_of_its_sleep() {
     );
 }
 
-/// The answer in time was lost with the path: what repeats it later tells how long the path was cut.
+/// If an outage drops the first ACK, a later repeat measures the outage instead of the RTT.
 #[test]
 fn an_acknowledgement_older_than_a_probe_timeout_is_no_sample() {
     let pto = Script::with_rtt(30).recovery.pto();
@@ -729,7 +732,8 @@ fn an_acknowledgement_older_than_a_probe_timeout_is_no_sample() {
     }
 }
 
-/// The field of the delay ends at half a second: beyond it, on a path however slow, nobody knows how old it is.
+/// The ACK delay field saturates at half a second. The true delay is then unknown, however long the
+/// RTT is.
 #[test]
 fn a_delay_at_the_end_of_its_field_is_no_sample() {
     let mut script = Script::with_rtt(1_000);

@@ -1,12 +1,13 @@
-//! What was handed to the socket may prove not to have left: the own host refuses it (`connection/mtu/local.rs`), or
-//! has lost its address. Then it counts as never sent, to the last detail.
+//! Rolls back packets that the socket did not send, because they exceed the local MTU
+//! (`connection/mtu/local.rs`) or the host has lost its address. They then count as never sent.
 //!
 //! ```text
-//!   begin_batch   on_sent on_sent on_sent    unsend(from the second on)
-//!   before -----> 1       2       3      ==> before, then 1 again
+//!   begin_batch   on_sent on_sent on_sent    unsend(2)
+//!   checkpoint -> 1       2       3      ==> restore the checkpoint, then replay 1
 //! ```
-//! Of a batch only what little changes is kept from before, and for each packet what it was sent with. The controller
-//! hears of packets when it is sure that they left, before it hears of anything else: it need not take back anything.
+//! Each batch keeps a checkpoint of the little state that sending changes, and the arguments of
+//! each `on_sent`. The controller is notified of packets only once they have definitely been sent,
+//! but before any later event, so it needs no rollback.
 
 use crate::congestion::{Controller, Sent};
 use crate::time::Time;
@@ -21,27 +22,27 @@ use super::sent_packets::Mark;
 use super::usage::Usage;
 use super::{Counts, Pacer, Recovery};
 
-/// Packets that wait to be told to the controller at most: those of one batch, and one more.
+/// The most packets not yet reported to the controller: one batch, plus one.
 const UNTOLD_MAX: usize = 65;
 
-/// The packets of the present batch. Apart from the rest, so that a connection that rests need not keep it.
+/// The rollback state of the current batch. It is boxed so that an idle connection can free it.
 #[derive(Debug, Default)]
 pub(super) struct Untold {
     before: Option<Before>,
     packets: Vec<Left>,
-    /// The pause of which the controller was told last, by its beginning.
+    /// The start of the last idle period that was reported to the controller.
     pause: Option<Time>,
 }
 
 #[cfg(test)]
 impl Untold {
-    /// The beginning of the pause of which the controller was told last.
+    /// Returns the start of the last idle period that was reported to the controller.
     pub(super) fn pause(&self) -> Option<Time> {
         self.pause
     }
 }
 
-/// A packet, and what its `on_sent` was called with.
+/// The controller event of a packet, and the arguments needed to replay its `on_sent`.
 #[derive(Clone, Copy, Debug)]
 struct Left {
     told: Sent,
@@ -49,7 +50,7 @@ struct Left {
     last: bool,
 }
 
-/// What sending a packet changes, as it was before the batch.
+/// The state that sending changes, saved before the first packet of a batch.
 #[derive(Clone, Debug)]
 struct Before {
     sent: Mark,
@@ -65,13 +66,13 @@ struct Before {
 }
 
 impl Recovery {
-    /// The next packets leave together, and those before them have left for good.
+    /// Starts a new batch. Earlier packets can no longer be rolled back.
     pub fn begin_batch(&mut self, now: Time) {
         self.tell_sent();
         self.forget_old_losses(now);
     }
 
-    /// The controller hears of what has left.
+    /// Reports the pending packets to the controller and discards the checkpoint.
     pub(super) fn tell_sent(&mut self) {
         let Some(untold) = &mut self.untold else {
             return;
@@ -82,7 +83,7 @@ impl Recovery {
         }
     }
 
-    /// A packet is about to be noted: everything is kept as it is before the first one of a batch.
+    /// Saves a checkpoint if the packet about to be recorded is the first of its batch.
     pub(super) fn keep_before(&mut self) {
         let mut untold = self.untold.take().unwrap_or_default();
         if untold.packets.len() >= UNTOLD_MAX {
@@ -96,21 +97,23 @@ impl Recovery {
         self.untold = Some(untold);
     }
 
-    /// The controller is to hear that a pause is over which began at `since`; whether it has not heard yet. A packet that
-    /// did not leave after all has ended the pause for the window.
+    /// Returns true only the first time that it is called for the idle period that began at
+    /// `since`. This restarts the controller only once, even if the packet that ends the period is
+    /// rolled back.
     pub(super) fn is_new_pause(&mut self, since: Time) -> bool {
         let untold = self.untold.get_or_insert_default();
         untold.pause.replace(since) != Some(since)
     }
 
-    /// A packet was noted, and the controller is to hear of it.
+    /// Queues the controller event of a sent packet until its batch is committed.
     pub(super) fn tell_later(&mut self, told: Sent, imm: bool, last: bool) {
         let untold = self.untold.get_or_insert_default();
         untold.packets.push(Left { told, imm, last });
     }
 
-    /// The packets from `from` on have not left after all, and nothing was sent after them: they are unsaid,
-    /// and their contents are found among the lost ones. Only packets sent since [`Recovery::begin_batch`] can be.
+    /// Rolls back packet `from` and all later ones, which the socket did not send, and adds their
+    /// contents to `out.lost`. Only packets sent since [`Recovery::begin_batch`] can be rolled
+    /// back.
     pub fn unsend(&mut self, from: PacketNumber, out: &mut Outcome) {
         if from >= self.next_number() {
             return;

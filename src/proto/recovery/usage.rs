@@ -1,29 +1,30 @@
-//! Is the window used? Only a window that was full may grow, and only as much as was delivered in a round
-//! trip may be trusted after a pause (RFC 9002 s7.8, RFC 7661 s4).
+//! Tracks how much of the congestion window is used. The window may grow only if it was full, and
+//! after an idle period it is limited to the bytes delivered in one round trip (RFC 9002 s7.8, RFC
+//! 7661 s4).
 //!
-//! Everything is noted by packet number, when packets leave: once their acknowledgements come, every
-//! window looks wide.
+//! A full window is recorded by packet number at send time, because it no longer looks full when
+//! the ACKs arrive.
 
 use serde::{Deserialize, Serialize};
 
 use crate::wire::PacketNumber;
 
-/// How the sender uses its window, round by round.
+/// The sender's use of its window in recent round trips.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Usage {
-    /// The newest packet in flight when the window was full last. Packets above were sent with room to
-    /// spare: their arrival does not show that a wider window would have been used.
+    /// The last packet that filled the window. ACKs of later packets do not show that a larger
+    /// window would have been used.
     full_through: Option<PacketNumber>,
-    /// The first packet sent in the present round trip: its acknowledgement begins the next.
+    /// The first packet sent in the current round trip. Its ACK starts the next one.
     round_from: PacketNumber,
-    /// Bytes delivered when the present round trip began.
+    /// Total bytes delivered when the current round trip began.
     round_began: u64,
-    /// Bytes delivered in the one before.
+    /// Bytes delivered in the previous round trip.
     last_round: u64,
 }
 
 impl Usage {
-    /// On a new path, whose first packet is `first`.
+    /// Creates the state for a new path whose first packet number is `first`.
     pub(super) fn new(first: PacketNumber) -> Self {
         Usage {
             full_through: None,
@@ -33,13 +34,13 @@ impl Usage {
         }
     }
 
-    /// A packet left and filled the window.
+    /// Records that sending packet `number` filled the window.
     pub(super) fn on_full(&mut self, number: PacketNumber) {
         self.full_through = Some(number);
     }
 
-    /// `largest` was acknowledged, `before` bytes having been delivered before; the next packet to be sent
-    /// is `next`.
+    /// Starts a new round trip if the acknowledged packet `largest` ends the current one. `next` is
+    /// the next packet number, and `before` is the total bytes delivered before this ACK.
     pub(super) fn on_acked(&mut self, largest: PacketNumber, next: PacketNumber, before: u64) {
         if largest >= self.round_from {
             self.last_round = before - self.round_began;
@@ -48,12 +49,13 @@ impl Usage {
         }
     }
 
-    /// Whether the window was full at some time since this packet was sent.
+    /// Returns whether the window has been full at any time since this packet was sent.
     pub(super) fn was_full_since(&self, number: PacketNumber) -> bool {
         Some(number) <= self.full_through
     }
 
-    /// Bytes delivered in a round trip lately, of `delivered` in all.
+    /// Returns the bytes delivered in the current or the previous round trip, whichever is more.
+    /// `delivered` is the total so far.
     pub(super) fn busy_round(&self, delivered: u64) -> u64 {
         self.last_round.max(delivered - self.round_began)
     }
@@ -79,17 +81,17 @@ mod tests {
     #[test]
     fn a_busy_round_is_what_was_delivered_in_one_round_trip() {
         let mut usage = Usage::new(number(0));
-        // Ten packets of 1,000 bytes in one flight, acknowledged two by two.
+        // One flight of ten 1,000-byte packets is acknowledged in pairs.
         for pair in 0..5 {
             usage.on_acked(number(pair * 2 + 1), number(10), pair * 2_000);
         }
         assert_eq!(usage.busy_round(10_000), 10_000);
-        // Three more in the next round trip, acknowledged one by one: the last full round still counts.
+        // The next round has only three packets, so the previous round still sets the result.
         for n in 10..13 {
             usage.on_acked(number(n), number(13), n * 1_000);
             assert_eq!(usage.busy_round((n + 1) * 1_000), 10_000);
         }
-        // After another such round it no longer does.
+        // After a second small round, the large one is forgotten.
         for n in 13..16 {
             usage.on_acked(number(n), number(16), n * 1_000);
         }

@@ -1,4 +1,4 @@
-//! Each pitfall of delivery-rate sampling, by the name of what it prevents.
+//! Tests for the known pitfalls of delivery rate sampling.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// A sampler and the packets that it was told of.
+/// A sampler and the delivery state of every packet sent.
 #[derive(Default)]
 struct Flow {
     delivery: Delivery,
@@ -31,12 +31,12 @@ impl Flow {
         }
     }
 
-    /// Everything that waited has left.
+    /// Reports that sending has stopped because of `limit`.
     fn drained(&mut self, now: Time, limit: Limit) {
         self.delivery.on_drained(limit, Some(now));
     }
 
-    /// One acknowledgement for these packets.
+    /// Acknowledges `packets` with a single ACK and returns its sample.
     fn ack(&mut self, now: Time, packets: std::ops::RangeInclusive<usize>) -> RateSample {
         let newest = *packets.end();
         for _ in packets {
@@ -69,7 +69,7 @@ fn the_bytes_of_the_first_acknowledgement_count() {
 
 #[test]
 fn the_longer_of_sending_and_acknowledging_is_the_time_it_took() {
-    // Sent over 27 ms, and the acknowledgements come compressed: the rate is that of sending.
+    // Ten packets are sent over 27 ms, but their ACKs arrive compressed into 1 ms.
     let mut flow = Flow::default();
     for n in 0..10 {
         flow.send(at(3 * n), 1);
@@ -78,9 +78,9 @@ fn the_longer_of_sending_and_acknowledging_is_the_time_it_took() {
     let first = flow.ack(at(40), 0..=0);
     assert_eq!(first.interval, ms(40));
     let rest = flow.ack(at(41), 1..=9);
-    // Packet 9 left when nothing was delivered: all ten count, over its own 41 - 0 ms.
+    // Packet 9 was sent before any delivery, so its sample covers all ten packets over 41 ms.
     assert_eq!((rest.delivered, rest.interval), (10_000, ms(41)));
-    // The second flight leaves over 30 ms, and is acknowledged at once.
+    // The second flight is sent over 30 ms, and one ACK covers nearly all of it.
     for n in 0..=10 {
         flow.send(at(41 + 3 * n), 1);
         flow.drained(at(41 + 3 * n), Limit::Pacing);
@@ -143,7 +143,7 @@ fn three_packets_and_nothing_else_are_limited_by_the_application() {
 fn what_waits_for_the_pacer_is_not_limited_by_the_application() {
     let mut flow = Flow::default();
     let mut limited = Vec::new();
-    // A packet each 5 ms, as the pacer wants; a round trip of 20 ms; data always waits.
+    // The pacer allows a packet every 5 ms, the RTT is 20 ms, and data is always queued.
     for n in 0..40_u64 {
         let now = at(5 * n);
         if n >= 4 {
@@ -167,11 +167,11 @@ fn data_that_comes_before_the_pacer_is_ready_leaves_no_gap() {
     flow.ack(at(20), 0..=9);
     flow.drained(at(20), Limit::Pacing);
     flow.send(at(20), 2);
-    // The application is behind for a moment, but the pacer allows nothing before 25 ms.
+    // The application briefly runs out of data, but writes again by the pacer's 25 ms deadline.
     flow.delivery.on_drained(Limit::Application, Some(at(25)));
     flow.send(at(25), 1);
     assert!(!flow.sent.last().unwrap().app_limited);
-    // This time it comes too late.
+    // This time the application writes after the pacer's deadline.
     flow.delivery.on_drained(Limit::Application, Some(at(30)));
     flow.send(at(31), 1);
     assert!(flow.sent.last().unwrap().app_limited);
@@ -183,7 +183,7 @@ fn a_full_window_is_no_gap_even_if_nothing_else_waits() {
     flow.send(at(0), 10);
     flow.delivery.on_drained(Limit::Application, None);
     flow.ack(at(20), 0..=0);
-    // At the same moment the application sends on.
+    // The application sends more as soon as the ACK opens the window.
     flow.send(at(20), 1);
     assert!(!flow.sent[10].app_limited);
 }
@@ -205,7 +205,7 @@ fn a_gap_is_over_once_something_sent_after_it_arrived() {
     let mut flow = Flow::default();
     flow.send(at(0), 4);
     flow.drained(at(0), Limit::Application);
-    // The gap: from 0 to 10 ms, with four packets in flight.
+    // The application is idle from 0 to 10 ms, with four packets in flight.
     flow.send(at(10), 4);
     flow.drained(at(10), Limit::Cwnd);
     flow.ack(at(20), 0..=3);
@@ -225,7 +225,8 @@ fn a_loss_before_the_gap_does_not_make_it_longer() {
     flow.drained(at(0), Limit::Application);
     flow.send(at(10), 4);
     flow.drained(at(10), Limit::Cwnd);
-    // Nine of the ten before the gap never arrive: bytes delivered alone would tell its end much too late.
+    // Nine of the ten packets before the gap are lost. Counting delivered bytes would detect the
+    // end of the gap much too late.
     (0..9).for_each(|_| flow.lose());
     flow.ack(at(20), 9..=9);
     flow.ack(at(30), 10..=10);
@@ -247,8 +248,8 @@ fn the_time_of_nothing_in_flight_is_no_time_of_delivery() {
 
 #[test]
 fn a_slow_paced_flow_with_nothing_in_flight_at_times_keeps_its_rate() {
-    // A packet each 50 ms over a round trip of 20 ms: 20,000 bytes a second. To begin anew with each packet
-    // would measure 50,000.
+    // One packet every 50 ms with an RTT of 20 ms is 20,000 bytes per second. Restarting the
+    // interval at each packet would measure 50,000.
     let mut flow = Flow::default();
     for n in 0..20_u64 {
         let index = usize::try_from(n).unwrap();
@@ -292,7 +293,7 @@ fn a_late_old_packet_does_not_turn_the_clock_of_sending_back() {
 #[test]
 fn after_ten_terabytes_a_sample_is_as_right_as_the_first() {
     let mut delivery = Delivery::default();
-    // A gigabyte and a half each ten milliseconds, a hundredth of it lost, for ten terabytes.
+    // Send 1.5 GB every 10 ms with 1% loss, for more than 10 TB in total.
     let size = 1_500_000_000;
     let mut sample = RateSample::default();
     for step in 0..7_000 {

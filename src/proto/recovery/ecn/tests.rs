@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A sender, a path that does something with marks, and a receiver that counts.
+/// A sender's validation state and the ECN counts of its receiver.
 struct Pair {
     ecn: EcnValidation,
     next: u64,
@@ -14,7 +14,7 @@ impl Pair {
         Self::counting_from(0)
     }
 
-    /// A connection so old that the receiver's counters stand at `start`, as the sender knows.
+    /// Creates a connection on which both sides already have ECT(0) and CE counts of `start`.
     fn counting_from(start: u32) -> Self {
         let mut ecn = EcnValidation {
             counted: counts(start, 0, start),
@@ -28,7 +28,7 @@ impl Pair {
         }
     }
 
-    /// Sends a packet, marked if that is wanted.
+    /// Sends a packet, which is marked if validation allows it.
     fn send(&mut self) -> PacketNumber {
         let number = PacketNumber::new(self.next);
         self.next += 1;
@@ -47,7 +47,7 @@ impl Pair {
         self.ecn.on_marked_lost(number, next);
     }
 
-    /// An acknowledgement of `newly` marked packets, with the counts as they are.
+    /// Acknowledges `newly` marked packets with the receiver's current counts.
     fn ack(&mut self, newly: u64, is_newest: bool) -> u64 {
         let report = EcnReport {
             counts: Some(self.counts),
@@ -58,7 +58,7 @@ impl Pair {
         self.ecn.on_ack(&report)
     }
 
-    /// Sends and acknowledges packets of which `ce` meet congestion.
+    /// Sends and acknowledges `packets` packets, of which `ce` arrive CE-marked.
     fn pass(&mut self, packets: u32, ce: u32) -> u64 {
         for _ in 0..packets {
             assert!(self.ecn.may_mark());
@@ -140,7 +140,7 @@ fn a_block_without_counts_says_that_nothing_marked_came() {
     assert_eq!(pair.ecn.state(), EcnState::Failed);
 }
 
-/// Its marks are answered until that is sure.
+/// CE marks still count as congestion until validation fails.
 #[test]
 fn a_path_that_marks_everything_is_found_out_by_ten_and_not_by_nine() {
     let mut pair = Pair::new();
@@ -188,7 +188,7 @@ fn counts_that_go_back_or_beyond_what_was_sent_are_not_believed() {
     }
 }
 
-/// quic-go #4088, neqo #2741: what a healthy path does, and must not fail for.
+/// A reordered ACK must not fail validation on a healthy path (quic-go #4088, neqo #2741).
 #[test]
 fn an_old_acknowledgement_proves_nothing() {
     let mut pair = Pair::new();
@@ -198,7 +198,7 @@ fn an_old_acknowledgement_proves_nothing() {
     pair.send();
     pair.counts.ect0 += 1;
     assert_eq!(pair.ack(1, true), 0);
-    // One from before arrives behind it, and names a packet that the newer one had no room for.
+    // An older ACK arrives late, and covers a packet that did not fit in the newer ACK's ranges.
     pair.counts = old;
     assert_eq!(pair.ack(1, false), 0);
     assert_eq!(pair.ecn.state(), EcnState::Capable);
@@ -210,12 +210,13 @@ fn an_acknowledgement_of_unmarked_packets_alone_proves_nothing() {
     for _ in 0..12 {
         pair.send();
     }
-    // The ten marked ones are under way, the eleventh has overtaken them.
+    // The ten marked packets are still in flight, and the unmarked eleventh arrives first.
     assert_eq!(pair.ack(0, true), 0);
     assert_eq!(pair.ecn.state(), EcnState::Testing);
 }
 
-/// All ten were overtaken by unmarked packets, so no acknowledgement of them was the newest.
+/// Unmarked packets arrive before all ten test packets, so no ACK of a test packet raises the
+/// largest acknowledged number.
 #[test]
 fn a_test_without_a_result_is_repeated() {
     let mut pair = Pair::new();
@@ -226,7 +227,7 @@ fn a_test_without_a_result_is_repeated() {
     pair.counts.ect0 = 10;
     assert_eq!(pair.ack(10, false), 0);
     assert_eq!(pair.ecn.state(), EcnState::Testing);
-    // Their counts come with the first of the next test.
+    // The counts for those ten arrive with the first ACK of the next test.
     assert_eq!(pair.pass(1, 0), 0);
     assert_eq!(pair.ecn.state(), EcnState::Capable);
 }
@@ -248,7 +249,8 @@ fn a_packet_that_was_given_up_for_lost_may_be_counted() {
     let lost = pair.send();
     pair.send();
     pair.lose(lost);
-    // It arrived, but nobody remembers it: the counts know of more than is newly acknowledged.
+    // The packet arrived but is no longer tracked, so the counts exceed the newly acknowledged
+    // packets.
     pair.counts.ect0 = 2;
     assert_eq!(pair.ack(1, true), 0);
     assert_eq!(pair.ecn.state(), EcnState::Capable);
@@ -264,7 +266,7 @@ fn a_path_that_drops_marked_packets_is_found_out_by_ten_and_not_by_nine() {
     assert_eq!(pair.ecn.state(), EcnState::Testing);
     pair.lose(sent[9]);
     assert_eq!(pair.ecn.state(), EcnState::Failed);
-    // A late arrival does not bring the trust back: the path was slower than any round trip.
+    // A late ACK does not re-enable ECN, because the packet took far longer than an RTT.
     pair.counts.ect0 = 1;
     assert_eq!(pair.ack(1, true), 0);
     assert_eq!(pair.ecn.state(), EcnState::Failed);
@@ -281,7 +283,7 @@ fn a_blackout_puts_a_trusted_path_on_test_again_and_takes_nothing_away() {
     assert_eq!(pair.ecn.state(), EcnState::Testing);
     assert_eq!(pair.pass(1, 0), 0);
     assert_eq!(pair.ecn.state(), EcnState::Capable);
-    // But if what is marked is still lost afterwards, it is the mark.
+    // Validation does fail if the packets of the repeated test are lost too.
     let cut: Vec<_> = (0..20).map(|_| pair.send()).collect();
     for number in cut {
         pair.lose(number);
@@ -302,7 +304,7 @@ fn a_new_path_is_tested_whatever_the_old_one_did() {
     pair.counts.ect1 = 1;
     pair.ack(1, true);
     assert_eq!(pair.ecn.state(), EcnState::Failed);
-    // The second one arrives, changed as well, and is reported while nothing is marked.
+    // The second packet is also changed to ECT(1), and is reported while marking is off.
     pair.counts.ect1 = 2;
     pair.ack(1, true);
     let next = pair.next();
@@ -322,7 +324,7 @@ fn counters_wrap() {
     assert_eq!(pair.ecn.ce(), 14);
 }
 
-/// A box that begins to mark everything in mid-transfer, however little is sent.
+/// Models a middlebox that starts marking every packet mid-transfer, at any sending rate.
 #[test]
 fn marks_that_no_window_ends_are_given_up() {
     let mut pair = Pair::new();
@@ -337,7 +339,8 @@ fn marks_that_no_window_ends_are_given_up() {
     assert_eq!(pair.ecn.state(), EcnState::Failed);
 }
 
-/// As long as the window still shrinks, or some packets come without a mark, marks mean congestion.
+/// CE marks mean congestion as long as the window can still shrink or some packets arrive without
+/// CE.
 #[test]
 fn marks_that_a_smaller_window_may_end_are_answered() {
     let mut pair = Pair::new();
@@ -353,7 +356,7 @@ fn marks_that_a_smaller_window_may_end_are_answered() {
     }
 }
 
-/// What a peer and a path may do, in any order.
+/// An event that the sender, the peer or the path can cause at any time.
 #[derive(Clone, Debug)]
 enum Op {
     Send,
@@ -382,7 +385,8 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    /// Hostile counts: never more congestion than marked packets, and never a mark on a path that failed.
+    /// Arbitrary counts never yield more CE marks than marked packets sent, and a failed path is
+    /// never marked.
     #[test]
     fn no_counts_make_more_congestion_than_there_were_marks(
         ops in proptest::collection::vec(op(), 0..200)

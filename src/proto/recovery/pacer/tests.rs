@@ -11,7 +11,7 @@ fn paced(mtu: u16, rate: u64) -> Pacer {
     pacer
 }
 
-/// Sends all that may leave at `now`; how many bytes that was, and when the next may leave.
+/// Sends everything allowed at `now`. Returns the bytes sent and the next send time.
 fn burst(pacer: &mut Pacer, now: Time, size: u16) -> (u64, Time) {
     let mut bytes = 0;
     loop {
@@ -31,7 +31,7 @@ fn without_a_rate_everything_leaves_at_once() {
         assert_eq!(pacer.ready_at(Time::ZERO, 1_200, ALL), None);
         pacer.on_sent(Time::ZERO, 1_200, false);
     }
-    // What left before there was a rate is not owed, but it was the first burst.
+    // Unpaced packets incur no debt, but they have used up the first burst.
     pacer.set_rate(Time::ZERO, 1_200_000);
     assert_eq!(
         pacer.ready_at(Time::ZERO, 1_200, ALL),
@@ -49,7 +49,7 @@ fn the_first_burst_is_an_initial_window() {
 
 #[test]
 fn bucket_and_quantum_follow_the_rate() {
-    // (mtu, rate, capacity, quantum), bytes
+    // Each row is (mtu, rate, capacity, quantum), with sizes in bytes.
     let table = [
         (1_200, 0, 3_600, 2_400),
         (1_200, 1_000, 3_600, 2_400),
@@ -91,8 +91,8 @@ fn below_100_mbit_a_quantum_has_at_most_eight_datagrams() {
     }
 }
 
-/// Behind a router that limits a rate the tail of a longer burst is lost: at the beginning, after a pause, after a
-/// wake-up that came late.
+/// A rate-limiting router drops the tail of a longer burst, so the limit must hold at the start,
+/// after a pause and after a late wakeup.
 #[test]
 fn a_short_burst_is_the_most_that_ever_leaves_back_to_back() {
     for rate in [1_000_000, 12_500_000, 125_000_000] {
@@ -115,7 +115,7 @@ fn a_short_burst_is_the_most_that_ever_leaves_back_to_back() {
     }
 }
 
-/// Sends all that may leave, and goes on waiting for the pacer; bytes, and when the next may leave.
+/// Like `burst`, but then reports that more data is waiting for the pacer.
 fn drain(pacer: &mut Pacer, now: Time) -> (u64, Time) {
     let sent = burst(pacer, now, 1_472);
     pacer.on_drained(true);
@@ -147,11 +147,11 @@ fn what_waits_for_anything_but_the_pacer_earns_no_more_than_the_bucket_holds() {
     let rate = 12_500_000;
     let mut pacer = paced(1_472, rate);
     let (_, next) = drain(&mut pacer, Time::ZERO);
-    // The window is full: time goes by that no wake-up could have used.
+    // The window is full, so the time that passes is not a late wakeup.
     pacer.on_drained(false);
     let (bytes, _) = burst(&mut pacer, next + Duration::from_millis(500), 1_472);
     assert!(bytes <= pacer.capacity(), "{bytes}");
-    // Nor does a wake-up keep for later what it did not spend.
+    // Credit that a late wakeup did not spend is not kept either.
     let (_, next) = drain(&mut pacer, Time::from_millis(1_000));
     let late = next + Duration::from_millis(500);
     pacer.on_sent(late, 1_472, false);
@@ -190,8 +190,8 @@ fn short_bursts_cost_no_rate_where_the_timer_is_in_time() {
     }
 }
 
-/// A program that looks at its timers every millisecond, too late each time, loses nothing up to the rate at
-/// which two milliseconds fill the bucket.
+/// Polling timers once a millisecond loses no throughput, up to the rate at which two milliseconds
+/// fill the largest bucket.
 #[test]
 fn a_clock_of_whole_milliseconds_costs_no_rate_up_to_a_gigabit() {
     for rate in [100_000, 1_250_000, 12_500_000, 125_000_000] {
@@ -211,7 +211,7 @@ fn a_clock_of_whole_milliseconds_costs_no_rate_up_to_a_gigabit() {
 
 #[test]
 fn waits_of_fractions_of_a_nanosecond_are_not_lost() {
-    // Three bytes in a nanosecond: no packet's time is a whole number of them.
+    // At three bytes per nanosecond, no packet takes a whole number of nanoseconds.
     let mut pacer = paced(1_472, 3_000_000_000);
     let (_, mut at) = burst(&mut pacer, Time::ZERO, 1_472);
     let (began, mut bytes) = (at, 0);
@@ -332,7 +332,7 @@ fn the_long_run_rate_is_right_whatever_the_rate_and_however_late_the_timer() {
                 let began = at;
                 let mut bytes = 0;
                 for _ in 0..2_000 {
-                    // Later, but within what the bucket holds beyond a quantum.
+                    // Wake late, but by less than the time that the bucket holds beyond a quantum.
                     let slack = (pacer.capacity() - pacer.quantum()) * 1_000_000_000 / rate;
                     let now = at + Duration::from_nanos(slack * late_percent / 100);
                     let (sent, next) = burst(&mut pacer, now, mtu);
@@ -370,15 +370,15 @@ fn extreme_figures_do_not_overflow() {
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// Time passes, nanoseconds.
+    /// Advances time by this many nanoseconds.
     Pass(u64),
-    /// To the moment that the pacer named.
+    /// Advances time to the pacer's deadline.
     Wake,
-    /// A packet that asks.
+    /// Sends a packet if the pacer allows it.
     Send(u16, bool),
-    /// A packet that does not.
+    /// Sends a packet that bypasses the pacer.
     Force(u16),
-    /// Another rate.
+    /// Changes the pacing rate.
     Rate(u64),
 }
 
@@ -395,7 +395,8 @@ fn op() -> impl Strategy<Value = Op> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// The twin is a bucket without any quantum: how far the sender is ahead of the rate.
+    /// The reference model is a bucket without quanta, which tracks how far the sender is ahead of
+    /// the rate.
     #[test]
     fn the_sender_is_never_ahead_by_more_than_the_bucket(ops in prop::collection::vec(op(), 1..400)) {
         let mut pacer = paced(1_472, 5_000_000);
@@ -442,7 +443,8 @@ proptest! {
     }
 }
 
-/// picoquic #1548: each packet was charged as a full one, so that a flow of short ones kept a tenth of its rate.
+/// picoquic #1548 charged every packet as a full one, so a flow of short packets got a tenth of its
+/// rate.
 #[test]
 fn short_packets_pay_for_their_own_bytes_only() {
     let rate = 1_000_000;

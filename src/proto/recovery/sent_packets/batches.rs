@@ -1,8 +1,8 @@
-//! What the sender knew when its packets left, kept once for all that left together.
+//! Stores the delivery state once per batch of sent packets.
 //!
-//! Packets of one burst share it: they left at the same time, with the same acknowledged before them
-//! (draft-ietf-ccwg-bbr, "Offload Mechanisms"). So a packet costs the four bytes of an index, and a path
-//! with a hundred thousand packets in flight some thousands of snapshots.
+//! The packets of a burst have the same send time and delivered count (draft-ietf-ccwg-bbr,
+//! "Offload Mechanisms"). Each therefore needs only a four-byte index, and 100,000 packets in
+//! flight need only a few thousand snapshots.
 
 use std::collections::VecDeque;
 
@@ -11,30 +11,32 @@ use serde::{Deserialize, Serialize};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::time::Time;
 
-/// Snapshots whose memory an empty ring keeps until a rest: those of a window on one machine in batches of 16 KiB.
+/// The capacity that an empty ring keeps until the connection is idle. It covers a loopback window
+/// in batches of 16 KiB.
 pub(super) const BATCHES_KEPT: usize = 64;
 
-/// What the sender knew when a batch left (draft-ietf-ccwg-bbr, "Per-packet (P) state").
+/// The delivery state when a batch was sent (draft-ietf-ccwg-bbr, "Per-packet (P) state").
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// When the batch left.
+    /// When the batch was sent.
     pub sent_at: Time,
-    /// Bytes delivered until then.
+    /// Total bytes delivered by then.
     pub delivered: u64,
-    /// When the last of them were reported.
+    /// When `delivered` was last updated.
     pub delivered_at: Time,
-    /// When the newest of them had been sent.
+    /// When the newest acknowledged packet was sent.
     pub first_sent_at: Time,
-    /// Bytes declared lost until then.
+    /// Total bytes declared lost by then.
     pub lost: u64,
-    /// Bytes in flight once it had left, it included.
+    /// Bytes in flight just after the batch was sent, including the batch.
     pub tx_in_flight: u64,
-    /// The application had left the path unused a short while ago.
+    /// Whether the sender was application-limited.
     pub app_limited: bool,
 }
 
 impl Snapshot {
-    /// Whether a packet with this snapshot left together with those before it.
+    /// Returns whether this snapshot equals `newest` except for the bytes in flight, so that both
+    /// can share a batch.
     fn joins(&self, newest: &Snapshot) -> bool {
         let Snapshot { tx_in_flight, .. } = *newest;
         Snapshot {
@@ -44,7 +46,7 @@ impl Snapshot {
     }
 }
 
-/// Where the snapshots end, and the newest of them.
+/// A checkpoint of [`Batches`], for rolling back packets that were not sent.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::recovery) struct Mark {
     end: u32,
@@ -56,14 +58,14 @@ pub(in crate::recovery) struct Mark {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Batches {
     ring: VecDeque<Snapshot>,
-    /// The index of `ring[0]`, counted from the first batch on; wraps around.
+    /// The wrapping batch index of `ring[0]`.
     first: u32,
-    /// Bytes that left with the newest.
+    /// The size of the newest batch in bytes.
     bytes: usize,
 }
 
 impl Batches {
-    /// Notes that a packet of `size` bytes left; the index of its snapshot.
+    /// Records a sent packet of `size` bytes and returns the index of its snapshot.
     pub(super) fn push(&mut self, snapshot: &Snapshot, size: u16) -> u32 {
         let size = usize::from(size);
         match self.ring.back_mut() {
@@ -81,13 +83,13 @@ impl Batches {
         self.first.wrapping_add(newest)
     }
 
-    /// The snapshot of a tracked packet.
+    /// Returns the snapshot of a tracked packet's batch.
     pub(super) fn get(&self, batch: u32) -> &Snapshot {
         let index = usize::try_from(batch.wrapping_sub(self.first)).unwrap_or(usize::MAX);
         &self.ring[index]
     }
 
-    /// The present end.
+    /// Returns a checkpoint of the current state.
     pub(super) fn mark(&self) -> Mark {
         Mark {
             end: self.end(),
@@ -96,7 +98,7 @@ impl Batches {
         }
     }
 
-    /// What was added since the mark is gone, and the newest before it is what it was then.
+    /// Removes the batches added since `mark`, and restores the one that was newest then.
     pub(super) fn restore(&mut self, mark: Mark) {
         while self.end() != mark.end && self.ring.pop_back().is_some() {}
         if let (Some(newest), Some(was)) = (self.ring.back_mut(), mark.newest) {
@@ -105,14 +107,14 @@ impl Batches {
         self.bytes = mark.bytes;
     }
 
-    /// One past the index of the newest.
+    /// Returns one past the index of the newest batch.
     fn end(&self) -> u32 {
         let len =
             u32::try_from(self.ring.len()).expect("fewer batches are in flight than a u32 counts");
         self.first.wrapping_add(len)
     }
 
-    /// Nothing older than `batch` is tracked any more.
+    /// Drops the snapshots older than `batch`.
     pub(super) fn forget_before(&mut self, batch: u32) {
         while self.first != batch {
             let forgotten = self.ring.pop_front();
@@ -121,7 +123,7 @@ impl Batches {
         }
     }
 
-    /// Nothing is tracked any more.
+    /// Drops all snapshots, keeping capacity for at most [`BATCHES_KEPT`].
     pub(super) fn clear(&mut self) {
         self.ring.clear();
         if self.ring.capacity() > BATCHES_KEPT {
@@ -129,12 +131,12 @@ impl Batches {
         }
     }
 
-    /// Bytes of memory held.
+    /// Returns the bytes of heap memory held.
     pub(super) fn memory(&self) -> usize {
         self.ring.capacity() * size_of::<Snapshot>()
     }
 
-    /// Gives all memory back.
+    /// Frees all memory.
     pub(super) fn release(&mut self) {
         self.ring = VecDeque::new();
     }

@@ -7,14 +7,14 @@ use proptest::prelude::*;
 use super::batches::BATCHES_KEPT;
 use super::*;
 
-/// Bytes that an empty ring may hold.
+/// The bytes of memory that an empty ring may hold.
 const KEPT: usize = SLOTS_KEPT * 24 + BATCHES_KEPT * 56;
 
 fn number(number: u64) -> PacketNumber {
     PacketNumber::new(number)
 }
 
-/// A packet whose contents follow from its number, so that a mix-up shows.
+/// Returns a packet whose contents derive from its number, so that mix-ups are detected.
 fn packet(n: u64) -> SentPacket {
     let start = Offset::new(n * 100_000);
     let probe = n % 7 == 3;
@@ -35,7 +35,7 @@ fn packet(n: u64) -> SentPacket {
     }
 }
 
-/// What was known when a packet left at this time, milliseconds.
+/// Returns a snapshot with a send time of `millis` milliseconds.
 fn sent_at(millis: u64) -> Snapshot {
     Snapshot {
         sent_at: Time::from_millis(millis),
@@ -175,7 +175,7 @@ fn a_number_out_of_order_is_refused() {
     SentPackets::new(number(5)).push(&packet(6), &sent_at(0));
 }
 
-/// Steps from slot to slot that an acknowledgement of `0..=high` would take.
+/// Returns how many slots an ACK of `0..=high` would visit.
 fn steps(sent: &SentPackets, high: usize) -> usize {
     let mut steps = 0;
     let mut next = high + 1;
@@ -200,7 +200,7 @@ fn a_repeated_range_is_crossed_in_one_step() {
 
 #[test]
 fn hostile_ranges_soon_cost_nothing() {
-    // Packet 0 keeps all slots alive; then old, shrinking ranges arrive again and again.
+    // Packet 0 keeps all slots alive, while duplicate ACKs repeat ever shorter ranges.
     let mut sent = ring_of(0, 10_001);
     acknowledge(&mut sent, 1..=10_000);
     let mut total = 0;
@@ -237,7 +237,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// The naive twin: a map from each tracked number to when it was declared lost, if it was.
+/// The reference model: a map from each tracked packet number to the time of its loss, if any.
 #[derive(Default)]
 struct Model {
     next: u64,

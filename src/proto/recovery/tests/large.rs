@@ -1,13 +1,13 @@
-//! The end of ten terabytes through one connection, in packets of the largest size: no counter runs over, and
-//! what is measured there is as right as at the beginning.
+//! Tests at scale. Counters and estimates stay correct after ten terabytes, and the cost of an ACK
+//! does not depend on the number of packets in flight.
 
 use super::*;
 
-/// Bytes of a datagram: a few hundred at a time, as on a path of 10 Gbit/s.
+/// The datagram size in bytes, which is near the maximum to keep the test fast.
 const SIZE: u16 = 65_000;
-/// Packets in a flight, each acknowledged a round trip after it left.
+/// Packets per flight. Each flight is acknowledged one RTT after it is sent.
 const FLIGHT: u64 = 40;
-/// What went through in all at the end, and before the test began.
+/// The total bytes delivered by the end of the test. It starts with `BEFORE` already delivered.
 const TOTAL: u64 = 10_000_000_000_000;
 const BEFORE: u64 = 9_700_000_000_000;
 
@@ -41,7 +41,7 @@ fn ten_terabytes_are_counted_like_ten_bytes() {
         now += ms(2);
         let last = recovery.next_number().prev();
         outcome.acked.clear();
-        // The second of each flight of a thousand is lost, and arrives late.
+        // In every thousandth flight, the second packet is acknowledged late.
         let ranges = if first.get() / FLIGHT % 1_000 == 0 {
             vec![first.plus(2)..=last, first..=first]
         } else {
@@ -60,7 +60,7 @@ fn ten_terabytes_are_counted_like_ten_bytes() {
     let flights = (sent - BEFORE) / (FLIGHT * u64::from(SIZE));
     assert!(sent >= TOTAL && recovery.delivery.delivered() == sent);
     assert_eq!(snapshot.packets_sent, flights * FLIGHT);
-    // The first late arrival was thought lost; from then on the path is known to change the order.
+    // Only the first late packet is declared lost. After that, the path is known to reorder.
     assert_eq!(snapshot.packets_lost, 1);
     assert_eq!(snapshot.packets_spurious, snapshot.packets_lost);
     assert_eq!(snapshot.bytes_spurious, snapshot.packets_lost * 65_000);
@@ -74,13 +74,13 @@ fn ten_terabytes_are_counted_like_ten_bytes() {
     println!("{flights} flights, {snapshot:?}");
 }
 
-/// Slots looked at for `acks` acknowledgements of one packet each, in order, with so many in flight; one packet in
-/// `lost` is missing, if any is.
+/// Returns the slots visited and the packets resolved by `acks` single-packet ACKs, with `flight`
+/// packets in flight. If `lost` is set, one packet in that many is dropped.
 fn visits(flight: usize, acks: u64, lost: Option<u64>) -> (u64, u64) {
     let mut script = Script::with_rtt(50);
     script.send(at(0), flight);
     let before = sent_packets::visits();
-    // Newest range first, as a receiver reports them, and no more than 32.
+    // Like a real receiver, report at most 32 ranges, newest first.
     let mut ranges = vec![0..=0_u64];
     for n in 1..=acks {
         script.send(at(50), 1);
@@ -97,8 +97,8 @@ fn visits(flight: usize, acks: u64, lost: Option<u64>) -> (u64, u64) {
     (sent_packets::visits() - before, settled)
 }
 
-/// Work per acknowledgement is proportional to what it newly settles, never to what is in flight: counted in slots of
-/// the ring, so that it holds on every machine.
+/// The work per ACK is proportional to the packets that it resolves, not to those in flight. It is
+/// counted in slot visits, so the result is the same on every machine.
 #[test]
 fn work_follows_what_is_settled_and_not_what_is_in_flight() {
     for lost in [None, Some(64)] {
@@ -107,7 +107,8 @@ fn work_follows_what_is_settled_and_not_what_is_in_flight() {
         assert_eq!(small.1, large.1, "the same happens");
         let ratio = large.0 as f64 / small.0 as f64;
         assert!((0.9..=1.1).contains(&ratio), "{ratio}");
-        // Each is settled, passed by the cursor and dropped once; each range that is repeated costs a step.
+        // Each packet is resolved, passed by the cursor and dropped once. Each repeated range costs
+        // one visit.
         let ranges = if lost.is_some() { 33 } else { 1 };
         assert!(large.0 <= large.1 * (4 + ranges), "{large:?}");
     }

@@ -1,4 +1,4 @@
-//! One flow over a path of fixed delay and unlimited rate that drops what it is told to.
+//! Simulates one flow over a path with a fixed delay, unlimited bandwidth and scripted drops.
 
 use std::collections::VecDeque;
 
@@ -8,11 +8,11 @@ struct Path {
     rtt: Duration,
     now: Time,
     script: Script,
-    /// Packets that will be acknowledged, and when.
+    /// The packets that will be acknowledged, with the arrival time of each ACK.
     on_the_way: VecDeque<(Time, u64)>,
-    /// What the receiver has.
+    /// The ranges of packet numbers that the receiver has seen.
     received: Vec<RangeInclusive<u64>>,
-    /// At most so many bytes in flight, whatever the window says.
+    /// The receive window, which limits the bytes in flight regardless of the congestion window.
     credit: u64,
     bytes_acked: u64,
 }
@@ -32,7 +32,7 @@ impl Path {
         }
     }
 
-    /// Sends and receives up to `until`; `drops` says which packets do not arrive.
+    /// Runs the simulation up to `until`, dropping the packets for which `drops` returns true.
     fn run(&mut self, until: Time, drops: impl Fn(u64) -> bool) {
         loop {
             let wake = self.send(&drops);
@@ -55,7 +55,7 @@ impl Path {
         self.now = until;
     }
 
-    /// Sends what may leave; when the pacer wants to be asked again.
+    /// Sends everything allowed, and returns the pacer's deadline if it is the limit.
     fn send(&mut self, drops: &impl Fn(u64) -> bool) -> Option<Time> {
         loop {
             let flight = self.script.recovery.snapshot().bytes_in_flight;
@@ -79,7 +79,7 @@ impl Path {
         }
     }
 
-    /// One packet has arrived, and its acknowledgement is back.
+    /// Delivers the next packet and processes its ACK.
     fn receive(&mut self) {
         let Some((_, n)) = self.on_the_way.pop_front() else {
             return;
@@ -96,7 +96,8 @@ impl Path {
 
 #[test]
 fn slow_start_doubles_exactly() {
-    // Below the pacing limit every round is one burst, as many whole datagrams as the window holds.
+    // This RTT is too short for pacing, so each round sends the window's whole datagrams in one
+    // burst.
     let rtt = Duration::from_micros(200);
     let mut path = Path::new(rtt);
     let (mut window, mut acked) = (16_000, 0);
@@ -116,21 +117,23 @@ fn paced_slow_start_grows_by_every_byte_acknowledged() {
         path.run(at(100 * round), |_| false);
         assert_eq!(path.script.cwnd(), 16_000 + path.bytes_acked);
     }
-    // Pacing puts a round's packets off by up to half a round trip, so the last doubling is under way.
+    // Pacing delays packets by up to half an RTT, so the last doubling is incomplete.
     assert!(path.script.cwnd() >= 15_000 << 9);
     assert!(path.script.cwnd() <= 16_000 << 10);
 }
 
-/// The mean window of a saw-tooth between W/2 and W, in packets, with one loss in `period` packets:
-/// W^2 * 3/8 packets in W/2 round trips, which is the law of Mathis, 1.2247 / sqrt(p). With `recovery`,
-/// W/2 packets more in the round trip that follows each loss, in which the window does not grow yet.
+/// Returns the theoretical mean window in packets, with one loss every `period` packets.
+///
+/// A sawtooth between W/2 and W sends W^2 * 3/8 packets in W/2 round trips, which gives the Mathis
+/// formula, 1.2247 / sqrt(p). `recovery` adds one round trip of W/2 packets after each loss, in
+/// which the window does not grow.
 fn saw_tooth(period: f64, recovery: bool) -> f64 {
     let flat = if recovery { 0.5 } else { 0.0 };
     let top = (-flat + (flat * flat + 1.5 * period).sqrt()) / 0.75;
     period / (top / 2.0 + 2.0 * flat)
 }
 
-/// The mean number of packets in flight over twenty saw-teeth, after some have passed.
+/// Returns the measured mean packets in flight over twenty sawtooth cycles, after five of warm-up.
 fn mean_window(period: u32, rtt: Duration) -> f64 {
     let drops = |n: u64| n % u64::from(period) == u64::from(period) - 1;
     let cycle = rtt.mul_f64(f64::from(period) / saw_tooth(f64::from(period), true));
@@ -147,8 +150,8 @@ fn the_window_follows_the_law_of_mathis() {
     assert!((saw_tooth(1e4, false) / 122.47 - 1.0).abs() < 1e-3);
     for period in [100, 1_000, 10_000] {
         for rtt in [Duration::from_micros(200), ms(10), ms(200)] {
-            // Where the window is small, the round trip of recovery shows, and that half of an odd
-            // number of datagrams is not a whole number of them.
+            // A small window is visibly affected by the round trip spent in recovery, and by
+            // rounding when an odd number of datagrams is halved.
             let small = period == 100;
             let law = saw_tooth(f64::from(period), small);
             let percent_max = if small { 12.0 } else { 10.0 };
@@ -200,7 +203,7 @@ fn after_a_black_hole_the_flow_goes_on_from_two_datagrams() {
         during.packets_lost, 0,
         "nothing is lost before something later arrives"
     );
-    // A probe gets through: everything before it is lost, over a long time.
+    // A probe gets through and reveals seconds of lost packets, which is persistent congestion.
     path.script.send(path.now, 1);
     let probe = path.script.recovery.next_number().prev().get();
     path.script.send(path.now, 1);

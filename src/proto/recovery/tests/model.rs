@@ -1,5 +1,5 @@
-//! A hostile peer against a naive twin: whatever is acknowledged and whenever it times out, packets and
-//! bytes are conserved, and every packet is told lost at most once and acknowledged at most once.
+//! Compares `Recovery` with a reference model under arbitrary ACKs and timeouts. Packets and bytes
+//! must be conserved, and each packet reported at most once as lost and once as acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ fn op() -> impl Strategy<Value = Op> {
 struct Twin {
     script: Script,
     now: Time,
-    /// State, size, and whether it was sent on the present path.
+    /// Each packet's state and size, and whether it was sent on the current path.
     packets: BTreeMap<u64, (State, u16, bool)>,
 }
 
@@ -119,7 +119,7 @@ impl Twin {
         self.settle();
     }
 
-    /// Applies the outcome to the twin.
+    /// Applies the last outcome to the reference model.
     fn settle(&mut self) {
         for n in self.script.acked() {
             let packet = self.packets.get_mut(&n).unwrap();

@@ -1,9 +1,9 @@
-//! How the window shrinks, when it comes back, and what is never sent.
+//! Tests of window reduction, undo, skipped packet numbers and path changes.
 
 use super::*;
 use crate::limits::BACKOFF_MAX;
 
-/// A flight of `count` packets at 0 ms, of which a window of that size was full.
+/// Returns a script with an RTT of 100 ms that has sent `count` packets at time 0.
 fn flight(count: usize) -> Script {
     let mut script = Script::with_rtt(100);
     script.send(at(0), count);
@@ -22,11 +22,11 @@ fn a_spurious_loss_is_undone_and_widens_the_window_of_reordering() {
         script.recovery.reordering.window(script.recovery.rtt()),
         ms(50)
     );
-    // Three places late is no loss any more.
+    // The packet threshold no longer applies.
     script.send(at(200), 5);
     script.ack(at(300), &[11..=14, 0..=9]);
     assert_eq!(script.lost(), [0; 0]);
-    // Only age makes it one.
+    // Only the time threshold declares the loss.
     let (due, why) = script.deadline().unwrap();
     assert_eq!(why, Timer::Loss);
     script.timeout(due);
@@ -43,7 +43,7 @@ fn one_true_loss_beside_a_spurious_one_keeps_the_reduction() {
     assert_eq!(script.recovery.snapshot().packets_spurious, 1);
 }
 
-/// The queue that dropped a flight is still full when the first repairs arrive.
+/// The queue that dropped a flight is still full when the first retransmissions reach it.
 #[test]
 fn a_repair_that_left_before_the_reduction_was_heard_of_is_lost_to_the_same_congestion() {
     let repair = |n| Contents {
@@ -61,7 +61,7 @@ fn a_repair_that_left_before_the_reduction_was_heard_of_is_lost_to_the_same_cong
             let contents = if is_repair { repair(n) } else { contents(n) };
             script.send_with(at(110 + n), contents, false);
             if n == 25 {
-                // Of what left since the reduction, the first answer.
+                // This is the first ACK of a packet sent since the reduction.
                 script.ack(at(136), &[21..=21]);
             }
         }
@@ -115,10 +115,10 @@ fn it_is_undone_also_when_repairs_alone_seemed_lost() {
 #[test]
 fn while_the_window_shrinks_the_share_of_what_arrives_leaves() {
     let mut script = flight(100);
-    // Packet 0 is lost: half of what arrives may be replaced.
+    // Packet 0 is lost, which starts PRR.
     script.ack(at(100), &[1..=3]);
     assert_eq!(script.lost(), [0]);
-    // A hundred are in flight, and six thousand bytes shall be.
+    // The flight must shrink from a hundred packets to the reduced window.
     let (target, flight) = (script.cwnd(), 100 * u64::from(MTU));
     let (mut sent, mut delivered) = (0, 3 * u64::from(MTU));
     for newest in 4..95 {
@@ -159,11 +159,11 @@ fn after_a_timeout_no_acknowledgement_paces_the_repair() {
     script.ack(at(500), &[10..=10]);
     assert_eq!(script.lost().len(), 10);
     assert!(script.recovery.reduction.is_none());
-    // Of the twelve that were in flight half may be.
+    // The window is half of the twelve packets that were in flight, and one still is.
     assert_eq!(script.recovery.cwnd_room(), 7_200 - 1_200);
 }
 
-/// A recovery that leaves numbers out, with a flight of `count` packets.
+/// Sends `count` packets with skipping enabled, and also returns the numbers that they used.
 fn skipping(count: u64) -> (Recovery, Vec<u64>, Outcome) {
     let mut recovery = Recovery::new(number(0), Congestion::NewReno, Setup::new(MTU));
     recovery.on_handshake_rtt(ms(100));
@@ -225,7 +225,8 @@ fn a_number_that_was_left_out_is_no_packet_that_overtook_another() {
         .windows(2)
         .position(|pair| pair[1] > pair[0] + 1)
         .unwrap();
-    // The packet before the gap is overtaken by two packets, which are three numbers ahead.
+    // Two packets after the gap arrive. They put the missing packet three numbers behind, but only
+    // two packets.
     let arrived: Vec<u64> = sent[..=gap + 2]
         .iter()
         .copied()
@@ -280,7 +281,8 @@ fn something_in_flight_has_a_deadline_after_every_turn_of_losing_and_moving() {
     );
 }
 
-/// A reduction hands out what acknowledgements allow; when the last packet in flight is lost by age, none will come.
+/// PRR is driven by ACKs, and none will arrive once the loss timer removes the last packet in
+/// flight.
 #[test]
 fn a_reduction_ends_when_nothing_is_in_flight() {
     let mut script = flight(10);
@@ -297,7 +299,7 @@ fn a_reduction_ends_when_nothing_is_in_flight() {
     assert_eq!(script.recovery.cwnd_room(), script.cwnd());
 }
 
-/// The peer's port is another one: what went to the old one is no sign of congestion, and leaves again at once.
+/// Packets sent to the peer's old port do not indicate congestion, and are retransmitted at once.
 #[test]
 fn a_rebound_peer_costs_no_window_and_its_packets_leave_again_at_once() {
     let mut script = flight(10);
@@ -316,7 +318,8 @@ fn a_rebound_peer_costs_no_window_and_its_packets_leave_again_at_once() {
     assert_eq!((after.bytes_in_flight, after.pto_count), (0, 0));
     assert_eq!(script.deadline(), None);
     assert_eq!(script.recovery.cwnd_room(), after.cwnd);
-    // A true loss on the new path is answered, and late arrivals of the old one prove nothing of it.
+    // A real loss on the new path reduces the window, and late ACKs from the old path do not undo
+    // that.
     script.send(now, 10);
     script.ack(now + ms(100), &[11..=19]);
     assert_eq!(script.lost(), [10]);
@@ -327,7 +330,8 @@ fn a_rebound_peer_costs_no_window_and_its_packets_leave_again_at_once() {
     assert_eq!(script.cwnd(), reduced);
 }
 
-/// RFC 9000 s9.4: with another address the window starts anew, and what went to the old one leaves at once, too.
+/// A new address resets the window (RFC 9000 s9.4), and packets sent to the old one are
+/// retransmitted at once.
 #[test]
 fn a_peer_that_has_moved_is_sent_again_what_went_to_its_old_address() {
     let mut script = flight(10);

@@ -1,11 +1,11 @@
-//! What a controller is told, field by field.
+//! Checks the events that a `Controller` receives, field by field.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::*;
 use crate::congestion::{AckSample, Cause, Congested, LostPacket, RateSample};
 
-/// Everything that a controller was told.
+/// Every event that a controller has received.
 #[derive(Clone, Debug, Default)]
 struct Told {
     sent: Vec<Sent>,
@@ -13,11 +13,11 @@ struct Told {
     lost: Vec<LostPacket>,
     congested: Vec<Congested>,
     restarts: Vec<(Time, u64)>,
-    /// In which order: 's', 'a', 'l', 'c', 'r'.
+    /// One letter per event, in order: sent, ACK, lost, congested or restart.
     order: String,
 }
 
-/// A controller with a fixed window that writes everything down.
+/// A controller with a fixed window that records its events.
 #[derive(Clone, Debug, Default)]
 struct Spy {
     told: Arc<Mutex<Told>>,
@@ -29,7 +29,7 @@ impl Spy {
         self.told.lock().unwrap()
     }
 
-    /// A script of this controller, with a round trip of 100 ms known.
+    /// Returns a script that uses this controller and has an RTT of 100 ms.
     fn script(&self) -> Script {
         let spy = self.clone();
         let choice = Congestion::custom(move |_| Box::new(spy.clone()));
@@ -299,21 +299,21 @@ fn a_late_arrival_is_delivered_but_tells_no_rate() {
 fn a_window_that_was_not_full_when_packets_left_is_not_limited_however_wide_it_looks_later() {
     let spy = Spy::default();
     let mut script = spy.script();
-    // Nine of ten packets of room: not full.
+    // Nine packets do not fill the window of ten.
     script.send(at(0), 9);
     script.ack(at(100), &[0..=8]);
     assert_eq!(
         (spy.last_ack().cwnd_limited, spy.last_ack().growth),
         (false, 0)
     );
-    // Full; when the acknowledgements come, the window has room for all but one, and it counts all the same.
+    // Ten packets fill it. Every one of their ACKs counts, although the flight drains meanwhile.
     script.send(at(100), 10);
     for n in 9..19 {
         script.ack(at(200), &[n..=n]);
         assert!(spy.last_ack().cwnd_limited, "packet {n}");
         assert_eq!(spy.last_ack().growth, 1_200);
     }
-    // The round after: room again.
+    // The next round does not fill the window.
     script.send(at(200), 3);
     script.ack(at(300), &[19..=21]);
     assert!(!spy.last_ack().cwnd_limited);
@@ -347,7 +347,7 @@ fn what_went_to_a_port_that_is_gone_is_no_loss_to_the_controller() {
     script.recovery.on_rebound(at(100), &mut script.out);
     assert_eq!(script.lost(), (0..10).collect::<Vec<_>>());
     assert_eq!(spy.told().order.len(), before, "not a word");
-    // The gap is the path's, and says nothing of its rate.
+    // The stall during the rebinding must not count as a low delivery rate.
     script.send(at(100), 2);
     script.ack(at(200), &[10..=11]);
     let sample = spy.last_ack();
@@ -380,7 +380,7 @@ fn another_path_may_be_another_algorithms() {
     assert_eq!(name(&script), "undecided");
     script.ack(Time::from_millis(1), &[0..=0]);
     assert_eq!(name(&script), "CUBIC");
-    // From the network of the house into that of the telephone, and back.
+    // Move from a LAN to a cellular network, and back.
     script.recovery.on_new_path(MTU);
     assert_eq!(name(&script), "undecided");
     script.send(Time::from_millis(10), 1);

@@ -1,4 +1,5 @@
-//! A packet that has not left after all has left no trace: two twins, one of which takes packets back.
+//! Checks that `unsend` leaves no trace, by comparing with a second `Recovery` that never sent the
+//! packets.
 
 use aqueduct_testkit::tier;
 use proptest::prelude::*;
@@ -6,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::wire::EcnCounts;
 
-/// What happens before, between and after; the same for both twins.
+/// An operation that is applied to both sides, before and after the rollback.
 #[derive(Clone, Debug)]
 enum Op {
     Pass(u64),
@@ -16,7 +17,7 @@ enum Op {
         marked: bool,
         last: bool,
     },
-    /// The newest numbers but so many are acknowledged, so many of them.
+    /// Acknowledges `len + 1` packets, ending `back` numbers below the newest.
     Ack {
         back: u64,
         len: u64,
@@ -47,7 +48,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// One of the twins.
+/// One of the two compared senders.
 struct Side {
     recovery: Recovery,
     now: Time,
@@ -100,7 +101,7 @@ impl Side {
                     self.marks.ect0 += 1;
                     let counts = Some(self.marks);
                     let ranges = std::iter::once(range);
-                    // A number that was left out is refused, by both in the same way.
+                    // Both sides reject an ACK of a skipped number in the same way.
                     let _ = self
                         .recovery
                         .on_ack(self.now, ranges, ms(1), counts, &mut out);
@@ -164,7 +165,7 @@ proptest! {
         back.recovery.unsend(from, &mut out);
         let returned: Vec<u64> = (from.get()..from.get() + taken).rev().collect();
         prop_assert_eq!(packets(&out.lost), returned, "what they carried comes back");
-        // Only that the pause was long stays known to the controller; it is told once.
+        // A restart from idle is the only controller event that is not rolled back.
         if told_pause(back) == pause {
             prop_assert_eq!(never.state(), back.state());
             for op in &after {
@@ -177,7 +178,8 @@ proptest! {
     }
 }
 
-/// After a long pause the window shrinks once, however often the first packet is refused.
+/// After a long idle period, the window shrinks only once, however often the socket rejects the
+/// first packet.
 #[test]
 fn a_refused_packet_ends_a_pause_once() {
     let mut side = Side::new(&Congestion::NewReno);
