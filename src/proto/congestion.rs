@@ -34,10 +34,11 @@ pub use choice::{Congestion, Custom, Setup};
 pub use cubic::Cubic;
 pub use new_reno::NewReno;
 
-/// Bytes of the initial window, as long as two datagrams fit: thirteen of the smallest size and the PROBE that opens a
-/// connection. With a cookie in each they carry what ten segments of TCP do (RFC 6928 s2).
+/// The initial window in bytes, unless two datagrams are larger. It fits thirteen 1,200-byte
+/// datagrams and the PROBE that opens a connection. Even with a cookie in each, they carry as much
+/// as ten TCP segments (RFC 6928 s2).
 const INITIAL_BYTES: u64 = 16_000;
-/// Datagrams that every window holds (RFC 9002 s7.2).
+/// The minimum window in datagrams (RFC 9002 s7.2).
 const MIN_DATAGRAMS: u64 = 2;
 
 /// A packet that was just sent.

@@ -1,4 +1,4 @@
-//! One of the algorithms, called without a pointer to a table of methods.
+//! An enum of the controllers, so that the built-in ones need no dynamic dispatch.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub enum Algorithm {
     Custom(Box<dyn Controller>),
 }
 
-/// Calls `$call` on whichever controller it is.
+/// Evaluates `$call` with `$controller` bound to the active controller.
 macro_rules! each {
     ($algorithm:expr, $controller:ident => $call:expr) => {
         match $algorithm {
@@ -125,7 +125,7 @@ impl Controller for Algorithm {
     }
 
     fn answers_marks(&self) -> bool {
-        // Marks once sent must be answered, and BBR does not: nothing is marked before the choice.
+        // BBR ignores CE marks, so packets are not sent as ECN-capable until the choice is made.
         if let Algorithm::Auto(_) = self {
             return false;
         }

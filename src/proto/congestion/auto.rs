@@ -1,9 +1,10 @@
-//! CUBIC where the round trip is short, BBR where it is long: decided by the first round trip measured.
+//! Chooses CUBIC or BBR from the first RTT sample of a path.
 //!
-//! Below two milliseconds a path is a machine room or the machine itself. Queues there are as long as the
-//! round trip, clocks are coarse beside it, and a model of both is worth less than the window alone.
+//! An RTT below 2 ms indicates a data center or loopback. There, queuing delay and clock
+//! granularity are as large as the RTT itself, so a window-based controller works better than BBR's
+//! model.
 //!
-//! `recovery/lossy_path.rs` changes to BBR later if a short path proves lossy.
+//! `recovery/lossy_path.rs` switches to BBR later if a low-RTT path proves lossy.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AckSample, Cubic, Setup};
 
-/// The round trip from which on BBR is chosen.
+/// BBR is chosen at or above this RTT.
 const BBR_RTT_MIN: Duration = Duration::from_millis(2);
 
 /// A controller that runs CUBIC until the choice between CUBIC and BBR is made.

@@ -1,41 +1,47 @@
-//! BBR version 3: measures how fast the path delivers and how long it takes when empty, and sends so much
-//! and no more (draft-ietf-ccwg-bbr-06; sections without a number of their own are of that draft).
+//! BBR version 3, which estimates the path's bandwidth and minimum RTT and sends at that rate
+//! (draft-ietf-ccwg-bbr-06). Section numbers in this module and its submodules refer to that draft.
 //!
 //! ```text
-//!                 fills the pipe         queue gone              from time to time
+//!                 pipe is full          queue drained             periodically
 //!   Startup ------------------> Drain ------------> ProbeBW ------------------------> ProbeRTT
 //!                                                    |   ^    <----------------------
 //!                                                    v   |
 //!                                     Down -> Cruise -> Refill -> Up
 //! ```
 //!
-//! The model has a rate and a volume, each on two time scales. Long: `max_bw`, the largest rate of two
-//! cycles, and `inflight_longterm`, what a probe has shown to be too much. Short: what losses since the
-//! last probe have made of them. From these and the smallest round trip follow, with the gains of each
-//! state, the pacing rate and the window (`control`).
+//! The model bounds both the rate and the bytes in flight, on two time scales. The long-term values
+//! are `max_bw`, the highest rate of the last two cycles, and `inflight_longterm`, the flight at
+//! which a probe lost too much. The short-term bounds lower them in response to losses since the
+//! last probe. `control` derives the pacing rate and the window from these, the minimum RTT and the
+//! gains of each state.
 //!
-//! Names of the draft are kept for its variables and in the comments of its functions.
+//! Variables keep the draft's names, and function comments cite its pseudocode. BDP is the
+//! bandwidth-delay product. Noise is random loss that does not indicate congestion.
 //!
-//! Where it deviates from the draft ([`Bbr::by_the_draft`] does not), and why:
+//! Deviations from the draft, which [`Bbr::by_the_draft`] disables:
 //!
-//! * In Down, Cruise and ProbeRTT, losses that are no more than noise (1 %, or the loss tolerance of the
-//!   configuration) and come without a queue do not lower the short-term bounds; more of them without a queue
-//!   lower the rate once, to Beta. The draft's rate falls by the loss rate in every round between two probes.
-//!   What is lost when the flow's rate cannot be the cause, a probe may lose too (`loss_round`).
-//! * Losses end Startup only with a queue, or above 10 %: what is lost by chance does not say that the pipe is
-//!   full (`startup`).
-//! * Startup sends at four times the measured rate and not at 2.77 times (`control`).
-//! * Its first two flights treble the window if they meet no queue (`head_start`).
-//! * One packet is no loss rate: a probe has gone too far when two are lost (`probe_bw`).
-//! * Startup ends after the first round that brings a queue and no rate (`startup`).
-//! * A probe that brings a queue and no rate ends a round earlier, and one that lost too much leaves
-//!   headroom at once; Down leaves it as Cruise does, but never of what the path holds without a queue
-//!   (`probe_bw`, `control`). Others find room sooner, and the round trip stays shorter.
-//! * Cruise sends as slowly as Down while a queue is there that its own rate, a little too high, has made (`probe_bw`).
-//! * A path that is found empty when it is time to measure is not emptied to be measured (`min_rtt`).
-//! * A path that becomes slow behind a deep queue is believed: a cycle that a measurement of the round trip interrupts may count
-//!   as over, and that measurement takes the latest rate for the path's (`probe_bw`, `probe_rtt`, `min_rtt`).
-//! * A path of more than 250 ms measures its round trip less often than every five seconds (`min_rtt`).
+//! * In Down, Cruise and ProbeRTT, loss without a queue does not lower the short-term bounds if it
+//!   is within the noise level (1%, or the configured loss tolerance). Higher loss without a queue
+//!   lowers the rate only once, to Beta. The draft lowers it by the loss rate in every round
+//!   between probes. A probe may also lose as much as the path loses regardless of the rate
+//!   (`loss_round`).
+//! * Loss ends Startup only with a queue or above 10%, because random loss does not show that the
+//!   pipe is full (`startup`).
+//! * Startup paces at 4 times the measured rate instead of 2.77 times (`control`).
+//! * The first two flights triple the window unless they see a queue (`head_start`).
+//! * A probe has lost too much only if at least two packets are lost (`probe_bw`).
+//! * Startup ends after the first round that builds a queue without raising the rate (`startup`).
+//! * A probe that builds a queue without raising the rate ends one round earlier, and a probe that
+//!   lost too much leaves headroom at once. Down leaves headroom as Cruise does, but never goes
+//!   below the flight that the path holds without a queue (`probe_bw`, `control`). Competing flows
+//!   get capacity sooner, and the RTT stays lower.
+//! * Cruise paces as slowly as Down while it drains a queue caused by a slightly high bandwidth
+//!   estimate (`probe_bw`).
+//! * ProbeRTT is skipped if the RTT is already at its minimum when ProbeRTT is due (`min_rtt`).
+//! * The model follows a bandwidth drop behind a deep queue. A cycle that ProbeRTT interrupts may
+//!   count as complete, and ProbeRTT sizes its window from the latest delivery rate (`probe_bw`,
+//!   `probe_rtt`, `min_rtt`).
+//! * With an RTT above 250 ms, ProbeRTT runs less often than every five seconds (`min_rtt`).
 
 mod arithmetic;
 mod control;
@@ -79,11 +85,12 @@ use rounds::Rounds;
 use short_term::ShortTerm;
 use undo::Undo;
 
-/// `LossThresh`, thousandths: a probe that loses more went too far.
+/// The loss rate above which a probe has sent too much, in thousandths (`LossThresh`).
 const LOSS_THRESH: u64 = 20;
-/// Thousandths of the packets whose loss is noise on any path.
+/// The loss rate that counts as noise on any path, in thousandths.
 const NOISE: u64 = 10;
-/// More is not taken for noise unless the configuration says so, thousandths.
+/// The highest loss rate that may count as noise, in thousandths, unless a higher one is configured
+/// or measured.
 const NOISE_MAX: u64 = 100;
 
 /// The BBR version 3 congestion controller. Sizes are in bytes, and rates in bytes per second.
@@ -102,9 +109,9 @@ const NOISE_MAX: u64 = 100;
 pub struct Bbr {
     mtu: u64,
     initial_cwnd: u64,
-    /// Thousandths of the packets whose loss is noise.
+    /// The loss rate that counts as noise, in thousandths.
     noise: u64,
-    /// Present if the noise is also measured.
+    /// The estimator of random loss, if the noise level is also measured.
     random_loss: Option<Box<RandomLoss>>,
     by_the_draft: bool,
     random: Random,
@@ -121,30 +128,30 @@ pub struct Bbr {
     cycle: Cycle,
     probe_rtt: ProbeRtt,
     undo: Undo,
-    /// The state before the losses that the next acknowledgement will tell of.
+    /// The state saved before the losses that the current ACK or timeout revealed.
     before_event: Option<Undo>,
     drain_start_round: u64,
-    /// The last loss round ended in Down: what is left of it is in the next.
+    /// Whether the last loss round ended in Down, so that the next may still see the probe's queue.
     was_draining: bool,
     /// The smaller of `max_bw` and `bw_shortterm`.
     bw: u64,
     cwnd: u64,
-    /// The window before a measurement or a timeout made it small.
+    /// The window before ProbeRTT or persistent congestion reduced it.
     prior_cwnd: u64,
     /// `None` before the first acknowledgement.
     pacing_rate: Option<u64>,
     send_quantum: u64,
-    /// Everything was lost, and no round has passed without loss since.
+    /// Whether there has been persistent congestion, and no loss-free round since.
     timed_out: bool,
-    /// The application had nothing to send behind the last packet.
+    /// Whether the application had nothing more to send after the last packet.
     ran_dry: bool,
-    /// The first packets after a silence are in flight.
+    /// Whether the first packets after an idle period are in flight.
     idle_restart: bool,
-    /// Bytes delivered at the last acknowledgement.
+    /// Total bytes delivered as of the last ACK.
     delivered: u64,
 }
 
-/// The state of the machine.
+/// The states of BBR, including the four phases of ProbeBW.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum State {
     Startup,
@@ -168,7 +175,8 @@ impl State {
         )
     }
 
-    /// Whether it accelerates: losses then say where the limit is, not that the path became worse.
+    /// Returns whether this state probes for bandwidth. Losses then reveal the path's limit, and do
+    /// not mean that the path has become worse.
     fn is_probing(self) -> bool {
         matches!(
             self,
@@ -177,28 +185,30 @@ impl State {
     }
 }
 
-/// What one acknowledgement tells: the draft's RS, and what it asks of C at that moment.
+/// The inputs from one ACK: the draft's rate sample `RS`, and the connection state `C` at that
+/// time.
 #[derive(Clone, Copy, Debug)]
 struct Rs {
     now: Time,
     newly_acked: u64,
-    /// Bytes in flight, before it and after it.
+    /// Bytes in flight before the ACK. `inflight` is the value after it.
     inflight_before: u64,
     inflight: u64,
-    /// Bytes ever delivered.
+    /// Total bytes delivered.
     total: u64,
     rtt: Option<Duration>,
     srtt: Duration,
     cwnd_limited: bool,
-    /// Bytes delivered when the newest acknowledged packet was sent, and since.
+    /// Total bytes delivered when the newest acknowledged packet was sent. `delivered` is the
+    /// increase since then.
     prior_delivered: u64,
     delivered: u64,
     rate: Option<u64>,
     tx_in_flight: u64,
     lost: u64,
-    /// The application had nothing to send, or a measurement of the round trip held it back.
+    /// Whether the sample was limited by the application or by ProbeRTT.
     app_limited: bool,
-    /// The application had nothing to send.
+    /// Whether the sample was limited by the application itself.
     is_idle: bool,
 }
 
@@ -223,7 +233,7 @@ impl Rs {
         }
     }
 
-    /// 0 if none was measured.
+    /// Returns the delivery rate, or 0 if the sample has none.
     fn delivery_rate(&self) -> u64 {
         self.rate.unwrap_or(0)
     }
@@ -290,7 +300,7 @@ impl Bbr {
         }
     }
 
-    /// `UpdateOnACK`.
+    /// Updates the model and the control parameters for an ACK (`UpdateOnACK`).
     fn update(&mut self, sample: &AckSample, rate: &RateSample) {
         let mut rs = Rs::new(sample, rate);
         rs.app_limited |= self.probe_rtt.held_back(rs.prior_delivered);
@@ -298,7 +308,7 @@ impl Bbr {
         self.update_control_parameters(&rs);
     }
 
-    /// `UpdateModelAndState`.
+    /// Updates the path model and the state machine (`UpdateModelAndState`).
     fn update_model_and_state(&mut self, rs: &Rs) {
         self.losses.on_ack(rs);
         self.short_term.on_ack(rs);
@@ -317,7 +327,8 @@ impl Bbr {
         self.bw = self.max_bw.max_bw().min(self.short_term.bw_shortterm);
     }
 
-    /// `UpdateCongestionSignals`: the rate on every acknowledgement, losses once for each round.
+    /// Updates `max_bw` on every ACK, and responds to losses once per round
+    /// (`UpdateCongestionSignals`).
     fn update_congestion_signals(&mut self, rs: &Rs) {
         self.rounds.update(rs.prior_delivered, rs.total);
         if self.rounds.round_start {
@@ -337,8 +348,9 @@ impl Bbr {
         }
     }
 
-    /// `AdaptLowerBoundsFromCongestion`, less the noise; and after a timeout, a round without loss restores
-    /// the window.
+    /// Lowers the short-term bounds unless the round's losses were noise
+    /// (`AdaptLowerBoundsFromCongestion`). After persistent congestion, a round without loss
+    /// restores the window.
     fn end_loss_round(&mut self) {
         let is_loss = std::mem::take(&mut self.losses.is_loss_in_round);
         if !is_loss && std::mem::take(&mut self.timed_out) {
@@ -360,7 +372,7 @@ impl Bbr {
         }
     }
 
-    /// `UpdateMinRTT`.
+    /// Updates the minimum RTT filters (`UpdateMinRTT`).
     fn update_min_rtt(&mut self, rs: &Rs) {
         if let Some(rtt) = rs.rtt.filter(|_| !self.by_the_draft) {
             self.min_rtt.confirm(rs.now, rtt);
@@ -371,7 +383,8 @@ impl Bbr {
         self.min_rtt.update(rs.now, rs.rtt);
     }
 
-    /// What the losses of the round that ends are. Only a flow that knows its path can tell.
+    /// Classifies the losses of the round that is ending. Outside ProbeBW and ProbeRTT the path is
+    /// not known well enough, so they count as congestion.
     fn judge_losses(&mut self) -> Verdict {
         let is_down = self.state == State::ProbeBwDown;
         let is_draining = std::mem::replace(&mut self.was_draining, is_down) || is_down;
@@ -382,7 +395,7 @@ impl Bbr {
         self.losses.judge(self.judge(is_draining))
     }
 
-    /// What a verdict on losses rests on.
+    /// Returns the inputs for classifying a round's losses.
     fn judge(&self, is_draining: bool) -> Judge {
         let is_lossy = |it: &RandomLoss| it.was_low() && it.per_mille() >= NOISE;
         Judge {
@@ -402,8 +415,8 @@ impl Bbr {
         self.noise.max(measured + measured / 2)
     }
 
-    /// Thousandths of what is in flight that a probe may lose: `LossThresh` above what is lost anyway, or
-    /// twice that.
+    /// Returns the loss rate that a probe may cause, in thousandths. It is `LossThresh` plus the
+    /// path's background loss, or twice the noise level if that is more.
     fn loss_thresh(&self) -> u64 {
         if self.by_the_draft {
             return LOSS_THRESH;
@@ -413,7 +426,7 @@ impl Bbr {
         (LOSS_THRESH + innocent).max(2 * noise)
     }
 
-    /// `UpdateACKAggregation`.
+    /// Updates the estimate of ACK aggregation (`UpdateACKAggregation`).
     fn update_ack_aggregation(&mut self, rs: &Rs) {
         let round = self.rounds.round_count;
         self.extra_acked.set_steady(self.full_pipe.full_bw_reached);
@@ -421,7 +434,7 @@ impl Bbr {
             .update(rs.now, self.bw, rs.newly_acked, self.cwnd, round);
     }
 
-    /// `HandleRestartFromIdle`.
+    /// Resumes sending after an idle period (`HandleRestartFromIdle`).
     fn handle_restart_from_idle(&mut self, now: Time) {
         self.idle_restart = true;
         self.extra_acked.restart(now);
@@ -444,8 +457,8 @@ impl Controller for Bbr {
     }
 
     fn on_sent(&mut self, sent: &Sent) {
-        // A window that is acknowledged at once leaves nothing in flight either: only who had nothing to
-        // send was idle.
+        // One ACK of the whole window also leaves nothing in flight. The flow was idle only if the
+        // application had run out of data.
         if sent.inflight == 0 && self.ran_dry {
             self.handle_restart_from_idle(sent.now);
         }
@@ -463,7 +476,7 @@ impl Controller for Bbr {
 
     fn on_congestion(&mut self, event: &Congested) {
         match event.cause {
-            // Each lost packet was told already.
+            // `on_lost` has already handled each lost packet.
             Cause::Loss => self.begin_episode(),
             Cause::Mark => {
                 self.begin_episode();
@@ -500,7 +513,7 @@ impl Controller for Bbr {
         self.pacing_rate.map(|_| self.send_quantum)
     }
 
-    /// Its own model answers losses.
+    /// Returns false, because BBR's model responds to loss by itself.
     fn uses_prr(&self) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! Which algorithm a connection uses, and what an algorithm is made from.
+//! The configuration of congestion control: the algorithm and its initial parameters.
 
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -28,8 +28,9 @@ pub enum Congestion {
     Cubic,
     /// BBR version 3 (draft-ietf-ccwg-bbr).
     Bbr,
-    /// The default: CUBIC if a path's first RTT is below 2 ms, and otherwise BBR. It measures random
-    /// loss and tolerates it, for which a short path also changes to BBR. Only CUBIC uses ECN.
+    /// The default: CUBIC if a path's first RTT is below 2 ms, and otherwise BBR. It measures
+    /// random loss and tolerates it, and switches a lossy low-RTT path to BBR too. Only CUBIC uses
+    /// ECN.
     #[default]
     Auto,
     /// A controller created by [`Congestion::custom`].

@@ -1,11 +1,11 @@
-//! The cube root of a whole number, by Newton's method on integers: the same on every machine.
+//! An integer cube root by Newton's method, which gives the same result on every machine.
 
-/// The largest number whose cube is at most `n`.
+/// Returns the largest integer whose cube is at most `n`.
 pub(super) fn cube_root(n: u128) -> u128 {
     if n == 0 {
         return 0;
     }
-    // A power of two above the root: from there each step falls, until the root is reached.
+    // Start at a power of two above the root, so that the iteration decreases until it converges.
     let bits = u128::BITS - n.leading_zeros();
     let mut root = 1_u128 << bits.div_ceil(3);
     loop {

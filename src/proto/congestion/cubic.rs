@@ -1,21 +1,23 @@
-//! CUBIC: after a reduction the window returns to where it was along a cubic curve of time, dwells there,
-//! and then looks for more (RFC 9438). Slow start ends by HyStart++ (RFC 9406) or by a loss.
+//! CUBIC (RFC 9438). After a reduction, the window follows a cubic function of time: it returns to
+//! its previous maximum, levels off, and then probes for more. HyStart++ (RFC 9406) or a loss ends
+//! slow start.
 //!
 //! ```text
 //!   cwnd                                             W(t) = C (t - K)^3 + W_max
 //!    |              /
-//!    |             /  convex: looks for more
+//!    |             /  convex: probes for more
 //!  W_max - - -.--''
 //!    |      .'
-//!    |     /  concave: back to where it was
+//!    |     /  concave: returns to W_max
 //!    +----+----------------- t
 //!         0    K
 //! ```
 //!
-//! On short and slow paths the curve is slower than NewReno; there a window as NewReno's with the same
-//! reductions would have (`W_est`) is used instead.
+//! On paths with a small bandwidth-delay product, the curve grows more slowly than Reno. There the
+//! Reno-friendly estimate `W_est` is used instead.
 //!
-//! All is integers: bytes with a fraction, nanoseconds. The same inputs give the same windows everywhere.
+//! All arithmetic uses fixed-point bytes and integer nanoseconds, so results are the same on every
+//! machine.
 
 mod curve;
 mod fine;
@@ -32,19 +34,21 @@ use crate::time::Time;
 use curve::Curve;
 use fine::Fine;
 
-/// A part of a whole.
+/// A fraction, as numerator and denominator.
 type Share = (u64, u64);
 
-/// The window left by a loss (beta, RFC 9438 s4.6).
+/// The fraction of the window that remains after a loss (beta, RFC 9438 s4.6).
 const AFTER_LOSS: Share = (7, 10);
-/// The window left by a mark: routers mark while their queues are short (RFC 8511 s3.1).
+/// The fraction that remains after a CE mark. It is larger because routers mark while their queues
+/// are still short (RFC 8511 s3.1).
 const AFTER_MARK: Share = (85, 100);
-/// What `W_max` is of a window that did not return to the last `W_max`: (1 + beta) / 2 (RFC 9438 s4.7).
+/// The fast convergence factor (1 + beta) / 2, applied if the window did not regain the last
+/// `W_max` (RFC 9438 s4.7).
 const CONVERGENCE: Share = (85, 100);
-/// Datagrams that `W_est` grows by in a round trip so that, with reductions by beta, it is on average
-/// NewReno's window: 3 (1 - beta) / (1 + beta) (RFC 9438 s4.3).
+/// The growth of `W_est` in datagrams per round trip, 3 (1 - beta) / (1 + beta). It gives the same
+/// average window as Reno (RFC 9438 s4.3).
 const ALPHA: Share = (9, 17);
-/// And once it is where it was reduced.
+/// The growth of `W_est` once it has reached the window before the reduction.
 const ALPHA_LATER: Share = (1, 1);
 
 /// The CUBIC congestion controller. All sizes are in bytes.
@@ -64,38 +68,39 @@ const ALPHA_LATER: Share = (1, 1);
 pub struct Cubic {
     mtu: u16,
     target: Target,
-    /// Allocated when the RTT is first long enough to judge, until the first slow start ends.
+    /// The HyStart++ state. It is allocated once the RTT is long enough, and freed when the first
+    /// slow start ends.
     hystart: Option<Box<HyStart>>,
     rounds: Rounds,
     flight: Flight,
-    /// The path's round trip without a queue; `None` before the first one is measured.
+    /// The minimum RTT, or `None` before the first sample.
     min_rtt: Option<Duration>,
-    /// There was a loss or a mark, at some time.
+    /// Whether a loss or CE mark has ever reduced the window.
     has_reduced: bool,
-    /// What a reduction changed, as long as it may prove to be wrong.
+    /// The state before the last reduction, while that can still be undone.
     before: Option<Box<Target>>,
 }
 
-/// What reductions change, and what is restored if they were wrong (RFC 9438 s4.9).
+/// The state that a reduction changes and an undo restores (RFC 9438 s4.9).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Target {
     cwnd: Fine,
     ssthresh: u64,
-    /// The window at which there was congestion last, or less of it; 0 if that is not known.
+    /// The window at the last congestion event, after fast convergence, or 0 if unknown.
     w_max: u64,
-    /// The window that was reduced last (`cwnd_prior`).
+    /// The window just before the last reduction (`cwnd_prior`).
     prior: u64,
-    /// The present stage of congestion avoidance, once something was acknowledged in it.
+    /// The current congestion avoidance stage, which starts with its first ACK.
     stage: Option<Box<Stage>>,
 }
 
-/// A stage of congestion avoidance: from one reduction to the next.
+/// A congestion avoidance stage, which lasts until the next reduction.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Stage {
     curve: Curve,
-    /// Its beginning, moved on by the time that does not count.
+    /// The start of the stage, shifted forward by idle and application-limited time.
     began: Time,
-    /// The last acknowledgement: the time before it is accounted for.
+    /// The time of the last ACK, up to which application-limited time has been excluded.
     counted: Time,
     /// The window that NewReno would have (`W_est`).
     reno: Fine,
@@ -126,9 +131,11 @@ impl Cubic {
         self.cwnd() < self.target.ssthresh
     }
 
-    /// Grows by what is acknowledged up to `ssthresh`; returns the acknowledged bytes that are left over.
+    /// Grows the window by the acknowledged bytes, up to `ssthresh`, and returns the bytes left
+    /// over.
     fn slow_start(&mut self, sample: &AckSample, begins_round: bool) -> u64 {
-        // Only the first slow start looks for the end of the path: a later one knows it (RFC 9406 s4.3).
+        // HyStart++ applies only to the first slow start. Later ones have `ssthresh` (RFC 9406
+        // s4.3).
         let advice = if self.target.ssthresh == u64::MAX && HyStart::can_judge(sample) {
             let hystart = self.hystart.get_or_insert_default();
             hystart.on_ack(sample, begins_round)
@@ -158,10 +165,11 @@ impl Cubic {
         }
     }
 
-    /// Grows along the curve, or as NewReno does if that is more (RFC 9438 s4.2 to s4.5).
+    /// Grows the window along the cubic curve, or to `W_est` if that is larger (RFC 9438 s4.2 to
+    /// s4.5).
     fn avoid_congestion(&mut self, now: Time, srtt: Duration, acked: u64) {
         let (cwnd, mtu) = (self.cwnd(), self.mtu);
-        // A round trip acknowledges a window; what is more tells nothing more.
+        // At most one window is acknowledged per round trip, so ignore any excess.
         let acked = acked.min(cwnd);
         let (w_max, prior) = (self.target.w_max, self.target.prior);
         let stage = self.target.stage.get_or_insert_with(|| {
@@ -173,7 +181,7 @@ impl Cubic {
             })
         });
         stage.counted = now;
-        // Only whole datagrams are ever in flight: they are what one round trip acknowledges.
+        // Only whole datagrams are in flight, so one round trip acknowledges this many bytes.
         let round = cwnd - cwnd % u64::from(mtu);
         let alpha = if stage.reno.bytes() < prior {
             ALPHA
@@ -189,8 +197,8 @@ impl Cubic {
             self.target.cwnd = self.target.cwnd.max(stage.reno);
             return;
         }
-        // A round trip from now the curve is there. Never more than half a window at once, however long
-        // the curve was left alone.
+        // Aim for the curve's value one RTT from now, but for at most 1.5 times the window, however
+        // far ahead the curve is.
         let ahead = stage.curve.at(t + srtt);
         let aim = ahead.clamp(cwnd, cwnd.saturating_add(cwnd / 2));
         let growth = u128::from(aim - cwnd) * u128::from(acked);
@@ -198,7 +206,7 @@ impl Cubic {
         self.target.cwnd = grown.min(Fine::new(aim)).max(self.target.cwnd);
     }
 
-    /// Time in which the window was not used up does not count (RFC 9438 s5.8).
+    /// Excludes idle or application-limited time from the curve (RFC 9438 s5.8).
     fn pass_over(&mut self, time: Duration) {
         if let Some(stage) = &mut self.target.stage {
             stage.began += time;
@@ -206,12 +214,12 @@ impl Cubic {
         }
     }
 
-    /// Reduces what was used of the window.
+    /// Reduces the window to the fraction `left` of the part that was in use.
     fn reduce(&mut self, event: &Congested, left: Share) {
         let used = self.flight.used(self.cwnd(), event);
-        // The reduction is one of the window as it was; only what is remembered of it is made smaller for
-        // the sake of flows that have just come (RFC 9438 s4.7).
-        // The curve lingers for seconds within a datagram of `W_max`: that is no smaller window.
+        // Fast convergence lowers only `W_max`, to release bandwidth to new flows (RFC 9438 s4.7).
+        // The curve stays within a datagram of `W_max` for seconds, so a smaller shortfall does not
+        // trigger it.
         let has_shrunk = used.saturating_add(self.mtu.into()) < self.target.w_max;
         self.target.w_max = if has_shrunk {
             share(used, CONVERGENCE)
@@ -265,14 +273,15 @@ impl Controller for Cubic {
                 self.reduce(event, AFTER_LOSS);
             }
             Cause::Mark => {
-                // A mark is true, whatever becomes of losses before it. In slow start the window may be
-                // twice what the path holds: it falls as after a loss (RFC 8511 s3.1).
+                // A CE mark proves congestion, so earlier losses can no longer be undone. In slow
+                // start the window may be twice the BDP, so reduce it as for a loss (RFC 8511
+                // s3.1).
                 self.before = None;
                 let slow_start = self.is_slow_start();
                 self.reduce(event, if slow_start { AFTER_LOSS } else { AFTER_MARK });
             }
-            // What the loss before it said of ssthresh stays true, and slow start leads back there; the
-            // curve begins there anew (RFC 9438 s4.8).
+            // Keep the `ssthresh` that the preceding loss set. Slow start returns to it, and a new
+            // curve starts there (RFC 9438 s4.8).
             Cause::Persistent => {
                 (self.before).get_or_insert_with(|| Box::new(self.target.clone()));
                 self.target.cwnd = Fine::new(minimum_window(self.mtu));
@@ -283,7 +292,8 @@ impl Controller for Cubic {
     }
 
     fn on_undo(&mut self, _now: Time) {
-        // If the window has grown beyond what it was, all that led there holds (RFC 9438 s4.9.2).
+        // Keep the current state if the window has already outgrown the saved one (RFC 9438
+        // s4.9.2).
         if let Some(before) = self.before.take() {
             if before.cwnd >= self.target.cwnd {
                 self.target = *before;
@@ -320,9 +330,11 @@ impl Controller for Cubic {
         self.target.ssthresh
     }
 
-    /// Once a queue was full, time in it does not slow the pace, up to that of slow start.
-    /// A flow that is smoother than its acknowledgements slips
-    /// through a full queue, and leaves the losses to those that are not paced: it took 0.6 of a path beside the kernel's CUBIC.
+    /// After the first reduction, paces by the minimum RTT instead of the smoothed RTT, but no
+    /// faster than in slow start.
+    ///
+    /// A flow that sends more smoothly than its ACKs arrive slips through a full queue, and leaves
+    /// the losses to unpaced flows. It would take 60% of a link shared with the kernel's CUBIC.
     fn pacing_rate(&self, srtt: Duration) -> u64 {
         let min_rtt = self.min_rtt.filter(|_| self.has_reduced);
         let unqueued = min_rtt.map_or(srtt, |min_rtt| min_rtt.min(srtt));
@@ -341,7 +353,7 @@ impl Controller for Cubic {
     }
 }
 
-/// `part` of `bytes`, rounded down.
+/// Returns the fraction `part` of `bytes`, rounded down.
 fn share(bytes: u64, part: Share) -> u64 {
     let bytes = u128::from(bytes) * u128::from(part.0) / u128::from(part.1);
     u64::try_from(bytes).unwrap_or(u64::MAX)

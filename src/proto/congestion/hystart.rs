@@ -1,15 +1,15 @@
-//! HyStart++: leaves slow start when the round trip grows, before anything is lost (RFC 9406).
+//! HyStart++, which leaves slow start when the RTT rises, before any loss (RFC 9406).
 //!
-//! When every round trip of a round is longer than those of the round before, a queue may have begun to
-//! grow: from then on the window grows by a quarter of what it did ("conservative slow start"). If the
-//! round trip falls again it was an accident, and slow start goes on; if it does not in five rounds, slow
-//! start is over. It also is when a whole round's round trips are twice the path's or more: there is no doubt
-//! left that five rounds could clear up, and a long queue would be full before they end.
+//! If a round's minimum RTT is clearly above the previous round's, a queue may be forming. The
+//! window then grows at a quarter of the rate, in conservative slow start (CSS). If the RTT falls
+//! again, the increase was spurious and slow start resumes. Otherwise slow start ends after five
+//! rounds. It ends earlier if a whole round's RTT is at least twice the path's minimum, because the
+//! queue is then certain, and even a deep buffer would overflow within five rounds.
 //!
-//! Packets are paced, so the limit of RFC 9406 on growth by one acknowledgement (L) is infinite. And so a round need not
-//! be over to be judged: a flight that is spread over the round trip queues only where it is more than the path carries,
-//! and then the round trip grows within it. Eight in a row that are too long mean what the shortest of the whole next
-//! round would, at half the window.
+//! Packets are paced, so the RFC's limit L on growth per ACK is infinite. Pacing also allows a
+//! decision in mid-round: a paced flight queues only once it exceeds the path's bandwidth, so the
+//! RTT rises within the round. Eight consecutive high samples give the same signal as the next
+//! round's minimum would, at half the window.
 
 mod run;
 
@@ -20,81 +20,83 @@ use serde::{Deserialize, Serialize};
 use super::AckSample;
 use run::Run;
 
-/// The round trip has grown if it has by at least this (MIN_RTT_THRESH).
+/// The lower bound on the RTT increase that starts CSS (MIN_RTT_THRESH).
 const GROWTH_MIN: Duration = Duration::from_millis(4);
-/// Or by this, however long it is (MAX_RTT_THRESH).
+/// The upper bound on the RTT increase that is needed to start CSS (MAX_RTT_THRESH).
 const GROWTH_MAX: Duration = Duration::from_millis(16);
-/// Or by this part of it, between the two (MIN_RTT_DIVISOR).
+/// Between these bounds, the threshold is the last round's RTT divided by this (MIN_RTT_DIVISOR).
 const GROWTH_DIVISOR: u32 = 8;
-/// A single round trip is too long by this part: slow start is paced at twice what the window is worth, so a flight that the
-/// path could carry in a round trip queues in the midst of one, on 200 ms for longer than [`GROWTH_MAX`].
+/// A single sample is high if it exceeds the last round's RTT by that RTT divided by this. The
+/// margin is wide because slow start paces at two windows per RTT, so even a flight that fits the
+/// path queues briefly. At an RTT of 200 ms, that delay exceeds [`GROWTH_MAX`].
 const LONG_DIVISOR: u32 = 4;
-/// Round trips measured before a round is judged (N_RTT_SAMPLE).
+/// The RTT samples needed to evaluate a round (N_RTT_SAMPLE).
 const SAMPLES_MIN: u32 = 8;
-/// Conservative slow start grows by this part of what slow start does (CSS_GROWTH_DIVISOR).
+/// CSS divides the growth of slow start by this (CSS_GROWTH_DIVISOR).
 const CONSERVATIVE_DIVISOR: u64 = 4;
-/// Rounds of conservative slow start, the begun one included (CSS_ROUNDS).
+/// The rounds spent in CSS, including the partial first one (CSS_ROUNDS).
 const CONSERVATIVE_ROUNDS: u32 = 5;
-/// Below this round trip a growth by [`GROWTH_MIN`] says nothing of a queue: the noise of a host is as large.
+/// HyStart++ is off below this RTT, where host scheduling noise is as large as [`GROWTH_MIN`].
 const SRTT_MIN: Duration = Duration::from_millis(1);
 
-/// Watches the round trips of the first slow start.
+/// Monitors the RTT during the first slow start.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct HyStart {
-    /// The shortest round trip of the round before.
+    /// The minimum RTT of the previous round.
     last_round: Option<Duration>,
-    /// The shortest round trip of this round.
+    /// The minimum RTT of the current round.
     this_round: Option<Duration>,
-    /// Round trips measured in this round.
+    /// The number of RTT samples in this round, or since CSS last started or ended.
     samples: u32,
-    /// Round trips in a row that are too long.
+    /// The current run of consecutive high RTT samples.
     run: Run,
     conservative: Option<Conservative>,
 }
 
-/// The round trip has grown.
+/// The state of conservative slow start.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Conservative {
-    /// The shortest of the round trips that were too long.
+    /// The lowest of the RTT samples that started CSS.
     baseline: Duration,
-    /// The shortest round trip of this round, or of its part since then.
+    /// The minimum RTT of the current round, counting only samples taken in CSS.
     least: Option<Duration>,
-    /// Rounds ended since.
+    /// The rounds that have ended in CSS.
     rounds: u32,
-    /// Bytes that were in flight when the round trip grew: with them the queue began.
+    /// The bytes in flight when the RTT rose, which is where the queue began.
     flight: u64,
-    /// Acknowledged bytes that were too few to grow by one.
+    /// Acknowledged bytes left over from dividing the growth, which carry over to the next ACK.
     credit: u64,
 }
 
 impl Conservative {
-    /// Whether round trips are shorter again than those that were too long.
+    /// Returns whether the RTT has fallen below the baseline again.
     fn is_over(&self) -> bool {
         self.least.is_some_and(|least| least < self.baseline)
     }
 }
 
-/// What HyStart++ makes of an acknowledgement.
+/// The decision of HyStart++ for one ACK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Advice {
-    /// Slow start grows by these bytes.
+    /// Stay in slow start, and grow the window by this many bytes.
     Grow(u64),
-    /// Slow start is over; so many bytes fill the path.
+    /// Leave slow start with a window of this many bytes.
     Leave(u64),
 }
 
 impl HyStart {
-    /// Whether the round trip has grown, so that growth is slower.
+    /// Returns whether the flow is in conservative slow start.
     pub(super) fn is_conservative(&self) -> bool {
         self.conservative.is_some()
     }
 
-    /// Whether round trips are long enough to tell a queue from the noise of a host.
+    /// Returns whether the RTT is long enough to distinguish a queue from host scheduling noise.
     pub(super) fn can_judge(sample: &AckSample) -> bool {
         sample.srtt >= SRTT_MIN
     }
 
-    /// An acknowledgement in slow start, and one that can be judged; `begins_round`: it is the first of a round trip.
+    /// Processes an ACK in slow start, for which [`HyStart::can_judge`] must be true.
+    /// `begins_round` is true for the first ACK of a round.
     pub(super) fn on_ack(&mut self, sample: &AckSample, begins_round: bool) -> Advice {
         if begins_round {
             if let Some(flight) = self.begin_round(sample.min_rtt) {
@@ -115,13 +117,14 @@ impl HyStart {
         Advice::Grow(self.growth(sample.growth))
     }
 
-    /// Starts to measure anew. The flight that made the delay, if conservative slow start is over.
+    /// Starts a new round. If that ends slow start, returns the bytes in flight when the RTT first
+    /// rose.
     fn begin_round(&mut self, min_rtt: Duration) -> Option<u64> {
         self.last_round = self.this_round.take();
         let samples = std::mem::take(&mut self.samples);
         let conservative = self.conservative.as_mut()?;
         let least = conservative.least.take();
-        // Of the first round only the part was measured in which it had grown.
+        // The first round of CSS was only partly measured.
         let is_whole = conservative.rounds > 0 && samples >= SAMPLES_MIN;
         conservative.rounds += 1;
         let doubled = min_rtt + min_rtt.max(2 * GROWTH_MIN);
@@ -129,11 +132,11 @@ impl HyStart {
         (is_sure || conservative.rounds >= CONSERVATIVE_ROUNDS).then_some(conservative.flight)
     }
 
-    /// Compares the round trips of this round with those of an earlier one, once there are enough.
+    /// Enters or leaves CSS, once there are enough RTT samples.
     fn judge(&mut self, sample: &AckSample) {
         let has_enough = self.samples >= SAMPLES_MIN;
         match self.conservative {
-            // Shorter again: the growth was an accident.
+            // The RTT has fallen again, so the increase was spurious.
             Some(conservative) if has_enough && conservative.is_over() => {
                 self.conservative = None;
                 self.run = Run::default();
@@ -150,7 +153,7 @@ impl HyStart {
         }
     }
 
-    /// Round trips have grown to `least` and more.
+    /// Enters CSS with `least` as the baseline RTT.
     fn slow_down(&mut self, sample: &AckSample, least: Duration) {
         self.conservative = Some(Conservative {
             baseline: least,
@@ -159,11 +162,11 @@ impl HyStart {
             flight: sample.rate.map_or(0, |rate| rate.tx_in_flight),
             credit: 0,
         });
-        // The next decision needs round trips of its own.
+        // The decision to leave CSS must use only samples taken in CSS.
         self.samples = 0;
     }
 
-    /// How much the window grows for `bytes`.
+    /// Returns the window growth for `bytes` acknowledged bytes.
     fn growth(&mut self, bytes: u64) -> u64 {
         let Some(conservative) = &mut self.conservative else {
             return bytes;
@@ -174,7 +177,7 @@ impl HyStart {
     }
 }
 
-/// Whether `rtt` is longer than the shortest of the round before by more than chance.
+/// Returns whether `rtt` exceeds the previous round's minimum by the RFC's threshold.
 fn has_grown(last_round: Option<Duration>, rtt: Duration) -> bool {
     last_round.is_some_and(|last| {
         let growth = (last / GROWTH_DIVISOR).clamp(GROWTH_MIN, GROWTH_MAX);
@@ -182,7 +185,8 @@ fn has_grown(last_round: Option<Duration>, rtt: Duration) -> bool {
     })
 }
 
-/// Whether `rtt` alone is longer than the shortest of the round before by more than pacing makes it.
+/// Returns whether a single sample exceeds the previous round's minimum by more than pacing
+/// explains.
 fn is_long(last_round: Option<Duration>, rtt: Duration) -> bool {
     last_round.is_some_and(|last| rtt >= last + (last / LONG_DIVISOR).max(GROWTH_MIN))
 }
@@ -191,9 +195,11 @@ fn shorter(least: Option<Duration>, rtt: Duration) -> Duration {
     least.map_or(rtt, |least| least.min(rtt))
 }
 
-/// The bytes that fill the path: `flight`, with which the delay began, not the window, which has grown
-/// several times over until that was known. If the delay was not ours the path holds more than that
-/// flight, namely what it delivers in its shortest round trip.
+/// Returns the window with which to leave slow start.
+///
+/// It is `flight`, at which the RTT began to rise, because the window has multiplied since then. If
+/// other traffic caused the delay, the measured bandwidth-delay product may be larger, and is used
+/// instead.
 fn path_bytes(sample: &AckSample, flight: u64) -> u64 {
     let rate = sample.rate.and_then(|rate| rate.rate).unwrap_or(0);
     let product = u128::from(rate) * sample.min_rtt.as_nanos() / 1_000_000_000;
@@ -223,7 +229,7 @@ mod tests {
         }
     }
 
-    /// A round of `samples` acknowledgements; the advice of the last.
+    /// Runs a round of `samples` ACKs and returns the decision for the last.
     fn round(hystart: &mut HyStart, rtt: Duration, samples: u32) -> Advice {
         let mut advice = Advice::Grow(0);
         for nth in 0..samples {
@@ -236,7 +242,7 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// In conservative slow start since the end of a round of `after`.
+    /// Returns a state that has just entered CSS, because the RTT rose from `before` to `after`.
     fn conservative(before: Duration, after: Duration) -> HyStart {
         let mut hystart = HyStart::default();
         round(&mut hystart, before, 8);
@@ -282,7 +288,8 @@ mod tests {
         assert!(!hystart.is_conservative());
     }
 
-    /// Acknowledgements of round trips in milliseconds, one each 2 ms; whether growth is slow after each.
+    /// Runs a round with one ACK every 2 ms and these RTTs in milliseconds. Returns, for each ACK,
+    /// whether the flow is then in CSS.
     fn paced(hystart: &mut HyStart, from: u64, rtts: &[u64]) -> Vec<bool> {
         let mut slow = Vec::new();
         for (nth, rtt) in (0..).zip(rtts) {
@@ -300,9 +307,9 @@ mod tests {
         paced(&mut hystart, 0, &[40; 8]);
         let growing: Vec<u64> = (40..60).collect();
         let slow = paced(&mut hystart, 40, &growing);
-        // The eighth from 50 ms on.
+        // CSS starts at the eighth sample of 50 ms or more.
         assert_eq!(slow.iter().position(|slow| *slow), Some(17), "{slow:?}");
-        // The next round has a queue from its beginning: that stays so.
+        // The next round has a queue from its start, so CSS continues.
         let slow = paced(&mut hystart, 100, &[52; 12]);
         assert!(slow.iter().all(|slow| *slow));
     }
@@ -327,7 +334,7 @@ mod tests {
         assert!(slow.iter().all(|slow| !slow));
     }
 
-    /// neqo #3505: an acknowledgement between two rounds belonged to none.
+    /// In neqo #3505, the ACK between two rounds was counted in neither.
     #[test]
     fn the_acknowledgement_that_ends_a_round_is_the_first_of_the_next() {
         let mut hystart = HyStart::default();
@@ -336,7 +343,7 @@ mod tests {
         assert_eq!((hystart.last_round, hystart.samples), (Some(ms(40)), 1));
     }
 
-    /// neqo #3506: samples from before conservative slow start ended it at once.
+    /// In neqo #3506, samples from before conservative slow start ended it at once.
     #[test]
     fn conservative_slow_start_is_judged_by_samples_of_its_own() {
         let mut hystart = conservative(ms(40), ms(50));
@@ -380,14 +387,15 @@ mod tests {
         assert_eq!(advice, Advice::Leave(77_000));
     }
 
-    /// Whether slow start ends behind a first round of conservative slow start and `samples` round trips of `least` ms.
+    /// Returns whether slow start ends after the first round of CSS and one more round of `samples`
+    /// RTTs, the lowest being `least` ms.
     fn ends_after(path: u64, least: u64, samples: u64) -> bool {
         let at = |millis| AckSample {
             min_rtt: ms(path),
             ..sample(ms(millis))
         };
         let mut hystart = conservative(ms(path), ms(path + 5));
-        // The rest of the round in which it grew does not count.
+        // The rest of the round in which CSS started does not count.
         for _ in 0..8 {
             hystart.on_ack(&at(2 * path + 20), false);
         }

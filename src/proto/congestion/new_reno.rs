@@ -1,5 +1,5 @@
-//! NewReno: double the window every round trip until something is lost, then halve it and grow by one
-//! datagram a round trip (RFC 5681 s3, RFC 6582, RFC 9002 s7.3).
+//! NewReno doubles the window every round trip until a loss, then halves it and grows by one
+//! datagram per round trip (RFC 5681 s3, RFC 6582, RFC 9002 s7.3).
 
 use std::time::Duration;
 
@@ -9,9 +9,10 @@ use super::window::{self, Flight, Rounds};
 use super::{AckSample, Cause, Congested, Controller, Sent, initial_window, minimum_window};
 use crate::time::Time;
 
-/// Tenths of the window left by a loss (RFC 5681 s3.1).
+/// The tenths of the window that remain after a loss (RFC 5681 s3.1).
 const AFTER_LOSS: u64 = 5;
-/// Tenths of the window left by a mark: routers mark while their queues are short (RFC 8511 s3.1).
+/// The tenths that remain after a CE mark. They are more because routers mark while their queues
+/// are still short (RFC 8511 s3.1).
 const AFTER_MARK: u64 = 8;
 
 /// The NewReno congestion controller. All sizes are in bytes.
@@ -34,16 +35,16 @@ pub struct NewReno {
     target: Target,
     rounds: Rounds,
     flight: Flight,
-    /// What a reduction changed, as long as it may prove to be wrong.
+    /// The state before the last reduction, while that can still be undone.
     before: Option<Target>,
 }
 
-/// What reductions change, and what is restored if they were wrong (RFC 4015).
+/// The state that a reduction changes and an undo restores (RFC 4015).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Target {
     cwnd: u64,
     ssthresh: u64,
-    /// Bytes acknowledged above `ssthresh` for which the window has not grown yet.
+    /// Bytes acknowledged in congestion avoidance that have not grown the window yet.
     credit: u64,
 }
 
@@ -67,8 +68,8 @@ impl NewReno {
         self.target.cwnd < self.target.ssthresh
     }
 
-    /// Grows by all of `bytes` up to `ssthresh` (RFC 3465 without its limit, which would punish a
-    /// receiver that acknowledges rarely); returns what is left of them.
+    /// Grows the window by `bytes`, up to `ssthresh`, and returns the bytes left over. This is RFC
+    /// 3465 without its per-ACK limit, which would penalize receivers that acknowledge rarely.
     fn slow_start(&mut self, bytes: u64) -> u64 {
         let target = &mut self.target;
         let growth = bytes.min(target.ssthresh.saturating_sub(target.cwnd));
@@ -76,18 +77,19 @@ impl NewReno {
         bytes - growth
     }
 
-    /// Grows by a datagram for each window of bytes, and by a part of one for a part (RFC 9002 B.5). In whole steps each reduction
-    /// would forget half a step, and a window of twelve datagrams would carry a twentieth less than a kernel's.
+    /// Grows the window by one datagram per window of acknowledged bytes, in steps of a byte (RFC
+    /// 9002 B.5). With whole-datagram steps, each reduction would lose half a step on average, and
+    /// a window of twelve datagrams would carry 5% less than the kernel's.
     fn avoid_congestion(&mut self, bytes: u64) {
         let (mtu, target) = (u64::from(self.mtu), &mut self.target);
-        // Only whole datagrams are ever in flight: they are what one round trip acknowledges.
+        // Only whole datagrams are in flight, so one round trip acknowledges this many.
         let datagrams = (target.cwnd / mtu).max(1);
         let credit = target.credit.saturating_add(bytes);
         target.cwnd = target.cwnd.saturating_add(credit / datagrams);
         target.credit = credit % datagrams;
     }
 
-    /// Reduces what was used of the window to these tenths of it.
+    /// Reduces the window to `tenths` tenths of the part that was in use.
     fn reduce(&mut self, event: &Congested, tenths: u64) {
         let used = self.flight.used(self.target.cwnd, event);
         let left = used / 10 * tenths + used % 10 * tenths / 10;
@@ -120,13 +122,14 @@ impl Controller for NewReno {
                 self.reduce(event, AFTER_LOSS);
             }
             Cause::Mark => {
-                // A mark is true, whatever becomes of losses before it. In slow start the window may be
-                // twice what the path holds: it falls as after a loss (RFC 8511 s3.1).
+                // A CE mark proves congestion, so earlier losses can no longer be undone. In slow
+                // start the window may be twice the BDP, so reduce it as for a loss (RFC 8511
+                // s3.1).
                 self.before = None;
                 let slow_start = self.is_slow_start();
                 self.reduce(event, if slow_start { AFTER_LOSS } else { AFTER_MARK });
             }
-            // What the loss before it said of ssthresh stays true: slow start leads back there.
+            // Keep the `ssthresh` that the preceding loss set, so that slow start returns to it.
             Cause::Persistent => {
                 self.before.get_or_insert(self.target);
                 self.target.cwnd = minimum_window(self.mtu);
@@ -136,7 +139,7 @@ impl Controller for NewReno {
     }
 
     fn on_undo(&mut self, _now: Time) {
-        // If the window has grown beyond what it was, all that led there holds.
+        // Keep the current state if the window has already outgrown the saved one.
         if let Some(before) = self.before.take() {
             if before.cwnd >= self.target.cwnd {
                 self.target = before;

@@ -1,4 +1,4 @@
-//! Rates, times and fractions of them without overflow and without floats.
+//! Saturating integer arithmetic on rates, durations and fractions, and a small RNG.
 
 use std::time::Duration;
 
@@ -7,26 +7,26 @@ use serde::{Deserialize, Serialize};
 /// Nanoseconds in a second.
 const SECOND: u128 = 1_000_000_000;
 
-/// A bound that bounds nothing.
+/// The value of a bound that is not set.
 pub(super) const UNBOUNDED: u64 = u64::MAX;
 
-/// `numerator / denominator` of `value`, rounded down.
+/// Returns `value * numerator / denominator`, rounded down.
 pub(super) fn part(value: u64, numerator: u64, denominator: u64) -> u64 {
     saturate(u128::from(value) * u128::from(numerator) / u128::from(denominator))
 }
 
-/// `percent` hundredths of `value`.
+/// Returns `value * percent / 100`, rounded down.
 pub(super) fn percent(value: u64, percent: u64) -> u64 {
     part(value, percent, 100)
 }
 
-/// Bytes that `rate` bytes a second carry in `time`.
+/// Returns the bytes sent in `time` at `rate` bytes per second.
 pub(super) fn carried(rate: u64, time: Duration) -> u64 {
     saturate(u128::from(rate).saturating_mul(time.as_nanos()) / SECOND)
 }
 
-/// Bytes a second that carry `bytes` in `time`; times below a microsecond count as one, for no path
-/// is faster and a clock may be coarser.
+/// Returns the rate of `bytes` over `time`, in bytes per second. A time below one microsecond
+/// counts as one, because no path is faster and a coarse clock may report zero.
 pub(super) fn rate_of(bytes: u64, time: Duration) -> u64 {
     saturate(u128::from(bytes) * SECOND / time.as_nanos().max(1_000))
 }
@@ -35,17 +35,17 @@ fn saturate(value: u128) -> u64 {
     u64::try_from(value).unwrap_or(u64::MAX)
 }
 
-/// Numbers that follow from a seed (SplitMix64): for what only must not be in step with other flows.
+/// A seeded SplitMix64 generator. It only desynchronizes flows, so it need not be secure.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Random(u64);
 
 impl Random {
-    /// The sequence of `seed`.
+    /// Creates a generator from `seed`.
     pub(super) fn new(seed: u64) -> Self {
         Random(seed)
     }
 
-    /// A number from 0 to `most`, both included.
+    /// Returns a random number in `0..=most`.
     pub(super) fn up_to(&mut self, most: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;

@@ -1,4 +1,4 @@
-//! From the model to what the sender obeys: pacing rate, quantum, window (section 5.6).
+//! Derives the pacing rate, the send quantum and the window from the model (section 5.6).
 
 use super::arithmetic::{UNBOUNDED, carried, percent, rate_of};
 use super::probe_rtt::PROBE_RTT_CWND_GAIN;
@@ -6,30 +6,31 @@ use super::{Bbr, Rs, State};
 
 use std::time::Duration;
 
-/// `PacingMarginPercent`, as what is left of the rate: a queue that formed drains in the long run.
+/// The percentage of the rate that is left after `PacingMarginPercent`. The margin lets a queue
+/// drain over time.
 const PACING_MARGIN: u64 = 99;
-/// The round trip assumed before the first.
+/// The RTT that is assumed before the first sample.
 const NOMINAL_RTT: Duration = Duration::from_millis(1);
-/// Time whose worth of bytes leaves together.
+/// A send quantum is this much time at the pacing rate.
 const QUANTUM_TIME: Duration = Duration::from_millis(1);
-/// The largest and the smallest quantum, bytes and datagrams.
+/// The largest send quantum in bytes.
 const QUANTUM_MAX: u64 = 64 << 10;
 const QUANTUM_DATAGRAMS_MIN: u64 = 2;
-/// Quanta on their way through the hosts at both ends: one is queued, one is cut into datagrams, one waits
-/// to be acknowledged.
+/// The quanta that the two hosts hold: one is queued, one is being segmented, and one is waiting to
+/// be acknowledged.
 const OFFLOAD_QUANTA: u64 = 3;
-/// `MinPipeCwnd`, datagrams: two on their way, and two being acknowledged.
+/// The minimum window in datagrams (`MinPipeCwnd`): two in transit and two being acknowledged.
 const MIN_PIPE_DATAGRAMS: u64 = 4;
-/// Hundredths of the estimated rate at which Startup sends: twice the window of twice the bandwidth-delay product.
+/// The pacing gain of Startup in percent. It sends a window of twice the BDP in half an RTT.
 const STARTUP_PACING_GAIN: u64 = 400;
-/// Datagrams that a probe has in flight beyond its model, or it could not probe a pipe that holds few.
+/// Extra datagrams in flight during Up, without which a path with a small BDP could not be probed.
 const PROBE_DATAGRAMS: u64 = 2;
 
 impl State {
-    /// Hundredths of the estimated rate at which packets leave.
+    /// Returns the draft's pacing rate for this state, as a percentage of the estimated bandwidth.
     pub(super) fn pacing_gain(self) -> u64 {
         match self {
-            // 4 ln 2: the smallest with which the rate doubles in each round.
+            // 4 ln 2 is the smallest gain that doubles the rate in each round.
             State::Startup => 277,
             State::Drain => 50,
             State::ProbeBwDown => 90,
@@ -38,7 +39,7 @@ impl State {
         }
     }
 
-    /// Hundredths of the estimated bandwidth-delay product that may be in flight.
+    /// Returns the window for this state, as a percentage of the estimated BDP.
     pub(super) fn cwnd_gain(self) -> u64 {
         match self {
             State::ProbeBwUp => 225,
@@ -49,7 +50,7 @@ impl State {
 }
 
 impl Bbr {
-    /// `UpdateControlParameters`.
+    /// Updates the pacing rate, the send quantum and the window (`UpdateControlParameters`).
     pub(super) fn update_control_parameters(&mut self, rs: &Rs) {
         if self.pacing_rate.is_none() {
             self.pacing_rate = Some(self.initial_pacing_rate(rs.srtt));
@@ -59,9 +60,11 @@ impl Bbr {
         self.set_cwnd(rs);
     }
 
-    /// The draft's gain; but Startup spreads what its window holds over half a round trip, as slow start does. The window
-    /// bounds what is in flight either way, and with the smallest gain that doubles the rate each round's last packets
-    /// leave a quarter of a round trip later than they might.
+    /// Returns the pacing gain in percent, including the deviations from the draft.
+    ///
+    /// Startup spreads its window over half an RTT, as slow start does. The window bounds the
+    /// flight in either case, and the draft's gain would only delay each round's last packets by a
+    /// quarter of an RTT.
     fn pacing_gain(&self) -> u64 {
         match self.state {
             State::Startup if !self.by_the_draft => STARTUP_PACING_GAIN,
@@ -70,7 +73,7 @@ impl Bbr {
         }
     }
 
-    /// `InitPacingRate`: the initial window in a round trip, sped up as Startup does.
+    /// Returns one initial window per RTT, times the draft's Startup gain (`InitPacingRate`).
     pub(super) fn initial_pacing_rate(&self, srtt: Duration) -> u64 {
         let srtt = if srtt.is_zero() { NOMINAL_RTT } else { srtt };
         percent(
@@ -79,8 +82,9 @@ impl Bbr {
         )
     }
 
-    /// `SetPacingRateWithGain`: it falls only once the pipe was full. Never below a datagram a second, or
-    /// nothing would ever measure that the path is faster.
+    /// Sets the pacing rate to `gain` percent of the bandwidth (`SetPacingRateWithGain`). The rate
+    /// can fall only after the pipe has been full. It is at least one datagram per second, so that
+    /// a faster path can still be detected.
     pub(super) fn set_pacing_rate(&mut self, gain: u64) {
         let rate = percent(percent(self.bw, gain), PACING_MARGIN).max(self.mtu);
         let may_fall = self.full_pipe.full_bw_reached && self.bw > 0;
@@ -89,7 +93,7 @@ impl Bbr {
         }
     }
 
-    /// `SetSendQuantum`.
+    /// Sets the send quantum from the pacing rate (`SetSendQuantum`).
     fn set_send_quantum(&mut self) {
         let rate = self.pacing_rate.unwrap_or(0);
         self.send_quantum = carried(rate, QUANTUM_TIME)
@@ -97,7 +101,7 @@ impl Bbr {
             .max(QUANTUM_DATAGRAMS_MIN * self.mtu);
     }
 
-    /// `SetCwnd`.
+    /// Grows the window for an ACK and applies its bounds (`SetCwnd`).
     fn set_cwnd(&mut self, rs: &Rs) {
         let max_inflight = self.max_inflight();
         if self.full_pipe.full_bw_reached {
@@ -115,21 +119,22 @@ impl Bbr {
         self.bound_cwnd_for_model();
     }
 
-    /// `UpdateMaxInflight`.
+    /// Returns the target window: a multiple of the BDP, plus the ACK aggregation
+    /// (`UpdateMaxInflight`).
     fn max_inflight(&self) -> u64 {
         let inflight = self.bdp_multiple(self.bw, self.state.cwnd_gain());
         let extra = self.extra_acked.extra_acked(self.rounds.round_count);
         self.quantization_budget(inflight.saturating_add(extra))
     }
 
-    /// `BoundCwndForModel`.
+    /// Caps the window at the long-term and short-term bounds (`BoundCwndForModel`).
     fn bound_cwnd_for_model(&mut self) {
         let longterm = match self.state {
             State::Startup | State::Drain => UNBOUNDED,
             State::ProbeBwDown if self.by_the_draft => self.long_term.inflight_longterm,
             State::ProbeBwRefill | State::ProbeBwUp => self.long_term.inflight_longterm,
-            // The draft leaves the headroom only from Cruise on; but where another flow keeps the queue, Down
-            // lasts until the next probe, and that flow would never find any room.
+            // The draft leaves no headroom in Down. But if another flow keeps the queue full, Down
+            // lasts until the next probe, and that flow would never gain capacity.
             State::ProbeBwDown | State::ProbeBwCruise | State::ProbeRtt => {
                 self.inflight_with_headroom()
             }
@@ -138,8 +143,10 @@ impl Bbr {
         self.cwnd = self.cwnd.min(bound.max(self.min_pipe_cwnd()));
     }
 
-    /// `InflightWithHeadroom`. Headroom is left of a queue, not of what the path and late acknowledgements
-    /// hold without one (of which the draft leaves it, too): a lossy path would else never be full.
+    /// Returns the long-term bound minus the headroom for other flows (`InflightWithHeadroom`).
+    ///
+    /// Unlike in the draft, the headroom comes only out of the queue, not out of the BDP or the ACK
+    /// aggregation. Otherwise a lossy path would never be filled.
     pub(super) fn inflight_with_headroom(&self) -> u64 {
         let headroom = self.long_term.with_headroom(self.mtu, self.min_pipe_cwnd());
         if self.by_the_draft {
@@ -151,33 +158,34 @@ impl Bbr {
         )
     }
 
-    /// What is in flight where packets wait nowhere: the path's product, and what is acknowledged at once.
+    /// Returns the bytes in flight that fill the path without a queue: the BDP plus the ACK
+    /// aggregation.
     pub(super) fn inflight_without_queue(&self) -> u64 {
         let extra = self.extra_acked.extra_acked(self.rounds.round_count);
         self.bdp().saturating_add(extra)
     }
 
-    /// `MinPipeCwnd`, bytes.
+    /// Returns the minimum window in bytes (`MinPipeCwnd`).
     pub(super) fn min_pipe_cwnd(&self) -> u64 {
         MIN_PIPE_DATAGRAMS * self.mtu
     }
 
-    /// The estimated bandwidth-delay product, bytes.
+    /// Returns the estimated bandwidth-delay product in bytes.
     pub(super) fn bdp(&self) -> u64 {
         self.bdp_multiple(self.bw, 100)
     }
 
-    /// `TargetInflight`: that product, unless the window is smaller.
+    /// Returns the smaller of the BDP and the window (`TargetInflight`).
     pub(super) fn target_inflight(&self) -> u64 {
         self.bdp().min(self.cwnd)
     }
 
-    /// `Inflight`: what keeps a path of rate `bw` busy.
+    /// Returns the bytes in flight that keep a path of bandwidth `bw` busy (`Inflight`).
     pub(super) fn inflight_at(&self, bw: u64) -> u64 {
         self.quantization_budget(self.bdp_multiple(bw, 100))
     }
 
-    /// `BDPMultiple`.
+    /// Returns `gain` percent of the BDP at bandwidth `bw` (`BDPMultiple`).
     pub(super) fn bdp_multiple(&self, bw: u64, gain: u64) -> u64 {
         match self.min_rtt.min_rtt() {
             Some(min_rtt) => percent(carried(bw, min_rtt), gain),
@@ -185,7 +193,8 @@ impl Bbr {
         }
     }
 
-    /// `QuantizationBudget`.
+    /// Raises `inflight` to allow for offload batches, the minimum window and probing
+    /// (`QuantizationBudget`).
     fn quantization_budget(&self, inflight: u64) -> u64 {
         let offload_budget = OFFLOAD_QUANTA * self.send_quantum;
         let inflight = inflight.max(offload_budget).max(self.min_pipe_cwnd());

@@ -1,5 +1,6 @@
-//! How much more than the rate explains is acknowledged at once (section 5.5.9): links that gather
-//! packets, and receivers that answer rarely, need so much more in flight.
+//! Estimates ACK aggregation: the bytes acknowledged at once beyond what the bandwidth explains
+//! (section 5.5.9). Links that batch packets and receivers that delay ACKs need that much more in
+//! flight.
 
 use std::time::Duration;
 
@@ -8,25 +9,26 @@ use serde::{Deserialize, Serialize};
 use super::arithmetic::carried;
 use crate::time::Time;
 
-/// Rounds over which the maximum is taken once the pipe was full (`ExtraAckedFilterLen`).
+/// The length of the maximum filter in rounds, once the pipe has been full (`ExtraAckedFilterLen`).
 const FILTER_ROUNDS: u64 = 10;
 const SLOTS: usize = 10;
 
-/// The estimate of aggregation, bytes.
+/// The estimate of ACK aggregation, in bytes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ExtraAcked {
     interval_start: Option<Time>,
-    /// Bytes acknowledged since.
+    /// Bytes acknowledged since `interval_start`.
     delivered: u64,
-    /// The maximum of each of the last rounds, and which round it was.
+    /// A ring of `(round, maximum)` pairs for the most recent rounds.
     maxima: [(u64, u64); SLOTS],
     next: usize,
-    /// Whether the pipe was full, so that ten rounds count and not one.
+    /// Whether the pipe has been full, which lengthens the filter from one round to ten.
     steady: bool,
 }
 
 impl ExtraAcked {
-    /// `newly_acked` bytes were acknowledged while the rate was `bw`; never more than `cwnd` is extra.
+    /// Records an ACK of `newly_acked` bytes at the estimated bandwidth `bw`. The sample is capped
+    /// at `cwnd`.
     pub(super) fn update(&mut self, now: Time, bw: u64, newly_acked: u64, cwnd: u64, round: u64) {
         let interval = self
             .interval_start
@@ -41,25 +43,25 @@ impl ExtraAcked {
         self.note(extra, round);
     }
 
-    /// Counts from here: nothing was in flight that could have been gathered.
+    /// Starts a new measurement interval at `now`.
     pub(super) fn restart(&mut self, now: Time) {
         self.interval_start = Some(now);
         self.delivered = 0;
     }
 
-    /// The pipe was full once: longer memory from now on.
+    /// Selects the long filter, which applies once the pipe has been full.
     pub(super) fn set_steady(&mut self, steady: bool) {
         self.steady = steady;
     }
 
-    /// The estimate in round `round`.
+    /// Returns the estimate as of `round`.
     pub(super) fn extra_acked(&self, round: u64) -> u64 {
         let window = if self.steady { FILTER_ROUNDS } else { 1 };
         let recent = self.maxima.iter().filter(|(at, _)| at + window > round);
         recent.map(|&(_, extra)| extra).max().unwrap_or(0)
     }
 
-    /// Keeps the largest of each round; a new round takes the place of the oldest.
+    /// Updates the maximum for `round`. A new round overwrites the oldest.
     fn note(&mut self, extra: u64, round: u64) {
         if self.maxima[self.next].0 != round {
             self.next = (self.next + 1) % SLOTS;

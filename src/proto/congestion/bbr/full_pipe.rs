@@ -1,35 +1,35 @@
-//! Is the pipe full? (Section 5.3.1.2.) It is when three rounds of trying did not raise the rate by a
-//! quarter. Rounds that the application limited tried nothing.
+//! Detects a full pipe: three rounds of probing in which the delivery rate grew by less than 25%
+//! (section 5.3.1.2). Application-limited rounds do not count.
 
 use serde::{Deserialize, Serialize};
 
 use super::arithmetic::percent;
 
-/// Growth that says that there is more to be had, hundredths.
+/// A rate of at least this percentage of the baseline shows that more bandwidth is available.
 const GROWTH: u64 = 125;
 /// Rounds without growth after which the pipe is full.
 const ROUNDS: u8 = 3;
-/// Rounds after which it is full if what was sent beyond its rate is seen to wait in a queue: the first tells
-/// of what was sent before the attempt, the second of the attempt.
+/// Rounds without growth after which the pipe is full if a queue is also seen. The first round
+/// reflects packets sent before the probe, and the second reflects the probe.
 const ROUNDS_WITH_QUEUE: u8 = 2;
-/// Growth that a probe of 125 would have brought, hundredths: less is none.
+/// A rate below this percentage of the baseline counts as flat, given that a probe sends at 125%.
 const LEAST_GROWTH: u64 = 110;
 
-/// The estimator.
+/// The full pipe detector.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct FullPipe {
-    /// The pipe was full at some time.
+    /// Whether the pipe has ever been full.
     pub(super) full_bw_reached: bool,
-    /// The present attempt has found it full.
+    /// Whether the current probe or Startup has filled the pipe.
     pub(super) full_bw_now: bool,
     full_bw: u64,
     full_bw_count: u8,
-    /// The last round brought next to nothing.
+    /// Whether the rate in the last round was below [`LEAST_GROWTH`].
     stands_still: bool,
 }
 
 impl FullPipe {
-    /// A new attempt begins, from a rate of `full_bw`.
+    /// Restarts the detection with `full_bw` as the baseline rate.
     pub(super) fn reset(&mut self, full_bw: u64) {
         self.full_bw = full_bw;
         self.full_bw_count = 0;
@@ -37,7 +37,7 @@ impl FullPipe {
         self.stands_still = false;
     }
 
-    /// A round that the application did not limit measured `rate`.
+    /// Records the delivery rate of a round that was not application-limited.
     pub(super) fn on_round(&mut self, rate: u64) {
         if self.full_bw_now {
             return;
@@ -53,22 +53,23 @@ impl FullPipe {
         }
     }
 
-    /// Whether `rate` says that there is more to be had.
+    /// Returns whether `rate` is at least 25% above the baseline.
     pub(super) fn is_growth(&self, rate: u64) -> bool {
         rate >= percent(self.full_bw, GROWTH)
     }
 
-    /// Whether the last round did not raise the rate by a quarter.
+    /// Returns whether the last round failed to raise the rate by 25%.
     pub(super) fn has_paused(&self) -> bool {
         self.full_bw_count > 0
     }
 
-    /// Whether a queue that is there now is what the attempt has brought, and all that it has.
+    /// Returns whether the rate has been flat for long enough that a queue would prove the pipe
+    /// full.
     pub(super) fn is_full_with_queue(&self) -> bool {
         self.stands_still && self.full_bw_count >= ROUNDS_WITH_QUEUE
     }
 
-    /// The pipe is full, by whatever sign.
+    /// Declares the pipe full.
     pub(super) fn fill(&mut self) {
         self.full_bw_now = true;
         self.full_bw_reached = true;

@@ -1,9 +1,10 @@
-//! The first two round trips of Startup treble the window, where the draft doubles it.
+//! Triples the window in the first two round trips of Startup, where the draft doubles it.
 //!
-//! A flight that left nearly at once, has waited nowhere and has lost nothing is a small part of what the path holds. That
-//! spares a wide path about one round trip. On a narrow one the first flight queues, which ends it.
+//! If a flight sent almost in one burst sees neither queuing nor loss, it is a small fraction of
+//! the BDP. Growing faster then saves about one round trip. On a slow path the first flight queues,
+//! which ends the head start.
 //!
-//! Invariant: the window trebles for no more than [`ALLOWANCE`] acknowledged bytes, once for each path.
+//! Invariant: the window triples for at most [`ALLOWANCE`] acknowledged bytes, once per path.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,10 +12,10 @@ use super::probe_bw::is_queued;
 use crate::congestion::{AckSample, Setup};
 use crate::limits::BURST_SEGMENTS;
 
-/// Bytes of the first two flights.
+/// The size of the first two flights in bytes.
 const ALLOWANCE: u64 = 64_000;
 
-/// What is left of the head start.
+/// The remaining acknowledged bytes for which the window triples.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct HeadStart {
     left: u64,
@@ -23,7 +24,8 @@ pub(super) struct HeadStart {
 impl HeadStart {
     pub(super) const OVER: Self = HeadStart { left: 0 };
 
-    /// Who asks for short bursts knows of a small buffer on the way, which overflows before it shows as a queue.
+    /// Creates the head start, unless a burst limit is configured. Such a limit implies a small
+    /// buffer on the path, which would overflow before it shows up as delay.
     pub(super) fn new(setup: Setup) -> Self {
         if setup.max_burst_segments < BURST_SEGMENTS {
             return HeadStart::OVER;
@@ -31,22 +33,24 @@ impl HeadStart {
         HeadStart { left: ALLOWANCE }
     }
 
-    /// By what the connection knows, and not the controller: the round trip of the handshake, and losses before `Auto` had chosen.
+    /// Ends the head start on loss or queuing. It uses the connection's totals instead of BBR's
+    /// own, because they include the handshake RTT and any losses before `Auto` chose BBR.
     pub(super) fn on_ack(&mut self, sample: &AckSample) {
         let rtt = sample.rtt.unwrap_or(sample.srtt);
-        // What leaves the window unused asks for no haste, and so its acknowledgement is late without any queue.
+        // A flight that does not fill the window requests no immediate ACK, so its RTT may be long
+        // without a queue.
         let has_queued = || sample.cwnd_limited && is_queued(rtt, sample.min_rtt);
         if self.lasts() && (sample.lost > 0 || has_queued()) {
             *self = HeadStart::OVER;
         }
     }
 
-    /// Whether the window still trebles.
+    /// Returns whether the window still triples.
     pub(super) fn lasts(&self) -> bool {
         self.left > 0
     }
 
-    /// Bytes by which the window grows for these.
+    /// Returns the window growth for `newly_acked` bytes, and deducts them from the allowance.
     pub(super) fn growth(&mut self, newly_acked: u64) -> u64 {
         let more = newly_acked.min(self.left);
         self.left -= more;

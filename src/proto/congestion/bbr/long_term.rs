@@ -1,30 +1,30 @@
-//! How much in flight the path has ever borne (sections 5.3.3.5 and 5.5.10.2): learned from probes that
-//! lost too much, raised by probes that did not.
+//! The long-term bound on the bytes in flight (sections 5.3.3.5 and 5.5.10.2). A probe that loses
+//! too much sets it, and a probe that does not raises it.
 
 use serde::{Deserialize, Serialize};
 
 use super::arithmetic::{UNBOUNDED, percent};
 
-/// `Headroom`: what a cruising flow leaves to others, hundredths.
+/// The percentage of the bound that a cruising flow leaves to other flows (`Headroom`).
 pub(super) const HEADROOM: u64 = 15;
-/// The step doubles in each round at most so often.
+/// The growth per round doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 30;
 
-/// The long-term bound, bytes.
+/// The long-term bound in bytes, and the state of its growth during a probe.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LongTerm {
-    /// Unbounded until a probe went too far.
+    /// The bound, which is `UNBOUNDED` until a probe loses too much.
     pub(super) inflight_longterm: u64,
-    /// Bytes to be acknowledged for each datagram that the bound grows by.
+    /// The bytes that must be acknowledged to raise the bound by one datagram.
     probe_up_acked_per_inc: u64,
-    /// Bytes acknowledged for which it has not grown yet.
+    /// Acknowledged bytes that have not raised the bound yet.
     bw_probe_up_acked: u64,
-    /// Rounds for which it has grown in this probe.
+    /// The rounds of the current probe in which the bound has grown.
     bw_probe_up_rounds: u32,
 }
 
 impl LongTerm {
-    /// No bound.
+    /// Creates the state with no bound set.
     pub(super) fn new() -> Self {
         LongTerm {
             inflight_longterm: UNBOUNDED,
@@ -34,12 +34,12 @@ impl LongTerm {
         }
     }
 
-    /// Whether a probe ever went too far.
+    /// Returns whether the bound is set.
     pub(super) fn is_bounded(&self) -> bool {
         self.inflight_longterm != UNBOUNDED
     }
 
-    /// The bound less what is left to others (`InflightWithHeadroom`).
+    /// Returns the bound minus the headroom for other flows (`InflightWithHeadroom`).
     pub(super) fn with_headroom(&self, mtu: u64, min_pipe_cwnd: u64) -> u64 {
         if !self.is_bounded() {
             return UNBOUNDED;
@@ -50,25 +50,26 @@ impl LongTerm {
             .max(min_pipe_cwnd)
     }
 
-    /// A probe is prepared: it will begin with the smallest step.
+    /// Resets the growth to its smallest step before a probe.
     pub(super) fn prepare_growth(&mut self) {
         self.bw_probe_up_rounds = 0;
         self.bw_probe_up_acked = 0;
     }
 
-    /// No probe runs: nothing grows.
+    /// Stops the growth at the end of a probe.
     pub(super) fn stop_growth(&mut self) {
         self.probe_up_acked_per_inc = UNBOUNDED;
     }
 
-    /// `RaiseInflightLongtermSlope`: in each round of a probe by twice as many datagrams as in the last.
+    /// Doubles the number of datagrams by which the bound grows per round
+    /// (`RaiseInflightLongtermSlope`).
     pub(super) fn raise_slope(&mut self, cwnd: u64, mtu: u64) {
         self.probe_up_acked_per_inc = (cwnd >> self.bw_probe_up_rounds).max(mtu);
         self.bw_probe_up_rounds = (self.bw_probe_up_rounds + 1).min(DOUBLINGS_MAX);
     }
 
-    /// `newly_acked` bytes arrived while the bound was what limited the probe. What is short of a step is
-    /// kept for the next.
+    /// Raises the bound for `newly_acked` bytes that were acknowledged while it limited the probe.
+    /// Bytes short of a whole step carry over.
     pub(super) fn grow(&mut self, newly_acked: u64, mtu: u64) {
         self.bw_probe_up_acked = self.bw_probe_up_acked.saturating_add(newly_acked);
         let steps = self.bw_probe_up_acked / self.probe_up_acked_per_inc;
@@ -78,7 +79,8 @@ impl LongTerm {
             .saturating_add(steps.saturating_mul(mtu));
     }
 
-    /// So much was in flight, and nothing spoke against it.
+    /// Raises a bound that is set to at least `tx_in_flight`, which the path carried without excess
+    /// loss.
     pub(super) fn raise_to(&mut self, tx_in_flight: u64) {
         if self.is_bounded() {
             self.inflight_longterm = self.inflight_longterm.max(tx_in_flight);
@@ -101,14 +103,15 @@ mod tests {
         for _round in 0..5 {
             let before = bound.inflight_longterm;
             bound.raise_slope(100_000, MTU);
-            // 33 acknowledgements whose size divides no step.
+            // The size of these 33 ACKs divides none of the steps.
             (0..33).for_each(|_| bound.grow(3_031, MTU));
             growth.push((bound.inflight_longterm - before) / MTU);
         }
         assert_eq!(growth, [1, 2, 4, 8, 16]);
     }
 
-    /// quiche #2308: of an acknowledgement worth several steps one was taken off, and the rest counted again.
+    /// quiche #2308 deducted only one step from an ACK worth several, and so counted the rest
+    /// again.
     #[test]
     fn no_byte_raises_the_bound_twice() {
         let mut bound = LongTerm::new();

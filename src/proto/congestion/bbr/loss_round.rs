@@ -1,7 +1,7 @@
-//! Losses, counted by round trips (section 5.5.10), and which of them are the noise of the path.
+//! Counts losses per round trip (section 5.5.10), and classifies them as noise or congestion.
 //!
-//! A loss round begins with the first loss after a round without, or where the last one ended. Its losses
-//! are answered once, at its end.
+//! A loss round starts when the previous one ends, or at the first loss after a loss-free round.
+//! BBR responds to its losses once, at its end.
 
 use std::time::Duration;
 
@@ -12,75 +12,76 @@ use super::arithmetic::part;
 use crate::congestion::LostPacket;
 use crate::wire::PacketNumber;
 
-/// Of what earlier rounds have shown, this part is remembered in each round: seven eighths. A small
-/// window needs several rounds to tell one lost packet of a hundred from one of ten.
+/// Each round decays the history to 7/8. A small window needs several rounds to distinguish 1% loss
+/// from 10%.
 const MEMORY: (u64, u64) = (7, 8);
-/// How much longer than the smallest round trip a round may be without a queue: this, or a twentieth.
+/// A round has a queue if its RTT exceeds the minimum by more than both this and 5%.
 const QUEUE_MIN: Duration = Duration::from_millis(1);
 
-/// The present loss round.
+/// The current loss round, and the loss history.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LossRound {
-    /// Something was lost in it.
+    /// Whether the round has had a loss or a CE mark.
     pub(super) is_loss_in_round: bool,
-    /// The acknowledgement at hand ends it.
+    /// Whether the current ACK ends the round.
     pub(super) loss_round_start: bool,
-    /// A packet sent with so many bytes delivered ends it.
+    /// The round ends on an ACK of a packet that was sent with at least this many bytes delivered.
     loss_round_delivered: u64,
-    /// It began with a loss that the next acknowledgement is still to date.
+    /// Whether a first loss has started a round, whose end the next ACK must set.
     begins: bool,
-    /// Runs of packet numbers that were lost.
+    /// The number of runs of consecutive lost packets.
     ranges: u32,
     last_lost: Option<PacketNumber>,
     lost: u64,
     acked: u64,
     min_rtt: Option<Duration>,
     marked: bool,
-    /// Of all rounds that were judged.
+    /// The loss in recent rounds, except those with a CE mark or an unexpected queue.
     recent: History,
-    /// Of those whose losses cannot come of the flow's rate.
+    /// The loss in rounds where the flow's rate cannot have caused it.
     innocent: History,
 }
 
-/// Bytes of the rounds before, the older the less.
+/// Exponentially decayed totals of the bytes lost and of all bytes resolved.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct History {
     lost: u64,
     all: u64,
 }
 
-/// What the flow knows when it judges a round.
+/// The inputs for classifying a round's losses.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Judge {
-    /// Thousandths of the bytes that noise may cost on any path.
+    /// The loss rate that counts as noise, in thousandths.
     pub(super) noise: u64,
-    /// And that it may cost on a bad one; whoever loses more sends too much, queue or not.
+    /// The loss rate above which the flow is sending too much even without a queue, in thousandths.
     pub(super) noise_max: u64,
     /// The path loses packets at random, and its queue is far from full.
     pub(super) cannot_overflow: bool,
-    /// The smallest round trip known.
+    /// The path's minimum RTT.
     pub(super) min_rtt: Option<Duration>,
-    /// Bytes of a packet.
+    /// The maximum datagram size in bytes.
     pub(super) mtu: u64,
-    /// The flow drains what its last probe has left: a queue is its own, and no sign of others.
+    /// Whether the flow is draining its last probe's queue, so that a queue does not imply
+    /// competing traffic.
     pub(super) is_draining: bool,
-    /// The rate is cut already, so far that losses which go on are none of its doing.
+    /// Whether the rate has already been cut so far that it cannot explain further losses.
     pub(super) is_cut: bool,
 }
 
-/// What the losses of a round are.
+/// The classification of a round's losses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// None, or no more than noise costs.
+    /// The loss is within the noise level, or there was none.
     Noise,
-    /// More, but there was no queue that could have overflowed.
+    /// The loss exceeds the noise level, but there was no queue that could have overflowed.
     Unexplained,
-    /// Of a queue, or a router says so.
+    /// The loss came with a queue or a CE mark, or is too high to be random.
     Congestion,
 }
 
 impl LossRound {
-    /// A packet was lost.
+    /// Records a lost packet.
     pub(super) fn on_lost(&mut self, packet: &LostPacket) {
         if self.last_lost.map(PacketNumber::next) != Some(packet.number) {
             self.ranges += 1;
@@ -90,7 +91,7 @@ impl LossRound {
         self.begin();
     }
 
-    /// A router marked packets, which is no noise.
+    /// Records a CE mark, which always counts as congestion.
     pub(super) fn on_mark(&mut self) {
         self.marked = true;
         self.begin();
@@ -101,7 +102,7 @@ impl LossRound {
         self.is_loss_in_round = true;
     }
 
-    /// An acknowledgement begins to be processed.
+    /// Records an ACK and determines whether it ends the round. Call it before updating the model.
     pub(super) fn on_ack(&mut self, rs: &Rs) {
         if std::mem::take(&mut self.begins) {
             self.loss_round_delivered = rs.total;
@@ -117,14 +118,14 @@ impl LossRound {
         }
     }
 
-    /// The acknowledgement is processed: if it ended the round, a new one is counted.
+    /// Resets the round's counters if the ACK ended it. Call it after updating the model.
     pub(super) fn on_ack_end(&mut self) {
         if self.loss_round_start {
             self.forget();
         }
     }
 
-    /// What was lost says nothing any more (`ResetCongestionSignals`).
+    /// Discards the losses of the current round (`ResetCongestionSignals`).
     pub(super) fn reset(&mut self) {
         self.is_loss_in_round = false;
         self.begins = false;
@@ -136,12 +137,12 @@ impl LossRound {
         (self.min_rtt, self.marked) = (None, false);
     }
 
-    /// Runs of lost packets in this round: a burst counts once.
+    /// Returns the number of runs of lost packets in this round, so that a burst counts once.
     pub(super) fn ranges(&self) -> u32 {
         self.ranges
     }
 
-    /// Judges the losses of the round that ends here.
+    /// Classifies the losses of the round that is ending, and updates the history.
     pub(super) fn judge(&mut self, judge: Judge) -> Verdict {
         let has_queue = self.has_queue(judge.min_rtt) && !judge.cannot_overflow;
         if self.marked || has_queue && !judge.is_draining {
@@ -164,13 +165,14 @@ impl LossRound {
         }
     }
 
-    /// Thousandths of the bytes that were lost when no rate of the flow's could have been the cause.
+    /// Returns the loss rate of the rounds in which the flow's rate cannot have caused it, in
+    /// thousandths.
     pub(super) fn innocent_per_mille(&self) -> u64 {
         self.innocent.per_mille()
     }
 
-    /// Whether the round had neither queue nor mark, and what was lost since the packet of `rs` left agrees with
-    /// what a bad path loses, whatever the rate.
+    /// Returns whether the losses since the packet of `rs` was sent could be random: the round had
+    /// no queue or CE mark, and the loss is consistent with `noise_max`.
     pub(super) fn is_innocent(&self, rs: &Rs, judge: &Judge) -> bool {
         let seen = History {
             lost: rs.lost,
@@ -179,7 +181,8 @@ impl LossRound {
         !self.marked && !self.has_queue(judge.min_rtt) && seen.is_few(judge.noise_max, judge.mtu)
     }
 
-    /// Whether not even the fastest packet of the round found the path empty.
+    /// Returns whether even the lowest RTT of the round shows a queue. Without samples, a queue is
+    /// assumed.
     fn has_queue(&self, min_rtt: Option<Duration>) -> bool {
         let (Some(least), Some(min_rtt)) = (self.min_rtt, min_rtt) else {
             return true;
@@ -196,15 +199,15 @@ impl History {
         self.all = (self.all / of * kept).saturating_add(all);
     }
 
-    /// Whether what was lost agrees with the rate of noise: above it by at most three times the standard
-    /// deviation of so many packets lost by chance.
+    /// Returns whether the loss is at most three standard deviations above what random loss at
+    /// `noise` thousandths would cause.
     fn is_few(&self, noise: u64, mtu: u64) -> bool {
         let expected = u128::from(self.all) * u128::from(noise) / 1_000;
         let excess = u128::from(self.lost).saturating_sub(expected);
         excess.saturating_mul(excess) <= 9 * expected * u128::from(mtu)
     }
 
-    /// Remembers less of the losses, and as many packets.
+    /// Decays the lost bytes but not the total, which lowers the loss rate.
     fn fade(&mut self) {
         let (kept, of) = MEMORY;
         self.lost = self.lost / of * kept;

@@ -1,8 +1,9 @@
-//! The largest delivery rate of this and the last bandwidth-probing cycle (sections 5.5.2 to 5.5.6).
+//! The maximum delivery rate of the current and the previous ProbeBW cycle (sections 5.5.2 to
+//! 5.5.6).
 
 use serde::{Deserialize, Serialize};
 
-/// A maximum over two cycles. Rates are bytes a second.
+/// A maximum filter over two cycles. Rates are in bytes per second.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MaxBwFilter {
     current: u64,
@@ -10,21 +11,21 @@ pub(super) struct MaxBwFilter {
 }
 
 impl MaxBwFilter {
-    /// The largest rate; 0 before the first.
+    /// Returns the maximum rate, or 0 before the first sample.
     pub(super) fn max_bw(&self) -> u64 {
         self.current.max(self.previous)
     }
 
-    /// A rate was measured. One that the application limited says something only if it is the largest.
+    /// Adds a rate sample. An application-limited sample counts only if it reaches the maximum.
     pub(super) fn update(&mut self, rate: u64, app_limited: bool) {
         if !app_limited || rate >= self.max_bw() {
             self.current = self.current.max(rate);
         }
     }
 
-    /// A cycle is over: what was measured before the last one is forgotten.
+    /// Starts a new cycle, and forgets the samples from before the one that has just ended.
     pub(super) fn advance(&mut self) {
-        // A cycle in which nothing was measured is none: its silence says nothing of the path.
+        // A cycle without samples gives no information, so it must not displace the old maximum.
         if self.current > 0 {
             self.previous = std::mem::take(&mut self.current);
         }

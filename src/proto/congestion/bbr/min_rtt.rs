@@ -1,4 +1,4 @@
-//! The smallest round trip of ten seconds, and when it is time to look for it (section 5.3.4.3).
+//! Tracks the minimum RTT over ten seconds, and schedules ProbeRTT (section 5.3.4.3).
 
 use std::time::Duration;
 
@@ -6,47 +6,49 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
 
-/// `ProbeRTTInterval`: the flow makes room to measure so often.
+/// The time between two runs of ProbeRTT (`ProbeRTTInterval`).
 const PROBE_RTT_INTERVAL: Duration = Duration::from_secs(5);
-/// But not more often than once in so many round trips: a measurement takes two, at half the rate, and so
-/// costs a twentieth. The draft has no such bound; a path of one second would lose a sixth of its rate.
+/// The minimum interval in round trips. ProbeRTT takes two round trips at half the rate, so this
+/// limits its cost to 5%. The draft has no such limit, and loses a sixth of the throughput at an
+/// RTT of one second.
 const PROBE_RTT_ROUNDS: u32 = 20;
-/// `MinRTTFilterLen`, in those intervals: the last measurement is still known during the next.
+/// The filter length in ProbeRTT intervals (`MinRTTFilterLen`). With two, the last result is still
+/// valid during the next ProbeRTT.
 const MIN_RTT_FILTER_LEN: u32 = 2;
 
-/// A round trip that is longer than the smallest by no more than this part of it finds the path as empty.
+/// An RTT within `min_rtt / SAME_SHARE` of the minimum shows an empty queue.
 const SAME_SHARE: u32 = 32;
 
-/// A measurement, and when it was made.
+/// An RTT sample and its timestamp.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Stamped {
     rtt: Duration,
     at: Time,
 }
 
-/// Both filters.
+/// The two minimum RTT filters.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MinRtt {
-    /// Of ten seconds.
+    /// The minimum over two intervals, normally ten seconds.
     min: Option<Stamped>,
-    /// Of five: `probe_rtt_min_delay`, `probe_rtt_min_stamp`.
+    /// The minimum over one interval (`probe_rtt_min_delay`, `probe_rtt_min_stamp`).
     recent: Option<Stamped>,
-    /// The recent one was too old when the last acknowledgement came.
+    /// Whether `recent` had expired at the last ACK.
     probe_rtt_expired: bool,
 }
 
 impl MinRtt {
-    /// The estimate; `None` before the first.
+    /// Returns the minimum RTT, or `None` before the first sample.
     pub(super) fn min_rtt(&self) -> Option<Duration> {
         self.min.map(|min| min.rtt)
     }
 
-    /// Whether nothing lower was seen for so long that the queue should be drained to look.
+    /// Returns whether ProbeRTT is due, because no lower RTT has been seen for a whole interval.
     pub(super) fn probe_rtt_expired(&self) -> bool {
         self.probe_rtt_expired
     }
 
-    /// An acknowledgement came, and perhaps it measured a round trip.
+    /// Updates both filters for an ACK and its RTT sample, if any.
     pub(super) fn update(&mut self, now: Time, rtt: Option<Duration>) {
         let interval = self.interval();
         let is_old = |stamped: Stamped, age: Duration| now > stamped.at + age;
@@ -65,9 +67,9 @@ impl MinRtt {
         }
     }
 
-    /// An acknowledgement came that measured `rtt`. If it is time to look, and that found the path as empty as it
-    /// was ever seen, there is nothing to make room for: the smallest is confirmed. It is kept as it was, or it
-    /// would creep upward where a queue grows slowly. (The draft empties the path all the same.)
+    /// Renews the minimum if ProbeRTT is due but `rtt` shows that the queue is already empty. The
+    /// draft enters ProbeRTT regardless. The minimum is never raised here, because it would creep
+    /// upward with a slowly growing queue.
     pub(super) fn confirm(&mut self, now: Time, rtt: Duration) {
         let (interval, is_empty) = (self.interval(), |min| rtt <= min + min / SAME_SHARE);
         let is_due = (self.recent).is_some_and(|recent| now > recent.at + interval);
@@ -80,8 +82,9 @@ impl MinRtt {
         }
     }
 
-    /// The queue is being drained to look, which may take long: until then the minimum is not forgotten, for any other round
-    /// trip has that queue in it. (In the draft it is: a path that becomes slow behind a deep queue then seems longer and longer.)
+    /// Keeps the minimum from expiring while ProbeRTT is still draining the queue, because every
+    /// sample until then includes that queue. The draft lets it expire, so the estimate keeps
+    /// rising after a bandwidth drop behind a deep queue.
     pub(super) fn keep(&mut self, now: Time) {
         let memory = self.interval().saturating_mul(MIN_RTT_FILTER_LEN);
         if let Some(min) = &mut self.min {
@@ -94,7 +97,7 @@ impl MinRtt {
         PROBE_RTT_INTERVAL.max(min_rtt.saturating_mul(PROBE_RTT_ROUNDS))
     }
 
-    /// The flow has just drained the queue and looked: the next time is an interval from now.
+    /// Schedules the next ProbeRTT one interval from `now`.
     pub(super) fn schedule(&mut self, now: Time) {
         if let Some(recent) = &mut self.recent {
             recent.at = now;

@@ -1,8 +1,8 @@
-//! The cycle of a flow that knows its path (section 5.3.3): make room (Down), keep the rate (Cruise),
-//! fill the pipe (Refill), try more (Up).
+//! The ProbeBW cycle (section 5.3.3): drain the queue (Down), hold the rate (Cruise), refill the
+//! pipe (Refill), and probe for more bandwidth (Up).
 //!
-//! How often it tries is a matter of coexistence: a probe may cost others packets, so a flow waits two to
-//! three seconds, or as many round trips as a Reno flow needs to win its window back, whichever is less.
+//! A probe may cause losses for other flows. So the wait between probes is two to three seconds, or
+//! as many round trips as Reno needs to regain its window, whichever is shorter.
 
 use std::time::Duration;
 
@@ -15,36 +15,37 @@ use super::{Bbr, Rs, State};
 use crate::congestion::LostPacket;
 use crate::time::Time;
 
-/// Round trips between probes at most, less zero or one at random.
+/// The most round trips between probes. One is subtracted at random half of the time.
 const RENO_ROUNDS_MAX: u64 = 63;
-/// The shortest wait between probes, and what is added at random at most.
+/// The shortest time-based wait between probes. Up to one second is added at random.
 const PROBE_WAIT_MIN: Duration = Duration::from_secs(2);
 const PROBE_WAIT_RANDOM_NANOS: u64 = 1_000_000_000;
 
-/// What a probe that lost too much leaves at once of what was in flight then, hundredths. With 25 it had 0.60 to 0.67 of a
-/// path beside kernel cubic.
+/// After a probe loses too much, the bound is set this many percent below the bytes then in flight.
+/// At 25, the flow takes 60% to 67% of a link shared with the kernel's CUBIC.
 const PROBE_HEADROOM: u64 = 40;
 
-/// A round trip that is longer than the smallest by this part of it, and by this time, shows a queue.
+/// An RTT shows a queue if it exceeds the minimum by more than both `min_rtt / QUEUE_SHARE` and
+/// `QUEUE_MIN`.
 const QUEUE_SHARE: u32 = 8;
 const QUEUE_MIN: Duration = Duration::from_millis(1);
 
-/// What the acknowledgements at hand tell: those of a probe come a round trip after it.
+/// Which part of a probe the current ACKs reflect. They lag the sender's state by one round trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum AckPhase {
-    /// Nothing of a probe.
+    /// The ACKs are unrelated to a probe.
     Init,
-    /// Refill fills the pipe; nothing of it is back yet.
+    /// Refill has started, but its packets are not acknowledged yet.
     Refilling,
-    /// Up has begun; nothing of it is back yet.
+    /// Up has started, but its packets are not acknowledged yet.
     ProbeStarting,
-    /// They tell of Up.
+    /// The ACKs are for packets sent in Up.
     ProbeFeedback,
-    /// Up is over; they still tell of it.
+    /// Up has ended, but the ACKs are still for its packets.
     ProbeStopping,
 }
 
-/// Where the flow is in its cycle.
+/// The state of the ProbeBW cycle.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Cycle {
     ack_phase: AckPhase,
@@ -52,20 +53,21 @@ pub(super) struct Cycle {
     cycle_stamp: Time,
     bw_probe_wait: Duration,
     rounds_since_probe_up: u64,
-    /// Losses are of packets that a probe sent.
+    /// Whether the current losses are of packets sent by a probe.
     is_bw_probe_sample: bool,
-    /// The last probe lost too much.
+    /// Whether the last probe lost too much.
     prev_probe_too_high: bool,
-    /// The last probe ended where the one before it had lost too much.
+    /// Whether the last probe stopped as a precaution, at the flight where the one before had lost
+    /// too much.
     prev_probe_precautionary: bool,
-    /// A queue has come while the flow kept its rate, and is not gone yet.
+    /// Whether Cruise is draining a queue that built up while it held the rate.
     makes_room: bool,
-    /// A measurement of the round trip came before the last cycle was over.
+    /// Whether ProbeRTT interrupted the last cycle.
     was_interrupted: bool,
 }
 
 impl Cycle {
-    /// Before the first cycle.
+    /// Creates the state before the first cycle.
     pub(super) fn new() -> Self {
         Cycle {
             ack_phase: AckPhase::Init,
@@ -80,22 +82,22 @@ impl Cycle {
         }
     }
 
-    /// Whether Cruise sends as slowly as Down.
+    /// Returns whether Cruise is pacing as slowly as Down to drain a queue.
     pub(super) fn makes_room(&self) -> bool {
         self.makes_room
     }
 
-    /// A round trip is over.
+    /// Counts a round trip.
     pub(super) fn on_round(&mut self) {
         self.rounds_since_probe_up = self.rounds_since_probe_up.saturating_add(1);
     }
 
-    /// Nothing sent from now on is of a probe.
+    /// Records that the packets sent from now on are not part of a probe.
     pub(super) fn stop_probe(&mut self) {
         self.ack_phase = AckPhase::ProbeStopping;
     }
 
-    /// Whether the last probe lost too much.
+    /// Returns whether the last probe lost too much.
     #[cfg(test)]
     pub(super) fn prev_probe_too_high(&self) -> bool {
         self.prev_probe_too_high
@@ -103,7 +105,7 @@ impl Cycle {
 }
 
 impl Bbr {
-    /// `StartProbeBW_DOWN`.
+    /// Starts a new cycle in Down (`StartProbeBW_DOWN`).
     pub(super) fn start_probe_bw_down(&mut self, now: Time, delivered: u64) {
         self.losses.reset();
         self.short_term.reset_latest();
@@ -115,22 +117,25 @@ impl Bbr {
         self.state = State::ProbeBwDown;
     }
 
-    /// `PickProbeWait`: at random, or flows that began together would probe together.
+    /// Randomizes the wait for the next probe, so that flows do not synchronize (`PickProbeWait`).
     fn pick_probe_wait(&mut self) {
         self.cycle.rounds_since_probe_up = self.random.up_to(1);
         let more = Duration::from_nanos(self.random.up_to(PROBE_WAIT_RANDOM_NANOS));
         self.cycle.bw_probe_wait = PROBE_WAIT_MIN + more;
     }
 
-    /// `StartProbeBW_CRUISE`.
+    /// Enters Cruise (`StartProbeBW_CRUISE`).
     pub(super) fn start_probe_bw_cruise(&mut self) {
         self.cycle.makes_room = false;
         self.state = State::ProbeBwCruise;
     }
 
-    /// Has Cruise make room when a queue is there. The rate is the highest of many samples, and so a little more than what
-    /// the path carries: on a path of 40 ms that adds 20 ms of queue in each second. (The draft lets it grow until the next
-    /// probe.) A rate that losses have cut is no such rate, and would be cut further for having been kept low.
+    /// Slows Cruise down while there is a queue.
+    ///
+    /// The bandwidth estimate is the maximum of many samples, and so slightly too high. At an RTT
+    /// of 40 ms, that adds 20 ms of queue per second, which the draft allows until the next probe.
+    /// This is skipped if losses have already cut the rate, because the lower samples would cut it
+    /// further.
     fn keep_queue_short(&mut self, rs: &Rs) {
         let is_cut = self.short_term.bw_shortterm < self.max_bw.max_bw();
         self.cycle.makes_room = !self.by_the_draft
@@ -142,7 +147,7 @@ impl Bbr {
             };
     }
 
-    /// `StartProbeBW_REFILL`.
+    /// Enters Refill (`StartProbeBW_REFILL`).
     pub(super) fn start_probe_bw_refill(&mut self, delivered: u64) {
         self.short_term.reset();
         self.long_term.prepare_growth();
@@ -152,7 +157,7 @@ impl Bbr {
         self.state = State::ProbeBwRefill;
     }
 
-    /// `StartProbeBW_UP`.
+    /// Enters Up (`StartProbeBW_UP`).
     fn start_probe_bw_up(&mut self, rs: &Rs) {
         self.cycle.ack_phase = AckPhase::ProbeStarting;
         self.rounds.begin(rs.total);
@@ -161,7 +166,7 @@ impl Bbr {
         self.long_term.raise_slope(self.cwnd, self.mtu);
     }
 
-    /// `UpdateProbeBWCyclePhase`.
+    /// Moves to the next phase of the cycle when it is due (`UpdateProbeBWCyclePhase`).
     pub(super) fn update_probe_bw_cycle_phase(&mut self, rs: &Rs) {
         if !self.full_pipe.full_bw_reached || self.adapt_long_term_model(rs) {
             return;
@@ -184,26 +189,27 @@ impl Bbr {
         }
     }
 
-    /// `IsTimeToProbeBW`.
+    /// Returns whether the wait for the next probe is over (`IsTimeToProbeBW`).
     fn is_time_to_probe_bw(&self, now: Time) -> bool {
         let waited = now > self.cycle.cycle_stamp + self.cycle.bw_probe_wait;
         waited || self.is_reno_coexistence_probe_time()
     }
 
-    /// `IsRenoCoexistenceProbeTime`: Reno wins back a datagram in each round, so a window of as many
-    /// datagrams takes as many rounds.
+    /// Returns whether a Reno flow would have regained its window by now, at one datagram per round
+    /// (`IsRenoCoexistenceProbeTime`).
     fn is_reno_coexistence_probe_time(&self) -> bool {
         let reno_rounds = (self.target_inflight() / self.mtu).max(1);
         self.cycle.rounds_since_probe_up >= reno_rounds.min(RENO_ROUNDS_MAX)
     }
 
-    /// `IsTimeToCruise`.
+    /// Returns whether the flight has drained to the BDP and leaves headroom (`IsTimeToCruise`).
     fn is_time_to_cruise(&self, rs: &Rs) -> bool {
         let headroom = self.inflight_with_headroom();
         rs.inflight <= headroom && rs.inflight <= self.inflight_at(self.max_bw.max_bw())
     }
 
-    /// Ends a probe that has not lost too much; if its losses are only to come, they will say so.
+    /// Ends the probe as successful if it is complete. Losses that are detected later can still
+    /// mark it as too high.
     fn go_down_in_time(&mut self, rs: &Rs) {
         if self.is_time_to_go_down(rs) {
             self.cycle.prev_probe_too_high = false;
@@ -211,40 +217,41 @@ impl Bbr {
         }
     }
 
-    /// `IsTimeToGoDown`.
+    /// Returns whether Up should end (`IsTimeToGoDown`).
     fn is_time_to_go_down(&mut self, rs: &Rs) -> bool {
         let longterm = self.long_term.inflight_longterm;
-        // The window ends there too, so that never quite so much is in flight, and least of all after an
-        // acknowledgement: what counts is that no further packet would fit.
+        // The bound also caps the window, so the flight never quite reaches it, least of all after
+        // an ACK. Test instead whether another packet would have fit.
         let is_risky = rs.inflight_before.saturating_add(self.mtu) > longterm;
         if self.cycle.prev_probe_too_high && is_risky {
             self.cycle.prev_probe_precautionary = true;
             return true;
         }
         if rs.cwnd_limited && self.cwnd >= longterm {
-            // The bound limits the rate, so a rate that does not grow says nothing of the pipe.
+            // The bound is limiting the rate, so a flat rate does not mean that the pipe is full.
             self.full_pipe.reset(rs.delivery_rate());
             return false;
         }
         self.full_pipe.full_bw_now || self.is_queueing_only(rs)
     }
 
-    /// Whether the probe brings a queue and no rate: then a third round would bring more queue. (The draft
-    /// has no such test, and leaves a whole pipe in the queue.)
+    /// Returns whether the probe is building a queue without raising the rate, so that a third
+    /// round would only add delay. The draft has no such test, and queues a whole BDP.
     fn is_queueing_only(&self, rs: &Rs) -> bool {
         !self.by_the_draft && self.has_queue(rs) && self.full_pipe.is_full_with_queue()
     }
 
-    /// Whether the packet that was acknowledged has waited in a queue.
+    /// Returns whether the RTT of this ACK shows a queue.
     pub(super) fn has_queue(&self, rs: &Rs) -> bool {
         let Some(min_rtt) = self.min_rtt.min_rtt() else {
             return false;
         };
-        // What comes after a lost acknowledgement has no round trip of its own.
+        // An ACK that repeats a lost one has no RTT sample, so fall back on the smoothed RTT.
         is_queued(rs.rtt.unwrap_or(rs.srtt), min_rtt)
     }
 
-    /// `AdaptLongTermModel`; true if it has changed the state.
+    /// Adjusts the long-term bound for an ACK, and returns whether the state changed
+    /// (`AdaptLongTermModel`).
     fn adapt_long_term_model(&mut self, rs: &Rs) -> bool {
         let phase = self.cycle.ack_phase;
         if self.rounds.round_start && phase == AckPhase::ProbeStarting {
@@ -263,9 +270,11 @@ impl Bbr {
         false
     }
 
-    /// The round trip is to be measured before the cycle is over. On a path that has become slow behind a deep queue that
-    /// happens to each, and a rate that is much too high would never be forgotten: so a cycle counts as over if its probe
-    /// was under way, or the one before was interrupted, too. (In the draft none does.)
+    /// Interrupts the cycle for ProbeRTT.
+    ///
+    /// After a bandwidth drop behind a deep queue, every cycle is interrupted, so the stale
+    /// `max_bw` would never expire. Unlike in the draft, an interrupted cycle therefore counts as
+    /// complete if its probe has produced feedback, or if the previous cycle was interrupted too.
     pub(super) fn interrupt_cycle(&mut self, rs: &Rs) {
         let is_probed = matches!(
             self.cycle.ack_phase,
@@ -273,7 +282,8 @@ impl Bbr {
         );
         let is_over = self.state.is_probe_bw() && (is_probed || self.cycle.was_interrupted);
         if is_over && !rs.is_idle && !self.by_the_draft {
-            // What was held back for the last measurement is no sample, and on such a path that may be all that has come.
+            // Samples limited by the last ProbeRTT were ignored, and on such a path there may be no
+            // others.
             self.max_bw.update(self.short_term.bw_latest(), false);
             self.max_bw.advance();
         }
@@ -281,7 +291,8 @@ impl Bbr {
         self.cycle.stop_probe();
     }
 
-    /// All that the last probe had to tell is told; true if that was so little that the next begins.
+    /// Handles the end of a probe's feedback. Returns true if it starts another probe at once,
+    /// because this one stopped as a precaution and did not lose too much.
     fn end_probe_feedback(&mut self, rs: &Rs) -> bool {
         self.cycle.is_bw_probe_sample = false;
         self.cycle.ack_phase = AckPhase::Init;
@@ -299,7 +310,7 @@ impl Bbr {
         was_safe
     }
 
-    /// `ProbeInflightLongtermUpward`.
+    /// Raises the long-term bound while it limits the probe (`ProbeInflightLongtermUpward`).
     fn probe_inflight_longterm_upward(&mut self, rs: &Rs) {
         let is_bounded = self.long_term.is_bounded();
         if !is_bounded || !rs.cwnd_limited || self.cwnd < self.long_term.inflight_longterm {
@@ -311,14 +322,16 @@ impl Bbr {
         }
     }
 
-    /// `IsInflightTooHigh`: more was lost of what was in flight than a queue may cost. One packet of a window
-    /// of fifty or less is no rate (in the draft it is).
+    /// Returns whether more of the flight was lost than a probe may lose (`IsInflightTooHigh`).
+    /// Unlike in the draft, a single lost packet never counts, although it is 2% or more of a
+    /// window of up to fifty.
     pub(super) fn is_inflight_too_high(&self, lost: u64, tx_in_flight: u64) -> bool {
         let single = if self.by_the_draft { 0 } else { self.mtu };
         lost > part(tx_in_flight, self.loss_thresh(), 1_000).max(single)
     }
 
-    /// The part of `HandleLostPacket` that concerns probes: where did losses become too many?
+    /// Ends the probe if this loss exceeds the threshold. This is the part of `HandleLostPacket`
+    /// that concerns probes.
     pub(super) fn handle_lost_probe(&mut self, packet: &LostPacket) {
         if !self.cycle.is_bw_probe_sample
             || !self.is_inflight_too_high(packet.lost, packet.tx_in_flight)
@@ -329,8 +342,9 @@ impl Bbr {
         self.handle_inflight_too_high(packet.now, inflight, packet.app_limited);
     }
 
-    /// `InflightAtLoss`: the prefix of the packet (which may stand for a burst) with which losses crossed
-    /// the threshold t solves (lost_prev + prefix) / (inflight_prev + prefix) = t.
+    /// Returns the bytes in flight at which the loss rate crossed the threshold t
+    /// (`InflightAtLoss`). It solves `(lost_prev + prefix) / (inflight_prev + prefix) = t` for a
+    /// prefix of the packet, which may stand for a burst.
     fn inflight_at_loss(&self, packet: &LostPacket) -> u64 {
         let inflight_prev = packet.tx_in_flight.saturating_sub(packet.size);
         let lost_prev = packet.lost.saturating_sub(packet.size);
@@ -339,14 +353,15 @@ impl Bbr {
         inflight_prev.saturating_add(lost_prefix)
     }
 
-    /// A mark came back for what a probe sent.
+    /// Ends the probe if one of its packets was CE-marked.
     pub(super) fn handle_marked_probe(&mut self, now: Time, inflight: u64) {
         if self.cycle.is_bw_probe_sample {
             self.handle_inflight_too_high(now, inflight, false);
         }
     }
 
-    /// `HandleInflightTooHigh`: once for each probe.
+    /// Sets the long-term bound and ends the probe, at most once per probe
+    /// (`HandleInflightTooHigh`).
     fn handle_inflight_too_high(&mut self, now: Time, tx_in_flight: u64, app_limited: bool) {
         self.cycle.prev_probe_too_high = true;
         self.cycle.is_bw_probe_sample = false;
@@ -360,10 +375,12 @@ impl Bbr {
         }
     }
 
-    /// The bound for a flow that lost too much with `tx_in_flight`: what leaves headroom, unless that is less
-    /// than the path holds without a queue. (The draft bounds at what was in flight, so that the next probe
-    /// begins with a queue as full as the last has left it; beside CUBIC in a queue of one bandwidth-delay
-    /// product the flow then has 0.7 of the link and not 0.55.)
+    /// Returns the long-term bound after excess loss at `tx_in_flight`. It leaves headroom, but not
+    /// below what the path holds without a queue.
+    ///
+    /// The draft uses `tx_in_flight` itself, so each probe starts with the queue as full as the
+    /// last one left it. Competing with CUBIC in a buffer of one BDP, the flow then takes 70% of
+    /// the link instead of 55%.
     fn safe_below(&self, tx_in_flight: u64) -> u64 {
         if self.by_the_draft {
             return tx_in_flight;
@@ -375,7 +392,7 @@ impl Bbr {
     }
 }
 
-/// Whether a packet with this round trip has waited in a queue.
+/// Returns whether `rtt` is far enough above `min_rtt` to show a queue.
 pub(super) fn is_queued(rtt: Duration, min_rtt: Duration) -> bool {
     rtt.saturating_sub(min_rtt) > (min_rtt / QUEUE_SHARE).max(QUEUE_MIN)
 }

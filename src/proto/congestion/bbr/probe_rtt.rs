@@ -1,5 +1,6 @@
-//! Makes room to measure the round trip without a queue, if none was seen for five seconds (section 5.3.4):
-//! half a pipe in flight for a fifth of a second and a round trip.
+//! ProbeRTT drains the queue to measure the minimum RTT, if that has not been renewed for five
+//! seconds (section 5.3.4). It limits the flight to half the BDP for at least 200 ms and one round
+//! trip.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -9,39 +10,41 @@ use serde::{Deserialize, Serialize};
 use super::{Bbr, Rs, State};
 use crate::time::Time;
 
-/// `ProbeRTTDuration`.
+/// The minimum time spent with the reduced flight (`ProbeRTTDuration`).
 const PROBE_RTT_DURATION: Duration = Duration::from_millis(200);
-/// `ProbeRTTCwndGain`, hundredths.
+/// The window as a percentage of the BDP (`ProbeRTTCwndGain`).
 pub(super) const PROBE_RTT_CWND_GAIN: u64 = 50;
 
-/// The measurement that runs.
+/// The state of the current or last ProbeRTT.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProbeRtt {
-    /// What the path carried when it began, bytes a second: less than the model says where it has just become slower. Half
-    /// a pipe of the old rate would keep a queue there, and be measured with it.
+    /// The delivery rate when ProbeRTT began, in bytes per second. After a bandwidth drop it is
+    /// below the model's estimate, half of whose BDP would still leave a queue in the measurement.
     bw: u64,
-    /// When it may end; `None` while too much is still in flight.
+    /// The earliest end of ProbeRTT, or `None` while the flight is still draining.
     done_stamp: Option<Time>,
-    /// A round trip has passed since.
+    /// Whether a round trip has passed since the flight drained.
     round_done: bool,
-    /// Packets sent with so many bytes delivered were held back: their delivery rates are as good as
-    /// limited by the application.
+    /// ProbeRTT limited the packets that were sent while the total bytes delivered were in this
+    /// range. Their rate samples count as application-limited.
     held_back: Option<RangeInclusive<u64>>,
 }
 
 impl ProbeRtt {
-    /// Whether a packet sent with `prior_delivered` bytes delivered was held back.
+    /// Returns whether ProbeRTT limited a packet that was sent with `prior_delivered` bytes
+    /// delivered.
     pub(super) fn held_back(&self, prior_delivered: u64) -> bool {
         let held_back = self.held_back.as_ref();
         held_back.is_some_and(|range| range.contains(&prior_delivered))
     }
 
-    /// Whether too much is still in flight to measure.
+    /// Returns whether the flight is still too large to measure the minimum RTT.
     pub(super) fn is_draining(&self) -> bool {
         self.done_stamp.is_none()
     }
 
-    /// `MarkConnectionAppLimited`: until all that is in flight now is delivered.
+    /// Marks samples as application-limited until the current flight is delivered
+    /// (`MarkConnectionAppLimited`).
     fn mark(&mut self, rs: &Rs) {
         let until = rs.total.saturating_add(rs.inflight).max(1);
         let from = match &self.held_back {
@@ -53,7 +56,7 @@ impl ProbeRtt {
 }
 
 impl Bbr {
-    /// `CheckProbeRTT`.
+    /// Enters ProbeRTT when it is due, and advances it (`CheckProbeRTT`).
     pub(super) fn check_probe_rtt(&mut self, rs: &Rs) {
         let is_due = self.min_rtt.probe_rtt_expired() && !self.idle_restart;
         if self.state != State::ProbeRtt && is_due {
@@ -72,7 +75,8 @@ impl Bbr {
         }
     }
 
-    /// `HandleProbeRTT`.
+    /// Waits for the flight to drain, and then for one round trip and the minimum duration
+    /// (`HandleProbeRTT`).
     fn handle_probe_rtt(&mut self, rs: &Rs) {
         self.probe_rtt.mark(rs);
         if self.probe_rtt.done_stamp.is_some() {
@@ -87,7 +91,7 @@ impl Bbr {
         }
     }
 
-    /// `CheckProbeRTTDone`.
+    /// Restores the window and leaves ProbeRTT if its duration has passed (`CheckProbeRTTDone`).
     pub(super) fn check_probe_rtt_done(&mut self, now: Time, delivered: u64) {
         if self.probe_rtt.done_stamp.is_some_and(|done| now > done) {
             self.min_rtt.schedule(now);
@@ -96,7 +100,8 @@ impl Bbr {
         }
     }
 
-    /// `ExitProbeRTT`: little is in flight, so the cycle begins where the queue is gone already.
+    /// Returns to Startup or ProbeBW (`ExitProbeRTT`). The queue is already drained, so ProbeBW
+    /// resumes in Cruise.
     fn exit_probe_rtt(&mut self, now: Time, delivered: u64) {
         self.short_term.reset();
         if self.full_pipe.full_bw_reached {
@@ -107,9 +112,9 @@ impl Bbr {
         }
     }
 
-    /// `ProbeRTTCwnd`.
+    /// Returns the window during ProbeRTT (`ProbeRTTCwnd`).
     pub(super) fn probe_rtt_cwnd(&self) -> u64 {
-        // The draft takes the model's rate, as it is by then.
+        // The draft uses the model's current bandwidth.
         let bw = match self.by_the_draft {
             true => self.bw,
             false => self.probe_rtt.bw,
@@ -118,7 +123,8 @@ impl Bbr {
             .max(self.min_pipe_cwnd())
     }
 
-    /// What the application does not use says nothing of the path.
+    /// Returns the bandwidth that sizes the ProbeRTT window. It is the latest delivery rate if that
+    /// is lower than the model's and was not application-limited.
     fn rate_to_measure_at(&self, rs: &Rs) -> u64 {
         match self.short_term.bw_latest() {
             _ if rs.is_idle => self.bw,

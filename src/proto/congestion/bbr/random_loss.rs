@@ -1,4 +1,4 @@
-//! Measures the loss that a path has whatever the flow sends.
+//! Measures the random loss of a path, which occurs at any sending rate.
 //!
 //! A queue overflows only when it is full. So if the RTT shows that the queue fills and drains, the
 //! rounds in which it stayed low give the rate of random loss. Without that evidence nothing counts
@@ -14,14 +14,15 @@ use super::arithmetic::part;
 use super::probe_bw::is_queued;
 use crate::time::Time;
 
-/// The RTT's range is remembered for one or two of these, each of which has a bandwidth probe.
+/// The RTT range covers one or two periods of this length, each of which includes a bandwidth
+/// probe.
 const PERIOD: Duration = Duration::from_secs(4);
 const PERIOD_ROUNDS: u32 = 16;
 /// The estimate needs this many packets, and remembers up to eight times as many.
 const PACKETS_MIN: u64 = 128;
 /// The largest estimate, in thousandths.
 const RANDOM_MAX: u64 = 150;
-/// The same if the queue never drains, so that an AQM may be what drops the packets.
+/// The largest estimate if the queue never drains, because an AQM may then be dropping the packets.
 const QUEUED_MAX: u64 = 30;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -31,7 +32,7 @@ pub(super) struct RandomLoss {
     ranges: [Option<(Duration, Duration)>; 2],
     period_start: Option<Time>,
     period_rounds: u32,
-    /// Bytes of the rounds with a low queue.
+    /// Bytes lost in the rounds with a low queue. `all` adds the bytes acknowledged in them.
     lost: u64,
     all: u64,
     per_mille: u64,

@@ -1,5 +1,5 @@
-//! Round trips counted in packets (section 5.5.1): one ends when a packet is acknowledged that was sent
-//! after its beginning. Clocks would run on while the application is silent; this does not.
+//! Counts packet-timed round trips (section 5.5.1). A round ends when a packet sent after its start
+//! is acknowledged. Unlike a clock, the count does not advance while the application is idle.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Rounds {
     /// Round trips so far.
     pub(super) round_count: u64,
-    /// The acknowledgement at hand is the first of a new round trip.
+    /// Whether the current ACK is the first of a new round trip.
     pub(super) round_start: bool,
-    /// A packet sent with so many bytes delivered ends the round trip.
+    /// The round ends on an ACK of a packet that was sent with at least this many bytes delivered.
     next_round_delivered: u64,
 }
 
 impl Rounds {
-    /// An acknowledgement of a packet that was sent with `prior_delivered` bytes delivered; now it is
-    /// `delivered`.
+    /// Records an ACK. `prior_delivered` is the total bytes delivered when its packet was sent, and
+    /// `delivered` is the total now.
     pub(super) fn update(&mut self, prior_delivered: u64, delivered: u64) {
         self.round_start = prior_delivered >= self.next_round_delivered;
         if self.round_start {
@@ -25,7 +25,7 @@ impl Rounds {
         }
     }
 
-    /// A round trip begins here, whatever the last one was.
+    /// Restarts the current round at `delivered` bytes, without counting a round.
     pub(super) fn begin(&mut self, delivered: u64) {
         self.next_round_delivered = delivered;
     }

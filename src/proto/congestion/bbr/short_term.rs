@@ -1,32 +1,33 @@
-//! What the path carries at the moment (section 5.5.10.3): lowered round by round while packets are lost,
-//! forgotten before the next probe.
+//! The short-term bounds on the rate and the bytes in flight (section 5.5.10.3). Each round with
+//! loss lowers them, and they are reset before the next probe.
 
 use serde::{Deserialize, Serialize};
 
 use super::Rs;
 use super::arithmetic::{UNBOUNDED, percent};
 
-/// `Beta`: no round takes more than three tenths away, hundredths.
+/// The percentage of a bound that remains, at least, after one round with loss (`Beta`).
 pub(super) const BETA: u64 = 70;
 
-/// Hundredths of the largest rate at which no flow keeps a queue of its own: what Down sends at.
+/// The percentage of `max_bw` at which a flow drains its own queue. It equals the pacing gain of
+/// Down.
 const DRAINING: u64 = 90;
 
-/// The short-term bounds and what they follow.
+/// The short-term bounds, and the latest delivery samples on which they are based.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ShortTerm {
-    /// Bytes a second.
+    /// The bound on the rate, in bytes per second.
     pub(super) bw_shortterm: u64,
-    /// Bytes.
+    /// The bound on the bytes in flight.
     pub(super) inflight_shortterm: u64,
     /// The largest delivery rate of this loss round.
     bw_latest: u64,
-    /// The most delivered between the sending and the acknowledgement of a packet in this loss round.
+    /// The most bytes delivered in any one rate sample of this loss round.
     inflight_latest: u64,
 }
 
 impl ShortTerm {
-    /// No bounds.
+    /// Creates the state with no bounds set.
     pub(super) fn new() -> Self {
         ShortTerm {
             bw_shortterm: UNBOUNDED,
@@ -36,32 +37,33 @@ impl ShortTerm {
         }
     }
 
-    /// An acknowledgement begins to be processed.
+    /// Adds an ACK's sample to the maxima of this loss round.
     pub(super) fn on_ack(&mut self, rs: &Rs) {
         self.bw_latest = self.bw_latest.max(rs.delivery_rate());
         self.inflight_latest = self.inflight_latest.max(rs.delivered);
     }
 
-    /// The acknowledgement that ended a loss round is processed; it is the first of the next.
+    /// Restarts the maxima from the ACK that ended a loss round, which is also the first of the
+    /// next.
     pub(super) fn on_round_end(&mut self, rs: &Rs) {
         self.bw_latest = rs.delivery_rate();
         self.inflight_latest = rs.delivered;
     }
 
-    /// `ResetCongestionSignals`.
+    /// Clears the maxima of this loss round (`ResetCongestionSignals`).
     pub(super) fn reset_latest(&mut self) {
         self.bw_latest = 0;
         self.inflight_latest = 0;
     }
 
-    /// `ResetShortTermModel`.
+    /// Removes both bounds (`ResetShortTermModel`).
     pub(super) fn reset(&mut self) {
         self.bw_shortterm = UNBOUNDED;
         self.inflight_shortterm = UNBOUNDED;
     }
 
-    /// A round with losses is over: toward what was delivered in it, from `max_bw` and `cwnd` if nothing
-    /// bounded before.
+    /// Lowers the bounds after a round with loss, toward what the round delivered. Bounds that are
+    /// not set start from `max_bw` and `cwnd`.
     pub(super) fn adapt(&mut self, max_bw: u64, cwnd: u64) {
         if self.bw_shortterm == UNBOUNDED {
             self.bw_shortterm = max_bw;
@@ -75,8 +77,9 @@ impl ShortTerm {
             .max(percent(self.inflight_shortterm, BETA));
     }
 
-    /// Losses without a queue cut the rate once, as CUBIC would, and the volume not below what the path
-    /// holds (`bdp`): what is in flight makes no queue. A rate that is lower already was cut for a reason.
+    /// Lowers the bounds for loss without a queue. The rate is cut only once, as CUBIC would, and
+    /// the flight not below `bdp`, which causes no queue. If congestion has already cut the rate
+    /// further, these floors do not apply.
     pub(super) fn adapt_once(&mut self, max_bw: u64, cwnd: u64, bdp: u64) {
         let least = percent(max_bw, BETA);
         let is_above = self.bw_shortterm >= least;
@@ -87,17 +90,18 @@ impl ShortTerm {
         }
     }
 
-    /// Whether the rate is cut by no more than that, and by enough to let any queue of the flow's own drain.
+    /// Returns whether the rate has been cut by at most Beta, but by enough to drain the flow's own
+    /// queue.
     pub(super) fn is_cut_once(&self, max_bw: u64) -> bool {
         (percent(max_bw, BETA)..=percent(max_bw, DRAINING)).contains(&self.bw_shortterm)
     }
 
-    /// See the field; 0 if none was measured yet.
+    /// Returns the highest delivery rate of this loss round, or 0 before the first sample.
     pub(super) fn bw_latest(&self) -> u64 {
         self.bw_latest
     }
 
-    /// See the field.
+    /// Returns the most bytes delivered in any one rate sample of this loss round.
     pub(super) fn inflight_latest(&self) -> u64 {
         self.inflight_latest
     }

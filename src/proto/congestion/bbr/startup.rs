@@ -1,21 +1,24 @@
-//! Startup doubles the rate in each round trip until the pipe is full or loses too much; Drain takes the
-//! queue away that this has left (sections 5.3.1 and 5.3.2).
+//! Startup doubles the rate in each round trip until the pipe is full or loss is too high. Drain
+//! then removes the resulting queue (sections 5.3.1 and 5.3.2).
 
 use super::undo::Interrupted;
 use super::{Bbr, Rs, State};
 
-/// `StartupFullLossCnt`: runs of lost packets in one round that are no accident.
+/// Loss can end Startup only if one round has this many runs of lost packets
+/// (`StartupFullLossCnt`).
 const STARTUP_FULL_LOSS_CNT: u32 = 6;
-/// Rounds after which Drain ends even if the queue is still there: the rate was overestimated.
+/// Drain ends after this many rounds even if the queue remains, because the bandwidth was then
+/// overestimated.
 const DRAIN_ROUNDS_MAX: u64 = 3;
 
 impl Bbr {
-    /// `EnterStartup`.
+    /// Enters Startup (`EnterStartup`).
     pub(super) fn enter_startup(&mut self) {
         self.state = State::Startup;
     }
 
-    /// `CheckFullBWReached`: once in each round that the application did not limit.
+    /// Updates the full pipe detector once per round, unless it was application-limited
+    /// (`CheckFullBWReached`).
     pub(super) fn check_full_bw_reached(&mut self, rs: &Rs) {
         if self.rounds.round_start && !rs.app_limited {
             if let Some(rate) = rs.rate {
@@ -24,7 +27,7 @@ impl Bbr {
         }
     }
 
-    /// `CheckStartupDone`.
+    /// Moves from Startup to Drain once the pipe is full (`CheckStartupDone`).
     pub(super) fn check_startup_done(&mut self, rs: &Rs) {
         if self.state != State::Startup {
             return;
@@ -39,9 +42,11 @@ impl Bbr {
         }
     }
 
-    /// Whether the last round sent twice as much as the one before, and brought a queue instead of a rate. (The draft tries
-    /// twice more, and sends into the full queue meanwhile.) An acknowledgement that is merely late shows a lower rate and a
-    /// longer round trip, too; but those before it have shown more.
+    /// Returns whether doubling the flight in the last round built a queue without raising the
+    /// rate. The draft tries for two more rounds, and keeps sending into the full queue.
+    ///
+    /// A single delayed ACK also shows a low rate and a long RTT, so `max_bw` must not have grown
+    /// either.
     fn is_startup_queueing_only(&self, rs: &Rs) -> bool {
         !self.by_the_draft
             && !rs.app_limited
@@ -50,8 +55,8 @@ impl Bbr {
             && self.has_queue(rs)
     }
 
-    /// `CheckStartupHighLoss`: at the end of a round that began with a loss, so that losses have been
-    /// repaired for a whole round. It matters not whether the application limits the rate.
+    /// Ends Startup on high loss, even if the flow is application-limited (`CheckStartupHighLoss`).
+    /// It checks at the end of a loss round, after a whole round trip of recovery.
     fn check_startup_high_loss(&mut self, rs: &Rs) {
         let is_high = self.losses.loss_round_start
             && self.losses.ranges() >= STARTUP_FULL_LOSS_CNT
@@ -64,15 +69,17 @@ impl Bbr {
         self.long_term.inflight_longterm = self.bdp().max(self.short_term.inflight_latest());
     }
 
-    /// Whether the losses of the round that ends came without a queue, and are no more than a bad path loses
-    /// by itself. Startup sends nearly twice what arrives: where that is too much, a queue has to grow, or, if
-    /// there is none, much more has to be lost. (The draft ends Startup here, too, at a rate that chance
-    /// chooses: where one packet of twenty is lost, at a third or a tenth of what the path carries.)
+    /// Returns whether the round's losses came without a queue and could be random.
+    ///
+    /// Startup sends nearly twice the delivery rate. If that is too much, either a queue grows or
+    /// far more is lost. The draft ends Startup on random loss too, which at 5% loss happens at a
+    /// third or a tenth of the path's bandwidth.
     fn is_startup_loss_innocent(&self, rs: &Rs) -> bool {
         !self.by_the_draft && self.losses.is_innocent(rs, &self.judge(false))
     }
 
-    /// `CheckDrainDone`.
+    /// Moves from Drain to ProbeBW once the queue is gone or Drain has taken too long
+    /// (`CheckDrainDone`).
     pub(super) fn check_drain_done(&mut self, rs: &Rs) {
         if self.state != State::Drain {
             return;

@@ -19,12 +19,12 @@ fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// 100 Mbit/s, 40 ms, a queue of five bandwidth-delay products: no losses but those that a test makes.
+/// Returns a path of 100 Mbit/s and 40 ms. Its buffer of five BDPs causes no loss.
 fn usual() -> Path {
     Path::new(100 * MBIT, 40 * MS, 2_500_000)
 }
 
-/// A flow that has just entered `state` after its first cycle.
+/// Returns a flow that has reached Cruise and then `state`.
 fn flow_in(state: State, path: Path) -> Flow {
     let mut flow = Flow::new(path);
     flow.run_until(State::ProbeBwCruise, secs(60));
@@ -32,7 +32,7 @@ fn flow_in(state: State, path: Path) -> Flow {
     flow
 }
 
-/// The same by the letter of the draft.
+/// Like `flow_in`, but without the deviations from the draft.
 fn draft_flow_in(state: State, path: Path) -> Flow {
     let mut flow = Flow::new(path);
     flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
@@ -41,12 +41,13 @@ fn draft_flow_in(state: State, path: Path) -> Flow {
     flow
 }
 
-/// What part of the path `bytes` in `time` are, hundredths.
+/// Returns the rate of `bytes` over `time` as a percentage of the path's bandwidth.
 fn share(flow: &Flow, bytes: u64, time: Duration) -> u64 {
     bytes * 100 / arithmetic::carried(flow.path.rate, time)
 }
 
-/// Packet `number` is lost, sent when `tx_in_flight` bytes were in flight, of which `lost` are lost by now.
+/// Returns the loss event for packet `number`, sent with `tx_in_flight` bytes in flight, of which
+/// `lost` have been lost.
 fn lost_packet(flow: &Flow, number: u64, tx_in_flight: u64, lost: u64) -> LostPacket {
     LostPacket {
         now: flow.now,
@@ -60,7 +61,7 @@ fn lost_packet(flow: &Flow, number: u64, tx_in_flight: u64, lost: u64) -> LostPa
     }
 }
 
-/// An episode of recovery begins.
+/// Returns a congestion event at the flow's current time.
 fn congested(flow: &Flow, cause: Cause) -> Congested {
     Congested {
         now: flow.now,
@@ -69,7 +70,7 @@ fn congested(flow: &Flow, cause: Cause) -> Congested {
     }
 }
 
-/// An acknowledgement of one packet, sent a round trip of 40 ms ago when `prior` bytes were delivered.
+/// Returns an ACK of one packet that was sent 40 ms earlier, when `prior` bytes had been delivered.
 fn ack(at: Time, prior: u64, total: u64, rate: u64) -> AckSample {
     AckSample {
         now: at,

@@ -1,22 +1,20 @@
-//! What to go back to when losses prove to be none (section 5.5.11).
+//! Saves BBR's state before a loss, and restores it if the loss was spurious (section 5.5.11).
 
 use serde::{Deserialize, Serialize};
 
 use super::{Bbr, State};
 
-/// A search that losses ended.
+/// A bandwidth-probing state that loss has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Interrupted {
-    /// Startup.
     Startup,
-    /// A probe.
     ProbeBwUp,
 }
 
-/// The state before the losses of an episode.
+/// The state before the losses of a recovery period.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Undo {
-    /// What its losses have ended since.
+    /// The probing state that those losses ended, if any.
     interrupted: Option<Interrupted>,
     cwnd: u64,
     bw_shortterm: u64,
@@ -25,8 +23,8 @@ pub(super) struct Undo {
 }
 
 impl Bbr {
-    /// `SaveStateUponLoss`, before the first loss of an event; if the event turns out to begin an episode,
-    /// the state is kept for as long as that may be undone.
+    /// Saves the state before the first loss that an ACK or timeout reveals (`SaveStateUponLoss`).
+    /// It is kept for undo only if that loss starts a recovery period.
     pub(super) fn save_state_upon_loss(&mut self) {
         self.before_event.get_or_insert(Undo {
             interrupted: None,
@@ -37,13 +35,13 @@ impl Bbr {
         });
     }
 
-    /// The losses at hand begin an episode.
+    /// Keeps the saved state for undo, because the current losses start a recovery period.
     pub(super) fn begin_episode(&mut self) {
         self.save_state_upon_loss();
         self.undo = self.before_event.unwrap_or_default();
     }
 
-    /// Losses have ended a search.
+    /// Records that loss has ended Startup or Up, so that undo can resume it.
     pub(super) fn interrupt(&mut self, search: Interrupted) {
         self.undo.interrupted = Some(search);
         if let Some(undo) = &mut self.before_event {
@@ -51,7 +49,8 @@ impl Bbr {
         }
     }
 
-    /// `HandleSpuriousLossDetection`: the bounds of before, and the search that was interrupted.
+    /// Restores the saved bounds and resumes the interrupted probing
+    /// (`HandleSpuriousLossDetection`).
     pub(super) fn handle_spurious_loss_detection(&mut self) {
         self.losses.reset();
         self.full_pipe.reset(0);
@@ -74,14 +73,14 @@ impl Bbr {
         }
     }
 
-    /// `SaveCwnd`: what a measurement or a timeout is about to make small.
+    /// Saves the window before ProbeRTT or persistent congestion reduces it (`SaveCwnd`).
     pub(super) fn save_cwnd(&mut self) {
         let is_small = self.timed_out || self.state == State::ProbeRtt;
         let before = if is_small { self.prior_cwnd } else { 0 };
         self.prior_cwnd = self.cwnd.max(before);
     }
 
-    /// `RestoreCwnd`.
+    /// Raises the window to at least the saved one (`RestoreCwnd`).
     pub(super) fn restore_cwnd(&mut self) {
         self.cwnd = self.cwnd.max(self.prior_cwnd);
     }

@@ -6,29 +6,29 @@ use serde::{Deserialize, Serialize};
 
 use super::super::cube_root::cube_root;
 
-/// C is 4/10 datagrams a second cubed (RFC 9438 s5).
+/// The constant C is 0.4 datagrams per second cubed (RFC 9438 s5).
 const C_NUMERATOR: u128 = 4;
 /// See [`C_NUMERATOR`].
 const C_DENOMINATOR: u128 = 10;
 /// Nanoseconds in a second.
 const SECOND: u128 = 1_000_000_000;
-/// Farther from K the curve is flat: 2^42 ns, more than an hour, in which it rises by 40 TB. Its cube fits
-/// into 128 bits.
+/// The distance from K is capped at 2^42 ns, so that its cube fits in 128 bits. That is more than
+/// an hour, over which the curve rises by 40 TB.
 const DISTANCE_MAX: u128 = 1 << 42;
 
 /// The window that CUBIC aims at, as a function of the time since congestion avoidance began.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Curve {
-    /// Bytes at its flat middle.
+    /// The window at the plateau, in bytes.
     w_max: u64,
-    /// When that is reached.
+    /// The time at which the plateau is reached, in nanoseconds.
     k: u128,
     mtu: u128,
 }
 
 impl Curve {
-    /// The curve that begins at `cwnd` and has its middle at `w_max`, or at `cwnd` if that is more
-    /// (RFC 9438 s4.8, s4.10), in bytes.
+    /// Creates a curve that starts at `cwnd` bytes, with its plateau at the larger of `w_max` and
+    /// `cwnd` (RFC 9438 s4.8, s4.10).
     pub(super) fn new(cwnd: u64, w_max: u64, mtu: u16) -> Self {
         let mtu = u128::from(mtu.max(1));
         let rise = u128::from(w_max.saturating_sub(cwnd));
@@ -41,7 +41,7 @@ impl Curve {
         }
     }
 
-    /// The window `t` after the beginning, bytes.
+    /// Returns the window in bytes at time `t` after the start.
     pub(super) fn at(&self, t: Duration) -> u64 {
         let t = t.as_nanos();
         let distance = t.abs_diff(self.k).min(DISTANCE_MAX);

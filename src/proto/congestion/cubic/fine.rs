@@ -1,8 +1,9 @@
-//! Bytes with a fraction: what an acknowledgement adds to a window is often less than a byte, and all of it counts.
+//! Fixed-point byte counts. An ACK often grows the window by less than a byte, which must not be
+//! rounded away.
 
 use serde::{Deserialize, Serialize};
 
-/// Bits of the fraction.
+/// The number of fractional bits.
 const FRACTION_BITS: u32 = 32;
 
 /// A count of bytes in steps of 2^-32.
@@ -10,17 +11,17 @@ const FRACTION_BITS: u32 = 32;
 pub(super) struct Fine(u128);
 
 impl Fine {
-    /// Whole bytes.
+    /// Converts a whole number of bytes.
     pub(super) fn new(bytes: u64) -> Self {
         Fine(u128::from(bytes) << FRACTION_BITS)
     }
 
-    /// The whole bytes in it.
+    /// Returns the bytes, rounded down.
     pub(super) fn bytes(self) -> u64 {
         u64::try_from(self.0 >> FRACTION_BITS).unwrap_or(u64::MAX)
     }
 
-    /// The quotient of two numbers, at most `u64::MAX`.
+    /// Returns `numerator / denominator`, saturating at `u64::MAX` bytes.
     pub(super) fn quotient(numerator: u128, denominator: u64) -> Self {
         let denominator = u128::from(denominator.max(1));
         let whole = (numerator / denominator).min(u128::from(u64::MAX));
@@ -28,7 +29,7 @@ impl Fine {
         Fine((whole << FRACTION_BITS) + fraction)
     }
 
-    /// The sum, at most what [`Fine::new`] makes of `u64::MAX`.
+    /// Returns the sum, saturating at `u64::MAX` bytes.
     pub(super) fn plus(self, other: Fine) -> Self {
         Fine(self.0.saturating_add(other.0).min(Fine::new(u64::MAX).0))
     }

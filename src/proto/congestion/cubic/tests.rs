@@ -8,7 +8,7 @@ const MTU: u16 = 1_200;
 const DATAGRAM: u64 = 1_200;
 const RTT: Duration = Duration::from_millis(100);
 
-/// Congestion while the window is full.
+/// Returns a congestion event with a full window.
 fn congested(cause: Cause) -> Congested {
     Congested {
         now: Time::ZERO,
@@ -17,14 +17,14 @@ fn congested(cause: Cause) -> Congested {
     }
 }
 
-/// A flow that always fills its window, on a path that takes `rtt` and loses nothing by itself.
+/// A flow that always fills its window, on a lossless path with a fixed RTT.
 #[derive(Clone, Debug)]
 struct Flow {
     cubic: Cubic,
     now: Time,
     rtt: Duration,
     delivered: u64,
-    /// Bytes that each acknowledgement names.
+    /// The bytes that each ACK covers.
     step: u64,
 }
 
@@ -39,7 +39,7 @@ impl Flow {
         }
     }
 
-    /// In congestion avoidance, after a loss at a window of `datagrams`.
+    /// Returns a flow in congestion avoidance, after a loss at a window of `datagrams`.
     fn after_loss_at(datagrams: u64, rtt: Duration) -> Self {
         let mut flow = Flow::new(rtt);
         flow.cubic.target.cwnd = Fine::new(datagrams * DATAGRAM);
@@ -47,7 +47,7 @@ impl Flow {
         flow
     }
 
-    /// One round trip: all of the window is sent and acknowledged, evenly in time.
+    /// Sends and acknowledges one window, spread evenly over a round trip.
     fn round(&mut self) {
         let (begun, prior) = (self.now, self.delivered);
         let flight = self.cwnd() - self.cwnd() % DATAGRAM;
@@ -98,19 +98,20 @@ impl Flow {
         self.cubic.cwnd()
     }
 
-    /// The window in datagrams, for comparison with the RFC's formulas.
+    /// Returns the window in datagrams, for comparison with the RFC's formulas.
     fn datagrams(&self) -> f64 {
         self.cwnd() as f64 / DATAGRAM as f64
     }
 }
 
-/// W(t) of RFC 9438 in datagrams, after a loss at `w_max`.
+/// Returns W(t) of RFC 9438 in datagrams, after a loss at `w_max`.
 fn exact(w_max: f64, t: f64) -> f64 {
     let k = (0.3 * w_max / 0.4).cbrt();
     0.4 * (t - k).powi(3) + w_max
 }
 
-/// Follows a flow for twice K after a loss at `w_max`; the largest distance from the formula, datagrams.
+/// Runs a flow for 2K seconds after a loss at `w_max`, and returns its largest error against the
+/// formula, in datagrams.
 fn error_after_loss(w_max: u64, rtt: Duration, step: u64) -> f64 {
     let mut flow = Flow::after_loss_at(w_max, rtt);
     flow.step = step;
@@ -164,7 +165,8 @@ fn after_a_loss_the_window_follows_the_curve() {
     }
 }
 
-/// quinn bd0c3bfe, neqo #3113, #3648: fractions that are dropped, or datagrams added whole, leave the curve.
+/// Dropping fractions or adding only whole datagrams would deviate from the curve (quinn bd0c3bfe,
+/// neqo #3113, #3648).
 #[test]
 fn many_small_or_few_large_acknowledgements_follow_the_same_curve() {
     for step in [50, 400, 12_000, 100_000] {
@@ -173,7 +175,7 @@ fn many_small_or_few_large_acknowledgements_follow_the_same_curve() {
     }
 }
 
-/// quinn #2640: 0.595 instead of 0.7.
+/// quinn #2640 applied both factors to the window, which left 0.595 of it instead of 0.7.
 #[test]
 fn a_loss_leaves_seven_tenths_of_the_window_before_it_also_when_convergence_is_fast() {
     let mut cubic = Flow::after_loss_at(1_000, RTT).cubic;
@@ -199,7 +201,7 @@ fn a_window_that_came_back_is_remembered_whole() {
     assert_eq!(flow.cubic.target.w_max, reached);
 }
 
-/// msquic #1066: also after ordinary losses.
+/// The minimum window also applies after ordinary losses (msquic #1066).
 #[test]
 fn every_window_holds_two_datagrams() {
     let mut cubic = Flow::after_loss_at(5, RTT).cubic;
@@ -224,7 +226,8 @@ fn a_mark_takes_less_than_a_loss_but_not_in_slow_start() {
     assert_eq!(starting.cwnd(), window * 7 / 10);
 }
 
-/// rfc8312bis #148: a window that nothing fills says nothing, and neither does a part of it.
+/// A reduction must start from the bytes in flight, because an unused window was never validated
+/// (rfc8312bis #148).
 #[test]
 fn a_loss_reduces_what_was_used_of_the_window() {
     let mut flow = Flow::after_loss_at(1_000, RTT);
@@ -246,24 +249,25 @@ fn a_loss_reduces_what_was_used_of_the_window() {
         8_400,
         "seven tenths of ten, not of seven hundred"
     );
-    // Acknowledgements of many packets leave little in flight when the loss is found: the window was full.
+    // A full window counts as used even if stretch ACKs leave little in flight when the loss is
+    // detected.
     flow.round();
     let full = flow.cwnd();
     flow.cubic.on_congestion(&event);
     assert_eq!(flow.cwnd(), full * 7 / 10);
 }
 
-/// rfc8312bis #14.
+/// The target is capped even if the curve is far ahead (rfc8312bis #14).
 #[test]
 fn the_window_grows_by_half_in_a_round_trip_at_most() {
     let mut flow = Flow::after_loss_at(100, RTT);
     flow.round();
-    // An hour in which the window was used, and nothing was told of it.
+    // An hour passes that is not reported as idle, so the curve moves far ahead.
     flow.now += Duration::from_secs(3_600);
     for _ in 0..20 {
         let before = flow.cwnd();
         let prior = flow.delivered;
-        // All of the window in one acknowledgement.
+        // One ACK covers the whole window.
         flow.ack(before, prior, before);
         assert_eq!(flow.cwnd(), before + before / 2);
     }
@@ -289,15 +293,15 @@ fn a_pause_moves_the_curve_by_its_length() {
     }
 }
 
-/// quiche #2370: an application whose every packet finds nothing in flight once pinned the window at two
-/// datagrams, for the curve moved by more than the time that had passed.
+/// In quiche #2370, a flow with nothing in flight before each packet stayed at two datagrams,
+/// because the curve was shifted by more than the elapsed time.
 #[test]
 fn pauses_between_acknowledgements_and_packets_never_move_the_curve_ahead_of_time() {
     let mut flow = Flow::after_loss_at(3, RTT);
     let mut before = flow.cwnd();
     assert_eq!(before, 2_520);
     for _ in 0..200 {
-        // The packet leaves as soon as the one before is acknowledged.
+        // The next packet is sent just after the previous one is acknowledged.
         let idle = Duration::from_micros(10);
         flow.now += idle;
         flow.cubic.on_sent(&Sent {
@@ -352,7 +356,7 @@ fn an_undone_loss_leaves_no_trace() {
         format!("{:?}", flow.cubic.target),
         format!("{:?}", before.cubic.target)
     );
-    // What is undone is undone once.
+    // A second undo has no effect.
     flow.cubic.target.cwnd = Fine::new(12_000);
     flow.cubic.on_undo(flow.now);
     assert_eq!(flow.cwnd(), 12_000);
@@ -418,7 +422,7 @@ fn a_long_pause_leaves_what_the_last_round_trip_delivered_and_the_way_back() {
         cubic.on_restart_from_idle(Time::ZERO, delivered);
         assert_eq!((cubic.cwnd(), cubic.ssthresh()), (window, 840_000));
     }
-    // A window that had grown far beyond the threshold is not looked for datagram by datagram.
+    // If the window had grown far beyond `ssthresh`, slow start may return most of the way to it.
     let mut flow = Flow::after_loss_at(100, RTT);
     while flow.datagrams() < 400.0 {
         flow.round();
@@ -431,7 +435,8 @@ fn a_long_pause_leaves_what_the_last_round_trip_delivered_and_the_way_back() {
 #[test]
 fn on_a_short_path_the_window_grows_as_newreno_with_the_same_reductions() {
     let mut flow = Flow::after_loss_at(100, Duration::from_millis(1));
-    // 30 datagrams at 9/17 a round trip, and from then on one a round trip.
+    // Regaining 30 datagrams at 9/17 per round takes 57 rounds. After that, growth is one per
+    // round.
     flow.rounds(57);
     let back = flow.datagrams();
     assert!((99.0..=101.0).contains(&back), "{back}");
@@ -457,7 +462,7 @@ fn ten_terabytes_are_counted_without_overflow() {
         flow.round();
         assert!(flow.cwnd() > before && flow.cwnd() <= before + before / 2);
     }
-    // And as many in congestion avoidance, through many reductions.
+    // Send another ten terabytes in congestion avoidance, with many reductions.
     let mut avoiding = Flow::after_loss_at(10_000_000, Duration::from_secs(1));
     while avoiding.delivered < 10_000_000_000_000 {
         let begun = avoiding.cwnd();
@@ -524,7 +529,7 @@ fn a_growing_round_trip_ends_slow_start_at_the_flight_with_which_it_began_to_gro
     flow.rtt = Duration::from_millis(60);
     flow.round();
     assert_eq!(flow.cubic.state(), "conservative slow start");
-    // The round trip was found to have grown by its eighth sample.
+    // The eighth sample of the round detected the RTT increase.
     let slowed = flow.cwnd();
     assert!(slowed < full + full / 4 + 8 * DATAGRAM, "{slowed}");
     for _ in 0..4 {
@@ -617,7 +622,7 @@ proptest! {
                         ..AckSample::default()
                     });
                     prop_assert!(flow.cwnd() >= before);
-                    // On a small window a datagram may be added for less than its bytes.
+                    // A small window may grow by a datagram for fewer acknowledged bytes.
                     prop_assert!(flow.cwnd() - before <= growth + 65_487);
                 }
                 Op::Congested { cause, inflight } => {

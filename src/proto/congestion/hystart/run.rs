@@ -1,4 +1,4 @@
-//! Round trips in a row that are all too long: a queue, and no accident.
+//! Detects a queue from a run of consecutive high RTT samples.
 
 use std::time::Duration;
 
@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 use crate::congestion::AckSample;
 use crate::time::Time;
 
-/// How many it takes: as many as judge a round (RFC 9406 s4.2, N_RTT_SAMPLE).
+/// The samples needed for a run, which is as many as for a round (RFC 9406 s4.2, N_RTT_SAMPLE).
 const SAMPLES_MIN: u32 = 8;
-/// The part of a round trip that they take at least: what comes in one clump was held up by one thing.
+/// A run must last for the minimum RTT divided by this, because a single stall can delay a whole
+/// burst of ACKs.
 const SPAN_DIVISOR: u32 = 8;
 
-/// A run of round trips, empty at first.
+/// A run of consecutive high RTT samples, which is empty by default.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Run {
     began: Time,
@@ -21,7 +22,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Adds a round trip that is too long, or begins anew after one that is not.
+    /// Adds a high sample to the run, or resets the run if `is_long` is false.
     pub(super) fn extend(&mut self, now: Time, rtt: Duration, is_long: bool) {
         if !is_long {
             *self = Run::default();
@@ -37,7 +38,7 @@ impl Run {
         }
     }
 
-    /// The shortest, if there are enough of them for long enough.
+    /// Returns the run's lowest RTT if it has enough samples and has lasted long enough.
     pub(super) fn least(&self, sample: &AckSample) -> Option<Duration> {
         let is_enough = self.samples >= SAMPLES_MIN;
         let is_long = sample.now - self.began >= sample.min_rtt / SPAN_DIVISOR;
@@ -51,7 +52,7 @@ mod tests {
 
     const RTT: Duration = Duration::from_millis(40);
 
-    /// The shortest of `rtts`, which came `apart` from each other, if they are a run.
+    /// Adds `rtts` at intervals of `apart`, and returns the lowest if they form a run.
     fn run(apart: Duration, rtts: &[u64]) -> Option<Duration> {
         let (mut run, mut now) = (Run::default(), Time::ZERO);
         for rtt in rtts {

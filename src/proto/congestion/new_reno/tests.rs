@@ -5,7 +5,7 @@ use super::*;
 
 const MTU: u16 = 1_200;
 
-/// Congestion while the window is full.
+/// Returns a congestion event with a full window.
 fn congested(cause: Cause) -> Congested {
     Congested {
         now: Time::ZERO,
@@ -22,7 +22,7 @@ fn acked(bytes: u64) -> AckSample {
     }
 }
 
-/// A controller in congestion avoidance with a window of `datagrams`.
+/// Returns a controller in congestion avoidance with a window of `datagrams`.
 fn avoiding(datagrams: u64) -> NewReno {
     let mut reno = NewReno::new(MTU);
     let target = 2 * datagrams * u64::from(MTU);
@@ -84,7 +84,8 @@ fn what_slow_start_leaves_over_counts_for_congestion_avoidance() {
     let mut reno = avoiding(20);
     reno.on_congestion(&congested(Cause::Persistent));
     assert_eq!((reno.cwnd(), reno.ssthresh()), (2_400, 24_000));
-    // 21,600 bytes reach ssthresh, 24,000 make a window: one datagram on top.
+    // The first 21,600 bytes reach `ssthresh`. The next 24,000 are one window, which adds a
+    // datagram.
     reno.on_ack(&acked(21_600 + 24_000));
     assert_eq!(reno.cwnd(), 24_000 + 1_200);
 }
@@ -114,7 +115,7 @@ fn after_a_pause_the_window_is_what_was_delivered_before_it() {
     let mut reno = avoiding(100);
     reno.on_restart_from_idle(Time::ZERO, 50_000);
     assert_eq!((reno.cwnd(), reno.ssthresh()), (50_000, 120_000));
-    // Slow start leads most of the way back to a window that had grown beyond the threshold.
+    // If the window had grown beyond `ssthresh`, slow start may return most of the way to it.
     let mut grown = avoiding(100);
     while grown.cwnd() < 240_000 {
         grown.on_ack(&acked(grown.cwnd()));
@@ -149,7 +150,7 @@ fn a_loss_halves_what_was_used_of_the_window() {
     let mut full = reno.clone();
     reno.on_congestion(&event);
     assert_eq!(reno.cwnd(), 6_000, "half of 12,000, not of 120,000");
-    // Less than a datagram was free: nothing more could have left.
+    // A window with less than a datagram free counts as full.
     full.on_sent(&Sent {
         size: 1_200,
         inflight: 117_700,
@@ -226,7 +227,7 @@ fn ten_terabytes_are_counted_exactly() {
     reno.on_congestion(&congested(Cause::Loss));
     let half = (16_000 + total) / 2;
     assert_eq!(reno.cwnd(), half);
-    // A whole window more, in pieces: one datagram.
+    // Acknowledging one more window, in chunks, adds one datagram.
     for _ in 0..half / batch + 1 {
         reno.on_ack(&acked(batch));
     }
@@ -271,7 +272,7 @@ proptest! {
                 Op::Ack(bytes) => {
                     reno.on_ack(&acked(bytes));
                     prop_assert!(reno.cwnd() >= before);
-                    // Below one window a datagram may be added for bytes counted earlier.
+                    // The window may also grow by up to a datagram for bytes acknowledged earlier.
                     prop_assert!(reno.cwnd() - before <= bytes + u64::from(reno.mtu));
                 }
                 Op::Loss => reno.on_congestion(&congested(Cause::Loss)),

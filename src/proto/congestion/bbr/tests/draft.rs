@@ -1,5 +1,6 @@
-//! The 22 example test cases of the draft's appendix A (draft-ietf-ccwg-bbr-06, A.1 to A.22), in its order and by its
-//! numbers; by the letter where the deviations matter. One more is of the precautionary probe, which has no case there.
+//! The 22 example test cases in appendix A of draft-ietf-ccwg-bbr-06. The prefixes `a01` to `a22`
+//! are its section numbers. A case uses `Bbr::by_the_draft` where a deviation would matter. The
+//! last test covers the precautionary probe, for which the draft has no case.
 
 use super::*;
 
@@ -24,7 +25,7 @@ fn a02_startup_ends_by_loss_also_when_the_application_is_the_limit() {
     assert_eq!(flow.bbr.state, State::Startup);
     flow.path.loss_ppm = 100_000;
     flow.run_while(flow.now + secs(1), |flow| flow.bbr.state == State::Startup);
-    // Little is in flight, so that Drain and Down end with the same acknowledgement.
+    // So little is in flight that the same ACK ends both Drain and Down.
     assert!(flow.bbr.state.is_probe_bw());
     assert!(flow.bbr.full_pipe.full_bw_now && flow.bbr.full_pipe.full_bw_reached);
     assert!(flow.bbr.long_term.is_bounded());
@@ -80,7 +81,7 @@ fn a06_a_probe_ends_by_loss_also_when_the_application_is_the_limit() {
     });
     assert!(flow.bbr.state.is_probe_bw_but_up());
     assert!(flow.bbr.cycle.prev_probe_too_high());
-    // What was in flight was little because little was to be sent: that is no bound.
+    // The flight was small only because the application limited it, so it sets no bound.
     assert!(!flow.bbr.long_term.is_bounded());
 }
 
@@ -124,7 +125,7 @@ fn a09_making_room_ends_by_time_and_goes_straight_to_the_next_probe() {
 #[test]
 fn a10_every_five_seconds_half_a_pipe_is_in_flight_for_200_ms() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
-    // A queue that others keep: no round trip is as short as before.
+    // Other flows keep a standing queue, so the RTT never returns to its minimum.
     flow.path.rtt = 45 * MS;
     flow.run_until(State::ProbeRtt, secs(6));
     let began = flow.now;
@@ -185,7 +186,8 @@ fn a14_a_path_that_holds_less_than_a_packet_has_four_in_flight() {
     let mut flow = Flow::new(Path::new(8_000, 20 * MS, 100_000));
     flow.run(secs(60));
     assert!(flow.bbr.state.is_probe_bw() || flow.bbr.state == State::ProbeRtt);
-    // Four of 1,200 bytes take 600 ms, which is then the shortest round trip: twice that, and an extra one.
+    // Four packets take 600 ms, which becomes the minimum RTT. The window is twice that BDP, plus
+    // the ACK aggregation.
     let window = flow.bbr.cwnd() / MTU;
     assert!((4..=12).contains(&window), "{window}");
     assert!(flow.bbr.pacing_rate(20 * MS) <= 10_000);
@@ -211,7 +213,7 @@ fn a16_a_tenth_of_the_rate_is_believed_after_two_cycles() {
     flow.path.queue = 50_000;
     flow.run_while(flow.now + secs(2), |flow| flow.bbr.bw >= 30 * MBIT);
     assert!(flow.bbr.bw < 30 * MBIT, "{}", flow.bbr.bw);
-    // Two measurements of the round trip fall into this time, and each puts the next probe off.
+    // ProbeRTT runs twice in this time, and postpones the next probe each time.
     flow.run(secs(9));
     let max_bw = flow.bbr.max_bw.max_bw();
     assert!(max_bw <= 11 * MBIT, "{max_bw}");
@@ -219,7 +221,7 @@ fn a16_a_tenth_of_the_rate_is_believed_after_two_cycles() {
     assert!(share(&flow, delivered, secs(5)) >= 90);
 }
 
-/// The same behind a queue that holds two seconds of the slower rate: every cycle is interrupted there.
+/// The buffer holds at least two seconds at the lower rate, so ProbeRTT interrupts every cycle.
 #[test]
 fn a16_a_tenth_of_the_rate_is_believed_behind_a_deep_queue() {
     for (rate, slower, rtt) in [(100, 10, 40), (100, 1, 40), (20, 10, 250)] {

@@ -1,9 +1,10 @@
-//! The first flights: when they treble the window, and when not.
+//! Tests of when the first flights triple the window.
 
 use super::*;
 use crate::congestion::{Algorithm, Congestion};
 
-/// The windows after each of three flights, each acknowledged at once; `alter` changes what the first acknowledgement tells.
+/// Returns the window after each of three flights, each covered by one ACK. `alter` modifies the
+/// first ACK.
 fn windows(mut controller: impl Controller, alter: fn(&mut AckSample)) -> [u64; 3] {
     let mut delivered = 0;
     [1, 2, 3].map(|round| {

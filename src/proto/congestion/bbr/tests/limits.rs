@@ -1,10 +1,10 @@
-//! Long lives, odd numbers, and what the deviations from the draft are good for.
+//! Tests of extreme inputs and of the deviations from the draft.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// The share of the path, hundredths, over 30 seconds after three.
+/// Returns the goodput as a percentage of the bandwidth, over 30 seconds after three of warm-up.
 fn goodput(path: Path, setup: Setup) -> u64 {
     let mut flow = Flow::with(path, setup);
     flow.run(secs(3));
@@ -89,14 +89,14 @@ fn a_probe_that_overflows_the_queue_leaves_headroom_but_not_less_than_the_path_h
     assert!(share(&flow, delivered, secs(2)) >= 80);
 }
 
-/// The largest of many measurements is a little too high.
+/// The bandwidth estimate is the maximum of many samples, and so slightly too high.
 #[test]
 fn a_rate_that_is_three_percent_too_high_makes_no_queue_while_cruising() {
     let longest = |by_the_draft| {
         let mut flow = flow_in(State::ProbeBwCruise, usual());
         flow.bbr.by_the_draft = by_the_draft;
         flow.path.rate = flow.path.rate * 97 / 100;
-        // What comes now was sent while the queue of Startup was still there.
+        // Skip the ACKs of packets that waited in Startup's queue.
         flow.run(100 * MS);
         flow.rtts.clear();
         let delivered = flow.run(secs(1));
@@ -108,7 +108,7 @@ fn a_rate_that_is_three_percent_too_high_makes_no_queue_while_cruising() {
     assert!(longest(true) >= 60 * MS, "{:?}", longest(true));
 }
 
-/// A rate that is low because the flow makes room is no sign of what the path carries.
+/// The lower rate at which Cruise drains a queue must not be mistaken for the path's bandwidth.
 #[test]
 fn losses_beside_a_lasting_queue_are_not_answered_with_the_rate_of_making_room() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
@@ -121,7 +121,7 @@ fn losses_beside_a_lasting_queue_are_not_answered_with_the_rate_of_making_room()
 
 #[test]
 fn a_queue_that_overflows_is_never_noise() {
-    // Another flow's queue: full all the time, and it drops one packet in a hundred.
+    // Another flow keeps the queue full, and it drops 1% of the packets.
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     flow.run(300 * MS);
     flow.path.rtt = 60 * MS;
@@ -157,7 +157,7 @@ fn persistent_congestion_leaves_two_packets_until_a_round_without_loss() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     flow.run(200 * MS);
     let cwnd = flow.bbr.cwnd();
-    // Five seconds without any arrival.
+    // Drop every packet for five seconds.
     flow.path.loss_ppm = 1_000_000;
     flow.run(secs(5));
     flow.bbr.on_congestion(&congested(&flow, Cause::Persistent));
@@ -190,7 +190,7 @@ fn flows_of_different_seeds_do_not_probe_together() {
     assert!(probes(1).iter().all(|at| !probes(2).contains(at)) || probes(1)[1] != probes(2)[1]);
 }
 
-/// Something that a controller can be told, in whatever order.
+/// A controller event. The property test sends them in arbitrary order.
 #[derive(Clone, Debug)]
 enum Told {
     Ack(u64, u64, Option<u64>, bool),

@@ -1,8 +1,8 @@
-//! What broke in other implementations of BBR, one test each.
+//! Regression tests for bugs that other BBR implementations have had.
 
 use super::*;
 
-/// A flow fed by hand: every acknowledgement is a round of its own.
+/// A controller driven by synthetic ACKs, each of which is a whole round.
 struct Fed {
     bbr: Bbr,
     now: Time,
@@ -20,7 +20,7 @@ impl Fed {
         }
     }
 
-    /// One more round of 40 ms; `change` may change its acknowledgement.
+    /// Runs one round of 40 ms. `change` can modify its ACK.
     fn round(&mut self, rate: u64, change: impl Fn(&mut AckSample)) {
         self.now += 40 * MS;
         let prior = self.total;
@@ -30,7 +30,7 @@ impl Fed {
         self.bbr.on_ack(&sample);
     }
 
-    /// `count` packets are lost, every `step`th.
+    /// Reports `count` lost packets whose numbers are `step` apart.
     fn lose(&mut self, count: u64, step: u64) {
         for lost in 1..=count {
             self.next_lost += step;
@@ -68,7 +68,8 @@ fn startup_ends_two_rounds_earlier_where_it_brings_a_queue_and_no_rate() {
     }
 }
 
-/// The first acknowledgement of a round that is held up shows less rate and a longer round trip, whatever the path has left.
+/// A delayed ACK at the start of a round shows a lower rate and a longer RTT, even if the path has
+/// spare bandwidth.
 #[test]
 fn one_late_acknowledgement_does_not_end_startup() {
     let mut fed = Fed::new();
@@ -89,7 +90,7 @@ fn startup_counts_runs_of_losses_and_not_packets() {
         let mut fed = Fed::new();
         fed.round(50 * MBIT, |_| ());
         fed.lose(30, step);
-        // The acknowledgement that dates the loss, and the one that ends its round.
+        // The first ACK starts the loss round, and the second ends it.
         fed.round(70 * MBIT, many_lost);
         fed.round(90 * MBIT, many_lost);
         let ended = fed.bbr.state != State::Startup;
@@ -97,7 +98,8 @@ fn startup_counts_runs_of_losses_and_not_packets() {
     }
 }
 
-/// The rate at which Startup ends where `loss_ppm` of a million packets are lost, hundredths of the path's.
+/// Returns the bandwidth estimate after Startup as a percentage of the true one, with `loss_ppm`
+/// losses per million packets.
 fn rate_after_startup(by_the_draft: bool, seed: u64, loss_ppm: u64) -> u64 {
     let setup = Setup {
         seed,
@@ -140,7 +142,8 @@ fn losses_in_startup_leave_the_short_term_bounds_alone() {
 
 #[test]
 fn coexistence_counts_rounds_by_packets_and_not_by_bytes() {
-    // 20 packets in flight: a Reno flow would win its window back in 20 rounds of 20 ms, not in 24,000.
+    // With 20 packets in flight, Reno regains its window in 20 rounds. Counting bytes would give
+    // 24,000.
     let path = Path::new(20 * MTU * 50, 20 * MS, 10 * 20 * MTU);
     let mut flow = flow_in(State::ProbeBwDown, path);
     let (began, round) = (flow.now, flow.bbr.rounds.round_count);
@@ -197,7 +200,8 @@ fn the_long_term_bound_grows_only_if_the_window_was_full_when_packets_left() {
 fn the_rate_filter_advances_once_for_each_cycle() {
     let mut flow = flow_in(State::ProbeBwDown, usual());
     flow.run_until(State::ProbeBwCruise, secs(2));
-    // The rate halves while cruising: two cycles, not two rounds, go by until it is believed.
+    // The bandwidth halves during Cruise. The estimate must follow after two cycles, not two
+    // rounds.
     let max_bw = flow.bbr.max_bw.max_bw();
     flow.path.rate /= 2;
     flow.run(secs(1));
@@ -283,7 +287,7 @@ fn a_window_acknowledged_at_once_is_not_a_silence() {
 #[test]
 fn a_path_of_one_second_is_filled_and_kept_full() {
     let mut flow = Flow::new(Path::new(20 * MBIT, secs(1), 2_500_000));
-    // The request that is answered first, then all there is.
+    // The application sends a small request first, and then bulk data.
     flow.app = App::Rate(MBIT / 10);
     flow.run(200 * MS);
     flow.app = App::Bulk;
@@ -379,8 +383,8 @@ fn startup_fills_its_window_in_half_a_round_trip_and_the_draft_in_more() {
     }
 }
 
-/// quinn #2798: a gain was compared with a target in bytes, and the window of a flow that never filled its path
-/// grew by all that it ever sent.
+/// quinn #2798 compared a gain with a target in bytes, so the window of an application-limited flow
+/// grew by every byte sent.
 #[test]
 fn a_flow_that_never_fills_its_path_has_no_window_for_more() {
     let mut flow = Flow::new(usual());
@@ -392,7 +396,7 @@ fn a_flow_that_never_fills_its_path_has_no_window_for_more() {
     assert!((50_000..=200_000).contains(&cwnd), "{cwnd}");
 }
 
-/// s2n-quic #1543: in a small window a single loss is more than two percent, and it ended the probe.
+/// In s2n-quic #1543, a single loss ended a probe, because it exceeds 2% of a small window.
 #[test]
 fn one_lost_packet_of_twenty_ends_no_probe() {
     let path = Path::new(20 * MTU * 50, 20 * MS, 10 * 20 * MTU);
@@ -406,12 +410,12 @@ fn one_lost_packet_of_twenty_ends_no_probe() {
     }
 }
 
-/// xquic #552: the end of a round was kept in 32 bits, and after 4.3 GB every acknowledgement began one.
+/// xquic #552 stored the end of a round in 32 bits, so after 4.3 GB every ACK started a round.
 #[test]
 fn after_ten_terabytes_a_round_is_still_a_round_trip() {
     let mut bbr = Bbr::new(Setup::new(1_200));
     let start = 10_000_000_000_000;
-    // The second packet left together with the first, the third after the acknowledgement of the first.
+    // The second packet was sent with the first, and the third after the first was acknowledged.
     for (packet, acked_before, rounds) in [(1, 0, 1), (2, 0, 1), (3, 1, 2)] {
         let now = Time::from_millis(1_000 + 40 * packet);
         let (prior, total) = (start + acked_before * MTU, start + packet * MTU);
@@ -420,15 +424,15 @@ fn after_ten_terabytes_a_round_is_still_a_round_trip() {
     }
 }
 
-/// bun #37455: a busy program reads its acknowledgements late. The window was made for the path alone, and four
-/// packets left in each turn of the event loop.
+/// In bun #37455, a busy program read its ACKs late. The window covered only the path's BDP, so
+/// each event loop iteration sent just four packets.
 #[test]
 fn acknowledgements_that_are_read_late_do_not_close_the_window() {
     let mut flow = Flow::new(Path::new(100 * MBIT, Duration::from_micros(50), 1_000_000));
     flow.run(100 * MS);
     flow.path.aggregation = 12 * MS;
     flow.run(secs(5));
-    // Four packets in 12 ms would be three hundredths.
+    // Four packets every 12 ms would be 3% of the bandwidth.
     let delivered = flow.run(secs(10));
     let got = share(&flow, delivered, secs(10));
     assert!(got >= 30, "{got}");

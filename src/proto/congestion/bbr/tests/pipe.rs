@@ -1,5 +1,5 @@
-//! A pipe for one flow: a bottleneck with a queue, a delay, losses by chance, and a sender that measures
-//! what recovery measures. Small enough to be seen through, so that a test's figure is the controller's.
+//! Simulates one flow over a bottleneck with a queue, a delay and random loss. The sender takes the
+//! same samples as `Recovery`, but is kept simple so that results depend only on the controller.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,23 +12,23 @@ use crate::congestion::{
 use crate::time::Time;
 use crate::wire::PacketNumber;
 
-/// Packets above a lost one that must have arrived.
+/// The packet threshold for declaring a loss.
 const REORDERING: u64 = 3;
 
-/// The path; may be changed while a flow runs.
+/// The simulated path, which tests may change while a flow runs.
 #[derive(Clone, Debug)]
 pub(super) struct Path {
-    /// Bytes a second.
+    /// The bandwidth in bytes per second.
     pub(super) rate: u64,
-    /// Round trip of the empty path.
+    /// The RTT without queuing.
     pub(super) rtt: Duration,
-    /// Bytes that the queue holds.
+    /// The buffer size in bytes.
     pub(super) queue: u64,
-    /// Packets of a million that are lost by chance.
+    /// Random losses per million packets.
     pub(super) loss_ppm: u64,
     /// Acknowledgements arrive only at multiples of this.
     pub(super) aggregation: Duration,
-    /// Bytes that pass a policer at once, and then only at `rate`; what is above is dropped, not queued.
+    /// The burst size of a policer in bytes. It drops traffic above `rate` instead of queuing it.
     pub(super) policer_burst: Option<u64>,
 }
 
@@ -44,7 +44,7 @@ impl Path {
         }
     }
 
-    /// Bytes that fill it.
+    /// Returns the bandwidth-delay product in bytes.
     pub(super) fn bdp(&self) -> u64 {
         time_to_bytes(self.rate, self.rtt)
     }
@@ -54,7 +54,7 @@ impl Path {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum App {
     Bulk,
-    /// Bytes a second.
+    /// Data at this many bytes per second.
     Rate(u64),
     Silent,
 }
@@ -69,11 +69,11 @@ struct Packet {
     tx_in_flight: u64,
     lost: u64,
     app_limited: bool,
-    /// When its acknowledgement arrives; `None` if it is dropped.
+    /// When the packet's ACK arrives, or `None` if the packet is dropped.
     acked_at: Option<Time>,
 }
 
-/// A flow over a path, and what was seen of it.
+/// A simulated flow and its measurements.
 #[derive(Debug)]
 pub(super) struct Flow {
     pub(super) bbr: Bbr,
@@ -99,9 +99,9 @@ pub(super) struct Flow {
     free_at: Time,
     tokens: i128,
     tokens_at: Time,
-    /// State and when it was entered.
+    /// Every state that BBR has entered, with the time.
     pub(super) states: Vec<(Time, State)>,
-    /// Round trips measured since the last reading.
+    /// The RTT samples since a test last cleared them.
     pub(super) rtts: Vec<Duration>,
 }
 
@@ -151,21 +151,21 @@ impl Flow {
         }
     }
 
-    /// Lets time pass; returns the bytes delivered in it.
+    /// Runs for `time` and returns the bytes delivered.
     pub(super) fn run(&mut self, time: Duration) -> u64 {
         let (end, before) = (self.now + time, self.delivered);
         self.run_while(end, |_| true);
         self.delivered - before
     }
 
-    /// Runs until a state is entered or kept; panics if that takes longer than `most`.
+    /// Runs until BBR is in `state`, and panics if that takes longer than `most`.
     pub(super) fn run_until(&mut self, state: State, most: Duration) {
         let end = self.now + most;
         self.run_while(end, |flow| flow.bbr.state != state);
         assert_eq!(self.bbr.state, state, "{:?}", self.states);
     }
 
-    /// Runs until `end`, or until `go_on` says no after an event.
+    /// Runs until `end`, or until `go_on` returns false after an event.
     pub(super) fn run_while(&mut self, end: Time, go_on: impl Fn(&Flow) -> bool) {
         while go_on(self) {
             self.send_what_may_leave();
@@ -262,7 +262,7 @@ impl Flow {
         self.note_state();
     }
 
-    /// When the acknowledgement of a packet sent now arrives.
+    /// Passes a packet through the path. Returns when its ACK arrives, or `None` if it is dropped.
     fn through_the_path(&mut self) -> Option<Time> {
         let is_unlucky = self.chance.up_to(999_999) < self.path.loss_ppm;
         if let Some(burst) = self.path.policer_burst {
@@ -287,7 +287,7 @@ impl Flow {
         Some(at)
     }
 
-    /// Bytes that wait at the bottleneck.
+    /// Returns the bytes queued at the bottleneck.
     pub(super) fn queue_bytes(&self) -> u64 {
         time_to_bytes(self.path.rate, self.free_at - self.now)
     }
@@ -311,7 +311,7 @@ impl Flow {
         self.note_state();
     }
 
-    /// Takes out what is acknowledged by now; returns the newest of it.
+    /// Removes the packets whose ACKs have arrived, and returns the newest.
     fn settle_acked(&mut self) -> Option<Packet> {
         let mut newest = None;
         let now = self.now;
@@ -412,7 +412,7 @@ impl Flow {
         }
     }
 
-    /// How often the flow entered `state` so far.
+    /// Returns how many times the flow has entered `state`.
     pub(super) fn entered(&self, state: State) -> usize {
         self.states
             .iter()
