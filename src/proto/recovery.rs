@@ -70,7 +70,10 @@ const IDLE_MIN: Duration = Duration::from_secs(1);
 ///
 /// let mut recovery = Recovery::new(PacketNumber::new(1), Congestion::NewReno, Setup::new(1_200));
 /// let number = recovery.next_number();
-/// assert_eq!(recovery.admission(Time::ZERO, 1_200, SendClass::Data { waiting: 1_000 }), Admission::Send);
+/// assert_eq!(
+///     recovery.admission(Time::ZERO, 1_200, SendClass::Data { waiting: 1_000 }),
+///     Admission::Send
+/// );
 /// let data = Offset::new(0)..Offset::new(1_000);
 /// let contents = Contents { data: data.clone(), ..Contents::default() };
 /// let packet = SentPacket { number, size: 1_200, imm: false, contents };

@@ -1,5 +1,5 @@
-//! What controllers that think in windows have in common: rounds, how much of the window was used, how it
-//! is paced, and what a pause leaves of it.
+//! Helpers shared by NewReno and CUBIC: round counting, window usage, the pacing rate and restart
+//! after idle.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{AckSample, Congested, Sent, initial_window};
 
-/// Counts round trips: one has passed when a packet is acknowledged that was sent after it began.
+/// Detects round trips. A round ends when a packet sent after its start is acknowledged.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Rounds {
-    /// Bytes delivered when the present one began.
+    /// Total bytes delivered when the current round began.
     begun_at: u64,
 }
 
 impl Rounds {
-    /// Whether this acknowledgement begins a round trip. The one before ends with it, so that no
-    /// acknowledgement is outside of all rounds.
+    /// Returns whether this ACK starts a new round. The previous round ends at the same ACK, so
+    /// every ACK belongs to a round.
     pub(super) fn begins(&mut self, sample: &AckSample) -> bool {
         let begins = sample
             .rate
@@ -28,8 +28,8 @@ impl Rounds {
     }
 }
 
-/// The most that was in flight in this round trip and in the one before, bytes; all there are while the
-/// window was full.
+/// The peak bytes in flight in the current and the previous round. A full window is recorded as
+/// `u64::MAX`.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Flight {
     present: u64,
@@ -37,7 +37,7 @@ pub(super) struct Flight {
 }
 
 impl Flight {
-    /// A packet left. A window with room for less than a datagram is full: nothing more could have left.
+    /// Records a sent packet. A window with less than a datagram free counts as full.
     pub(super) fn on_sent(&mut self, sent: &Sent, cwnd: u64, mtu: u16) {
         let inflight = sent.inflight.saturating_add(sent.size);
         let is_full = inflight.saturating_add(u64::from(mtu)) > cwnd;
@@ -45,23 +45,26 @@ impl Flight {
         self.present = self.present.max(used);
     }
 
-    /// A round trip begins.
+    /// Starts a new round.
     pub(super) fn on_round(&mut self, sample: &AckSample) {
         self.before = self.present;
         self.present = sample.inflight;
     }
 
-    /// How much of `cwnd` was used: what a reduction begins from. A window that nothing fills keeps its size,
-    /// and says nothing of the path (RFC 9438 s4.6, RFC 7661 s4.4.1). What is in flight at the event itself
-    /// would be too little to go by: the acknowledgement that shows a loss has just emptied the path.
+    /// Returns the part of `cwnd` that was in use, from which a reduction starts.
+    ///
+    /// The unused part was never validated against the path (RFC 9438 s4.6, RFC 7661 s4.4.1). The
+    /// flight at the event alone would be too low, because the ACK that reveals a loss has just
+    /// drained it.
     pub(super) fn used(&self, cwnd: u64, event: &Congested) -> u64 {
         let most = self.present.max(self.before).max(event.inflight);
         most.min(cwnd)
     }
 }
 
-/// Bytes a second that fill a window in time and yet spread it over the round trip: two windows a round
-/// trip while it doubles, later five quarters (RFC 9002 s7.7).
+/// Returns the pacing rate in bytes per second: two windows per RTT while the window `doubles`, and
+/// otherwise 1.25. This spreads the window over the RTT without limiting throughput (RFC 9002
+/// s7.7).
 pub(super) fn pacing_rate(cwnd: u64, doubles: bool, srtt: Duration) -> u64 {
     let quarters: u128 = if doubles { 8 } else { 5 };
     let bytes = u128::from(cwnd) * quarters * 1_000_000_000 / 4;
@@ -69,14 +72,14 @@ pub(super) fn pacing_rate(cwnd: u64, doubles: bool, srtt: Duration) -> u64 {
     u64::try_from(rate).unwrap_or(u64::MAX)
 }
 
-/// The window after a long pause: what the last round trip before it delivered, or the initial window if
-/// that is more (RFC 7661 s4.4.3).
+/// Returns the window after a long idle period: the bytes delivered in the last round trip or the
+/// initial window, whichever is larger, but at most `cwnd` (RFC 7661 s4.4.3).
 pub(super) fn after_pause(cwnd: u64, delivered: u64, mtu: u16) -> u64 {
     cwnd.min(delivered.max(initial_window(mtu)))
 }
 
-/// The threshold after a long pause: slow start leads most of the way back to the window that was in use
-/// (RFC 7661 s4.4.3).
+/// Returns `ssthresh` after a long idle period, which lets slow start regain at least three
+/// quarters of the old window (RFC 7661 s4.4.3).
 pub(super) fn ssthresh_after_pause(cwnd: u64, ssthresh: u64) -> u64 {
     ssthresh.max(cwnd / 4 * 3)
 }

@@ -47,7 +47,8 @@ const REMEMBERED_WHEN_QUIET: usize = 256;
 ///
 /// let first = PacketNumber::new(7);
 /// let mut sent = SentPackets::new(first);
-/// let packet = SentPacket { number: first, size: 1200, imm: false, contents: Contents::default() };
+/// let packet =
+///     SentPacket { number: first, size: 1200, imm: false, contents: Contents::default() };
 /// sent.push(&packet, &Snapshot::default());
 /// assert!(sent.is_outstanding(first));
 ///
