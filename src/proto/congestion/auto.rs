@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_round_trip_decides_and_the_window_carries_over() {
+    fn first_rtt_selects_algorithm_and_keeps_window() {
         for (micros, is_bbr) in [(50, false), (1_999, false), (2_000, true), (900_000, true)] {
             let mut algorithm = auto();
             assert_eq!(algorithm.cwnd(), initial_window(1_200));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_on_a_short_path_makes_it_no_long_one() {
+    fn delayed_ack_on_low_rtt_path_selects_cubic() {
         let mut algorithm = auto();
         algorithm.on_ack(&AckSample {
             rtt: Some(Duration::from_millis(9)),
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_decided_without_a_round_trip_nor_twice() {
+    fn choice_needs_rtt_sample_and_is_made_once() {
         let mut algorithm = auto();
         first_ack(&mut algorithm, None);
         assert!(matches!(algorithm, Algorithm::Auto(_)));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_datagram_size_found_before_the_decision_counts_after_it() {
+    fn mtu_change_before_choice_carries_over() {
         let mut algorithm = auto();
         algorithm.on_mtu(1_400);
         first_ack(&mut algorithm, Some(Duration::from_millis(40)));

@@ -36,7 +36,7 @@ mod tests {
     }
 
     #[test]
-    fn the_roots_around_every_cube_of_a_power_of_two_are_exact() {
+    fn roots_near_powers_of_two_are_exact() {
         for power in 0..42 {
             let cube = 1_u128 << (3 * power);
             for n in [cube - 1, cube, cube + 1] {

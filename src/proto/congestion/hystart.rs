@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn the_round_trip_has_grown_by_an_eighth_but_by_4_ms_at_least_and_16_ms_at_most() {
+    fn rtt_threshold_is_clamped_eighth_of_rtt() {
         for (before, growth) in [(2, 4), (16, 4), (32, 4), (80, 10), (128, 16), (600, 16)] {
             for (more, grown) in [(growth * 1_000 - 1, false), (growth * 1_000, true)] {
                 let mut hystart = HyStart::default();
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_is_judged_by_its_eighth_sample_and_not_before() {
+    fn decision_needs_eight_rtt_samples() {
         let mut hystart = HyStart::default();
         round(&mut hystart, ms(40), 8);
         round(&mut hystart, ms(80), 7);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn one_short_round_trip_in_a_round_is_enough_to_go_on() {
+    fn one_low_rtt_sample_keeps_slow_start() {
         let mut hystart = HyStart::default();
         round(&mut hystart, ms(40), 8);
         round(&mut hystart, ms(80), 7);
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_that_grows_within_a_round_is_seen_before_its_end() {
+    fn rtt_increase_is_detected_in_mid_round() {
         let mut hystart = HyStart::default();
         paced(&mut hystart, 0, &[40; 8]);
         let growing: Vec<u64> = (40..60).collect();
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_drains_between_flights_slows_the_rest_of_its_round_only() {
+    fn slow_start_resumes_when_queue_drains() {
         let mut hystart = HyStart::default();
         paced(&mut hystart, 0, &[40; 8]);
         paced(&mut hystart, 40, &[40, 50, 51, 52, 53, 54, 55, 56, 57]);
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn long_round_trips_among_short_ones_are_no_queue() {
+    fn intermittent_high_rtts_keep_slow_start() {
         let mut hystart = HyStart::default();
         paced(&mut hystart, 0, &[40; 8]);
         let rtts: Vec<u64> = (0..200).map(|n| if n % 8 == 0 { 44 } else { 60 }).collect();
@@ -336,7 +336,7 @@ mod tests {
 
     /// In neqo #3505, the ACK between two rounds was counted in neither.
     #[test]
-    fn the_acknowledgement_that_ends_a_round_is_the_first_of_the_next() {
+    fn ack_ending_a_round_starts_the_next() {
         let mut hystart = HyStart::default();
         round(&mut hystart, ms(40), 8);
         hystart.on_ack(&sample(ms(90)), true);
@@ -345,7 +345,7 @@ mod tests {
 
     /// In neqo #3506, samples from before conservative slow start ended it at once.
     #[test]
-    fn conservative_slow_start_is_judged_by_samples_of_its_own() {
+    fn conservative_slow_start_ignores_earlier_samples() {
         let mut hystart = conservative(ms(40), ms(50));
         for _ in 0..7 {
             hystart.on_ack(&sample(ms(49)), false);
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn conservative_slow_start_grows_by_a_quarter_and_loses_no_byte() {
+    fn conservative_slow_start_grows_at_quarter_rate() {
         let mut hystart = conservative(ms(40), ms(50));
         let grow = |hystart: &mut HyStart, bytes| {
             let sample = AckSample {
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn five_rounds_of_long_round_trips_end_slow_start_at_the_flight_that_made_them() {
+    fn five_conservative_rounds_end_slow_start() {
         let mut hystart = conservative(ms(40), ms(50));
         for _ in 0..4 {
             let advice = round(&mut hystart, ms(55), 8);
@@ -409,14 +409,14 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_round_at_twice_the_round_trip_of_the_path_ends_slow_start_at_once() {
+    fn round_with_doubled_rtt_ends_slow_start() {
         assert!(!ends_after(40, 79, 8) && ends_after(40, 80, 8));
         assert!(!ends_after(40, 80, 7), "too few to tell");
         assert!(!ends_after(2, 9, 8) && ends_after(2, 10, 8), "busy hosts");
     }
 
     #[test]
-    fn a_path_that_carries_more_than_that_flight_is_left_as_full_as_it_is() {
+    fn exit_window_is_at_least_measured_bdp() {
         let mut hystart = conservative(ms(40), ms(50));
         for _ in 0..4 {
             round(&mut hystart, ms(55), 8);
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn below_a_millisecond_round_trips_say_nothing() {
+    fn hystart_is_off_below_one_millisecond_rtt() {
         for (micros, can_judge) in [(50, false), (999, false), (1_000, true)] {
             let mut sample = sample(ms(60));
             sample.srtt = Duration::from_micros(micros);

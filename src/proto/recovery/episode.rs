@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_sent_since_the_reduction_asks_for_another() {
+    fn only_packets_sent_after_reduction_trigger_another() {
         let none = Episode::none(number(1));
         assert!(none.is_news(number(1)));
         let episode = episode(Cause::Loss);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_undone_when_every_packet_lost_in_it_has_arrived() {
+    fn reduction_is_undone_when_all_losses_are_spurious() {
         let mut episode = episode(Cause::Loss);
         assert!(!episode.on_spurious(number(4)));
         assert!(!episode.on_spurious(number(6)));
@@ -149,14 +149,14 @@ mod tests {
     }
 
     #[test]
-    fn one_true_loss_among_many_mistakes_keeps_the_reduction() {
+    fn one_real_loss_prevents_undo() {
         let mut episode = Episode::begin(Cause::Loss, number(0), number(1_000));
         episode.on_lost(1_000);
         assert!((0..999).all(|n| !episode.on_spurious(number(n))));
     }
 
     #[test]
-    fn a_late_arrival_of_an_earlier_episode_proves_nothing_of_this_one() {
+    fn spurious_loss_outside_recovery_period_is_ignored() {
         let mut episode = episode(Cause::Loss);
         for n in [0, 1, 2, 3, 10, 11] {
             assert!(!episode.on_spurious(number(n)), "{n}");
@@ -167,20 +167,20 @@ mod tests {
     }
 
     #[test]
-    fn a_congestion_mark_is_no_mistake() {
+    fn reduction_for_ce_mark_is_never_undone() {
         let mut episode = episode(Cause::Mark);
         assert!((4..7).all(|n| !episode.on_spurious(number(n))));
     }
 
     #[test]
-    fn a_mark_in_the_same_round_trip_proves_the_congestion() {
+    fn ce_mark_during_recovery_prevents_undo() {
         let mut episode = episode(Cause::Loss);
         episode.confirm();
         assert!((4..7).all(|n| !episode.on_spurious(number(n))));
     }
 
     #[test]
-    fn a_recovery_is_over_once_with_the_first_packet_sent_since() {
+    fn ack_of_packet_sent_after_reduction_ends_recovery() {
         let mut episode = episode(Cause::Loss);
         let next = number(20);
         assert!(!episode.on_acked(number(9), next));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn repairs_are_too_early_until_the_reduction_was_heard_of() {
+    fn packets_count_as_early_until_recovery_ends() {
         let mut episode = episode(Cause::Loss);
         assert!(episode.is_too_early(number(1_000)));
         assert!(episode.on_acked(number(10), number(20)));

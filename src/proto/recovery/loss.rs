@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_is_lost_by_distance_or_by_age() {
+    fn packet_or_time_threshold_declares_loss() {
         use Verdict::{Lost, Waiting};
         // The packet was sent at 100 ms, and the time threshold is 45 ms.
         let table = [
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lost_packets_are_a_prefix_and_only_grow_with_time() {
+    fn older_packets_are_always_declared_lost_first() {
         for packets in [None, Some(3)] {
             let lost = |now: u64, largest: u64| {
                 (0..40).map(move |n| {
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_of_losses_is_as_long_as_its_packets_are_apart() {
+    fn loss_run_duration_spans_its_send_times() {
         let mut run = LostRun::default();
         assert_eq!(run.on_lost(packet(5, 100)), Duration::ZERO);
         assert_eq!(run.on_lost(packet(6, 130)), Duration::from_millis(30));
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_arrival_breaks_the_run_it_was_in() {
+    fn late_ack_resets_the_loss_run() {
         let mut run = LostRun::default();
         run.on_lost(packet(5, 100));
         run.on_lost(packet(6, 200));

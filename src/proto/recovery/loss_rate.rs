@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steady_loss_is_measured_and_a_single_burst_is_soon_forgotten() {
+    fn estimate_tracks_steady_loss_and_forgets_bursts() {
         let (mut rate, packet) = (LossRate::default(), Contents::default());
         for _ in 0..500 {
             (0..19).for_each(|_| rate.on_acked(&packet));

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_repair_leaves_at_once() {
+    fn first_retransmission_is_allowed_at_once() {
         let mut reduction = Reduction::new(5 * MTU, 10 * MTU, MTU);
         assert_eq!(reduction.allowance(), MTU);
         reduction.on_sent(MTU);
@@ -168,8 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn with_one_loss_every_second_acknowledgement_lets_one_leave_and_the_flight_ends_at_the_target()
-    {
+    fn halving_sends_one_packet_per_two_acks() {
         let mut flow = Flow::new(50, 100, 1);
         for acked in 1..=99 {
             flow.ack(false);
@@ -185,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn seven_tenths_leave_when_the_target_is_seven_tenths() {
+    fn flight_shrinks_smoothly_to_70_percent_target() {
         let mut flow = Flow::new(70, 100, 1);
         let left: Vec<u64> = (0..99).map(|_| flow.ack(false)).collect();
         assert!(left.iter().all(|&packets| packets <= 1), "{left:?}");
@@ -193,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn below_the_target_as_much_leaves_as_arrives() {
+    fn below_target_each_ack_releases_one_packet() {
         let mut flow = Flow::new(50, 100, 80);
         for _ in 0..20 {
             assert_eq!(flow.ack(false), 1);
@@ -202,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn safe_acknowledgements_let_one_more_leave_up_to_the_target() {
+    fn safe_acks_grow_flight_up_to_target() {
         let mut flow = Flow::new(50, 100, 80);
         for _ in 0..20 {
             assert_eq!(flow.ack(true), 2);
@@ -215,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn an_application_that_paused_catches_up_with_what_was_delivered_and_no_more() {
+    fn paused_sender_catches_up_only_to_delivered_bytes() {
         let mut reduction = Reduction::new(50 * MTU, 100 * MTU, MTU);
         for acked in 1..=40 {
             reduction.on_delivered(Progress {
@@ -236,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_of_nothing_changes_nothing() {
+    fn duplicate_acks_release_nothing() {
         let mut reduction = Reduction::new(5 * MTU, 10 * MTU, MTU);
         reduction.on_sent(MTU);
         for _ in 0..1_400 {
@@ -251,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_in_parts_of_datagrams_are_not_lost_by_rounding() {
+    fn one_byte_acks_lose_no_allowance_to_rounding() {
         let mut reduction = Reduction::new(7 * MTU, 10 * MTU, MTU);
         reduction.on_sent(MTU);
         // 9,000 one-byte ACKs allow 6,300 bytes, of which 1,000 were already sent.

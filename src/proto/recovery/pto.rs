@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_timeout_follows_the_formula() {
+    fn pto_follows_the_rfc_9002_formula() {
         assert_eq!(timeout(&RttEstimator::default(), DELAY), INITIAL_PTO);
         let mut rtt = RttEstimator::default();
         rtt.sample(Duration::from_millis(100), Duration::ZERO);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_that_wants_a_prompt_answer_does_not_wait_for_the_delay() {
+    fn immediate_ack_request_excludes_ack_delay_from_pto() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
         timer.on_sent(Time::from_millis(100), true);
@@ -150,7 +150,7 @@ mod tests {
 
     /// When sending continues without ACKs, the deadline follows the oldest packet in flight.
     #[test]
-    fn what_leaves_does_not_put_it_off_for_ever() {
+    fn sending_cannot_postpone_pto_indefinitely() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
         timer.on_newly_acked(Time::from_millis(100), Duration::ZERO);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn it_doubles_up_to_a_minute_and_never_overflows() {
+    fn backoff_doubles_up_to_one_minute() {
         let base = Duration::from_millis(300);
         let table = [(0, 300), (1, 600), (2, 1_200), (7, 38_400), (8, 60_000)];
         for (count, millis) in table {
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_ends_the_back_off_and_rearms() {
+    fn ack_resets_backoff_and_restarts_timer() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
         timer.on_sent(Time::from_millis(0), true);
@@ -204,7 +204,7 @@ mod tests {
 
     /// A packet sent together with the acknowledged one must not wait for the ACK delay twice.
     #[test]
-    fn what_the_peer_waited_does_not_put_it_off_nor_is_it_ever_sooner_than_what_was_sent_asks() {
+    fn pto_restart_is_backdated_by_ack_delay() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
         timer.on_sent(Time::from_millis(100), false);

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_in_order_is_judged_by_three_packets_and_a_quarter_of_a_round_trip() {
+    fn default_loss_thresholds_follow_rfc_8985() {
         let reordering = Reordering::new(number(0));
         let threshold = reordering.threshold(&rtt_of(ms(80)));
         assert_eq!(threshold.packets, Some(3));
@@ -134,14 +134,14 @@ mod tests {
     }
 
     #[test]
-    fn before_the_first_sample_the_assumed_round_trip_counts() {
+    fn initial_rtt_applies_before_first_sample() {
         let reordering = Reordering::new(number(0));
         let threshold = reordering.threshold(&RttEstimator::default());
         assert_eq!(threshold.age, Duration::from_micros(333_000 + 83_250));
     }
 
     #[test]
-    fn a_longer_latest_round_trip_counts_and_the_smallest_makes_the_window() {
+    fn time_threshold_uses_larger_of_srtt_and_latest() {
         let reordering = Reordering::new(number(0));
         let mut rtt = rtt_of(ms(80));
         rtt.sample(ms(160), Duration::ZERO);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn once_something_was_overtaken_only_age_counts() {
+    fn reordering_disables_the_packet_threshold() {
         let mut reordering = Reordering::new(number(0));
         reordering.on_overtaken();
         let threshold = reordering.threshold(&rtt_of(ms(80)));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn each_round_with_a_spurious_loss_widens_the_window_by_a_quarter_up_to_a_round_trip() {
+    fn spurious_loss_widens_window_once_per_round() {
         let mut reordering = Reordering::new(number(0));
         let rtt = rtt_of(ms(80));
         for (round, window) in [(1, 40), (2, 60), (3, 80), (4, 80), (5, 80)] {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn sixteen_recoveries_without_a_spurious_loss_make_the_window_narrow_again() {
+    fn window_resets_after_sixteen_recoveries() {
         let mut reordering = Reordering::new(number(0));
         let rtt = rtt_of(ms(80));
         reordering.on_spurious(number(5), number(10));
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_of_ten_microseconds_is_given_the_granularity() {
+    fn reordering_window_is_at_least_timer_granularity() {
         let reordering = Reordering::new(number(0));
         let rtt = rtt_of(Duration::from_micros(10));
         assert_eq!(reordering.window(&rtt), GRANULARITY);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_widest_window_is_no_longer_than_the_smoothed_round_trip() {
+    fn reordering_window_is_at_most_srtt() {
         let mut reordering = Reordering::new(number(0));
         let mut rtt = rtt_of(ms(80));
         for round in 0..9 {

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_sample_is_taken_as_it_is() {
+    fn first_sample_initializes_the_estimate() {
         let mut rtt = RttEstimator::default();
         assert_eq!(rtt.expected(), INITIAL_RTT);
         rtt.sample(ms(100), ms(20));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_is_gone_does_not_spread_the_window_any_more() {
+    fn pacing_rtt_is_lower_of_srtt_and_latest() {
         let mut rtt = RttEstimator::default();
         assert_eq!(rtt.spreading(), None);
         rtt.sample(ms(80), ms(0));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn later_samples_are_smoothed_by_an_eighth_and_a_quarter() {
+    fn later_samples_are_smoothed_as_in_rfc_9002() {
         let mut rtt = RttEstimator::default();
         // Each row is (sample, delay, srtt, rttvar) in microseconds, following RFC 9002 s5.3.
         let table = [
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ack_delay_never_takes_a_sample_below_the_minimum() {
+    fn ack_delay_never_lowers_sample_below_min_rtt() {
         let mut rtt = RttEstimator::default();
         rtt.sample(ms(50), ms(0));
         rtt.sample(ms(60), ms(1_000));
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_of_nothing_counts_as_a_microsecond() {
+    fn zero_rtt_counts_as_one_microsecond() {
         let mut rtt = RttEstimator::default();
         rtt.sample(Duration::ZERO, Duration::ZERO);
         assert_eq!(rtt.srtt(), Some(Duration::from_micros(1)));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn eight_weeks_of_round_trip_are_a_sample_like_any_other() {
+    fn huge_rtt_samples_do_not_overflow() {
         let weeks = Duration::from_secs(8 * 7 * 86_400);
         let mut rtt = RttEstimator::default();
         for _ in 0..100 {
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minimum_is_believed_for_some_minutes_and_no_longer() {
+    fn min_rtt_expires_within_five_minutes() {
         let secs = |secs: u64| Time::from_millis(secs * 1_000);
         let mut rtt = RttEstimator::default();
         let mut take = |now: u64, millis: u64| {
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_taken_before_any_time_was_told_is_not_old() {
+    fn sample_before_first_advance_does_not_expire() {
         let mut rtt = RttEstimator::default();
         rtt.sample(ms(10), Duration::ZERO);
         rtt.advance(Time::from_millis(86_400_000));
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_of_steady_round_trips_never_forgets_its_minimum() {
+    fn recurring_min_rtt_never_expires() {
         let mut rtt = RttEstimator::default();
         for second in 0..10_000_u64 {
             rtt.advance(Time::from_millis(second * 1_000));
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_minimum_is_the_next_sample() {
+    fn next_sample_replaces_forgotten_min_rtt() {
         let mut rtt = RttEstimator::default();
         rtt.sample(ms(10), ms(0));
         rtt.forget_min_rtt();

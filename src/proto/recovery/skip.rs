@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn one_is_left_out_after_half_a_window_to_two_windows_and_each_place_is_as_likely() {
+    fn skipped_number_is_uniformly_distributed() {
         let mut places = [0_u32; 21];
         for seed in 0..16_000 {
             let place = usize::try_from(first_of(seed, 10)).unwrap();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_of_every_size_have_a_place() {
+    fn skip_is_scheduled_for_any_window_size() {
         for window in [0, 1, 2, 3, u64::MAX / 2, u64::MAX] {
             let skips = Skips::new(7, number(0), window);
             assert!(skips.due() >= Some(number(1)));
@@ -203,14 +203,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_out_behind_a_lone_packet() {
+    fn no_skip_with_one_packet_in_flight() {
         let skips = Skips::new(1, number(0), 10);
         assert!(!skips.is_due(number(1_000), 1));
         assert!(skips.is_due(number(1_000), 2));
     }
 
     #[test]
-    fn none_is_left_out_before_the_last_one_is_settled() {
+    fn next_skip_waits_until_previous_is_retired() {
         let mut skips = Skips::new(1, number(0), 10);
         skips.on_left_out(number(12));
         assert!(!skips.is_due(number(1_000), 10));
@@ -235,7 +235,7 @@ mod tests {
 
     /// About one number per window is skipped even just after the window has collapsed.
     #[test]
-    fn a_window_that_collapses_brings_the_next_place_near() {
+    fn window_collapse_moves_next_skip_closer() {
         for seed in 0..1_000 {
             let mut skips = Skips::new(seed, number(0), 10_000);
             let next = number(17);
@@ -252,7 +252,7 @@ mod tests {
 
     /// Window changes only move the skip closer, so it cannot be postponed indefinitely.
     #[test]
-    fn windows_that_shrink_step_by_step_put_nothing_off() {
+    fn shrinking_window_never_postpones_skip() {
         for seed in 0..200 {
             let mut skips = Skips::new(seed, number(0), 1_000);
             let mut due = skips.due().unwrap();
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn it_counts_as_no_packet_between_two_others() {
+    fn skipped_number_is_counted_only_within_range() {
         let mut skips = Skips::new(1, number(0), 10);
         skips.on_left_out(number(12));
         assert_eq!(skips.between(number(11), number(13)), 1);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn the_places_follow_from_the_seed_and_tell_nothing_of_the_next() {
+    fn skip_intervals_vary_and_depend_on_seed() {
         let places = |seed| {
             let mut skips = Skips::new(seed, number(0), 100);
             let mut next = number(0);

@@ -141,7 +141,7 @@ impl Script {
 }
 
 #[test]
-fn three_packets_later_a_missing_one_is_lost() {
+fn third_later_ack_declares_packet_lost() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 6);
     script.ack(at(100), &[1..=1]);
@@ -165,7 +165,7 @@ fn reordering_by_two_retransmits_nothing() {
 }
 
 #[test]
-fn a_packet_overtaken_by_one_is_lost_a_round_trip_and_a_quarter_after_it_was_sent() {
+fn time_threshold_declares_loss_after_125_percent_rtt() {
     let mut script = Script::with_rtt(80);
     script.send(at(0), 1);
     script.send(at(10), 1);
@@ -196,7 +196,7 @@ fn a_lost_retransmission_is_found_without_a_timeout() {
 }
 
 #[test]
-fn a_late_arrival_is_recognised_and_stops_the_repair() {
+fn late_ack_is_counted_as_spurious_loss() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 5);
     script.ack(at(100), &[1..=3]);
@@ -214,7 +214,7 @@ fn a_late_arrival_is_recognised_and_stops_the_repair() {
 }
 
 #[test]
-fn a_lost_packet_is_forgotten_after_two_round_trips_or_a_probe_timeout() {
+fn lost_packet_expires_after_two_rtts_or_pto() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 5);
     script.ack(at(100), &[1..=3]);
@@ -240,7 +240,7 @@ fn next_packet(recovery: &Recovery) -> SentPacket {
 }
 
 #[test]
-fn an_acknowledgement_of_the_unsent_changes_nothing() {
+fn ack_of_unsent_packet_is_rejected_without_effect() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 5);
     let before = script.recovery.snapshot();
@@ -261,7 +261,7 @@ fn an_acknowledgement_of_the_unsent_changes_nothing() {
 }
 
 #[test]
-fn numbers_acknowledged_twice_or_long_forgotten_change_nothing() {
+fn duplicate_acks_change_nothing() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 10);
     script.ack(at(100), &[0..=9]);
@@ -277,7 +277,7 @@ fn numbers_acknowledged_twice_or_long_forgotten_change_nothing() {
 }
 
 #[test]
-fn the_window_grows_by_the_bytes_of_the_segment_however_often_it_is_acknowledged() {
+fn duplicate_acks_do_not_grow_the_window() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 13);
     for step in 0..1_400 {
@@ -287,7 +287,7 @@ fn the_window_grows_by_the_bytes_of_the_segment_however_often_it_is_acknowledged
 }
 
 #[test]
-fn a_late_original_gives_the_round_trip_of_the_original() {
+fn rtt_sample_distinguishes_original_from_retransmission() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 1);
     script.timeout(script.deadline().unwrap().0);
@@ -306,7 +306,7 @@ fn a_late_original_gives_the_round_trip_of_the_original() {
 }
 
 #[test]
-fn a_sample_needs_the_largest_number_of_the_block() {
+fn rtt_sample_requires_newly_acked_largest_packet() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 4);
     script.ack(at(100), &[2..=2]);
@@ -318,7 +318,7 @@ fn a_sample_needs_the_largest_number_of_the_block() {
 }
 
 #[test]
-fn the_delay_that_a_peer_claims_is_bounded_by_what_it_promised() {
+fn reported_ack_delay_is_capped_at_maximum() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 1);
     script.ack_after(at(200), &[0..=0], ms(90));
@@ -329,7 +329,7 @@ fn the_delay_that_a_peer_claims_is_bounded_by_what_it_promised() {
 }
 
 #[test]
-fn the_probe_timeout_backs_off_to_a_minute_and_an_answer_ends_it() {
+fn pto_backs_off_until_ack_arrives() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 3);
     let pto = script.recovery.pto();
@@ -354,7 +354,7 @@ fn the_probe_timeout_backs_off_to_a_minute_and_an_answer_ends_it() {
 }
 
 #[test]
-fn before_any_sample_the_probe_timeout_is_a_second() {
+fn initial_pto_is_one_second() {
     let mut script = Script::new();
     assert_eq!(script.deadline(), None);
     script.send(at(50), 1);
@@ -362,7 +362,7 @@ fn before_any_sample_the_probe_timeout_is_a_second() {
 }
 
 #[test]
-fn the_peers_delay_is_awaited_only_after_a_packet_that_allowed_it() {
+fn pto_includes_ack_delay_only_without_imm_flag() {
     let mut script = Script::with_rtt(100);
     script.send_with(at(0), contents(0), true);
     assert_eq!(script.deadline(), Some((at(300), Timer::Probe)));
@@ -371,7 +371,7 @@ fn the_peers_delay_is_awaited_only_after_a_packet_that_allowed_it() {
 }
 
 #[test]
-fn acknowledgements_of_nothing_new_do_not_put_the_probe_off() {
+fn duplicate_acks_do_not_postpone_pto() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 2);
     script.ack(at(100), &[0..=0]);
@@ -383,7 +383,7 @@ fn acknowledgements_of_nothing_new_do_not_put_the_probe_off() {
 }
 
 #[test]
-fn a_timeout_before_its_time_does_nothing() {
+fn early_timeout_call_does_nothing() {
     let mut script = Script::with_rtt(100);
     script.timeout(at(1_000));
     script.send(at(1_000), 2);
@@ -393,7 +393,7 @@ fn a_timeout_before_its_time_does_nothing() {
 }
 
 #[test]
-fn the_window_is_reduced_once_for_a_round_trip() {
+fn window_is_reduced_once_per_round_trip() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 10);
     script.ack(at(100), &[1..=3]);
@@ -410,7 +410,7 @@ fn the_window_is_reduced_once_for_a_round_trip() {
 }
 
 #[test]
-fn packets_sent_before_a_reduction_do_not_widen_the_window_after_it() {
+fn packets_sent_before_reduction_do_not_grow_window() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 10);
     script.ack(at(100), &[1..=3]);
@@ -421,7 +421,7 @@ fn packets_sent_before_a_reduction_do_not_widen_the_window_after_it() {
 /// The first ACK reveals a loss, to which CUBIC responds, and gives the RTT sample that selects
 /// BBR.
 #[test]
-fn bbr_does_not_begin_under_a_reduction_of_cubic() {
+fn switching_to_bbr_cancels_prr() {
     let mut script = Script::new();
     script.recovery = Recovery::new(number(0), Congestion::Auto, Setup::new(MTU));
     script.recovery.skips = Skips::never();
@@ -433,7 +433,7 @@ fn bbr_does_not_begin_under_a_reduction_of_cubic() {
 }
 
 #[test]
-fn losses_over_three_timeouts_with_nothing_between_are_persistent_congestion() {
+fn losses_spanning_three_ptos_are_persistent_congestion() {
     let mut script = Script::with_rtt(100);
     let limit = script.recovery.pto() * 3;
     script.send(at(0), 1);
@@ -448,7 +448,7 @@ fn losses_over_three_timeouts_with_nothing_between_are_persistent_congestion() {
 }
 
 #[test]
-fn an_arrival_in_between_or_a_shorter_time_is_not_persistent() {
+fn short_or_interrupted_loss_is_not_persistent_congestion() {
     let mut script = Script::with_rtt(100);
     let limit = script.recovery.pto() * 3;
     script.send(at(0), 2);
@@ -469,7 +469,7 @@ fn an_arrival_in_between_or_a_shorter_time_is_not_persistent() {
 
 /// A path challenge goes to an address that the peer may never have used.
 #[test]
-fn a_challenge_that_is_lost_is_no_congestion_and_one_that_is_answered_no_round_trip() {
+fn path_challenge_affects_neither_window_nor_rtt() {
     let challenge = Contents {
         path_probe: true,
         ..Contents::default()
@@ -488,7 +488,7 @@ fn a_challenge_that_is_lost_is_no_congestion_and_one_that_is_answered_no_round_t
 }
 
 #[test]
-fn a_lost_path_mtu_probe_is_no_congestion() {
+fn lost_mtu_probe_is_not_congestion() {
     let mut script = Script::with_rtt(100);
     let probe = Contents {
         mtu_probe: Some(9_000),
@@ -504,7 +504,7 @@ fn a_lost_path_mtu_probe_is_no_congestion() {
 }
 
 #[test]
-fn a_full_window_waits_for_an_answer_but_not_with_a_probe() {
+fn full_window_blocks_data_but_not_probes() {
     let mut script = Script::with_rtt(100);
     let may = |script: &Script, size, class| script.recovery.admission(at(0), size, class);
     for _ in 0..13 {
@@ -519,7 +519,7 @@ fn a_full_window_waits_for_an_answer_but_not_with_a_probe() {
 }
 
 #[test]
-fn above_the_first_burst_the_pacer_says_when() {
+fn pacer_delays_packets_after_first_burst() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 60);
     script.ack(at(100), &[0..=59]);
@@ -546,7 +546,7 @@ fn above_the_first_burst_the_pacer_says_when() {
 }
 
 #[test]
-fn a_round_trip_below_250_microseconds_is_not_paced() {
+fn rtt_below_250_microseconds_is_not_paced() {
     let mut script = Script::new();
     script.recovery.on_handshake_rtt(Duration::from_micros(249));
     assert_eq!(script.recovery.snapshot().pacing_rate, 0);
@@ -556,7 +556,7 @@ fn a_round_trip_below_250_microseconds_is_not_paced() {
 }
 
 #[test]
-fn the_first_flights_leave_faster_unless_something_is_lost() {
+fn first_flights_are_paced_faster_until_loss() {
     // Returns the pacing rate in windows per RTT.
     let windows = |script: &Script| {
         let snapshot = script.recovery.snapshot();
@@ -588,7 +588,7 @@ fn the_first_flights_leave_faster_unless_something_is_lost() {
 }
 
 #[test]
-fn marks_wait_for_the_choice_of_an_algorithm_that_answers_them() {
+fn ecn_starts_only_after_auto_chooses_cubic() {
     let mut script = Script::new();
     script.recovery.on_new_path(MTU);
     assert_eq!(script.recovery.mark(), None, "the peer counts none");
@@ -607,7 +607,7 @@ fn marks_wait_for_the_choice_of_an_algorithm_that_answers_them() {
 }
 
 #[test]
-fn after_a_long_pause_the_burst_is_the_initial_window() {
+fn burst_after_idle_is_one_initial_window() {
     let mut script = Script::with_rtt(100);
     let mut now = at(0);
     let mut delivered = 0;
@@ -638,7 +638,7 @@ fn after_a_long_pause_the_burst_is_the_initial_window() {
 }
 
 #[test]
-fn a_new_path_starts_anew_and_what_is_in_flight_stays_tracked() {
+fn new_path_resets_state_but_keeps_tracking_packets() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 10);
     script.recovery.on_new_path(1_400);
@@ -662,7 +662,7 @@ fn a_new_path_starts_anew_and_what_is_in_flight_stays_tracked() {
 }
 
 #[test]
-fn before_the_first_packet_another_mtu_means_another_initial_window() {
+fn mtu_change_keeps_rtt_and_minimum_window() {
     let mut script = Script::with_rtt(100);
     script.recovery.set_mtu(1_472);
     assert_eq!(script.cwnd(), 16_000);
@@ -685,7 +685,7 @@ fn a_reset_forgets_everything_in_flight() {
 }
 
 #[test]
-fn an_idle_connection_holds_almost_nothing() {
+fn idle_recovery_state_uses_little_memory() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 20_000);
     script.ack(at(100), &[2..=19_999]);
@@ -703,7 +703,7 @@ fn an_idle_connection_holds_almost_nothing() {
 
 /// A suspended process finds old ACKs in its socket, which would inflate the RTT.
 #[test]
-fn a_process_that_slept_takes_no_sample_of_its_sleep() {
+fn process_suspension_gives_no_rtt_sample() {
     let mut script = Script::with_rtt(30);
     script.send(at(0), 1);
     script.ack(at(3_600_000), &[0..=0]);
@@ -718,7 +718,7 @@ fn a_process_that_slept_takes_no_sample_of_its_sleep() {
 
 /// If an outage drops the first ACK, a later repeat measures the outage instead of the RTT.
 #[test]
-fn an_acknowledgement_older_than_a_probe_timeout_is_no_sample() {
+fn ack_delay_above_pto_gives_no_rtt_sample() {
     let pto = Script::with_rtt(30).recovery.pto();
     assert_eq!(pto, ms(30 + 60 + 8));
     for (delay, counts) in [(ms(0), true), (pto, true), (pto + ms(1), false)] {
@@ -735,7 +735,7 @@ fn an_acknowledgement_older_than_a_probe_timeout_is_no_sample() {
 /// The ACK delay field saturates at half a second. The true delay is then unknown, however long the
 /// RTT is.
 #[test]
-fn a_delay_at_the_end_of_its_field_is_no_sample() {
+fn saturated_ack_delay_gives_no_rtt_sample() {
     let mut script = Script::with_rtt(1_000);
     script.send(at(0), 1);
     script.ack_after(at(60_000), &[0..=0], AckFields::DELAY_MAX);
@@ -743,7 +743,7 @@ fn a_delay_at_the_end_of_its_field_is_no_sample() {
 }
 
 #[test]
-fn what_is_left_of_a_short_transfer_is_not_spread_on_a_new_path() {
+fn short_transfer_on_new_path_is_not_paced() {
     let left_at_once = |waiting: u64, last: u64| {
         let mut script = Script::with_rtt(100);
         while script.recovery.next_number() <= number(last) {

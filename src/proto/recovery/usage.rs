@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_that_was_full_counts_for_the_packets_then_in_flight() {
+    fn full_window_applies_to_packets_then_in_flight() {
         let mut usage = Usage::new(number(0));
         assert!(!usage.was_full_since(number(0)));
         usage.on_full(number(9));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_round_is_what_was_delivered_in_one_round_trip() {
+    fn tracks_bytes_delivered_in_recent_round() {
         let mut usage = Usage::new(number(0));
         // One flight of ten 1,000-byte packets is acknowledged in pairs.
         for pair in 0..5 {

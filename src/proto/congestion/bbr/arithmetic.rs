@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn random_numbers_follow_from_their_seed_and_fill_their_range() {
+    fn rng_is_deterministic_and_covers_its_range() {
         let draw = |seed| {
             let mut random = Random::new(seed);
             (0..100).map(|_| random.up_to(9)).collect::<Vec<_>>()

@@ -79,7 +79,7 @@ mod tests {
     const RATE: u64 = 1_000_000;
 
     #[test]
-    fn a_burst_after_silence_is_extra_and_a_steady_flow_is_not() {
+    fn bursty_acks_raise_the_aggregation_estimate() {
         let mut steady = ExtraAcked::default();
         let mut bursty = ExtraAcked::default();
         for tick in 1..=20 {
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn extra_is_remembered_for_ten_rounds_or_for_one_while_starting() {
+    fn aggregation_filter_spans_ten_rounds_after_startup() {
         let mut extra = ExtraAcked::default();
         extra.update(Time::ZERO, RATE, 50_000, 100_000, 1);
         extra.update(Time::from_millis(100), RATE, 1_000, 100_000, 2);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn extra_is_never_more_than_the_window() {
+    fn aggregation_estimate_is_capped_at_cwnd() {
         let mut extra = ExtraAcked::default();
         extra.update(Time::ZERO, RATE, 500_000, 20_000, 1);
         assert_eq!(extra.extra_acked(1), 20_000);

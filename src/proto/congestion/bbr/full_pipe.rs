@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_rounds_without_a_quarter_more_fill_the_pipe() {
+    fn three_rounds_without_growth_mean_full_pipe() {
         let mut pipe = FullPipe::default();
         for rate in [1_000, 1_250, 1_300, 1_400, 1_563] {
             pipe.on_round(rate);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_is_a_quarter_and_not_a_third() {
+    fn growth_threshold_is_25_percent() {
         let mut pipe = FullPipe::default();
         pipe.on_round(1_000);
         pipe.on_round(1_000);

@@ -95,7 +95,7 @@ mod tests {
     const MTU: u64 = 1_000;
 
     #[test]
-    fn growth_doubles_every_round_and_keeps_what_is_short_of_a_step() {
+    fn bound_growth_doubles_each_round() {
         let mut bound = LongTerm::new();
         bound.inflight_longterm = 100_000;
         bound.prepare_growth();
@@ -113,7 +113,7 @@ mod tests {
     /// quiche #2308 deducted only one step from an ACK worth several, and so counted the rest
     /// again.
     #[test]
-    fn no_byte_raises_the_bound_twice() {
+    fn acked_bytes_raise_the_bound_only_once() {
         let mut bound = LongTerm::new();
         bound.inflight_longterm = 100_000;
         bound.prepare_growth();
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn headroom_is_a_datagram_at_least_and_leaves_a_pipe() {
+    fn headroom_respects_one_datagram_and_minimum_window() {
         let mut bound = LongTerm::new();
         assert_eq!(bound.with_headroom(MTU, 4 * MTU), UNBOUNDED);
         bound.inflight_longterm = 100_000;
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_that_is_not_set_stays_unset() {
+    fn unset_bound_stays_unset() {
         let mut bound = LongTerm::new();
         bound.raise_to(50_000);
         bound.grow(u64::MAX, MTU);

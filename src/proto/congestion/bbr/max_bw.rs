@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_that_the_application_limited_counts_only_upward() {
+    fn app_limited_sample_can_only_raise_max_bw() {
         let mut filter = MaxBwFilter::default();
         filter.update(1_000, false);
         filter.advance();

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_acknowledgement_at_any_time_finds_nothing_expired() {
+    fn first_ack_does_not_trigger_probe_rtt() {
         let mut filter = MinRtt::default();
         filter.update(Time::from_millis(3_600_000), ms(40));
         assert!(!filter.probe_rtt_expired());
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_path_is_measured_once_in_twenty_round_trips() {
+    fn probe_rtt_interval_is_at_least_twenty_rtts() {
         let mut filter = MinRtt::default();
         filter.update(Time::ZERO, ms(1_000));
         filter.update(Time::from_millis(20_000), ms(1_100));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_is_found_empty_in_time_need_not_be_emptied() {
+    fn probe_rtt_is_skipped_when_queue_is_empty() {
         let mut filter = MinRtt::default();
         filter.update(Time::ZERO, ms(64));
         for (millis, rtt, is_expired) in [
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minimum_is_kept_for_ten_seconds_and_looked_for_every_five() {
+    fn min_rtt_outlives_the_probe_rtt_interval() {
         let mut filter = MinRtt::default();
         filter.update(Time::ZERO, ms(40));
         filter.update(Time::from_millis(5_000), ms(50));

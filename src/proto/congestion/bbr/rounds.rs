@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_ends_with_a_packet_sent_after_its_beginning() {
+    fn round_ends_when_later_packet_is_acked() {
         let mut rounds = Rounds::default();
         rounds.update(0, 1_000);
         assert!(

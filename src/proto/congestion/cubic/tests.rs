@@ -130,7 +130,7 @@ fn error_after_loss(w_max: u64, rtt: Duration, step: u64) -> f64 {
 }
 
 #[test]
-fn the_initial_window_is_that_of_rfc_6928() {
+fn initial_window_is_16000_bytes_or_two_datagrams() {
     for (mtu, window) in [(1_200, 16_000), (1_472, 16_000), (9_000, 18_000)] {
         assert_eq!(Cubic::new(Setup::new(mtu)).cwnd(), window, "mtu {mtu}");
     }
@@ -149,7 +149,7 @@ fn slow_start_doubles_the_window_every_round() {
 }
 
 #[test]
-fn after_a_loss_the_window_follows_the_curve() {
+fn window_follows_cubic_curve_after_loss() {
     for (w_max, rtt_ms) in [
         (300, 100),
         (1_000, 50),
@@ -168,7 +168,7 @@ fn after_a_loss_the_window_follows_the_curve() {
 /// Dropping fractions or adding only whole datagrams would deviate from the curve (quinn bd0c3bfe,
 /// neqo #3113, #3648).
 #[test]
-fn many_small_or_few_large_acknowledgements_follow_the_same_curve() {
+fn curve_is_independent_of_bytes_per_ack() {
     for step in [50, 400, 12_000, 100_000] {
         let error = error_after_loss(500, RTT, step);
         assert!(error <= 1.5, "{error} datagrams with {step} bytes each");
@@ -177,7 +177,7 @@ fn many_small_or_few_large_acknowledgements_follow_the_same_curve() {
 
 /// quinn #2640 applied both factors to the window, which left 0.595 of it instead of 0.7.
 #[test]
-fn a_loss_leaves_seven_tenths_of_the_window_before_it_also_when_convergence_is_fast() {
+fn fast_convergence_lowers_w_max_but_not_cwnd() {
     let mut cubic = Flow::after_loss_at(1_000, RTT).cubic;
     assert_eq!((cubic.cwnd(), cubic.target.w_max), (840_000, 1_200_000));
     cubic.on_congestion(&congested(Cause::Loss));
@@ -191,7 +191,7 @@ fn a_loss_leaves_seven_tenths_of_the_window_before_it_also_when_convergence_is_f
 }
 
 #[test]
-fn a_window_that_came_back_is_remembered_whole() {
+fn no_fast_convergence_after_regaining_w_max() {
     let mut flow = Flow::after_loss_at(100, RTT);
     while flow.cwnd() < 120_000 {
         flow.round();
@@ -203,7 +203,7 @@ fn a_window_that_came_back_is_remembered_whole() {
 
 /// The minimum window also applies after ordinary losses (msquic #1066).
 #[test]
-fn every_window_holds_two_datagrams() {
+fn window_never_falls_below_two_datagrams() {
     let mut cubic = Flow::after_loss_at(5, RTT).cubic;
     for cause in [Cause::Loss, Cause::Mark, Cause::Persistent, Cause::Loss] {
         for _ in 0..10 {
@@ -215,7 +215,7 @@ fn every_window_holds_two_datagrams() {
 }
 
 #[test]
-fn a_mark_takes_less_than_a_loss_but_not_in_slow_start() {
+fn ce_reduces_less_than_loss_after_slow_start() {
     let mut cubic = Flow::after_loss_at(1_000, RTT).cubic;
     cubic.on_congestion(&congested(Cause::Mark));
     assert_eq!(cubic.cwnd(), 840_000 * 85 / 100);
@@ -229,7 +229,7 @@ fn a_mark_takes_less_than_a_loss_but_not_in_slow_start() {
 /// A reduction must start from the bytes in flight, because an unused window was never validated
 /// (rfc8312bis #148).
 #[test]
-fn a_loss_reduces_what_was_used_of_the_window() {
+fn reduction_starts_from_used_part_of_window() {
     let mut flow = Flow::after_loss_at(1_000, RTT);
     let event = Congested {
         inflight: 9 * DATAGRAM,
@@ -259,7 +259,7 @@ fn a_loss_reduces_what_was_used_of_the_window() {
 
 /// The target is capped even if the curve is far ahead (rfc8312bis #14).
 #[test]
-fn the_window_grows_by_half_in_a_round_trip_at_most() {
+fn window_grows_at_most_50_percent_per_rtt() {
     let mut flow = Flow::after_loss_at(100, RTT);
     flow.round();
     // An hour passes that is not reported as idle, so the curve moves far ahead.
@@ -274,7 +274,7 @@ fn the_window_grows_by_half_in_a_round_trip_at_most() {
 }
 
 #[test]
-fn a_pause_moves_the_curve_by_its_length() {
+fn idle_time_is_excluded_from_curve() {
     let mut busy = Flow::after_loss_at(500, RTT);
     busy.rounds(10);
     let mut paused = busy.clone();
@@ -296,7 +296,7 @@ fn a_pause_moves_the_curve_by_its_length() {
 /// In quiche #2370, a flow with nothing in flight before each packet stayed at two datagrams,
 /// because the curve was shifted by more than the elapsed time.
 #[test]
-fn pauses_between_acknowledgements_and_packets_never_move_the_curve_ahead_of_time() {
+fn short_idle_periods_do_not_stall_growth() {
     let mut flow = Flow::after_loss_at(3, RTT);
     let mut before = flow.cwnd();
     assert_eq!(before, 2_520);
@@ -321,7 +321,7 @@ fn pauses_between_acknowledgements_and_packets_never_move_the_curve_ahead_of_tim
 }
 
 #[test]
-fn time_in_which_the_window_is_not_used_up_does_not_count() {
+fn app_limited_time_is_excluded_from_curve() {
     let mut full = Flow::after_loss_at(500, RTT);
     full.rounds(10);
     let mut sparse = full.clone();
@@ -344,7 +344,7 @@ fn time_in_which_the_window_is_not_used_up_does_not_count() {
 }
 
 #[test]
-fn an_undone_loss_leaves_no_trace() {
+fn undo_restores_state_before_loss() {
     let mut flow = Flow::after_loss_at(500, RTT);
     flow.rounds(20);
     let before = flow.clone();
@@ -363,7 +363,7 @@ fn an_undone_loss_leaves_no_trace() {
 }
 
 #[test]
-fn an_undone_persistent_congestion_leads_back_to_before_its_first_loss() {
+fn undo_reverts_persistent_congestion_and_preceding_loss() {
     let mut flow = Flow::new(RTT);
     flow.rounds(4);
     let window = flow.cwnd();
@@ -376,7 +376,7 @@ fn an_undone_persistent_congestion_leads_back_to_before_its_first_loss() {
 }
 
 #[test]
-fn a_window_that_has_grown_beyond_the_one_before_is_not_taken_back() {
+fn undo_never_shrinks_the_window() {
     let mut flow = Flow::after_loss_at(20, RTT);
     while flow.datagrams() <= 20.0 {
         flow.round();
@@ -388,7 +388,7 @@ fn a_window_that_has_grown_beyond_the_one_before_is_not_taken_back() {
 }
 
 #[test]
-fn a_mark_is_not_undone() {
+fn ce_reduction_is_not_undone() {
     let mut cubic = Flow::after_loss_at(500, RTT).cubic;
     cubic.on_congestion(&congested(Cause::Mark));
     let marked = cubic.cwnd();
@@ -397,7 +397,7 @@ fn a_mark_is_not_undone() {
 }
 
 #[test]
-fn persistent_congestion_leads_through_slow_start_to_a_new_curve() {
+fn persistent_congestion_restarts_slow_start_and_curve() {
     let mut flow = Flow::after_loss_at(100, RTT);
     flow.cubic.on_congestion(&congested(Cause::Persistent));
     assert_eq!((flow.cwnd(), flow.cubic.ssthresh()), (2_400, 84_000));
@@ -416,7 +416,7 @@ fn persistent_congestion_leads_through_slow_start_to_a_new_curve() {
 }
 
 #[test]
-fn a_long_pause_leaves_what_the_last_round_trip_delivered_and_the_way_back() {
+fn idle_restart_lowers_window_and_preserves_ssthresh() {
     for (delivered, window) in [(0, 16_000), (60_000, 60_000), (10_000_000, 840_000)] {
         let mut cubic = Flow::after_loss_at(1_000, RTT).cubic;
         cubic.on_restart_from_idle(Time::ZERO, delivered);
@@ -433,7 +433,7 @@ fn a_long_pause_leaves_what_the_last_round_trip_delivered_and_the_way_back() {
 }
 
 #[test]
-fn on_a_short_path_the_window_grows_as_newreno_with_the_same_reductions() {
+fn low_rtt_path_uses_reno_friendly_growth() {
     let mut flow = Flow::after_loss_at(100, Duration::from_millis(1));
     // Regaining 30 datagrams at 9/17 per round takes 57 rounds. After that, growth is one per
     // round.
@@ -476,7 +476,7 @@ fn ten_terabytes_are_counted_without_overflow() {
 }
 
 #[test]
-fn round_trips_of_fifty_microseconds_and_of_two_seconds_grow_steadily() {
+fn window_grows_steadily_at_extreme_rtts() {
     for rtt in [Duration::from_micros(50), Duration::from_secs(2)] {
         let mut flow = Flow::after_loss_at(50, rtt);
         let mut before = flow.cwnd();
@@ -495,7 +495,7 @@ fn round_trips_of_fifty_microseconds_and_of_two_seconds_grow_steadily() {
 }
 
 #[test]
-fn the_pacing_rate_is_two_windows_a_round_trip_and_later_five_quarters() {
+fn pacing_gain_drops_after_slow_start() {
     assert_eq!(Flow::new(RTT).cubic.pacing_rate(RTT), 320_000);
     let avoiding = Flow::after_loss_at(100, RTT).cubic;
     assert_eq!(avoiding.pacing_rate(RTT), 840_000 * 5 / 4);
@@ -503,7 +503,7 @@ fn the_pacing_rate_is_two_windows_a_round_trip_and_later_five_quarters() {
 }
 
 #[test]
-fn a_queue_slows_the_pace_only_where_it_would_be_more_than_two_windows() {
+fn pacing_ignores_queuing_delay_up_to_double_gain() {
     let mut flow = Flow::after_loss_at(100, RTT);
     flow.round();
     let pace = |srtt| flow.cubic.pacing_rate(srtt);
@@ -512,7 +512,7 @@ fn a_queue_slows_the_pace_only_where_it_would_be_more_than_two_windows() {
 }
 
 #[test]
-fn another_mtu_leaves_the_bytes_of_the_window() {
+fn mtu_change_keeps_window_in_bytes() {
     let mut cubic = Flow::after_loss_at(20, RTT).cubic;
     for (mtu, window) in [(9_000, 18_000), (65_487, 130_974), (1_200, 130_974)] {
         cubic.on_mtu(mtu);
@@ -521,7 +521,7 @@ fn another_mtu_leaves_the_bytes_of_the_window() {
 }
 
 #[test]
-fn a_growing_round_trip_ends_slow_start_at_the_flight_with_which_it_began_to_grow() {
+fn hystart_exits_at_flight_where_rtt_rose() {
     let mut flow = Flow::new(Duration::from_millis(50));
     flow.rounds(4);
     // Of the window only whole datagrams are in flight.
@@ -596,7 +596,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_window_always_holds_two_datagrams_and_grows_by_acknowledged_bytes_at_most(
+    fn arbitrary_events_keep_window_within_bounds(
         ops in prop::collection::vec(op(), 1..60),
     ) {
         let mut flow = Flow::new(RTT);

@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn eight_long_ones_are_a_run_and_tell_the_shortest() {
+    fn eight_high_samples_form_a_run() {
         let rtts = [60, 50, 47, 49, 60, 70, 70, 80];
         let millisecond = Duration::from_millis(1);
         assert_eq!(run(millisecond, &rtts), Some(Duration::from_millis(47)));
@@ -76,13 +76,13 @@ mod tests {
     }
 
     #[test]
-    fn one_short_round_trip_ends_it() {
+    fn one_low_sample_resets_the_run() {
         let rtts = [60, 60, 60, 60, 44, 60, 60, 60, 60];
         assert_eq!(run(Duration::from_millis(2), &rtts), None);
     }
 
     #[test]
-    fn a_clump_that_was_held_up_is_none() {
+    fn burst_of_delayed_acks_is_not_a_run() {
         assert_eq!(run(Duration::from_micros(100), &[60; 40]), None);
         assert_eq!(run(Duration::ZERO, &[60; 4_000]), None);
     }

@@ -33,7 +33,7 @@ fn avoiding(datagrams: u64) -> NewReno {
 }
 
 #[test]
-fn the_initial_window_has_as_many_bytes_whatever_the_datagram_if_two_fit() {
+fn initial_window_is_16000_bytes_or_two_datagrams() {
     let table = [
         (1_200, 16_000),
         (1_460, 16_000),
@@ -56,7 +56,7 @@ fn slow_start_doubles_the_window_every_round() {
 }
 
 #[test]
-fn many_small_acknowledgements_grow_no_more_than_one_large_one() {
+fn ack_division_does_not_speed_up_growth() {
     for mut reno in [NewReno::new(MTU), avoiding(20)] {
         let mut divided = reno.clone();
         reno.on_ack(&acked(1_200));
@@ -68,7 +68,7 @@ fn many_small_acknowledgements_grow_no_more_than_one_large_one() {
 }
 
 #[test]
-fn congestion_avoidance_grows_by_one_datagram_a_window() {
+fn congestion_avoidance_adds_one_datagram_per_window() {
     let mut reno = avoiding(20);
     for datagrams in 20..60_u64 {
         assert_eq!(reno.cwnd(), datagrams * 1_200);
@@ -80,7 +80,7 @@ fn congestion_avoidance_grows_by_one_datagram_a_window() {
 }
 
 #[test]
-fn what_slow_start_leaves_over_counts_for_congestion_avoidance() {
+fn acked_bytes_beyond_ssthresh_count_for_congestion_avoidance() {
     let mut reno = avoiding(20);
     reno.on_congestion(&congested(Cause::Persistent));
     assert_eq!((reno.cwnd(), reno.ssthresh()), (2_400, 24_000));
@@ -91,7 +91,7 @@ fn what_slow_start_leaves_over_counts_for_congestion_avoidance() {
 }
 
 #[test]
-fn a_loss_halves_the_window_but_leaves_two_datagrams() {
+fn loss_halves_window_down_to_two_datagrams() {
     let mut reno = avoiding(20);
     let halves = [12_000, 6_000, 3_000, 2_400, 2_400];
     for window in halves {
@@ -101,7 +101,7 @@ fn a_loss_halves_the_window_but_leaves_two_datagrams() {
 }
 
 #[test]
-fn a_long_pause_leads_back_to_the_initial_window() {
+fn idle_restart_returns_to_initial_window() {
     let mut reno = avoiding(100);
     reno.on_restart_from_idle(Time::ZERO, 0);
     assert_eq!((reno.cwnd(), reno.ssthresh()), (16_000, 120_000));
@@ -111,7 +111,7 @@ fn a_long_pause_leads_back_to_the_initial_window() {
 }
 
 #[test]
-fn after_a_pause_the_window_is_what_was_delivered_before_it() {
+fn idle_restart_keeps_last_round_of_delivered_bytes() {
     let mut reno = avoiding(100);
     reno.on_restart_from_idle(Time::ZERO, 50_000);
     assert_eq!((reno.cwnd(), reno.ssthresh()), (50_000, 120_000));
@@ -126,7 +126,7 @@ fn after_a_pause_the_window_is_what_was_delivered_before_it() {
 }
 
 #[test]
-fn a_mark_leaves_four_fifths_but_in_slow_start_a_half() {
+fn ce_leaves_80_percent_except_in_slow_start() {
     let mut reno = avoiding(20);
     reno.on_congestion(&congested(Cause::Mark));
     assert_eq!((reno.cwnd(), reno.ssthresh()), (19_200, 19_200));
@@ -136,7 +136,7 @@ fn a_mark_leaves_four_fifths_but_in_slow_start_a_half() {
 }
 
 #[test]
-fn a_loss_halves_what_was_used_of_the_window() {
+fn loss_halves_used_part_of_window() {
     let mut reno = avoiding(100);
     let event = Congested {
         inflight: 6_000,
@@ -161,7 +161,7 @@ fn a_loss_halves_what_was_used_of_the_window() {
 }
 
 #[test]
-fn an_undone_loss_leaves_no_trace_and_a_mark_is_not_undone() {
+fn undo_reverts_loss_but_not_ce_reduction() {
     let mut reno = avoiding(20);
     reno.on_ack(&acked(10_000));
     let before = reno.clone();
@@ -178,7 +178,7 @@ fn an_undone_loss_leaves_no_trace_and_a_mark_is_not_undone() {
 }
 
 #[test]
-fn a_window_that_has_grown_beyond_the_one_before_is_not_taken_back() {
+fn undo_never_shrinks_the_window() {
     let mut reno = avoiding(20);
     while reno.cwnd() <= 48_000 {
         reno.on_ack(&acked(reno.cwnd()));
@@ -189,7 +189,7 @@ fn a_window_that_has_grown_beyond_the_one_before_is_not_taken_back() {
 }
 
 #[test]
-fn another_mtu_leaves_the_bytes_of_the_window() {
+fn mtu_change_keeps_window_in_bytes() {
     let mut reno = avoiding(20);
     reno.on_mtu(9_000);
     assert_eq!(reno.cwnd(), 24_000);
@@ -200,7 +200,7 @@ fn another_mtu_leaves_the_bytes_of_the_window() {
 }
 
 #[test]
-fn the_pacing_rate_is_two_windows_a_round_trip_and_later_five_quarters() {
+fn pacing_gain_drops_after_slow_start() {
     let rtt = Duration::from_millis(100);
     assert_eq!(NewReno::new(MTU).pacing_rate(rtt), 2 * 160_000);
     assert_eq!(avoiding(20).pacing_rate(rtt), 240_000 * 5 / 4);
@@ -262,7 +262,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_window_always_holds_two_datagrams_and_grows_by_acknowledged_bytes_at_most(
+    fn arbitrary_events_keep_window_within_bounds(
         ops in prop::collection::vec(op(), 1..60),
     ) {
         let mut reno = NewReno::new(MTU);

@@ -54,7 +54,7 @@ impl Flow {
 }
 
 #[test]
-fn the_bytes_of_the_first_acknowledgement_count() {
+fn first_ack_gives_a_rate_sample() {
     let mut flow = Flow::default();
     flow.send(at(100), 10);
     let sample = flow.ack(at(120), 0..=9);
@@ -68,7 +68,7 @@ fn the_bytes_of_the_first_acknowledgement_count() {
 }
 
 #[test]
-fn the_longer_of_sending_and_acknowledging_is_the_time_it_took() {
+fn sample_uses_longer_of_send_and_ack_intervals() {
     // Ten packets are sent over 27 ms, but their ACKs arrive compressed into 1 ms.
     let mut flow = Flow::default();
     for n in 0..10 {
@@ -98,7 +98,7 @@ fn the_longer_of_sending_and_acknowledging_is_the_time_it_took() {
 }
 
 #[test]
-fn an_interval_shorter_than_the_smallest_round_trip_gives_no_rate() {
+fn interval_below_min_rtt_gives_no_rate() {
     let mut flow = Flow::default();
     flow.send(at(0), 2);
     let sample = flow.ack(at(9), 0..=1);
@@ -110,7 +110,7 @@ fn an_interval_shorter_than_the_smallest_round_trip_gives_no_rate() {
 }
 
 #[test]
-fn no_time_at_all_is_no_infinite_rate() {
+fn zero_interval_gives_no_rate() {
     let mut flow = Flow::default();
     flow.send(at(0), 1);
     flow.delivery.on_delivered(at(0), SIZE);
@@ -121,7 +121,7 @@ fn no_time_at_all_is_no_infinite_rate() {
 }
 
 #[test]
-fn three_packets_and_nothing_else_are_limited_by_the_application() {
+fn small_bursts_are_app_limited() {
     let mut flow = Flow::default();
     for round in 0..5 {
         let now = at(100 * round);
@@ -140,7 +140,7 @@ fn three_packets_and_nothing_else_are_limited_by_the_application() {
 }
 
 #[test]
-fn what_waits_for_the_pacer_is_not_limited_by_the_application() {
+fn waiting_for_pacer_is_not_app_limited() {
     let mut flow = Flow::default();
     let mut limited = Vec::new();
     // The pacer allows a packet every 5 ms, the RTT is 20 ms, and data is always queued.
@@ -160,7 +160,7 @@ fn what_waits_for_the_pacer_is_not_limited_by_the_application() {
 }
 
 #[test]
-fn data_that_comes_before_the_pacer_is_ready_leaves_no_gap() {
+fn write_before_pacer_deadline_is_not_app_limited() {
     let mut flow = Flow::default();
     flow.send(at(0), 10);
     flow.drained(at(0), Limit::Pacing);
@@ -178,7 +178,7 @@ fn data_that_comes_before_the_pacer_is_ready_leaves_no_gap() {
 }
 
 #[test]
-fn a_full_window_is_no_gap_even_if_nothing_else_waits() {
+fn full_window_is_not_app_limited() {
     let mut flow = Flow::default();
     flow.send(at(0), 10);
     flow.delivery.on_drained(Limit::Application, None);
@@ -189,7 +189,7 @@ fn a_full_window_is_no_gap_even_if_nothing_else_waits() {
 }
 
 #[test]
-fn the_peers_window_is_a_bottleneck_like_any_other() {
+fn flow_control_limit_is_not_app_limited() {
     let mut flow = Flow::default();
     flow.send(at(0), 4);
     flow.drained(at(0), Limit::Window);
@@ -201,7 +201,7 @@ fn the_peers_window_is_a_bottleneck_like_any_other() {
 }
 
 #[test]
-fn a_gap_is_over_once_something_sent_after_it_arrived() {
+fn app_limited_ends_when_later_packet_is_acked() {
     let mut flow = Flow::default();
     flow.send(at(0), 4);
     flow.drained(at(0), Limit::Application);
@@ -219,7 +219,7 @@ fn a_gap_is_over_once_something_sent_after_it_arrived() {
 }
 
 #[test]
-fn a_loss_before_the_gap_does_not_make_it_longer() {
+fn loss_does_not_extend_app_limited_phase() {
     let mut flow = Flow::default();
     flow.send(at(0), 10);
     flow.drained(at(0), Limit::Application);
@@ -235,7 +235,7 @@ fn a_loss_before_the_gap_does_not_make_it_longer() {
 }
 
 #[test]
-fn the_time_of_nothing_in_flight_is_no_time_of_delivery() {
+fn idle_time_is_excluded_from_sample_interval() {
     let mut flow = Flow::default();
     flow.send(at(0), 10);
     flow.drained(at(0), Limit::Application);
@@ -247,7 +247,7 @@ fn the_time_of_nothing_in_flight_is_no_time_of_delivery() {
 }
 
 #[test]
-fn a_slow_paced_flow_with_nothing_in_flight_at_times_keeps_its_rate() {
+fn slow_paced_flow_measures_its_pacing_rate() {
     // One packet every 50 ms with an RTT of 20 ms is 20,000 bytes per second. Restarting the
     // interval at each packet would measure 50,000.
     let mut flow = Flow::default();
@@ -264,7 +264,7 @@ fn a_slow_paced_flow_with_nothing_in_flight_at_times_keeps_its_rate() {
 }
 
 #[test]
-fn losses_since_a_packet_was_sent_are_told_with_it() {
+fn sample_reports_losses_since_packet_was_sent() {
     let mut flow = Flow::default();
     flow.send(at(0), 2);
     flow.lose();
@@ -279,7 +279,7 @@ fn losses_since_a_packet_was_sent_are_told_with_it() {
 }
 
 #[test]
-fn a_late_old_packet_does_not_turn_the_clock_of_sending_back() {
+fn reordered_ack_does_not_rewind_send_interval() {
     let mut flow = Flow::default();
     for n in 0..11 {
         flow.send(at(n), 1);
@@ -291,7 +291,7 @@ fn a_late_old_packet_does_not_turn_the_clock_of_sending_back() {
 }
 
 #[test]
-fn after_ten_terabytes_a_sample_is_as_right_as_the_first() {
+fn samples_stay_exact_after_ten_terabytes() {
     let mut delivery = Delivery::default();
     // Send 1.5 GB every 10 ms with 1% loss, for more than 10 TB in total.
     let size = 1_500_000_000;
@@ -311,7 +311,7 @@ fn after_ten_terabytes_a_sample_is_as_right_as_the_first() {
 }
 
 #[test]
-fn rates_beyond_all_counting_do_not_overflow() {
+fn extreme_rates_do_not_overflow() {
     assert_eq!(
         bytes_per_second(u64::MAX, Duration::from_nanos(1)),
         Some(u64::MAX)

@@ -75,7 +75,7 @@ fn counts(ect0: u32, ect1: u32, ce: u32) -> EcnCounts {
 }
 
 #[test]
-fn nothing_is_marked_until_both_sides_agree_nor_when_nobody_answers() {
+fn packets_are_marked_only_between_start_and_stop() {
     let mut ecn = EcnValidation::default();
     assert_eq!((ecn.may_mark(), ecn.state()), (false, EcnState::Off));
     ecn.start(PacketNumber::new(9));
@@ -85,7 +85,7 @@ fn nothing_is_marked_until_both_sides_agree_nor_when_nobody_answers() {
 }
 
 #[test]
-fn a_test_marks_ten_packets_and_waits() {
+fn validation_marks_ten_packets_then_waits() {
     let mut pair = Pair::new();
     let marked = (0..50)
         .filter(|_| {
@@ -103,7 +103,7 @@ fn a_test_marks_ten_packets_and_waits() {
 }
 
 #[test]
-fn congestion_is_reported_once_for_each_mark() {
+fn each_ce_mark_is_reported_once() {
     let mut pair = Pair::new();
     assert_eq!(pair.pass(10, 3), 3);
     assert_eq!(pair.pass(10, 0), 0);
@@ -113,7 +113,7 @@ fn congestion_is_reported_once_for_each_mark() {
 }
 
 #[test]
-fn a_path_that_clears_marks_is_found_out() {
+fn cleared_marks_fail_validation() {
     for was_capable in [false, true] {
         let mut pair = Pair::new();
         if was_capable {
@@ -127,7 +127,7 @@ fn a_path_that_clears_marks_is_found_out() {
 }
 
 #[test]
-fn a_block_without_counts_says_that_nothing_marked_came() {
+fn missing_counts_fail_validation() {
     let mut pair = Pair::new();
     pair.send();
     let report = EcnReport {
@@ -142,7 +142,7 @@ fn a_block_without_counts_says_that_nothing_marked_came() {
 
 /// CE marks still count as congestion until validation fails.
 #[test]
-fn a_path_that_marks_everything_is_found_out_by_ten_and_not_by_nine() {
+fn ten_initial_ce_marks_fail_validation() {
     let mut pair = Pair::new();
     assert_eq!(pair.pass(4, 4), 4);
     assert_eq!(pair.pass(5, 5), 5);
@@ -152,7 +152,7 @@ fn a_path_that_marks_everything_is_found_out_by_ten_and_not_by_nine() {
 }
 
 #[test]
-fn heavy_congestion_is_no_broken_path() {
+fn heavy_congestion_does_not_fail_validation() {
     let mut pair = Pair::new();
     assert_eq!(pair.pass(5, 4), 4);
     assert_eq!(pair.pass(500, 500), 500);
@@ -160,7 +160,7 @@ fn heavy_congestion_is_no_broken_path() {
 }
 
 #[test]
-fn a_path_that_changes_marks_is_found_out() {
+fn remarking_to_ect1_fails_validation() {
     let mut pair = Pair::new();
     pair.send();
     pair.counts = counts(0, 1, 0);
@@ -169,7 +169,7 @@ fn a_path_that_changes_marks_is_found_out() {
 }
 
 #[test]
-fn counts_that_go_back_or_beyond_what_was_sent_are_not_believed() {
+fn decreasing_or_excessive_counts_fail_validation() {
     for lie in [
         counts(4, 0, 1),
         counts(5, 0, 0),
@@ -190,7 +190,7 @@ fn counts_that_go_back_or_beyond_what_was_sent_are_not_believed() {
 
 /// A reordered ACK must not fail validation on a healthy path (quic-go #4088, neqo #2741).
 #[test]
-fn an_old_acknowledgement_proves_nothing() {
+fn reordered_ack_does_not_fail_validation() {
     let mut pair = Pair::new();
     pair.pass(5, 0);
     let old = pair.counts;
@@ -205,7 +205,7 @@ fn an_old_acknowledgement_proves_nothing() {
 }
 
 #[test]
-fn an_acknowledgement_of_unmarked_packets_alone_proves_nothing() {
+fn ack_of_only_unmarked_packets_is_ignored() {
     let mut pair = Pair::new();
     for _ in 0..12 {
         pair.send();
@@ -218,7 +218,7 @@ fn an_acknowledgement_of_unmarked_packets_alone_proves_nothing() {
 /// Unmarked packets arrive before all ten test packets, so no ACK of a test packet raises the
 /// largest acknowledged number.
 #[test]
-fn a_test_without_a_result_is_repeated() {
+fn inconclusive_validation_is_repeated() {
     let mut pair = Pair::new();
     for _ in 0..12 {
         pair.send();
@@ -233,7 +233,7 @@ fn a_test_without_a_result_is_repeated() {
 }
 
 #[test]
-fn a_lost_acknowledgement_is_made_up_for_by_the_next() {
+fn later_ack_covers_counts_of_lost_ack() {
     let mut pair = Pair::new();
     for _ in 0..10 {
         pair.send();
@@ -244,7 +244,7 @@ fn a_lost_acknowledgement_is_made_up_for_by_the_next() {
 }
 
 #[test]
-fn a_packet_that_was_given_up_for_lost_may_be_counted() {
+fn counts_may_include_packets_declared_lost() {
     let mut pair = Pair::new();
     let lost = pair.send();
     pair.send();
@@ -257,7 +257,7 @@ fn a_packet_that_was_given_up_for_lost_may_be_counted() {
 }
 
 #[test]
-fn a_path_that_drops_marked_packets_is_found_out_by_ten_and_not_by_nine() {
+fn losing_all_ten_test_packets_fails_validation() {
     let mut pair = Pair::new();
     let sent: Vec<_> = (0..10).map(|_| pair.send()).collect();
     for number in &sent[..9] {
@@ -273,7 +273,7 @@ fn a_path_that_drops_marked_packets_is_found_out_by_ten_and_not_by_nine() {
 }
 
 #[test]
-fn a_blackout_puts_a_trusted_path_on_test_again_and_takes_nothing_away() {
+fn outage_restarts_validation_without_failing_it() {
     let mut pair = Pair::new();
     pair.pass(10, 0);
     let cut: Vec<_> = (0..300).map(|_| pair.send()).collect();
@@ -297,7 +297,7 @@ fn a_blackout_puts_a_trusted_path_on_test_again_and_takes_nothing_away() {
 }
 
 #[test]
-fn a_new_path_is_tested_whatever_the_old_one_did() {
+fn new_path_is_validated_after_earlier_failure() {
     let mut pair = Pair::new();
     pair.send();
     pair.send();
@@ -315,7 +315,7 @@ fn a_new_path_is_tested_whatever_the_old_one_did() {
 }
 
 #[test]
-fn counters_wrap() {
+fn ecn_counts_wrap_around() {
     let mut pair = Pair::counting_from(u32::MAX - 4);
     assert_eq!(pair.pass(10, 5), 5);
     assert_eq!(pair.counts, counts(0, 0, 0));
@@ -326,7 +326,7 @@ fn counters_wrap() {
 
 /// Models a middlebox that starts marking every packet mid-transfer, at any sending rate.
 #[test]
-fn marks_that_no_window_ends_are_given_up() {
+fn persistent_ce_at_minimum_window_disables_ecn() {
     let mut pair = Pair::new();
     pair.pass(10, 1);
     for _ in 0..HOPELESS_PACKETS - 1 {
@@ -342,7 +342,7 @@ fn marks_that_no_window_ends_are_given_up() {
 /// CE marks mean congestion as long as the window can still shrink or some packets arrive without
 /// CE.
 #[test]
-fn marks_that_a_smaller_window_may_end_are_answered() {
+fn ce_above_minimum_window_keeps_ecn_enabled() {
     let mut pair = Pair::new();
     pair.pass(10, 0);
     for round in 0..1_000 {
@@ -388,7 +388,7 @@ proptest! {
     /// Arbitrary counts never yield more CE marks than marked packets sent, and a failed path is
     /// never marked.
     #[test]
-    fn no_counts_make_more_congestion_than_there_were_marks(
+    fn ce_count_never_exceeds_marked_packets_sent(
         ops in proptest::collection::vec(op(), 0..200)
     ) {
         let mut pair = Pair::new();

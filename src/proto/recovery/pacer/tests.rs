@@ -25,7 +25,7 @@ fn burst(pacer: &mut Pacer, now: Time, size: u16) -> (u64, Time) {
 }
 
 #[test]
-fn without_a_rate_everything_leaves_at_once() {
+fn zero_rate_disables_pacing() {
     let mut pacer = Pacer::new(1_200);
     for _ in 0..10_000 {
         assert_eq!(pacer.ready_at(Time::ZERO, 1_200, ALL), None);
@@ -68,7 +68,7 @@ fn bucket_and_quantum_follow_the_rate() {
 }
 
 #[test]
-fn below_100_mbit_a_quantum_has_at_most_eight_datagrams() {
+fn slow_rates_cap_quantum_at_eight_datagrams() {
     // (mtu, rate, wanted, quantum in datagrams)
     let table = [
         (1_200, 12_499_999, None, 8),
@@ -94,7 +94,7 @@ fn below_100_mbit_a_quantum_has_at_most_eight_datagrams() {
 /// A rate-limiting router drops the tail of a longer burst, so the limit must hold at the start,
 /// after a pause and after a late wakeup.
 #[test]
-fn a_short_burst_is_the_most_that_ever_leaves_back_to_back() {
+fn bursts_never_exceed_the_configured_limit() {
     for rate in [1_000_000, 12_500_000, 125_000_000] {
         for datagrams in [2, 3, 4, 8, 43] {
             let most = 1_472 * u64::from(datagrams);
@@ -123,7 +123,7 @@ fn drain(pacer: &mut Pacer, now: Time) -> (u64, Time) {
 }
 
 #[test]
-fn a_wake_up_that_comes_late_loses_nothing_up_to_sixteen_milliseconds() {
+fn wakeups_under_16_ms_late_lose_no_throughput() {
     for rate in [300_000, 1_000_000, 12_500_000] {
         for late in [0, 3, 8, 15] {
             let mut pacer = paced(1_472, rate);
@@ -143,7 +143,7 @@ fn a_wake_up_that_comes_late_loses_nothing_up_to_sixteen_milliseconds() {
 }
 
 #[test]
-fn what_waits_for_anything_but_the_pacer_earns_no_more_than_the_bucket_holds() {
+fn extra_credit_accrues_only_while_awaiting_pacer() {
     let rate = 12_500_000;
     let mut pacer = paced(1_472, rate);
     let (_, next) = drain(&mut pacer, Time::ZERO);
@@ -161,7 +161,7 @@ fn what_waits_for_anything_but_the_pacer_earns_no_more_than_the_bucket_holds() {
 }
 
 #[test]
-fn a_machine_that_slept_catches_up_by_sixteen_milliseconds_and_a_quarter_of_a_mebibyte_at_most() {
+fn burst_after_long_suspension_is_bounded() {
     for (rate, most) in [(1_000_000, 2 * 1_472 + 16_000), (125_000_000, 256 << 10)] {
         let mut pacer = paced(1_472, rate);
         let (_, next) = drain(&mut pacer, Time::ZERO);
@@ -171,7 +171,7 @@ fn a_machine_that_slept_catches_up_by_sixteen_milliseconds_and_a_quarter_of_a_me
 }
 
 #[test]
-fn short_bursts_cost_no_rate_where_the_timer_is_in_time() {
+fn burst_limit_keeps_rate_with_punctual_timers() {
     for (rate, datagrams) in [(1_000_000, 2), (12_500_000, 4), (125_000_000, 16)] {
         let mut pacer = Pacer::new(1_472).with_burst_max(datagrams);
         pacer.set_rate(Time::ZERO, rate);
@@ -193,7 +193,7 @@ fn short_bursts_cost_no_rate_where_the_timer_is_in_time() {
 /// Polling timers once a millisecond loses no throughput, up to the rate at which two milliseconds
 /// fill the largest bucket.
 #[test]
-fn a_clock_of_whole_milliseconds_costs_no_rate_up_to_a_gigabit() {
+fn millisecond_timers_sustain_a_gigabit() {
     for rate in [100_000, 1_250_000, 12_500_000, 125_000_000] {
         let mut pacer = paced(1_472, rate);
         burst(&mut pacer, Time::ZERO, 1_472);
@@ -210,7 +210,7 @@ fn a_clock_of_whole_milliseconds_costs_no_rate_up_to_a_gigabit() {
 }
 
 #[test]
-fn waits_of_fractions_of_a_nanosecond_are_not_lost() {
+fn sub_nanosecond_remainders_are_not_lost() {
     // At three bytes per nanosecond, no packet takes a whole number of nanoseconds.
     let mut pacer = paced(1_472, 3_000_000_000);
     let (_, mut at) = burst(&mut pacer, Time::ZERO, 1_472);
@@ -228,7 +228,7 @@ fn waits_of_fractions_of_a_nanosecond_are_not_lost() {
 }
 
 #[test]
-fn an_unpaced_burst_is_256_kib_or_half_the_window() {
+fn unpaced_burst_is_256_kib_or_half_window() {
     for (cwnd, burst) in [(12_000, 1 << 18), (1 << 19, 1 << 18), (1 << 20, 1 << 19)] {
         let mut pacer = Pacer::new(1_472);
         pacer.renew_burst(cwnd);
@@ -247,7 +247,7 @@ fn an_unpaced_burst_is_256_kib_or_half_the_window() {
 }
 
 #[test]
-fn a_whole_quantum_leaves_and_then_a_whole_quantum_is_awaited() {
+fn pacer_releases_whole_quanta() {
     let rate = 125_000_000;
     let mut pacer = paced(1_472, rate);
     let (_, mut at) = burst(&mut pacer, Time::ZERO, 1_472);
@@ -261,7 +261,7 @@ fn a_whole_quantum_leaves_and_then_a_whole_quantum_is_awaited() {
 }
 
 #[test]
-fn what_fits_the_window_need_not_wait_for_a_whole_quantum() {
+fn small_window_does_not_wait_for_whole_quantum() {
     let mut pacer = paced(1_000, 50_000_000);
     burst(&mut pacer, Time::ZERO, 1_000);
     let ready = |room| pacer.ready_at(Time::ZERO, 1_000, room);
@@ -271,7 +271,7 @@ fn what_fits_the_window_need_not_wait_for_a_whole_quantum() {
 }
 
 #[test]
-fn the_packet_after_the_last_one_waits_only_for_itself() {
+fn packet_after_empty_queue_needs_no_whole_quantum() {
     let mut pacer = paced(1_000, 50_000_000);
     for _ in 0..15 {
         pacer.on_sent(Time::ZERO, 1_000, false);
@@ -284,7 +284,7 @@ fn the_packet_after_the_last_one_waits_only_for_itself() {
 }
 
 #[test]
-fn a_late_wake_up_may_spend_the_bucket_and_no_more() {
+fn late_wakeup_spends_at_most_one_bucket() {
     let mut pacer = paced(1_250, 12_500_000);
     let (_, at) = burst(&mut pacer, Time::ZERO, 1_250);
     let late = at + Duration::from_secs(3_600);
@@ -296,7 +296,7 @@ fn a_late_wake_up_may_spend_the_bucket_and_no_more() {
 }
 
 #[test]
-fn packets_that_do_not_ask_are_paid_for_later() {
+fn packets_that_bypass_pacer_incur_bounded_debt() {
     let mut pacer = paced(1_000, 1_000_000);
     burst(&mut pacer, Time::ZERO, 1_000);
     let before = pacer.ready_at(Time::ZERO, 1_000, 0).unwrap();
@@ -314,7 +314,7 @@ fn packets_that_do_not_ask_are_paid_for_later() {
 }
 
 #[test]
-fn a_lower_rate_leaves_no_credit_of_the_higher_one() {
+fn lowering_the_rate_discards_excess_credit() {
     let mut pacer = paced(1_200, 1_000_000_000);
     burst(&mut pacer, Time::ZERO, 1_200);
     let later = Time::from_millis(100);
@@ -323,7 +323,7 @@ fn a_lower_rate_leaves_no_credit_of_the_higher_one() {
 }
 
 #[test]
-fn the_long_run_rate_is_right_whatever_the_rate_and_however_late_the_timer() {
+fn average_rate_is_accurate_despite_late_timers() {
     for mtu in [1_200, 1_472, 9_000, 65_487] {
         for rate in [20_000, 1_000_003, 12_500_000, 1_250_000_000, 7_000_000_000] {
             for late_percent in [0, 50, 90] {
@@ -351,7 +351,7 @@ fn the_long_run_rate_is_right_whatever_the_rate_and_however_late_the_timer() {
 }
 
 #[test]
-fn extreme_figures_do_not_overflow() {
+fn extreme_values_do_not_overflow() {
     let mut pacer = paced(u16::MAX, u64::MAX);
     for step in 0..100 {
         let now = Time::from_nanos(u64::MAX / 100 * step);
@@ -398,7 +398,7 @@ proptest! {
     /// The reference model is a bucket without quanta, which tracks how far the sender is ahead of
     /// the rate.
     #[test]
-    fn the_sender_is_never_ahead_by_more_than_the_bucket(ops in prop::collection::vec(op(), 1..400)) {
+    fn sender_exceeds_rate_by_at_most_one_bucket(ops in prop::collection::vec(op(), 1..400)) {
         let mut pacer = paced(1_472, 5_000_000);
         let (mut now, mut wake) = (Time::ZERO, Time::ZERO);
         let mut rate = 5_000_000_u64;
@@ -446,7 +446,7 @@ proptest! {
 /// picoquic #1548 charged every packet as a full one, so a flow of short packets got a tenth of its
 /// rate.
 #[test]
-fn short_packets_pay_for_their_own_bytes_only() {
+fn short_packets_are_charged_their_actual_size() {
     let rate = 1_000_000;
     let mut pacer = paced(1_200, rate);
     let (_, mut at) = burst(&mut pacer, Time::ZERO, 120);

@@ -155,12 +155,12 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_costs_fifty_six_bytes() {
+    fn snapshot_takes_56_bytes() {
         assert_eq!(size_of::<Snapshot>(), 56);
     }
 
     #[test]
-    fn what_leaves_together_shares_a_snapshot_of_the_whole_batch() {
+    fn packets_sent_together_share_a_snapshot() {
         let mut batches = Batches::default();
         let together: Vec<_> = (1..=3)
             .map(|n| batches.push(&snapshot(5, n * 1_000), 1_000))
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_no_longer_than_one_that_the_socket_takes() {
+    fn batch_is_limited_to_socket_batch_size() {
         let mut batches = Batches::default();
         let indices: Vec<_> = (1..=100)
             .map(|n| batches.push(&snapshot(0, n * 1_472), 1_472))
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_wraps_around_after_four_billion_batches() {
+    fn batch_index_wraps_around() {
         let mut batches = Batches {
             first: u32::MAX - 1,
             ..Batches::default()

@@ -59,12 +59,12 @@ fn acknowledge(sent: &mut SentPackets, range: RangeInclusive<u64>) -> Vec<u64> {
 }
 
 #[test]
-fn a_record_costs_twenty_four_bytes() {
+fn slot_takes_24_bytes() {
     assert_eq!(size_of::<Slot>(), 24);
 }
 
 #[test]
-fn what_a_packet_carried_comes_back_as_it_was() {
+fn ack_returns_the_original_packet_contents() {
     let mut sent = ring_of(0, 50);
     let mut found = Vec::new();
     sent.acknowledge(number(0)..=number(49), |n, resolved| {
@@ -81,7 +81,7 @@ fn what_a_packet_carried_comes_back_as_it_was() {
 }
 
 #[test]
-fn an_acknowledgement_tells_each_packet_once_and_the_highest_first() {
+fn ack_reports_each_packet_once_highest_first() {
     let mut sent = ring_of(10, 10);
     assert_eq!(acknowledge(&mut sent, 13..=15), [15, 14, 13]);
     assert_eq!(acknowledge(&mut sent, 12..=17), [17, 16, 12]);
@@ -91,7 +91,7 @@ fn an_acknowledgement_tells_each_packet_once_and_the_highest_first() {
 }
 
 #[test]
-fn an_acknowledgement_of_everything_empties_the_ring_and_gives_its_memory_back() {
+fn acking_everything_frees_excess_memory() {
     let mut sent = ring_of(0, 100_000);
     assert!(sent.memory() >= 100_000 * 24);
     assert_eq!(acknowledge(&mut sent, 0..=99_999).len(), 100_000);
@@ -106,7 +106,7 @@ fn an_unused_ring_holds_no_memory() {
 }
 
 #[test]
-fn a_dialogue_of_small_messages_keeps_its_few_slots() {
+fn request_response_traffic_does_not_reallocate() {
     let mut sent = SentPackets::new(number(0));
     let mut held = None;
     for n in 0..1_000 {
@@ -118,7 +118,7 @@ fn a_dialogue_of_small_messages_keeps_its_few_slots() {
 }
 
 #[test]
-fn a_lost_packet_is_remembered_until_it_is_forgotten() {
+fn lost_packet_stays_tracked_until_it_expires() {
     let mut sent = ring_of(0, 3);
     let lost = sent.lose_oldest(Time::from_millis(50)).unwrap();
     assert_eq!(lost.contents, packet(0).contents);
@@ -133,7 +133,7 @@ fn a_lost_packet_is_remembered_until_it_is_forgotten() {
 }
 
 #[test]
-fn a_late_acknowledgement_of_a_lost_packet_is_recognised_once() {
+fn late_ack_of_lost_packet_is_reported_once() {
     let mut sent = ring_of(0, 3);
     sent.lose_oldest(Time::from_millis(50));
     let mut late = Vec::new();
@@ -147,7 +147,7 @@ fn a_late_acknowledgement_of_a_lost_packet_is_recognised_once() {
 }
 
 #[test]
-fn a_quiet_ring_does_not_hold_many_slots_for_one_old_loss() {
+fn idle_ring_frees_slots_pinned_by_old_loss() {
     let mut sent = ring_of(0, 1_000);
     sent.lose_oldest(Time::from_millis(2_000));
     acknowledge(&mut sent, 1..=999);
@@ -159,7 +159,7 @@ fn a_quiet_ring_does_not_hold_many_slots_for_one_old_loss() {
 }
 
 #[test]
-fn numbers_work_up_to_the_end_of_their_range() {
+fn packet_numbers_work_near_u64_max() {
     let mut sent = SentPackets::new(number(u64::MAX - 5));
     let mut last = packet(3);
     for n in 0..4 {
@@ -171,7 +171,7 @@ fn numbers_work_up_to_the_end_of_their_range() {
 
 #[test]
 #[should_panic(expected = "packet numbers are used in order")]
-fn a_number_out_of_order_is_refused() {
+fn out_of_order_packet_number_panics() {
     SentPackets::new(number(5)).push(&packet(6), &sent_at(0));
 }
 
@@ -190,7 +190,7 @@ fn steps(sent: &SentPackets, high: usize) -> usize {
 }
 
 #[test]
-fn a_repeated_range_is_crossed_in_one_step() {
+fn repeated_ack_range_is_skipped_in_one_step() {
     let mut sent = ring_of(0, 10_000);
     for high in (63..9_000).step_by(64) {
         acknowledge(&mut sent, 1..=high);
@@ -199,7 +199,7 @@ fn a_repeated_range_is_crossed_in_one_step() {
 }
 
 #[test]
-fn hostile_ranges_soon_cost_nothing() {
+fn hostile_ack_ranges_have_bounded_amortized_cost() {
     // Packet 0 keeps all slots alive, while duplicate ACKs repeat ever shorter ranges.
     let mut sent = ring_of(0, 10_001);
     acknowledge(&mut sent, 1..=10_000);
@@ -345,7 +345,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_ring_does_what_a_map_does(ops in prop::collection::vec(op(), 1..80)) {
+    fn ring_matches_reference_map(ops in prop::collection::vec(op(), 1..80)) {
         let mut sent = SentPackets::new(number(0));
         let mut model = Model::default();
         for (step, op) in (1..).zip(&ops) {

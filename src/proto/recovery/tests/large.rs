@@ -12,7 +12,7 @@ const TOTAL: u64 = 10_000_000_000_000;
 const BEFORE: u64 = 9_700_000_000_000;
 
 #[test]
-fn ten_terabytes_are_counted_like_ten_bytes() {
+fn counters_stay_exact_after_ten_terabytes() {
     let mut recovery = Recovery::new(number(0), Congestion::NewReno, Setup::new(SIZE));
     recovery.skips = Skips::never();
     recovery.on_handshake_rtt(ms(2));
@@ -100,7 +100,7 @@ fn visits(flight: usize, acks: u64, lost: Option<u64>) -> (u64, u64) {
 /// The work per ACK is proportional to the packets that it resolves, not to those in flight. It is
 /// counted in slot visits, so the result is the same on every machine.
 #[test]
-fn work_follows_what_is_settled_and_not_what_is_in_flight() {
+fn ack_cost_is_independent_of_flight_size() {
     for lost in [None, Some(64)] {
         let [small, large] = [100, 200_000].map(|flight| visits(flight, 10_000, lost));
         println!("{lost:?}: slots looked at and packets settled: {small:?}, {large:?}");

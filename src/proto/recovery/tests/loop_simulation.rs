@@ -146,7 +146,7 @@ fn mean_window(period: u32, rtt: Duration) -> f64 {
 }
 
 #[test]
-fn the_window_follows_the_law_of_mathis() {
+fn mean_window_follows_the_mathis_formula() {
     assert!((saw_tooth(1e4, false) / 122.47 - 1.0).abs() < 1e-3);
     for period in [100, 1_000, 10_000] {
         for rtt in [Duration::from_micros(200), ms(10), ms(200)] {
@@ -167,7 +167,7 @@ fn the_window_follows_the_law_of_mathis() {
 }
 
 #[test]
-fn a_window_that_the_receiver_limits_does_not_grow_without_end() {
+fn receiver_limited_flow_has_bounded_window() {
     for rtt in [Duration::from_micros(50), ms(20)] {
         let mut path = Path::new(rtt);
         path.credit = 128 * 1_024;
@@ -182,7 +182,7 @@ fn a_window_that_the_receiver_limits_does_not_grow_without_end() {
 }
 
 #[test]
-fn sixteen_holes_in_one_window_are_found_within_a_round_trip() {
+fn sixteen_losses_are_detected_without_pto() {
     let mut path = Path::new(ms(50));
     path.run(at(250), |_| false);
     let next = path.script.recovery.next_number().get();
@@ -192,7 +192,7 @@ fn sixteen_holes_in_one_window_are_found_within_a_round_trip() {
 }
 
 #[test]
-fn after_a_black_hole_the_flow_goes_on_from_two_datagrams() {
+fn window_restarts_at_two_datagrams_after_outage() {
     let mut path = Path::new(ms(50));
     path.run(at(300), |_| false);
     let alive = path.script.recovery.next_number().get();

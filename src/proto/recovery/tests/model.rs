@@ -165,7 +165,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: tier(64, 512), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn packets_and_bytes_are_conserved_whatever_the_peer_says(ops in prop::collection::vec(op(), 1..80)) {
+    fn arbitrary_acks_conserve_packets_and_bytes(ops in prop::collection::vec(op(), 1..80)) {
         let mut twin = Twin { script: Script::with_rtt(30), now: Time::ZERO, packets: BTreeMap::new() };
         for op in &ops {
             twin.apply(op);

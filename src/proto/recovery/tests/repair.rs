@@ -11,7 +11,7 @@ fn flight(count: usize) -> Script {
 }
 
 #[test]
-fn a_spurious_loss_is_undone_and_widens_the_window_of_reordering() {
+fn spurious_loss_restores_cwnd_and_widens_reordering_window() {
     let mut script = flight(10);
     script.ack(at(100), &[1..=3]);
     assert_eq!((script.lost(), script.cwnd()), (vec![0], 6_000));
@@ -34,7 +34,7 @@ fn a_spurious_loss_is_undone_and_widens_the_window_of_reordering() {
 }
 
 #[test]
-fn one_true_loss_beside_a_spurious_one_keeps_the_reduction() {
+fn partly_spurious_losses_keep_the_reduction() {
     let mut script = flight(10);
     script.ack(at(100), &[2..=5]);
     assert_eq!(script.lost(), [0, 1]);
@@ -45,7 +45,7 @@ fn one_true_loss_beside_a_spurious_one_keeps_the_reduction() {
 
 /// The queue that dropped a flight is still full when the first retransmissions reach it.
 #[test]
-fn a_repair_that_left_before_the_reduction_was_heard_of_is_lost_to_the_same_congestion() {
+fn losing_early_retransmission_does_not_reduce_again() {
     let repair = |n| Contents {
         repair: true,
         ..contents(n)
@@ -80,7 +80,7 @@ fn a_repair_that_left_before_the_reduction_was_heard_of_is_lost_to_the_same_cong
 }
 
 #[test]
-fn persistent_congestion_that_was_none_is_undone() {
+fn spurious_persistent_congestion_is_undone() {
     let mut script = Script::with_rtt(100);
     let limit = script.recovery.pto() * 3;
     script.send(at(0), 1);
@@ -93,7 +93,7 @@ fn persistent_congestion_that_was_none_is_undone() {
 }
 
 #[test]
-fn it_is_undone_also_when_repairs_alone_seemed_lost() {
+fn spurious_persistent_congestion_of_retransmissions_is_undone() {
     let mut script = flight(10);
     script.ack(at(100), &[1..=9]);
     assert_eq!(script.lost(), [0]);
@@ -113,7 +113,7 @@ fn it_is_undone_also_when_repairs_alone_seemed_lost() {
 }
 
 #[test]
-fn while_the_window_shrinks_the_share_of_what_arrives_leaves() {
+fn prr_sends_in_proportion_to_delivered_bytes() {
     let mut script = flight(100);
     // Packet 0 is lost, which starts PRR.
     script.ack(at(100), &[1..=3]);
@@ -135,7 +135,7 @@ fn while_the_window_shrinks_the_share_of_what_arrives_leaves() {
 }
 
 #[test]
-fn the_flight_is_what_the_window_shall_be_when_all_is_settled() {
+fn flight_equals_window_when_prr_ends() {
     let mut script = flight(10);
     script.ack(at(100), &[1..=3]);
     for newest in 4..=9 {
@@ -152,7 +152,7 @@ fn the_flight_is_what_the_window_shall_be_when_all_is_settled() {
 }
 
 #[test]
-fn after_a_timeout_no_acknowledgement_paces_the_repair() {
+fn prr_is_not_used_after_pto() {
     let mut script = flight(10);
     script.timeout(script.deadline().unwrap().0);
     script.send(at(400), 2);
@@ -192,7 +192,7 @@ fn take(
 }
 
 #[test]
-fn a_number_that_was_left_out_is_found_out_whenever_it_is_acknowledged() {
+fn ack_of_skipped_number_is_always_rejected() {
     let (mut recovery, sent, mut out) = skipping(40);
     let left_out: Vec<u64> = (0..*sent.last().unwrap())
         .filter(|n| !sent.contains(n))
@@ -219,7 +219,7 @@ fn a_number_that_was_left_out_is_found_out_whenever_it_is_acknowledged() {
 }
 
 #[test]
-fn a_number_that_was_left_out_is_no_packet_that_overtook_another() {
+fn skipped_number_does_not_count_toward_packet_threshold() {
     let (mut recovery, sent, mut out) = skipping(40);
     let gap = sent
         .windows(2)
@@ -239,7 +239,7 @@ fn a_number_that_was_left_out_is_no_packet_that_overtook_another() {
 }
 
 #[test]
-fn a_tenth_of_a_millisecond_of_lateness_is_no_loss_on_a_path_of_ten_microseconds() {
+fn delay_below_timer_granularity_is_not_loss() {
     let mut script = Script::new();
     script.recovery.on_handshake_rtt(Duration::from_micros(10));
     script.send(Time::ZERO, 4);
@@ -251,7 +251,7 @@ fn a_tenth_of_a_millisecond_of_lateness_is_no_loss_on_a_path_of_ten_microseconds
 }
 
 #[test]
-fn a_probe_timeout_never_overflows_however_long_the_path_is() {
+fn pto_does_not_overflow_with_huge_rtt() {
     let mut script = Script::new();
     script
         .recovery
@@ -265,7 +265,7 @@ fn a_probe_timeout_never_overflows_however_long_the_path_is() {
 }
 
 #[test]
-fn something_in_flight_has_a_deadline_after_every_turn_of_losing_and_moving() {
+fn timer_stays_armed_after_loss_and_path_change() {
     let mut script = flight(10);
     script.ack(at(100), &[9..=9]);
     assert!(script.deadline().is_some());
@@ -284,7 +284,7 @@ fn something_in_flight_has_a_deadline_after_every_turn_of_losing_and_moving() {
 /// PRR is driven by ACKs, and none will arrive once the loss timer removes the last packet in
 /// flight.
 #[test]
-fn a_reduction_ends_when_nothing_is_in_flight() {
+fn prr_ends_when_nothing_is_in_flight() {
     let mut script = flight(10);
     script.ack(at(100), &[1..=3]);
     script.ack(at(110), &[9..=9, 1..=3]);
@@ -301,7 +301,7 @@ fn a_reduction_ends_when_nothing_is_in_flight() {
 
 /// Packets sent to the peer's old port do not indicate congestion, and are retransmitted at once.
 #[test]
-fn a_rebound_peer_costs_no_window_and_its_packets_leave_again_at_once() {
+fn nat_rebinding_retransmits_without_reducing_window() {
     let mut script = flight(10);
     script.ack(at(100), &[0..=1]);
     script.timeout(script.deadline().unwrap().0);
@@ -333,7 +333,7 @@ fn a_rebound_peer_costs_no_window_and_its_packets_leave_again_at_once() {
 /// A new address resets the window (RFC 9000 s9.4), and packets sent to the old one are
 /// retransmitted at once.
 #[test]
-fn a_peer_that_has_moved_is_sent_again_what_went_to_its_old_address() {
+fn migration_retransmits_packets_sent_to_old_address() {
     let mut script = flight(10);
     script.out = Outcome::default();
     script.recovery.abandon_flight(at(200), &mut script.out);

@@ -96,7 +96,7 @@ impl Controller for Spy {
 }
 
 #[test]
-fn every_field_of_a_sample_is_filled() {
+fn ack_sample_has_every_field_set() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.recovery.on_drained(at(0), Limit::Application);
@@ -140,7 +140,7 @@ fn every_field_of_a_sample_is_filled() {
 }
 
 #[test]
-fn every_packet_sent_is_told_with_what_was_before_it() {
+fn controller_sees_every_sent_packet() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 9);
@@ -169,7 +169,7 @@ fn every_packet_sent_is_told_with_what_was_before_it() {
 }
 
 #[test]
-fn idle_time_is_counted_from_the_last_acknowledgement_not_from_the_last_packet() {
+fn idle_time_is_measured_from_last_ack() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 2);
@@ -183,7 +183,7 @@ fn idle_time_is_counted_from_the_last_acknowledgement_not_from_the_last_packet()
 }
 
 #[test]
-fn a_window_that_is_always_in_use_is_never_idle() {
+fn continuous_flight_is_never_reported_idle() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 1);
@@ -196,7 +196,7 @@ fn a_window_that_is_always_in_use_is_never_idle() {
 }
 
 #[test]
-fn after_a_long_pause_the_controller_hears_what_the_last_busy_round_delivered() {
+fn idle_restart_reports_bytes_of_last_round() {
     let spy = Spy::default();
     let mut script = spy.script();
     for round in 0..3 {
@@ -218,7 +218,7 @@ fn after_a_long_pause_the_controller_hears_what_the_last_busy_round_delivered() 
 }
 
 #[test]
-fn each_lost_packet_is_told_also_during_recovery_and_probes_of_the_mtu_are_not() {
+fn controller_sees_every_loss_except_mtu_probes() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 2);
@@ -264,7 +264,7 @@ fn each_lost_packet_is_told_also_during_recovery_and_probes_of_the_mtu_are_not()
 }
 
 #[test]
-fn congestion_is_told_with_the_flight_before_its_losses() {
+fn congestion_event_reports_flight_before_losses() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 10);
@@ -278,7 +278,7 @@ fn congestion_is_told_with_the_flight_before_its_losses() {
 }
 
 #[test]
-fn a_late_arrival_is_delivered_but_tells_no_rate() {
+fn late_ack_counts_as_delivered_without_rate_sample() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 5);
@@ -296,7 +296,7 @@ fn a_late_arrival_is_delivered_but_tells_no_rate() {
 }
 
 #[test]
-fn a_window_that_was_not_full_when_packets_left_is_not_limited_however_wide_it_looks_later() {
+fn cwnd_limited_is_determined_at_send_time() {
     let spy = Spy::default();
     let mut script = spy.script();
     // Nine packets do not fill the window of ten.
@@ -320,7 +320,7 @@ fn a_window_that_was_not_full_when_packets_left_is_not_limited_however_wide_it_l
 }
 
 #[test]
-fn packets_of_an_earlier_path_tell_the_controller_of_the_new_one_nothing() {
+fn old_path_packets_do_not_reach_controller() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 10);
@@ -337,7 +337,7 @@ fn packets_of_an_earlier_path_tell_the_controller_of_the_new_one_nothing() {
 }
 
 #[test]
-fn what_went_to_a_port_that_is_gone_is_no_loss_to_the_controller() {
+fn nat_rebinding_reports_no_loss_to_controller() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 10);
@@ -356,7 +356,7 @@ fn what_went_to_a_port_that_is_gone_is_no_loss_to_the_controller() {
 }
 
 #[test]
-fn the_quantum_that_a_controller_wants_is_the_pacers() {
+fn pacer_uses_the_controllers_send_quantum() {
     for (wanted, quantum) in [(None, 2_400), (Some(1_200), 1_200), (Some(6_500), 6_000)] {
         let spy = Spy {
             quantum: wanted,
@@ -371,7 +371,7 @@ fn the_quantum_that_a_controller_wants_is_the_pacers() {
 }
 
 #[test]
-fn another_path_may_be_another_algorithms() {
+fn auto_chooses_again_on_each_new_path() {
     let mut script = Script::new();
     script.recovery = Recovery::new(number(0), Congestion::Auto, Setup::new(MTU));
     script.recovery.skips = Skips::new(0, number(u64::MAX), 0);

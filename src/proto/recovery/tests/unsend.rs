@@ -138,7 +138,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_taken_back_leaves_no_trace(
+    fn unsend_restores_the_previous_state(
         algorithm in 0..4_usize,
         before in prop::collection::vec(op(), 0..40),
         kept in 0..5_u64,
@@ -181,7 +181,7 @@ proptest! {
 /// After a long idle period, the window shrinks only once, however often the socket rejects the
 /// first packet.
 #[test]
-fn a_refused_packet_ends_a_pause_once() {
+fn unsent_packet_restarts_from_idle_only_once() {
     let mut side = Side::new(&Congestion::NewReno);
     for _ in 0..4 {
         let count = side.recovery.window_packets();

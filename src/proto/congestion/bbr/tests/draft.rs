@@ -5,7 +5,7 @@
 use super::*;
 
 #[test]
-fn a01_startup_ends_when_the_rate_does_not_grow_for_three_rounds() {
+fn a01_startup_exits_on_bandwidth_plateau() {
     let mut flow = Flow::new(usual());
     flow.run_until(State::Drain, secs(2));
     assert!(flow.bbr.full_pipe.full_bw_now && flow.bbr.full_pipe.full_bw_reached);
@@ -17,7 +17,7 @@ fn a01_startup_ends_when_the_rate_does_not_grow_for_three_rounds() {
 }
 
 #[test]
-fn a02_startup_ends_by_loss_also_when_the_application_is_the_limit() {
+fn a02_startup_exits_on_loss_when_app_limited() {
     let mut flow = Flow::new(usual());
     flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
     flow.app = App::Rate(30 * MBIT);
@@ -32,7 +32,7 @@ fn a02_startup_ends_by_loss_also_when_the_application_is_the_limit() {
 }
 
 #[test]
-fn a03_drain_ends_when_no_more_is_in_flight_than_the_path_holds() {
+fn a03_drain_exits_when_flight_reaches_bdp() {
     let mut flow = Flow::new(usual());
     flow.run_until(State::Drain, secs(2));
     assert_eq!(State::Drain.pacing_gain(), 50);
@@ -44,7 +44,7 @@ fn a03_drain_ends_when_no_more_is_in_flight_than_the_path_holds() {
 }
 
 #[test]
-fn a04_drain_ends_after_three_rounds_whatever_is_in_flight() {
+fn a04_drain_exits_after_three_rounds() {
     let mut flow = Flow::new(usual());
     flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
     flow.run_until(State::Drain, secs(2));
@@ -57,7 +57,7 @@ fn a04_drain_ends_after_three_rounds_whatever_is_in_flight() {
 }
 
 #[test]
-fn a05_a_probe_ends_when_the_rate_does_not_grow_for_three_rounds() {
+fn a05_probe_up_exits_on_bandwidth_plateau() {
     let mut flow = draft_flow_in(State::ProbeBwUp, usual());
     let began = flow.bbr.rounds.round_count;
     flow.run_while(flow.now + secs(2), |flow| {
@@ -70,7 +70,7 @@ fn a05_a_probe_ends_when_the_rate_does_not_grow_for_three_rounds() {
 }
 
 #[test]
-fn a06_a_probe_ends_by_loss_also_when_the_application_is_the_limit() {
+fn a06_probe_up_exits_on_loss_when_app_limited() {
     let mut flow = flow_in(State::ProbeBwUp, usual());
     flow.app = App::Rate(50 * MBIT);
     flow.run(80 * MS);
@@ -86,7 +86,7 @@ fn a06_a_probe_ends_by_loss_also_when_the_application_is_the_limit() {
 }
 
 #[test]
-fn a07_without_loss_an_application_that_is_the_limit_ends_neither_startup_nor_a_probe() {
+fn a07_app_limited_flow_keeps_probing_without_loss() {
     let mut starting = Flow::new(usual());
     starting.app = App::Rate(20 * MBIT);
     starting.run(secs(4));
@@ -98,7 +98,7 @@ fn a07_without_loss_an_application_that_is_the_limit_ends_neither_startup_nor_a_
 }
 
 #[test]
-fn a08_making_room_ends_when_the_queue_is_gone() {
+fn a08_probe_down_exits_when_queue_is_drained() {
     let mut flow = flow_in(State::ProbeBwUp, usual());
     flow.run_until(State::ProbeBwDown, secs(1));
     assert_eq!(State::ProbeBwDown.pacing_gain(), 90);
@@ -109,7 +109,7 @@ fn a08_making_room_ends_when_the_queue_is_gone() {
 }
 
 #[test]
-fn a09_making_room_ends_by_time_and_goes_straight_to_the_next_probe() {
+fn a09_probe_down_times_out_into_refill() {
     let mut flow = flow_in(State::ProbeBwUp, usual());
     flow.run_until(State::ProbeBwDown, secs(1));
     let began = flow.now;
@@ -123,7 +123,7 @@ fn a09_making_room_ends_by_time_and_goes_straight_to_the_next_probe() {
 }
 
 #[test]
-fn a10_every_five_seconds_half_a_pipe_is_in_flight_for_200_ms() {
+fn a10_probe_rtt_halves_flight_for_200_ms() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     // Other flows keep a standing queue, so the RTT never returns to its minimum.
     flow.path.rtt = 45 * MS;
@@ -141,7 +141,7 @@ fn a10_every_five_seconds_half_a_pipe_is_in_flight_for_200_ms() {
 }
 
 #[test]
-fn a11_a_silence_stands_in_for_the_measurement() {
+fn a11_restart_from_idle_skips_probe_rtt() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     flow.app = App::Rate(MBIT);
     flow.run(200 * MS);
@@ -158,7 +158,7 @@ fn a11_a_silence_stands_in_for_the_measurement() {
 }
 
 #[test]
-fn a12_startup_finds_the_rate_of_a_link_that_gathers_acknowledgements() {
+fn a12_startup_finds_bandwidth_despite_ack_aggregation() {
     let mut flow = Flow::new(Path {
         aggregation: 20 * MS,
         ..usual()
@@ -170,7 +170,7 @@ fn a12_startup_finds_the_rate_of_a_link_that_gathers_acknowledgements() {
 }
 
 #[test]
-fn a13_a_link_that_gathers_acknowledgements_is_kept_busy_while_cruising() {
+fn a13_cruise_fills_link_despite_ack_aggregation() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     flow.path.aggregation = 50 * MS;
     flow.run(secs(3));
@@ -182,7 +182,7 @@ fn a13_a_link_that_gathers_acknowledgements_is_kept_busy_while_cruising() {
 }
 
 #[test]
-fn a14_a_path_that_holds_less_than_a_packet_has_four_in_flight() {
+fn a14_tiny_bdp_keeps_at_least_four_packets() {
     let mut flow = Flow::new(Path::new(8_000, 20 * MS, 100_000));
     flow.run(secs(60));
     assert!(flow.bbr.state.is_probe_bw() || flow.bbr.state == State::ProbeRtt);
@@ -196,7 +196,7 @@ fn a14_a_path_that_holds_less_than_a_packet_has_four_in_flight() {
 }
 
 #[test]
-fn a15_ten_times_the_rate_is_found_in_rounds_that_grow_with_its_logarithm() {
+fn a15_adapts_to_tenfold_bandwidth_increase() {
     let mut flow = Flow::new(Path::new(10 * MBIT, 40 * MS, 50_000));
     flow.run(secs(15));
     flow.path = Path::new(100 * MBIT, 40 * MS, 500_000);
@@ -206,7 +206,7 @@ fn a15_ten_times_the_rate_is_found_in_rounds_that_grow_with_its_logarithm() {
 }
 
 #[test]
-fn a16_a_tenth_of_the_rate_is_believed_after_two_cycles() {
+fn a16_adapts_to_tenfold_bandwidth_drop() {
     let mut flow = Flow::new(Path::new(100 * MBIT, 40 * MS, 500_000));
     flow.run(secs(15));
     flow.path.rate = 10 * MBIT;
@@ -223,7 +223,7 @@ fn a16_a_tenth_of_the_rate_is_believed_after_two_cycles() {
 
 /// The buffer holds at least two seconds at the lower rate, so ProbeRTT interrupts every cycle.
 #[test]
-fn a16_a_tenth_of_the_rate_is_believed_behind_a_deep_queue() {
+fn a16_adapts_to_bandwidth_drop_behind_deep_queue() {
     for (rate, slower, rtt) in [(100, 10, 40), (100, 1, 40), (20, 10, 250)] {
         let mut flow = Flow::new(Path::new(rate * MBIT, rtt * MS, 2_500_000));
         flow.run(secs(15));
@@ -242,7 +242,7 @@ fn a16_a_tenth_of_the_rate_is_believed_behind_a_deep_queue() {
 }
 
 #[test]
-fn a17_a_policer_is_obeyed_without_losing_all_the_time() {
+fn a17_policer_causes_little_sustained_loss() {
     let mut flow = Flow::new(Path {
         policer_burst: Some(125_000),
         ..Path::new(10 * MBIT, 40 * MS, 0)
@@ -256,7 +256,7 @@ fn a17_a_policer_is_obeyed_without_losing_all_the_time() {
 }
 
 #[test]
-fn a18_spurious_losses_give_back_what_they_took() {
+fn a18_undo_restores_long_term_bound_and_probing() {
     let mut flow = flow_in(State::ProbeBwUp, usual());
     flow.run(20 * MS);
     let cwnd = flow.bbr.cwnd();
@@ -275,7 +275,7 @@ fn a18_spurious_losses_give_back_what_they_took() {
 }
 
 #[test]
-fn a18_spurious_losses_give_back_the_short_term_bounds() {
+fn a18_undo_restores_short_term_bounds() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     flow.run(200 * MS);
     flow.path.loss_ppm = 200_000;
@@ -289,7 +289,7 @@ fn a18_spurious_losses_give_back_the_short_term_bounds() {
 }
 
 #[test]
-fn a19_a_spurious_timeout_gives_back_the_window() {
+fn a19_undo_restores_window_after_spurious_timeout() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     flow.run(200 * MS);
     let cwnd = flow.bbr.cwnd();
@@ -303,7 +303,7 @@ fn a19_a_spurious_timeout_gives_back_the_window() {
 }
 
 #[test]
-fn a20_a_measurement_during_startup_leads_back_to_startup() {
+fn a20_probe_rtt_during_startup_returns_to_startup() {
     let mut flow = Flow::new(usual());
     flow.app = App::Rate(10 * MBIT);
     flow.run(secs(1));
@@ -316,7 +316,7 @@ fn a20_a_measurement_during_startup_leads_back_to_startup() {
 }
 
 #[test]
-fn a21_a_probe_that_loses_too_much_lowers_the_long_term_bound() {
+fn a21_lossy_probe_lowers_long_term_bound() {
     let mut flow = draft_flow_in(State::ProbeBwUp, usual());
     flow.bbr.long_term.inflight_longterm = 3 * flow.path.bdp();
     flow.path.queue = flow.path.bdp() / 4;
@@ -330,7 +330,7 @@ fn a21_a_probe_that_loses_too_much_lowers_the_long_term_bound() {
 }
 
 #[test]
-fn a22_a_refill_that_the_application_limits_leaves_the_rate_alone() {
+fn a22_app_limited_refill_keeps_bandwidth_estimate() {
     let mut flow = flow_in(State::ProbeBwRefill, usual());
     let max_bw = flow.bbr.max_bw.max_bw();
     flow.app = App::Rate(5 * MBIT);
@@ -342,7 +342,7 @@ fn a22_a_refill_that_the_application_limits_leaves_the_rate_alone() {
 }
 
 #[test]
-fn after_a_probe_that_went_too_far_the_next_stops_there_and_its_success_starts_another() {
+fn successful_precautionary_probe_starts_another_probe() {
     let mut flow = draft_flow_in(State::ProbeBwUp, usual());
     flow.path.queue = flow.path.bdp() / 4;
     flow.run_until(State::ProbeBwDown, secs(1));

@@ -27,24 +27,24 @@ fn default() -> Algorithm {
 const DOUBLING: [u64; 3] = [32_000, 64_000, 128_000];
 
 #[test]
-fn two_flights_treble_the_window_and_the_third_doubles_it() {
+fn first_two_flights_triple_the_window() {
     assert_eq!(windows(default(), |_| ()), [48_000, 144_000, 288_000]);
 }
 
 #[test]
-fn a_queue_or_a_loss_in_the_very_first_acknowledgement_ends_it_for_good() {
+fn early_queue_or_loss_stops_window_tripling() {
     assert_eq!(windows(default(), |it| it.rtt = Some(46 * MS)), DOUBLING);
     assert_eq!(windows(default(), |it| it.lost = MTU), DOUBLING);
 }
 
 #[test]
-fn a_greeting_that_is_acknowledged_late_neither_trebles_nor_ends_it() {
+fn delayed_ack_of_small_flight_preserves_window_tripling() {
     let greeting = |it: &mut AckSample| (it.cwnd_limited, it.rtt) = (false, Some(48 * MS));
     assert_eq!(windows(default(), greeting)[..2], [32_000, 96_000]);
 }
 
 #[test]
-fn neither_the_draft_nor_who_asks_for_short_bursts_has_it() {
+fn draft_mode_and_burst_limit_disable_window_tripling() {
     let mut setup = Setup::new(1_200);
     assert_eq!(windows(Bbr::by_the_draft(setup), |_| ()), DOUBLING);
     setup.max_burst_segments = 8;

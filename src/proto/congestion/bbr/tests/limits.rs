@@ -38,7 +38,7 @@ fn ten_terabytes_do_not_overflow() {
 }
 
 #[test]
-fn noise_of_one_percent_costs_little_more_than_itself() {
+fn one_percent_random_loss_costs_little_goodput() {
     for path in [
         usual(),
         Path::new(20 * MBIT, 200 * MS, 2_500_000),
@@ -53,7 +53,7 @@ fn noise_of_one_percent_costs_little_more_than_itself() {
 }
 
 #[test]
-fn losses_that_no_queue_explains_cut_the_rate_once() {
+fn loss_without_queue_cuts_rate_only_once() {
     for per_mille in [20, 50] {
         let got = goodput(losing(usual(), per_mille), Setup::new(1_200));
         assert!(got >= 60, "{got} of 100 at {per_mille} per mille");
@@ -61,7 +61,7 @@ fn losses_that_no_queue_explains_cut_the_rate_once() {
 }
 
 #[test]
-fn what_the_configuration_tolerates_is_noise() {
+fn loss_within_configured_tolerance_keeps_goodput() {
     for per_mille in [30, 50] {
         let got = goodput(losing(usual(), u64::from(per_mille)), tolerating(per_mille));
         assert!(got >= 83, "{got} of 100 at {per_mille} per mille");
@@ -69,7 +69,7 @@ fn what_the_configuration_tolerates_is_noise() {
 }
 
 #[test]
-fn a_probe_that_brings_only_a_queue_ends_after_its_second_round() {
+fn probe_that_only_queues_ends_after_two_rounds() {
     let mut flow = flow_in(State::ProbeBwUp, usual());
     let began = flow.bbr.rounds.round_count;
     flow.run_until(State::ProbeBwDown, secs(1));
@@ -78,7 +78,7 @@ fn a_probe_that_brings_only_a_queue_ends_after_its_second_round() {
 }
 
 #[test]
-fn a_probe_that_overflows_the_queue_leaves_headroom_but_not_less_than_the_path_holds() {
+fn buffer_overflow_sets_bound_just_above_bdp() {
     let mut flow = flow_in(State::ProbeBwUp, usual());
     flow.path.queue = flow.path.bdp() / 10;
     flow.run_until(State::ProbeBwDown, secs(1));
@@ -91,7 +91,7 @@ fn a_probe_that_overflows_the_queue_leaves_headroom_but_not_less_than_the_path_h
 
 /// The bandwidth estimate is the maximum of many samples, and so slightly too high.
 #[test]
-fn a_rate_that_is_three_percent_too_high_makes_no_queue_while_cruising() {
+fn cruise_drains_queue_from_overestimated_bandwidth() {
     let longest = |by_the_draft| {
         let mut flow = flow_in(State::ProbeBwCruise, usual());
         flow.bbr.by_the_draft = by_the_draft;
@@ -110,7 +110,7 @@ fn a_rate_that_is_three_percent_too_high_makes_no_queue_while_cruising() {
 
 /// The lower rate at which Cruise drains a queue must not be mistaken for the path's bandwidth.
 #[test]
-fn losses_beside_a_lasting_queue_are_not_answered_with_the_rate_of_making_room() {
+fn loss_with_standing_queue_does_not_collapse_rate() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     flow.path.rtt = 60 * MS;
     flow.path.loss_ppm = 10_000;
@@ -120,7 +120,7 @@ fn losses_beside_a_lasting_queue_are_not_answered_with_the_rate_of_making_room()
 }
 
 #[test]
-fn a_queue_that_overflows_is_never_noise() {
+fn loss_with_standing_queue_counts_as_congestion() {
     // Another flow keeps the queue full, and it drops 1% of the packets.
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     flow.run(300 * MS);
@@ -131,7 +131,7 @@ fn a_queue_that_overflows_is_never_noise() {
 }
 
 #[test]
-fn the_draft_to_the_letter_falls_with_every_lossy_round() {
+fn draft_mode_loses_goodput_to_random_loss() {
     let path = losing(usual(), 10);
     let mut flow = Flow::new(path);
     flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
@@ -142,7 +142,7 @@ fn the_draft_to_the_letter_falls_with_every_lossy_round() {
 }
 
 #[test]
-fn a_larger_datagram_keeps_the_window_and_raises_its_floor() {
+fn larger_mtu_raises_the_minimum_window() {
     let mut bbr = Bbr::new(Setup::new(1_200));
     bbr.on_mtu(1_400);
     assert_eq!(bbr.cwnd(), 16_000);
@@ -153,7 +153,7 @@ fn a_larger_datagram_keeps_the_window_and_raises_its_floor() {
 }
 
 #[test]
-fn persistent_congestion_leaves_two_packets_until_a_round_without_loss() {
+fn window_collapses_and_recovers_after_persistent_congestion() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     flow.run(200 * MS);
     let cwnd = flow.bbr.cwnd();
@@ -170,7 +170,7 @@ fn persistent_congestion_leaves_two_packets_until_a_round_without_loss() {
 }
 
 #[test]
-fn flows_of_different_seeds_do_not_probe_together() {
+fn different_seeds_desynchronize_probes() {
     let probes = |seed| {
         let mut flow = Flow::with(
             usual(),
@@ -221,7 +221,7 @@ fn told() -> impl Strategy<Value = Told> {
 
 proptest! {
     #[test]
-    fn whatever_it_is_told_there_is_a_window_and_a_rate(
+    fn arbitrary_events_keep_window_and_rate_positive(
         events in proptest::collection::vec((0..3_000u64, told()), 1..300),
         tolerance in 0..=150u16,
     ) {

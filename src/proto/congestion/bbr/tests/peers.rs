@@ -55,7 +55,7 @@ fn many_lost(sample: &mut AckSample) {
 }
 
 #[test]
-fn startup_ends_two_rounds_earlier_where_it_brings_a_queue_and_no_rate() {
+fn queue_without_rate_growth_ends_startup_early() {
     for (rtt, rounds) in [(40 * MS, 3), (60 * MS, 1)] {
         let mut fed = Fed::new();
         fed.round(10_000_000, |sample| sample.rtt = Some(40 * MS));
@@ -71,7 +71,7 @@ fn startup_ends_two_rounds_earlier_where_it_brings_a_queue_and_no_rate() {
 /// A delayed ACK at the start of a round shows a lower rate and a longer RTT, even if the path has
 /// spare bandwidth.
 #[test]
-fn one_late_acknowledgement_does_not_end_startup() {
+fn one_late_ack_does_not_end_startup() {
     let mut fed = Fed::new();
     for rate in [10_000_000, 20_000_000] {
         fed.round(rate, |sample| sample.rtt = Some(40 * MS));
@@ -85,7 +85,7 @@ fn one_late_acknowledgement_does_not_end_startup() {
 }
 
 #[test]
-fn startup_counts_runs_of_losses_and_not_packets() {
+fn startup_counts_loss_bursts_not_lost_packets() {
     for (step, ends) in [(1, false), (2, true)] {
         let mut fed = Fed::new();
         fed.round(50 * MBIT, |_| ());
@@ -114,7 +114,7 @@ fn rate_after_startup(by_the_draft: bool, seed: u64, loss_ppm: u64) -> u64 {
 }
 
 #[test]
-fn high_loss_ends_startup_though_the_rate_grows() {
+fn high_loss_ends_startup_despite_rate_growth() {
     for seed in 0..20 {
         let draft = rate_after_startup(true, seed, 100_000);
         let ours = rate_after_startup(false, seed, 300_000);
@@ -123,7 +123,7 @@ fn high_loss_ends_startup_though_the_rate_grows() {
 }
 
 #[test]
-fn losses_without_a_queue_do_not_end_startup_before_the_path_is_full() {
+fn random_loss_does_not_end_startup_early() {
     for seed in 0..20 {
         let rate = rate_after_startup(false, seed, 50_000);
         assert!(rate >= 85, "seed {seed}: {rate}");
@@ -131,7 +131,7 @@ fn losses_without_a_queue_do_not_end_startup_before_the_path_is_full() {
 }
 
 #[test]
-fn losses_in_startup_leave_the_short_term_bounds_alone() {
+fn startup_losses_do_not_set_short_term_bounds() {
     let mut flow = Flow::new(usual());
     flow.path.loss_ppm = 10_000;
     flow.run_while(flow.now + secs(1), |flow| flow.bbr.state == State::Startup);
@@ -141,7 +141,7 @@ fn losses_in_startup_leave_the_short_term_bounds_alone() {
 }
 
 #[test]
-fn coexistence_counts_rounds_by_packets_and_not_by_bytes() {
+fn reno_coexistence_counts_packets_not_bytes() {
     // With 20 packets in flight, Reno regains its window in 20 rounds. Counting bytes would give
     // 24,000.
     let path = Path::new(20 * MTU * 50, 20 * MS, 10 * 20 * MTU);
@@ -165,7 +165,7 @@ fn the_first_acknowledgement_is_a_valid_sample() {
 }
 
 #[test]
-fn the_window_reaches_the_gain_times_what_the_path_holds() {
+fn window_reaches_twice_the_bdp() {
     let flow = flow_in(State::ProbeBwRefill, usual());
     let bdp = flow.path.bdp();
     assert!(flow.bbr.cwnd() >= 19 * bdp / 10, "{}", flow.bbr.cwnd());
@@ -173,7 +173,7 @@ fn the_window_reaches_the_gain_times_what_the_path_holds() {
 }
 
 #[test]
-fn the_long_term_bound_grows_only_if_the_window_was_full_when_packets_left() {
+fn long_term_bound_grows_only_when_cwnd_limited() {
     for (cwnd_limited, grows) in [(false, false), (true, true)] {
         let mut flow = flow_in(State::ProbeBwUp, usual());
         let mut bbr = flow.bbr.clone();
@@ -197,7 +197,7 @@ fn the_long_term_bound_grows_only_if_the_window_was_full_when_packets_left() {
 }
 
 #[test]
-fn the_rate_filter_advances_once_for_each_cycle() {
+fn max_bw_filter_advances_once_per_cycle() {
     let mut flow = flow_in(State::ProbeBwDown, usual());
     flow.run_until(State::ProbeBwCruise, secs(2));
     // The bandwidth halves during Cruise. The estimate must follow after two cycles, not two
@@ -214,7 +214,7 @@ fn the_rate_filter_advances_once_for_each_cycle() {
 }
 
 #[test]
-fn the_pacing_rate_begins_with_the_first_round_trip() {
+fn initial_pacing_rate_uses_measured_rtt() {
     let bbr = Bbr::new(Setup::new(1_200));
     assert_eq!(bbr.pacing_rate(100 * MS), 443_200);
     let mut bbr = Bbr::new(Setup::new(1_200));
@@ -226,7 +226,7 @@ fn the_pacing_rate_begins_with_the_first_round_trip() {
 }
 
 #[test]
-fn the_quantum_follows_the_pacing_rate_between_two_packets_and_64_kib() {
+fn send_quantum_follows_pacing_rate_within_bounds() {
     let quantum = |rate: u64| {
         let mut fed = Fed::new();
         (0..6).for_each(|_| fed.round(rate, |_| ()));
@@ -241,7 +241,7 @@ fn the_quantum_follows_the_pacing_rate_between_two_packets_and_64_kib() {
 }
 
 #[test]
-fn packets_leave_one_percent_slower_than_the_path_delivers() {
+fn cruise_paces_one_percent_below_bandwidth() {
     let flow = flow_in(State::ProbeBwCruise, usual());
     let rate = flow.bbr.pacing_rate(40 * MS);
     let whole = flow.bbr.bw;
@@ -249,7 +249,7 @@ fn packets_leave_one_percent_slower_than_the_path_delivers() {
 }
 
 #[test]
-fn rounds_that_the_application_limits_do_not_count_as_full() {
+fn app_limited_rounds_do_not_end_startup() {
     let mut fed = Fed::new();
     for _ in 0..50 {
         fed.round(10 * MBIT, |sample| {
@@ -264,7 +264,7 @@ fn rounds_that_the_application_limits_do_not_count_as_full() {
 }
 
 #[test]
-fn a_window_acknowledged_at_once_is_not_a_silence() {
+fn fully_acked_window_is_not_idle_restart() {
     let sent = |app_limited| Sent {
         now: Time::from_millis(9_000),
         size: MTU,
@@ -285,7 +285,7 @@ fn a_window_acknowledged_at_once_is_not_a_silence() {
 }
 
 #[test]
-fn a_path_of_one_second_is_filled_and_kept_full() {
+fn path_with_one_second_rtt_stays_full() {
     let mut flow = Flow::new(Path::new(20 * MBIT, secs(1), 2_500_000));
     // The application sends a small request first, and then bulk data.
     flow.app = App::Rate(MBIT / 10);
@@ -297,7 +297,7 @@ fn a_path_of_one_second_is_filled_and_kept_full() {
 }
 
 #[test]
-fn a_round_trip_of_ten_microseconds_does_not_freeze_the_window() {
+fn ten_microsecond_rtt_does_not_freeze_window() {
     let mut flow = Flow::new(Path::new(1_000 * MBIT, Duration::from_micros(10), 200_000));
     flow.run(100 * MS);
     assert!(flow.bbr.cwnd() > 20 * MTU, "{}", flow.bbr.cwnd());
@@ -306,7 +306,7 @@ fn a_round_trip_of_ten_microseconds_does_not_freeze_the_window() {
 }
 
 #[test]
-fn a_controller_that_hears_of_no_packet_sent_still_finds_the_rate() {
+fn bandwidth_is_estimated_without_on_sent_calls() {
     let mut fed = Fed::new();
     (0..20).for_each(|_| fed.round(100 * MBIT, |_| ()));
     assert_eq!(fed.bbr.max_bw.max_bw(), 100 * MBIT);
@@ -314,7 +314,7 @@ fn a_controller_that_hears_of_no_packet_sent_still_finds_the_rate() {
 }
 
 #[test]
-fn samples_of_the_measurement_do_not_lower_the_rate() {
+fn probe_rtt_samples_do_not_lower_bandwidth() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     flow.path.rtt = 45 * MS;
     let max_bw = flow.bbr.max_bw.max_bw();
@@ -326,7 +326,7 @@ fn samples_of_the_measurement_do_not_lower_the_rate() {
 }
 
 #[test]
-fn a_loss_is_answered_at_the_end_of_its_round_and_once() {
+fn loss_lowers_bounds_once_at_round_end() {
     let mut flow = flow_in(State::ProbeBwCruise, usual());
     flow.run(300 * MS);
     let max_bw = flow.bbr.max_bw.max_bw();
@@ -346,7 +346,7 @@ fn a_loss_is_answered_at_the_end_of_its_round_and_once() {
 }
 
 #[test]
-fn a_mark_is_no_noise() {
+fn ce_mark_always_counts_as_congestion() {
     let cut = |is_marked: bool| {
         let mut flow = flow_in(State::ProbeBwCruise, usual());
         flow.run(300 * MS);
@@ -363,7 +363,7 @@ fn a_mark_is_no_noise() {
 }
 
 #[test]
-fn a_probe_sends_a_quarter_more_and_not_a_third() {
+fn probe_up_paces_25_percent_faster() {
     let flow = flow_in(State::ProbeBwUp, usual());
     let rate = flow.bbr.pacing_rate(40 * MS);
     let wanted = flow.bbr.bw * 125 * 99 / 10_000;
@@ -371,7 +371,7 @@ fn a_probe_sends_a_quarter_more_and_not_a_third() {
 }
 
 #[test]
-fn startup_fills_its_window_in_half_a_round_trip_and_the_draft_in_more() {
+fn startup_pacing_gain_is_four_unless_draft_mode() {
     for (by_the_draft, percent) in [(false, 400), (true, 277)] {
         let mut flow = Flow::new(usual());
         flow.bbr.by_the_draft = by_the_draft;
@@ -386,7 +386,7 @@ fn startup_fills_its_window_in_half_a_round_trip_and_the_draft_in_more() {
 /// quinn #2798 compared a gain with a target in bytes, so the window of an application-limited flow
 /// grew by every byte sent.
 #[test]
-fn a_flow_that_never_fills_its_path_has_no_window_for_more() {
+fn app_limited_flow_has_bounded_window() {
     let mut flow = Flow::new(usual());
     flow.app = App::Rate(10 * MBIT);
     flow.run(secs(10));
@@ -398,7 +398,7 @@ fn a_flow_that_never_fills_its_path_has_no_window_for_more() {
 
 /// In s2n-quic #1543, a single loss ended a probe, because it exceeds 2% of a small window.
 #[test]
-fn one_lost_packet_of_twenty_ends_no_probe() {
+fn single_loss_does_not_end_probe() {
     let path = Path::new(20 * MTU * 50, 20 * MS, 10 * 20 * MTU);
     for (count, ends) in [(1, false), (2, true)] {
         let mut flow = flow_in(State::ProbeBwUp, path.clone());
@@ -412,7 +412,7 @@ fn one_lost_packet_of_twenty_ends_no_probe() {
 
 /// xquic #552 stored the end of a round in 32 bits, so after 4.3 GB every ACK started a round.
 #[test]
-fn after_ten_terabytes_a_round_is_still_a_round_trip() {
+fn round_counting_works_after_ten_terabytes() {
     let mut bbr = Bbr::new(Setup::new(1_200));
     let start = 10_000_000_000_000;
     // The second packet was sent with the first, and the third after the first was acknowledged.
@@ -427,7 +427,7 @@ fn after_ten_terabytes_a_round_is_still_a_round_trip() {
 /// In bun #37455, a busy program read its ACKs late. The window covered only the path's BDP, so
 /// each event loop iteration sent just four packets.
 #[test]
-fn acknowledgements_that_are_read_late_do_not_close_the_window() {
+fn acks_read_late_do_not_collapse_window() {
     let mut flow = Flow::new(Path::new(100 * MBIT, Duration::from_micros(50), 1_000_000));
     flow.run(100 * MS);
     flow.path.aggregation = 12 * MS;
