@@ -5,27 +5,27 @@
 
 mod acknowledgement;
 mod admission;
-mod answer;
+mod congestion_response;
 mod delivery;
 mod detection;
 mod ecn;
-mod episode;
+mod idle;
 mod loss;
 mod loss_rate;
 mod lossy_path;
 mod pacer;
+mod packet_run;
 mod path;
+mod period;
 mod prr;
 mod pto;
 mod reorder;
-mod report;
-mod rest;
 mod rtt;
 mod sent_packets;
 mod skip;
-mod succession;
+mod types;
 mod unsend;
-mod usage;
+mod window_usage;
 
 use std::time::Duration;
 
@@ -37,23 +37,23 @@ use crate::trace::Log;
 use crate::wire::{Ecn, PacketNumber};
 
 use delivery::Delivery;
-use episode::Episode;
 use loss::LostRun;
 use loss_rate::LossRate;
+use period::RecoveryPeriod;
 use prr::Reduction;
 use pto::ProbeTimer;
 use reorder::Reordering;
 use skip::Skips;
-use unsend::Untold;
-use usage::Usage;
+use unsend::PendingBatch;
+use window_usage::WindowUsage;
 
 pub use ecn::{EcnReport, EcnState, EcnValidation};
 pub use pacer::Pacer;
-pub use report::{
-    AckOfUnsent, Admission, Contents, Limit, Outcome, RecoverySnapshot, SendClass, SentPacket,
-};
 pub use rtt::{GRANULARITY, INITIAL_RTT, RttEstimator};
 pub use sent_packets::{Oldest, Resolved, SentPackets, Snapshot};
+pub use types::{
+    AckOfUnsent, Admission, Contents, Limit, Outcome, RecoverySnapshot, SendClass, SentPacket,
+};
 
 /// An idle period invalidates the congestion window if it is longer than both this and the PTO.
 const IDLE_MIN: Duration = Duration::from_secs(1);
@@ -98,18 +98,18 @@ pub struct Recovery {
     setup: Setup,
     pacer: Pacer,
     delivery: Delivery,
-    usage: Usage,
+    usage: WindowUsage,
     ecn: EcnValidation,
     /// Whether the peer reports ECN counts.
     is_counting_marks: bool,
     lost_run: LostRun,
     loss_rate: LossRate,
     reordering: Reordering,
-    episode: Episode,
+    period: RecoveryPeriod,
     /// The proportional rate reduction in progress, if any.
     reduction: Option<Reduction>,
     /// Whether the latest ACK arrived without a probe timeout, so that the ACK clock is running.
-    has_clock: bool,
+    has_ack_clock: bool,
     /// Whether the current path is known to be a low-RTT path, whatever the RTT samples show.
     is_near: bool,
     skips: Skips,
@@ -127,7 +127,7 @@ pub struct Recovery {
     /// before the first is sent.
     idle_since: Option<Time>,
     #[serde(skip)]
-    untold: Option<Box<Untold>>,
+    pending: Option<Box<PendingBatch>>,
     counts: Counts,
     /// See [`Recovery::take_lost_above_floor`].
     lost_above_floor: u8,
@@ -154,7 +154,7 @@ impl Recovery {
     pub fn new(first: PacketNumber, choice: Congestion, setup: Setup) -> Self {
         let mtu = setup.mtu;
         let controller = Algorithm::new(&choice, setup);
-        let window = answer::packets(controller.cwnd(), mtu);
+        let window = congestion_response::packets(controller.cwnd(), mtu);
         Recovery {
             sent: SentPackets::new(first),
             rtt: RttEstimator::default(),
@@ -164,15 +164,15 @@ impl Recovery {
             setup,
             pacer: Pacer::new(mtu).with_burst_max(setup.max_burst_segments),
             delivery: Delivery::default(),
-            usage: Usage::new(first),
+            usage: WindowUsage::new(first),
             ecn: EcnValidation::default(),
             is_counting_marks: false,
             lost_run: LostRun::default(),
             loss_rate: LossRate::default(),
             reordering: Reordering::new(first),
-            episode: Episode::none(first),
+            period: RecoveryPeriod::none(first),
             reduction: None,
-            has_clock: true,
+            has_ack_clock: true,
             is_near: false,
             skips: Skips::new(setup.seed, first, window),
             mtu,
@@ -182,7 +182,7 @@ impl Recovery {
             path_from: first,
             sampled_from: None,
             idle_since: None,
-            untold: None,
+            pending: None,
             counts: Counts::default(),
             lost_above_floor: 0,
             lossy_score: 0,
@@ -204,7 +204,7 @@ impl Recovery {
     /// Records the RTT that the handshake measured.
     pub fn on_handshake_rtt(&mut self, rtt: Duration) {
         self.sample_rtt(rtt, Duration::ZERO);
-        self.repace(Time::ZERO);
+        self.update_pacing(Time::ZERO);
     }
 
     /// Sets the peer's maximum ACK delay, which is capped at about 4 s.
@@ -238,7 +238,7 @@ impl Recovery {
     /// The window keeps its size in bytes, but holds at least two datagrams. If no packet has been
     /// sent yet, congestion control starts over.
     pub fn set_mtu(&mut self, mtu: u16) {
-        self.tell_sent();
+        self.commit_batch();
         if self.counts.sent == 0 {
             self.restart_congestion(mtu);
         } else {
@@ -246,7 +246,7 @@ impl Recovery {
             self.controller.on_mtu(mtu);
             self.pacer.set_mtu(mtu);
         }
-        self.repace(Time::ZERO);
+        self.update_pacing(Time::ZERO);
     }
 
     /// Records a sent packet. `last` is true if nothing more is queued behind it.
@@ -254,7 +254,7 @@ impl Recovery {
     /// # Panics
     /// If its number is not `next_number()`.
     pub fn on_sent(&mut self, now: Time, packet: SentPacket, last: bool) {
-        self.keep_before();
+        self.checkpoint_batch();
         let idle = self.end_idle(now);
         let (size, inflight) = (u64::from(packet.size), self.bytes_in_flight);
         if inflight == 0 {
@@ -276,14 +276,14 @@ impl Recovery {
         if let Some(reduction) = &mut self.reduction {
             reduction.on_sent(size);
         }
-        let told = Sent {
+        let event = Sent {
             now,
             size,
             inflight,
             app_limited: last && !is_full,
             idle,
         };
-        self.tell_later(told, packet.imm, last);
+        self.queue_sent_event(event, packet.imm, last);
     }
 
     /// Records that everything allowed has been sent and accepted by the socket. `limit` is what
@@ -295,7 +295,7 @@ impl Recovery {
         self.delivery.on_drained(limit, open_at);
         self.pacer.on_drained(limit == Limit::Pacing);
         // Skip only between batches, because the packet numbers of a batch must be consecutive.
-        self.leave_out_a_number();
+        self.skip_number_if_due();
     }
 
     /// Returns the number of probe timeouts since a packet was last acknowledged.
@@ -306,7 +306,7 @@ impl Recovery {
     /// Returns whether loss recovery is in progress: a probe is unacknowledged, or no packet sent
     /// since the last window reduction has been acknowledged.
     pub fn is_repairing(&self) -> bool {
-        let repaired = self.largest_acked >= Some(self.episode.until());
+        let repaired = self.largest_acked >= Some(self.period.first_after_reduction());
         self.probe_timer.count() > 0 || (self.largest_acked.is_some() && !repaired)
     }
 
@@ -332,7 +332,7 @@ impl Recovery {
 
     /// Forgets all packets in flight, after the connection was reset.
     pub fn clear(&mut self) {
-        self.tell_sent();
+        self.commit_batch();
         self.sent.clear();
         self.bytes_in_flight = 0;
     }
@@ -397,7 +397,7 @@ impl Recovery {
 
     /// Returns how many full datagrams the congestion window holds.
     pub fn window_packets(&self) -> u64 {
-        answer::packets(self.controller.cwnd(), self.mtu)
+        congestion_response::packets(self.controller.cwnd(), self.mtu)
     }
 
     /// Returns the congestion window in bytes.
@@ -435,12 +435,12 @@ impl Recovery {
     /// Does the housekeeping that follows every ACK and timeout.
     fn after_event(&mut self, now: Time) {
         self.forget_old_losses(now);
-        self.settle_left_out();
+        self.retire_skipped_number();
         self.end_reduction_without_flight();
         if self.sent.in_flight() == 0 && self.idle_since.is_none() {
             self.idle_since = Some(now);
         }
-        self.repace(now);
+        self.update_pacing(now);
         self.pacer.renew_burst(self.controller.cwnd());
     }
 
@@ -450,11 +450,11 @@ impl Recovery {
         let since = self.idle_since.take()?;
         let idle = now - since;
         if idle > self.pto().max(IDLE_MIN) {
-            if self.is_new_pause(since) {
-                let delivered = self.usage.busy_round(self.delivery.delivered());
+            if self.is_new_idle_period(since) {
+                let delivered = self.usage.recent_round_bytes(self.delivery.delivered());
                 self.controller.on_restart_from_idle(now, delivered);
             }
-            self.repace(now);
+            self.update_pacing(now);
             self.pacer.restart(now);
         }
         Some(idle)
@@ -476,8 +476,8 @@ impl Recovery {
         self.controller = Algorithm::new(&self.choice, self.setup);
         self.pacer = Pacer::new(mtu).with_burst_max(self.setup.max_burst_segments);
         self.delivery = Delivery::default();
-        self.usage = Usage::new(self.next_number());
-        self.episode = Episode::none(self.next_number());
+        self.usage = WindowUsage::new(self.next_number());
+        self.period = RecoveryPeriod::none(self.next_number());
         self.reordering = Reordering::new(self.next_number());
         self.reduction = None;
     }

@@ -75,7 +75,7 @@ use extra_acked::ExtraAcked;
 use full_pipe::FullPipe;
 use head_start::HeadStart;
 use long_term::LongTerm;
-use loss_round::{Judge, LossRound, Verdict};
+use loss_round::{LossClass, LossContext, LossRound};
 use max_bw::MaxBwFilter;
 use min_rtt::MinRtt;
 use probe_bw::Cycle;
@@ -144,7 +144,7 @@ pub struct Bbr {
     /// Whether there has been persistent congestion, and no loss-free round since.
     timed_out: bool,
     /// Whether the application had nothing more to send after the last packet.
-    ran_dry: bool,
+    ran_out_of_data: bool,
     /// Whether the first packets after an idle period are in flight.
     idle_restart: bool,
     /// Total bytes delivered as of the last ACK.
@@ -276,7 +276,7 @@ impl Bbr {
             pacing_rate: None,
             send_quantum: 2 * mtu,
             timed_out: false,
-            ran_dry: false,
+            ran_out_of_data: false,
             idle_restart: false,
             delivered: 0,
         }
@@ -359,16 +359,16 @@ impl Bbr {
         if self.state.is_probing() {
             return;
         }
-        let verdict = self.judge_losses();
+        let class = self.classify_losses();
         let max_bw = self.max_bw.max_bw();
-        match verdict {
+        match class {
             _ if !is_loss => {}
-            Verdict::Noise => {}
-            Verdict::Unexplained => {
+            LossClass::Noise => {}
+            LossClass::Unexplained => {
                 let bdp = self.bdp_multiple(max_bw, 100);
                 self.short_term.adapt_once(max_bw, self.cwnd, bdp);
             }
-            Verdict::Congestion => self.short_term.adapt(max_bw, self.cwnd),
+            LossClass::Congestion => self.short_term.adapt(max_bw, self.cwnd),
         }
     }
 
@@ -385,20 +385,20 @@ impl Bbr {
 
     /// Classifies the losses of the round that is ending. Outside ProbeBW and ProbeRTT the path is
     /// not known well enough, so they count as congestion.
-    fn judge_losses(&mut self) -> Verdict {
+    fn classify_losses(&mut self) -> LossClass {
         let is_down = self.state == State::ProbeBwDown;
         let is_draining = std::mem::replace(&mut self.was_draining, is_down) || is_down;
         let knows_path = self.state.is_probe_bw() || self.state == State::ProbeRtt;
         if self.by_the_draft || !knows_path {
-            return Verdict::Congestion;
+            return LossClass::Congestion;
         }
-        self.losses.judge(self.judge(is_draining))
+        self.losses.classify(self.loss_context(is_draining))
     }
 
     /// Returns the inputs for classifying a round's losses.
-    fn judge(&self, is_draining: bool) -> Judge {
+    fn loss_context(&self, is_draining: bool) -> LossContext {
         let is_lossy = |it: &RandomLoss| it.was_low() && it.per_mille() >= NOISE;
-        Judge {
+        LossContext {
             noise: self.noise(),
             noise_max: NOISE_MAX.max(self.noise()),
             cannot_overflow: self.random_loss.as_deref().is_some_and(is_lossy),
@@ -421,9 +421,9 @@ impl Bbr {
         if self.by_the_draft {
             return LOSS_THRESH;
         }
-        let innocent = self.losses.innocent_per_mille().min(NOISE_MAX);
-        let noise = self.noise().max(innocent);
-        (LOSS_THRESH + innocent).max(2 * noise)
+        let background = self.losses.background_per_mille().min(NOISE_MAX);
+        let noise = self.noise().max(background);
+        (LOSS_THRESH + background).max(2 * noise)
     }
 
     /// Updates the estimate of ACK aggregation (`UpdateACKAggregation`).
@@ -459,10 +459,10 @@ impl Controller for Bbr {
     fn on_sent(&mut self, sent: &Sent) {
         // One ACK of the whole window also leaves nothing in flight. The flow was idle only if the
         // application had run out of data.
-        if sent.inflight == 0 && self.ran_dry {
+        if sent.inflight == 0 && self.ran_out_of_data {
             self.handle_restart_from_idle(sent.now);
         }
-        self.ran_dry = sent.app_limited;
+        self.ran_out_of_data = sent.app_limited;
     }
 
     fn on_lost(&mut self, lost: &LostPacket) {
@@ -477,9 +477,9 @@ impl Controller for Bbr {
     fn on_congestion(&mut self, event: &Congested) {
         match event.cause {
             // `on_lost` has already handled each lost packet.
-            Cause::Loss => self.begin_episode(),
+            Cause::Loss => self.begin_recovery_period(),
             Cause::Mark => {
-                self.begin_episode();
+                self.begin_recovery_period();
                 self.losses.on_mark();
                 self.handle_marked_probe(event.now, event.inflight);
             }

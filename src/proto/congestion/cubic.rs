@@ -20,36 +20,36 @@
 //! machine.
 
 mod curve;
-mod fine;
+mod fixed_point;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::hystart::{Advice, HyStart};
+use super::hystart::{Decision, HyStart};
 use super::window::{self, Flight, Rounds};
 use super::{AckSample, Cause, Congested, Controller, Sent, Setup, initial_window, minimum_window};
 use crate::time::Time;
 
 use curve::Curve;
-use fine::Fine;
+use fixed_point::FixedBytes;
 
 /// A fraction, as numerator and denominator.
-type Share = (u64, u64);
+type Fraction = (u64, u64);
 
 /// The fraction of the window that remains after a loss (beta, RFC 9438 s4.6).
-const AFTER_LOSS: Share = (7, 10);
+const AFTER_LOSS: Fraction = (7, 10);
 /// The fraction that remains after a CE mark. It is larger because routers mark while their queues
 /// are still short (RFC 8511 s3.1).
-const AFTER_MARK: Share = (85, 100);
+const AFTER_MARK: Fraction = (85, 100);
 /// The fast convergence factor (1 + beta) / 2, applied if the window did not regain the last
 /// `W_max` (RFC 9438 s4.7).
-const CONVERGENCE: Share = (85, 100);
+const CONVERGENCE: Fraction = (85, 100);
 /// The growth of `W_est` in datagrams per round trip, 3 (1 - beta) / (1 + beta). It gives the same
 /// average window as Reno (RFC 9438 s4.3).
-const ALPHA: Share = (9, 17);
+const ALPHA: Fraction = (9, 17);
 /// The growth of `W_est` once it has reached the window before the reduction.
-const ALPHA_LATER: Share = (1, 1);
+const ALPHA_LATER: Fraction = (1, 1);
 
 /// The CUBIC congestion controller. All sizes are in bytes.
 ///
@@ -67,7 +67,7 @@ const ALPHA_LATER: Share = (1, 1);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Cubic {
     mtu: u16,
-    target: Target,
+    current: WindowState,
     /// The HyStart++ state. It is allocated once the RTT is long enough, and freed when the first
     /// slow start ends.
     hystart: Option<Box<HyStart>>,
@@ -78,13 +78,13 @@ pub struct Cubic {
     /// Whether a loss or CE mark has ever reduced the window.
     has_reduced: bool,
     /// The state before the last reduction, while that can still be undone.
-    before: Option<Box<Target>>,
+    undo_state: Option<Box<WindowState>>,
 }
 
 /// The state that a reduction changes and an undo restores (RFC 9438 s4.9).
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Target {
-    cwnd: Fine,
+struct WindowState {
+    cwnd: FixedBytes,
     ssthresh: u64,
     /// The window at the last congestion event, after fast convergence, or 0 if unknown.
     w_max: u64,
@@ -103,7 +103,7 @@ struct Stage {
     /// The time of the last ACK, up to which application-limited time has been excluded.
     counted: Time,
     /// The window that NewReno would have (`W_est`).
-    reno: Fine,
+    reno: FixedBytes,
 }
 
 impl Cubic {
@@ -111,8 +111,8 @@ impl Cubic {
     pub fn new(setup: Setup) -> Self {
         Cubic {
             mtu: setup.mtu.max(1),
-            target: Target {
-                cwnd: Fine::new(initial_window(setup.mtu)),
+            current: WindowState {
+                cwnd: FixedBytes::new(initial_window(setup.mtu)),
                 ssthresh: u64::MAX,
                 w_max: 0,
                 prior: 0,
@@ -123,12 +123,12 @@ impl Cubic {
             flight: Flight::default(),
             min_rtt: None,
             has_reduced: false,
-            before: None,
+            undo_state: None,
         }
     }
 
     fn is_slow_start(&self) -> bool {
-        self.cwnd() < self.target.ssthresh
+        self.cwnd() < self.current.ssthresh
     }
 
     /// Grows the window by the acknowledged bytes, up to `ssthresh`, and returns the bytes left
@@ -136,7 +136,7 @@ impl Cubic {
     fn slow_start(&mut self, sample: &AckSample, begins_round: bool) -> u64 {
         // HyStart++ applies only to the first slow start. Later ones have `ssthresh` (RFC 9406
         // s4.3).
-        let advice = if self.target.ssthresh == u64::MAX && HyStart::can_judge(sample) {
+        let decision = if self.current.ssthresh == u64::MAX && HyStart::is_applicable(sample) {
             let hystart = self.hystart.get_or_insert_default();
             hystart.on_ack(sample, begins_round)
         } else {
@@ -144,21 +144,21 @@ impl Cubic {
             if let Some(hystart) = &mut self.hystart {
                 **hystart = HyStart::default();
             }
-            Advice::Grow(sample.growth)
+            Decision::Grow(sample.growth)
         };
-        match advice {
-            Advice::Grow(bytes) => {
-                let room = self.target.ssthresh.saturating_sub(self.cwnd());
+        match decision {
+            Decision::Grow(bytes) => {
+                let room = self.current.ssthresh.saturating_sub(self.cwnd());
                 let growth = bytes.min(room);
-                self.target.cwnd = self.target.cwnd.plus(Fine::new(growth));
+                self.current.cwnd = self.current.cwnd.plus(FixedBytes::new(growth));
                 bytes - growth
             }
-            Advice::Leave(bytes) => {
+            Decision::Leave(bytes) => {
                 let window = bytes.clamp(minimum_window(self.mtu), self.cwnd());
-                self.target.cwnd = Fine::new(window);
-                self.target.ssthresh = window;
-                self.target.w_max = window;
-                self.target.prior = window;
+                self.current.cwnd = FixedBytes::new(window);
+                self.current.ssthresh = window;
+                self.current.w_max = window;
+                self.current.prior = window;
                 self.hystart = None;
                 0
             }
@@ -171,13 +171,13 @@ impl Cubic {
         let (cwnd, mtu) = (self.cwnd(), self.mtu);
         // At most one window is acknowledged per round trip, so ignore any excess.
         let acked = acked.min(cwnd);
-        let (w_max, prior) = (self.target.w_max, self.target.prior);
-        let stage = self.target.stage.get_or_insert_with(|| {
+        let (w_max, prior) = (self.current.w_max, self.current.prior);
+        let stage = self.current.stage.get_or_insert_with(|| {
             Box::new(Stage {
                 curve: Curve::new(cwnd, w_max, mtu),
                 began: now,
                 counted: now,
-                reno: self.target.cwnd,
+                reno: self.current.cwnd,
             })
         });
         stage.counted = now;
@@ -189,12 +189,13 @@ impl Cubic {
             ALPHA_LATER
         };
         let datagrams = u128::from(acked) * u128::from(mtu) * u128::from(alpha.0);
-        stage.reno = stage
-            .reno
-            .plus(Fine::quotient(datagrams, round.saturating_mul(alpha.1)));
+        stage.reno = stage.reno.plus(FixedBytes::quotient(
+            datagrams,
+            round.saturating_mul(alpha.1),
+        ));
         let t = now - stage.began;
         if stage.curve.at(t) < stage.reno.bytes() {
-            self.target.cwnd = self.target.cwnd.max(stage.reno);
+            self.current.cwnd = self.current.cwnd.max(stage.reno);
             return;
         }
         // Aim for the curve's value one RTT from now, but for at most 1.5 times the window, however
@@ -202,39 +203,39 @@ impl Cubic {
         let ahead = stage.curve.at(t + srtt);
         let aim = ahead.clamp(cwnd, cwnd.saturating_add(cwnd / 2));
         let growth = u128::from(aim - cwnd) * u128::from(acked);
-        let grown = self.target.cwnd.plus(Fine::quotient(growth, round));
-        self.target.cwnd = grown.min(Fine::new(aim)).max(self.target.cwnd);
+        let grown = self.current.cwnd.plus(FixedBytes::quotient(growth, round));
+        self.current.cwnd = grown.min(FixedBytes::new(aim)).max(self.current.cwnd);
     }
 
     /// Excludes idle or application-limited time from the curve (RFC 9438 s5.8).
-    fn pass_over(&mut self, time: Duration) {
-        if let Some(stage) = &mut self.target.stage {
+    fn exclude_time(&mut self, time: Duration) {
+        if let Some(stage) = &mut self.current.stage {
             stage.began += time;
             stage.counted += time;
         }
     }
 
     /// Reduces the window to the fraction `left` of the part that was in use.
-    fn reduce(&mut self, event: &Congested, left: Share) {
+    fn reduce(&mut self, event: &Congested, left: Fraction) {
         let used = self.flight.used(self.cwnd(), event);
         // Fast convergence lowers only `W_max`, to release bandwidth to new flows (RFC 9438 s4.7).
         // The curve stays within a datagram of `W_max` for seconds, so a smaller shortfall does not
         // trigger it.
-        let has_shrunk = used.saturating_add(self.mtu.into()) < self.target.w_max;
-        self.target.w_max = if has_shrunk {
-            share(used, CONVERGENCE)
+        let has_shrunk = used.saturating_add(self.mtu.into()) < self.current.w_max;
+        self.current.w_max = if has_shrunk {
+            fraction_of(used, CONVERGENCE)
         } else {
             used
         };
         self.has_reduced = true;
-        self.target.prior = used;
-        self.target.ssthresh = share(used, left).max(minimum_window(self.mtu));
-        self.target.cwnd = Fine::new(self.target.ssthresh);
+        self.current.prior = used;
+        self.current.ssthresh = fraction_of(used, left).max(minimum_window(self.mtu));
+        self.current.cwnd = FixedBytes::new(self.current.ssthresh);
         self.end_stage();
     }
 
     fn end_stage(&mut self) {
-        self.target.stage = None;
+        self.current.stage = None;
         self.hystart = None;
     }
 }
@@ -260,32 +261,32 @@ impl Controller for Cubic {
         if acked > 0 {
             self.avoid_congestion(sample.now, sample.srtt, acked);
         } else if sample.newly_acked > 0 {
-            let stage = self.target.stage.as_ref();
+            let stage = self.current.stage.as_ref();
             let counted = stage.map_or(sample.now, |stage| stage.counted);
-            self.pass_over(sample.now - counted);
+            self.exclude_time(sample.now - counted);
         }
     }
 
     fn on_congestion(&mut self, event: &Congested) {
         match event.cause {
             Cause::Loss => {
-                self.before = Some(Box::new(self.target.clone()));
+                self.undo_state = Some(Box::new(self.current.clone()));
                 self.reduce(event, AFTER_LOSS);
             }
             Cause::Mark => {
                 // A CE mark proves congestion, so earlier losses can no longer be undone. In slow
                 // start the window may be twice the BDP, so reduce it as for a loss (RFC 8511
                 // s3.1).
-                self.before = None;
+                self.undo_state = None;
                 let slow_start = self.is_slow_start();
                 self.reduce(event, if slow_start { AFTER_LOSS } else { AFTER_MARK });
             }
             // Keep the `ssthresh` that the preceding loss set. Slow start returns to it, and a new
             // curve starts there (RFC 9438 s4.8).
             Cause::Persistent => {
-                (self.before).get_or_insert_with(|| Box::new(self.target.clone()));
-                self.target.cwnd = Fine::new(minimum_window(self.mtu));
-                self.target.w_max = 0;
+                (self.undo_state).get_or_insert_with(|| Box::new(self.current.clone()));
+                self.current.cwnd = FixedBytes::new(minimum_window(self.mtu));
+                self.current.w_max = 0;
                 self.end_stage();
             }
         }
@@ -294,9 +295,9 @@ impl Controller for Cubic {
     fn on_undo(&mut self, _now: Time) {
         // Keep the current state if the window has already outgrown the saved one (RFC 9438
         // s4.9.2).
-        if let Some(before) = self.before.take() {
-            if before.cwnd >= self.target.cwnd {
-                self.target = *before;
+        if let Some(undo_state) = self.undo_state.take() {
+            if undo_state.cwnd >= self.current.cwnd {
+                self.current = *undo_state;
             }
         }
     }
@@ -304,30 +305,30 @@ impl Controller for Cubic {
     fn on_sent(&mut self, sent: &Sent) {
         self.flight.on_sent(sent, self.cwnd(), self.mtu);
         if let Some(idle) = sent.idle {
-            self.pass_over(idle);
+            self.exclude_time(idle);
         }
     }
 
     fn on_restart_from_idle(&mut self, _now: Time, delivered: u64) {
         let cwnd = self.cwnd();
-        self.target.ssthresh = window::ssthresh_after_pause(cwnd, self.target.ssthresh);
-        self.target.cwnd = Fine::new(window::after_pause(cwnd, delivered, self.mtu));
-        self.before = None;
+        self.current.ssthresh = window::ssthresh_after_idle(cwnd, self.current.ssthresh);
+        self.current.cwnd = FixedBytes::new(window::after_idle(cwnd, delivered, self.mtu));
+        self.undo_state = None;
         self.end_stage();
     }
 
     fn on_mtu(&mut self, mtu: u16) {
         self.mtu = mtu.max(1);
-        let least = Fine::new(minimum_window(self.mtu));
-        self.target.cwnd = self.target.cwnd.max(least);
+        let least = FixedBytes::new(minimum_window(self.mtu));
+        self.current.cwnd = self.current.cwnd.max(least);
     }
 
     fn cwnd(&self) -> u64 {
-        self.target.cwnd.bytes()
+        self.current.cwnd.bytes()
     }
 
     fn ssthresh(&self) -> u64 {
-        self.target.ssthresh
+        self.current.ssthresh
     }
 
     /// After the first reduction, paces by the minimum RTT instead of the smoothed RTT, but no
@@ -354,7 +355,7 @@ impl Controller for Cubic {
 }
 
 /// Returns the fraction `part` of `bytes`, rounded down.
-fn share(bytes: u64, part: Share) -> u64 {
+fn fraction_of(bytes: u64, part: Fraction) -> u64 {
     let bytes = u128::from(bytes) * u128::from(part.0) / u128::from(part.1);
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }

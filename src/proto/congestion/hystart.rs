@@ -77,7 +77,7 @@ impl Conservative {
 
 /// The decision of HyStart++ for one ACK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Advice {
+pub(super) enum Decision {
     /// Stay in slow start, and grow the window by this many bytes.
     Grow(u64),
     /// Leave slow start with a window of this many bytes.
@@ -91,16 +91,16 @@ impl HyStart {
     }
 
     /// Returns whether the RTT is long enough to distinguish a queue from host scheduling noise.
-    pub(super) fn can_judge(sample: &AckSample) -> bool {
+    pub(super) fn is_applicable(sample: &AckSample) -> bool {
         sample.srtt >= SRTT_MIN
     }
 
-    /// Processes an ACK in slow start, for which [`HyStart::can_judge`] must be true.
+    /// Processes an ACK in slow start, for which [`HyStart::is_applicable`] must be true.
     /// `begins_round` is true for the first ACK of a round.
-    pub(super) fn on_ack(&mut self, sample: &AckSample, begins_round: bool) -> Advice {
+    pub(super) fn on_ack(&mut self, sample: &AckSample, begins_round: bool) -> Decision {
         if begins_round {
             if let Some(flight) = self.begin_round(sample.min_rtt) {
-                return Advice::Leave(path_bytes(sample, flight));
+                return Decision::Leave(path_bytes(sample, flight));
             }
         }
         if let Some(rtt) = sample.rtt {
@@ -112,9 +112,9 @@ impl HyStart {
                     .run
                     .extend(sample.now, rtt, is_long(self.last_round, rtt)),
             }
-            self.judge(sample);
+            self.update_phase(sample);
         }
-        Advice::Grow(self.growth(sample.growth))
+        Decision::Grow(self.growth(sample.growth))
     }
 
     /// Starts a new round. If that ends slow start, returns the bytes in flight when the RTT first
@@ -133,7 +133,7 @@ impl HyStart {
     }
 
     /// Enters or leaves CSS, once there are enough RTT samples.
-    fn judge(&mut self, sample: &AckSample) {
+    fn update_phase(&mut self, sample: &AckSample) {
         let has_enough = self.samples >= SAMPLES_MIN;
         match self.conservative {
             // The RTT has fallen again, so the increase was spurious.
@@ -230,12 +230,12 @@ mod tests {
     }
 
     /// Runs a round of `samples` ACKs and returns the decision for the last.
-    fn round(hystart: &mut HyStart, rtt: Duration, samples: u32) -> Advice {
-        let mut advice = Advice::Grow(0);
+    fn round(hystart: &mut HyStart, rtt: Duration, samples: u32) -> Decision {
+        let mut decision = Decision::Grow(0);
         for nth in 0..samples {
-            advice = hystart.on_ack(&sample(rtt), nth == 0);
+            decision = hystart.on_ack(&sample(rtt), nth == 0);
         }
-        advice
+        decision
     }
 
     fn ms(millis: u64) -> Duration {
@@ -354,7 +354,7 @@ mod tests {
         hystart.on_ack(&sample(ms(49)), false);
         assert!(
             !hystart.is_conservative(),
-            "an accident: slow start goes on"
+            "slow start resumes after a spurious increase"
         );
     }
 
@@ -367,8 +367,8 @@ mod tests {
                 ..sample(ms(50))
             };
             match hystart.on_ack(&sample, false) {
-                Advice::Grow(bytes) => bytes,
-                Advice::Leave(_) => panic!("left"),
+                Decision::Grow(bytes) => bytes,
+                Decision::Leave(_) => panic!("left"),
             }
         };
         assert_eq!(grow(&mut hystart, 1_200), 300);
@@ -380,11 +380,11 @@ mod tests {
     fn five_conservative_rounds_end_slow_start() {
         let mut hystart = conservative(ms(40), ms(50));
         for _ in 0..4 {
-            let advice = round(&mut hystart, ms(55), 8);
-            assert_eq!(advice, Advice::Grow(300));
+            let decision = round(&mut hystart, ms(55), 8);
+            assert_eq!(decision, Decision::Grow(300));
         }
-        let advice = hystart.on_ack(&sample(ms(55)), true);
-        assert_eq!(advice, Advice::Leave(77_000));
+        let decision = hystart.on_ack(&sample(ms(55)), true);
+        assert_eq!(decision, Decision::Leave(77_000));
     }
 
     /// Returns whether slow start ends after the first round of CSS and one more round of `samples`
@@ -402,16 +402,16 @@ mod tests {
         for nth in 0..samples {
             assert_eq!(
                 hystart.on_ack(&at(least + nth), nth == 0),
-                Advice::Grow(300)
+                Decision::Grow(300)
             );
         }
-        hystart.on_ack(&at(2 * path + 20), true) == Advice::Leave(77_000)
+        hystart.on_ack(&at(2 * path + 20), true) == Decision::Leave(77_000)
     }
 
     #[test]
     fn round_with_doubled_rtt_ends_slow_start() {
         assert!(!ends_after(40, 79, 8) && ends_after(40, 80, 8));
-        assert!(!ends_after(40, 80, 7), "too few to tell");
+        assert!(!ends_after(40, 80, 7), "too few samples");
         assert!(!ends_after(2, 9, 8) && ends_after(2, 10, 8), "busy hosts");
     }
 
@@ -427,15 +427,15 @@ mod tests {
             rate: Some(5_000_000),
             ..RateSample::default()
         });
-        assert_eq!(hystart.on_ack(&last, true), Advice::Leave(200_000));
+        assert_eq!(hystart.on_ack(&last, true), Decision::Leave(200_000));
     }
 
     #[test]
     fn hystart_is_off_below_one_millisecond_rtt() {
-        for (micros, can_judge) in [(50, false), (999, false), (1_000, true)] {
+        for (micros, is_applicable) in [(50, false), (999, false), (1_000, true)] {
             let mut sample = sample(ms(60));
             sample.srtt = Duration::from_micros(micros);
-            assert_eq!(HyStart::can_judge(&sample), can_judge);
+            assert_eq!(HyStart::is_applicable(&sample), is_applicable);
         }
     }
 }

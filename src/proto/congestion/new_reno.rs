@@ -32,16 +32,16 @@ const AFTER_MARK: u64 = 8;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NewReno {
     mtu: u16,
-    target: Target,
+    current: WindowState,
     rounds: Rounds,
     flight: Flight,
     /// The state before the last reduction, while that can still be undone.
-    before: Option<Target>,
+    undo_state: Option<WindowState>,
 }
 
 /// The state that a reduction changes and an undo restores (RFC 4015).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Target {
+struct WindowState {
     cwnd: u64,
     ssthresh: u64,
     /// Bytes acknowledged in congestion avoidance that have not grown the window yet.
@@ -53,27 +53,27 @@ impl NewReno {
     pub fn new(mtu: u16) -> Self {
         NewReno {
             mtu: mtu.max(1),
-            target: Target {
+            current: WindowState {
                 cwnd: initial_window(mtu),
                 ssthresh: u64::MAX,
                 credit: 0,
             },
             rounds: Rounds::default(),
             flight: Flight::default(),
-            before: None,
+            undo_state: None,
         }
     }
 
     fn is_slow_start(&self) -> bool {
-        self.target.cwnd < self.target.ssthresh
+        self.current.cwnd < self.current.ssthresh
     }
 
     /// Grows the window by `bytes`, up to `ssthresh`, and returns the bytes left over. This is RFC
     /// 3465 without its per-ACK limit, which would penalize receivers that acknowledge rarely.
     fn slow_start(&mut self, bytes: u64) -> u64 {
-        let target = &mut self.target;
-        let growth = bytes.min(target.ssthresh.saturating_sub(target.cwnd));
-        target.cwnd = target.cwnd.saturating_add(growth);
+        let current = &mut self.current;
+        let growth = bytes.min(current.ssthresh.saturating_sub(current.cwnd));
+        current.cwnd = current.cwnd.saturating_add(growth);
         bytes - growth
     }
 
@@ -81,20 +81,20 @@ impl NewReno {
     /// 9002 B.5). With whole-datagram steps, each reduction would lose half a step on average, and
     /// a window of twelve datagrams would carry 5% less than the kernel's.
     fn avoid_congestion(&mut self, bytes: u64) {
-        let (mtu, target) = (u64::from(self.mtu), &mut self.target);
+        let (mtu, current) = (u64::from(self.mtu), &mut self.current);
         // Only whole datagrams are in flight, so one round trip acknowledges this many.
-        let datagrams = (target.cwnd / mtu).max(1);
-        let credit = target.credit.saturating_add(bytes);
-        target.cwnd = target.cwnd.saturating_add(credit / datagrams);
-        target.credit = credit % datagrams;
+        let datagrams = (current.cwnd / mtu).max(1);
+        let credit = current.credit.saturating_add(bytes);
+        current.cwnd = current.cwnd.saturating_add(credit / datagrams);
+        current.credit = credit % datagrams;
     }
 
     /// Reduces the window to `tenths` tenths of the part that was in use.
     fn reduce(&mut self, event: &Congested, tenths: u64) {
-        let used = self.flight.used(self.target.cwnd, event);
+        let used = self.flight.used(self.current.cwnd, event);
         let left = used / 10 * tenths + used % 10 * tenths / 10;
         let window = left.max(minimum_window(self.mtu));
-        self.target = Target {
+        self.current = WindowState {
             cwnd: window,
             ssthresh: window,
             credit: 0,
@@ -118,64 +118,64 @@ impl Controller for NewReno {
     fn on_congestion(&mut self, event: &Congested) {
         match event.cause {
             Cause::Loss => {
-                self.before = Some(self.target);
+                self.undo_state = Some(self.current);
                 self.reduce(event, AFTER_LOSS);
             }
             Cause::Mark => {
                 // A CE mark proves congestion, so earlier losses can no longer be undone. In slow
                 // start the window may be twice the BDP, so reduce it as for a loss (RFC 8511
                 // s3.1).
-                self.before = None;
+                self.undo_state = None;
                 let slow_start = self.is_slow_start();
                 self.reduce(event, if slow_start { AFTER_LOSS } else { AFTER_MARK });
             }
             // Keep the `ssthresh` that the preceding loss set, so that slow start returns to it.
             Cause::Persistent => {
-                self.before.get_or_insert(self.target);
-                self.target.cwnd = minimum_window(self.mtu);
-                self.target.credit = 0;
+                self.undo_state.get_or_insert(self.current);
+                self.current.cwnd = minimum_window(self.mtu);
+                self.current.credit = 0;
             }
         }
     }
 
     fn on_undo(&mut self, _now: Time) {
         // Keep the current state if the window has already outgrown the saved one.
-        if let Some(before) = self.before.take() {
-            if before.cwnd >= self.target.cwnd {
-                self.target = before;
+        if let Some(undo_state) = self.undo_state.take() {
+            if undo_state.cwnd >= self.current.cwnd {
+                self.current = undo_state;
             }
         }
     }
 
     fn on_sent(&mut self, sent: &Sent) {
-        self.flight.on_sent(sent, self.target.cwnd, self.mtu);
+        self.flight.on_sent(sent, self.current.cwnd, self.mtu);
     }
 
     fn on_restart_from_idle(&mut self, _now: Time, delivered: u64) {
-        let Target { cwnd, ssthresh, .. } = self.target;
-        self.target = Target {
-            cwnd: window::after_pause(cwnd, delivered, self.mtu),
-            ssthresh: window::ssthresh_after_pause(cwnd, ssthresh),
+        let WindowState { cwnd, ssthresh, .. } = self.current;
+        self.current = WindowState {
+            cwnd: window::after_idle(cwnd, delivered, self.mtu),
+            ssthresh: window::ssthresh_after_idle(cwnd, ssthresh),
             credit: 0,
         };
-        self.before = None;
+        self.undo_state = None;
     }
 
     fn on_mtu(&mut self, mtu: u16) {
         self.mtu = mtu.max(1);
-        self.target.cwnd = self.target.cwnd.max(minimum_window(mtu));
+        self.current.cwnd = self.current.cwnd.max(minimum_window(mtu));
     }
 
     fn cwnd(&self) -> u64 {
-        self.target.cwnd
+        self.current.cwnd
     }
 
     fn ssthresh(&self) -> u64 {
-        self.target.ssthresh
+        self.current.ssthresh
     }
 
     fn pacing_rate(&self, srtt: Duration) -> u64 {
-        window::pacing_rate(self.target.cwnd, self.is_slow_start(), srtt)
+        window::pacing_rate(self.current.cwnd, self.is_slow_start(), srtt)
     }
 
     fn state(&self) -> &'static str {

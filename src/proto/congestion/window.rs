@@ -32,8 +32,8 @@ impl Rounds {
 /// `u64::MAX`.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Flight {
-    present: u64,
-    before: u64,
+    current: u64,
+    previous: u64,
 }
 
 impl Flight {
@@ -42,13 +42,13 @@ impl Flight {
         let inflight = sent.inflight.saturating_add(sent.size);
         let is_full = inflight.saturating_add(u64::from(mtu)) > cwnd;
         let used = if is_full { u64::MAX } else { inflight };
-        self.present = self.present.max(used);
+        self.current = self.current.max(used);
     }
 
     /// Starts a new round.
     pub(super) fn on_round(&mut self, sample: &AckSample) {
-        self.before = self.present;
-        self.present = sample.inflight;
+        self.previous = self.current;
+        self.current = sample.inflight;
     }
 
     /// Returns the part of `cwnd` that was in use, from which a reduction starts.
@@ -57,7 +57,7 @@ impl Flight {
     /// flight at the event alone would be too low, because the ACK that reveals a loss has just
     /// drained it.
     pub(super) fn used(&self, cwnd: u64, event: &Congested) -> u64 {
-        let most = self.present.max(self.before).max(event.inflight);
+        let most = self.current.max(self.previous).max(event.inflight);
         most.min(cwnd)
     }
 }
@@ -74,12 +74,12 @@ pub(super) fn pacing_rate(cwnd: u64, doubles: bool, srtt: Duration) -> u64 {
 
 /// Returns the window after a long idle period: the bytes delivered in the last round trip or the
 /// initial window, whichever is larger, but at most `cwnd` (RFC 7661 s4.4.3).
-pub(super) fn after_pause(cwnd: u64, delivered: u64, mtu: u16) -> u64 {
+pub(super) fn after_idle(cwnd: u64, delivered: u64, mtu: u16) -> u64 {
     cwnd.min(delivered.max(initial_window(mtu)))
 }
 
 /// Returns `ssthresh` after a long idle period, which lets slow start regain at least three
 /// quarters of the old window (RFC 7661 s4.4.3).
-pub(super) fn ssthresh_after_pause(cwnd: u64, ssthresh: u64) -> u64 {
+pub(super) fn ssthresh_after_idle(cwnd: u64, ssthresh: u64) -> u64 {
     ssthresh.max(cwnd / 4 * 3)
 }

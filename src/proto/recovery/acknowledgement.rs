@@ -8,11 +8,11 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::detection::of_path;
+use super::detection::drop_stale_mtu_probe;
 use super::ecn::EcnReport;
-use super::report::{AckOfUnsent, Outcome};
 use super::rtt::INITIAL_RTT;
 use super::sent_packets::{Resolved, Snapshot};
+use super::types::{AckOfUnsent, Outcome};
 use super::{Recovery, detection::NewlyLost};
 use crate::congestion::{AckSample, Controller, minimum_window};
 use crate::time::Time;
@@ -32,7 +32,7 @@ struct NewlyAcked {
     /// The part of `bytes` that may grow the window.
     growth: u64,
     /// Whether this ACK proves the last loss of the recovery period spurious, like all the others.
-    was_mistaken: bool,
+    all_spurious: bool,
     /// Packets on the current path that were sent with ECT(0).
     marked: u64,
     /// Packets newly reported as CE-marked.
@@ -41,7 +41,7 @@ struct NewlyAcked {
 
 /// The byte counts before the ACK block was processed.
 #[derive(Clone, Copy, Debug)]
-struct Before {
+struct BeforeAck {
     inflight: u64,
     delivered: u64,
 }
@@ -62,19 +62,19 @@ impl Recovery {
         out: &mut Outcome,
     ) -> Result<(), AckOfUnsent> {
         let next = self.next_number();
-        let is_false =
+        let covers_unsent =
             |range: RangeInclusive<PacketNumber>| *range.end() >= next || self.skips.is_in(&range);
-        if ranges.clone().any(is_false) {
+        if ranges.clone().any(covers_unsent) {
             return Err(AckOfUnsent);
         }
-        self.tell_sent();
-        let named = ranges.clone().next().map(|range| *range.end());
-        let overslept = self.has_overslept(now);
-        let before = Before {
+        self.commit_batch();
+        let largest_in_block = ranges.clone().next().map(|range| *range.end());
+        let was_suspended = self.was_suspended(now);
+        let before = BeforeAck {
             inflight: self.bytes_in_flight,
             delivered: self.delivery.delivered(),
         };
-        let mut newly = self.settle(now, ranges, out);
+        let mut newly = self.remove_acked(now, ranges, out);
         out.probes = 0;
         out.largest_size = newly.largest_size;
         out.largest_newly_acked = newly.largest.map(|(largest, _)| largest);
@@ -84,37 +84,37 @@ impl Recovery {
         newly.congested = self.ecn.on_ack(&EcnReport {
             counts,
             newly_acked: newly.marked,
-            is_newest: named > self.largest_acked,
+            is_newest: largest_in_block > self.largest_acked,
             next,
         });
-        let is_least = self.controller.cwnd() <= minimum_window(self.mtu);
-        self.ecn.on_window(is_least);
+        let is_minimum = self.controller.cwnd() <= minimum_window(self.mtu);
+        self.ecn.on_window(is_minimum);
         self.largest_acked = self.largest_acked.max(Some(largest));
-        self.has_clock = self.probe_timer.count() == 0;
+        self.has_ack_clock = self.probe_timer.count() == 0;
         self.probe_timer
             .on_newly_acked(now, delay.min(self.max_ack_delay()));
         // The block's ACK delay applies only to its largest packet number (RFC 9002 s5.1).
         let rtt = sent_at
-            .filter(|_| named == Some(largest) && largest >= self.path_from)
-            .filter(|_| !overslept && !self.is_repeated(delay))
+            .filter(|_| largest_in_block == Some(largest) && largest >= self.path_from)
+            .filter(|_| !was_suspended && !self.is_repeated_ack(delay))
             .map(|sent_at| now - sent_at);
         if let Some(rtt) = rtt {
             self.rtt.advance(now);
             self.sample_rtt(rtt, delay.min(self.max_ack_delay()));
         }
-        if newly.was_mistaken {
+        if newly.all_spurious {
             self.undo(now);
         }
-        if self.episode.on_acked(largest, next) {
+        if self.period.on_acked(largest, next) {
             self.reordering.on_recovered();
         }
         let inflight = self.bytes_in_flight;
         let mut lost = self.detect_losses(now, before.inflight, out);
         if newly.congested > 0 {
-            lost.is_congestion |= self.answer_marks(now, largest, inflight, before.inflight);
+            lost.is_congestion |= self.on_ce_marks(now, largest, inflight, before.inflight);
         }
-        self.progress(newly.bytes, largest, !lost.any);
-        self.report(now, before, &newly, &lost, rtt);
+        self.update_prr(newly.bytes, largest, !lost.any);
+        self.notify_ack(now, before, &newly, &lost, rtt);
         if !lost.any {
             self.sent.quiet();
         }
@@ -125,7 +125,7 @@ impl Recovery {
     /// Returns whether the driver has missed a deadline by more than a PTO. The process was then
     /// probably suspended, and an RTT sample would include the time that the ACK spent in the
     /// socket buffer.
-    fn has_overslept(&self, now: Time) -> bool {
+    fn was_suspended(&self, now: Time) -> bool {
         self.deadline().is_some_and(|due| due.at + self.pto() < now)
     }
 
@@ -135,12 +135,12 @@ impl Recovery {
     /// An RTT sample would then measure the outage. RFC 9002 s5.3 subtracts at most the peer's
     /// maximum ACK delay, so a one-minute outage would raise the PTO above a minute. A delay of up
     /// to one PTO counts as a slow peer, and does enter the RTT.
-    fn is_repeated(&self, delay: Duration) -> bool {
+    fn is_repeated_ack(&self, delay: Duration) -> bool {
         delay > self.pto() || delay >= AckFields::DELAY_MAX
     }
 
     /// Removes the packets in `ranges` from flight and returns their totals.
-    fn settle(
+    fn remove_acked(
         &mut self,
         now: Time,
         ranges: impl Iterator<Item = RangeInclusive<PacketNumber>>,
@@ -150,7 +150,7 @@ impl Recovery {
         let (overtaking, next) = (self.largest_acked, self.next_number());
         for range in ranges {
             self.sent.acknowledge(range, |number, packet| {
-                let is_present = number >= self.path_from;
+                let is_current_path = number >= self.path_from;
                 let size = u64::from(packet.size);
                 let in_flight = !packet.was_lost;
                 let is_sample = in_flight && !packet.contents.path_probe;
@@ -164,17 +164,18 @@ impl Recovery {
                     self.counts.bytes_spurious += size;
                     self.lost_run.on_late_ack(number);
                 }
-                if is_present {
+                if is_current_path {
                     newly.largest_size = newly.largest_size.max(packet.size);
                     newly.bytes += size;
                     newly.marked += u64::from(packet.contents.marked);
                     if !in_flight {
                         self.reordering.on_spurious(number, next);
-                        let is_answered = !packet.contents.is_question();
-                        if is_answered {
+                        let is_congestion_signal = !packet.contents.is_probe();
+                        if is_congestion_signal {
                             self.loss_rate.on_spurious();
                         }
-                        newly.was_mistaken |= is_answered && self.episode.on_spurious(number);
+                        newly.all_spurious |=
+                            is_congestion_signal && self.period.on_spurious(number);
                     } else {
                         if Some(number) < overtaking {
                             self.reordering.on_overtaken();
@@ -182,14 +183,17 @@ impl Recovery {
                         self.bytes_in_flight -= size;
                         self.loss_rate.on_acked(&packet.contents);
                         if is_sample {
-                            newly.note(number, &packet);
+                            newly.keep_newest(number, &packet);
                         }
-                        if number >= self.episode.until() && self.usage.was_full_since(number) {
+                        if number >= self.period.first_after_reduction()
+                            && self.usage.was_full_since(number)
+                        {
                             newly.growth += size;
                         }
                     }
                 }
-                out.acked.push(of_path(packet.contents, is_present));
+                out.acked
+                    .push(drop_stale_mtu_probe(packet.contents, is_current_path));
             });
         }
         if newly.bytes > 0 {
@@ -200,10 +204,10 @@ impl Recovery {
 
     /// Passes an `AckSample` to the controller, unless no bytes were acknowledged or lost on the
     /// current path.
-    fn report(
+    fn notify_ack(
         &mut self,
         now: Time,
-        before: Before,
+        before: BeforeAck,
         newly: &NewlyAcked,
         lost: &NewlyLost,
         rtt: Option<Duration>,
@@ -247,7 +251,7 @@ impl Recovery {
 
 impl NewlyAcked {
     /// Keeps the packet's delivery state if it is the newest packet so far.
-    fn note(&mut self, number: PacketNumber, packet: &Resolved) {
+    fn keep_newest(&mut self, number: PacketNumber, packet: &Resolved) {
         if self.newest.is_none_or(|(newest, _)| number > newest) {
             self.newest = Some((number, packet.sent));
         }

@@ -18,7 +18,7 @@ const FIRST_GAIN: u64 = 2;
 /// The first flights are not paced at all if at most this many bytes are queued or in flight. As in
 /// a kernel without pacing, the ACKs of one flight clock the next, and no later flight suffers from
 /// the queue.
-const SHORT: u64 = 128 << 10;
+const SHORT_TRANSFER_BYTES: u64 = 128 << 10;
 
 impl Recovery {
     /// Returns whether a packet of `size` bytes may be sent now, or what it must wait for.
@@ -31,7 +31,9 @@ impl Recovery {
         if u64::from(size) > room && self.bytes_in_flight > 0 {
             return Admission::AwaitAck;
         }
-        if waiting.saturating_add(self.bytes_in_flight) <= SHORT && self.is_beginning() {
+        if waiting.saturating_add(self.bytes_in_flight) <= SHORT_TRANSFER_BYTES
+            && self.is_in_first_flights()
+        {
             return Admission::Send;
         }
         match self.pacer.ready_at(now, size, room.min(waiting)) {
@@ -44,7 +46,7 @@ impl Recovery {
     /// is not paced, unless the configuration limits the burst size.
     pub(crate) fn set_near(&mut self, now: Time, is_near: bool) {
         if std::mem::replace(&mut self.is_near, is_near) != is_near {
-            self.repace(now);
+            self.update_pacing(now);
         }
     }
 
@@ -54,17 +56,21 @@ impl Recovery {
 
     /// Returns whether the path is still in its first flights, without loss or a configured burst
     /// limit.
-    fn is_beginning(&self) -> bool {
+    fn is_in_first_flights(&self) -> bool {
         self.delivery.delivered() < FIRST_FLIGHTS
             && self.delivery.lost() == 0
             && self.setup.max_burst_segments >= BURST_SEGMENTS
     }
 
-    pub(super) fn repace(&mut self, now: Time) {
+    pub(super) fn update_pacing(&mut self, now: Time) {
         let is_paced = self.rtt.srtt().is_some_and(|srtt| srtt >= PACED_RTT_MIN);
-        let is_spared = self.is_near && self.setup.max_burst_segments >= BURST_SEGMENTS;
-        let spreading = self.rtt.spreading().filter(|_| is_paced && !is_spared);
-        let gain = if self.is_beginning() { FIRST_GAIN } else { 1 };
+        let is_exempt = self.is_near && self.setup.max_burst_segments >= BURST_SEGMENTS;
+        let spreading = self.rtt.spreading().filter(|_| is_paced && !is_exempt);
+        let gain = if self.is_in_first_flights() {
+            FIRST_GAIN
+        } else {
+            1
+        };
         let rate = spreading.map_or(0, |rtt| {
             self.controller.pacing_rate(rtt).saturating_mul(gain)
         });

@@ -24,8 +24,8 @@ use crate::congestion::RateSample;
 use crate::time::Time;
 use crate::wire::PacketNumber;
 
-use super::report::Limit;
 use super::sent_packets::Snapshot;
+use super::types::Limit;
 
 /// The delivery rate sampler of one path.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -1,11 +1,11 @@
 //! Loss detection and the probe timeout: declares packets lost and informs congestion control.
 
 use super::Recovery;
-use super::episode::Episode;
-use super::loss::{self, Verdict};
-use super::report::Contents;
-use super::report::Outcome;
+use super::loss::{self, LossStatus};
+use super::period::RecoveryPeriod;
 use super::sent_packets::{Oldest, Resolved};
+use super::types::Contents;
+use super::types::Outcome;
 use crate::congestion::{Cause, Congested, Controller, LostPacket};
 use crate::limits::{DATAGRAM_FLOOR, DATAGRAM_MIN};
 use crate::time::{Deadline, Time, Timer};
@@ -30,39 +30,39 @@ pub(super) struct NewlyLost {
 
 /// Sorts the losses of one pass by whether they require a window reduction.
 #[derive(Debug, Default)]
-struct Tally {
+struct LossTally {
     /// The first loss that starts a new recovery period.
-    news: Option<PacketNumber>,
+    first_new: Option<PacketNumber>,
     /// The losses that belong to the new recovery period, or to the current one if none starts.
-    answered: u32,
+    in_period: u32,
     /// The first lost retransmission that was sent too early to start a recovery period.
     early: Option<PacketNumber>,
     too_early: u32,
 }
 
-impl Tally {
-    fn add(&mut self, episode: &Episode, number: PacketNumber, is_repair: bool) {
-        if self.news.is_none() && episode.is_news(number) {
-            if is_repair && episode.is_too_early(number) {
+impl LossTally {
+    fn add(&mut self, period: &RecoveryPeriod, number: PacketNumber, is_repair: bool) {
+        if self.first_new.is_none() && period.is_after_reduction(number) {
+            if is_repair && period.is_too_early(number) {
                 self.early.get_or_insert(number);
                 self.too_early += 1;
                 return;
             }
-            self.news = Some(number);
-            self.answered = 0;
+            self.first_new = Some(number);
+            self.in_period = 0;
         }
-        self.answered += 1;
+        self.in_period += 1;
     }
 
     /// On persistent congestion, lets early retransmissions start a recovery period too, so that
     /// the window collapse can be undone.
     fn with_persistence(self, persistent: bool) -> Self {
-        if !persistent || self.news.is_some() || self.early.is_none() {
+        if !persistent || self.first_new.is_some() || self.early.is_none() {
             return self;
         }
-        Tally {
-            news: self.early,
-            answered: self.too_early,
+        LossTally {
+            first_new: self.early,
+            in_period: self.too_early,
             ..self
         }
     }
@@ -77,7 +77,7 @@ impl Recovery {
         let Some(deadline) = self.deadline().filter(|deadline| deadline.at <= now) else {
             return;
         };
-        self.tell_sent();
+        self.commit_batch();
         if deadline.why == Timer::Loss {
             self.detect_losses(now, self.bytes_in_flight, out);
             self.probe_timer.on_lost_by_age(now);
@@ -120,8 +120,8 @@ impl Recovery {
     /// skipped numbers.
     fn overtaken_by(&self, packet: Oldest) -> u64 {
         self.largest_acked.map_or(0, |largest| {
-            let left_out = self.skips.between(packet.number, largest);
-            largest.since(packet.number) - left_out
+            let skipped = self.skips.between(packet.number, largest);
+            largest.since(packet.number) - skipped
         })
     }
 
@@ -132,10 +132,10 @@ impl Recovery {
         let inflight = self.bytes_in_flight;
         let threshold = self.reordering.threshold(&self.rtt);
         let mut newly = NewlyLost::default();
-        let (mut tally, mut persistent) = (Tally::default(), false);
+        let (mut tally, mut persistent) = (LossTally::default(), false);
         while let Some(packet) = self.sent.oldest_in_flight() {
             let overtaken_by = self.overtaken_by(packet);
-            if loss::judge(now, packet, overtaken_by, threshold) != Verdict::Lost {
+            if loss::check(now, packet, overtaken_by, threshold) != LossStatus::Lost {
                 break;
             }
             let Some(lost) = self.sent.lose_oldest(now) else {
@@ -148,8 +148,8 @@ impl Recovery {
             if lost.contents.marked {
                 self.ecn.on_marked_lost(packet.number, self.next_number());
             }
-            let is_present = packet.number >= self.path_from;
-            if is_present && !lost.contents.is_question() {
+            let is_current_path = packet.number >= self.path_from;
+            if is_current_path && !lost.contents.is_probe() {
                 let size = usize::from(lost.size);
                 if size > DATAGRAM_MIN {
                     out.lost_large += 1;
@@ -159,29 +159,30 @@ impl Recovery {
             }
             newly.any = true;
             newly.bytes += self.count_loss(now, packet.number, &lost);
-            if lost.contents.is_question() {
-                self.lost_run.pass_over(packet.number);
+            if lost.contents.is_probe() {
+                self.lost_run.skip_over(packet.number);
             } else {
-                tally.add(&self.episode, packet.number, lost.contents.repair);
+                tally.add(&self.period, packet.number, lost.contents.repair);
                 persistent |= self.is_persistent(packet);
             }
-            out.lost.push(of_path(lost.contents, is_present));
+            out.lost
+                .push(drop_stale_mtu_probe(lost.contents, is_current_path));
         }
         let tally = tally.with_persistence(persistent);
-        newly.is_congestion = tally.news.is_some() || persistent;
-        if let Some(first) = tally.news {
-            self.begin_episode(Cause::Loss, first);
-            self.tell_congestion(now, Cause::Loss, inflight);
+        newly.is_congestion = tally.first_new.is_some() || persistent;
+        if let Some(first) = tally.first_new {
+            self.begin_recovery_period(Cause::Loss, first);
+            self.notify_congestion(now, Cause::Loss, inflight);
             self.begin_reduction(flight);
             self.reconsider_cubic();
         } else if tally.early.is_some() {
-            self.episode.confirm();
+            self.period.forbid_undo();
         }
-        self.episode.on_lost(tally.answered);
+        self.period.on_lost(tally.in_period);
         if persistent {
             self.lost_run.clear();
             self.rtt.forget_min_rtt();
-            self.tell_congestion(now, Cause::Persistent, inflight);
+            self.notify_congestion(now, Cause::Persistent, inflight);
             self.reduction = None;
         }
         newly
@@ -197,7 +198,7 @@ impl Recovery {
             return 0;
         }
         self.bytes_in_flight -= size;
-        if packet.contents.is_question() {
+        if packet.contents.is_probe() {
             return 0;
         }
         let sent = &packet.sent;
@@ -224,25 +225,25 @@ impl Recovery {
     ///
     /// `largest` is the newest packet that may have been marked. `inflight` is the bytes in flight
     /// before losses were subtracted, and `flight` is the bytes in flight before the ACK.
-    pub(super) fn answer_marks(
+    pub(super) fn on_ce_marks(
         &mut self,
         now: Time,
         largest: PacketNumber,
         inflight: u64,
         flight: u64,
     ) -> bool {
-        let is_news = self.episode.is_news(largest);
-        if is_news {
-            self.begin_episode(Cause::Mark, largest);
-            self.tell_congestion(now, Cause::Mark, inflight);
+        let is_after_reduction = self.period.is_after_reduction(largest);
+        if is_after_reduction {
+            self.begin_recovery_period(Cause::Mark, largest);
+            self.notify_congestion(now, Cause::Mark, inflight);
             self.begin_reduction(flight);
         } else {
-            self.episode.confirm();
+            self.period.forbid_undo();
         }
-        is_news
+        is_after_reduction
     }
 
-    fn tell_congestion(&mut self, now: Time, cause: Cause, inflight: u64) {
+    fn notify_congestion(&mut self, now: Time, cause: Cause, inflight: u64) {
         self.log.note(now, || {
             Event::Congested(match cause {
                 Cause::Loss => "loss",
@@ -264,8 +265,8 @@ impl Recovery {
         if counts_from.is_none_or(|from| packet.number < from) {
             return false;
         }
-        if let Some(left_out) = self.skips.left_out() {
-            self.lost_run.pass_over(left_out);
+        if let Some(skipped) = self.skips.skipped() {
+            self.lost_run.skip_over(skipped);
         }
         self.lost_run.on_lost(packet) > self.pto() * PERSISTENT_TIMEOUTS
     }
@@ -273,9 +274,9 @@ impl Recovery {
 
 /// Clears the MTU probe size of a packet from an earlier path, because its result does not apply to
 /// the current one.
-pub(super) fn of_path(contents: Contents, is_present: bool) -> Contents {
+pub(super) fn drop_stale_mtu_probe(contents: Contents, is_current_path: bool) -> Contents {
     Contents {
-        mtu_probe: contents.mtu_probe.filter(|_| is_present),
+        mtu_probe: contents.mtu_probe.filter(|_| is_current_path),
         ..contents
     }
 }

@@ -35,7 +35,7 @@ const TEST_PACKETS: u8 = 10;
 /// ECN is disabled after this many consecutive CE marks at the minimum window, which is about
 /// thirty round trips. The sender cannot slow down further, so a router that is really this
 /// congested must drop its packets.
-const HOPELESS_PACKETS: u8 = 64;
+const CE_AT_MIN_WINDOW_MAX: u8 = 64;
 
 /// The state of ECN validation on a path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ pub struct EcnReport {
 /// use aqueduct::wire::{EcnCounts, PacketNumber};
 ///
 /// let mut ecn = EcnValidation::default();
-/// assert!(!ecn.may_mark(), "nobody agreed on it");
+/// assert!(!ecn.may_mark(), "ECN was not negotiated");
 /// ecn.start(PacketNumber::new(1));
 /// assert!(ecn.may_mark());
 /// ecn.on_marked_sent();
@@ -105,9 +105,9 @@ pub struct EcnValidation {
     /// CE marks counted on this path. It matters only until a packet arrives with ECT(0).
     congested: u8,
     /// Whether any packet on this path arrived with ECT(0) intact.
-    is_kept: bool,
+    saw_ect0: bool,
     /// Consecutive CE marks received while the window was at its minimum.
-    in_vain: u8,
+    ce_at_min_window: u8,
     /// Total CE marks on all paths.
     ce: u64,
 }
@@ -121,8 +121,8 @@ impl EcnValidation {
         self.tested = 0;
         self.lost_in_row = 0;
         self.congested = 0;
-        self.is_kept = false;
-        self.in_vain = 0;
+        self.saw_ect0 = false;
+        self.ce_at_min_window = 0;
     }
 
     /// Stops marking packets until [`EcnValidation::start`] is called.
@@ -171,7 +171,7 @@ impl EcnValidation {
         match self.state {
             EcnState::Off | EcnState::Failed => {
                 if report.is_newest {
-                    self.settle(counts);
+                    self.store_counts(counts);
                 }
                 0
             }
@@ -197,7 +197,7 @@ impl EcnValidation {
     fn compare(&mut self, counts: EcnCounts, newly_acked: u64) -> u64 {
         let before = self.counted;
         let uncounted = self.uncounted;
-        let increase = self.settle(counts);
+        let increase = self.store_counts(counts);
         if counts.ect1 != before.ect1 {
             self.fail("marks are changed to ECT(1)");
         } else if increase > uncounted {
@@ -209,7 +209,7 @@ impl EcnValidation {
             self.state = EcnState::Capable;
             let ce = distance(before.ce, counts.ce);
             self.ce = self.ce.saturating_add(ce);
-            self.suspect(ce, counts.ect0 != before.ect0);
+            self.check_all_marked(ce, counts.ect0 != before.ect0);
             return ce;
         }
         0
@@ -217,16 +217,16 @@ impl EcnValidation {
 
     /// Fails validation if the first ten packets all arrive with CE, which indicates a middlebox
     /// that marks everything.
-    fn suspect(&mut self, ce: u64, is_kept: bool) {
-        self.is_kept |= is_kept;
+    fn check_all_marked(&mut self, ce: u64, saw_ect0: bool) {
+        self.saw_ect0 |= saw_ect0;
         let ce = u8::try_from(ce).unwrap_or(u8::MAX);
-        self.in_vain = if is_kept {
+        self.ce_at_min_window = if saw_ect0 {
             0
         } else {
-            self.in_vain.saturating_add(ce)
+            self.ce_at_min_window.saturating_add(ce)
         };
         self.congested = self.congested.saturating_add(ce);
-        if !self.is_kept && self.congested >= TEST_PACKETS {
+        if !self.saw_ect0 && self.congested >= TEST_PACKETS {
             self.fail("everything is marked");
         }
     }
@@ -237,16 +237,16 @@ impl EcnValidation {
     /// A middlebox that starts marking every packet mid-transfer would otherwise pin the window at
     /// its minimum. A sender that cannot slow down further must let the path signal congestion by
     /// dropping packets (RFC 3168 s6.1.2, RFC 9000 s13.4.2).
-    pub fn on_window(&mut self, is_least: bool) {
-        if !is_least {
-            self.in_vain = 0;
-        } else if self.in_vain >= HOPELESS_PACKETS && self.may_mark() {
+    pub fn on_window(&mut self, is_minimum: bool) {
+        if !is_minimum {
+            self.ce_at_min_window = 0;
+        } else if self.ce_at_min_window >= CE_AT_MIN_WINDOW_MAX && self.may_mark() {
             self.fail("everything is marked, however little is sent");
         }
     }
 
     /// Stores the peer's counts and returns the increase in ECT(0) plus CE.
-    fn settle(&mut self, counts: EcnCounts) -> u64 {
+    fn store_counts(&mut self, counts: EcnCounts) -> u64 {
         let ect0 = distance(self.counted.ect0, counts.ect0);
         let increase = ect0.saturating_add(distance(self.counted.ce, counts.ce));
         self.counted = counts;

@@ -13,7 +13,7 @@ use crate::wire::PacketNumber;
 
 /// The result of checking a packet in flight against the loss thresholds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum LossStatus {
     Lost,
     /// The packet may still arrive.
     Waiting,
@@ -21,13 +21,18 @@ pub(super) enum Verdict {
 
 /// Checks whether a packet in flight is lost. `overtaken_by` is how far the largest acknowledged
 /// packet is ahead of it, or 0. If a packet is lost, so is every older packet in flight.
-pub(super) fn judge(now: Time, packet: Oldest, overtaken_by: u64, threshold: Threshold) -> Verdict {
+pub(super) fn check(
+    now: Time,
+    packet: Oldest,
+    overtaken_by: u64,
+    threshold: Threshold,
+) -> LossStatus {
     let too_far = is_too_far(overtaken_by, threshold);
     let too_old = lost_at(packet, overtaken_by, || threshold.age).is_some_and(|at| at <= now);
     if too_far || too_old {
-        Verdict::Lost
+        LossStatus::Lost
     } else {
-        Verdict::Waiting
+        LossStatus::Waiting
     }
 }
 
@@ -91,7 +96,7 @@ impl LostRun {
 
     /// Continues the run past a lost probe or a skipped number, neither of which indicates
     /// congestion.
-    pub(super) fn pass_over(&mut self, number: PacketNumber) {
+    pub(super) fn skip_over(&mut self, number: PacketNumber) {
         if let Some(span) = self.span.as_mut().filter(|span| span.next == number) {
             span.next = number.next();
         }
@@ -133,7 +138,7 @@ mod tests {
 
     #[test]
     fn packet_or_time_threshold_declares_loss() {
-        use Verdict::{Lost, Waiting};
+        use LossStatus::{Lost, Waiting};
         // The packet was sent at 100 ms, and the time threshold is 45 ms.
         let table = [
             (0, 1_000, Waiting, Waiting),
@@ -145,11 +150,11 @@ mod tests {
             (u64::MAX, 145, Lost, Lost),
         ];
         for (overtaken_by, now, in_order, reordering) in table {
-            for (packets, verdict) in [(Some(3), in_order), (None, reordering)] {
+            for (packets, expected) in [(Some(3), in_order), (None, reordering)] {
                 let now = Time::from_millis(now);
-                let found = judge(now, packet(10, 100), overtaken_by, threshold(packets, 45));
+                let found = check(now, packet(10, 100), overtaken_by, threshold(packets, 45));
                 assert_eq!(
-                    found, verdict,
+                    found, expected,
                     "overtaken by {overtaken_by} at {now:?}, {packets:?}"
                 );
             }
@@ -163,12 +168,12 @@ mod tests {
                 (0..40).map(move |n| {
                     let threshold = threshold(packets, 20);
                     let overtaken_by = largest.saturating_sub(n);
-                    judge(
+                    check(
                         Time::from_millis(now),
                         packet(n, n),
                         overtaken_by,
                         threshold,
-                    ) == Verdict::Lost
+                    ) == LossStatus::Lost
                 })
             };
             for largest in 0..40 {
@@ -188,7 +193,7 @@ mod tests {
         let mut run = LostRun::default();
         assert_eq!(run.on_lost(packet(5, 100)), Duration::ZERO);
         assert_eq!(run.on_lost(packet(6, 130)), Duration::from_millis(30));
-        run.pass_over(PacketNumber::new(7));
+        run.skip_over(PacketNumber::new(7));
         assert_eq!(run.on_lost(packet(8, 190)), Duration::from_millis(90));
         // Packet 9 was acknowledged, so packet 10 starts a new run.
         assert_eq!(run.on_lost(packet(10, 300)), Duration::ZERO);

@@ -28,8 +28,8 @@ const LATE_NANOS: u64 = 16_000_000;
 const QUANTUM_NANOS: u64 = 1_000_000;
 /// Below this rate (100 Mbit/s), quanta are kept short, because rate-limiting routers drop the tail
 /// of a longer burst.
-const FAST: u64 = 12_500_000;
-/// The most datagrams in a quantum below [`FAST`].
+const FAST_RATE: u64 = 12_500_000;
+/// The most datagrams in a quantum below [`FAST_RATE`].
 const SLOW_QUANTUM_DATAGRAMS: u64 = 8;
 /// The bytes that may be sent between two ACKs without pacing, unless half the window is larger. It
 /// equals a peer's initial receive window.
@@ -84,7 +84,7 @@ pub struct Pacer {
     /// Whether a quantum has been used up, so that the sender must wait for a whole new one.
     exhausted: bool,
     /// Whether data is waiting only for the pacer, so that any further delay is a late wakeup.
-    is_awaited: bool,
+    has_backlog: bool,
 }
 
 impl Pacer {
@@ -102,7 +102,7 @@ impl Pacer {
             credit: 0,
             updated: Time::ZERO,
             exhausted: false,
-            is_awaited: false,
+            has_backlog: false,
         };
         pacer.resize();
         pacer.restart(Time::ZERO);
@@ -131,7 +131,7 @@ impl Pacer {
         self.rate = rate;
         self.resize();
         if paced_before {
-            self.credit = self.credit.min(to_credit(self.held()));
+            self.credit = self.credit.min(to_credit(self.bucket_size()));
         }
     }
 
@@ -182,17 +182,17 @@ impl Pacer {
         self.credit = to_credit(window.min(burst_max));
         self.updated = now;
         self.exhausted = false;
-        self.is_awaited = false;
+        self.has_backlog = false;
     }
 
-    /// Records that everything allowed has been sent. `is_awaited` is true if more data is waiting
+    /// Records that everything allowed has been sent. `has_backlog` is true if more data is waiting
     /// only for the pacer.
-    pub fn on_drained(&mut self, is_awaited: bool) {
-        if self.is_awaited && !is_awaited {
+    pub fn on_drained(&mut self, has_backlog: bool) {
+        if self.has_backlog && !has_backlog {
             // Discard the extra credit of a late wakeup, so that it cannot enlarge a later burst.
             self.credit = self.credit.min(to_credit(self.capacity));
         }
-        self.is_awaited = is_awaited;
+        self.has_backlog = has_backlog;
     }
 
     /// Returns when `size` bytes may be sent, or `None` if they may be sent now. `room` is the most
@@ -251,7 +251,7 @@ impl Pacer {
     /// Returns the credit at `now`. It accrues up to the bucket size, but a larger first burst is
     /// kept.
     fn credit_at(&self, now: Time) -> i64 {
-        let full = to_credit(self.held());
+        let full = to_credit(self.bucket_size());
         if self.credit >= full {
             return self.credit;
         }
@@ -263,11 +263,11 @@ impl Pacer {
 
     /// Returns the current bucket size in bytes. It is enlarged while data waits for the pacer,
     /// unless a burst limit is configured.
-    fn held(&self) -> u64 {
-        if !self.is_awaited || self.burst_max < BURST_SEGMENTS {
+    fn bucket_size(&self) -> u64 {
+        if !self.has_backlog || self.burst_max < BURST_SEGMENTS {
             return self.capacity;
         }
-        let late = self.quantum.saturating_add(worth(self.rate, LATE_NANOS));
+        let late = self.quantum.saturating_add(bytes_in(self.rate, LATE_NANOS));
         late.min(BURST_BYTES_MAX).max(self.capacity)
     }
 
@@ -282,13 +282,13 @@ impl Pacer {
         if is_short {
             datagrams = burst_max.saturating_sub(1).max(1);
         }
-        if self.rate < FAST {
+        if self.rate < FAST_RATE {
             datagrams = datagrams.min(SLOW_QUANTUM_DATAGRAMS);
         }
         let most = self.mtu.saturating_mul(datagrams);
         let (wanted, least) = match self.wanted {
             Some(wanted) => (wanted, 1),
-            None => (worth(self.rate, QUANTUM_NANOS), DATAGRAMS_MIN),
+            None => (bytes_in(self.rate, QUANTUM_NANOS), DATAGRAMS_MIN),
         };
         let least = self.mtu.saturating_mul(least).min(most);
         self.quantum = (wanted.min(most).min(batch) / self.mtu * self.mtu).max(least);
@@ -297,13 +297,13 @@ impl Pacer {
         } else {
             BURST_BYTES_MAX
         };
-        let burst = worth(self.rate, BURST_NANOS).min(most);
+        let burst = bytes_in(self.rate, BURST_NANOS).min(most);
         self.capacity = burst.max(self.quantum.saturating_add(self.mtu));
     }
 }
 
 /// Returns the bytes sent in `nanos` nanoseconds at `rate`.
-fn worth(rate: u64, nanos: u64) -> u64 {
+fn bytes_in(rate: u64, nanos: u64) -> u64 {
     // 128-bit division is much slower, and is needed only for unrealistic rates.
     if let Some(product) = rate.checked_mul(nanos) {
         return product / 1_000_000_000;

@@ -8,8 +8,8 @@
 //! its ACK nor its loss affects the estimates for the current path.
 
 use super::Recovery;
-use super::report::{Limit, Outcome};
-use super::{RttEstimator, detection::of_path};
+use super::types::{Limit, Outcome};
+use super::{RttEstimator, detection::drop_stale_mtu_probe};
 use crate::time::Time;
 
 impl Recovery {
@@ -34,7 +34,7 @@ impl Recovery {
         self.leave_path();
         self.reduction = None;
         // Late ACKs of old packets no longer count as spurious losses, so undo is impossible.
-        self.episode.confirm();
+        self.period.forbid_undo();
         // The path has stalled, so mark the next rate samples as application-limited.
         self.delivery.on_drained(Limit::Application, Some(now));
         self.after_event(now);
@@ -49,7 +49,7 @@ impl Recovery {
         while let Some(lost) = self.sent.lose_oldest(now) {
             self.counts.lost += 1;
             self.counts.bytes_lost += u64::from(lost.size);
-            out.lost.push(of_path(lost.contents, false));
+            out.lost.push(drop_stale_mtu_probe(lost.contents, false));
         }
     }
 
@@ -73,7 +73,7 @@ impl Recovery {
 
     /// Excludes all packets sent so far from congestion control and RTT samples.
     fn exclude_flight(&mut self) {
-        self.tell_sent();
+        self.commit_batch();
         self.lost_run.clear();
         self.path_from = self.next_number();
         self.bytes_in_flight = 0;

@@ -31,26 +31,26 @@ pub(super) struct ProbeTimer {
     /// When the timer was last restarted, for any reason.
     armed_at: Time,
     /// When the timer was last restarted by an ACK, a loss or its own expiry.
-    heard_at: Time,
+    progress_at: Time,
     /// Timeouts since a packet was last acknowledged.
     count: u32,
     /// Whether the newest packet requested an immediate ACK.
-    prompt: bool,
+    wants_immediate_ack: bool,
 }
 
 impl ProbeTimer {
-    /// Restarts the timer for a sent packet. `prompt` is true if it requests an immediate ACK.
-    pub(super) fn on_sent(&mut self, now: Time, prompt: bool) {
+    /// Restarts the timer for a sent packet.
+    pub(super) fn on_sent(&mut self, now: Time, wants_immediate_ack: bool) {
         self.armed_at = now;
-        self.prompt = prompt;
+        self.wants_immediate_ack = wants_immediate_ack;
     }
 
     /// Restarts the timer and resets the backoff for a newly acknowledged packet. The restart is
-    /// backdated by the peer's ACK delay `waited`, which does not delay the ACKs of later packets.
-    pub(super) fn on_newly_acked(&mut self, now: Time, waited: Duration) {
-        let heard = now - waited;
-        self.armed_at = self.armed_at.max(heard);
-        self.heard_at = self.heard_at.max(heard);
+    /// backdated by the peer's `ack_delay`, which does not delay the ACKs of later packets.
+    pub(super) fn on_newly_acked(&mut self, now: Time, ack_delay: Duration) {
+        let acked_at = now - ack_delay;
+        self.armed_at = self.armed_at.max(acked_at);
+        self.progress_at = self.progress_at.max(acked_at);
         self.count = 0;
     }
 
@@ -68,7 +68,7 @@ impl ProbeTimer {
 
     fn rearm(&mut self, now: Time) {
         self.armed_at = now;
-        self.heard_at = now;
+        self.progress_at = now;
     }
 
     /// Returns the number of timeouts since a packet was last acknowledged.
@@ -88,13 +88,13 @@ impl ProbeTimer {
         max_ack_delay: Duration,
         oldest: Time,
     ) -> Time {
-        let patient = backed_off(timeout(rtt, max_ack_delay), self.count);
-        let latest = self.heard_at.max(oldest) + patient;
-        let awaited = match self.prompt {
+        let with_ack_delay = backed_off(timeout(rtt, max_ack_delay), self.count);
+        let latest = self.progress_at.max(oldest) + with_ack_delay;
+        let from_newest = match self.wants_immediate_ack {
             true => backed_off(timeout(rtt, Duration::ZERO), self.count),
-            false => patient,
+            false => with_ack_delay,
         };
-        latest.min(self.armed_at + awaited)
+        latest.min(self.armed_at + from_newest)
     }
 }
 
@@ -158,10 +158,14 @@ mod tests {
             timer.on_sent(Time::from_millis(millis), false);
             let oldest = Time::from_millis(90);
             let due = timer.deadline(&rtt, DELAY, oldest);
-            assert_eq!(due, Time::from_millis(149), "since the last news");
+            assert_eq!(due, Time::from_millis(149), "from the last ACK");
             let oldest = Time::from_millis(100).max(Time::from_millis(millis - 20));
             let due = timer.deadline(&rtt, DELAY, oldest);
-            assert_eq!(due, oldest + timeout(&rtt, DELAY), "since the oldest left");
+            assert_eq!(
+                due,
+                oldest + timeout(&rtt, DELAY),
+                "from the oldest packet in flight"
+            );
         }
     }
 

@@ -189,7 +189,11 @@ mod tests {
         }
         reordering.on_recovered();
         assert_eq!(reordering.window(&rtt), ms(20));
-        assert_eq!(reordering.threshold(&rtt).packets, None, "order stays open");
+        assert_eq!(
+            reordering.threshold(&rtt).packets,
+            None,
+            "the packet threshold stays off"
+        );
     }
 
     #[test]

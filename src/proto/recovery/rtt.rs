@@ -40,17 +40,17 @@ const MIN_RTT_WINDOW: Duration = Duration::from_secs(300);
 pub struct RttEstimator {
     /// `None` before the first sample.
     estimate: Option<Estimate>,
-    lately: Smallest,
+    min_filter: WindowedMin,
 }
 
 /// A windowed minimum of the RTT samples. The window advances by half its length at a time, so only
 /// the minima of the current and the previous half are kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Smallest {
+struct WindowedMin {
     /// When the current half began, or `None` before the first call to `advance`.
     began: Option<Time>,
-    present: Option<Duration>,
-    before: Option<Duration>,
+    current: Option<Duration>,
+    previous: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,7 +77,7 @@ impl RttEstimator {
     /// 9002 s5.2, s5.3). The caller must cap the delay at the peer's maximum ACK delay.
     pub fn sample(&mut self, rtt: Duration, ack_delay: Duration) {
         let rtt = rtt.max(RTT_MIN);
-        let min_rtt = self.lately.take(rtt);
+        let min_rtt = self.min_filter.take(rtt);
         let adjusted = rtt.saturating_sub(ack_delay).max(min_rtt);
         self.estimate = Some(match self.estimate {
             None => Estimate {
@@ -107,12 +107,12 @@ impl RttEstimator {
 
     /// Returns the minimum RTT of the last few minutes, or `None` before the first sample.
     pub fn min_rtt(&self) -> Option<Duration> {
-        self.lately.smallest()
+        self.min_filter.smallest()
     }
 
     /// Expires an old minimum RTT. Call it just before adding a sample.
     pub fn advance(&mut self, now: Time) {
-        self.lately.advance(now);
+        self.min_filter.advance(now);
     }
 
     /// Returns the larger of the smoothed and the latest RTT, which is how long an ACK may take
@@ -134,20 +134,20 @@ impl RttEstimator {
 
     /// Makes the next sample the minimum RTT, because the path may have changed (RFC 9002 s5.2).
     pub fn forget_min_rtt(&mut self) {
-        self.lately.forget();
+        self.min_filter.forget();
     }
 }
 
-impl Smallest {
+impl WindowedMin {
     /// Adds a sample and returns the new minimum.
     fn take(&mut self, rtt: Duration) -> Duration {
-        let present = self.present.map_or(rtt, |least| least.min(rtt));
-        self.present = Some(present);
-        self.before.map_or(present, |least| least.min(present))
+        let current = self.current.map_or(rtt, |least| least.min(rtt));
+        self.current = Some(current);
+        self.previous.map_or(current, |least| least.min(current))
     }
 
     fn smallest(&self) -> Option<Duration> {
-        let samples = [self.present, self.before];
+        let samples = [self.current, self.previous];
         samples.into_iter().flatten().min()
     }
 
@@ -155,13 +155,13 @@ impl Smallest {
         let half = MIN_RTT_WINDOW / 2;
         let passed = now - *self.began.get_or_insert(now);
         if passed >= half {
-            self.before = self.present.take().filter(|_| passed < half * 2);
+            self.previous = self.current.take().filter(|_| passed < half * 2);
             self.began = Some(now);
         }
     }
 
     fn forget(&mut self) {
-        (self.present, self.before) = (None, None);
+        (self.current, self.previous) = (None, None);
     }
 }
 
@@ -204,7 +204,11 @@ mod tests {
         rtt.sample(ms(40), ms(0));
         assert_eq!((rtt.srtt(), rtt.spreading()), (Some(ms(75)), Some(ms(40))));
         rtt.sample(ms(300), ms(0));
-        assert_eq!(rtt.spreading(), rtt.srtt(), "a late one slows nothing down");
+        assert_eq!(
+            rtt.spreading(),
+            rtt.srtt(),
+            "one high sample does not slow pacing"
+        );
     }
 
     #[test]

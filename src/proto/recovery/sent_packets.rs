@@ -36,7 +36,7 @@ pub use batches::Snapshot;
 const SLOTS_KEPT: usize = 1_024;
 /// With nothing in flight, remembered losses are dropped if they keep more than this many slots
 /// alive.
-const REMEMBERED_WHEN_QUIET: usize = 256;
+const IDLE_SLOTS_MAX: usize = 256;
 
 /// The packets that are in flight or were recently declared lost.
 ///
@@ -198,7 +198,7 @@ impl SentPackets {
     /// Skips the next packet number, which is then treated as already acknowledged.
     pub fn leave_out(&mut self) {
         self.slots.push_back(Slot::Acked { skip: 1 });
-        self.settle();
+        self.advance_cursor();
     }
 
     /// Marks the tracked packets in `range` as acknowledged, and calls `found` for each, highest
@@ -237,7 +237,7 @@ impl SentPackets {
         // Let the next ACK that repeats this range cross it in one step.
         let skip = to_skip(high + 1 - below);
         self.slots[high] = Slot::Acked { skip };
-        self.settle();
+        self.advance_cursor();
     }
 
     /// Jumps over the acknowledged slots from `index` down, and returns one past the next slot to
@@ -269,7 +269,7 @@ impl SentPackets {
         visit();
         self.in_flight -= 1;
         self.note_loss(now, self.number_of(self.resolved));
-        self.settle();
+        self.advance_cursor();
         Some(resolved)
     }
 
@@ -327,7 +327,7 @@ impl SentPackets {
     /// Clears the ring and frees its memory if nothing is in flight and remembered losses keep many
     /// slots alive.
     pub fn quiet(&mut self) {
-        if self.in_flight == 0 && self.slots.len() > REMEMBERED_WHEN_QUIET {
+        if self.in_flight == 0 && self.slots.len() > IDLE_SLOTS_MAX {
             self.clear();
         }
     }
@@ -358,7 +358,7 @@ impl SentPackets {
 
     /// Moves the cursor to the oldest packet in flight after a slot was resolved, and trims the
     /// ring.
-    fn settle(&mut self) {
+    fn advance_cursor(&mut self) {
         while self.resolved < self.slots.len() && !self.is_in_flight(self.resolved) {
             visit();
             self.resolved += 1;

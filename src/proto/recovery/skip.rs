@@ -28,8 +28,8 @@ pub(super) struct Skips {
     seed: u64,
     /// How many random skip positions have been drawn.
     count: u32,
-    place: Place,
-    /// The number that `place` describes.
+    state: SkipState,
+    /// The number that `state` describes.
     number: PacketNumber,
     /// The numbers skipped before, newest first. Zero marks an unused entry.
     earlier: Option<Box<[u64; REMEMBERED]>>,
@@ -37,11 +37,11 @@ pub(super) struct Skips {
 
 /// What `Skips::number` means.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-enum Place {
+enum SkipState {
     /// The next skip is due at or after this number.
     Due,
     /// This number was skipped and still affects loss detection.
-    LeftOut,
+    Skipped,
     /// Skipping is disabled.
     #[cfg(test)]
     Never,
@@ -54,7 +54,7 @@ impl Skips {
         let mut skips = Skips {
             seed,
             count: 0,
-            place: Place::Due,
+            state: SkipState::Due,
             number: first,
             earlier: None,
         };
@@ -68,7 +68,7 @@ impl Skips {
         Skips {
             seed: 0,
             count: 0,
-            place: Place::Never,
+            state: SkipState::Never,
             number: PacketNumber::new(0),
             earlier: None,
         }
@@ -83,18 +83,18 @@ impl Skips {
     }
 
     /// Records that `number` was skipped.
-    pub(super) fn on_left_out(&mut self, number: PacketNumber) {
-        (self.place, self.number) = (Place::LeftOut, number);
+    pub(super) fn on_skipped(&mut self, number: PacketNumber) {
+        (self.state, self.number) = (SkipState::Skipped, number);
     }
 
     /// Returns the number at which the next skip is due, or `None` until the last skip is retired.
     fn due(&self) -> Option<PacketNumber> {
-        matches!(self.place, Place::Due).then_some(self.number)
+        matches!(self.state, SkipState::Due).then_some(self.number)
     }
 
     /// Returns the last skipped number, unless it has been retired.
-    pub(super) fn left_out(&self) -> Option<PacketNumber> {
-        matches!(self.place, Place::LeftOut).then_some(self.number)
+    pub(super) fn skipped(&self) -> Option<PacketNumber> {
+        matches!(self.state, SkipState::Skipped).then_some(self.number)
     }
 
     /// Returns whether `range` includes a number that is known to have been skipped.
@@ -102,7 +102,7 @@ impl Skips {
         let earlier = self.earlier.as_deref().into_iter().flatten();
         let earlier = earlier.take_while(|number| **number != 0);
         let earlier = earlier.copied().map(PacketNumber::new);
-        let mut skipped = self.left_out().into_iter().chain(earlier);
+        let mut skipped = self.skipped().into_iter().chain(earlier);
         let newest_within = skipped.find(|number| number <= range.end());
         newest_within.is_some_and(|number| number >= *range.start())
     }
@@ -111,7 +111,7 @@ impl Skips {
     /// otherwise 0.
     pub(super) fn between(&self, low: PacketNumber, high: PacketNumber) -> u64 {
         u64::from(
-            self.left_out()
+            self.skipped()
                 .is_some_and(|number| low < number && number < high),
         )
     }
@@ -119,21 +119,21 @@ impl Skips {
     /// Retires and returns the skipped number once it is below both `oldest`, the oldest tracked
     /// packet, and `largest`, the largest acknowledged. It then no longer affects loss detection,
     /// and the next skip is scheduled for a window of `window` packets starting at `next`.
-    pub(super) fn settle(
+    pub(super) fn retire(
         &mut self,
         oldest: PacketNumber,
         largest: Option<PacketNumber>,
         next: PacketNumber,
         window: u64,
     ) -> Option<PacketNumber> {
-        let settled = self
-            .left_out()
+        let retired = self
+            .skipped()
             .filter(|&number| number < oldest && Some(number) < largest)?;
         let earlier = self.earlier.get_or_insert_default();
         earlier.rotate_right(1);
-        earlier[0] = settled.get();
+        earlier[0] = retired.get();
         self.draw(next, window);
-        Some(settled)
+        Some(retired)
     }
 
     /// Reschedules the next skip if the window has shrunk so much that it is more than two windows
@@ -152,9 +152,9 @@ impl Skips {
         let mut hasher = SipHasher13::new_with_keys(self.seed, KEY);
         hasher.write_u64(self.count.into());
         self.count = self.count.wrapping_add(1);
-        let places = (most - least).saturating_add(1);
-        self.place = Place::Due;
-        self.number = next.plus(least + hasher.finish() % places);
+        let positions = (most - least).saturating_add(1);
+        self.state = SkipState::Due;
+        self.number = next.plus(least + hasher.finish() % positions);
     }
 }
 
@@ -180,16 +180,18 @@ mod tests {
 
     #[test]
     fn skipped_number_is_uniformly_distributed() {
-        let mut places = [0_u32; 21];
+        let mut positions = [0_u32; 21];
         for seed in 0..16_000 {
-            let place = usize::try_from(first_of(seed, 10)).unwrap();
-            assert!((5..=20).contains(&place), "{place}");
-            places[place] += 1;
+            let position = usize::try_from(first_of(seed, 10)).unwrap();
+            assert!((5..=20).contains(&position), "{position}");
+            positions[position] += 1;
         }
         // Each position expects 1,000 hits, with a standard deviation of 31.
         assert!(
-            places[5..].iter().all(|&count| count.abs_diff(1_000) < 150),
-            "{places:?}"
+            positions[5..]
+                .iter()
+                .all(|&count| count.abs_diff(1_000) < 150),
+            "{positions:?}"
         );
     }
 
@@ -212,23 +214,23 @@ mod tests {
     #[test]
     fn next_skip_waits_until_previous_is_retired() {
         let mut skips = Skips::new(1, number(0), 10);
-        skips.on_left_out(number(12));
+        skips.on_skipped(number(12));
         assert!(!skips.is_due(number(1_000), 10));
         // The skip is not retired while an older packet is tracked, or until a newer one is
         // acknowledged.
         assert_eq!(
-            skips.settle(number(11), Some(number(20)), number(30), 10),
+            skips.retire(number(11), Some(number(20)), number(30), 10),
             None
         );
         assert_eq!(
-            skips.settle(number(13), Some(number(11)), number(30), 10),
+            skips.retire(number(13), Some(number(11)), number(30), 10),
             None
         );
-        assert_eq!(skips.settle(number(13), None, number(30), 10), None);
-        assert_eq!(skips.left_out(), Some(number(12)));
-        let settled = skips.settle(number(13), Some(number(13)), number(30), 10);
-        assert_eq!(settled, Some(number(12)));
-        assert_eq!(skips.left_out(), None);
+        assert_eq!(skips.retire(number(13), None, number(30), 10), None);
+        assert_eq!(skips.skipped(), Some(number(12)));
+        let retired = skips.retire(number(13), Some(number(13)), number(30), 10);
+        assert_eq!(retired, Some(number(12)));
+        assert_eq!(skips.skipped(), None);
         assert!(!skips.is_due(number(34), 10));
         assert!(skips.is_due(number(50), 10));
     }
@@ -269,7 +271,7 @@ mod tests {
     #[test]
     fn skipped_number_is_counted_only_within_range() {
         let mut skips = Skips::new(1, number(0), 10);
-        skips.on_left_out(number(12));
+        skips.on_skipped(number(12));
         assert_eq!(skips.between(number(11), number(13)), 1);
         assert_eq!(skips.between(number(13), number(16)), 0);
         assert_eq!(skips.between(number(9), number(11)), 0);
@@ -277,7 +279,7 @@ mod tests {
 
     #[test]
     fn skip_intervals_vary_and_depend_on_seed() {
-        let places = |seed| {
+        let positions = |seed| {
             let mut skips = Skips::new(seed, number(0), 100);
             let mut next = number(0);
             (0..50)
@@ -285,15 +287,15 @@ mod tests {
                     let due = skips.due().unwrap();
                     let interval = due.since(next);
                     next = due.next();
-                    skips.on_left_out(due);
-                    skips.settle(next, Some(next), next, 100);
+                    skips.on_skipped(due);
+                    skips.retire(next, Some(next), next, 100);
                     interval
                 })
                 .collect::<Vec<_>>()
         };
-        assert_eq!(places(1), places(1));
-        assert_ne!(places(1), places(2));
-        let mut distinct = places(1);
+        assert_eq!(positions(1), positions(1));
+        assert_ne!(positions(1), positions(2));
+        let mut distinct = positions(1);
         distinct.sort_unstable();
         distinct.dedup();
         assert!(distinct.len() > 30, "{distinct:?}");

@@ -1,11 +1,11 @@
 //! Tests of `Recovery` with scripted ACK patterns, and helpers for the submodules.
 
-mod large;
+mod controller_events;
 mod loop_simulation;
 mod model;
-mod repair;
-mod told;
+mod scale;
 mod unsend;
+mod window_reduction;
 
 use std::ops::RangeInclusive;
 
@@ -348,7 +348,11 @@ fn pto_backs_off_until_ack_arrives() {
         .map(|n| (pto * (1 << n)).min(Duration::from_secs(60)))
         .collect();
     assert_eq!(waited, expected);
-    assert_eq!(script.cwnd(), 16_000, "silence alone is no congestion");
+    assert_eq!(
+        script.cwnd(),
+        16_000,
+        "a probe timeout alone is not congestion"
+    );
     script.ack(now, &[0..=0]);
     assert_eq!(script.recovery.snapshot().pto_count, 0);
 }
@@ -443,7 +447,7 @@ fn losses_spanning_three_ptos_are_persistent_congestion() {
     script.ack(at(100) + limit, &[5..=5]);
     assert_eq!(script.lost(), [0, 1, 2]);
     assert_eq!(script.cwnd(), 2_400);
-    // The threshold is half of the six datagrams in flight, not half of the unused window.
+    // The threshold is half of the six datagrams in flight, not half of the whole window.
     assert_eq!(script.recovery.snapshot().ssthresh, 3_600);
 }
 
@@ -580,18 +584,18 @@ fn first_flights_are_paced_faster_until_loss() {
     script.send_with(at(0), probe, true);
     script.send(at(0), 10);
     script.ack(at(100), &[1..=10]);
-    assert_eq!(
-        windows(&script),
-        4,
-        "a datagram too large for the path is no loss"
-    );
+    assert_eq!(windows(&script), 4, "a lost MTU probe is not congestion");
 }
 
 #[test]
 fn ecn_starts_only_after_auto_chooses_cubic() {
     let mut script = Script::new();
     script.recovery.on_new_path(MTU);
-    assert_eq!(script.recovery.mark(), None, "the peer counts none");
+    assert_eq!(
+        script.recovery.mark(),
+        None,
+        "the peer reports no ECN counts"
+    );
     script.recovery.choice = Congestion::Auto;
     script.recovery.on_new_path(MTU);
     script.recovery.start_ecn();
@@ -728,7 +732,11 @@ fn ack_delay_above_pto_gives_no_rtt_sample() {
         script.ack_after(at(180), &[0..=0], delay);
         let measured = script.recovery.rtt().srtt() > Some(ms(30));
         assert_eq!(measured, counts, "{delay:?}");
-        assert_eq!(packets(&script.out.acked), [0], "it counts as an answer");
+        assert_eq!(
+            packets(&script.out.acked),
+            [0],
+            "the packet is still acknowledged"
+        );
     }
 }
 

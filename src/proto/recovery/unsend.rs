@@ -17,46 +17,46 @@ use super::delivery::Delivery;
 use super::ecn::EcnValidation;
 use super::prr::Reduction;
 use super::pto::ProbeTimer;
-use super::report::{Outcome, SentPacket};
 use super::sent_packets::Mark;
-use super::usage::Usage;
+use super::types::{Outcome, SentPacket};
+use super::window_usage::WindowUsage;
 use super::{Counts, Pacer, Recovery};
 
 /// The most packets not yet reported to the controller: one batch, plus one.
-const UNTOLD_MAX: usize = 65;
+const PENDING_MAX: usize = 65;
 
 /// The rollback state of the current batch. It is boxed so that an idle connection can free it.
 #[derive(Debug, Default)]
-pub(super) struct Untold {
-    before: Option<Before>,
-    packets: Vec<Left>,
+pub(super) struct PendingBatch {
+    checkpoint: Option<Checkpoint>,
+    packets: Vec<PendingPacket>,
     /// The start of the last idle period that was reported to the controller.
-    pause: Option<Time>,
+    reported_idle: Option<Time>,
 }
 
 #[cfg(test)]
-impl Untold {
+impl PendingBatch {
     /// Returns the start of the last idle period that was reported to the controller.
-    pub(super) fn pause(&self) -> Option<Time> {
-        self.pause
+    pub(super) fn reported_idle(&self) -> Option<Time> {
+        self.reported_idle
     }
 }
 
 /// The controller event of a packet, and the arguments needed to replay its `on_sent`.
 #[derive(Clone, Copy, Debug)]
-struct Left {
-    told: Sent,
+struct PendingPacket {
+    event: Sent,
     imm: bool,
     last: bool,
 }
 
 /// The state that sending changes, saved before the first packet of a batch.
 #[derive(Clone, Debug)]
-struct Before {
+struct Checkpoint {
     sent: Mark,
     pacer: Pacer,
     delivery: Delivery,
-    usage: Usage,
+    usage: WindowUsage,
     ecn: EcnValidation,
     probe_timer: ProbeTimer,
     reduction: Option<Reduction>,
@@ -68,47 +68,47 @@ struct Before {
 impl Recovery {
     /// Starts a new batch. Earlier packets can no longer be rolled back.
     pub fn begin_batch(&mut self, now: Time) {
-        self.tell_sent();
+        self.commit_batch();
         self.forget_old_losses(now);
     }
 
     /// Reports the pending packets to the controller and discards the checkpoint.
-    pub(super) fn tell_sent(&mut self) {
-        let Some(untold) = &mut self.untold else {
+    pub(super) fn commit_batch(&mut self) {
+        let Some(pending) = &mut self.pending else {
             return;
         };
-        untold.before = None;
-        for left in untold.packets.drain(..) {
-            self.controller.on_sent(&left.told);
+        pending.checkpoint = None;
+        for queued in pending.packets.drain(..) {
+            self.controller.on_sent(&queued.event);
         }
     }
 
     /// Saves a checkpoint if the packet about to be recorded is the first of its batch.
-    pub(super) fn keep_before(&mut self) {
-        let mut untold = self.untold.take().unwrap_or_default();
-        if untold.packets.len() >= UNTOLD_MAX {
-            self.untold = Some(untold);
-            self.tell_sent();
-            untold = self.untold.take().unwrap_or_default();
+    pub(super) fn checkpoint_batch(&mut self) {
+        let mut pending = self.pending.take().unwrap_or_default();
+        if pending.packets.len() >= PENDING_MAX {
+            self.pending = Some(pending);
+            self.commit_batch();
+            pending = self.pending.take().unwrap_or_default();
         }
-        if untold.before.is_none() {
-            untold.before = Some(self.before());
+        if pending.checkpoint.is_none() {
+            pending.checkpoint = Some(self.checkpoint());
         }
-        self.untold = Some(untold);
+        self.pending = Some(pending);
     }
 
     /// Returns true only the first time that it is called for the idle period that began at
     /// `since`. This restarts the controller only once, even if the packet that ends the period is
     /// rolled back.
-    pub(super) fn is_new_pause(&mut self, since: Time) -> bool {
-        let untold = self.untold.get_or_insert_default();
-        untold.pause.replace(since) != Some(since)
+    pub(super) fn is_new_idle_period(&mut self, since: Time) -> bool {
+        let pending = self.pending.get_or_insert_default();
+        pending.reported_idle.replace(since) != Some(since)
     }
 
     /// Queues the controller event of a sent packet until its batch is committed.
-    pub(super) fn tell_later(&mut self, told: Sent, imm: bool, last: bool) {
-        let untold = self.untold.get_or_insert_default();
-        untold.packets.push(Left { told, imm, last });
+    pub(super) fn queue_sent_event(&mut self, event: Sent, imm: bool, last: bool) {
+        let pending = self.pending.get_or_insert_default();
+        pending.packets.push(PendingPacket { event, imm, last });
     }
 
     /// Rolls back packet `from` and all later ones, which the socket did not send, and adds their
@@ -118,12 +118,12 @@ impl Recovery {
         if from >= self.next_number() {
             return;
         }
-        let Some(mut untold) = self.untold.take() else {
+        let Some(mut pending) = self.pending.take() else {
             return;
         };
         self.log.unsend(from);
-        let mut stay = Vec::new();
-        while let Some(left) = untold.packets.pop() {
+        let mut replay = Vec::new();
+        while let Some(queued) = pending.packets.pop() {
             let number = self.next_number().prev();
             let Some(packet) = self.sent.unsend_newest() else {
                 break;
@@ -135,22 +135,22 @@ impl Recovery {
             let again = SentPacket {
                 number,
                 size: packet.size,
-                imm: left.imm,
+                imm: queued.imm,
                 contents: packet.contents,
             };
-            stay.push((left, again));
+            replay.push((queued, again));
         }
-        if let Some(before) = untold.before.take() {
-            self.restore(before);
+        if let Some(checkpoint) = pending.checkpoint.take() {
+            self.restore(checkpoint);
         }
-        self.untold = Some(untold);
-        for (left, packet) in stay.into_iter().rev() {
-            self.on_sent(left.told.now, packet, left.last);
+        self.pending = Some(pending);
+        for (queued, packet) in replay.into_iter().rev() {
+            self.on_sent(queued.event.now, packet, queued.last);
         }
     }
 
-    fn before(&self) -> Before {
-        Before {
+    fn checkpoint(&self) -> Checkpoint {
+        Checkpoint {
             sent: self.sent.mark(),
             pacer: self.pacer.clone(),
             delivery: self.delivery,
@@ -164,16 +164,16 @@ impl Recovery {
         }
     }
 
-    fn restore(&mut self, before: Before) {
-        self.sent.restore(before.sent);
-        self.pacer = before.pacer;
-        self.delivery = before.delivery;
-        self.usage = before.usage;
-        self.ecn = before.ecn;
-        self.probe_timer = before.probe_timer;
-        self.reduction = before.reduction;
-        self.idle_since = before.idle_since;
-        self.bytes_in_flight = before.bytes_in_flight;
-        self.counts = before.counts;
+    fn restore(&mut self, checkpoint: Checkpoint) {
+        self.sent.restore(checkpoint.sent);
+        self.pacer = checkpoint.pacer;
+        self.delivery = checkpoint.delivery;
+        self.usage = checkpoint.usage;
+        self.ecn = checkpoint.ecn;
+        self.probe_timer = checkpoint.probe_timer;
+        self.reduction = checkpoint.reduction;
+        self.idle_since = checkpoint.idle_since;
+        self.bytes_in_flight = checkpoint.bytes_in_flight;
+        self.counts = checkpoint.counts;
     }
 }

@@ -21,7 +21,7 @@ pub(super) fn percent(value: u64, percent: u64) -> u64 {
 }
 
 /// Returns the bytes sent in `time` at `rate` bytes per second.
-pub(super) fn carried(rate: u64, time: Duration) -> u64 {
+pub(super) fn bytes_in(rate: u64, time: Duration) -> u64 {
     saturate(u128::from(rate).saturating_mul(time.as_nanos()) / SECOND)
 }
 
@@ -62,8 +62,8 @@ mod tests {
 
     #[test]
     fn no_product_of_rate_and_time_overflows() {
-        assert_eq!(carried(u64::MAX, Duration::MAX), u64::MAX);
-        assert_eq!(carried(12_500_000, Duration::from_millis(40)), 500_000);
+        assert_eq!(bytes_in(u64::MAX, Duration::MAX), u64::MAX);
+        assert_eq!(bytes_in(12_500_000, Duration::from_millis(40)), 500_000);
         assert_eq!(rate_of(u64::MAX, Duration::ZERO), u64::MAX);
         assert_eq!(rate_of(500_000, Duration::from_millis(40)), 12_500_000);
         assert_eq!(percent(u64::MAX, 277), u64::MAX);

@@ -1,6 +1,6 @@
 //! Derives the pacing rate, the send quantum and the window from the model (section 5.6).
 
-use super::arithmetic::{UNBOUNDED, carried, percent, rate_of};
+use super::arithmetic::{UNBOUNDED, bytes_in, percent, rate_of};
 use super::probe_rtt::PROBE_RTT_CWND_GAIN;
 use super::{Bbr, Rs, State};
 
@@ -68,7 +68,9 @@ impl Bbr {
     fn pacing_gain(&self) -> u64 {
         match self.state {
             State::Startup if !self.by_the_draft => STARTUP_PACING_GAIN,
-            State::ProbeBwCruise if self.cycle.makes_room() => State::ProbeBwDown.pacing_gain(),
+            State::ProbeBwCruise if self.cycle.is_draining_queue() => {
+                State::ProbeBwDown.pacing_gain()
+            }
             state => state.pacing_gain(),
         }
     }
@@ -96,7 +98,7 @@ impl Bbr {
     /// Sets the send quantum from the pacing rate (`SetSendQuantum`).
     fn set_send_quantum(&mut self) {
         let rate = self.pacing_rate.unwrap_or(0);
-        self.send_quantum = carried(rate, QUANTUM_TIME)
+        self.send_quantum = bytes_in(rate, QUANTUM_TIME)
             .min(QUANTUM_MAX)
             .max(QUANTUM_DATAGRAMS_MIN * self.mtu);
     }
@@ -188,7 +190,7 @@ impl Bbr {
     /// Returns `gain` percent of the BDP at bandwidth `bw` (`BDPMultiple`).
     pub(super) fn bdp_multiple(&self, bw: u64, gain: u64) -> u64 {
         match self.min_rtt.min_rtt() {
-            Some(min_rtt) => percent(carried(bw, min_rtt), gain),
+            Some(min_rtt) => percent(bytes_in(bw, min_rtt), gain),
             None => self.initial_cwnd,
         }
     }

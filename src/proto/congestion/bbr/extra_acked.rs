@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::arithmetic::carried;
+use super::arithmetic::bytes_in;
 use crate::time::Time;
 
 /// The length of the maximum filter in rounds, once the pipe has been full (`ExtraAckedFilterLen`).
@@ -33,7 +33,7 @@ impl ExtraAcked {
         let interval = self
             .interval_start
             .map_or(Duration::ZERO, |start| now - start);
-        let mut expected = carried(bw, interval);
+        let mut expected = bytes_in(bw, interval);
         if self.delivered <= expected {
             self.restart(now);
             expected = 0;

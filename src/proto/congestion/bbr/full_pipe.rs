@@ -25,7 +25,7 @@ pub(super) struct FullPipe {
     full_bw: u64,
     full_bw_count: u8,
     /// Whether the rate in the last round was below [`LEAST_GROWTH`].
-    stands_still: bool,
+    is_flat: bool,
 }
 
 impl FullPipe {
@@ -34,7 +34,7 @@ impl FullPipe {
         self.full_bw = full_bw;
         self.full_bw_count = 0;
         self.full_bw_now = false;
-        self.stands_still = false;
+        self.is_flat = false;
     }
 
     /// Records the delivery rate of a round that was not application-limited.
@@ -47,7 +47,7 @@ impl FullPipe {
             return;
         }
         self.full_bw_count += 1;
-        self.stands_still = rate < percent(self.full_bw, LEAST_GROWTH);
+        self.is_flat = rate < percent(self.full_bw, LEAST_GROWTH);
         if self.full_bw_count >= ROUNDS {
             self.fill();
         }
@@ -59,14 +59,14 @@ impl FullPipe {
     }
 
     /// Returns whether the last round failed to raise the rate by 25%.
-    pub(super) fn has_paused(&self) -> bool {
+    pub(super) fn has_stopped_growing(&self) -> bool {
         self.full_bw_count > 0
     }
 
     /// Returns whether the rate has been flat for long enough that a queue would prove the pipe
     /// full.
     pub(super) fn is_full_with_queue(&self) -> bool {
-        self.stands_still && self.full_bw_count >= ROUNDS_WITH_QUEUE
+        self.is_flat && self.full_bw_count >= ROUNDS_WITH_QUEUE
     }
 
     /// Declares the pipe full.

@@ -39,7 +39,7 @@ pub(super) struct LossRound {
     /// The loss in recent rounds, except those with a CE mark or an unexpected queue.
     recent: History,
     /// The loss in rounds where the flow's rate cannot have caused it.
-    innocent: History,
+    background: History,
 }
 
 /// Exponentially decayed totals of the bytes lost and of all bytes resolved.
@@ -51,7 +51,7 @@ struct History {
 
 /// The inputs for classifying a round's losses.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Judge {
+pub(super) struct LossContext {
     /// The loss rate that counts as noise, in thousandths.
     pub(super) noise: u64,
     /// The loss rate above which the flow is sending too much even without a queue, in thousandths.
@@ -71,7 +71,7 @@ pub(super) struct Judge {
 
 /// The classification of a round's losses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum LossClass {
     /// The loss is within the noise level, or there was none.
     Noise,
     /// The loss exceeds the noise level, but there was no queue that could have overflowed.
@@ -143,42 +143,44 @@ impl LossRound {
     }
 
     /// Classifies the losses of the round that is ending, and updates the history.
-    pub(super) fn judge(&mut self, judge: Judge) -> Verdict {
-        let has_queue = self.has_queue(judge.min_rtt) && !judge.cannot_overflow;
-        if self.marked || has_queue && !judge.is_draining {
-            self.innocent.fade();
-            return Verdict::Congestion;
+    pub(super) fn classify(&mut self, context: LossContext) -> LossClass {
+        let has_queue = self.has_queue(context.min_rtt) && !context.cannot_overflow;
+        if self.marked || has_queue && !context.is_draining {
+            self.background.decay();
+            return LossClass::Congestion;
         }
         self.recent.add(self.lost, self.acked);
-        let is_few = self.recent.is_few(judge.noise, judge.mtu);
-        let is_much = self.recent.per_mille() > judge.noise_max;
-        if !is_few && (has_queue || is_much) {
-            return Verdict::Congestion;
+        let is_within_noise = self.recent.is_within_noise(context.noise, context.mtu);
+        let is_excessive = self.recent.per_mille() > context.noise_max;
+        if !is_within_noise && (has_queue || is_excessive) {
+            return LossClass::Congestion;
         }
-        if is_few || judge.is_cut {
-            self.innocent.add(self.lost, self.acked);
+        if is_within_noise || context.is_cut {
+            self.background.add(self.lost, self.acked);
         }
-        if is_few {
-            Verdict::Noise
+        if is_within_noise {
+            LossClass::Noise
         } else {
-            Verdict::Unexplained
+            LossClass::Unexplained
         }
     }
 
     /// Returns the loss rate of the rounds in which the flow's rate cannot have caused it, in
     /// thousandths.
-    pub(super) fn innocent_per_mille(&self) -> u64 {
-        self.innocent.per_mille()
+    pub(super) fn background_per_mille(&self) -> u64 {
+        self.background.per_mille()
     }
 
     /// Returns whether the losses since the packet of `rs` was sent could be random: the round had
     /// no queue or CE mark, and the loss is consistent with `noise_max`.
-    pub(super) fn is_innocent(&self, rs: &Rs, judge: &Judge) -> bool {
+    pub(super) fn could_be_random(&self, rs: &Rs, context: &LossContext) -> bool {
         let seen = History {
             lost: rs.lost,
             all: rs.tx_in_flight,
         };
-        !self.marked && !self.has_queue(judge.min_rtt) && seen.is_few(judge.noise_max, judge.mtu)
+        !self.marked
+            && !self.has_queue(context.min_rtt)
+            && seen.is_within_noise(context.noise_max, context.mtu)
     }
 
     /// Returns whether even the lowest RTT of the round shows a queue. Without samples, a queue is
@@ -201,14 +203,14 @@ impl History {
 
     /// Returns whether the loss is at most three standard deviations above what random loss at
     /// `noise` thousandths would cause.
-    fn is_few(&self, noise: u64, mtu: u64) -> bool {
+    fn is_within_noise(&self, noise: u64, mtu: u64) -> bool {
         let expected = u128::from(self.all) * u128::from(noise) / 1_000;
         let excess = u128::from(self.lost).saturating_sub(expected);
         excess.saturating_mul(excess) <= 9 * expected * u128::from(mtu)
     }
 
     /// Decays the lost bytes but not the total, which lowers the loss rate.
-    fn fade(&mut self) {
+    fn decay(&mut self) {
         let (kept, of) = MEMORY;
         self.lost = self.lost / of * kept;
     }

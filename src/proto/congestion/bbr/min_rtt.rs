@@ -16,8 +16,8 @@ const PROBE_RTT_ROUNDS: u32 = 20;
 /// valid during the next ProbeRTT.
 const MIN_RTT_FILTER_LEN: u32 = 2;
 
-/// An RTT within `min_rtt / SAME_SHARE` of the minimum shows an empty queue.
-const SAME_SHARE: u32 = 32;
+/// An RTT within `min_rtt / EMPTY_QUEUE_DIVISOR` of the minimum shows an empty queue.
+const EMPTY_QUEUE_DIVISOR: u32 = 32;
 
 /// An RTT sample and its timestamp.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -61,8 +61,8 @@ impl MinRtt {
         }
         let Some(recent) = self.recent else { return };
         let memory = interval.saturating_mul(MIN_RTT_FILTER_LEN);
-        let gives_way = |min: Stamped| recent.rtt < min.rtt || is_old(min, memory);
-        if self.min.is_none_or(gives_way) {
+        let is_superseded = |min: Stamped| recent.rtt < min.rtt || is_old(min, memory);
+        if self.min.is_none_or(is_superseded) {
             self.min = Some(recent);
         }
     }
@@ -71,7 +71,9 @@ impl MinRtt {
     /// draft enters ProbeRTT regardless. The minimum is never raised here, because it would creep
     /// upward with a slowly growing queue.
     pub(super) fn confirm(&mut self, now: Time, rtt: Duration) {
-        let (interval, is_empty) = (self.interval(), |min| rtt <= min + min / SAME_SHARE);
+        let (interval, is_empty) = (self.interval(), |min| {
+            rtt <= min + min / EMPTY_QUEUE_DIVISOR
+        });
         let is_due = (self.recent).is_some_and(|recent| now > recent.at + interval);
         if let Some(least) = self.min_rtt().filter(|&min| is_due && is_empty(min)) {
             let confirmed = Some(Stamped {
@@ -146,7 +148,11 @@ mod tests {
             filter.confirm(now, rtt);
             filter.update(now, Some(rtt));
             assert_eq!(filter.probe_rtt_expired(), is_expired, "{millis}");
-            assert_eq!(filter.min_rtt(), ms(64), "it does not creep");
+            assert_eq!(
+                filter.min_rtt(),
+                ms(64),
+                "the minimum does not creep upward"
+            );
         }
     }
 

@@ -25,9 +25,9 @@ const PROBE_WAIT_RANDOM_NANOS: u64 = 1_000_000_000;
 /// At 25, the flow takes 60% to 67% of a link shared with the kernel's CUBIC.
 const PROBE_HEADROOM: u64 = 40;
 
-/// An RTT shows a queue if it exceeds the minimum by more than both `min_rtt / QUEUE_SHARE` and
+/// An RTT shows a queue if it exceeds the minimum by more than both `min_rtt / QUEUE_DIVISOR` and
 /// `QUEUE_MIN`.
-const QUEUE_SHARE: u32 = 8;
+const QUEUE_DIVISOR: u32 = 8;
 const QUEUE_MIN: Duration = Duration::from_millis(1);
 
 /// Which part of a probe the current ACKs reflect. They lag the sender's state by one round trip.
@@ -61,7 +61,7 @@ pub(super) struct Cycle {
     /// too much.
     prev_probe_precautionary: bool,
     /// Whether Cruise is draining a queue that built up while it held the rate.
-    makes_room: bool,
+    is_draining_queue: bool,
     /// Whether ProbeRTT interrupted the last cycle.
     was_interrupted: bool,
 }
@@ -77,14 +77,14 @@ impl Cycle {
             is_bw_probe_sample: false,
             prev_probe_too_high: false,
             prev_probe_precautionary: false,
-            makes_room: false,
+            is_draining_queue: false,
             was_interrupted: false,
         }
     }
 
     /// Returns whether Cruise is pacing as slowly as Down to drain a queue.
-    pub(super) fn makes_room(&self) -> bool {
-        self.makes_room
+    pub(super) fn is_draining_queue(&self) -> bool {
+        self.is_draining_queue
     }
 
     /// Counts a round trip.
@@ -126,7 +126,7 @@ impl Bbr {
 
     /// Enters Cruise (`StartProbeBW_CRUISE`).
     pub(super) fn start_probe_bw_cruise(&mut self) {
-        self.cycle.makes_room = false;
+        self.cycle.is_draining_queue = false;
         self.state = State::ProbeBwCruise;
     }
 
@@ -138,9 +138,9 @@ impl Bbr {
     /// further.
     fn keep_queue_short(&mut self, rs: &Rs) {
         let is_cut = self.short_term.bw_shortterm < self.max_bw.max_bw();
-        self.cycle.makes_room = !self.by_the_draft
+        self.cycle.is_draining_queue = !self.by_the_draft
             && !is_cut
-            && if self.cycle.makes_room {
+            && if self.cycle.is_draining_queue {
                 !self.is_time_to_cruise(rs)
             } else {
                 self.rounds.round_start && self.has_queue(rs)
@@ -394,5 +394,5 @@ impl Bbr {
 
 /// Returns whether `rtt` is far enough above `min_rtt` to show a queue.
 pub(super) fn is_queued(rtt: Duration, min_rtt: Duration) -> bool {
-    rtt.saturating_sub(min_rtt) > (min_rtt / QUEUE_SHARE).max(QUEUE_MIN)
+    rtt.saturating_sub(min_rtt) > (min_rtt / QUEUE_DIVISOR).max(QUEUE_MIN)
 }

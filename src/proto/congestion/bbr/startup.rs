@@ -50,7 +50,7 @@ impl Bbr {
     fn is_startup_queueing_only(&self, rs: &Rs) -> bool {
         !self.by_the_draft
             && !rs.app_limited
-            && self.full_pipe.has_paused()
+            && self.full_pipe.has_stopped_growing()
             && !self.full_pipe.is_growth(self.max_bw.max_bw())
             && self.has_queue(rs)
     }
@@ -61,7 +61,7 @@ impl Bbr {
         let is_high = self.losses.loss_round_start
             && self.losses.ranges() >= STARTUP_FULL_LOSS_CNT
             && self.is_inflight_too_high(rs.lost, rs.tx_in_flight);
-        if !is_high || self.is_startup_loss_innocent(rs) {
+        if !is_high || self.is_startup_loss_random(rs) {
             return;
         }
         self.interrupt(Interrupted::Startup);
@@ -74,8 +74,8 @@ impl Bbr {
     /// Startup sends nearly twice the delivery rate. If that is too much, either a queue grows or
     /// far more is lost. The draft ends Startup on random loss too, which at 5% loss happens at a
     /// third or a tenth of the path's bandwidth.
-    fn is_startup_loss_innocent(&self, rs: &Rs) -> bool {
-        !self.by_the_draft && self.losses.is_innocent(rs, &self.judge(false))
+    fn is_startup_loss_random(&self, rs: &Rs) -> bool {
+        !self.by_the_draft && self.losses.could_be_random(rs, &self.loss_context(false))
     }
 
     /// Moves from Drain to ProbeBW once the queue is gone or Drain has taken too long

@@ -1,15 +1,15 @@
 mod draft;
 mod head_start;
 mod limits;
-mod peers;
-mod pipe;
+mod regressions;
+mod simulator;
 
 use std::time::Duration;
 
 use super::arithmetic::UNBOUNDED;
 use super::*;
 use crate::wire::PacketNumber;
-use pipe::{App, Flow, Path};
+use simulator::{App, Flow, Path};
 
 const MTU: u64 = 1_200;
 const MBIT: u64 = 125_000;
@@ -20,7 +20,7 @@ fn secs(seconds: u64) -> Duration {
 }
 
 /// Returns a path of 100 Mbit/s and 40 ms. Its buffer of five BDPs causes no loss.
-fn usual() -> Path {
+fn default_path() -> Path {
     Path::new(100 * MBIT, 40 * MS, 2_500_000)
 }
 
@@ -43,7 +43,7 @@ fn draft_flow_in(state: State, path: Path) -> Flow {
 
 /// Returns the rate of `bytes` over `time` as a percentage of the path's bandwidth.
 fn share(flow: &Flow, bytes: u64, time: Duration) -> u64 {
-    bytes * 100 / arithmetic::carried(flow.path.rate, time)
+    bytes * 100 / arithmetic::bytes_in(flow.path.rate, time)
 }
 
 /// Returns the loss event for packet `number`, sent with `tx_in_flight` bytes in flight, of which

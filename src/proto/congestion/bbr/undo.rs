@@ -36,16 +36,16 @@ impl Bbr {
     }
 
     /// Keeps the saved state for undo, because the current losses start a recovery period.
-    pub(super) fn begin_episode(&mut self) {
+    pub(super) fn begin_recovery_period(&mut self) {
         self.save_state_upon_loss();
         self.undo = self.before_event.unwrap_or_default();
     }
 
     /// Records that loss has ended Startup or Up, so that undo can resume it.
-    pub(super) fn interrupt(&mut self, search: Interrupted) {
-        self.undo.interrupted = Some(search);
+    pub(super) fn interrupt(&mut self, probing: Interrupted) {
+        self.undo.interrupted = Some(probing);
         if let Some(undo) = &mut self.before_event {
-            undo.interrupted = Some(search);
+            undo.interrupted = Some(probing);
         }
     }
 

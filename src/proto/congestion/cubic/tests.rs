@@ -42,7 +42,7 @@ impl Flow {
     /// Returns a flow in congestion avoidance, after a loss at a window of `datagrams`.
     fn after_loss_at(datagrams: u64, rtt: Duration) -> Self {
         let mut flow = Flow::new(rtt);
-        flow.cubic.target.cwnd = Fine::new(datagrams * DATAGRAM);
+        flow.cubic.current.cwnd = FixedBytes::new(datagrams * DATAGRAM);
         flow.cubic.on_congestion(&congested(Cause::Loss));
         flow
     }
@@ -117,7 +117,7 @@ fn error_after_loss(w_max: u64, rtt: Duration, step: u64) -> f64 {
     flow.step = step;
     let k = (0.3 * w_max as f64 / 0.4).cbrt();
     flow.round();
-    let began = flow.cubic.target.stage.as_ref().unwrap().began;
+    let began = flow.cubic.current.stage.as_ref().unwrap().began;
     let mut worst: f64 = 0.0;
     loop {
         let t = (flow.now - began).as_secs_f64();
@@ -179,15 +179,15 @@ fn curve_is_independent_of_bytes_per_ack() {
 #[test]
 fn fast_convergence_lowers_w_max_but_not_cwnd() {
     let mut cubic = Flow::after_loss_at(1_000, RTT).cubic;
-    assert_eq!((cubic.cwnd(), cubic.target.w_max), (840_000, 1_200_000));
+    assert_eq!((cubic.cwnd(), cubic.current.w_max), (840_000, 1_200_000));
     cubic.on_congestion(&congested(Cause::Loss));
     assert_eq!(cubic.cwnd(), 588_000);
     assert_eq!(
-        cubic.target.w_max,
+        cubic.current.w_max,
         840_000 * 85 / 100,
-        "what is remembered is less"
+        "fast convergence lowers W_max"
     );
-    assert_eq!(cubic.target.prior, 840_000);
+    assert_eq!(cubic.current.prior, 840_000);
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn no_fast_convergence_after_regaining_w_max() {
     }
     let reached = flow.cwnd();
     flow.cubic.on_congestion(&congested(Cause::Loss));
-    assert_eq!(flow.cubic.target.w_max, reached);
+    assert_eq!(flow.cubic.current.w_max, reached);
 }
 
 /// The minimum window also applies after ordinary losses (msquic #1066).
@@ -311,7 +311,7 @@ fn short_idle_periods_do_not_stall_growth() {
             ..Sent::default()
         });
         flow.round();
-        if let Some(stage) = &flow.cubic.target.stage {
+        if let Some(stage) = &flow.cubic.current.stage {
             assert!(stage.began <= flow.now && stage.counted <= flow.now);
         }
         assert!(flow.cwnd() >= before);
@@ -353,11 +353,11 @@ fn undo_restores_state_before_loss() {
     assert!(flow.cwnd() < before.cwnd());
     flow.cubic.on_undo(flow.now);
     assert_eq!(
-        format!("{:?}", flow.cubic.target),
-        format!("{:?}", before.cubic.target)
+        format!("{:?}", flow.cubic.current),
+        format!("{:?}", before.cubic.current)
     );
     // A second undo has no effect.
-    flow.cubic.target.cwnd = Fine::new(12_000);
+    flow.cubic.current.cwnd = FixedBytes::new(12_000);
     flow.cubic.on_undo(flow.now);
     assert_eq!(flow.cwnd(), 12_000);
 }
@@ -408,10 +408,10 @@ fn persistent_congestion_restarts_slow_start_and_curve() {
         assert!(flow.cwnd() <= 2 * before);
     }
     flow.round();
-    let stage = flow.cubic.target.stage.as_ref().unwrap();
+    let stage = flow.cubic.current.stage.as_ref().unwrap();
     assert!(
         stage.curve.at(Duration::ZERO) >= 84_000,
-        "its middle is its beginning"
+        "the curve starts at its plateau"
     );
 }
 
@@ -541,7 +541,7 @@ fn hystart_exits_at_flight_where_rtt_rose() {
     flow.round();
     assert_eq!(flow.cubic.state(), "congestion avoidance");
     assert_eq!(flow.cubic.ssthresh(), full);
-    assert_eq!(flow.cubic.target.w_max, full);
+    assert_eq!(flow.cubic.current.w_max, full);
     assert!(flow.cwnd() < full + full / 8, "{} of {full}", flow.cwnd());
 }
 

@@ -107,7 +107,7 @@ fn idle_restart_returns_to_initial_window() {
     assert_eq!((reno.cwnd(), reno.ssthresh()), (16_000, 120_000));
     let mut small = avoiding(8);
     small.on_restart_from_idle(Time::ZERO, 0);
-    assert_eq!(small.cwnd(), 9_600, "a pause never widens the window");
+    assert_eq!(small.cwnd(), 9_600, "a restart never grows the window");
 }
 
 #[test]
@@ -169,7 +169,10 @@ fn undo_reverts_loss_but_not_ce_reduction() {
     reno.on_congestion(&congested(Cause::Persistent));
     assert_eq!(reno.cwnd(), 2_400);
     reno.on_undo(Time::ZERO);
-    assert_eq!(format!("{:?}", reno.target), format!("{:?}", before.target));
+    assert_eq!(
+        format!("{:?}", reno.current),
+        format!("{:?}", before.current)
+    );
     reno.on_congestion(&congested(Cause::Loss));
     reno.on_congestion(&congested(Cause::Mark));
     let marked = reno.cwnd();

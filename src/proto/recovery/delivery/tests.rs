@@ -60,11 +60,7 @@ fn first_ack_gives_a_rate_sample() {
     let sample = flow.ack(at(120), 0..=9);
     assert_eq!((sample.prior_delivered, sample.delivered), (0, 10_000));
     assert_eq!(sample.interval, ms(20));
-    assert_eq!(
-        sample.rate,
-        Some(500_000),
-        "nothing delivered before is no missing sample"
-    );
+    assert_eq!(sample.rate, Some(500_000), "the first ACK gives a sample");
 }
 
 #[test]
@@ -135,7 +131,7 @@ fn small_bursts_are_app_limited() {
     assert_eq!(
         flow.delivery.latest_rate(),
         None,
-        "that is no rate of the path"
+        "application-limited rates are not reported"
     );
 }
 
@@ -154,7 +150,7 @@ fn waiting_for_pacer_is_not_app_limited() {
         flow.send(now, 1);
         flow.drained(now, Limit::Pacing);
     }
-    assert!(limited[0], "the connection began unused");
+    assert!(limited[0], "a new connection starts application-limited");
     assert!(limited[5..].iter().all(|&limited| !limited));
     assert_eq!(flow.delivery.latest_rate(), Some(200_000));
 }
@@ -210,7 +206,10 @@ fn app_limited_ends_when_later_packet_is_acked() {
     flow.drained(at(10), Limit::Cwnd);
     flow.ack(at(20), 0..=3);
     flow.send(at(20), 1);
-    assert!(flow.sent[8].app_limited, "the gap is still on the path");
+    assert!(
+        flow.sent[8].app_limited,
+        "no packet sent after the gap is acknowledged yet"
+    );
     flow.ack(at(30), 4..=4);
     flow.send(at(30), 1);
     assert!(!flow.sent[9].app_limited);

@@ -170,7 +170,7 @@ fn remarking_to_ect1_fails_validation() {
 
 #[test]
 fn decreasing_or_excessive_counts_fail_validation() {
-    for lie in [
+    for invalid in [
         counts(4, 0, 1),
         counts(5, 0, 0),
         counts(u32::MAX, 0, 1),
@@ -181,10 +181,10 @@ fn decreasing_or_excessive_counts_fail_validation() {
         let mut pair = Pair::new();
         pair.pass(6, 1);
         pair.send();
-        pair.counts = lie;
-        assert_eq!(pair.ack(1, true), 0, "{lie:?}");
-        assert_eq!(pair.ecn.state(), EcnState::Failed, "{lie:?}");
-        assert_eq!(pair.ecn.ce(), 1, "{lie:?}");
+        pair.counts = invalid;
+        assert_eq!(pair.ack(1, true), 0, "{invalid:?}");
+        assert_eq!(pair.ecn.state(), EcnState::Failed, "{invalid:?}");
+        assert_eq!(pair.ecn.ce(), 1, "{invalid:?}");
     }
 }
 
@@ -329,7 +329,7 @@ fn ecn_counts_wrap_around() {
 fn persistent_ce_at_minimum_window_disables_ecn() {
     let mut pair = Pair::new();
     pair.pass(10, 1);
-    for _ in 0..HOPELESS_PACKETS - 1 {
+    for _ in 0..CE_AT_MIN_WINDOW_MAX - 1 {
         assert_eq!(pair.pass(1, 1), 1);
         pair.ecn.on_window(true);
         assert_eq!(pair.ecn.state(), EcnState::Capable);

@@ -242,7 +242,11 @@ fn unpaced_burst_is_256_kib_or_half_window() {
         pacer.renew_burst(cwnd);
         assert_eq!(pacer.burst_room(), burst);
         pacer.set_rate(Time::ZERO, 1_000_000);
-        assert_eq!(pacer.burst_room(), u64::MAX, "a rate spreads by itself");
+        assert_eq!(
+            pacer.burst_room(),
+            u64::MAX,
+            "pacing replaces the burst limit"
+        );
     }
 }
 
@@ -423,7 +427,7 @@ proptest! {
                 Op::Send(size, last) => match pacer.ready_at(now, size, ALL) {
                     Some(at) => {
                         prop_assert!(at > now);
-                        prop_assert_eq!(pacer.ready_at(at, size, ALL), None, "the time named is right");
+                        prop_assert_eq!(pacer.ready_at(at, size, ALL), None, "the packet is allowed at the deadline");
                         wake = at;
                     }
                     None => {

@@ -140,7 +140,7 @@ fn late_ack_of_lost_packet_is_reported_once() {
     sent.acknowledge(number(0)..=number(0), |_, resolved| late.push(resolved));
     assert_eq!(late.len(), 1);
     assert!(late[0].was_lost);
-    assert_eq!(late[0].sent, sent_at(0), "what was known then is kept");
+    assert_eq!(late[0].sent, sent_at(0), "the delivery state is kept");
     assert_eq!(late[0].contents, packet(0).contents);
     assert_eq!(acknowledge(&mut sent, 0..=0), [0; 0]);
     assert_eq!(sent.in_flight(), 2);
@@ -330,7 +330,7 @@ fn apply(op: &Op, now: Time, sent: &mut SentPackets, model: &mut Model) {
             sent.quiet();
             let oldest = model.tracked.keys().next().copied().unwrap_or(model.next);
             let span = usize::try_from(model.next - oldest).unwrap();
-            if model.in_flight().next().is_none() && span > REMEMBERED_WHEN_QUIET {
+            if model.in_flight().next().is_none() && span > IDLE_SLOTS_MAX {
                 model.tracked.clear();
             }
         }

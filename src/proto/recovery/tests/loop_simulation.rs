@@ -153,14 +153,16 @@ fn mean_window_follows_the_mathis_formula() {
             // A small window is visibly affected by the round trip spent in recovery, and by
             // rounding when an odd number of datagrams is halved.
             let small = period == 100;
-            let law = saw_tooth(f64::from(period), small);
+            let expected = saw_tooth(f64::from(period), small);
             let percent_max = if small { 12.0 } else { 10.0 };
             let window = mean_window(period, rtt);
-            let percent = (window / law - 1.0) * 100.0;
-            println!("1 in {period}, {rtt:?}: {window:.1} packets, law {law:.1}, {percent:+.1} %");
+            let percent = (window / expected - 1.0) * 100.0;
+            println!(
+                "1 in {period}, {rtt:?}: {window:.1} packets, model {expected:.1}, {percent:+.1} %"
+            );
             assert!(
                 percent.abs() < percent_max,
-                "{window:.1} instead of {law:.1} for 1 in {period}, {rtt:?}"
+                "{window:.1} instead of {expected:.1} for 1 in {period}, {rtt:?}"
             );
         }
     }

@@ -39,14 +39,14 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-struct Twin {
+struct Model {
     script: Script,
     now: Time,
     /// Each packet's state and size, and whether it was sent on the current path.
     packets: BTreeMap<u64, (State, u16, bool)>,
 }
 
-impl Twin {
+impl Model {
     fn apply(&mut self, op: &Op) {
         match op {
             Op::Pass(nanos) => self.now += Duration::from_nanos(*nanos),
@@ -58,9 +58,9 @@ impl Twin {
                     self.script.timeout(self.now);
                     assert!(
                         self.script.deadline().is_none_or(|(at, _)| at > self.now),
-                        "a deadline that was served is over"
+                        "handling a deadline must move it forward"
                     );
-                    self.settle();
+                    self.apply_outcome();
                 }
             }
             Op::Rebound => {
@@ -68,7 +68,7 @@ impl Twin {
                 self.script
                     .recovery
                     .on_rebound(self.now, &mut self.script.out);
-                self.settle();
+                self.apply_outcome();
                 self.packets
                     .values_mut()
                     .for_each(|packet| packet.2 = false);
@@ -116,11 +116,11 @@ impl Twin {
             })
             .collect();
         self.script.ack_after(self.now, &ranges, delay);
-        self.settle();
+        self.apply_outcome();
     }
 
     /// Applies the last outcome to the reference model.
-    fn settle(&mut self) {
+    fn apply_outcome(&mut self) {
         for n in self.script.acked() {
             let packet = self.packets.get_mut(&n).unwrap();
             assert_ne!(packet.0, State::Acked, "{n} is acknowledged once");
@@ -166,9 +166,9 @@ proptest! {
 
     #[test]
     fn arbitrary_acks_conserve_packets_and_bytes(ops in prop::collection::vec(op(), 1..80)) {
-        let mut twin = Twin { script: Script::with_rtt(30), now: Time::ZERO, packets: BTreeMap::new() };
+        let mut model = Model { script: Script::with_rtt(30), now: Time::ZERO, packets: BTreeMap::new() };
         for op in &ops {
-            twin.apply(op);
+            model.apply(op);
         }
     }
 }

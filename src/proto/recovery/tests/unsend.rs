@@ -149,28 +149,28 @@ proptest! {
         after in prop::collection::vec(op(), 0..10),
     ) {
         let congestion = [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr, Congestion::Auto];
-        let mut twins = [Side::new(&congestion[algorithm]), Side::new(&congestion[algorithm])];
-        for twin in &mut twins {
-            before.iter().for_each(|op| twin.apply(op));
-            twin.recovery.begin_batch(twin.now);
-            twin.recovery.rest();
+        let mut sides = [Side::new(&congestion[algorithm]), Side::new(&congestion[algorithm])];
+        for side in &mut sides {
+            before.iter().for_each(|op| side.apply(op));
+            side.recovery.begin_batch(side.now);
+            side.recovery.rest();
         }
-        let [never, back] = &mut twins;
+        let [never, back] = &mut sides;
         never.send(kept, size, marked, last);
         let from = never.recovery.next_number();
-        let told_pause = |side: &Side| side.recovery.untold.as_ref().and_then(|untold| untold.pause());
-        let pause = told_pause(never);
+        let reported_idle_of = |side: &Side| side.recovery.pending.as_ref().and_then(|pending| pending.reported_idle());
+        let reported_idle = reported_idle_of(never);
         back.send(kept + taken, size, marked, last);
         let mut out = Outcome::default();
         back.recovery.unsend(from, &mut out);
         let returned: Vec<u64> = (from.get()..from.get() + taken).rev().collect();
-        prop_assert_eq!(packets(&out.lost), returned, "what they carried comes back");
+        prop_assert_eq!(packets(&out.lost), returned, "the contents are returned as lost");
         // A restart from idle is the only controller event that is not rolled back.
-        if told_pause(back) == pause {
+        if reported_idle_of(back) == reported_idle {
             prop_assert_eq!(never.state(), back.state());
             for op in &after {
-                for twin in [&mut *never, &mut *back] {
-                    twin.apply(op);
+                for side in [&mut *never, &mut *back] {
+                    side.apply(op);
                 }
                 prop_assert_eq!(never.state(), back.state());
             }
@@ -200,7 +200,10 @@ fn unsent_packet_restarts_from_idle_only_once() {
         side.send(1, MTU, false, true);
         side.recovery.unsend(next, &mut Outcome::default());
         windows.push(side.recovery.snapshot().cwnd);
-        assert!(side.recovery.idle_since.is_some(), "it still pauses");
+        assert!(
+            side.recovery.idle_since.is_some(),
+            "the connection is still idle"
+        );
     }
     assert!(
         windows.iter().all(|cwnd| *cwnd == windows[0]),

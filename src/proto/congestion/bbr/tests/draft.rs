@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn a01_startup_exits_on_bandwidth_plateau() {
-    let mut flow = Flow::new(usual());
+    let mut flow = Flow::new(default_path());
     flow.run_until(State::Drain, secs(2));
     assert!(flow.bbr.full_pipe.full_bw_now && flow.bbr.full_pipe.full_bw_reached);
     let max_bw = flow.bbr.max_bw.max_bw();
@@ -18,7 +18,7 @@ fn a01_startup_exits_on_bandwidth_plateau() {
 
 #[test]
 fn a02_startup_exits_on_loss_when_app_limited() {
-    let mut flow = Flow::new(usual());
+    let mut flow = Flow::new(default_path());
     flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
     flow.app = App::Rate(30 * MBIT);
     flow.run(secs(1));
@@ -33,7 +33,7 @@ fn a02_startup_exits_on_loss_when_app_limited() {
 
 #[test]
 fn a03_drain_exits_when_flight_reaches_bdp() {
-    let mut flow = Flow::new(usual());
+    let mut flow = Flow::new(default_path());
     flow.run_until(State::Drain, secs(2));
     assert_eq!(State::Drain.pacing_gain(), 50);
     let target = flow.bbr.inflight_at(flow.bbr.bw);
@@ -45,7 +45,7 @@ fn a03_drain_exits_when_flight_reaches_bdp() {
 
 #[test]
 fn a04_drain_exits_after_three_rounds() {
-    let mut flow = Flow::new(usual());
+    let mut flow = Flow::new(default_path());
     flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
     flow.run_until(State::Drain, secs(2));
     let began = flow.bbr.drain_start_round;
@@ -58,7 +58,7 @@ fn a04_drain_exits_after_three_rounds() {
 
 #[test]
 fn a05_probe_up_exits_on_bandwidth_plateau() {
-    let mut flow = draft_flow_in(State::ProbeBwUp, usual());
+    let mut flow = draft_flow_in(State::ProbeBwUp, default_path());
     let began = flow.bbr.rounds.round_count;
     flow.run_while(flow.now + secs(2), |flow| {
         flow.bbr.state == State::ProbeBwUp
@@ -71,7 +71,7 @@ fn a05_probe_up_exits_on_bandwidth_plateau() {
 
 #[test]
 fn a06_probe_up_exits_on_loss_when_app_limited() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     flow.app = App::Rate(50 * MBIT);
     flow.run(80 * MS);
     assert_eq!(flow.bbr.state, State::ProbeBwUp);
@@ -87,11 +87,11 @@ fn a06_probe_up_exits_on_loss_when_app_limited() {
 
 #[test]
 fn a07_app_limited_flow_keeps_probing_without_loss() {
-    let mut starting = Flow::new(usual());
+    let mut starting = Flow::new(default_path());
     starting.app = App::Rate(20 * MBIT);
     starting.run(secs(4));
     assert_eq!(starting.bbr.state, State::Startup);
-    let mut probing = flow_in(State::ProbeBwUp, usual());
+    let mut probing = flow_in(State::ProbeBwUp, default_path());
     probing.app = App::Rate(20 * MBIT);
     probing.run(secs(2));
     assert_eq!(probing.bbr.state, State::ProbeBwUp);
@@ -99,7 +99,7 @@ fn a07_app_limited_flow_keeps_probing_without_loss() {
 
 #[test]
 fn a08_probe_down_exits_when_queue_is_drained() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     flow.run_until(State::ProbeBwDown, secs(1));
     assert_eq!(State::ProbeBwDown.pacing_gain(), 90);
     assert!(flow.queue_bytes() > 100_000);
@@ -110,7 +110,7 @@ fn a08_probe_down_exits_when_queue_is_drained() {
 
 #[test]
 fn a09_probe_down_times_out_into_refill() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     flow.run_until(State::ProbeBwDown, secs(1));
     let began = flow.now;
     flow.bbr.min_rtt.schedule(flow.now);
@@ -124,7 +124,7 @@ fn a09_probe_down_times_out_into_refill() {
 
 #[test]
 fn a10_probe_rtt_halves_flight_for_200_ms() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     // Other flows keep a standing queue, so the RTT never returns to its minimum.
     flow.path.rtt = 45 * MS;
     flow.run_until(State::ProbeRtt, secs(6));
@@ -142,7 +142,7 @@ fn a10_probe_rtt_halves_flight_for_200_ms() {
 
 #[test]
 fn a11_restart_from_idle_skips_probe_rtt() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.app = App::Rate(MBIT);
     flow.run(200 * MS);
     flow.app = App::Silent;
@@ -161,7 +161,7 @@ fn a11_restart_from_idle_skips_probe_rtt() {
 fn a12_startup_finds_bandwidth_despite_ack_aggregation() {
     let mut flow = Flow::new(Path {
         aggregation: 20 * MS,
-        ..usual()
+        ..default_path()
     });
     flow.run_until(State::Drain, secs(3));
     let max_bw = flow.bbr.max_bw.max_bw();
@@ -171,7 +171,7 @@ fn a12_startup_finds_bandwidth_despite_ack_aggregation() {
 
 #[test]
 fn a13_cruise_fills_link_despite_ack_aggregation() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.path.aggregation = 50 * MS;
     flow.run(secs(3));
     let round = flow.bbr.rounds.round_count;
@@ -257,7 +257,7 @@ fn a17_policer_causes_little_sustained_loss() {
 
 #[test]
 fn a18_undo_restores_long_term_bound_and_probing() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     flow.run(20 * MS);
     let cwnd = flow.bbr.cwnd();
     for number in 0..40 {
@@ -276,7 +276,7 @@ fn a18_undo_restores_long_term_bound_and_probing() {
 
 #[test]
 fn a18_undo_restores_short_term_bounds() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(200 * MS);
     flow.path.loss_ppm = 200_000;
     flow.run_while(flow.now + secs(1), |flow| {
@@ -290,7 +290,7 @@ fn a18_undo_restores_short_term_bounds() {
 
 #[test]
 fn a19_undo_restores_window_after_spurious_timeout() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(200 * MS);
     let cwnd = flow.bbr.cwnd();
     let packet = lost_packet(&flow, 0, flow.inflight, MTU);
@@ -304,7 +304,7 @@ fn a19_undo_restores_window_after_spurious_timeout() {
 
 #[test]
 fn a20_probe_rtt_during_startup_returns_to_startup() {
-    let mut flow = Flow::new(usual());
+    let mut flow = Flow::new(default_path());
     flow.app = App::Rate(10 * MBIT);
     flow.run(secs(1));
     flow.path.rtt = 45 * MS;
@@ -317,7 +317,7 @@ fn a20_probe_rtt_during_startup_returns_to_startup() {
 
 #[test]
 fn a21_lossy_probe_lowers_long_term_bound() {
-    let mut flow = draft_flow_in(State::ProbeBwUp, usual());
+    let mut flow = draft_flow_in(State::ProbeBwUp, default_path());
     flow.bbr.long_term.inflight_longterm = 3 * flow.path.bdp();
     flow.path.queue = flow.path.bdp() / 4;
     flow.run_while(flow.now + secs(2), |flow| {
@@ -331,7 +331,7 @@ fn a21_lossy_probe_lowers_long_term_bound() {
 
 #[test]
 fn a22_app_limited_refill_keeps_bandwidth_estimate() {
-    let mut flow = flow_in(State::ProbeBwRefill, usual());
+    let mut flow = flow_in(State::ProbeBwRefill, default_path());
     let max_bw = flow.bbr.max_bw.max_bw();
     flow.app = App::Rate(5 * MBIT);
     flow.run_until(State::ProbeBwUp, secs(1));
@@ -343,7 +343,7 @@ fn a22_app_limited_refill_keeps_bandwidth_estimate() {
 
 #[test]
 fn successful_precautionary_probe_starts_another_probe() {
-    let mut flow = draft_flow_in(State::ProbeBwUp, usual());
+    let mut flow = draft_flow_in(State::ProbeBwUp, default_path());
     flow.path.queue = flow.path.bdp() / 4;
     flow.run_until(State::ProbeBwDown, secs(1));
     assert!(flow.bbr.cycle.prev_probe_too_high());

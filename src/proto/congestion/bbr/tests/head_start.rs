@@ -39,8 +39,8 @@ fn early_queue_or_loss_stops_window_tripling() {
 
 #[test]
 fn delayed_ack_of_small_flight_preserves_window_tripling() {
-    let greeting = |it: &mut AckSample| (it.cwnd_limited, it.rtt) = (false, Some(48 * MS));
-    assert_eq!(windows(default(), greeting)[..2], [32_000, 96_000]);
+    let small_flight = |it: &mut AckSample| (it.cwnd_limited, it.rtt) = (false, Some(48 * MS));
+    assert_eq!(windows(default(), small_flight)[..2], [32_000, 96_000]);
 }
 
 #[test]

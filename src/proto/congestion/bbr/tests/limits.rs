@@ -29,7 +29,7 @@ fn tolerating(per_mille: u16) -> Setup {
 #[test]
 fn ten_terabytes_do_not_overflow() {
     let start = 10_000_000_000_000;
-    let mut flow = Flow::new(usual());
+    let mut flow = Flow::new(default_path());
     flow.delivered = start;
     flow.lost = start / 100;
     flow.run_until(State::ProbeBwCruise, secs(60));
@@ -40,7 +40,7 @@ fn ten_terabytes_do_not_overflow() {
 #[test]
 fn one_percent_random_loss_costs_little_goodput() {
     for path in [
-        usual(),
+        default_path(),
         Path::new(20 * MBIT, 200 * MS, 2_500_000),
         Path::new(10 * MBIT, 10 * MS, 62_500),
         Path::new(2 * MBIT, 100 * MS, 125_000),
@@ -55,7 +55,7 @@ fn one_percent_random_loss_costs_little_goodput() {
 #[test]
 fn loss_without_queue_cuts_rate_only_once() {
     for per_mille in [20, 50] {
-        let got = goodput(losing(usual(), per_mille), Setup::new(1_200));
+        let got = goodput(losing(default_path(), per_mille), Setup::new(1_200));
         assert!(got >= 60, "{got} of 100 at {per_mille} per mille");
     }
 }
@@ -63,14 +63,17 @@ fn loss_without_queue_cuts_rate_only_once() {
 #[test]
 fn loss_within_configured_tolerance_keeps_goodput() {
     for per_mille in [30, 50] {
-        let got = goodput(losing(usual(), u64::from(per_mille)), tolerating(per_mille));
+        let got = goodput(
+            losing(default_path(), u64::from(per_mille)),
+            tolerating(per_mille),
+        );
         assert!(got >= 83, "{got} of 100 at {per_mille} per mille");
     }
 }
 
 #[test]
 fn probe_that_only_queues_ends_after_two_rounds() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     let began = flow.bbr.rounds.round_count;
     flow.run_until(State::ProbeBwDown, secs(1));
     assert_eq!(flow.bbr.rounds.round_count - began, 2);
@@ -79,7 +82,7 @@ fn probe_that_only_queues_ends_after_two_rounds() {
 
 #[test]
 fn buffer_overflow_sets_bound_just_above_bdp() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     flow.path.queue = flow.path.bdp() / 10;
     flow.run_until(State::ProbeBwDown, secs(1));
     assert!(flow.bbr.cycle.prev_probe_too_high());
@@ -93,7 +96,7 @@ fn buffer_overflow_sets_bound_just_above_bdp() {
 #[test]
 fn cruise_drains_queue_from_overestimated_bandwidth() {
     let longest = |by_the_draft| {
-        let mut flow = flow_in(State::ProbeBwCruise, usual());
+        let mut flow = flow_in(State::ProbeBwCruise, default_path());
         flow.bbr.by_the_draft = by_the_draft;
         flow.path.rate = flow.path.rate * 97 / 100;
         // Skip the ACKs of packets that waited in Startup's queue.
@@ -111,7 +114,7 @@ fn cruise_drains_queue_from_overestimated_bandwidth() {
 /// The lower rate at which Cruise drains a queue must not be mistaken for the path's bandwidth.
 #[test]
 fn loss_with_standing_queue_does_not_collapse_rate() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.path.rtt = 60 * MS;
     flow.path.loss_ppm = 10_000;
     flow.run(secs(1));
@@ -122,7 +125,7 @@ fn loss_with_standing_queue_does_not_collapse_rate() {
 #[test]
 fn loss_with_standing_queue_counts_as_congestion() {
     // Another flow keeps the queue full, and it drops 1% of the packets.
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(300 * MS);
     flow.path.rtt = 60 * MS;
     flow.path.loss_ppm = 10_000;
@@ -132,7 +135,7 @@ fn loss_with_standing_queue_counts_as_congestion() {
 
 #[test]
 fn draft_mode_loses_goodput_to_random_loss() {
-    let path = losing(usual(), 10);
+    let path = losing(default_path(), 10);
     let mut flow = Flow::new(path);
     flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
     flow.run(secs(3));
@@ -154,7 +157,7 @@ fn larger_mtu_raises_the_minimum_window() {
 
 #[test]
 fn window_collapses_and_recovers_after_persistent_congestion() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(200 * MS);
     let cwnd = flow.bbr.cwnd();
     // Drop every packet for five seconds.
@@ -173,7 +176,7 @@ fn window_collapses_and_recovers_after_persistent_congestion() {
 fn different_seeds_desynchronize_probes() {
     let probes = |seed| {
         let mut flow = Flow::with(
-            usual(),
+            default_path(),
             Setup {
                 seed,
                 ..Setup::new(1_200)
@@ -192,7 +195,7 @@ fn different_seeds_desynchronize_probes() {
 
 /// A controller event. The property test sends them in arbitrary order.
 #[derive(Clone, Debug)]
-enum Told {
+enum Event {
     Ack(u64, u64, Option<u64>, bool),
     Lost(u64, u64),
     Congested(bool),
@@ -201,7 +204,7 @@ enum Told {
     Mtu(u16),
 }
 
-fn told() -> impl Strategy<Value = Told> {
+fn any_event() -> impl Strategy<Value = Event> {
     let size = prop_oneof![Just(0), 0..100_000u64, Just(u64::MAX)];
     prop_oneof![
         (
@@ -210,19 +213,21 @@ fn told() -> impl Strategy<Value = Told> {
             proptest::option::of(any::<u64>()),
             any::<bool>()
         )
-            .prop_map(|(acked, inflight, rate, limited)| Told::Ack(acked, inflight, rate, limited)),
-        (size.clone(), size.clone()).prop_map(|(inflight, lost)| Told::Lost(inflight, lost)),
-        any::<bool>().prop_map(Told::Congested),
-        Just(Told::Undo),
-        (size, any::<bool>()).prop_map(|(inflight, limited)| Told::Sent(inflight, limited)),
-        any::<u16>().prop_map(Told::Mtu),
+            .prop_map(|(acked, inflight, rate, limited)| Event::Ack(
+                acked, inflight, rate, limited
+            )),
+        (size.clone(), size.clone()).prop_map(|(inflight, lost)| Event::Lost(inflight, lost)),
+        any::<bool>().prop_map(Event::Congested),
+        Just(Event::Undo),
+        (size, any::<bool>()).prop_map(|(inflight, limited)| Event::Sent(inflight, limited)),
+        any::<u16>().prop_map(Event::Mtu),
     ]
 }
 
 proptest! {
     #[test]
     fn arbitrary_events_keep_window_and_rate_positive(
-        events in proptest::collection::vec((0..3_000u64, told()), 1..300),
+        events in proptest::collection::vec((0..3_000u64, any_event()), 1..300),
         tolerance in 0..=150u16,
     ) {
         let mut bbr = Bbr::new(tolerating(tolerance));
@@ -230,7 +235,7 @@ proptest! {
         for (wait, event) in events {
             now += Duration::from_millis(wait);
             match event {
-                Told::Ack(acked, inflight, rate, limited) => {
+                Event::Ack(acked, inflight, rate, limited) => {
                     let prior = total;
                     total = total.saturating_add(acked);
                     let mut sample = ack(now, prior, total, rate.unwrap_or(0));
@@ -238,7 +243,7 @@ proptest! {
                     (sample.rtt, sample.cwnd_limited) = (rate.map(Duration::from_nanos), limited);
                     bbr.on_ack(&sample);
                 }
-                Told::Lost(inflight, lost) => bbr.on_lost(&LostPacket {
+                Event::Lost(inflight, lost) => bbr.on_lost(&LostPacket {
                     now,
                     number: PacketNumber::new(lost),
                     size: lost,
@@ -248,20 +253,20 @@ proptest! {
                     lost,
                     app_limited: false,
                 }),
-                Told::Congested(persistent) => bbr.on_congestion(&Congested {
+                Event::Congested(persistent) => bbr.on_congestion(&Congested {
                     now,
                     cause: if persistent { Cause::Persistent } else { Cause::Mark },
                     inflight: 0,
                 }),
-                Told::Undo => bbr.on_undo(now),
-                Told::Sent(inflight, app_limited) => bbr.on_sent(&Sent {
+                Event::Undo => bbr.on_undo(now),
+                Event::Sent(inflight, app_limited) => bbr.on_sent(&Sent {
                     now,
                     size: 1_200,
                     inflight,
                     app_limited,
                     idle: None,
                 }),
-                Told::Mtu(bytes) => {
+                Event::Mtu(bytes) => {
                     mtu = bytes.max(1);
                     bbr.on_mtu(bytes);
                 }

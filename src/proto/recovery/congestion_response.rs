@@ -5,7 +5,7 @@
 //! This module also schedules the skipped packet numbers of `skip.rs`, which depend on the window.
 
 use super::Recovery;
-use super::episode::Episode;
+use super::period::RecoveryPeriod;
 use super::prr::{Progress, Reduction};
 use crate::congestion::{Cause, Controller};
 use crate::time::Time;
@@ -15,8 +15,8 @@ use crate::wire::PacketNumber;
 impl Recovery {
     /// Starts a recovery period. `first` is the first lost packet, or the newest one that may have
     /// been CE-marked.
-    pub(super) fn begin_episode(&mut self, cause: Cause, first: PacketNumber) {
-        self.episode = Episode::begin(cause, first, self.next_number());
+    pub(super) fn begin_recovery_period(&mut self, cause: Cause, first: PacketNumber) {
+        self.period = RecoveryPeriod::begin(cause, first, self.next_number());
     }
 
     /// Starts PRR toward the window that the controller has just reduced. `flight` is the bytes in
@@ -26,7 +26,8 @@ impl Recovery {
     /// In those cases only the window and the pacer limit sending (RFC 9002 s7.7).
     pub(super) fn begin_reduction(&mut self, flight: u64) {
         let mtu = u64::from(self.mtu);
-        let is_clocked = self.controller.uses_prr() && self.has_clock && self.bytes_in_flight > 0;
+        let is_clocked =
+            self.controller.uses_prr() && self.has_ack_clock && self.bytes_in_flight > 0;
         self.reduction = is_clocked.then(|| Reduction::new(self.controller.cwnd(), flight, mtu));
     }
 
@@ -37,20 +38,20 @@ impl Recovery {
     /// Like an advance of SND.UNA in TCP, this shows that retransmissions get through (RFC 9937 s6,
     /// SafeACK). PRR ends when every packet sent before the reduction is acknowledged or lost, and
     /// PRR allows the whole new window.
-    pub(super) fn progress(&mut self, delivered: u64, largest: PacketNumber, is_clean: bool) {
+    pub(super) fn update_prr(&mut self, delivered: u64, largest: PacketNumber, is_clean: bool) {
         let Some(reduction) = &mut self.reduction else {
             return;
         };
-        let until = self.episode.until();
+        let first_after_reduction = self.period.first_after_reduction();
         reduction.on_delivered(Progress {
             bytes: delivered,
             inflight: self.bytes_in_flight,
-            is_safe: is_clean && largest >= until,
+            is_safe: is_clean && largest >= first_after_reduction,
             mtu: u64::from(self.mtu),
         });
         let oldest = self.sent.oldest_in_flight();
-        let is_settled = oldest.is_none_or(|packet| packet.number >= until);
-        if is_settled && reduction.is_complete(self.bytes_in_flight) {
+        let is_resolved = oldest.is_none_or(|packet| packet.number >= first_after_reduction);
+        if is_resolved && reduction.is_complete(self.bytes_in_flight) {
             self.reduction = None;
         }
     }
@@ -73,23 +74,23 @@ impl Recovery {
     }
 
     /// Skips a packet number if one is due, which is about once per window (RFC 9000 s21.4).
-    pub(super) fn leave_out_a_number(&mut self) {
+    pub(super) fn skip_number_if_due(&mut self) {
         let next = self.next_number();
         if self.skips.is_due(next, self.sent.in_flight()) {
             self.sent.leave_out();
-            self.skips.on_left_out(next);
+            self.skips.on_skipped(next);
         }
     }
 
     /// Retires the skipped number once it no longer affects loss detection, and schedules the next.
-    pub(super) fn settle_left_out(&mut self) {
+    pub(super) fn retire_skipped_number(&mut self) {
         let window = self.window_packets();
         let oldest = self.sent.oldest_tracked();
         let next = self.sent.next_number();
         self.skips.on_window(next, window);
-        let settled = self.skips.settle(oldest, self.largest_acked, next, window);
-        if let Some(number) = settled {
-            self.lost_run.pass_over(number);
+        let retired = self.skips.retire(oldest, self.largest_acked, next, window);
+        if let Some(number) = retired {
+            self.lost_run.skip_over(number);
         }
     }
 }

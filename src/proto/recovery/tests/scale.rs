@@ -103,8 +103,8 @@ fn visits(flight: usize, acks: u64, lost: Option<u64>) -> (u64, u64) {
 fn ack_cost_is_independent_of_flight_size() {
     for lost in [None, Some(64)] {
         let [small, large] = [100, 200_000].map(|flight| visits(flight, 10_000, lost));
-        println!("{lost:?}: slots looked at and packets settled: {small:?}, {large:?}");
-        assert_eq!(small.1, large.1, "the same happens");
+        println!("{lost:?}: slots visited and packets resolved: {small:?}, {large:?}");
+        assert_eq!(small.1, large.1, "both resolve the same number of packets");
         let ratio = large.0 as f64 / small.0 as f64;
         assert!((0.9..=1.1).contains(&ratio), "{ratio}");
         // Each packet is resolved, passed by the cursor and dropped once. Each repeated range costs

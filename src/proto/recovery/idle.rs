@@ -6,8 +6,8 @@ use crate::congestion::Congestion;
 impl Recovery {
     /// Releases unused buffers. Call it when nothing has been sent for a while.
     pub fn rest(&mut self) {
-        self.tell_sent();
-        self.untold = None;
+        self.commit_batch();
+        self.pending = None;
         self.sent.shrink();
     }
 

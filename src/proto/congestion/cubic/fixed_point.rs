@@ -8,12 +8,12 @@ const FRACTION_BITS: u32 = 32;
 
 /// A count of bytes in steps of 2^-32.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Fine(u128);
+pub(super) struct FixedBytes(u128);
 
-impl Fine {
+impl FixedBytes {
     /// Converts a whole number of bytes.
     pub(super) fn new(bytes: u64) -> Self {
-        Fine(u128::from(bytes) << FRACTION_BITS)
+        FixedBytes(u128::from(bytes) << FRACTION_BITS)
     }
 
     /// Returns the bytes, rounded down.
@@ -26,11 +26,15 @@ impl Fine {
         let denominator = u128::from(denominator.max(1));
         let whole = (numerator / denominator).min(u128::from(u64::MAX));
         let fraction = ((numerator % denominator) << FRACTION_BITS) / denominator;
-        Fine((whole << FRACTION_BITS) + fraction)
+        FixedBytes((whole << FRACTION_BITS) + fraction)
     }
 
     /// Returns the sum, saturating at `u64::MAX` bytes.
-    pub(super) fn plus(self, other: Fine) -> Self {
-        Fine(self.0.saturating_add(other.0).min(Fine::new(u64::MAX).0))
+    pub(super) fn plus(self, other: FixedBytes) -> Self {
+        FixedBytes(
+            self.0
+                .saturating_add(other.0)
+                .min(FixedBytes::new(u64::MAX).0),
+        )
     }
 }

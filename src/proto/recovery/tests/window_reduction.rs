@@ -194,17 +194,21 @@ fn take(
 #[test]
 fn ack_of_skipped_number_is_always_rejected() {
     let (mut recovery, sent, mut out) = skipping(40);
-    let left_out: Vec<u64> = (0..*sent.last().unwrap())
+    let skipped: Vec<u64> = (0..*sent.last().unwrap())
         .filter(|n| !sent.contains(n))
         .collect();
-    assert_eq!(left_out.len(), 1, "one, until it is settled: {left_out:?}");
-    assert!((6..=27).contains(&left_out[0]));
+    assert_eq!(
+        skipped.len(),
+        1,
+        "only one skip until it is retired: {skipped:?}"
+    );
+    assert!((6..=27).contains(&skipped[0]));
     let before = recovery.snapshot();
     let all = number(0)..=number(*sent.last().unwrap());
-    let lie = recovery.on_ack(at(50), [all].into_iter(), Duration::ZERO, None, &mut out);
-    assert_eq!(lie, Err(AckOfUnsent));
+    let invalid = recovery.on_ack(at(50), [all].into_iter(), Duration::ZERO, None, &mut out);
+    assert_eq!(invalid, Err(AckOfUnsent));
     assert_eq!(recovery.snapshot(), before);
-    assert!(!recovery.is_outstanding(number(left_out[0])));
+    assert!(!recovery.is_outstanding(number(skipped[0])));
     take(&mut recovery, at(100), &sent, &mut out).unwrap();
     let snapshot = recovery.snapshot();
     assert_eq!((snapshot.packets_acked, snapshot.packets_lost), (40, 0));
@@ -213,9 +217,13 @@ fn ack_of_skipped_number_is_always_rejected() {
         (0, 0)
     );
     assert_eq!(recovery.deadline(), None);
-    let late = number(left_out[0])..=number(left_out[0]);
-    let lie = recovery.on_ack(at(150), [late].into_iter(), Duration::ZERO, None, &mut out);
-    assert_eq!(lie, Err(AckOfUnsent), "after an honest ACK has passed it");
+    let late = number(skipped[0])..=number(skipped[0]);
+    let invalid = recovery.on_ack(at(150), [late].into_iter(), Duration::ZERO, None, &mut out);
+    assert_eq!(
+        invalid,
+        Err(AckOfUnsent),
+        "after an honest ACK has passed it"
+    );
 }
 
 #[test]
@@ -277,7 +285,7 @@ fn timer_stays_armed_after_loss_and_path_change() {
     script.timeout(due);
     assert!(
         script.deadline().unwrap().0 > due,
-        "a deadline that was served is over"
+        "handling a deadline must move it forward"
     );
 }
 

@@ -3,16 +3,16 @@
 use super::*;
 
 /// A controller driven by synthetic ACKs, each of which is a whole round.
-struct Fed {
+struct Scripted {
     bbr: Bbr,
     now: Time,
     total: u64,
     next_lost: u64,
 }
 
-impl Fed {
+impl Scripted {
     fn new() -> Self {
-        Fed {
+        Scripted {
             bbr: Bbr::new(Setup::new(1_200)),
             now: Time::from_millis(1_000),
             total: 0,
@@ -57,11 +57,11 @@ fn many_lost(sample: &mut AckSample) {
 #[test]
 fn queue_without_rate_growth_ends_startup_early() {
     for (rtt, rounds) in [(40 * MS, 3), (60 * MS, 1)] {
-        let mut fed = Fed::new();
-        fed.round(10_000_000, |sample| sample.rtt = Some(40 * MS));
+        let mut scripted = Scripted::new();
+        scripted.round(10_000_000, |sample| sample.rtt = Some(40 * MS));
         let mut ended_after = 0;
-        while fed.bbr.state == State::Startup {
-            fed.round(10_000_000, |sample| sample.rtt = Some(rtt));
+        while scripted.bbr.state == State::Startup {
+            scripted.round(10_000_000, |sample| sample.rtt = Some(rtt));
             ended_after += 1;
         }
         assert_eq!(ended_after, rounds, "{rtt:?}");
@@ -72,28 +72,28 @@ fn queue_without_rate_growth_ends_startup_early() {
 /// spare bandwidth.
 #[test]
 fn one_late_ack_does_not_end_startup() {
-    let mut fed = Fed::new();
+    let mut scripted = Scripted::new();
     for rate in [10_000_000, 20_000_000] {
-        fed.round(rate, |sample| sample.rtt = Some(40 * MS));
+        scripted.round(rate, |sample| sample.rtt = Some(40 * MS));
     }
-    let within_the_round = ack(fed.now + MS, 0, fed.total + MTU, 38_000_000);
-    fed.bbr.on_ack(&within_the_round);
-    fed.round(24_000_000, |sample| sample.rtt = Some(70 * MS));
-    assert_eq!(fed.bbr.state, State::Startup);
-    fed.round(80_000_000, |sample| sample.rtt = Some(40 * MS));
-    assert_eq!(fed.bbr.state, State::Startup);
+    let within_the_round = ack(scripted.now + MS, 0, scripted.total + MTU, 38_000_000);
+    scripted.bbr.on_ack(&within_the_round);
+    scripted.round(24_000_000, |sample| sample.rtt = Some(70 * MS));
+    assert_eq!(scripted.bbr.state, State::Startup);
+    scripted.round(80_000_000, |sample| sample.rtt = Some(40 * MS));
+    assert_eq!(scripted.bbr.state, State::Startup);
 }
 
 #[test]
 fn startup_counts_loss_bursts_not_lost_packets() {
     for (step, ends) in [(1, false), (2, true)] {
-        let mut fed = Fed::new();
-        fed.round(50 * MBIT, |_| ());
-        fed.lose(30, step);
+        let mut scripted = Scripted::new();
+        scripted.round(50 * MBIT, |_| ());
+        scripted.lose(30, step);
         // The first ACK starts the loss round, and the second ends it.
-        fed.round(70 * MBIT, many_lost);
-        fed.round(90 * MBIT, many_lost);
-        let ended = fed.bbr.state != State::Startup;
+        scripted.round(70 * MBIT, many_lost);
+        scripted.round(90 * MBIT, many_lost);
+        let ended = scripted.bbr.state != State::Startup;
         assert_eq!(ended, ends, "every {step}th packet lost");
     }
 }
@@ -105,7 +105,7 @@ fn rate_after_startup(by_the_draft: bool, seed: u64, loss_ppm: u64) -> u64 {
         seed,
         ..Setup::new(1_200)
     };
-    let mut flow = Flow::with(usual(), setup);
+    let mut flow = Flow::with(default_path(), setup);
     flow.bbr.by_the_draft = by_the_draft;
     flow.path.loss_ppm = loss_ppm;
     flow.run_while(flow.now + secs(5), |flow| flow.bbr.state == State::Startup);
@@ -132,7 +132,7 @@ fn random_loss_does_not_end_startup_early() {
 
 #[test]
 fn startup_losses_do_not_set_short_term_bounds() {
-    let mut flow = Flow::new(usual());
+    let mut flow = Flow::new(default_path());
     flow.path.loss_ppm = 10_000;
     flow.run_while(flow.now + secs(1), |flow| flow.bbr.state == State::Startup);
     assert!(flow.lost > 0);
@@ -166,7 +166,7 @@ fn the_first_acknowledgement_is_a_valid_sample() {
 
 #[test]
 fn window_reaches_twice_the_bdp() {
-    let flow = flow_in(State::ProbeBwRefill, usual());
+    let flow = flow_in(State::ProbeBwRefill, default_path());
     let bdp = flow.path.bdp();
     assert!(flow.bbr.cwnd() >= 19 * bdp / 10, "{}", flow.bbr.cwnd());
     assert!(flow.bbr.cwnd() <= 22 * bdp / 10, "{}", flow.bbr.cwnd());
@@ -175,7 +175,7 @@ fn window_reaches_twice_the_bdp() {
 #[test]
 fn long_term_bound_grows_only_when_cwnd_limited() {
     for (cwnd_limited, grows) in [(false, false), (true, true)] {
-        let mut flow = flow_in(State::ProbeBwUp, usual());
+        let mut flow = flow_in(State::ProbeBwUp, default_path());
         let mut bbr = flow.bbr.clone();
         bbr.long_term.inflight_longterm = bbr.cwnd;
         let bound = bbr.cwnd;
@@ -198,7 +198,7 @@ fn long_term_bound_grows_only_when_cwnd_limited() {
 
 #[test]
 fn max_bw_filter_advances_once_per_cycle() {
-    let mut flow = flow_in(State::ProbeBwDown, usual());
+    let mut flow = flow_in(State::ProbeBwDown, default_path());
     flow.run_until(State::ProbeBwCruise, secs(2));
     // The bandwidth halves during Cruise. The estimate must follow after two cycles, not two
     // rounds.
@@ -228,21 +228,21 @@ fn initial_pacing_rate_uses_measured_rtt() {
 #[test]
 fn send_quantum_follows_pacing_rate_within_bounds() {
     let quantum = |rate: u64| {
-        let mut fed = Fed::new();
-        (0..6).for_each(|_| fed.round(rate, |_| ()));
-        let paced = fed.bbr.pacing_rate(40 * MS);
-        (fed.bbr.send_quantum(), paced / 1_000)
+        let mut scripted = Scripted::new();
+        (0..6).for_each(|_| scripted.round(rate, |_| ()));
+        let paced = scripted.bbr.pacing_rate(40 * MS);
+        (scripted.bbr.send_quantum(), paced / 1_000)
     };
     assert_eq!(Bbr::new(Setup::new(1_200)).send_quantum(), None);
     assert_eq!(quantum(MBIT / 10).0, Some(2 * MTU));
-    let (usual, millisecond) = quantum(100 * MBIT);
-    assert_eq!(usual, Some(millisecond));
+    let (typical, millisecond) = quantum(100 * MBIT);
+    assert_eq!(typical, Some(millisecond));
     assert_eq!(quantum(10_000 * MBIT).0, Some(64 << 10));
 }
 
 #[test]
 fn cruise_paces_one_percent_below_bandwidth() {
-    let flow = flow_in(State::ProbeBwCruise, usual());
+    let flow = flow_in(State::ProbeBwCruise, default_path());
     let rate = flow.bbr.pacing_rate(40 * MS);
     let whole = flow.bbr.bw;
     assert!(rate.abs_diff(whole * 99 / 100) <= 1, "{rate} of {whole}");
@@ -250,17 +250,17 @@ fn cruise_paces_one_percent_below_bandwidth() {
 
 #[test]
 fn app_limited_rounds_do_not_end_startup() {
-    let mut fed = Fed::new();
+    let mut scripted = Scripted::new();
     for _ in 0..50 {
-        fed.round(10 * MBIT, |sample| {
+        scripted.round(10 * MBIT, |sample| {
             if let Some(rate) = &mut sample.rate {
                 rate.app_limited = true;
             }
         });
     }
-    assert_eq!(fed.bbr.state, State::Startup);
-    (0..4).for_each(|_| fed.round(10 * MBIT, |_| ()));
-    assert_ne!(fed.bbr.state, State::Startup);
+    assert_eq!(scripted.bbr.state, State::Startup);
+    (0..4).for_each(|_| scripted.round(10 * MBIT, |_| ()));
+    assert_ne!(scripted.bbr.state, State::Startup);
 }
 
 #[test]
@@ -272,16 +272,16 @@ fn fully_acked_window_is_not_idle_restart() {
         app_limited,
         idle: Some(secs(1)),
     };
-    let mut fed = Fed::new();
-    (0..9).for_each(|_| fed.round(10 * MBIT, |_| ()));
-    fed.bbr.on_sent(&sent(false));
-    fed.bbr.on_sent(&sent(true));
+    let mut scripted = Scripted::new();
+    (0..9).for_each(|_| scripted.round(10 * MBIT, |_| ()));
+    scripted.bbr.on_sent(&sent(false));
+    scripted.bbr.on_sent(&sent(true));
     assert!(
-        !fed.bbr.idle_restart,
-        "only the packet after the last has it"
+        !scripted.bbr.idle_restart,
+        "only the packet after an application-limited one restarts"
     );
-    fed.bbr.on_sent(&sent(false));
-    assert!(fed.bbr.idle_restart);
+    scripted.bbr.on_sent(&sent(false));
+    assert!(scripted.bbr.idle_restart);
 }
 
 #[test]
@@ -307,15 +307,15 @@ fn ten_microsecond_rtt_does_not_freeze_window() {
 
 #[test]
 fn bandwidth_is_estimated_without_on_sent_calls() {
-    let mut fed = Fed::new();
-    (0..20).for_each(|_| fed.round(100 * MBIT, |_| ()));
-    assert_eq!(fed.bbr.max_bw.max_bw(), 100 * MBIT);
-    assert!(fed.bbr.state.is_probe_bw());
+    let mut scripted = Scripted::new();
+    (0..20).for_each(|_| scripted.round(100 * MBIT, |_| ()));
+    assert_eq!(scripted.bbr.max_bw.max_bw(), 100 * MBIT);
+    assert!(scripted.bbr.state.is_probe_bw());
 }
 
 #[test]
 fn probe_rtt_samples_do_not_lower_bandwidth() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.path.rtt = 45 * MS;
     let max_bw = flow.bbr.max_bw.max_bw();
     flow.run_until(State::ProbeRtt, secs(6));
@@ -327,7 +327,7 @@ fn probe_rtt_samples_do_not_lower_bandwidth() {
 
 #[test]
 fn loss_lowers_bounds_once_at_round_end() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(300 * MS);
     let max_bw = flow.bbr.max_bw.max_bw();
     for number in 0..50 {
@@ -348,7 +348,7 @@ fn loss_lowers_bounds_once_at_round_end() {
 #[test]
 fn ce_mark_always_counts_as_congestion() {
     let cut = |is_marked: bool| {
-        let mut flow = flow_in(State::ProbeBwCruise, usual());
+        let mut flow = flow_in(State::ProbeBwCruise, default_path());
         flow.run(300 * MS);
         let packet = lost_packet(&flow, 0, flow.inflight, MTU);
         flow.bbr.on_lost(&packet);
@@ -364,7 +364,7 @@ fn ce_mark_always_counts_as_congestion() {
 
 #[test]
 fn probe_up_paces_25_percent_faster() {
-    let flow = flow_in(State::ProbeBwUp, usual());
+    let flow = flow_in(State::ProbeBwUp, default_path());
     let rate = flow.bbr.pacing_rate(40 * MS);
     let wanted = flow.bbr.bw * 125 * 99 / 10_000;
     assert!(rate.abs_diff(wanted) <= 1, "{rate}, {wanted}");
@@ -373,7 +373,7 @@ fn probe_up_paces_25_percent_faster() {
 #[test]
 fn startup_pacing_gain_is_four_unless_draft_mode() {
     for (by_the_draft, percent) in [(false, 400), (true, 277)] {
-        let mut flow = Flow::new(usual());
+        let mut flow = Flow::new(default_path());
         flow.bbr.by_the_draft = by_the_draft;
         flow.run(200 * MS);
         assert_eq!(flow.bbr.state, State::Startup);
@@ -387,7 +387,7 @@ fn startup_pacing_gain_is_four_unless_draft_mode() {
 /// grew by every byte sent.
 #[test]
 fn app_limited_flow_has_bounded_window() {
-    let mut flow = Flow::new(usual());
+    let mut flow = Flow::new(default_path());
     flow.app = App::Rate(10 * MBIT);
     flow.run(secs(10));
     assert_eq!(flow.bbr.state, State::Startup);

@@ -30,14 +30,14 @@ impl Recovery {
         let mut packet = first.clone();
         for _ in 0..count {
             self.sent.push(&packet, &snapshot);
-            let told = Sent {
+            let event = Sent {
                 now,
                 size,
                 inflight: self.bytes_in_flight,
                 app_limited: false,
                 idle: None,
             };
-            self.tell_later(told, false, false);
+            self.queue_sent_event(event, false, false);
             self.bytes_in_flight += size;
             snapshot.tx_in_flight += size;
             if packet.contents.marked {

@@ -81,7 +81,7 @@ pub(super) struct Flow {
     pub(super) app: App,
     pub(super) now: Time,
     mtu: u64,
-    chance: Random,
+    rng: Random,
     packets: VecDeque<Packet>,
     next_number: u64,
     pub(super) inflight: u64,
@@ -129,7 +129,7 @@ impl Flow {
             app: App::Bulk,
             now: start,
             mtu: u64::from(setup.mtu),
-            chance: Random::new(setup.seed ^ 0x5eed),
+            rng: Random::new(setup.seed ^ 0x5eed),
             packets: VecDeque::new(),
             next_number: 0,
             inflight: 0,
@@ -168,7 +168,7 @@ impl Flow {
     /// Runs until `end`, or until `go_on` returns false after an event.
     pub(super) fn run_while(&mut self, end: Time, go_on: impl Fn(&Flow) -> bool) {
         while go_on(self) {
-            self.send_what_may_leave();
+            self.send_allowed();
             let Some(next) = self.next_event().filter(|&at| at <= end) else {
                 self.now = end;
                 break;
@@ -204,7 +204,7 @@ impl Flow {
         }
     }
 
-    fn send_what_may_leave(&mut self) {
+    fn send_allowed(&mut self) {
         let mut burst = 0;
         let quantum = self.bbr.send_quantum().unwrap_or(10 * self.mtu);
         while self.has_room() && self.may_send_at().is_some_and(|at| at <= self.now) {
@@ -264,7 +264,7 @@ impl Flow {
 
     /// Passes a packet through the path. Returns when its ACK arrives, or `None` if it is dropped.
     fn through_the_path(&mut self) -> Option<Time> {
-        let is_unlucky = self.chance.up_to(999_999) < self.path.loss_ppm;
+        let is_unlucky = self.rng.up_to(999_999) < self.path.loss_ppm;
         if let Some(burst) = self.path.policer_burst {
             let earned = time_to_bytes(self.path.rate, self.now - self.tokens_at);
             self.tokens_at = self.now;
@@ -294,7 +294,7 @@ impl Flow {
 
     fn take_acks(&mut self) {
         let before = self.inflight;
-        let newest = self.settle_acked();
+        let newest = self.remove_acked();
         let newly_acked = before - self.inflight;
         let timed_out = newest.is_none()
             && self.packets.iter().all(|packet| packet.acked_at.is_none())
@@ -306,13 +306,13 @@ impl Flow {
             self.lose_below(u64::MAX, before);
         }
         if let Some(newest) = newest {
-            self.tell_acked(newest, newly_acked, before, self.lost - lost_before);
+            self.notify_ack(newest, newly_acked, before, self.lost - lost_before);
         }
         self.note_state();
     }
 
     /// Removes the packets whose ACKs have arrived, and returns the newest.
-    fn settle_acked(&mut self) -> Option<Packet> {
+    fn remove_acked(&mut self) -> Option<Packet> {
         let mut newest = None;
         let now = self.now;
         let mut index = 0;
@@ -364,7 +364,7 @@ impl Flow {
         }
     }
 
-    fn tell_acked(&mut self, newest: Packet, newly_acked: u64, before: u64, newly_lost: u64) {
+    fn notify_ack(&mut self, newest: Packet, newly_acked: u64, before: u64, newly_lost: u64) {
         let rtt = self.now - newest.sent_at;
         self.rtts.push(rtt);
         self.min_rtt = self.min_rtt.min(rtt);

@@ -7,7 +7,7 @@ use crate::congestion::{AckSample, Cause, Congested, LostPacket, RateSample};
 
 /// Every event that a controller has received.
 #[derive(Clone, Debug, Default)]
-struct Told {
+struct Events {
     sent: Vec<Sent>,
     acks: Vec<AckSample>,
     lost: Vec<LostPacket>,
@@ -20,13 +20,13 @@ struct Told {
 /// A controller with a fixed window that records its events.
 #[derive(Clone, Debug, Default)]
 struct Spy {
-    told: Arc<Mutex<Told>>,
+    events: Arc<Mutex<Events>>,
     quantum: Option<u64>,
 }
 
 impl Spy {
-    fn told(&self) -> MutexGuard<'_, Told> {
-        self.told.lock().unwrap()
+    fn events(&self) -> MutexGuard<'_, Events> {
+        self.events.lock().unwrap()
     }
 
     /// Returns a script that uses this controller and has an RTT of 100 ms.
@@ -41,21 +41,21 @@ impl Spy {
     }
 
     fn last_ack(&self) -> AckSample {
-        *self.told().acks.last().unwrap()
+        *self.events().acks.last().unwrap()
     }
 }
 
 impl Controller for Spy {
     fn on_ack(&mut self, sample: &AckSample) {
-        let mut told = self.told();
-        told.acks.push(*sample);
-        told.order.push('a');
+        let mut events = self.events();
+        events.acks.push(*sample);
+        events.order.push('a');
     }
 
     fn on_congestion(&mut self, event: &Congested) {
-        let mut told = self.told();
-        told.congested.push(*event);
-        told.order.push('c');
+        let mut events = self.events();
+        events.congested.push(*event);
+        events.order.push('c');
     }
 
     fn on_mtu(&mut self, _mtu: u16) {}
@@ -69,21 +69,21 @@ impl Controller for Spy {
     }
 
     fn on_sent(&mut self, sent: &Sent) {
-        let mut told = self.told();
-        told.sent.push(*sent);
-        told.order.push('s');
+        let mut events = self.events();
+        events.sent.push(*sent);
+        events.order.push('s');
     }
 
     fn on_lost(&mut self, lost: &LostPacket) {
-        let mut told = self.told();
-        told.lost.push(*lost);
-        told.order.push('l');
+        let mut events = self.events();
+        events.lost.push(*lost);
+        events.order.push('l');
     }
 
     fn on_restart_from_idle(&mut self, now: Time, delivered: u64) {
-        let mut told = self.told();
-        told.restarts.push((now, delivered));
-        told.order.push('r');
+        let mut events = self.events();
+        events.restarts.push((now, delivered));
+        events.order.push('r');
     }
 
     fn send_quantum(&self) -> Option<u64> {
@@ -132,9 +132,9 @@ fn ack_sample_has_every_field_set() {
         rate: Some(rate),
         cwnd_limited: true,
     };
-    assert_eq!(spy.told().acks, [expected]);
+    assert_eq!(spy.events().acks, [expected]);
     assert!(
-        spy.told().order.ends_with("lllca"),
+        spy.events().order.ends_with("lllca"),
         "losses, congestion, and then the sample"
     );
 }
@@ -157,14 +157,18 @@ fn controller_sees_every_sent_packet() {
     };
     script.send_with(at(350), probe, true);
     script.recovery.begin_batch(at(350));
-    let told = spy.told();
-    let inflight: Vec<_> = told.sent.iter().map(|sent| sent.inflight / 1_200).collect();
+    let events = spy.events();
+    let inflight: Vec<_> = events
+        .sent
+        .iter()
+        .map(|sent| sent.inflight / 1_200)
+        .collect();
     assert_eq!(inflight, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 0, 1]);
-    let limited: Vec<_> = told.sent.iter().map(|sent| sent.app_limited).collect();
+    let limited: Vec<_> = events.sent.iter().map(|sent| sent.app_limited).collect();
     assert!(!limited[9], "the last packet filled the window");
-    assert!(limited[10], "here the window has room");
+    assert!(limited[10], "the window is not full");
     assert!(!limited[11] && !limited[0]);
-    let sizes: u64 = told.sent.iter().map(|sent| sent.size).sum();
+    let sizes: u64 = events.sent.iter().map(|sent| sent.size).sum();
     assert_eq!(sizes, 11 * 1_200 + 9_000, "probes count too");
 }
 
@@ -178,7 +182,7 @@ fn idle_time_is_measured_from_last_ack() {
     script.ack(at(200), &[0..=1]);
     script.send(at(500), 2);
     script.recovery.begin_batch(at(500));
-    let idle: Vec<_> = spy.told().sent.iter().map(|sent| sent.idle).collect();
+    let idle: Vec<_> = spy.events().sent.iter().map(|sent| sent.idle).collect();
     assert_eq!(idle, [None, None, Some(ms(320)), None]);
 }
 
@@ -191,8 +195,8 @@ fn continuous_flight_is_never_reported_idle() {
         script.send(at(100 * n + 50), 1);
         script.ack(at(100 * n + 100), &[n..=n]);
     }
-    assert!(spy.told().sent.iter().all(|sent| sent.idle.is_none()));
-    assert_eq!(spy.told().restarts, []);
+    assert!(spy.events().sent.iter().all(|sent| sent.idle.is_none()));
+    assert_eq!(spy.events().restarts, []);
 }
 
 #[test]
@@ -210,10 +214,10 @@ fn idle_restart_reports_bytes_of_last_round() {
     script.ack(at(400), &[first..=first]);
     script.send(at(5_000), 2);
     script.recovery.begin_batch(at(5_000));
-    assert_eq!(spy.told().restarts, [(at(5_000), 8 * 1_200)]);
+    assert_eq!(spy.events().restarts, [(at(5_000), 8 * 1_200)]);
     assert!(
-        spy.told().order.ends_with("rss"),
-        "before the packet that ends the pause"
+        spy.events().order.ends_with("rss"),
+        "the restart precedes the first packet after idle"
     );
 }
 
@@ -231,19 +235,19 @@ fn controller_sees_every_loss_except_mtu_probes() {
     script.ack(at(100), &[6..=6]);
     script.send(at(100), 3);
     script.ack(at(200), &[7..=9]);
-    let told = spy.told().clone();
-    let numbers: Vec<_> = told.lost.iter().map(|lost| lost.number.get()).collect();
+    let events = spy.events().clone();
+    let numbers: Vec<_> = events.lost.iter().map(|lost| lost.number.get()).collect();
     assert_eq!(numbers, [0, 1, 3, 4, 5]);
-    assert_eq!(told.congested.len(), 1);
-    let lost: Vec<_> = told.lost.iter().map(|lost| lost.lost / 1_200).collect();
+    assert_eq!(events.congested.len(), 1);
+    let lost: Vec<_> = events.lost.iter().map(|lost| lost.lost / 1_200).collect();
     assert_eq!(
         lost,
         [1, 2, 3, 4, 5],
         "since they were sent, all in one round trip"
     );
-    assert_eq!(told.acks.last().unwrap().lost, 5 * 1_200);
+    assert_eq!(events.acks.last().unwrap().lost, 5 * 1_200);
     assert_eq!(
-        told.lost[0],
+        events.lost[0],
         LostPacket {
             now: at(100),
             number: number(0),
@@ -259,7 +263,7 @@ fn controller_sees_every_loss_except_mtu_probes() {
     assert_eq!(
         snapshot.bytes_lost,
         9_000 + 5 * 1_200,
-        "people are told of the probe"
+        "the statistics include the probe"
     );
 }
 
@@ -274,7 +278,7 @@ fn congestion_event_reports_flight_before_losses() {
         cause: Cause::Loss,
         inflight: 7 * 1_200,
     };
-    assert_eq!(spy.told().congested, [event]);
+    assert_eq!(spy.events().congested, [event]);
 }
 
 #[test]
@@ -325,10 +329,14 @@ fn old_path_packets_do_not_reach_controller() {
     let mut script = spy.script();
     script.send(at(0), 10);
     script.recovery.on_new_path(MTU);
-    let before = spy.told().order.len();
+    let before = spy.events().order.len();
     script.ack(at(100), &[3..=9]);
     assert_eq!(script.lost(), [0, 1, 2]);
-    assert_eq!(spy.told().order.len(), before, "not a word");
+    assert_eq!(
+        spy.events().order.len(),
+        before,
+        "the controller receives no event"
+    );
     script.send(at(100), 2);
     script.ack(at(200), &[3..=11]);
     let sample = spy.last_ack();
@@ -342,11 +350,15 @@ fn nat_rebinding_reports_no_loss_to_controller() {
     let mut script = spy.script();
     script.send(at(0), 10);
     script.recovery.begin_batch(at(0));
-    let before = spy.told().order.len();
+    let before = spy.events().order.len();
     script.out = Outcome::default();
     script.recovery.on_rebound(at(100), &mut script.out);
     assert_eq!(script.lost(), (0..10).collect::<Vec<_>>());
-    assert_eq!(spy.told().order.len(), before, "not a word");
+    assert_eq!(
+        spy.events().order.len(),
+        before,
+        "the controller receives no event"
+    );
     // The stall during the rebinding must not count as a low delivery rate.
     script.send(at(100), 2);
     script.ack(at(200), &[10..=11]);

@@ -11,7 +11,7 @@ use crate::wire::PacketNumber;
 
 /// The sender's use of its window in recent round trips.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Usage {
+pub(super) struct WindowUsage {
     /// The last packet that filled the window. ACKs of later packets do not show that a larger
     /// window would have been used.
     full_through: Option<PacketNumber>,
@@ -23,10 +23,10 @@ pub(super) struct Usage {
     last_round: u64,
 }
 
-impl Usage {
+impl WindowUsage {
     /// Creates the state for a new path whose first packet number is `first`.
     pub(super) fn new(first: PacketNumber) -> Self {
-        Usage {
+        WindowUsage {
             full_through: None,
             round_from: first,
             round_began: 0,
@@ -56,7 +56,7 @@ impl Usage {
 
     /// Returns the bytes delivered in the current or the previous round trip, whichever is more.
     /// `delivered` is the total so far.
-    pub(super) fn busy_round(&self, delivered: u64) -> u64 {
+    pub(super) fn recent_round_bytes(&self, delivered: u64) -> u64 {
         self.last_round.max(delivered - self.round_began)
     }
 }
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn full_window_applies_to_packets_then_in_flight() {
-        let mut usage = Usage::new(number(0));
+        let mut usage = WindowUsage::new(number(0));
         assert!(!usage.was_full_since(number(0)));
         usage.on_full(number(9));
         assert!(usage.was_full_since(number(0)) && usage.was_full_since(number(9)));
@@ -80,21 +80,21 @@ mod tests {
 
     #[test]
     fn tracks_bytes_delivered_in_recent_round() {
-        let mut usage = Usage::new(number(0));
+        let mut usage = WindowUsage::new(number(0));
         // One flight of ten 1,000-byte packets is acknowledged in pairs.
         for pair in 0..5 {
             usage.on_acked(number(pair * 2 + 1), number(10), pair * 2_000);
         }
-        assert_eq!(usage.busy_round(10_000), 10_000);
+        assert_eq!(usage.recent_round_bytes(10_000), 10_000);
         // The next round has only three packets, so the previous round still sets the result.
         for n in 10..13 {
             usage.on_acked(number(n), number(13), n * 1_000);
-            assert_eq!(usage.busy_round((n + 1) * 1_000), 10_000);
+            assert_eq!(usage.recent_round_bytes((n + 1) * 1_000), 10_000);
         }
         // After a second small round, the large one is forgotten.
         for n in 13..16 {
             usage.on_acked(number(n), number(16), n * 1_000);
         }
-        assert_eq!(usage.busy_round(16_000), 3_000);
+        assert_eq!(usage.recent_round_bytes(16_000), 3_000);
     }
 }

@@ -33,7 +33,7 @@ pub struct Contents {
 
 impl Contents {
     /// Returns whether this is an MTU or path probe, whose loss does not indicate congestion.
-    pub(super) fn is_question(&self) -> bool {
+    pub(super) fn is_probe(&self) -> bool {
         self.mtu_probe.is_some() || self.path_probe
     }
 }
@@ -78,7 +78,7 @@ pub struct Outcome {
     pub acked: Vec<Contents>,
     /// The contents of lost packets, to be retransmitted.
     pub lost: Vec<Contents>,
-    /// Lost packets on the current path that were larger than the minimum path MTU, excluding
+    /// Lost packets on the current path that were larger than 1,200 bytes, excluding
     /// probes.
     pub lost_large: u32,
     /// How many ack-eliciting probes to send, regardless of the congestion window (RFC 9002
