@@ -1,11 +1,11 @@
-//! The cube root of a whole number, by Newton's method on integers: the same on every machine.
+//! An integer cube root by Newton's method, which gives the same result on every machine.
 
-/// The largest number whose cube is at most `n`.
+/// Returns the largest integer whose cube is at most `n`.
 pub(super) fn cube_root(n: u128) -> u128 {
     if n == 0 {
         return 0;
     }
-    // A power of two above the root: from there each step falls, until the root is reached.
+    // Start at a power of two above the root, so that the iteration decreases until it converges.
     let bits = u128::BITS - n.leading_zeros();
     let mut root = 1_u128 << bits.div_ceil(3);
     loop {
@@ -36,7 +36,7 @@ mod tests {
     }
 
     #[test]
-    fn the_roots_around_every_cube_of_a_power_of_two_are_exact() {
+    fn roots_near_powers_of_two_are_exact() {
         for power in 0..42 {
             let cube = 1_u128 << (3 * power);
             for n in [cube - 1, cube, cube + 1] {

@@ -1,4 +1,4 @@
-//! When silence asks for a probe (RFC 9002 s6.2, RFC 6298 s5).
+//! The probe timeout, or PTO (RFC 9002 s6.2, RFC 6298 s5).
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use super::rtt::{GRANULARITY, RttEstimator};
 use crate::limits::BACKOFF_MAX;
 use crate::time::Time;
 
-/// The timeout before there is any round trip to compute one from (RFC 6298 s2.1).
+/// The timeout before the first RTT sample (RFC 6298 s2.1).
 const INITIAL_PTO: Duration = Duration::from_secs(1);
 
-/// The timeout without back-off: `srtt + max(4 rttvar, G) + delay` (RFC 9002 s6.2.1), where `delay` is
-/// how long the peer may keep its acknowledgement back. One second before the first sample.
+/// Returns the timeout without backoff: `srtt + max(4 * rttvar, G) + delay` (RFC 9002 s6.2.1),
+/// where `delay` is how long the peer may delay its ACK. It is one second before the first sample.
 pub(super) fn timeout(rtt: &RttEstimator, delay: Duration) -> Duration {
     match rtt.srtt() {
         Some(srtt) => srtt + (rtt.rttvar() * 4).max(GRANULARITY) + delay,
@@ -20,84 +20,86 @@ pub(super) fn timeout(rtt: &RttEstimator, delay: Duration) -> Duration {
     }
 }
 
-/// The probe timer: armed by what is sent and by what is newly acknowledged or lost, not by
-/// acknowledgements that say nothing new.
+/// The probe timer. It restarts when a packet is sent, newly acknowledged or lost, but not on a
+/// duplicate ACK.
 ///
-/// What is sent does not put it off for ever: the oldest packet in flight is acknowledged in its time, too, or there is
-/// silence (RFC 6298 s5.1, s5.3; RFC 9002 s6.2.1 starts anew with every packet). A window of two round trips would
-/// otherwise be sent to its end before anybody asks why nothing comes back.
+/// Sending cannot postpone it indefinitely, because it also runs from the oldest packet in flight
+/// (RFC 6298 s5.1, s5.3). RFC 9002 s6.2.1 restarts it on every packet, so a window of two round
+/// trips would be sent in full before the first probe.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProbeTimer {
-    /// When it was armed last, by whatever.
+    /// When the timer was last restarted, for any reason.
     armed_at: Time,
-    /// When it was armed last by something else than a packet that left.
-    heard_at: Time,
-    /// Timeouts since something was acknowledged.
+    /// When the timer was last restarted by an ACK, a loss or its own expiry.
+    progress_at: Time,
+    /// Timeouts since a packet was last acknowledged.
     count: u32,
-    /// The newest packet asked for an answer at once.
-    prompt: bool,
+    /// Whether the newest packet requested an immediate ACK.
+    wants_immediate_ack: bool,
 }
 
 impl ProbeTimer {
-    /// A packet left; `prompt`: the peer must not delay its acknowledgement.
-    pub(super) fn on_sent(&mut self, now: Time, prompt: bool) {
+    /// Restarts the timer for a sent packet.
+    pub(super) fn on_sent(&mut self, now: Time, wants_immediate_ack: bool) {
         self.armed_at = now;
-        self.prompt = prompt;
+        self.wants_immediate_ack = wants_immediate_ack;
     }
 
-    /// A packet was newly acknowledged: the path works. `waited`: how long the peer had kept that back, which is no part of
-    /// the time that the answer to a later packet takes.
-    pub(super) fn on_newly_acked(&mut self, now: Time, waited: Duration) {
-        let heard = now - waited;
-        self.armed_at = self.armed_at.max(heard);
-        self.heard_at = self.heard_at.max(heard);
+    /// Restarts the timer and resets the backoff for a newly acknowledged packet. The restart is
+    /// backdated by the peer's `ack_delay`, which does not delay the ACKs of later packets.
+    pub(super) fn on_newly_acked(&mut self, now: Time, ack_delay: Duration) {
+        let acked_at = now - ack_delay;
+        self.armed_at = self.armed_at.max(acked_at);
+        self.progress_at = self.progress_at.max(acked_at);
         self.count = 0;
     }
 
-    /// The timer fired; the next one is later even if nothing can be sent now.
+    /// Restarts the timer with more backoff after it fired, even if no probe can be sent now.
     pub(super) fn on_fired(&mut self, now: Time) {
         self.rearm(now);
         self.count = self.count.saturating_add(1);
     }
 
-    /// Packets were declared lost by age: their repair is on its way, and is given its time.
+    /// Restarts the timer after the time threshold declared a loss, to give the retransmission a
+    /// full PTO.
     pub(super) fn on_lost_by_age(&mut self, now: Time) {
         self.rearm(now);
     }
 
     fn rearm(&mut self, now: Time) {
         self.armed_at = now;
-        self.heard_at = now;
+        self.progress_at = now;
     }
 
-    /// Timeouts since something was acknowledged.
+    /// Returns the number of timeouts since a packet was last acknowledged.
     pub(super) fn count(&self) -> u32 {
         self.count
     }
 
-    /// Another path has its own patience.
+    /// Resets the backoff, as a new path requires.
     pub(super) fn reset_backoff(&mut self) {
         self.count = 0;
     }
 
-    /// When it fires, if something is in flight, the oldest of it sent at `oldest`.
+    /// Returns when the timer fires. `oldest` is the send time of the oldest packet in flight.
     pub(super) fn deadline(
         &self,
         rtt: &RttEstimator,
         max_ack_delay: Duration,
         oldest: Time,
     ) -> Time {
-        let patient = backed_off(timeout(rtt, max_ack_delay), self.count);
-        let latest = self.heard_at.max(oldest) + patient;
-        let awaited = match self.prompt {
+        let with_ack_delay = backed_off(timeout(rtt, max_ack_delay), self.count);
+        let latest = self.progress_at.max(oldest) + with_ack_delay;
+        let from_newest = match self.wants_immediate_ack {
             true => backed_off(timeout(rtt, Duration::ZERO), self.count),
-            false => patient,
+            false => with_ack_delay,
         };
-        latest.min(self.armed_at + awaited)
+        latest.min(self.armed_at + from_newest)
     }
 }
 
-/// Twice as long with every timeout, up to a minute; a path slower than that keeps its own pace.
+/// Doubles `timeout` `count` times, up to one minute. A timeout that is already longer is
+/// unchanged.
 fn backed_off(timeout: Duration, count: u32) -> Duration {
     if count == 0 {
         return timeout;
@@ -112,7 +114,7 @@ mod tests {
     use super::*;
 
     const DELAY: Duration = Duration::from_millis(8);
-    /// An oldest packet that plays no part.
+    /// A send time for the oldest packet that is too late to affect the deadline.
     const LATEST: Time = Time::from_millis(1 << 40);
 
     fn rtt_of(millis: u64) -> RttEstimator {
@@ -124,12 +126,12 @@ mod tests {
     }
 
     #[test]
-    fn the_timeout_follows_the_formula() {
+    fn pto_follows_the_rfc_9002_formula() {
         assert_eq!(timeout(&RttEstimator::default(), DELAY), INITIAL_PTO);
         let mut rtt = RttEstimator::default();
         rtt.sample(Duration::from_millis(100), Duration::ZERO);
         assert_eq!(timeout(&rtt, DELAY), Duration::from_millis(100 + 200 + 8));
-        // The deviation has died away: the granularity stands in for it.
+        // The RTT variation has decayed to zero, so the timer granularity applies.
         assert_eq!(
             timeout(&rtt_of(40), DELAY),
             Duration::from_millis(40 + 1 + 8)
@@ -137,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_that_wants_a_prompt_answer_does_not_wait_for_the_delay() {
+    fn immediate_ack_request_excludes_ack_delay_from_pto() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
         timer.on_sent(Time::from_millis(100), true);
@@ -146,9 +148,9 @@ mod tests {
         assert_eq!(timer.deadline(&rtt, DELAY, LATEST), Time::from_millis(149));
     }
 
-    /// A window of several round trips that is sent into silence: the oldest packet's time counts.
+    /// When sending continues without ACKs, the deadline follows the oldest packet in flight.
     #[test]
-    fn what_leaves_does_not_put_it_off_for_ever() {
+    fn sending_cannot_postpone_pto_indefinitely() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
         timer.on_newly_acked(Time::from_millis(100), Duration::ZERO);
@@ -156,15 +158,19 @@ mod tests {
             timer.on_sent(Time::from_millis(millis), false);
             let oldest = Time::from_millis(90);
             let due = timer.deadline(&rtt, DELAY, oldest);
-            assert_eq!(due, Time::from_millis(149), "since the last news");
+            assert_eq!(due, Time::from_millis(149), "from the last ACK");
             let oldest = Time::from_millis(100).max(Time::from_millis(millis - 20));
             let due = timer.deadline(&rtt, DELAY, oldest);
-            assert_eq!(due, oldest + timeout(&rtt, DELAY), "since the oldest left");
+            assert_eq!(
+                due,
+                oldest + timeout(&rtt, DELAY),
+                "from the oldest packet in flight"
+            );
         }
     }
 
     #[test]
-    fn it_doubles_up_to_a_minute_and_never_overflows() {
+    fn backoff_doubles_up_to_one_minute() {
         let base = Duration::from_millis(300);
         let table = [(0, 300), (1, 600), (2, 1_200), (7, 38_400), (8, 60_000)];
         for (count, millis) in table {
@@ -179,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_ends_the_back_off_and_rearms() {
+    fn ack_resets_backoff_and_restarts_timer() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
         timer.on_sent(Time::from_millis(0), true);
@@ -200,9 +206,9 @@ mod tests {
         );
     }
 
-    /// The packet behind the one that was acknowledged late left with it.
+    /// A packet sent together with the acknowledged one must not wait for the ACK delay twice.
     #[test]
-    fn what_the_peer_waited_does_not_put_it_off_nor_is_it_ever_sooner_than_what_was_sent_asks() {
+    fn pto_restart_is_backdated_by_ack_delay() {
         let rtt = rtt_of(40);
         let mut timer = ProbeTimer::default();
         timer.on_sent(Time::from_millis(100), false);

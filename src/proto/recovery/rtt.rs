@@ -1,4 +1,4 @@
-//! How long a round trip takes (RFC 6298 s2, RFC 9002 s5).
+//! Round-trip time estimation (RFC 6298 s2, RFC 9002 s5).
 
 use std::time::Duration;
 
@@ -6,23 +6,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
 
-/// The granularity G that variance and loss thresholds never go below (RFC 9002 s6.1.2, kGranularity).
+/// The timer granularity G, which is the floor for the PTO's variance term and the reordering
+/// window (RFC 9002 s6.1.2, kGranularity).
 ///
-/// Packets are stamped with nanoseconds, but a thread wakes some 50 us late, and timers of common
-/// event loops count milliseconds. Less would take a late wake-up for a lost packet.
+/// Timestamps have nanosecond resolution, but a thread wakes about 50 us late, and common event
+/// loops have millisecond timers. A smaller value would mistake a late wakeup for a lost packet.
 pub const GRANULARITY: Duration = Duration::from_millis(1);
 
-/// The round trip that is assumed before the first sample (RFC 9002 s6.2.2).
+/// The RTT that is assumed before the first sample (RFC 9002 s6.2.2).
 pub const INITIAL_RTT: Duration = Duration::from_millis(333);
 
-/// The shortest round trip that is believed: what divides by it must not blow up.
+/// Samples are raised to at least this, so that dividing by an RTT is safe.
 const RTT_MIN: Duration = Duration::from_micros(1);
 
-/// How long a smallest round trip is believed, at most; half of it, at least. A path that has become longer
-/// without any loss is known as such after that (Linux keeps it for five minutes, too).
+/// The minimum RTT expires after between half of this time and all of it, so that a longer route is
+/// noticed even without loss. Linux also uses five minutes.
 const MIN_RTT_WINDOW: Duration = Duration::from_secs(300);
 
-/// Smoothed round trip, its deviation, and its minimum.
+/// Estimates the smoothed RTT, the RTT variation and the minimum RTT.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -39,17 +40,17 @@ const MIN_RTT_WINDOW: Duration = Duration::from_secs(300);
 pub struct RttEstimator {
     /// `None` before the first sample.
     estimate: Option<Estimate>,
-    lately: Smallest,
+    min_filter: WindowedMin,
 }
 
-/// The smallest of the samples of a window of time. Time goes on in steps of half a window: what is kept is
-/// the smallest sample of the present half and that of the half before.
+/// A windowed minimum of the RTT samples. The window advances by half its length at a time, so only
+/// the minima of the current and the previous half are kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Smallest {
-    /// When the present half began; `None` before the time was told.
+struct WindowedMin {
+    /// When the current half began, or `None` before the first call to `advance`.
     began: Option<Time>,
-    present: Option<Duration>,
-    before: Option<Duration>,
+    current: Option<Duration>,
+    previous: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,13 +71,13 @@ impl RttEstimator {
         self.min_rtt().is_some_and(|min| floor > min + min / 8)
     }
 
-    /// Takes a round trip, of which the peer says that it spent `ack_delay` before answering.
+    /// Adds an RTT sample, which includes the `ack_delay` that the peer reported.
     ///
-    /// The delay is taken off, but never so much that less than `min_rtt` remains; `min_rtt` itself
-    /// knows no delay (RFC 9002 s5.2, s5.3). The caller bounds the delay by what the peer promised.
+    /// The delay is subtracted, but not below `min_rtt`, which itself uses the raw samples (RFC
+    /// 9002 s5.2, s5.3). The caller must cap the delay at the peer's maximum ACK delay.
     pub fn sample(&mut self, rtt: Duration, ack_delay: Duration) {
         let rtt = rtt.max(RTT_MIN);
-        let min_rtt = self.lately.take(rtt);
+        let min_rtt = self.min_filter.take(rtt);
         let adjusted = rtt.saturating_sub(ack_delay).max(min_rtt);
         self.estimate = Some(match self.estimate {
             None => Estimate {
@@ -88,63 +89,65 @@ impl RttEstimator {
         });
     }
 
-    /// The smoothed round trip; `None` before the first sample.
+    /// Returns the smoothed RTT, or `None` before the first sample.
     pub fn srtt(&self) -> Option<Duration> {
         self.estimate.map(|estimate| estimate.srtt)
     }
 
-    /// The mean deviation of the round trip; zero before the first sample.
+    /// Returns the mean deviation of the RTT, or zero before the first sample.
     pub fn rttvar(&self) -> Duration {
         self.estimate
             .map_or(Duration::ZERO, |estimate| estimate.rttvar)
     }
 
-    /// The latest round trip; `None` before the first sample.
+    /// Returns the latest RTT sample, or `None` before the first.
     pub fn latest(&self) -> Option<Duration> {
         self.estimate.map(|estimate| estimate.latest)
     }
 
-    /// The smallest round trip of the last minutes; `None` before the first sample.
+    /// Returns the minimum RTT of the last few minutes, or `None` before the first sample.
     pub fn min_rtt(&self) -> Option<Duration> {
-        self.lately.smallest()
+        self.min_filter.smallest()
     }
 
-    /// Time goes on, and a sample follows: a minimum that is too old is forgotten for it.
+    /// Expires an old minimum RTT. Call it just before adding a sample.
     pub fn advance(&mut self, now: Time) {
-        self.lately.advance(now);
+        self.min_filter.advance(now);
     }
 
-    /// The larger of the smoothed round trip and the latest one: how long an answer may take without
-    /// being late (RFC 9002 s6.1.2). [`INITIAL_RTT`] before the first sample.
+    /// Returns the larger of the smoothed and the latest RTT, which is how long an ACK may take
+    /// without being late (RFC 9002 s6.1.2). Returns [`INITIAL_RTT`] before the first sample.
     pub fn expected(&self) -> Duration {
         self.estimate
             .map_or(INITIAL_RTT, |estimate| estimate.srtt.max(estimate.latest))
     }
 
-    /// The smaller of the smoothed round trip and the latest one: how fast a window may be spread. While a queue
-    /// drains the smoothed one stays behind by several round trips, and would hold a small window back by as much as
-    /// the queue was long. `None` before the first sample.
+    /// Returns the RTT to use for pacing, which is the smaller of the smoothed and the latest RTT,
+    /// or `None` before the first sample.
+    ///
+    /// While a queue drains, the smoothed RTT lags by several round trips. Pacing by it would delay
+    /// a small window by as much as the queue did.
     pub fn spreading(&self) -> Option<Duration> {
         self.estimate
             .map(|estimate| estimate.srtt.min(estimate.latest))
     }
 
-    /// The next sample becomes the minimum: the path may have changed (RFC 9002 s5.2).
+    /// Makes the next sample the minimum RTT, because the path may have changed (RFC 9002 s5.2).
     pub fn forget_min_rtt(&mut self) {
-        self.lately.forget();
+        self.min_filter.forget();
     }
 }
 
-impl Smallest {
-    /// Takes a sample; the smallest now.
+impl WindowedMin {
+    /// Adds a sample and returns the new minimum.
     fn take(&mut self, rtt: Duration) -> Duration {
-        let present = self.present.map_or(rtt, |least| least.min(rtt));
-        self.present = Some(present);
-        self.before.map_or(present, |least| least.min(present))
+        let current = self.current.map_or(rtt, |least| least.min(rtt));
+        self.current = Some(current);
+        self.previous.map_or(current, |least| least.min(current))
     }
 
     fn smallest(&self) -> Option<Duration> {
-        let samples = [self.present, self.before];
+        let samples = [self.current, self.previous];
         samples.into_iter().flatten().min()
     }
 
@@ -152,18 +155,19 @@ impl Smallest {
         let half = MIN_RTT_WINDOW / 2;
         let passed = now - *self.began.get_or_insert(now);
         if passed >= half {
-            self.before = self.present.take().filter(|_| passed < half * 2);
+            self.previous = self.current.take().filter(|_| passed < half * 2);
             self.began = Some(now);
         }
     }
 
     fn forget(&mut self) {
-        (self.present, self.before) = (None, None);
+        (self.current, self.previous) = (None, None);
     }
 }
 
 impl Estimate {
-    /// RFC 9002 s5.3; the gains of 1/8 and 1/4 are those of RFC 6298 s2.3.
+    /// Returns the estimate after a sample (RFC 9002 s5.3), with the gains of 1/8 and 1/4 from RFC
+    /// 6298 s2.3.
     fn updated(self, latest: Duration, adjusted: Duration) -> Self {
         let deviation = self.srtt.abs_diff(adjusted);
         Estimate {
@@ -183,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_sample_is_taken_as_it_is() {
+    fn first_sample_initializes_the_estimate() {
         let mut rtt = RttEstimator::default();
         assert_eq!(rtt.expected(), INITIAL_RTT);
         rtt.sample(ms(100), ms(20));
@@ -193,20 +197,24 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_is_gone_does_not_spread_the_window_any_more() {
+    fn pacing_rtt_is_lower_of_srtt_and_latest() {
         let mut rtt = RttEstimator::default();
         assert_eq!(rtt.spreading(), None);
         rtt.sample(ms(80), ms(0));
         rtt.sample(ms(40), ms(0));
         assert_eq!((rtt.srtt(), rtt.spreading()), (Some(ms(75)), Some(ms(40))));
         rtt.sample(ms(300), ms(0));
-        assert_eq!(rtt.spreading(), rtt.srtt(), "a late one slows nothing down");
+        assert_eq!(
+            rtt.spreading(),
+            rtt.srtt(),
+            "one high sample does not slow pacing"
+        );
     }
 
     #[test]
-    fn later_samples_are_smoothed_by_an_eighth_and_a_quarter() {
+    fn later_samples_are_smoothed_as_in_rfc_9002() {
         let mut rtt = RttEstimator::default();
-        // (sample, delay) -> (srtt, rttvar) in microseconds, computed by hand from RFC 9002 s5.3.
+        // Each row is (sample, delay, srtt, rttvar) in microseconds, following RFC 9002 s5.3.
         let table = [
             (100_000, 0, 100_000, 50_000),
             (180_000, 0, 110_000, 57_500),
@@ -222,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ack_delay_never_takes_a_sample_below_the_minimum() {
+    fn ack_delay_never_lowers_sample_below_min_rtt() {
         let mut rtt = RttEstimator::default();
         rtt.sample(ms(50), ms(0));
         rtt.sample(ms(60), ms(1_000));
@@ -231,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_of_nothing_counts_as_a_microsecond() {
+    fn zero_rtt_counts_as_one_microsecond() {
         let mut rtt = RttEstimator::default();
         rtt.sample(Duration::ZERO, Duration::ZERO);
         assert_eq!(rtt.srtt(), Some(Duration::from_micros(1)));
@@ -239,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn eight_weeks_of_round_trip_are_a_sample_like_any_other() {
+    fn huge_rtt_samples_do_not_overflow() {
         let weeks = Duration::from_secs(8 * 7 * 86_400);
         let mut rtt = RttEstimator::default();
         for _ in 0..100 {
@@ -251,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minimum_is_believed_for_some_minutes_and_no_longer() {
+    fn min_rtt_expires_within_five_minutes() {
         let secs = |secs: u64| Time::from_millis(secs * 1_000);
         let mut rtt = RttEstimator::default();
         let mut take = |now: u64, millis: u64| {
@@ -260,19 +268,19 @@ mod tests {
             rtt.min_rtt().unwrap()
         };
         assert_eq!(take(0, 10), ms(10));
-        // The path has become longer. The old figure lives on for at least half a window, at most a whole.
+        // The RTT rises. The old minimum lasts between half a window and a whole one.
         for now in 1..300 {
             assert_eq!(take(now, 50), ms(10), "after {now} s");
         }
         for now in 300..310 {
             assert_eq!(take(now, 60), ms(50), "after {now} s");
         }
-        // After an hour of nothing the next sample stands alone.
+        // After an hour without samples, the next sample becomes the minimum.
         assert_eq!(take(4_000, 80), ms(80));
     }
 
     #[test]
-    fn a_sample_taken_before_any_time_was_told_is_not_old() {
+    fn sample_before_first_advance_does_not_expire() {
         let mut rtt = RttEstimator::default();
         rtt.sample(ms(10), Duration::ZERO);
         rtt.advance(Time::from_millis(86_400_000));
@@ -281,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_of_steady_round_trips_never_forgets_its_minimum() {
+    fn recurring_min_rtt_never_expires() {
         let mut rtt = RttEstimator::default();
         for second in 0..10_000_u64 {
             rtt.advance(Time::from_millis(second * 1_000));
@@ -291,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_minimum_is_the_next_sample() {
+    fn next_sample_replaces_forgotten_min_rtt() {
         let mut rtt = RttEstimator::default();
         rtt.sample(ms(10), ms(0));
         rtt.forget_min_rtt();

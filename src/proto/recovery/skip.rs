@@ -1,12 +1,11 @@
-//! Numbers that are left out on purpose: who acknowledges one has not seen what it acknowledges
-//! (RFC 9000 s21.4, optimistic acknowledgements).
+//! Skips packet numbers to detect optimistic ACKs (RFC 9000 s21.4).
 //!
-//! A receiver that acknowledges packets before they arrive makes the sender believe in a shorter and wider
-//! path. It must guess their numbers, and one in a window or so does not exist. Which one, it learns
-//! only from the packets themselves.
+//! A receiver that acknowledges packets before they arrive makes the path look shorter and faster.
+//! To do so it must guess their numbers. About one number per window is skipped at random, so
+//! guessing soon acknowledges a packet that was never sent.
 //!
-//! An honest receiver sees a gap, and acknowledges at once what comes behind it: one more acknowledgement
-//! in a round trip. It forgets the gap with everything else that the sender no longer tracks.
+//! An honest receiver sees a gap and acknowledges the next packet immediately, which costs one
+//! extra ACK per round trip. It forgets the gap once the sender no longer tracks those packets.
 
 use std::hash::Hasher;
 use std::ops::RangeInclusive;
@@ -16,46 +15,46 @@ use siphasher::sip::SipHasher13;
 
 use crate::wire::PacketNumber;
 
-/// The second half of the key; the first is the seed.
+/// The second half of the SipHash key. The first half is the seed.
 const KEY: u64 = 0x736b_6970_6e75_6d62;
 
 /// How many earlier skipped numbers are remembered. A peer that acknowledges older ones gains
 /// nothing, because the packets around them are no longer tracked.
 const REMEMBERED: usize = 8;
 
-/// The number left out last, and when the next one is due.
+/// The recently skipped packet numbers, and the schedule for the next skip.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Skips {
     seed: u64,
-    /// Places drawn so far.
+    /// How many random skip positions have been drawn.
     count: u32,
-    place: Place,
-    /// The number that `place` describes.
+    state: SkipState,
+    /// The number that `state` describes.
     number: PacketNumber,
     /// The numbers skipped before, newest first. Zero marks an unused entry.
     earlier: Option<Box<[u64; REMEMBERED]>>,
 }
 
-/// The next number to be left out, or the last one.
+/// What `Skips::number` means.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-enum Place {
-    /// From this number on the next one may be left out.
+enum SkipState {
+    /// The next skip is due at or after this number.
     Due,
-    /// It was left out, and is not settled.
-    LeftOut,
-    /// None ever is.
+    /// This number was skipped and still affects loss detection.
+    Skipped,
+    /// Skipping is disabled.
     #[cfg(test)]
     Never,
 }
 
 impl Skips {
-    /// Draws from `seed`, which the peer must not know. `first` is the first number of the connection and
-    /// `window` how many packets may be in flight.
+    /// Schedules the first skip from `seed`, which the peer must not know. `first` is the
+    /// connection's first packet number, and `window` is the congestion window in packets.
     pub(super) fn new(seed: u64, first: PacketNumber, window: u64) -> Self {
         let mut skips = Skips {
             seed,
             count: 0,
-            place: Place::Due,
+            state: SkipState::Due,
             number: first,
             earlier: None,
         };
@@ -63,80 +62,83 @@ impl Skips {
         skips
     }
 
-    /// No number is ever left out: for tests that tell packets by their numbers.
+    /// Disables skipping, for tests that rely on consecutive packet numbers.
     #[cfg(test)]
     pub(super) fn never() -> Self {
         Skips {
             seed: 0,
             count: 0,
-            place: Place::Never,
+            state: SkipState::Never,
             number: PacketNumber::new(0),
             earlier: None,
         }
     }
 
-    /// Whether `next` is to be left out, behind so many packets in flight. Not behind a lone one: a window that
-    /// holds a single packet does not grow by lies about it, and a dialogue shall not be answered twice.
+    /// Returns whether `next` should be skipped, with `in_flight` packets in flight.
+    ///
+    /// Nothing is skipped with fewer than two. Optimistic ACKs cannot grow a window that holds a
+    /// single packet, and request-response traffic should not pay for an extra ACK.
     pub(super) fn is_due(&self, next: PacketNumber, in_flight: usize) -> bool {
         in_flight > 1 && self.due().is_some_and(|due| next >= due)
     }
 
-    /// `number` is left out.
-    pub(super) fn on_left_out(&mut self, number: PacketNumber) {
-        (self.place, self.number) = (Place::LeftOut, number);
+    /// Records that `number` was skipped.
+    pub(super) fn on_skipped(&mut self, number: PacketNumber) {
+        (self.state, self.number) = (SkipState::Skipped, number);
     }
 
-    /// From where on the next one is left out; `None` while the last is not settled.
+    /// Returns the number at which the next skip is due, or `None` until the last skip is retired.
     fn due(&self) -> Option<PacketNumber> {
-        matches!(self.place, Place::Due).then_some(self.number)
+        matches!(self.state, SkipState::Due).then_some(self.number)
     }
 
-    /// The number left out last, if it is not settled.
-    pub(super) fn left_out(&self) -> Option<PacketNumber> {
-        matches!(self.place, Place::LeftOut).then_some(self.number)
+    /// Returns the last skipped number, unless it has been retired.
+    pub(super) fn skipped(&self) -> Option<PacketNumber> {
+        matches!(self.state, SkipState::Skipped).then_some(self.number)
     }
 
-    /// Whether `range` includes a number that is known to have been skipped.
+    /// Returns whether `range` includes a number that is known to have been skipped.
     pub(super) fn is_in(&self, range: &RangeInclusive<PacketNumber>) -> bool {
         let earlier = self.earlier.as_deref().into_iter().flatten();
         let earlier = earlier.take_while(|number| **number != 0);
         let earlier = earlier.copied().map(PacketNumber::new);
-        let mut skipped = self.left_out().into_iter().chain(earlier);
+        let mut skipped = self.skipped().into_iter().chain(earlier);
         let newest_within = skipped.find(|number| number <= range.end());
         newest_within.is_some_and(|number| number >= *range.start())
     }
 
-    /// How many of the numbers between these two were left out.
+    /// Returns 1 if the last skipped number is not retired and lies between `low` and `high`, and
+    /// otherwise 0.
     pub(super) fn between(&self, low: PacketNumber, high: PacketNumber) -> u64 {
         u64::from(
-            self.left_out()
+            self.skipped()
                 .is_some_and(|number| low < number && number < high),
         )
     }
 
-    /// Nothing below `oldest` is tracked any more, and `largest` was acknowledged. Returns the number left
-    /// out if it no longer affects loss detection; the next one is drawn then, for a window of `window` packets
-    /// from `next` on.
-    pub(super) fn settle(
+    /// Retires and returns the skipped number once it is below both `oldest`, the oldest tracked
+    /// packet, and `largest`, the largest acknowledged. It then no longer affects loss detection,
+    /// and the next skip is scheduled for a window of `window` packets starting at `next`.
+    pub(super) fn retire(
         &mut self,
         oldest: PacketNumber,
         largest: Option<PacketNumber>,
         next: PacketNumber,
         window: u64,
     ) -> Option<PacketNumber> {
-        let settled = self
-            .left_out()
+        let retired = self
+            .skipped()
             .filter(|&number| number < oldest && Some(number) < largest)?;
         let earlier = self.earlier.get_or_insert_default();
         earlier.rotate_right(1);
-        earlier[0] = settled.get();
+        earlier[0] = retired.get();
         self.draw(next, window);
-        Some(settled)
+        Some(retired)
     }
 
-    /// The window holds `window` packets from `next` on. If it has shrunk so far that the next number would be left out
-    /// only after more than two of it, another place is drawn, which is nearer: a window that shrinks step by step
-    /// never puts it off.
+    /// Reschedules the next skip if the window has shrunk so much that it is more than two windows
+    /// after `next`. The skip only ever moves closer, so a gradually shrinking window cannot
+    /// postpone it.
     pub(super) fn on_window(&mut self, next: PacketNumber, window: u64) {
         let furthest = next.plus(span(window).1);
         if self.due().is_some_and(|due| due > furthest) {
@@ -144,19 +146,19 @@ impl Skips {
         }
     }
 
-    /// The next one is due after half a window to two windows.
+    /// Schedules the next skip at random, between half a window and two windows after `next`.
     fn draw(&mut self, next: PacketNumber, window: u64) {
         let (least, most) = span(window);
         let mut hasher = SipHasher13::new_with_keys(self.seed, KEY);
         hasher.write_u64(self.count.into());
         self.count = self.count.wrapping_add(1);
-        let places = (most - least).saturating_add(1);
-        self.place = Place::Due;
-        self.number = next.plus(least + hasher.finish() % places);
+        let positions = (most - least).saturating_add(1);
+        self.state = SkipState::Due;
+        self.number = next.plus(least + hasher.finish() % positions);
     }
 }
 
-/// The least and the most packets from one number left out to the next.
+/// Returns the minimum and maximum distance to the next skip, in packets.
 fn span(window: u64) -> (u64, u64) {
     let least = (window / 2).max(1);
     (least, window.saturating_mul(2).max(least))
@@ -170,29 +172,31 @@ mod tests {
         PacketNumber::new(n)
     }
 
-    /// The first number that is left out, of a connection of this seed.
+    /// Returns the first packet number that a connection with this seed skips.
     fn first_of(seed: u64, window: u64) -> u64 {
         let skips = Skips::new(seed, number(0), window);
         (0..).find(|&n| skips.is_due(number(n), 2)).unwrap()
     }
 
     #[test]
-    fn one_is_left_out_after_half_a_window_to_two_windows_and_each_place_is_as_likely() {
-        let mut places = [0_u32; 21];
+    fn skipped_number_is_uniformly_distributed() {
+        let mut positions = [0_u32; 21];
         for seed in 0..16_000 {
-            let place = usize::try_from(first_of(seed, 10)).unwrap();
-            assert!((5..=20).contains(&place), "{place}");
-            places[place] += 1;
+            let position = usize::try_from(first_of(seed, 10)).unwrap();
+            assert!((5..=20).contains(&position), "{position}");
+            positions[position] += 1;
         }
-        // 1,000 each on average, with a deviation of 31.
+        // Each position expects 1,000 hits, with a standard deviation of 31.
         assert!(
-            places[5..].iter().all(|&count| count.abs_diff(1_000) < 150),
-            "{places:?}"
+            positions[5..]
+                .iter()
+                .all(|&count| count.abs_diff(1_000) < 150),
+            "{positions:?}"
         );
     }
 
     #[test]
-    fn windows_of_every_size_have_a_place() {
+    fn skip_is_scheduled_for_any_window_size() {
         for window in [0, 1, 2, 3, u64::MAX / 2, u64::MAX] {
             let skips = Skips::new(7, number(0), window);
             assert!(skips.due() >= Some(number(1)));
@@ -201,54 +205,56 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_out_behind_a_lone_packet() {
+    fn no_skip_with_one_packet_in_flight() {
         let skips = Skips::new(1, number(0), 10);
         assert!(!skips.is_due(number(1_000), 1));
         assert!(skips.is_due(number(1_000), 2));
     }
 
     #[test]
-    fn none_is_left_out_before_the_last_one_is_settled() {
+    fn next_skip_waits_until_previous_is_retired() {
         let mut skips = Skips::new(1, number(0), 10);
-        skips.on_left_out(number(12));
+        skips.on_skipped(number(12));
         assert!(!skips.is_due(number(1_000), 10));
-        // Something older is still tracked; then nothing newer was acknowledged.
+        // The skip is not retired while an older packet is tracked, or until a newer one is
+        // acknowledged.
         assert_eq!(
-            skips.settle(number(11), Some(number(20)), number(30), 10),
+            skips.retire(number(11), Some(number(20)), number(30), 10),
             None
         );
         assert_eq!(
-            skips.settle(number(13), Some(number(11)), number(30), 10),
+            skips.retire(number(13), Some(number(11)), number(30), 10),
             None
         );
-        assert_eq!(skips.settle(number(13), None, number(30), 10), None);
-        assert_eq!(skips.left_out(), Some(number(12)));
-        let settled = skips.settle(number(13), Some(number(13)), number(30), 10);
-        assert_eq!(settled, Some(number(12)));
-        assert_eq!(skips.left_out(), None);
+        assert_eq!(skips.retire(number(13), None, number(30), 10), None);
+        assert_eq!(skips.skipped(), Some(number(12)));
+        let retired = skips.retire(number(13), Some(number(13)), number(30), 10);
+        assert_eq!(retired, Some(number(12)));
+        assert_eq!(skips.skipped(), None);
         assert!(!skips.is_due(number(34), 10));
         assert!(skips.is_due(number(50), 10));
     }
 
-    /// K15: one in a window, also in the one that is left after a collapse.
+    /// About one number per window is skipped even just after the window has collapsed.
     #[test]
-    fn a_window_that_collapses_brings_the_next_place_near() {
+    fn window_collapse_moves_next_skip_closer() {
         for seed in 0..1_000 {
             let mut skips = Skips::new(seed, number(0), 10_000);
             let next = number(17);
             skips.on_window(next, 2);
             let due = skips.due().unwrap();
             assert!(due > next && due <= next.plus(4), "{due:?}");
-            // A wider window changes nothing, nor does one that still has it within reach.
+            // The schedule stays the same if the skip is still within two windows, or if the window
+            // grows.
             skips.on_window(next, 2);
             skips.on_window(next, 20_000);
             assert_eq!(skips.due(), Some(due));
         }
     }
 
-    /// Whatever the window does, the place only comes nearer: it cannot be put off for ever.
+    /// Window changes only move the skip closer, so it cannot be postponed indefinitely.
     #[test]
-    fn windows_that_shrink_step_by_step_put_nothing_off() {
+    fn shrinking_window_never_postpones_skip() {
         for seed in 0..200 {
             let mut skips = Skips::new(seed, number(0), 1_000);
             let mut due = skips.due().unwrap();
@@ -263,17 +269,17 @@ mod tests {
     }
 
     #[test]
-    fn it_counts_as_no_packet_between_two_others() {
+    fn skipped_number_is_counted_only_within_range() {
         let mut skips = Skips::new(1, number(0), 10);
-        skips.on_left_out(number(12));
+        skips.on_skipped(number(12));
         assert_eq!(skips.between(number(11), number(13)), 1);
         assert_eq!(skips.between(number(13), number(16)), 0);
         assert_eq!(skips.between(number(9), number(11)), 0);
     }
 
     #[test]
-    fn the_places_follow_from_the_seed_and_tell_nothing_of_the_next() {
-        let places = |seed| {
+    fn skip_intervals_vary_and_depend_on_seed() {
+        let positions = |seed| {
             let mut skips = Skips::new(seed, number(0), 100);
             let mut next = number(0);
             (0..50)
@@ -281,15 +287,15 @@ mod tests {
                     let due = skips.due().unwrap();
                     let interval = due.since(next);
                     next = due.next();
-                    skips.on_left_out(due);
-                    skips.settle(next, Some(next), next, 100);
+                    skips.on_skipped(due);
+                    skips.retire(next, Some(next), next, 100);
                     interval
                 })
                 .collect::<Vec<_>>()
         };
-        assert_eq!(places(1), places(1));
-        assert_ne!(places(1), places(2));
-        let mut distinct = places(1);
+        assert_eq!(positions(1), positions(1));
+        assert_ne!(positions(1), positions(2));
+        let mut distinct = positions(1);
         distinct.sort_unstable();
         distinct.dedup();
         assert!(distinct.len() > 30, "{distinct:?}");

@@ -1,11 +1,11 @@
-//! Scripted patterns of acknowledgements; a loop over a path; hostile peers against a naive twin.
+//! Tests of `Recovery` with scripted ACK patterns, and helpers for the submodules.
 
-mod large;
+mod controller_events;
 mod loop_simulation;
 mod model;
-mod repair;
-mod told;
+mod scale;
 mod unsend;
+mod window_reduction;
 
 use std::ops::RangeInclusive;
 
@@ -14,7 +14,7 @@ use crate::time::Timer;
 use crate::wire::{AckFields, Offset};
 
 const MTU: u16 = 1_200;
-/// Data, with more behind it than ever leaves at once.
+/// Stream data with an unlimited backlog.
 const DATA: SendClass = SendClass::Data { waiting: u64::MAX };
 const DELAY_MAX: Duration = Duration::from_millis(8);
 
@@ -30,7 +30,7 @@ fn number(n: u64) -> PacketNumber {
     PacketNumber::new(n)
 }
 
-/// What packet `n` carries: a thousand bytes of its own.
+/// Returns the contents of packet `n`: the 1,000 bytes at offset `n * 1000`.
 fn contents(n: u64) -> Contents {
     let start = Offset::new(n * 1_000);
     Contents {
@@ -39,7 +39,7 @@ fn contents(n: u64) -> Contents {
     }
 }
 
-/// The packets whose contents these are.
+/// Returns the packet numbers that these contents were created for.
 fn packets(contents: &[Contents]) -> Vec<u64> {
     contents
         .iter()
@@ -47,7 +47,7 @@ fn packets(contents: &[Contents]) -> Vec<u64> {
         .collect()
 }
 
-/// A recovery from packet 0 on that knows a round trip, and the outcome of the last call.
+/// A `Recovery` that starts at packet 0, and the outcome of the last call to it.
 struct Script {
     recovery: Recovery,
     out: Outcome,
@@ -56,13 +56,13 @@ struct Script {
 impl Script {
     fn new() -> Self {
         let mut recovery = Recovery::new(number(0), Congestion::NewReno, Setup::new(MTU));
-        // Numbers are told by the packet here: none is left out.
+        // The scripts rely on consecutive packet numbers.
         recovery.skips = Skips::never();
         let out = Outcome::default();
         Script { recovery, out }
     }
 
-    /// After a handshake of `millis`.
+    /// Creates a script whose handshake measured an RTT of `millis` milliseconds.
     fn with_rtt(millis: u64) -> Self {
         let mut script = Script::new();
         script.recovery.set_max_ack_delay(DELAY_MAX);
@@ -127,7 +127,8 @@ impl Script {
             .map(|deadline| (deadline.at, deadline.why))
     }
 
-    /// Packets are conserved, and something in flight has a deadline.
+    /// Asserts that every packet is accounted for, and that a deadline is set exactly when packets
+    /// are in flight.
     fn check(&self) {
         let now = self.recovery.snapshot();
         let known = now.packets_acked + now.packets_lost + now.packets_in_flight;
@@ -140,7 +141,7 @@ impl Script {
 }
 
 #[test]
-fn three_packets_later_a_missing_one_is_lost() {
+fn third_later_ack_declares_packet_lost() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 6);
     script.ack(at(100), &[1..=1]);
@@ -164,12 +165,12 @@ fn reordering_by_two_retransmits_nothing() {
 }
 
 #[test]
-fn a_packet_overtaken_by_one_is_lost_a_round_trip_and_a_quarter_after_it_was_sent() {
+fn time_threshold_declares_loss_after_125_percent_rtt() {
     let mut script = Script::with_rtt(80);
     script.send(at(0), 1);
     script.send(at(10), 1);
     script.ack(at(85), &[1..=1]);
-    // The latest round trip is 75 ms, the smoothed one a little less than 80 ms.
+    // The latest RTT is 75 ms, and the smoothed RTT is just below 80 ms.
     let expected = script.recovery.rtt().srtt().unwrap();
     let due = Time::ZERO + expected + ms(75) / 4;
     assert_eq!(script.deadline(), Some((due, Timer::Loss)));
@@ -186,7 +187,7 @@ fn a_lost_retransmission_is_found_without_a_timeout() {
     script.send(at(0), 4);
     script.ack(at(100), &[1..=3]);
     assert_eq!(script.lost(), [0]);
-    // The repair is packet 4, and it is lost again; 5, 6 and 7 arrive.
+    // The retransmission, packet 4, is lost too. Packets 5, 6 and 7 arrive.
     script.send_with(at(100), contents(0), false);
     script.send(at(100), 3);
     script.ack(at(200), &[5..=7, 1..=3]);
@@ -195,7 +196,7 @@ fn a_lost_retransmission_is_found_without_a_timeout() {
 }
 
 #[test]
-fn a_late_arrival_is_recognised_and_stops_the_repair() {
+fn late_ack_is_counted_as_spurious_loss() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 5);
     script.ack(at(100), &[1..=3]);
@@ -213,7 +214,7 @@ fn a_late_arrival_is_recognised_and_stops_the_repair() {
 }
 
 #[test]
-fn a_lost_packet_is_forgotten_after_two_round_trips_or_a_probe_timeout() {
+fn lost_packet_expires_after_two_rtts_or_pto() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 5);
     script.ack(at(100), &[1..=3]);
@@ -239,7 +240,7 @@ fn next_packet(recovery: &Recovery) -> SentPacket {
 }
 
 #[test]
-fn an_acknowledgement_of_the_unsent_changes_nothing() {
+fn ack_of_unsent_packet_is_rejected_without_effect() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 5);
     let before = script.recovery.snapshot();
@@ -260,7 +261,7 @@ fn an_acknowledgement_of_the_unsent_changes_nothing() {
 }
 
 #[test]
-fn numbers_acknowledged_twice_or_long_forgotten_change_nothing() {
+fn duplicate_acks_change_nothing() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 10);
     script.ack(at(100), &[0..=9]);
@@ -276,7 +277,7 @@ fn numbers_acknowledged_twice_or_long_forgotten_change_nothing() {
 }
 
 #[test]
-fn the_window_grows_by_the_bytes_of_the_segment_however_often_it_is_acknowledged() {
+fn duplicate_acks_do_not_grow_the_window() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 13);
     for step in 0..1_400 {
@@ -286,7 +287,7 @@ fn the_window_grows_by_the_bytes_of_the_segment_however_often_it_is_acknowledged
 }
 
 #[test]
-fn a_late_original_gives_the_round_trip_of_the_original() {
+fn rtt_sample_distinguishes_original_from_retransmission() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 1);
     script.timeout(script.deadline().unwrap().0);
@@ -295,29 +296,29 @@ fn a_late_original_gives_the_round_trip_of_the_original() {
         "one packet in flight needs no two copies"
     );
     script.send(at(310), 1);
-    // The original needed 400 ms; the retransmission, sent at 310, is not taken for it.
+    // The original took 400 ms. Its ACK must not be attributed to the retransmission at 310 ms.
     script.ack(at(400), &[0..=0]);
     let srtt = script.recovery.rtt().srtt().unwrap();
     assert_eq!(srtt, (ms(100) * 7 + ms(400)) / 8);
-    // An answer to both: the newest number counts.
+    // An ACK of both copies takes its sample from the newer one.
     script.ack(at(410), &[0..=1]);
     assert_eq!(script.recovery.rtt().min_rtt(), Some(ms(100)));
 }
 
 #[test]
-fn a_sample_needs_the_largest_number_of_the_block() {
+fn rtt_sample_requires_newly_acked_largest_packet() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 4);
     script.ack(at(100), &[2..=2]);
     let before = *script.recovery.rtt();
-    // 1 is new, but the delay in the block is that of 2.
+    // Packet 1 is newly acknowledged, but the block's ACK delay applies to packet 2.
     script.ack(at(180), &[1..=2]);
     assert_eq!(script.acked(), [1]);
     assert_eq!(*script.recovery.rtt(), before);
 }
 
 #[test]
-fn the_delay_that_a_peer_claims_is_bounded_by_what_it_promised() {
+fn reported_ack_delay_is_capped_at_maximum() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 1);
     script.ack_after(at(200), &[0..=0], ms(90));
@@ -328,7 +329,7 @@ fn the_delay_that_a_peer_claims_is_bounded_by_what_it_promised() {
 }
 
 #[test]
-fn the_probe_timeout_backs_off_to_a_minute_and_an_answer_ends_it() {
+fn pto_backs_off_until_ack_arrives() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 3);
     let pto = script.recovery.pto();
@@ -347,13 +348,17 @@ fn the_probe_timeout_backs_off_to_a_minute_and_an_answer_ends_it() {
         .map(|n| (pto * (1 << n)).min(Duration::from_secs(60)))
         .collect();
     assert_eq!(waited, expected);
-    assert_eq!(script.cwnd(), 16_000, "silence alone is no congestion");
+    assert_eq!(
+        script.cwnd(),
+        16_000,
+        "a probe timeout alone is not congestion"
+    );
     script.ack(now, &[0..=0]);
     assert_eq!(script.recovery.snapshot().pto_count, 0);
 }
 
 #[test]
-fn before_any_sample_the_probe_timeout_is_a_second() {
+fn initial_pto_is_one_second() {
     let mut script = Script::new();
     assert_eq!(script.deadline(), None);
     script.send(at(50), 1);
@@ -361,7 +366,7 @@ fn before_any_sample_the_probe_timeout_is_a_second() {
 }
 
 #[test]
-fn the_peers_delay_is_awaited_only_after_a_packet_that_allowed_it() {
+fn pto_includes_ack_delay_only_without_imm_flag() {
     let mut script = Script::with_rtt(100);
     script.send_with(at(0), contents(0), true);
     assert_eq!(script.deadline(), Some((at(300), Timer::Probe)));
@@ -370,7 +375,7 @@ fn the_peers_delay_is_awaited_only_after_a_packet_that_allowed_it() {
 }
 
 #[test]
-fn acknowledgements_of_nothing_new_do_not_put_the_probe_off() {
+fn duplicate_acks_do_not_postpone_pto() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 2);
     script.ack(at(100), &[0..=0]);
@@ -382,7 +387,7 @@ fn acknowledgements_of_nothing_new_do_not_put_the_probe_off() {
 }
 
 #[test]
-fn a_timeout_before_its_time_does_nothing() {
+fn early_timeout_call_does_nothing() {
     let mut script = Script::with_rtt(100);
     script.timeout(at(1_000));
     script.send(at(1_000), 2);
@@ -392,24 +397,24 @@ fn a_timeout_before_its_time_does_nothing() {
 }
 
 #[test]
-fn the_window_is_reduced_once_for_a_round_trip() {
+fn window_is_reduced_once_per_round_trip() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 10);
     script.ack(at(100), &[1..=3]);
     assert_eq!((script.lost(), script.cwnd()), (vec![0], 6_000));
-    // Everything else of that flight may be lost too: it is one event.
+    // Further losses from the same flight belong to the same congestion event.
     script.send(at(100), 4);
     script.ack(at(200), &[10..=13]);
     assert_eq!(script.lost(), [4, 5, 6, 7, 8, 9]);
     assert_eq!(script.cwnd(), 6_960, "four fifths of a datagram more");
-    // The next flight is another round.
+    // A loss in a later flight reduces the window again.
     script.send(at(200), 5);
     script.ack(at(300), &[15..=18]);
     assert_eq!((script.lost(), script.cwnd()), (vec![14], 3_480));
 }
 
 #[test]
-fn packets_sent_before_a_reduction_do_not_widen_the_window_after_it() {
+fn packets_sent_before_reduction_do_not_grow_window() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 10);
     script.ack(at(100), &[1..=3]);
@@ -417,9 +422,10 @@ fn packets_sent_before_a_reduction_do_not_widen_the_window_after_it() {
     assert_eq!(script.cwnd(), 6_000);
 }
 
-/// The first acknowledgement tells of a loss, which CUBIC answers, and of a round trip, by which BBR is chosen.
+/// The first ACK reveals a loss, to which CUBIC responds, and gives the RTT sample that selects
+/// BBR.
 #[test]
-fn bbr_does_not_begin_under_a_reduction_of_cubic() {
+fn switching_to_bbr_cancels_prr() {
     let mut script = Script::new();
     script.recovery = Recovery::new(number(0), Congestion::Auto, Setup::new(MTU));
     script.recovery.skips = Skips::never();
@@ -431,7 +437,7 @@ fn bbr_does_not_begin_under_a_reduction_of_cubic() {
 }
 
 #[test]
-fn losses_over_three_timeouts_with_nothing_between_are_persistent_congestion() {
+fn losses_spanning_three_ptos_are_persistent_congestion() {
     let mut script = Script::with_rtt(100);
     let limit = script.recovery.pto() * 3;
     script.send(at(0), 1);
@@ -441,12 +447,12 @@ fn losses_over_three_timeouts_with_nothing_between_are_persistent_congestion() {
     script.ack(at(100) + limit, &[5..=5]);
     assert_eq!(script.lost(), [0, 1, 2]);
     assert_eq!(script.cwnd(), 2_400);
-    // Half of the six datagrams that were in flight, not of the ten that might have been.
+    // The threshold is half of the six datagrams in flight, not half of the whole window.
     assert_eq!(script.recovery.snapshot().ssthresh, 3_600);
 }
 
 #[test]
-fn an_arrival_in_between_or_a_shorter_time_is_not_persistent() {
+fn short_or_interrupted_loss_is_not_persistent_congestion() {
     let mut script = Script::with_rtt(100);
     let limit = script.recovery.pto() * 3;
     script.send(at(0), 2);
@@ -465,9 +471,9 @@ fn an_arrival_in_between_or_a_shorter_time_is_not_persistent() {
     assert_eq!(script.cwnd(), 3_600);
 }
 
-/// What goes to an address where the peer may never have been.
+/// A path challenge goes to an address that the peer may never have used.
 #[test]
-fn a_challenge_that_is_lost_is_no_congestion_and_one_that_is_answered_no_round_trip() {
+fn path_challenge_affects_neither_window_nor_rtt() {
     let challenge = Contents {
         path_probe: true,
         ..Contents::default()
@@ -486,7 +492,7 @@ fn a_challenge_that_is_lost_is_no_congestion_and_one_that_is_answered_no_round_t
 }
 
 #[test]
-fn a_lost_path_mtu_probe_is_no_congestion() {
+fn lost_mtu_probe_is_not_congestion() {
     let mut script = Script::with_rtt(100);
     let probe = Contents {
         mtu_probe: Some(9_000),
@@ -502,7 +508,7 @@ fn a_lost_path_mtu_probe_is_no_congestion() {
 }
 
 #[test]
-fn a_full_window_waits_for_an_answer_but_not_with_a_probe() {
+fn full_window_blocks_data_but_not_probes() {
     let mut script = Script::with_rtt(100);
     let may = |script: &Script, size, class| script.recovery.admission(at(0), size, class);
     for _ in 0..13 {
@@ -517,11 +523,11 @@ fn a_full_window_waits_for_an_answer_but_not_with_a_probe() {
 }
 
 #[test]
-fn above_the_first_burst_the_pacer_says_when() {
+fn pacer_delays_packets_after_first_burst() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 60);
     script.ack(at(100), &[0..=59]);
-    // 88,000 bytes of window, twice in a round trip: 1,760,000 bytes a second in slow start.
+    // Slow start paces the 88,000-byte window twice per RTT, at 1,760,000 bytes per second.
     let rate = script.recovery.snapshot().pacing_rate;
     let srtt = script.recovery.rtt().srtt().unwrap();
     assert_eq!(u128::from(rate), 176_000 * 1_000_000_000 / srtt.as_nanos());
@@ -532,7 +538,7 @@ fn above_the_first_burst_the_pacer_says_when() {
     }
     assert_eq!(sent, 3, "the bucket of a slow path");
     let next = script.recovery.admission(at(100), MTU, DATA);
-    // Two datagrams more are paid for in 1.36 ms.
+    // Credit for two more datagrams accrues in 1.36 ms.
     assert_eq!(
         next,
         Admission::At(at(100) + Duration::from_nanos(1_363_637))
@@ -544,7 +550,7 @@ fn above_the_first_burst_the_pacer_says_when() {
 }
 
 #[test]
-fn a_round_trip_below_250_microseconds_is_not_paced() {
+fn rtt_below_250_microseconds_is_not_paced() {
     let mut script = Script::new();
     script.recovery.on_handshake_rtt(Duration::from_micros(249));
     assert_eq!(script.recovery.snapshot().pacing_rate, 0);
@@ -554,8 +560,8 @@ fn a_round_trip_below_250_microseconds_is_not_paced() {
 }
 
 #[test]
-fn the_first_flights_leave_faster_unless_something_is_lost() {
-    // Windows that the pacer lets go in a round trip.
+fn first_flights_are_paced_faster_until_loss() {
+    // Returns the pacing rate in windows per RTT.
     let windows = |script: &Script| {
         let snapshot = script.recovery.snapshot();
         (snapshot.pacing_rate / 10 + snapshot.cwnd / 2) / snapshot.cwnd
@@ -578,18 +584,18 @@ fn the_first_flights_leave_faster_unless_something_is_lost() {
     script.send_with(at(0), probe, true);
     script.send(at(0), 10);
     script.ack(at(100), &[1..=10]);
-    assert_eq!(
-        windows(&script),
-        4,
-        "a datagram too large for the path is no loss"
-    );
+    assert_eq!(windows(&script), 4, "a lost MTU probe is not congestion");
 }
 
 #[test]
-fn marks_wait_for_the_choice_of_an_algorithm_that_answers_them() {
+fn ecn_starts_only_after_auto_chooses_cubic() {
     let mut script = Script::new();
     script.recovery.on_new_path(MTU);
-    assert_eq!(script.recovery.mark(), None, "the peer counts none");
+    assert_eq!(
+        script.recovery.mark(),
+        None,
+        "the peer reports no ECN counts"
+    );
     script.recovery.choice = Congestion::Auto;
     script.recovery.on_new_path(MTU);
     script.recovery.start_ecn();
@@ -605,7 +611,7 @@ fn marks_wait_for_the_choice_of_an_algorithm_that_answers_them() {
 }
 
 #[test]
-fn after_a_long_pause_the_burst_is_the_initial_window() {
+fn burst_after_idle_is_one_initial_window() {
     let mut script = Script::with_rtt(100);
     let mut now = at(0);
     let mut delivered = 0;
@@ -618,7 +624,7 @@ fn after_a_long_pause_the_burst_is_the_initial_window() {
         delivered = 1_200 * u64::try_from(count).unwrap();
     }
     let window = script.cwnd();
-    // Half a second is no long pause.
+    // Half a second of idle time does not invalidate the window.
     now += ms(500);
     script.send(now, 1);
     let last = script.recovery.next_number().prev().get();
@@ -630,12 +636,13 @@ fn after_a_long_pause_the_burst_is_the_initial_window() {
         script.send(now, 1);
         burst += 1;
     }
-    // The window is what was delivered in the last round trip; what leaves at once is no more for it.
+    // The window drops to the bytes delivered in the last round trip, but the burst is only an
+    // initial window.
     assert_eq!((burst, script.cwnd()), (13, delivered));
 }
 
 #[test]
-fn a_new_path_starts_anew_and_what_is_in_flight_stays_tracked() {
+fn new_path_resets_state_but_keeps_tracking_packets() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 10);
     script.recovery.on_new_path(1_400);
@@ -646,7 +653,7 @@ fn a_new_path_starts_anew_and_what_is_in_flight_stays_tracked() {
     );
     assert_eq!(snapshot.packets_in_flight, 10);
     assert_eq!(script.deadline(), Some((at(1_000), Timer::Probe)));
-    // Old packets are repaired, but neither their times nor their losses count for the new path.
+    // Old packets are retransmitted, but their RTTs and losses do not affect the new path.
     script.send(at(10), 1);
     script.ack(at(700), &[3..=5]);
     assert_eq!(script.lost(), [0, 1, 2]);
@@ -659,7 +666,7 @@ fn a_new_path_starts_anew_and_what_is_in_flight_stays_tracked() {
 }
 
 #[test]
-fn before_the_first_packet_another_mtu_means_another_initial_window() {
+fn mtu_change_keeps_rtt_and_minimum_window() {
     let mut script = Script::with_rtt(100);
     script.recovery.set_mtu(1_472);
     assert_eq!(script.cwnd(), 16_000);
@@ -682,7 +689,7 @@ fn a_reset_forgets_everything_in_flight() {
 }
 
 #[test]
-fn an_idle_connection_holds_almost_nothing() {
+fn idle_recovery_state_uses_little_memory() {
     let mut script = Script::with_rtt(100);
     script.send(at(0), 20_000);
     script.ack(at(100), &[2..=19_999]);
@@ -698,9 +705,9 @@ fn an_idle_connection_holds_almost_nothing() {
     );
 }
 
-/// A process that was stopped finds old acknowledgements in its socket: their age is no round trip.
+/// A suspended process finds old ACKs in its socket, which would inflate the RTT.
 #[test]
-fn a_process_that_slept_takes_no_sample_of_its_sleep() {
+fn process_suspension_gives_no_rtt_sample() {
     let mut script = Script::with_rtt(30);
     script.send(at(0), 1);
     script.ack(at(3_600_000), &[0..=0]);
@@ -713,9 +720,9 @@ fn a_process_that_slept_takes_no_sample_of_its_sleep() {
     );
 }
 
-/// The answer in time was lost with the path: what repeats it later tells how long the path was cut.
+/// If an outage drops the first ACK, a later repeat measures the outage instead of the RTT.
 #[test]
-fn an_acknowledgement_older_than_a_probe_timeout_is_no_sample() {
+fn ack_delay_above_pto_gives_no_rtt_sample() {
     let pto = Script::with_rtt(30).recovery.pto();
     assert_eq!(pto, ms(30 + 60 + 8));
     for (delay, counts) in [(ms(0), true), (pto, true), (pto + ms(1), false)] {
@@ -725,13 +732,18 @@ fn an_acknowledgement_older_than_a_probe_timeout_is_no_sample() {
         script.ack_after(at(180), &[0..=0], delay);
         let measured = script.recovery.rtt().srtt() > Some(ms(30));
         assert_eq!(measured, counts, "{delay:?}");
-        assert_eq!(packets(&script.out.acked), [0], "it counts as an answer");
+        assert_eq!(
+            packets(&script.out.acked),
+            [0],
+            "the packet is still acknowledged"
+        );
     }
 }
 
-/// The field of the delay ends at half a second: beyond it, on a path however slow, nobody knows how old it is.
+/// The ACK delay field saturates at half a second. The true delay is then unknown, however long the
+/// RTT is.
 #[test]
-fn a_delay_at_the_end_of_its_field_is_no_sample() {
+fn saturated_ack_delay_gives_no_rtt_sample() {
     let mut script = Script::with_rtt(1_000);
     script.send(at(0), 1);
     script.ack_after(at(60_000), &[0..=0], AckFields::DELAY_MAX);
@@ -739,7 +751,7 @@ fn a_delay_at_the_end_of_its_field_is_no_sample() {
 }
 
 #[test]
-fn what_is_left_of_a_short_transfer_is_not_spread_on_a_new_path() {
+fn short_transfer_on_new_path_is_not_paced() {
     let left_at_once = |waiting: u64, last: u64| {
         let mut script = Script::with_rtt(100);
         while script.recovery.next_number() <= number(last) {

@@ -1,4 +1,4 @@
-//! The smallest round trip of ten seconds, and when it is time to look for it (section 5.3.4.3).
+//! Tracks the minimum RTT over ten seconds, and schedules ProbeRTT (section 5.3.4.3).
 
 use std::time::Duration;
 
@@ -6,47 +6,49 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
 
-/// `ProbeRTTInterval`: the flow makes room to measure so often.
+/// The time between two runs of ProbeRTT (`ProbeRTTInterval`).
 const PROBE_RTT_INTERVAL: Duration = Duration::from_secs(5);
-/// But not more often than once in so many round trips: a measurement takes two, at half the rate, and so
-/// costs a twentieth. The draft has no such bound; a path of one second would lose a sixth of its rate.
+/// The minimum interval in round trips. ProbeRTT takes two round trips at half the rate, so this
+/// limits its cost to 5%. The draft has no such limit, and loses a sixth of the throughput at an
+/// RTT of one second.
 const PROBE_RTT_ROUNDS: u32 = 20;
-/// `MinRTTFilterLen`, in those intervals: the last measurement is still known during the next.
+/// The filter length in ProbeRTT intervals (`MinRTTFilterLen`). With two, the last result is still
+/// valid during the next ProbeRTT.
 const MIN_RTT_FILTER_LEN: u32 = 2;
 
-/// A round trip that is longer than the smallest by no more than this part of it finds the path as empty.
-const SAME_SHARE: u32 = 32;
+/// An RTT within `min_rtt / EMPTY_QUEUE_DIVISOR` of the minimum shows an empty queue.
+const EMPTY_QUEUE_DIVISOR: u32 = 32;
 
-/// A measurement, and when it was made.
+/// An RTT sample and its timestamp.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Stamped {
     rtt: Duration,
     at: Time,
 }
 
-/// Both filters.
+/// The two minimum RTT filters.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MinRtt {
-    /// Of ten seconds.
+    /// The minimum over two intervals, normally ten seconds.
     min: Option<Stamped>,
-    /// Of five: `probe_rtt_min_delay`, `probe_rtt_min_stamp`.
+    /// The minimum over one interval (`probe_rtt_min_delay`, `probe_rtt_min_stamp`).
     recent: Option<Stamped>,
-    /// The recent one was too old when the last acknowledgement came.
+    /// Whether `recent` had expired at the last ACK.
     probe_rtt_expired: bool,
 }
 
 impl MinRtt {
-    /// The estimate; `None` before the first.
+    /// Returns the minimum RTT, or `None` before the first sample.
     pub(super) fn min_rtt(&self) -> Option<Duration> {
         self.min.map(|min| min.rtt)
     }
 
-    /// Whether nothing lower was seen for so long that the queue should be drained to look.
+    /// Returns whether ProbeRTT is due, because no lower RTT has been seen for a whole interval.
     pub(super) fn probe_rtt_expired(&self) -> bool {
         self.probe_rtt_expired
     }
 
-    /// An acknowledgement came, and perhaps it measured a round trip.
+    /// Updates both filters for an ACK and its RTT sample, if any.
     pub(super) fn update(&mut self, now: Time, rtt: Option<Duration>) {
         let interval = self.interval();
         let is_old = |stamped: Stamped, age: Duration| now > stamped.at + age;
@@ -59,17 +61,19 @@ impl MinRtt {
         }
         let Some(recent) = self.recent else { return };
         let memory = interval.saturating_mul(MIN_RTT_FILTER_LEN);
-        let gives_way = |min: Stamped| recent.rtt < min.rtt || is_old(min, memory);
-        if self.min.is_none_or(gives_way) {
+        let is_superseded = |min: Stamped| recent.rtt < min.rtt || is_old(min, memory);
+        if self.min.is_none_or(is_superseded) {
             self.min = Some(recent);
         }
     }
 
-    /// An acknowledgement came that measured `rtt`. If it is time to look, and that found the path as empty as it
-    /// was ever seen, there is nothing to make room for: the smallest is confirmed. It is kept as it was, or it
-    /// would creep upward where a queue grows slowly. (The draft empties the path all the same.)
+    /// Renews the minimum if ProbeRTT is due but `rtt` shows that the queue is already empty. The
+    /// draft enters ProbeRTT regardless. The minimum is never raised here, because it would creep
+    /// upward with a slowly growing queue.
     pub(super) fn confirm(&mut self, now: Time, rtt: Duration) {
-        let (interval, is_empty) = (self.interval(), |min| rtt <= min + min / SAME_SHARE);
+        let (interval, is_empty) = (self.interval(), |min| {
+            rtt <= min + min / EMPTY_QUEUE_DIVISOR
+        });
         let is_due = (self.recent).is_some_and(|recent| now > recent.at + interval);
         if let Some(least) = self.min_rtt().filter(|&min| is_due && is_empty(min)) {
             let confirmed = Some(Stamped {
@@ -80,8 +84,9 @@ impl MinRtt {
         }
     }
 
-    /// The queue is being drained to look, which may take long: until then the minimum is not forgotten, for any other round
-    /// trip has that queue in it. (In the draft it is: a path that becomes slow behind a deep queue then seems longer and longer.)
+    /// Keeps the minimum from expiring while ProbeRTT is still draining the queue, because every
+    /// sample until then includes that queue. The draft lets it expire, so the estimate keeps
+    /// rising after a bandwidth drop behind a deep queue.
     pub(super) fn keep(&mut self, now: Time) {
         let memory = self.interval().saturating_mul(MIN_RTT_FILTER_LEN);
         if let Some(min) = &mut self.min {
@@ -94,7 +99,7 @@ impl MinRtt {
         PROBE_RTT_INTERVAL.max(min_rtt.saturating_mul(PROBE_RTT_ROUNDS))
     }
 
-    /// The flow has just drained the queue and looked: the next time is an interval from now.
+    /// Schedules the next ProbeRTT one interval from `now`.
     pub(super) fn schedule(&mut self, now: Time) {
         if let Some(recent) = &mut self.recent {
             recent.at = now;
@@ -111,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_acknowledgement_at_any_time_finds_nothing_expired() {
+    fn first_ack_does_not_trigger_probe_rtt() {
         let mut filter = MinRtt::default();
         filter.update(Time::from_millis(3_600_000), ms(40));
         assert!(!filter.probe_rtt_expired());
@@ -119,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_path_is_measured_once_in_twenty_round_trips() {
+    fn probe_rtt_interval_is_at_least_twenty_rtts() {
         let mut filter = MinRtt::default();
         filter.update(Time::ZERO, ms(1_000));
         filter.update(Time::from_millis(20_000), ms(1_100));
@@ -130,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_is_found_empty_in_time_need_not_be_emptied() {
+    fn probe_rtt_is_skipped_when_queue_is_empty() {
         let mut filter = MinRtt::default();
         filter.update(Time::ZERO, ms(64));
         for (millis, rtt, is_expired) in [
@@ -143,12 +148,16 @@ mod tests {
             filter.confirm(now, rtt);
             filter.update(now, Some(rtt));
             assert_eq!(filter.probe_rtt_expired(), is_expired, "{millis}");
-            assert_eq!(filter.min_rtt(), ms(64), "it does not creep");
+            assert_eq!(
+                filter.min_rtt(),
+                ms(64),
+                "the minimum does not creep upward"
+            );
         }
     }
 
     #[test]
-    fn a_minimum_is_kept_for_ten_seconds_and_looked_for_every_five() {
+    fn min_rtt_outlives_the_probe_rtt_interval() {
         let mut filter = MinRtt::default();
         filter.update(Time::ZERO, ms(40));
         filter.update(Time::from_millis(5_000), ms(50));

@@ -8,7 +8,7 @@ const MTU: u16 = 1_200;
 const DATAGRAM: u64 = 1_200;
 const RTT: Duration = Duration::from_millis(100);
 
-/// Congestion while the window is full.
+/// Returns a congestion event with a full window.
 fn congested(cause: Cause) -> Congested {
     Congested {
         now: Time::ZERO,
@@ -17,14 +17,14 @@ fn congested(cause: Cause) -> Congested {
     }
 }
 
-/// A flow that always fills its window, on a path that takes `rtt` and loses nothing by itself.
+/// A flow that always fills its window, on a lossless path with a fixed RTT.
 #[derive(Clone, Debug)]
 struct Flow {
     cubic: Cubic,
     now: Time,
     rtt: Duration,
     delivered: u64,
-    /// Bytes that each acknowledgement names.
+    /// The bytes that each ACK covers.
     step: u64,
 }
 
@@ -39,15 +39,15 @@ impl Flow {
         }
     }
 
-    /// In congestion avoidance, after a loss at a window of `datagrams`.
+    /// Returns a flow in congestion avoidance, after a loss at a window of `datagrams`.
     fn after_loss_at(datagrams: u64, rtt: Duration) -> Self {
         let mut flow = Flow::new(rtt);
-        flow.cubic.target.cwnd = Fine::new(datagrams * DATAGRAM);
+        flow.cubic.current.cwnd = FixedBytes::new(datagrams * DATAGRAM);
         flow.cubic.on_congestion(&congested(Cause::Loss));
         flow
     }
 
-    /// One round trip: all of the window is sent and acknowledged, evenly in time.
+    /// Sends and acknowledges one window, spread evenly over a round trip.
     fn round(&mut self) {
         let (begun, prior) = (self.now, self.delivered);
         let flight = self.cwnd() - self.cwnd() % DATAGRAM;
@@ -98,25 +98,26 @@ impl Flow {
         self.cubic.cwnd()
     }
 
-    /// The window in datagrams, for comparison with the RFC's formulas.
+    /// Returns the window in datagrams, for comparison with the RFC's formulas.
     fn datagrams(&self) -> f64 {
         self.cwnd() as f64 / DATAGRAM as f64
     }
 }
 
-/// W(t) of RFC 9438 in datagrams, after a loss at `w_max`.
+/// Returns W(t) of RFC 9438 in datagrams, after a loss at `w_max`.
 fn exact(w_max: f64, t: f64) -> f64 {
     let k = (0.3 * w_max / 0.4).cbrt();
     0.4 * (t - k).powi(3) + w_max
 }
 
-/// Follows a flow for twice K after a loss at `w_max`; the largest distance from the formula, datagrams.
+/// Runs a flow for 2K seconds after a loss at `w_max`, and returns its largest error against the
+/// formula, in datagrams.
 fn error_after_loss(w_max: u64, rtt: Duration, step: u64) -> f64 {
     let mut flow = Flow::after_loss_at(w_max, rtt);
     flow.step = step;
     let k = (0.3 * w_max as f64 / 0.4).cbrt();
     flow.round();
-    let began = flow.cubic.target.stage.as_ref().unwrap().began;
+    let began = flow.cubic.current.stage.as_ref().unwrap().began;
     let mut worst: f64 = 0.0;
     loop {
         let t = (flow.now - began).as_secs_f64();
@@ -129,7 +130,7 @@ fn error_after_loss(w_max: u64, rtt: Duration, step: u64) -> f64 {
 }
 
 #[test]
-fn the_initial_window_is_that_of_rfc_6928() {
+fn initial_window_is_16000_bytes_or_two_datagrams() {
     for (mtu, window) in [(1_200, 16_000), (1_472, 16_000), (9_000, 18_000)] {
         assert_eq!(Cubic::new(Setup::new(mtu)).cwnd(), window, "mtu {mtu}");
     }
@@ -148,7 +149,7 @@ fn slow_start_doubles_the_window_every_round() {
 }
 
 #[test]
-fn after_a_loss_the_window_follows_the_curve() {
+fn window_follows_cubic_curve_after_loss() {
     for (w_max, rtt_ms) in [
         (300, 100),
         (1_000, 50),
@@ -164,44 +165,45 @@ fn after_a_loss_the_window_follows_the_curve() {
     }
 }
 
-/// quinn bd0c3bfe, neqo #3113, #3648: fractions that are dropped, or datagrams added whole, leave the curve.
+/// Dropping fractions or adding only whole datagrams would deviate from the curve (quinn bd0c3bfe,
+/// neqo #3113, #3648).
 #[test]
-fn many_small_or_few_large_acknowledgements_follow_the_same_curve() {
+fn curve_is_independent_of_bytes_per_ack() {
     for step in [50, 400, 12_000, 100_000] {
         let error = error_after_loss(500, RTT, step);
         assert!(error <= 1.5, "{error} datagrams with {step} bytes each");
     }
 }
 
-/// quinn #2640: 0.595 instead of 0.7.
+/// quinn #2640 applied both factors to the window, which left 0.595 of it instead of 0.7.
 #[test]
-fn a_loss_leaves_seven_tenths_of_the_window_before_it_also_when_convergence_is_fast() {
+fn fast_convergence_lowers_w_max_but_not_cwnd() {
     let mut cubic = Flow::after_loss_at(1_000, RTT).cubic;
-    assert_eq!((cubic.cwnd(), cubic.target.w_max), (840_000, 1_200_000));
+    assert_eq!((cubic.cwnd(), cubic.current.w_max), (840_000, 1_200_000));
     cubic.on_congestion(&congested(Cause::Loss));
     assert_eq!(cubic.cwnd(), 588_000);
     assert_eq!(
-        cubic.target.w_max,
+        cubic.current.w_max,
         840_000 * 85 / 100,
-        "what is remembered is less"
+        "fast convergence lowers W_max"
     );
-    assert_eq!(cubic.target.prior, 840_000);
+    assert_eq!(cubic.current.prior, 840_000);
 }
 
 #[test]
-fn a_window_that_came_back_is_remembered_whole() {
+fn no_fast_convergence_after_regaining_w_max() {
     let mut flow = Flow::after_loss_at(100, RTT);
     while flow.cwnd() < 120_000 {
         flow.round();
     }
     let reached = flow.cwnd();
     flow.cubic.on_congestion(&congested(Cause::Loss));
-    assert_eq!(flow.cubic.target.w_max, reached);
+    assert_eq!(flow.cubic.current.w_max, reached);
 }
 
-/// msquic #1066: also after ordinary losses.
+/// The minimum window also applies after ordinary losses (msquic #1066).
 #[test]
-fn every_window_holds_two_datagrams() {
+fn window_never_falls_below_two_datagrams() {
     let mut cubic = Flow::after_loss_at(5, RTT).cubic;
     for cause in [Cause::Loss, Cause::Mark, Cause::Persistent, Cause::Loss] {
         for _ in 0..10 {
@@ -213,7 +215,7 @@ fn every_window_holds_two_datagrams() {
 }
 
 #[test]
-fn a_mark_takes_less_than_a_loss_but_not_in_slow_start() {
+fn ce_reduces_less_than_loss_after_slow_start() {
     let mut cubic = Flow::after_loss_at(1_000, RTT).cubic;
     cubic.on_congestion(&congested(Cause::Mark));
     assert_eq!(cubic.cwnd(), 840_000 * 85 / 100);
@@ -224,9 +226,10 @@ fn a_mark_takes_less_than_a_loss_but_not_in_slow_start() {
     assert_eq!(starting.cwnd(), window * 7 / 10);
 }
 
-/// rfc8312bis #148: a window that nothing fills says nothing, and neither does a part of it.
+/// A reduction must start from the bytes in flight, because an unused window was never validated
+/// (rfc8312bis #148).
 #[test]
-fn a_loss_reduces_what_was_used_of_the_window() {
+fn reduction_starts_from_used_part_of_window() {
     let mut flow = Flow::after_loss_at(1_000, RTT);
     let event = Congested {
         inflight: 9 * DATAGRAM,
@@ -246,31 +249,32 @@ fn a_loss_reduces_what_was_used_of_the_window() {
         8_400,
         "seven tenths of ten, not of seven hundred"
     );
-    // Acknowledgements of many packets leave little in flight when the loss is found: the window was full.
+    // A full window counts as used even if stretch ACKs leave little in flight when the loss is
+    // detected.
     flow.round();
     let full = flow.cwnd();
     flow.cubic.on_congestion(&event);
     assert_eq!(flow.cwnd(), full * 7 / 10);
 }
 
-/// rfc8312bis #14.
+/// The target is capped even if the curve is far ahead (rfc8312bis #14).
 #[test]
-fn the_window_grows_by_half_in_a_round_trip_at_most() {
+fn window_grows_at_most_50_percent_per_rtt() {
     let mut flow = Flow::after_loss_at(100, RTT);
     flow.round();
-    // An hour in which the window was used, and nothing was told of it.
+    // An hour passes that is not reported as idle, so the curve moves far ahead.
     flow.now += Duration::from_secs(3_600);
     for _ in 0..20 {
         let before = flow.cwnd();
         let prior = flow.delivered;
-        // All of the window in one acknowledgement.
+        // One ACK covers the whole window.
         flow.ack(before, prior, before);
         assert_eq!(flow.cwnd(), before + before / 2);
     }
 }
 
 #[test]
-fn a_pause_moves_the_curve_by_its_length() {
+fn idle_time_is_excluded_from_curve() {
     let mut busy = Flow::after_loss_at(500, RTT);
     busy.rounds(10);
     let mut paused = busy.clone();
@@ -289,15 +293,15 @@ fn a_pause_moves_the_curve_by_its_length() {
     }
 }
 
-/// quiche #2370: an application whose every packet finds nothing in flight once pinned the window at two
-/// datagrams, for the curve moved by more than the time that had passed.
+/// In quiche #2370, a flow with nothing in flight before each packet stayed at two datagrams,
+/// because the curve was shifted by more than the elapsed time.
 #[test]
-fn pauses_between_acknowledgements_and_packets_never_move_the_curve_ahead_of_time() {
+fn short_idle_periods_do_not_stall_growth() {
     let mut flow = Flow::after_loss_at(3, RTT);
     let mut before = flow.cwnd();
     assert_eq!(before, 2_520);
     for _ in 0..200 {
-        // The packet leaves as soon as the one before is acknowledged.
+        // The next packet is sent just after the previous one is acknowledged.
         let idle = Duration::from_micros(10);
         flow.now += idle;
         flow.cubic.on_sent(&Sent {
@@ -307,7 +311,7 @@ fn pauses_between_acknowledgements_and_packets_never_move_the_curve_ahead_of_tim
             ..Sent::default()
         });
         flow.round();
-        if let Some(stage) = &flow.cubic.target.stage {
+        if let Some(stage) = &flow.cubic.current.stage {
             assert!(stage.began <= flow.now && stage.counted <= flow.now);
         }
         assert!(flow.cwnd() >= before);
@@ -317,7 +321,7 @@ fn pauses_between_acknowledgements_and_packets_never_move_the_curve_ahead_of_tim
 }
 
 #[test]
-fn time_in_which_the_window_is_not_used_up_does_not_count() {
+fn app_limited_time_is_excluded_from_curve() {
     let mut full = Flow::after_loss_at(500, RTT);
     full.rounds(10);
     let mut sparse = full.clone();
@@ -340,7 +344,7 @@ fn time_in_which_the_window_is_not_used_up_does_not_count() {
 }
 
 #[test]
-fn an_undone_loss_leaves_no_trace() {
+fn undo_restores_state_before_loss() {
     let mut flow = Flow::after_loss_at(500, RTT);
     flow.rounds(20);
     let before = flow.clone();
@@ -349,17 +353,17 @@ fn an_undone_loss_leaves_no_trace() {
     assert!(flow.cwnd() < before.cwnd());
     flow.cubic.on_undo(flow.now);
     assert_eq!(
-        format!("{:?}", flow.cubic.target),
-        format!("{:?}", before.cubic.target)
+        format!("{:?}", flow.cubic.current),
+        format!("{:?}", before.cubic.current)
     );
-    // What is undone is undone once.
-    flow.cubic.target.cwnd = Fine::new(12_000);
+    // A second undo has no effect.
+    flow.cubic.current.cwnd = FixedBytes::new(12_000);
     flow.cubic.on_undo(flow.now);
     assert_eq!(flow.cwnd(), 12_000);
 }
 
 #[test]
-fn an_undone_persistent_congestion_leads_back_to_before_its_first_loss() {
+fn undo_reverts_persistent_congestion_and_preceding_loss() {
     let mut flow = Flow::new(RTT);
     flow.rounds(4);
     let window = flow.cwnd();
@@ -372,7 +376,7 @@ fn an_undone_persistent_congestion_leads_back_to_before_its_first_loss() {
 }
 
 #[test]
-fn a_window_that_has_grown_beyond_the_one_before_is_not_taken_back() {
+fn undo_never_shrinks_the_window() {
     let mut flow = Flow::after_loss_at(20, RTT);
     while flow.datagrams() <= 20.0 {
         flow.round();
@@ -384,7 +388,7 @@ fn a_window_that_has_grown_beyond_the_one_before_is_not_taken_back() {
 }
 
 #[test]
-fn a_mark_is_not_undone() {
+fn ce_reduction_is_not_undone() {
     let mut cubic = Flow::after_loss_at(500, RTT).cubic;
     cubic.on_congestion(&congested(Cause::Mark));
     let marked = cubic.cwnd();
@@ -393,7 +397,7 @@ fn a_mark_is_not_undone() {
 }
 
 #[test]
-fn persistent_congestion_leads_through_slow_start_to_a_new_curve() {
+fn persistent_congestion_restarts_slow_start_and_curve() {
     let mut flow = Flow::after_loss_at(100, RTT);
     flow.cubic.on_congestion(&congested(Cause::Persistent));
     assert_eq!((flow.cwnd(), flow.cubic.ssthresh()), (2_400, 84_000));
@@ -404,21 +408,21 @@ fn persistent_congestion_leads_through_slow_start_to_a_new_curve() {
         assert!(flow.cwnd() <= 2 * before);
     }
     flow.round();
-    let stage = flow.cubic.target.stage.as_ref().unwrap();
+    let stage = flow.cubic.current.stage.as_ref().unwrap();
     assert!(
         stage.curve.at(Duration::ZERO) >= 84_000,
-        "its middle is its beginning"
+        "the curve starts at its plateau"
     );
 }
 
 #[test]
-fn a_long_pause_leaves_what_the_last_round_trip_delivered_and_the_way_back() {
+fn idle_restart_lowers_window_and_preserves_ssthresh() {
     for (delivered, window) in [(0, 16_000), (60_000, 60_000), (10_000_000, 840_000)] {
         let mut cubic = Flow::after_loss_at(1_000, RTT).cubic;
         cubic.on_restart_from_idle(Time::ZERO, delivered);
         assert_eq!((cubic.cwnd(), cubic.ssthresh()), (window, 840_000));
     }
-    // A window that had grown far beyond the threshold is not looked for datagram by datagram.
+    // If the window had grown far beyond `ssthresh`, slow start may return most of the way to it.
     let mut flow = Flow::after_loss_at(100, RTT);
     while flow.datagrams() < 400.0 {
         flow.round();
@@ -429,9 +433,10 @@ fn a_long_pause_leaves_what_the_last_round_trip_delivered_and_the_way_back() {
 }
 
 #[test]
-fn on_a_short_path_the_window_grows_as_newreno_with_the_same_reductions() {
+fn low_rtt_path_uses_reno_friendly_growth() {
     let mut flow = Flow::after_loss_at(100, Duration::from_millis(1));
-    // 30 datagrams at 9/17 a round trip, and from then on one a round trip.
+    // Regaining 30 datagrams at 9/17 per round takes 57 rounds. After that, growth is one per
+    // round.
     flow.rounds(57);
     let back = flow.datagrams();
     assert!((99.0..=101.0).contains(&back), "{back}");
@@ -457,7 +462,7 @@ fn ten_terabytes_are_counted_without_overflow() {
         flow.round();
         assert!(flow.cwnd() > before && flow.cwnd() <= before + before / 2);
     }
-    // And as many in congestion avoidance, through many reductions.
+    // Send another ten terabytes in congestion avoidance, with many reductions.
     let mut avoiding = Flow::after_loss_at(10_000_000, Duration::from_secs(1));
     while avoiding.delivered < 10_000_000_000_000 {
         let begun = avoiding.cwnd();
@@ -471,7 +476,7 @@ fn ten_terabytes_are_counted_without_overflow() {
 }
 
 #[test]
-fn round_trips_of_fifty_microseconds_and_of_two_seconds_grow_steadily() {
+fn window_grows_steadily_at_extreme_rtts() {
     for rtt in [Duration::from_micros(50), Duration::from_secs(2)] {
         let mut flow = Flow::after_loss_at(50, rtt);
         let mut before = flow.cwnd();
@@ -490,7 +495,7 @@ fn round_trips_of_fifty_microseconds_and_of_two_seconds_grow_steadily() {
 }
 
 #[test]
-fn the_pacing_rate_is_two_windows_a_round_trip_and_later_five_quarters() {
+fn pacing_gain_drops_after_slow_start() {
     assert_eq!(Flow::new(RTT).cubic.pacing_rate(RTT), 320_000);
     let avoiding = Flow::after_loss_at(100, RTT).cubic;
     assert_eq!(avoiding.pacing_rate(RTT), 840_000 * 5 / 4);
@@ -498,7 +503,7 @@ fn the_pacing_rate_is_two_windows_a_round_trip_and_later_five_quarters() {
 }
 
 #[test]
-fn a_queue_slows_the_pace_only_where_it_would_be_more_than_two_windows() {
+fn pacing_ignores_queuing_delay_up_to_double_gain() {
     let mut flow = Flow::after_loss_at(100, RTT);
     flow.round();
     let pace = |srtt| flow.cubic.pacing_rate(srtt);
@@ -507,7 +512,7 @@ fn a_queue_slows_the_pace_only_where_it_would_be_more_than_two_windows() {
 }
 
 #[test]
-fn another_mtu_leaves_the_bytes_of_the_window() {
+fn mtu_change_keeps_window_in_bytes() {
     let mut cubic = Flow::after_loss_at(20, RTT).cubic;
     for (mtu, window) in [(9_000, 18_000), (65_487, 130_974), (1_200, 130_974)] {
         cubic.on_mtu(mtu);
@@ -516,7 +521,7 @@ fn another_mtu_leaves_the_bytes_of_the_window() {
 }
 
 #[test]
-fn a_growing_round_trip_ends_slow_start_at_the_flight_with_which_it_began_to_grow() {
+fn hystart_exits_at_flight_where_rtt_rose() {
     let mut flow = Flow::new(Duration::from_millis(50));
     flow.rounds(4);
     // Of the window only whole datagrams are in flight.
@@ -524,7 +529,7 @@ fn a_growing_round_trip_ends_slow_start_at_the_flight_with_which_it_began_to_gro
     flow.rtt = Duration::from_millis(60);
     flow.round();
     assert_eq!(flow.cubic.state(), "conservative slow start");
-    // The round trip was found to have grown by its eighth sample.
+    // The eighth sample of the round detected the RTT increase.
     let slowed = flow.cwnd();
     assert!(slowed < full + full / 4 + 8 * DATAGRAM, "{slowed}");
     for _ in 0..4 {
@@ -536,7 +541,7 @@ fn a_growing_round_trip_ends_slow_start_at_the_flight_with_which_it_began_to_gro
     flow.round();
     assert_eq!(flow.cubic.state(), "congestion avoidance");
     assert_eq!(flow.cubic.ssthresh(), full);
-    assert_eq!(flow.cubic.target.w_max, full);
+    assert_eq!(flow.cubic.current.w_max, full);
     assert!(flow.cwnd() < full + full / 8, "{} of {full}", flow.cwnd());
 }
 
@@ -591,7 +596,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_window_always_holds_two_datagrams_and_grows_by_acknowledged_bytes_at_most(
+    fn arbitrary_events_keep_window_within_bounds(
         ops in prop::collection::vec(op(), 1..60),
     ) {
         let mut flow = Flow::new(RTT);
@@ -617,7 +622,7 @@ proptest! {
                         ..AckSample::default()
                     });
                     prop_assert!(flow.cwnd() >= before);
-                    // On a small window a datagram may be added for less than its bytes.
+                    // A small window may grow by a datagram for fewer acknowledged bytes.
                     prop_assert!(flow.cwnd() - before <= growth + 65_487);
                 }
                 Op::Congested { cause, inflight } => {

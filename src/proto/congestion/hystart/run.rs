@@ -1,4 +1,4 @@
-//! Round trips in a row that are all too long: a queue, and no accident.
+//! Detects a queue from a run of consecutive high RTT samples.
 
 use std::time::Duration;
 
@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 use crate::congestion::AckSample;
 use crate::time::Time;
 
-/// How many it takes: as many as judge a round (RFC 9406 s4.2, N_RTT_SAMPLE).
+/// The samples needed for a run, which is as many as for a round (RFC 9406 s4.2, N_RTT_SAMPLE).
 const SAMPLES_MIN: u32 = 8;
-/// The part of a round trip that they take at least: what comes in one clump was held up by one thing.
+/// A run must last for the minimum RTT divided by this, because a single stall can delay a whole
+/// burst of ACKs.
 const SPAN_DIVISOR: u32 = 8;
 
-/// A run of round trips, empty at first.
+/// A run of consecutive high RTT samples, which is empty by default.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Run {
     began: Time,
@@ -21,7 +22,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Adds a round trip that is too long, or begins anew after one that is not.
+    /// Adds a high sample to the run, or resets the run if `is_long` is false.
     pub(super) fn extend(&mut self, now: Time, rtt: Duration, is_long: bool) {
         if !is_long {
             *self = Run::default();
@@ -37,7 +38,7 @@ impl Run {
         }
     }
 
-    /// The shortest, if there are enough of them for long enough.
+    /// Returns the run's lowest RTT if it has enough samples and has lasted long enough.
     pub(super) fn least(&self, sample: &AckSample) -> Option<Duration> {
         let is_enough = self.samples >= SAMPLES_MIN;
         let is_long = sample.now - self.began >= sample.min_rtt / SPAN_DIVISOR;
@@ -51,7 +52,7 @@ mod tests {
 
     const RTT: Duration = Duration::from_millis(40);
 
-    /// The shortest of `rtts`, which came `apart` from each other, if they are a run.
+    /// Adds `rtts` at intervals of `apart`, and returns the lowest if they form a run.
     fn run(apart: Duration, rtts: &[u64]) -> Option<Duration> {
         let (mut run, mut now) = (Run::default(), Time::ZERO);
         for rtt in rtts {
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn eight_long_ones_are_a_run_and_tell_the_shortest() {
+    fn eight_high_samples_form_a_run() {
         let rtts = [60, 50, 47, 49, 60, 70, 70, 80];
         let millisecond = Duration::from_millis(1);
         assert_eq!(run(millisecond, &rtts), Some(Duration::from_millis(47)));
@@ -75,13 +76,13 @@ mod tests {
     }
 
     #[test]
-    fn one_short_round_trip_ends_it() {
+    fn one_low_sample_resets_the_run() {
         let rtts = [60, 60, 60, 60, 44, 60, 60, 60, 60];
         assert_eq!(run(Duration::from_millis(2), &rtts), None);
     }
 
     #[test]
-    fn a_clump_that_was_held_up_is_none() {
+    fn burst_of_delayed_acks_is_not_a_run() {
         assert_eq!(run(Duration::from_micros(100), &[60; 40]), None);
         assert_eq!(run(Duration::ZERO, &[60; 4_000]), None);
     }

@@ -5,7 +5,7 @@ use super::*;
 
 const MTU: u16 = 1_200;
 
-/// Congestion while the window is full.
+/// Returns a congestion event with a full window.
 fn congested(cause: Cause) -> Congested {
     Congested {
         now: Time::ZERO,
@@ -22,7 +22,7 @@ fn acked(bytes: u64) -> AckSample {
     }
 }
 
-/// A controller in congestion avoidance with a window of `datagrams`.
+/// Returns a controller in congestion avoidance with a window of `datagrams`.
 fn avoiding(datagrams: u64) -> NewReno {
     let mut reno = NewReno::new(MTU);
     let target = 2 * datagrams * u64::from(MTU);
@@ -33,7 +33,7 @@ fn avoiding(datagrams: u64) -> NewReno {
 }
 
 #[test]
-fn the_initial_window_has_as_many_bytes_whatever_the_datagram_if_two_fit() {
+fn initial_window_is_16000_bytes_or_two_datagrams() {
     let table = [
         (1_200, 16_000),
         (1_460, 16_000),
@@ -56,7 +56,7 @@ fn slow_start_doubles_the_window_every_round() {
 }
 
 #[test]
-fn many_small_acknowledgements_grow_no_more_than_one_large_one() {
+fn ack_division_does_not_speed_up_growth() {
     for mut reno in [NewReno::new(MTU), avoiding(20)] {
         let mut divided = reno.clone();
         reno.on_ack(&acked(1_200));
@@ -68,7 +68,7 @@ fn many_small_acknowledgements_grow_no_more_than_one_large_one() {
 }
 
 #[test]
-fn congestion_avoidance_grows_by_one_datagram_a_window() {
+fn congestion_avoidance_adds_one_datagram_per_window() {
     let mut reno = avoiding(20);
     for datagrams in 20..60_u64 {
         assert_eq!(reno.cwnd(), datagrams * 1_200);
@@ -80,17 +80,18 @@ fn congestion_avoidance_grows_by_one_datagram_a_window() {
 }
 
 #[test]
-fn what_slow_start_leaves_over_counts_for_congestion_avoidance() {
+fn acked_bytes_beyond_ssthresh_count_for_congestion_avoidance() {
     let mut reno = avoiding(20);
     reno.on_congestion(&congested(Cause::Persistent));
     assert_eq!((reno.cwnd(), reno.ssthresh()), (2_400, 24_000));
-    // 21,600 bytes reach ssthresh, 24,000 make a window: one datagram on top.
+    // The first 21,600 bytes reach `ssthresh`. The next 24,000 are one window, which adds a
+    // datagram.
     reno.on_ack(&acked(21_600 + 24_000));
     assert_eq!(reno.cwnd(), 24_000 + 1_200);
 }
 
 #[test]
-fn a_loss_halves_the_window_but_leaves_two_datagrams() {
+fn loss_halves_window_down_to_two_datagrams() {
     let mut reno = avoiding(20);
     let halves = [12_000, 6_000, 3_000, 2_400, 2_400];
     for window in halves {
@@ -100,21 +101,21 @@ fn a_loss_halves_the_window_but_leaves_two_datagrams() {
 }
 
 #[test]
-fn a_long_pause_leads_back_to_the_initial_window() {
+fn idle_restart_returns_to_initial_window() {
     let mut reno = avoiding(100);
     reno.on_restart_from_idle(Time::ZERO, 0);
     assert_eq!((reno.cwnd(), reno.ssthresh()), (16_000, 120_000));
     let mut small = avoiding(8);
     small.on_restart_from_idle(Time::ZERO, 0);
-    assert_eq!(small.cwnd(), 9_600, "a pause never widens the window");
+    assert_eq!(small.cwnd(), 9_600, "a restart never grows the window");
 }
 
 #[test]
-fn after_a_pause_the_window_is_what_was_delivered_before_it() {
+fn idle_restart_keeps_last_round_of_delivered_bytes() {
     let mut reno = avoiding(100);
     reno.on_restart_from_idle(Time::ZERO, 50_000);
     assert_eq!((reno.cwnd(), reno.ssthresh()), (50_000, 120_000));
-    // Slow start leads most of the way back to a window that had grown beyond the threshold.
+    // If the window had grown beyond `ssthresh`, slow start may return most of the way to it.
     let mut grown = avoiding(100);
     while grown.cwnd() < 240_000 {
         grown.on_ack(&acked(grown.cwnd()));
@@ -125,7 +126,7 @@ fn after_a_pause_the_window_is_what_was_delivered_before_it() {
 }
 
 #[test]
-fn a_mark_leaves_four_fifths_but_in_slow_start_a_half() {
+fn ce_leaves_80_percent_except_in_slow_start() {
     let mut reno = avoiding(20);
     reno.on_congestion(&congested(Cause::Mark));
     assert_eq!((reno.cwnd(), reno.ssthresh()), (19_200, 19_200));
@@ -135,7 +136,7 @@ fn a_mark_leaves_four_fifths_but_in_slow_start_a_half() {
 }
 
 #[test]
-fn a_loss_halves_what_was_used_of_the_window() {
+fn loss_halves_used_part_of_window() {
     let mut reno = avoiding(100);
     let event = Congested {
         inflight: 6_000,
@@ -149,7 +150,7 @@ fn a_loss_halves_what_was_used_of_the_window() {
     let mut full = reno.clone();
     reno.on_congestion(&event);
     assert_eq!(reno.cwnd(), 6_000, "half of 12,000, not of 120,000");
-    // Less than a datagram was free: nothing more could have left.
+    // A window with less than a datagram free counts as full.
     full.on_sent(&Sent {
         size: 1_200,
         inflight: 117_700,
@@ -160,7 +161,7 @@ fn a_loss_halves_what_was_used_of_the_window() {
 }
 
 #[test]
-fn an_undone_loss_leaves_no_trace_and_a_mark_is_not_undone() {
+fn undo_reverts_loss_but_not_ce_reduction() {
     let mut reno = avoiding(20);
     reno.on_ack(&acked(10_000));
     let before = reno.clone();
@@ -168,7 +169,10 @@ fn an_undone_loss_leaves_no_trace_and_a_mark_is_not_undone() {
     reno.on_congestion(&congested(Cause::Persistent));
     assert_eq!(reno.cwnd(), 2_400);
     reno.on_undo(Time::ZERO);
-    assert_eq!(format!("{:?}", reno.target), format!("{:?}", before.target));
+    assert_eq!(
+        format!("{:?}", reno.current),
+        format!("{:?}", before.current)
+    );
     reno.on_congestion(&congested(Cause::Loss));
     reno.on_congestion(&congested(Cause::Mark));
     let marked = reno.cwnd();
@@ -177,7 +181,7 @@ fn an_undone_loss_leaves_no_trace_and_a_mark_is_not_undone() {
 }
 
 #[test]
-fn a_window_that_has_grown_beyond_the_one_before_is_not_taken_back() {
+fn undo_never_shrinks_the_window() {
     let mut reno = avoiding(20);
     while reno.cwnd() <= 48_000 {
         reno.on_ack(&acked(reno.cwnd()));
@@ -188,7 +192,7 @@ fn a_window_that_has_grown_beyond_the_one_before_is_not_taken_back() {
 }
 
 #[test]
-fn another_mtu_leaves_the_bytes_of_the_window() {
+fn mtu_change_keeps_window_in_bytes() {
     let mut reno = avoiding(20);
     reno.on_mtu(9_000);
     assert_eq!(reno.cwnd(), 24_000);
@@ -199,7 +203,7 @@ fn another_mtu_leaves_the_bytes_of_the_window() {
 }
 
 #[test]
-fn the_pacing_rate_is_two_windows_a_round_trip_and_later_five_quarters() {
+fn pacing_gain_drops_after_slow_start() {
     let rtt = Duration::from_millis(100);
     assert_eq!(NewReno::new(MTU).pacing_rate(rtt), 2 * 160_000);
     assert_eq!(avoiding(20).pacing_rate(rtt), 240_000 * 5 / 4);
@@ -226,7 +230,7 @@ fn ten_terabytes_are_counted_exactly() {
     reno.on_congestion(&congested(Cause::Loss));
     let half = (16_000 + total) / 2;
     assert_eq!(reno.cwnd(), half);
-    // A whole window more, in pieces: one datagram.
+    // Acknowledging one more window, in chunks, adds one datagram.
     for _ in 0..half / batch + 1 {
         reno.on_ack(&acked(batch));
     }
@@ -261,7 +265,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_window_always_holds_two_datagrams_and_grows_by_acknowledged_bytes_at_most(
+    fn arbitrary_events_keep_window_within_bounds(
         ops in prop::collection::vec(op(), 1..60),
     ) {
         let mut reno = NewReno::new(MTU);
@@ -271,7 +275,7 @@ proptest! {
                 Op::Ack(bytes) => {
                     reno.on_ack(&acked(bytes));
                     prop_assert!(reno.cwnd() >= before);
-                    // Below one window a datagram may be added for bytes counted earlier.
+                    // The window may also grow by up to a datagram for bytes acknowledged earlier.
                     prop_assert!(reno.cwnd() - before <= bytes + u64::from(reno.mtu));
                 }
                 Op::Loss => reno.on_congestion(&congested(Cause::Loss)),

@@ -1,4 +1,5 @@
-//! A packet that has not left after all has left no trace: two twins, one of which takes packets back.
+//! Checks that `unsend` leaves no trace, by comparing with a second `Recovery` that never sent the
+//! packets.
 
 use aqueduct_testkit::tier;
 use proptest::prelude::*;
@@ -6,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::wire::EcnCounts;
 
-/// What happens before, between and after; the same for both twins.
+/// An operation that is applied to both sides, before and after the rollback.
 #[derive(Clone, Debug)]
 enum Op {
     Pass(u64),
@@ -16,7 +17,7 @@ enum Op {
         marked: bool,
         last: bool,
     },
-    /// The newest numbers but so many are acknowledged, so many of them.
+    /// Acknowledges `len + 1` packets, ending `back` numbers below the newest.
     Ack {
         back: u64,
         len: u64,
@@ -47,7 +48,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// One of the twins.
+/// One of the two compared senders.
 struct Side {
     recovery: Recovery,
     now: Time,
@@ -100,7 +101,7 @@ impl Side {
                     self.marks.ect0 += 1;
                     let counts = Some(self.marks);
                     let ranges = std::iter::once(range);
-                    // A number that was left out is refused, by both in the same way.
+                    // Both sides reject an ACK of a skipped number in the same way.
                     let _ = self
                         .recovery
                         .on_ack(self.now, ranges, ms(1), counts, &mut out);
@@ -137,7 +138,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: tier(32, 256), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_taken_back_leaves_no_trace(
+    fn unsend_restores_the_previous_state(
         algorithm in 0..4_usize,
         before in prop::collection::vec(op(), 0..40),
         kept in 0..5_u64,
@@ -148,28 +149,28 @@ proptest! {
         after in prop::collection::vec(op(), 0..10),
     ) {
         let congestion = [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr, Congestion::Auto];
-        let mut twins = [Side::new(&congestion[algorithm]), Side::new(&congestion[algorithm])];
-        for twin in &mut twins {
-            before.iter().for_each(|op| twin.apply(op));
-            twin.recovery.begin_batch(twin.now);
-            twin.recovery.rest();
+        let mut sides = [Side::new(&congestion[algorithm]), Side::new(&congestion[algorithm])];
+        for side in &mut sides {
+            before.iter().for_each(|op| side.apply(op));
+            side.recovery.begin_batch(side.now);
+            side.recovery.rest();
         }
-        let [never, back] = &mut twins;
+        let [never, back] = &mut sides;
         never.send(kept, size, marked, last);
         let from = never.recovery.next_number();
-        let told_pause = |side: &Side| side.recovery.untold.as_ref().and_then(|untold| untold.pause());
-        let pause = told_pause(never);
+        let reported_idle_of = |side: &Side| side.recovery.pending.as_ref().and_then(|pending| pending.reported_idle());
+        let reported_idle = reported_idle_of(never);
         back.send(kept + taken, size, marked, last);
         let mut out = Outcome::default();
         back.recovery.unsend(from, &mut out);
         let returned: Vec<u64> = (from.get()..from.get() + taken).rev().collect();
-        prop_assert_eq!(packets(&out.lost), returned, "what they carried comes back");
-        // Only that the pause was long stays known to the controller; it is told once.
-        if told_pause(back) == pause {
+        prop_assert_eq!(packets(&out.lost), returned, "the contents are returned as lost");
+        // A restart from idle is the only controller event that is not rolled back.
+        if reported_idle_of(back) == reported_idle {
             prop_assert_eq!(never.state(), back.state());
             for op in &after {
-                for twin in [&mut *never, &mut *back] {
-                    twin.apply(op);
+                for side in [&mut *never, &mut *back] {
+                    side.apply(op);
                 }
                 prop_assert_eq!(never.state(), back.state());
             }
@@ -177,9 +178,10 @@ proptest! {
     }
 }
 
-/// After a long pause the window shrinks once, however often the first packet is refused.
+/// After a long idle period, the window shrinks only once, however often the socket rejects the
+/// first packet.
 #[test]
-fn a_refused_packet_ends_a_pause_once() {
+fn unsent_packet_restarts_from_idle_only_once() {
     let mut side = Side::new(&Congestion::NewReno);
     for _ in 0..4 {
         let count = side.recovery.window_packets();
@@ -198,7 +200,10 @@ fn a_refused_packet_ends_a_pause_once() {
         side.send(1, MTU, false, true);
         side.recovery.unsend(next, &mut Outcome::default());
         windows.push(side.recovery.snapshot().cwnd);
-        assert!(side.recovery.idle_since.is_some(), "it still pauses");
+        assert!(
+            side.recovery.idle_since.is_some(),
+            "the connection is still idle"
+        );
     }
     assert!(
         windows.iter().all(|cwnd| *cwnd == windows[0]),

@@ -1,11 +1,12 @@
-//! The 22 example test cases of the draft's appendix A (draft-ietf-ccwg-bbr-06, A.1 to A.22), in its order and by its
-//! numbers; by the letter where the deviations matter. One more is of the precautionary probe, which has no case there.
+//! The 22 example test cases in appendix A of draft-ietf-ccwg-bbr-06. The prefixes `a01` to `a22`
+//! are its section numbers. A case uses `Bbr::by_the_draft` where a deviation would matter. The
+//! last test covers the precautionary probe, for which the draft has no case.
 
 use super::*;
 
 #[test]
-fn a01_startup_ends_when_the_rate_does_not_grow_for_three_rounds() {
-    let mut flow = Flow::new(usual());
+fn a01_startup_exits_on_bandwidth_plateau() {
+    let mut flow = Flow::new(default_path());
     flow.run_until(State::Drain, secs(2));
     assert!(flow.bbr.full_pipe.full_bw_now && flow.bbr.full_pipe.full_bw_reached);
     let max_bw = flow.bbr.max_bw.max_bw();
@@ -16,23 +17,23 @@ fn a01_startup_ends_when_the_rate_does_not_grow_for_three_rounds() {
 }
 
 #[test]
-fn a02_startup_ends_by_loss_also_when_the_application_is_the_limit() {
-    let mut flow = Flow::new(usual());
+fn a02_startup_exits_on_loss_when_app_limited() {
+    let mut flow = Flow::new(default_path());
     flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
     flow.app = App::Rate(30 * MBIT);
     flow.run(secs(1));
     assert_eq!(flow.bbr.state, State::Startup);
     flow.path.loss_ppm = 100_000;
     flow.run_while(flow.now + secs(1), |flow| flow.bbr.state == State::Startup);
-    // Little is in flight, so that Drain and Down end with the same acknowledgement.
+    // So little is in flight that the same ACK ends both Drain and Down.
     assert!(flow.bbr.state.is_probe_bw());
     assert!(flow.bbr.full_pipe.full_bw_now && flow.bbr.full_pipe.full_bw_reached);
     assert!(flow.bbr.long_term.is_bounded());
 }
 
 #[test]
-fn a03_drain_ends_when_no_more_is_in_flight_than_the_path_holds() {
-    let mut flow = Flow::new(usual());
+fn a03_drain_exits_when_flight_reaches_bdp() {
+    let mut flow = Flow::new(default_path());
     flow.run_until(State::Drain, secs(2));
     assert_eq!(State::Drain.pacing_gain(), 50);
     let target = flow.bbr.inflight_at(flow.bbr.bw);
@@ -43,8 +44,8 @@ fn a03_drain_ends_when_no_more_is_in_flight_than_the_path_holds() {
 }
 
 #[test]
-fn a04_drain_ends_after_three_rounds_whatever_is_in_flight() {
-    let mut flow = Flow::new(usual());
+fn a04_drain_exits_after_three_rounds() {
+    let mut flow = Flow::new(default_path());
     flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
     flow.run_until(State::Drain, secs(2));
     let began = flow.bbr.drain_start_round;
@@ -56,8 +57,8 @@ fn a04_drain_ends_after_three_rounds_whatever_is_in_flight() {
 }
 
 #[test]
-fn a05_a_probe_ends_when_the_rate_does_not_grow_for_three_rounds() {
-    let mut flow = draft_flow_in(State::ProbeBwUp, usual());
+fn a05_probe_up_exits_on_bandwidth_plateau() {
+    let mut flow = draft_flow_in(State::ProbeBwUp, default_path());
     let began = flow.bbr.rounds.round_count;
     flow.run_while(flow.now + secs(2), |flow| {
         flow.bbr.state == State::ProbeBwUp
@@ -69,8 +70,8 @@ fn a05_a_probe_ends_when_the_rate_does_not_grow_for_three_rounds() {
 }
 
 #[test]
-fn a06_a_probe_ends_by_loss_also_when_the_application_is_the_limit() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+fn a06_probe_up_exits_on_loss_when_app_limited() {
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     flow.app = App::Rate(50 * MBIT);
     flow.run(80 * MS);
     assert_eq!(flow.bbr.state, State::ProbeBwUp);
@@ -80,25 +81,25 @@ fn a06_a_probe_ends_by_loss_also_when_the_application_is_the_limit() {
     });
     assert!(flow.bbr.state.is_probe_bw_but_up());
     assert!(flow.bbr.cycle.prev_probe_too_high());
-    // What was in flight was little because little was to be sent: that is no bound.
+    // The flight was small only because the application limited it, so it sets no bound.
     assert!(!flow.bbr.long_term.is_bounded());
 }
 
 #[test]
-fn a07_without_loss_an_application_that_is_the_limit_ends_neither_startup_nor_a_probe() {
-    let mut starting = Flow::new(usual());
+fn a07_app_limited_flow_keeps_probing_without_loss() {
+    let mut starting = Flow::new(default_path());
     starting.app = App::Rate(20 * MBIT);
     starting.run(secs(4));
     assert_eq!(starting.bbr.state, State::Startup);
-    let mut probing = flow_in(State::ProbeBwUp, usual());
+    let mut probing = flow_in(State::ProbeBwUp, default_path());
     probing.app = App::Rate(20 * MBIT);
     probing.run(secs(2));
     assert_eq!(probing.bbr.state, State::ProbeBwUp);
 }
 
 #[test]
-fn a08_making_room_ends_when_the_queue_is_gone() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+fn a08_probe_down_exits_when_queue_is_drained() {
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     flow.run_until(State::ProbeBwDown, secs(1));
     assert_eq!(State::ProbeBwDown.pacing_gain(), 90);
     assert!(flow.queue_bytes() > 100_000);
@@ -108,8 +109,8 @@ fn a08_making_room_ends_when_the_queue_is_gone() {
 }
 
 #[test]
-fn a09_making_room_ends_by_time_and_goes_straight_to_the_next_probe() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+fn a09_probe_down_times_out_into_refill() {
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     flow.run_until(State::ProbeBwDown, secs(1));
     let began = flow.now;
     flow.bbr.min_rtt.schedule(flow.now);
@@ -122,9 +123,9 @@ fn a09_making_room_ends_by_time_and_goes_straight_to_the_next_probe() {
 }
 
 #[test]
-fn a10_every_five_seconds_half_a_pipe_is_in_flight_for_200_ms() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
-    // A queue that others keep: no round trip is as short as before.
+fn a10_probe_rtt_halves_flight_for_200_ms() {
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
+    // Other flows keep a standing queue, so the RTT never returns to its minimum.
     flow.path.rtt = 45 * MS;
     flow.run_until(State::ProbeRtt, secs(6));
     let began = flow.now;
@@ -140,8 +141,8 @@ fn a10_every_five_seconds_half_a_pipe_is_in_flight_for_200_ms() {
 }
 
 #[test]
-fn a11_a_silence_stands_in_for_the_measurement() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+fn a11_restart_from_idle_skips_probe_rtt() {
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.app = App::Rate(MBIT);
     flow.run(200 * MS);
     flow.app = App::Silent;
@@ -157,10 +158,10 @@ fn a11_a_silence_stands_in_for_the_measurement() {
 }
 
 #[test]
-fn a12_startup_finds_the_rate_of_a_link_that_gathers_acknowledgements() {
+fn a12_startup_finds_bandwidth_despite_ack_aggregation() {
     let mut flow = Flow::new(Path {
         aggregation: 20 * MS,
-        ..usual()
+        ..default_path()
     });
     flow.run_until(State::Drain, secs(3));
     let max_bw = flow.bbr.max_bw.max_bw();
@@ -169,8 +170,8 @@ fn a12_startup_finds_the_rate_of_a_link_that_gathers_acknowledgements() {
 }
 
 #[test]
-fn a13_a_link_that_gathers_acknowledgements_is_kept_busy_while_cruising() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+fn a13_cruise_fills_link_despite_ack_aggregation() {
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.path.aggregation = 50 * MS;
     flow.run(secs(3));
     let round = flow.bbr.rounds.round_count;
@@ -181,11 +182,12 @@ fn a13_a_link_that_gathers_acknowledgements_is_kept_busy_while_cruising() {
 }
 
 #[test]
-fn a14_a_path_that_holds_less_than_a_packet_has_four_in_flight() {
+fn a14_tiny_bdp_keeps_at_least_four_packets() {
     let mut flow = Flow::new(Path::new(8_000, 20 * MS, 100_000));
     flow.run(secs(60));
     assert!(flow.bbr.state.is_probe_bw() || flow.bbr.state == State::ProbeRtt);
-    // Four of 1,200 bytes take 600 ms, which is then the shortest round trip: twice that, and an extra one.
+    // Four packets take 600 ms, which becomes the minimum RTT. The window is twice that BDP, plus
+    // the ACK aggregation.
     let window = flow.bbr.cwnd() / MTU;
     assert!((4..=12).contains(&window), "{window}");
     assert!(flow.bbr.pacing_rate(20 * MS) <= 10_000);
@@ -194,7 +196,7 @@ fn a14_a_path_that_holds_less_than_a_packet_has_four_in_flight() {
 }
 
 #[test]
-fn a15_ten_times_the_rate_is_found_in_rounds_that_grow_with_its_logarithm() {
+fn a15_adapts_to_tenfold_bandwidth_increase() {
     let mut flow = Flow::new(Path::new(10 * MBIT, 40 * MS, 50_000));
     flow.run(secs(15));
     flow.path = Path::new(100 * MBIT, 40 * MS, 500_000);
@@ -204,14 +206,14 @@ fn a15_ten_times_the_rate_is_found_in_rounds_that_grow_with_its_logarithm() {
 }
 
 #[test]
-fn a16_a_tenth_of_the_rate_is_believed_after_two_cycles() {
+fn a16_adapts_to_tenfold_bandwidth_drop() {
     let mut flow = Flow::new(Path::new(100 * MBIT, 40 * MS, 500_000));
     flow.run(secs(15));
     flow.path.rate = 10 * MBIT;
     flow.path.queue = 50_000;
     flow.run_while(flow.now + secs(2), |flow| flow.bbr.bw >= 30 * MBIT);
     assert!(flow.bbr.bw < 30 * MBIT, "{}", flow.bbr.bw);
-    // Two measurements of the round trip fall into this time, and each puts the next probe off.
+    // ProbeRTT runs twice in this time, and postpones the next probe each time.
     flow.run(secs(9));
     let max_bw = flow.bbr.max_bw.max_bw();
     assert!(max_bw <= 11 * MBIT, "{max_bw}");
@@ -219,9 +221,9 @@ fn a16_a_tenth_of_the_rate_is_believed_after_two_cycles() {
     assert!(share(&flow, delivered, secs(5)) >= 90);
 }
 
-/// The same behind a queue that holds two seconds of the slower rate: every cycle is interrupted there.
+/// The buffer holds at least two seconds at the lower rate, so ProbeRTT interrupts every cycle.
 #[test]
-fn a16_a_tenth_of_the_rate_is_believed_behind_a_deep_queue() {
+fn a16_adapts_to_bandwidth_drop_behind_deep_queue() {
     for (rate, slower, rtt) in [(100, 10, 40), (100, 1, 40), (20, 10, 250)] {
         let mut flow = Flow::new(Path::new(rate * MBIT, rtt * MS, 2_500_000));
         flow.run(secs(15));
@@ -240,7 +242,7 @@ fn a16_a_tenth_of_the_rate_is_believed_behind_a_deep_queue() {
 }
 
 #[test]
-fn a17_a_policer_is_obeyed_without_losing_all_the_time() {
+fn a17_policer_causes_little_sustained_loss() {
     let mut flow = Flow::new(Path {
         policer_burst: Some(125_000),
         ..Path::new(10 * MBIT, 40 * MS, 0)
@@ -254,8 +256,8 @@ fn a17_a_policer_is_obeyed_without_losing_all_the_time() {
 }
 
 #[test]
-fn a18_spurious_losses_give_back_what_they_took() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+fn a18_undo_restores_long_term_bound_and_probing() {
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     flow.run(20 * MS);
     let cwnd = flow.bbr.cwnd();
     for number in 0..40 {
@@ -273,8 +275,8 @@ fn a18_spurious_losses_give_back_what_they_took() {
 }
 
 #[test]
-fn a18_spurious_losses_give_back_the_short_term_bounds() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+fn a18_undo_restores_short_term_bounds() {
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(200 * MS);
     flow.path.loss_ppm = 200_000;
     flow.run_while(flow.now + secs(1), |flow| {
@@ -287,8 +289,8 @@ fn a18_spurious_losses_give_back_the_short_term_bounds() {
 }
 
 #[test]
-fn a19_a_spurious_timeout_gives_back_the_window() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+fn a19_undo_restores_window_after_spurious_timeout() {
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(200 * MS);
     let cwnd = flow.bbr.cwnd();
     let packet = lost_packet(&flow, 0, flow.inflight, MTU);
@@ -301,8 +303,8 @@ fn a19_a_spurious_timeout_gives_back_the_window() {
 }
 
 #[test]
-fn a20_a_measurement_during_startup_leads_back_to_startup() {
-    let mut flow = Flow::new(usual());
+fn a20_probe_rtt_during_startup_returns_to_startup() {
+    let mut flow = Flow::new(default_path());
     flow.app = App::Rate(10 * MBIT);
     flow.run(secs(1));
     flow.path.rtt = 45 * MS;
@@ -314,8 +316,8 @@ fn a20_a_measurement_during_startup_leads_back_to_startup() {
 }
 
 #[test]
-fn a21_a_probe_that_loses_too_much_lowers_the_long_term_bound() {
-    let mut flow = draft_flow_in(State::ProbeBwUp, usual());
+fn a21_lossy_probe_lowers_long_term_bound() {
+    let mut flow = draft_flow_in(State::ProbeBwUp, default_path());
     flow.bbr.long_term.inflight_longterm = 3 * flow.path.bdp();
     flow.path.queue = flow.path.bdp() / 4;
     flow.run_while(flow.now + secs(2), |flow| {
@@ -328,8 +330,8 @@ fn a21_a_probe_that_loses_too_much_lowers_the_long_term_bound() {
 }
 
 #[test]
-fn a22_a_refill_that_the_application_limits_leaves_the_rate_alone() {
-    let mut flow = flow_in(State::ProbeBwRefill, usual());
+fn a22_app_limited_refill_keeps_bandwidth_estimate() {
+    let mut flow = flow_in(State::ProbeBwRefill, default_path());
     let max_bw = flow.bbr.max_bw.max_bw();
     flow.app = App::Rate(5 * MBIT);
     flow.run_until(State::ProbeBwUp, secs(1));
@@ -340,8 +342,8 @@ fn a22_a_refill_that_the_application_limits_leaves_the_rate_alone() {
 }
 
 #[test]
-fn after_a_probe_that_went_too_far_the_next_stops_there_and_its_success_starts_another() {
-    let mut flow = draft_flow_in(State::ProbeBwUp, usual());
+fn successful_precautionary_probe_starts_another_probe() {
+    let mut flow = draft_flow_in(State::ProbeBwUp, default_path());
     flow.path.queue = flow.path.bdp() / 4;
     flow.run_until(State::ProbeBwDown, secs(1));
     assert!(flow.bbr.cycle.prev_probe_too_high());

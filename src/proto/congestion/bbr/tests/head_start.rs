@@ -1,9 +1,10 @@
-//! The first flights: when they treble the window, and when not.
+//! Tests of when the first flights triple the window.
 
 use super::*;
 use crate::congestion::{Algorithm, Congestion};
 
-/// The windows after each of three flights, each acknowledged at once; `alter` changes what the first acknowledgement tells.
+/// Returns the window after each of three flights, each covered by one ACK. `alter` modifies the
+/// first ACK.
 fn windows(mut controller: impl Controller, alter: fn(&mut AckSample)) -> [u64; 3] {
     let mut delivered = 0;
     [1, 2, 3].map(|round| {
@@ -26,24 +27,24 @@ fn default() -> Algorithm {
 const DOUBLING: [u64; 3] = [32_000, 64_000, 128_000];
 
 #[test]
-fn two_flights_treble_the_window_and_the_third_doubles_it() {
+fn first_two_flights_triple_the_window() {
     assert_eq!(windows(default(), |_| ()), [48_000, 144_000, 288_000]);
 }
 
 #[test]
-fn a_queue_or_a_loss_in_the_very_first_acknowledgement_ends_it_for_good() {
+fn early_queue_or_loss_stops_window_tripling() {
     assert_eq!(windows(default(), |it| it.rtt = Some(46 * MS)), DOUBLING);
     assert_eq!(windows(default(), |it| it.lost = MTU), DOUBLING);
 }
 
 #[test]
-fn a_greeting_that_is_acknowledged_late_neither_trebles_nor_ends_it() {
-    let greeting = |it: &mut AckSample| (it.cwnd_limited, it.rtt) = (false, Some(48 * MS));
-    assert_eq!(windows(default(), greeting)[..2], [32_000, 96_000]);
+fn delayed_ack_of_small_flight_preserves_window_tripling() {
+    let small_flight = |it: &mut AckSample| (it.cwnd_limited, it.rtt) = (false, Some(48 * MS));
+    assert_eq!(windows(default(), small_flight)[..2], [32_000, 96_000]);
 }
 
 #[test]
-fn neither_the_draft_nor_who_asks_for_short_bursts_has_it() {
+fn draft_mode_and_burst_limit_disable_window_tripling() {
     let mut setup = Setup::new(1_200);
     assert_eq!(windows(Bbr::by_the_draft(setup), |_| ()), DOUBLING);
     setup.max_burst_segments = 8;

@@ -1,10 +1,10 @@
-//! Long lives, odd numbers, and what the deviations from the draft are good for.
+//! Tests of extreme inputs and of the deviations from the draft.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// The share of the path, hundredths, over 30 seconds after three.
+/// Returns the goodput as a percentage of the bandwidth, over 30 seconds after three of warm-up.
 fn goodput(path: Path, setup: Setup) -> u64 {
     let mut flow = Flow::with(path, setup);
     flow.run(secs(3));
@@ -29,7 +29,7 @@ fn tolerating(per_mille: u16) -> Setup {
 #[test]
 fn ten_terabytes_do_not_overflow() {
     let start = 10_000_000_000_000;
-    let mut flow = Flow::new(usual());
+    let mut flow = Flow::new(default_path());
     flow.delivered = start;
     flow.lost = start / 100;
     flow.run_until(State::ProbeBwCruise, secs(60));
@@ -38,9 +38,9 @@ fn ten_terabytes_do_not_overflow() {
 }
 
 #[test]
-fn noise_of_one_percent_costs_little_more_than_itself() {
+fn one_percent_random_loss_costs_little_goodput() {
     for path in [
-        usual(),
+        default_path(),
         Path::new(20 * MBIT, 200 * MS, 2_500_000),
         Path::new(10 * MBIT, 10 * MS, 62_500),
         Path::new(2 * MBIT, 100 * MS, 125_000),
@@ -53,24 +53,27 @@ fn noise_of_one_percent_costs_little_more_than_itself() {
 }
 
 #[test]
-fn losses_that_no_queue_explains_cut_the_rate_once() {
+fn loss_without_queue_cuts_rate_only_once() {
     for per_mille in [20, 50] {
-        let got = goodput(losing(usual(), per_mille), Setup::new(1_200));
+        let got = goodput(losing(default_path(), per_mille), Setup::new(1_200));
         assert!(got >= 60, "{got} of 100 at {per_mille} per mille");
     }
 }
 
 #[test]
-fn what_the_configuration_tolerates_is_noise() {
+fn loss_within_configured_tolerance_keeps_goodput() {
     for per_mille in [30, 50] {
-        let got = goodput(losing(usual(), u64::from(per_mille)), tolerating(per_mille));
+        let got = goodput(
+            losing(default_path(), u64::from(per_mille)),
+            tolerating(per_mille),
+        );
         assert!(got >= 83, "{got} of 100 at {per_mille} per mille");
     }
 }
 
 #[test]
-fn a_probe_that_brings_only_a_queue_ends_after_its_second_round() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+fn probe_that_only_queues_ends_after_two_rounds() {
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     let began = flow.bbr.rounds.round_count;
     flow.run_until(State::ProbeBwDown, secs(1));
     assert_eq!(flow.bbr.rounds.round_count - began, 2);
@@ -78,8 +81,8 @@ fn a_probe_that_brings_only_a_queue_ends_after_its_second_round() {
 }
 
 #[test]
-fn a_probe_that_overflows_the_queue_leaves_headroom_but_not_less_than_the_path_holds() {
-    let mut flow = flow_in(State::ProbeBwUp, usual());
+fn buffer_overflow_sets_bound_just_above_bdp() {
+    let mut flow = flow_in(State::ProbeBwUp, default_path());
     flow.path.queue = flow.path.bdp() / 10;
     flow.run_until(State::ProbeBwDown, secs(1));
     assert!(flow.bbr.cycle.prev_probe_too_high());
@@ -89,14 +92,14 @@ fn a_probe_that_overflows_the_queue_leaves_headroom_but_not_less_than_the_path_h
     assert!(share(&flow, delivered, secs(2)) >= 80);
 }
 
-/// The largest of many measurements is a little too high.
+/// The bandwidth estimate is the maximum of many samples, and so slightly too high.
 #[test]
-fn a_rate_that_is_three_percent_too_high_makes_no_queue_while_cruising() {
+fn cruise_drains_queue_from_overestimated_bandwidth() {
     let longest = |by_the_draft| {
-        let mut flow = flow_in(State::ProbeBwCruise, usual());
+        let mut flow = flow_in(State::ProbeBwCruise, default_path());
         flow.bbr.by_the_draft = by_the_draft;
         flow.path.rate = flow.path.rate * 97 / 100;
-        // What comes now was sent while the queue of Startup was still there.
+        // Skip the ACKs of packets that waited in Startup's queue.
         flow.run(100 * MS);
         flow.rtts.clear();
         let delivered = flow.run(secs(1));
@@ -108,10 +111,10 @@ fn a_rate_that_is_three_percent_too_high_makes_no_queue_while_cruising() {
     assert!(longest(true) >= 60 * MS, "{:?}", longest(true));
 }
 
-/// A rate that is low because the flow makes room is no sign of what the path carries.
+/// The lower rate at which Cruise drains a queue must not be mistaken for the path's bandwidth.
 #[test]
-fn losses_beside_a_lasting_queue_are_not_answered_with_the_rate_of_making_room() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+fn loss_with_standing_queue_does_not_collapse_rate() {
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.path.rtt = 60 * MS;
     flow.path.loss_ppm = 10_000;
     flow.run(secs(1));
@@ -120,9 +123,9 @@ fn losses_beside_a_lasting_queue_are_not_answered_with_the_rate_of_making_room()
 }
 
 #[test]
-fn a_queue_that_overflows_is_never_noise() {
-    // Another flow's queue: full all the time, and it drops one packet in a hundred.
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+fn loss_with_standing_queue_counts_as_congestion() {
+    // Another flow keeps the queue full, and it drops 1% of the packets.
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(300 * MS);
     flow.path.rtt = 60 * MS;
     flow.path.loss_ppm = 10_000;
@@ -131,8 +134,8 @@ fn a_queue_that_overflows_is_never_noise() {
 }
 
 #[test]
-fn the_draft_to_the_letter_falls_with_every_lossy_round() {
-    let path = losing(usual(), 10);
+fn draft_mode_loses_goodput_to_random_loss() {
+    let path = losing(default_path(), 10);
     let mut flow = Flow::new(path);
     flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
     flow.run(secs(3));
@@ -142,7 +145,7 @@ fn the_draft_to_the_letter_falls_with_every_lossy_round() {
 }
 
 #[test]
-fn a_larger_datagram_keeps_the_window_and_raises_its_floor() {
+fn larger_mtu_raises_the_minimum_window() {
     let mut bbr = Bbr::new(Setup::new(1_200));
     bbr.on_mtu(1_400);
     assert_eq!(bbr.cwnd(), 16_000);
@@ -153,11 +156,11 @@ fn a_larger_datagram_keeps_the_window_and_raises_its_floor() {
 }
 
 #[test]
-fn persistent_congestion_leaves_two_packets_until_a_round_without_loss() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+fn window_collapses_and_recovers_after_persistent_congestion() {
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(200 * MS);
     let cwnd = flow.bbr.cwnd();
-    // Five seconds without any arrival.
+    // Drop every packet for five seconds.
     flow.path.loss_ppm = 1_000_000;
     flow.run(secs(5));
     flow.bbr.on_congestion(&congested(&flow, Cause::Persistent));
@@ -170,10 +173,10 @@ fn persistent_congestion_leaves_two_packets_until_a_round_without_loss() {
 }
 
 #[test]
-fn flows_of_different_seeds_do_not_probe_together() {
+fn different_seeds_desynchronize_probes() {
     let probes = |seed| {
         let mut flow = Flow::with(
-            usual(),
+            default_path(),
             Setup {
                 seed,
                 ..Setup::new(1_200)
@@ -190,9 +193,9 @@ fn flows_of_different_seeds_do_not_probe_together() {
     assert!(probes(1).iter().all(|at| !probes(2).contains(at)) || probes(1)[1] != probes(2)[1]);
 }
 
-/// Something that a controller can be told, in whatever order.
+/// A controller event. The property test sends them in arbitrary order.
 #[derive(Clone, Debug)]
-enum Told {
+enum Event {
     Ack(u64, u64, Option<u64>, bool),
     Lost(u64, u64),
     Congested(bool),
@@ -201,7 +204,7 @@ enum Told {
     Mtu(u16),
 }
 
-fn told() -> impl Strategy<Value = Told> {
+fn any_event() -> impl Strategy<Value = Event> {
     let size = prop_oneof![Just(0), 0..100_000u64, Just(u64::MAX)];
     prop_oneof![
         (
@@ -210,19 +213,21 @@ fn told() -> impl Strategy<Value = Told> {
             proptest::option::of(any::<u64>()),
             any::<bool>()
         )
-            .prop_map(|(acked, inflight, rate, limited)| Told::Ack(acked, inflight, rate, limited)),
-        (size.clone(), size.clone()).prop_map(|(inflight, lost)| Told::Lost(inflight, lost)),
-        any::<bool>().prop_map(Told::Congested),
-        Just(Told::Undo),
-        (size, any::<bool>()).prop_map(|(inflight, limited)| Told::Sent(inflight, limited)),
-        any::<u16>().prop_map(Told::Mtu),
+            .prop_map(|(acked, inflight, rate, limited)| Event::Ack(
+                acked, inflight, rate, limited
+            )),
+        (size.clone(), size.clone()).prop_map(|(inflight, lost)| Event::Lost(inflight, lost)),
+        any::<bool>().prop_map(Event::Congested),
+        Just(Event::Undo),
+        (size, any::<bool>()).prop_map(|(inflight, limited)| Event::Sent(inflight, limited)),
+        any::<u16>().prop_map(Event::Mtu),
     ]
 }
 
 proptest! {
     #[test]
-    fn whatever_it_is_told_there_is_a_window_and_a_rate(
-        events in proptest::collection::vec((0..3_000u64, told()), 1..300),
+    fn arbitrary_events_keep_window_and_rate_positive(
+        events in proptest::collection::vec((0..3_000u64, any_event()), 1..300),
         tolerance in 0..=150u16,
     ) {
         let mut bbr = Bbr::new(tolerating(tolerance));
@@ -230,7 +235,7 @@ proptest! {
         for (wait, event) in events {
             now += Duration::from_millis(wait);
             match event {
-                Told::Ack(acked, inflight, rate, limited) => {
+                Event::Ack(acked, inflight, rate, limited) => {
                     let prior = total;
                     total = total.saturating_add(acked);
                     let mut sample = ack(now, prior, total, rate.unwrap_or(0));
@@ -238,7 +243,7 @@ proptest! {
                     (sample.rtt, sample.cwnd_limited) = (rate.map(Duration::from_nanos), limited);
                     bbr.on_ack(&sample);
                 }
-                Told::Lost(inflight, lost) => bbr.on_lost(&LostPacket {
+                Event::Lost(inflight, lost) => bbr.on_lost(&LostPacket {
                     now,
                     number: PacketNumber::new(lost),
                     size: lost,
@@ -248,20 +253,20 @@ proptest! {
                     lost,
                     app_limited: false,
                 }),
-                Told::Congested(persistent) => bbr.on_congestion(&Congested {
+                Event::Congested(persistent) => bbr.on_congestion(&Congested {
                     now,
                     cause: if persistent { Cause::Persistent } else { Cause::Mark },
                     inflight: 0,
                 }),
-                Told::Undo => bbr.on_undo(now),
-                Told::Sent(inflight, app_limited) => bbr.on_sent(&Sent {
+                Event::Undo => bbr.on_undo(now),
+                Event::Sent(inflight, app_limited) => bbr.on_sent(&Sent {
                     now,
                     size: 1_200,
                     inflight,
                     app_limited,
                     idle: None,
                 }),
-                Told::Mtu(bytes) => {
+                Event::Mtu(bytes) => {
                     mtu = bytes.max(1);
                     bbr.on_mtu(bytes);
                 }

@@ -1,9 +1,9 @@
-//! How the window shrinks, when it comes back, and what is never sent.
+//! Tests of window reduction, undo, skipped packet numbers and path changes.
 
 use super::*;
 use crate::limits::BACKOFF_MAX;
 
-/// A flight of `count` packets at 0 ms, of which a window of that size was full.
+/// Returns a script with an RTT of 100 ms that has sent `count` packets at time 0.
 fn flight(count: usize) -> Script {
     let mut script = Script::with_rtt(100);
     script.send(at(0), count);
@@ -11,7 +11,7 @@ fn flight(count: usize) -> Script {
 }
 
 #[test]
-fn a_spurious_loss_is_undone_and_widens_the_window_of_reordering() {
+fn spurious_loss_restores_cwnd_and_widens_reordering_window() {
     let mut script = flight(10);
     script.ack(at(100), &[1..=3]);
     assert_eq!((script.lost(), script.cwnd()), (vec![0], 6_000));
@@ -22,11 +22,11 @@ fn a_spurious_loss_is_undone_and_widens_the_window_of_reordering() {
         script.recovery.reordering.window(script.recovery.rtt()),
         ms(50)
     );
-    // Three places late is no loss any more.
+    // The packet threshold no longer applies.
     script.send(at(200), 5);
     script.ack(at(300), &[11..=14, 0..=9]);
     assert_eq!(script.lost(), [0; 0]);
-    // Only age makes it one.
+    // Only the time threshold declares the loss.
     let (due, why) = script.deadline().unwrap();
     assert_eq!(why, Timer::Loss);
     script.timeout(due);
@@ -34,7 +34,7 @@ fn a_spurious_loss_is_undone_and_widens_the_window_of_reordering() {
 }
 
 #[test]
-fn one_true_loss_beside_a_spurious_one_keeps_the_reduction() {
+fn partly_spurious_losses_keep_the_reduction() {
     let mut script = flight(10);
     script.ack(at(100), &[2..=5]);
     assert_eq!(script.lost(), [0, 1]);
@@ -43,9 +43,9 @@ fn one_true_loss_beside_a_spurious_one_keeps_the_reduction() {
     assert_eq!(script.recovery.snapshot().packets_spurious, 1);
 }
 
-/// The queue that dropped a flight is still full when the first repairs arrive.
+/// The queue that dropped a flight is still full when the first retransmissions reach it.
 #[test]
-fn a_repair_that_left_before_the_reduction_was_heard_of_is_lost_to_the_same_congestion() {
+fn losing_early_retransmission_does_not_reduce_again() {
     let repair = |n| Contents {
         repair: true,
         ..contents(n)
@@ -61,7 +61,7 @@ fn a_repair_that_left_before_the_reduction_was_heard_of_is_lost_to_the_same_cong
             let contents = if is_repair { repair(n) } else { contents(n) };
             script.send_with(at(110 + n), contents, false);
             if n == 25 {
-                // Of what left since the reduction, the first answer.
+                // This is the first ACK of a packet sent since the reduction.
                 script.ack(at(136), &[21..=21]);
             }
         }
@@ -80,7 +80,7 @@ fn a_repair_that_left_before_the_reduction_was_heard_of_is_lost_to_the_same_cong
 }
 
 #[test]
-fn persistent_congestion_that_was_none_is_undone() {
+fn spurious_persistent_congestion_is_undone() {
     let mut script = Script::with_rtt(100);
     let limit = script.recovery.pto() * 3;
     script.send(at(0), 1);
@@ -93,7 +93,7 @@ fn persistent_congestion_that_was_none_is_undone() {
 }
 
 #[test]
-fn it_is_undone_also_when_repairs_alone_seemed_lost() {
+fn spurious_persistent_congestion_of_retransmissions_is_undone() {
     let mut script = flight(10);
     script.ack(at(100), &[1..=9]);
     assert_eq!(script.lost(), [0]);
@@ -113,12 +113,12 @@ fn it_is_undone_also_when_repairs_alone_seemed_lost() {
 }
 
 #[test]
-fn while_the_window_shrinks_the_share_of_what_arrives_leaves() {
+fn prr_sends_in_proportion_to_delivered_bytes() {
     let mut script = flight(100);
-    // Packet 0 is lost: half of what arrives may be replaced.
+    // Packet 0 is lost, which starts PRR.
     script.ack(at(100), &[1..=3]);
     assert_eq!(script.lost(), [0]);
-    // A hundred are in flight, and six thousand bytes shall be.
+    // The flight must shrink from a hundred packets to the reduced window.
     let (target, flight) = (script.cwnd(), 100 * u64::from(MTU));
     let (mut sent, mut delivered) = (0, 3 * u64::from(MTU));
     for newest in 4..95 {
@@ -135,7 +135,7 @@ fn while_the_window_shrinks_the_share_of_what_arrives_leaves() {
 }
 
 #[test]
-fn the_flight_is_what_the_window_shall_be_when_all_is_settled() {
+fn flight_equals_window_when_prr_ends() {
     let mut script = flight(10);
     script.ack(at(100), &[1..=3]);
     for newest in 4..=9 {
@@ -152,18 +152,18 @@ fn the_flight_is_what_the_window_shall_be_when_all_is_settled() {
 }
 
 #[test]
-fn after_a_timeout_no_acknowledgement_paces_the_repair() {
+fn prr_is_not_used_after_pto() {
     let mut script = flight(10);
     script.timeout(script.deadline().unwrap().0);
     script.send(at(400), 2);
     script.ack(at(500), &[10..=10]);
     assert_eq!(script.lost().len(), 10);
     assert!(script.recovery.reduction.is_none());
-    // Of the twelve that were in flight half may be.
+    // The window is half of the twelve packets that were in flight, and one still is.
     assert_eq!(script.recovery.cwnd_room(), 7_200 - 1_200);
 }
 
-/// A recovery that leaves numbers out, with a flight of `count` packets.
+/// Sends `count` packets with skipping enabled, and also returns the numbers that they used.
 fn skipping(count: u64) -> (Recovery, Vec<u64>, Outcome) {
     let mut recovery = Recovery::new(number(0), Congestion::NewReno, Setup::new(MTU));
     recovery.on_handshake_rtt(ms(100));
@@ -192,19 +192,23 @@ fn take(
 }
 
 #[test]
-fn a_number_that_was_left_out_is_found_out_whenever_it_is_acknowledged() {
+fn ack_of_skipped_number_is_always_rejected() {
     let (mut recovery, sent, mut out) = skipping(40);
-    let left_out: Vec<u64> = (0..*sent.last().unwrap())
+    let skipped: Vec<u64> = (0..*sent.last().unwrap())
         .filter(|n| !sent.contains(n))
         .collect();
-    assert_eq!(left_out.len(), 1, "one, until it is settled: {left_out:?}");
-    assert!((6..=27).contains(&left_out[0]));
+    assert_eq!(
+        skipped.len(),
+        1,
+        "only one skip until it is retired: {skipped:?}"
+    );
+    assert!((6..=27).contains(&skipped[0]));
     let before = recovery.snapshot();
     let all = number(0)..=number(*sent.last().unwrap());
-    let lie = recovery.on_ack(at(50), [all].into_iter(), Duration::ZERO, None, &mut out);
-    assert_eq!(lie, Err(AckOfUnsent));
+    let invalid = recovery.on_ack(at(50), [all].into_iter(), Duration::ZERO, None, &mut out);
+    assert_eq!(invalid, Err(AckOfUnsent));
     assert_eq!(recovery.snapshot(), before);
-    assert!(!recovery.is_outstanding(number(left_out[0])));
+    assert!(!recovery.is_outstanding(number(skipped[0])));
     take(&mut recovery, at(100), &sent, &mut out).unwrap();
     let snapshot = recovery.snapshot();
     assert_eq!((snapshot.packets_acked, snapshot.packets_lost), (40, 0));
@@ -213,19 +217,24 @@ fn a_number_that_was_left_out_is_found_out_whenever_it_is_acknowledged() {
         (0, 0)
     );
     assert_eq!(recovery.deadline(), None);
-    let late = number(left_out[0])..=number(left_out[0]);
-    let lie = recovery.on_ack(at(150), [late].into_iter(), Duration::ZERO, None, &mut out);
-    assert_eq!(lie, Err(AckOfUnsent), "after an honest ACK has passed it");
+    let late = number(skipped[0])..=number(skipped[0]);
+    let invalid = recovery.on_ack(at(150), [late].into_iter(), Duration::ZERO, None, &mut out);
+    assert_eq!(
+        invalid,
+        Err(AckOfUnsent),
+        "after an honest ACK has passed it"
+    );
 }
 
 #[test]
-fn a_number_that_was_left_out_is_no_packet_that_overtook_another() {
+fn skipped_number_does_not_count_toward_packet_threshold() {
     let (mut recovery, sent, mut out) = skipping(40);
     let gap = sent
         .windows(2)
         .position(|pair| pair[1] > pair[0] + 1)
         .unwrap();
-    // The packet before the gap is overtaken by two packets, which are three numbers ahead.
+    // Two packets after the gap arrive. They put the missing packet three numbers behind, but only
+    // two packets.
     let arrived: Vec<u64> = sent[..=gap + 2]
         .iter()
         .copied()
@@ -238,7 +247,7 @@ fn a_number_that_was_left_out_is_no_packet_that_overtook_another() {
 }
 
 #[test]
-fn a_tenth_of_a_millisecond_of_lateness_is_no_loss_on_a_path_of_ten_microseconds() {
+fn delay_below_timer_granularity_is_not_loss() {
     let mut script = Script::new();
     script.recovery.on_handshake_rtt(Duration::from_micros(10));
     script.send(Time::ZERO, 4);
@@ -250,7 +259,7 @@ fn a_tenth_of_a_millisecond_of_lateness_is_no_loss_on_a_path_of_ten_microseconds
 }
 
 #[test]
-fn a_probe_timeout_never_overflows_however_long_the_path_is() {
+fn pto_does_not_overflow_with_huge_rtt() {
     let mut script = Script::new();
     script
         .recovery
@@ -264,7 +273,7 @@ fn a_probe_timeout_never_overflows_however_long_the_path_is() {
 }
 
 #[test]
-fn something_in_flight_has_a_deadline_after_every_turn_of_losing_and_moving() {
+fn timer_stays_armed_after_loss_and_path_change() {
     let mut script = flight(10);
     script.ack(at(100), &[9..=9]);
     assert!(script.deadline().is_some());
@@ -276,13 +285,14 @@ fn something_in_flight_has_a_deadline_after_every_turn_of_losing_and_moving() {
     script.timeout(due);
     assert!(
         script.deadline().unwrap().0 > due,
-        "a deadline that was served is over"
+        "handling a deadline must move it forward"
     );
 }
 
-/// A reduction hands out what acknowledgements allow; when the last packet in flight is lost by age, none will come.
+/// PRR is driven by ACKs, and none will arrive once the loss timer removes the last packet in
+/// flight.
 #[test]
-fn a_reduction_ends_when_nothing_is_in_flight() {
+fn prr_ends_when_nothing_is_in_flight() {
     let mut script = flight(10);
     script.ack(at(100), &[1..=3]);
     script.ack(at(110), &[9..=9, 1..=3]);
@@ -297,9 +307,9 @@ fn a_reduction_ends_when_nothing_is_in_flight() {
     assert_eq!(script.recovery.cwnd_room(), script.cwnd());
 }
 
-/// The peer's port is another one: what went to the old one is no sign of congestion, and leaves again at once.
+/// Packets sent to the peer's old port do not indicate congestion, and are retransmitted at once.
 #[test]
-fn a_rebound_peer_costs_no_window_and_its_packets_leave_again_at_once() {
+fn nat_rebinding_retransmits_without_reducing_window() {
     let mut script = flight(10);
     script.ack(at(100), &[0..=1]);
     script.timeout(script.deadline().unwrap().0);
@@ -316,7 +326,8 @@ fn a_rebound_peer_costs_no_window_and_its_packets_leave_again_at_once() {
     assert_eq!((after.bytes_in_flight, after.pto_count), (0, 0));
     assert_eq!(script.deadline(), None);
     assert_eq!(script.recovery.cwnd_room(), after.cwnd);
-    // A true loss on the new path is answered, and late arrivals of the old one prove nothing of it.
+    // A real loss on the new path reduces the window, and late ACKs from the old path do not undo
+    // that.
     script.send(now, 10);
     script.ack(now + ms(100), &[11..=19]);
     assert_eq!(script.lost(), [10]);
@@ -327,9 +338,10 @@ fn a_rebound_peer_costs_no_window_and_its_packets_leave_again_at_once() {
     assert_eq!(script.cwnd(), reduced);
 }
 
-/// RFC 9000 s9.4: with another address the window starts anew, and what went to the old one leaves at once, too.
+/// A new address resets the window (RFC 9000 s9.4), and packets sent to the old one are
+/// retransmitted at once.
 #[test]
-fn a_peer_that_has_moved_is_sent_again_what_went_to_its_old_address() {
+fn migration_retransmits_packets_sent_to_old_address() {
     let mut script = flight(10);
     script.out = Outcome::default();
     script.recovery.abandon_flight(at(200), &mut script.out);

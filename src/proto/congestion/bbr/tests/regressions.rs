@@ -1,18 +1,18 @@
-//! What broke in other implementations of BBR, one test each.
+//! Regression tests for bugs that other BBR implementations have had.
 
 use super::*;
 
-/// A flow fed by hand: every acknowledgement is a round of its own.
-struct Fed {
+/// A controller driven by synthetic ACKs, each of which is a whole round.
+struct Scripted {
     bbr: Bbr,
     now: Time,
     total: u64,
     next_lost: u64,
 }
 
-impl Fed {
+impl Scripted {
     fn new() -> Self {
-        Fed {
+        Scripted {
             bbr: Bbr::new(Setup::new(1_200)),
             now: Time::from_millis(1_000),
             total: 0,
@@ -20,7 +20,7 @@ impl Fed {
         }
     }
 
-    /// One more round of 40 ms; `change` may change its acknowledgement.
+    /// Runs one round of 40 ms. `change` can modify its ACK.
     fn round(&mut self, rate: u64, change: impl Fn(&mut AckSample)) {
         self.now += 40 * MS;
         let prior = self.total;
@@ -30,7 +30,7 @@ impl Fed {
         self.bbr.on_ack(&sample);
     }
 
-    /// `count` packets are lost, every `step`th.
+    /// Reports `count` lost packets whose numbers are `step` apart.
     fn lose(&mut self, count: u64, step: u64) {
         for lost in 1..=count {
             self.next_lost += step;
@@ -55,55 +55,57 @@ fn many_lost(sample: &mut AckSample) {
 }
 
 #[test]
-fn startup_ends_two_rounds_earlier_where_it_brings_a_queue_and_no_rate() {
+fn queue_without_rate_growth_ends_startup_early() {
     for (rtt, rounds) in [(40 * MS, 3), (60 * MS, 1)] {
-        let mut fed = Fed::new();
-        fed.round(10_000_000, |sample| sample.rtt = Some(40 * MS));
+        let mut scripted = Scripted::new();
+        scripted.round(10_000_000, |sample| sample.rtt = Some(40 * MS));
         let mut ended_after = 0;
-        while fed.bbr.state == State::Startup {
-            fed.round(10_000_000, |sample| sample.rtt = Some(rtt));
+        while scripted.bbr.state == State::Startup {
+            scripted.round(10_000_000, |sample| sample.rtt = Some(rtt));
             ended_after += 1;
         }
         assert_eq!(ended_after, rounds, "{rtt:?}");
     }
 }
 
-/// The first acknowledgement of a round that is held up shows less rate and a longer round trip, whatever the path has left.
+/// A delayed ACK at the start of a round shows a lower rate and a longer RTT, even if the path has
+/// spare bandwidth.
 #[test]
-fn one_late_acknowledgement_does_not_end_startup() {
-    let mut fed = Fed::new();
+fn one_late_ack_does_not_end_startup() {
+    let mut scripted = Scripted::new();
     for rate in [10_000_000, 20_000_000] {
-        fed.round(rate, |sample| sample.rtt = Some(40 * MS));
+        scripted.round(rate, |sample| sample.rtt = Some(40 * MS));
     }
-    let within_the_round = ack(fed.now + MS, 0, fed.total + MTU, 38_000_000);
-    fed.bbr.on_ack(&within_the_round);
-    fed.round(24_000_000, |sample| sample.rtt = Some(70 * MS));
-    assert_eq!(fed.bbr.state, State::Startup);
-    fed.round(80_000_000, |sample| sample.rtt = Some(40 * MS));
-    assert_eq!(fed.bbr.state, State::Startup);
+    let within_the_round = ack(scripted.now + MS, 0, scripted.total + MTU, 38_000_000);
+    scripted.bbr.on_ack(&within_the_round);
+    scripted.round(24_000_000, |sample| sample.rtt = Some(70 * MS));
+    assert_eq!(scripted.bbr.state, State::Startup);
+    scripted.round(80_000_000, |sample| sample.rtt = Some(40 * MS));
+    assert_eq!(scripted.bbr.state, State::Startup);
 }
 
 #[test]
-fn startup_counts_runs_of_losses_and_not_packets() {
+fn startup_counts_loss_bursts_not_lost_packets() {
     for (step, ends) in [(1, false), (2, true)] {
-        let mut fed = Fed::new();
-        fed.round(50 * MBIT, |_| ());
-        fed.lose(30, step);
-        // The acknowledgement that dates the loss, and the one that ends its round.
-        fed.round(70 * MBIT, many_lost);
-        fed.round(90 * MBIT, many_lost);
-        let ended = fed.bbr.state != State::Startup;
+        let mut scripted = Scripted::new();
+        scripted.round(50 * MBIT, |_| ());
+        scripted.lose(30, step);
+        // The first ACK starts the loss round, and the second ends it.
+        scripted.round(70 * MBIT, many_lost);
+        scripted.round(90 * MBIT, many_lost);
+        let ended = scripted.bbr.state != State::Startup;
         assert_eq!(ended, ends, "every {step}th packet lost");
     }
 }
 
-/// The rate at which Startup ends where `loss_ppm` of a million packets are lost, hundredths of the path's.
+/// Returns the bandwidth estimate after Startup as a percentage of the true one, with `loss_ppm`
+/// losses per million packets.
 fn rate_after_startup(by_the_draft: bool, seed: u64, loss_ppm: u64) -> u64 {
     let setup = Setup {
         seed,
         ..Setup::new(1_200)
     };
-    let mut flow = Flow::with(usual(), setup);
+    let mut flow = Flow::with(default_path(), setup);
     flow.bbr.by_the_draft = by_the_draft;
     flow.path.loss_ppm = loss_ppm;
     flow.run_while(flow.now + secs(5), |flow| flow.bbr.state == State::Startup);
@@ -112,7 +114,7 @@ fn rate_after_startup(by_the_draft: bool, seed: u64, loss_ppm: u64) -> u64 {
 }
 
 #[test]
-fn high_loss_ends_startup_though_the_rate_grows() {
+fn high_loss_ends_startup_despite_rate_growth() {
     for seed in 0..20 {
         let draft = rate_after_startup(true, seed, 100_000);
         let ours = rate_after_startup(false, seed, 300_000);
@@ -121,7 +123,7 @@ fn high_loss_ends_startup_though_the_rate_grows() {
 }
 
 #[test]
-fn losses_without_a_queue_do_not_end_startup_before_the_path_is_full() {
+fn random_loss_does_not_end_startup_early() {
     for seed in 0..20 {
         let rate = rate_after_startup(false, seed, 50_000);
         assert!(rate >= 85, "seed {seed}: {rate}");
@@ -129,8 +131,8 @@ fn losses_without_a_queue_do_not_end_startup_before_the_path_is_full() {
 }
 
 #[test]
-fn losses_in_startup_leave_the_short_term_bounds_alone() {
-    let mut flow = Flow::new(usual());
+fn startup_losses_do_not_set_short_term_bounds() {
+    let mut flow = Flow::new(default_path());
     flow.path.loss_ppm = 10_000;
     flow.run_while(flow.now + secs(1), |flow| flow.bbr.state == State::Startup);
     assert!(flow.lost > 0);
@@ -139,8 +141,9 @@ fn losses_in_startup_leave_the_short_term_bounds_alone() {
 }
 
 #[test]
-fn coexistence_counts_rounds_by_packets_and_not_by_bytes() {
-    // 20 packets in flight: a Reno flow would win its window back in 20 rounds of 20 ms, not in 24,000.
+fn reno_coexistence_counts_packets_not_bytes() {
+    // With 20 packets in flight, Reno regains its window in 20 rounds. Counting bytes would give
+    // 24,000.
     let path = Path::new(20 * MTU * 50, 20 * MS, 10 * 20 * MTU);
     let mut flow = flow_in(State::ProbeBwDown, path);
     let (began, round) = (flow.now, flow.bbr.rounds.round_count);
@@ -162,17 +165,17 @@ fn the_first_acknowledgement_is_a_valid_sample() {
 }
 
 #[test]
-fn the_window_reaches_the_gain_times_what_the_path_holds() {
-    let flow = flow_in(State::ProbeBwRefill, usual());
+fn window_reaches_twice_the_bdp() {
+    let flow = flow_in(State::ProbeBwRefill, default_path());
     let bdp = flow.path.bdp();
     assert!(flow.bbr.cwnd() >= 19 * bdp / 10, "{}", flow.bbr.cwnd());
     assert!(flow.bbr.cwnd() <= 22 * bdp / 10, "{}", flow.bbr.cwnd());
 }
 
 #[test]
-fn the_long_term_bound_grows_only_if_the_window_was_full_when_packets_left() {
+fn long_term_bound_grows_only_when_cwnd_limited() {
     for (cwnd_limited, grows) in [(false, false), (true, true)] {
-        let mut flow = flow_in(State::ProbeBwUp, usual());
+        let mut flow = flow_in(State::ProbeBwUp, default_path());
         let mut bbr = flow.bbr.clone();
         bbr.long_term.inflight_longterm = bbr.cwnd;
         let bound = bbr.cwnd;
@@ -194,10 +197,11 @@ fn the_long_term_bound_grows_only_if_the_window_was_full_when_packets_left() {
 }
 
 #[test]
-fn the_rate_filter_advances_once_for_each_cycle() {
-    let mut flow = flow_in(State::ProbeBwDown, usual());
+fn max_bw_filter_advances_once_per_cycle() {
+    let mut flow = flow_in(State::ProbeBwDown, default_path());
     flow.run_until(State::ProbeBwCruise, secs(2));
-    // The rate halves while cruising: two cycles, not two rounds, go by until it is believed.
+    // The bandwidth halves during Cruise. The estimate must follow after two cycles, not two
+    // rounds.
     let max_bw = flow.bbr.max_bw.max_bw();
     flow.path.rate /= 2;
     flow.run(secs(1));
@@ -210,7 +214,7 @@ fn the_rate_filter_advances_once_for_each_cycle() {
 }
 
 #[test]
-fn the_pacing_rate_begins_with_the_first_round_trip() {
+fn initial_pacing_rate_uses_measured_rtt() {
     let bbr = Bbr::new(Setup::new(1_200));
     assert_eq!(bbr.pacing_rate(100 * MS), 443_200);
     let mut bbr = Bbr::new(Setup::new(1_200));
@@ -222,45 +226,45 @@ fn the_pacing_rate_begins_with_the_first_round_trip() {
 }
 
 #[test]
-fn the_quantum_follows_the_pacing_rate_between_two_packets_and_64_kib() {
+fn send_quantum_follows_pacing_rate_within_bounds() {
     let quantum = |rate: u64| {
-        let mut fed = Fed::new();
-        (0..6).for_each(|_| fed.round(rate, |_| ()));
-        let paced = fed.bbr.pacing_rate(40 * MS);
-        (fed.bbr.send_quantum(), paced / 1_000)
+        let mut scripted = Scripted::new();
+        (0..6).for_each(|_| scripted.round(rate, |_| ()));
+        let paced = scripted.bbr.pacing_rate(40 * MS);
+        (scripted.bbr.send_quantum(), paced / 1_000)
     };
     assert_eq!(Bbr::new(Setup::new(1_200)).send_quantum(), None);
     assert_eq!(quantum(MBIT / 10).0, Some(2 * MTU));
-    let (usual, millisecond) = quantum(100 * MBIT);
-    assert_eq!(usual, Some(millisecond));
+    let (typical, millisecond) = quantum(100 * MBIT);
+    assert_eq!(typical, Some(millisecond));
     assert_eq!(quantum(10_000 * MBIT).0, Some(64 << 10));
 }
 
 #[test]
-fn packets_leave_one_percent_slower_than_the_path_delivers() {
-    let flow = flow_in(State::ProbeBwCruise, usual());
+fn cruise_paces_one_percent_below_bandwidth() {
+    let flow = flow_in(State::ProbeBwCruise, default_path());
     let rate = flow.bbr.pacing_rate(40 * MS);
     let whole = flow.bbr.bw;
     assert!(rate.abs_diff(whole * 99 / 100) <= 1, "{rate} of {whole}");
 }
 
 #[test]
-fn rounds_that_the_application_limits_do_not_count_as_full() {
-    let mut fed = Fed::new();
+fn app_limited_rounds_do_not_end_startup() {
+    let mut scripted = Scripted::new();
     for _ in 0..50 {
-        fed.round(10 * MBIT, |sample| {
+        scripted.round(10 * MBIT, |sample| {
             if let Some(rate) = &mut sample.rate {
                 rate.app_limited = true;
             }
         });
     }
-    assert_eq!(fed.bbr.state, State::Startup);
-    (0..4).for_each(|_| fed.round(10 * MBIT, |_| ()));
-    assert_ne!(fed.bbr.state, State::Startup);
+    assert_eq!(scripted.bbr.state, State::Startup);
+    (0..4).for_each(|_| scripted.round(10 * MBIT, |_| ()));
+    assert_ne!(scripted.bbr.state, State::Startup);
 }
 
 #[test]
-fn a_window_acknowledged_at_once_is_not_a_silence() {
+fn fully_acked_window_is_not_idle_restart() {
     let sent = |app_limited| Sent {
         now: Time::from_millis(9_000),
         size: MTU,
@@ -268,22 +272,22 @@ fn a_window_acknowledged_at_once_is_not_a_silence() {
         app_limited,
         idle: Some(secs(1)),
     };
-    let mut fed = Fed::new();
-    (0..9).for_each(|_| fed.round(10 * MBIT, |_| ()));
-    fed.bbr.on_sent(&sent(false));
-    fed.bbr.on_sent(&sent(true));
+    let mut scripted = Scripted::new();
+    (0..9).for_each(|_| scripted.round(10 * MBIT, |_| ()));
+    scripted.bbr.on_sent(&sent(false));
+    scripted.bbr.on_sent(&sent(true));
     assert!(
-        !fed.bbr.idle_restart,
-        "only the packet after the last has it"
+        !scripted.bbr.idle_restart,
+        "only the packet after an application-limited one restarts"
     );
-    fed.bbr.on_sent(&sent(false));
-    assert!(fed.bbr.idle_restart);
+    scripted.bbr.on_sent(&sent(false));
+    assert!(scripted.bbr.idle_restart);
 }
 
 #[test]
-fn a_path_of_one_second_is_filled_and_kept_full() {
+fn path_with_one_second_rtt_stays_full() {
     let mut flow = Flow::new(Path::new(20 * MBIT, secs(1), 2_500_000));
-    // The request that is answered first, then all there is.
+    // The application sends a small request first, and then bulk data.
     flow.app = App::Rate(MBIT / 10);
     flow.run(200 * MS);
     flow.app = App::Bulk;
@@ -293,7 +297,7 @@ fn a_path_of_one_second_is_filled_and_kept_full() {
 }
 
 #[test]
-fn a_round_trip_of_ten_microseconds_does_not_freeze_the_window() {
+fn ten_microsecond_rtt_does_not_freeze_window() {
     let mut flow = Flow::new(Path::new(1_000 * MBIT, Duration::from_micros(10), 200_000));
     flow.run(100 * MS);
     assert!(flow.bbr.cwnd() > 20 * MTU, "{}", flow.bbr.cwnd());
@@ -302,16 +306,16 @@ fn a_round_trip_of_ten_microseconds_does_not_freeze_the_window() {
 }
 
 #[test]
-fn a_controller_that_hears_of_no_packet_sent_still_finds_the_rate() {
-    let mut fed = Fed::new();
-    (0..20).for_each(|_| fed.round(100 * MBIT, |_| ()));
-    assert_eq!(fed.bbr.max_bw.max_bw(), 100 * MBIT);
-    assert!(fed.bbr.state.is_probe_bw());
+fn bandwidth_is_estimated_without_on_sent_calls() {
+    let mut scripted = Scripted::new();
+    (0..20).for_each(|_| scripted.round(100 * MBIT, |_| ()));
+    assert_eq!(scripted.bbr.max_bw.max_bw(), 100 * MBIT);
+    assert!(scripted.bbr.state.is_probe_bw());
 }
 
 #[test]
-fn samples_of_the_measurement_do_not_lower_the_rate() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+fn probe_rtt_samples_do_not_lower_bandwidth() {
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.path.rtt = 45 * MS;
     let max_bw = flow.bbr.max_bw.max_bw();
     flow.run_until(State::ProbeRtt, secs(6));
@@ -322,8 +326,8 @@ fn samples_of_the_measurement_do_not_lower_the_rate() {
 }
 
 #[test]
-fn a_loss_is_answered_at_the_end_of_its_round_and_once() {
-    let mut flow = flow_in(State::ProbeBwCruise, usual());
+fn loss_lowers_bounds_once_at_round_end() {
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
     flow.run(300 * MS);
     let max_bw = flow.bbr.max_bw.max_bw();
     for number in 0..50 {
@@ -342,9 +346,9 @@ fn a_loss_is_answered_at_the_end_of_its_round_and_once() {
 }
 
 #[test]
-fn a_mark_is_no_noise() {
+fn ce_mark_always_counts_as_congestion() {
     let cut = |is_marked: bool| {
-        let mut flow = flow_in(State::ProbeBwCruise, usual());
+        let mut flow = flow_in(State::ProbeBwCruise, default_path());
         flow.run(300 * MS);
         let packet = lost_packet(&flow, 0, flow.inflight, MTU);
         flow.bbr.on_lost(&packet);
@@ -359,17 +363,17 @@ fn a_mark_is_no_noise() {
 }
 
 #[test]
-fn a_probe_sends_a_quarter_more_and_not_a_third() {
-    let flow = flow_in(State::ProbeBwUp, usual());
+fn probe_up_paces_25_percent_faster() {
+    let flow = flow_in(State::ProbeBwUp, default_path());
     let rate = flow.bbr.pacing_rate(40 * MS);
     let wanted = flow.bbr.bw * 125 * 99 / 10_000;
     assert!(rate.abs_diff(wanted) <= 1, "{rate}, {wanted}");
 }
 
 #[test]
-fn startup_fills_its_window_in_half_a_round_trip_and_the_draft_in_more() {
+fn startup_pacing_gain_is_four_unless_draft_mode() {
     for (by_the_draft, percent) in [(false, 400), (true, 277)] {
-        let mut flow = Flow::new(usual());
+        let mut flow = Flow::new(default_path());
         flow.bbr.by_the_draft = by_the_draft;
         flow.run(200 * MS);
         assert_eq!(flow.bbr.state, State::Startup);
@@ -379,11 +383,11 @@ fn startup_fills_its_window_in_half_a_round_trip_and_the_draft_in_more() {
     }
 }
 
-/// quinn #2798: a gain was compared with a target in bytes, and the window of a flow that never filled its path
-/// grew by all that it ever sent.
+/// quinn #2798 compared a gain with a target in bytes, so the window of an application-limited flow
+/// grew by every byte sent.
 #[test]
-fn a_flow_that_never_fills_its_path_has_no_window_for_more() {
-    let mut flow = Flow::new(usual());
+fn app_limited_flow_has_bounded_window() {
+    let mut flow = Flow::new(default_path());
     flow.app = App::Rate(10 * MBIT);
     flow.run(secs(10));
     assert_eq!(flow.bbr.state, State::Startup);
@@ -392,9 +396,9 @@ fn a_flow_that_never_fills_its_path_has_no_window_for_more() {
     assert!((50_000..=200_000).contains(&cwnd), "{cwnd}");
 }
 
-/// s2n-quic #1543: in a small window a single loss is more than two percent, and it ended the probe.
+/// In s2n-quic #1543, a single loss ended a probe, because it exceeds 2% of a small window.
 #[test]
-fn one_lost_packet_of_twenty_ends_no_probe() {
+fn single_loss_does_not_end_probe() {
     let path = Path::new(20 * MTU * 50, 20 * MS, 10 * 20 * MTU);
     for (count, ends) in [(1, false), (2, true)] {
         let mut flow = flow_in(State::ProbeBwUp, path.clone());
@@ -406,12 +410,12 @@ fn one_lost_packet_of_twenty_ends_no_probe() {
     }
 }
 
-/// xquic #552: the end of a round was kept in 32 bits, and after 4.3 GB every acknowledgement began one.
+/// xquic #552 stored the end of a round in 32 bits, so after 4.3 GB every ACK started a round.
 #[test]
-fn after_ten_terabytes_a_round_is_still_a_round_trip() {
+fn round_counting_works_after_ten_terabytes() {
     let mut bbr = Bbr::new(Setup::new(1_200));
     let start = 10_000_000_000_000;
-    // The second packet left together with the first, the third after the acknowledgement of the first.
+    // The second packet was sent with the first, and the third after the first was acknowledged.
     for (packet, acked_before, rounds) in [(1, 0, 1), (2, 0, 1), (3, 1, 2)] {
         let now = Time::from_millis(1_000 + 40 * packet);
         let (prior, total) = (start + acked_before * MTU, start + packet * MTU);
@@ -420,15 +424,15 @@ fn after_ten_terabytes_a_round_is_still_a_round_trip() {
     }
 }
 
-/// bun #37455: a busy program reads its acknowledgements late. The window was made for the path alone, and four
-/// packets left in each turn of the event loop.
+/// In bun #37455, a busy program read its ACKs late. The window covered only the path's BDP, so
+/// each event loop iteration sent just four packets.
 #[test]
-fn acknowledgements_that_are_read_late_do_not_close_the_window() {
+fn acks_read_late_do_not_collapse_window() {
     let mut flow = Flow::new(Path::new(100 * MBIT, Duration::from_micros(50), 1_000_000));
     flow.run(100 * MS);
     flow.path.aggregation = 12 * MS;
     flow.run(secs(5));
-    // Four packets in 12 ms would be three hundredths.
+    // Four packets every 12 ms would be 3% of the bandwidth.
     let delivered = flow.run(secs(10));
     let got = share(&flow, delivered, secs(10));
     assert!(got >= 30, "{got}");

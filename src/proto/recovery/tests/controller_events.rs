@@ -1,35 +1,35 @@
-//! What a controller is told, field by field.
+//! Checks the events that a `Controller` receives, field by field.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::*;
 use crate::congestion::{AckSample, Cause, Congested, LostPacket, RateSample};
 
-/// Everything that a controller was told.
+/// Every event that a controller has received.
 #[derive(Clone, Debug, Default)]
-struct Told {
+struct Events {
     sent: Vec<Sent>,
     acks: Vec<AckSample>,
     lost: Vec<LostPacket>,
     congested: Vec<Congested>,
     restarts: Vec<(Time, u64)>,
-    /// In which order: 's', 'a', 'l', 'c', 'r'.
+    /// One letter per event, in order: sent, ACK, lost, congested or restart.
     order: String,
 }
 
-/// A controller with a fixed window that writes everything down.
+/// A controller with a fixed window that records its events.
 #[derive(Clone, Debug, Default)]
 struct Spy {
-    told: Arc<Mutex<Told>>,
+    events: Arc<Mutex<Events>>,
     quantum: Option<u64>,
 }
 
 impl Spy {
-    fn told(&self) -> MutexGuard<'_, Told> {
-        self.told.lock().unwrap()
+    fn events(&self) -> MutexGuard<'_, Events> {
+        self.events.lock().unwrap()
     }
 
-    /// A script of this controller, with a round trip of 100 ms known.
+    /// Returns a script that uses this controller and has an RTT of 100 ms.
     fn script(&self) -> Script {
         let spy = self.clone();
         let choice = Congestion::custom(move |_| Box::new(spy.clone()));
@@ -41,21 +41,21 @@ impl Spy {
     }
 
     fn last_ack(&self) -> AckSample {
-        *self.told().acks.last().unwrap()
+        *self.events().acks.last().unwrap()
     }
 }
 
 impl Controller for Spy {
     fn on_ack(&mut self, sample: &AckSample) {
-        let mut told = self.told();
-        told.acks.push(*sample);
-        told.order.push('a');
+        let mut events = self.events();
+        events.acks.push(*sample);
+        events.order.push('a');
     }
 
     fn on_congestion(&mut self, event: &Congested) {
-        let mut told = self.told();
-        told.congested.push(*event);
-        told.order.push('c');
+        let mut events = self.events();
+        events.congested.push(*event);
+        events.order.push('c');
     }
 
     fn on_mtu(&mut self, _mtu: u16) {}
@@ -69,21 +69,21 @@ impl Controller for Spy {
     }
 
     fn on_sent(&mut self, sent: &Sent) {
-        let mut told = self.told();
-        told.sent.push(*sent);
-        told.order.push('s');
+        let mut events = self.events();
+        events.sent.push(*sent);
+        events.order.push('s');
     }
 
     fn on_lost(&mut self, lost: &LostPacket) {
-        let mut told = self.told();
-        told.lost.push(*lost);
-        told.order.push('l');
+        let mut events = self.events();
+        events.lost.push(*lost);
+        events.order.push('l');
     }
 
     fn on_restart_from_idle(&mut self, now: Time, delivered: u64) {
-        let mut told = self.told();
-        told.restarts.push((now, delivered));
-        told.order.push('r');
+        let mut events = self.events();
+        events.restarts.push((now, delivered));
+        events.order.push('r');
     }
 
     fn send_quantum(&self) -> Option<u64> {
@@ -96,7 +96,7 @@ impl Controller for Spy {
 }
 
 #[test]
-fn every_field_of_a_sample_is_filled() {
+fn ack_sample_has_every_field_set() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.recovery.on_drained(at(0), Limit::Application);
@@ -132,15 +132,15 @@ fn every_field_of_a_sample_is_filled() {
         rate: Some(rate),
         cwnd_limited: true,
     };
-    assert_eq!(spy.told().acks, [expected]);
+    assert_eq!(spy.events().acks, [expected]);
     assert!(
-        spy.told().order.ends_with("lllca"),
+        spy.events().order.ends_with("lllca"),
         "losses, congestion, and then the sample"
     );
 }
 
 #[test]
-fn every_packet_sent_is_told_with_what_was_before_it() {
+fn controller_sees_every_sent_packet() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 9);
@@ -157,19 +157,23 @@ fn every_packet_sent_is_told_with_what_was_before_it() {
     };
     script.send_with(at(350), probe, true);
     script.recovery.begin_batch(at(350));
-    let told = spy.told();
-    let inflight: Vec<_> = told.sent.iter().map(|sent| sent.inflight / 1_200).collect();
+    let events = spy.events();
+    let inflight: Vec<_> = events
+        .sent
+        .iter()
+        .map(|sent| sent.inflight / 1_200)
+        .collect();
     assert_eq!(inflight, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 0, 1]);
-    let limited: Vec<_> = told.sent.iter().map(|sent| sent.app_limited).collect();
+    let limited: Vec<_> = events.sent.iter().map(|sent| sent.app_limited).collect();
     assert!(!limited[9], "the last packet filled the window");
-    assert!(limited[10], "here the window has room");
+    assert!(limited[10], "the window is not full");
     assert!(!limited[11] && !limited[0]);
-    let sizes: u64 = told.sent.iter().map(|sent| sent.size).sum();
+    let sizes: u64 = events.sent.iter().map(|sent| sent.size).sum();
     assert_eq!(sizes, 11 * 1_200 + 9_000, "probes count too");
 }
 
 #[test]
-fn idle_time_is_counted_from_the_last_acknowledgement_not_from_the_last_packet() {
+fn idle_time_is_measured_from_last_ack() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 2);
@@ -178,12 +182,12 @@ fn idle_time_is_counted_from_the_last_acknowledgement_not_from_the_last_packet()
     script.ack(at(200), &[0..=1]);
     script.send(at(500), 2);
     script.recovery.begin_batch(at(500));
-    let idle: Vec<_> = spy.told().sent.iter().map(|sent| sent.idle).collect();
+    let idle: Vec<_> = spy.events().sent.iter().map(|sent| sent.idle).collect();
     assert_eq!(idle, [None, None, Some(ms(320)), None]);
 }
 
 #[test]
-fn a_window_that_is_always_in_use_is_never_idle() {
+fn continuous_flight_is_never_reported_idle() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 1);
@@ -191,12 +195,12 @@ fn a_window_that_is_always_in_use_is_never_idle() {
         script.send(at(100 * n + 50), 1);
         script.ack(at(100 * n + 100), &[n..=n]);
     }
-    assert!(spy.told().sent.iter().all(|sent| sent.idle.is_none()));
-    assert_eq!(spy.told().restarts, []);
+    assert!(spy.events().sent.iter().all(|sent| sent.idle.is_none()));
+    assert_eq!(spy.events().restarts, []);
 }
 
 #[test]
-fn after_a_long_pause_the_controller_hears_what_the_last_busy_round_delivered() {
+fn idle_restart_reports_bytes_of_last_round() {
     let spy = Spy::default();
     let mut script = spy.script();
     for round in 0..3 {
@@ -210,15 +214,15 @@ fn after_a_long_pause_the_controller_hears_what_the_last_busy_round_delivered() 
     script.ack(at(400), &[first..=first]);
     script.send(at(5_000), 2);
     script.recovery.begin_batch(at(5_000));
-    assert_eq!(spy.told().restarts, [(at(5_000), 8 * 1_200)]);
+    assert_eq!(spy.events().restarts, [(at(5_000), 8 * 1_200)]);
     assert!(
-        spy.told().order.ends_with("rss"),
-        "before the packet that ends the pause"
+        spy.events().order.ends_with("rss"),
+        "the restart precedes the first packet after idle"
     );
 }
 
 #[test]
-fn each_lost_packet_is_told_also_during_recovery_and_probes_of_the_mtu_are_not() {
+fn controller_sees_every_loss_except_mtu_probes() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 2);
@@ -231,19 +235,19 @@ fn each_lost_packet_is_told_also_during_recovery_and_probes_of_the_mtu_are_not()
     script.ack(at(100), &[6..=6]);
     script.send(at(100), 3);
     script.ack(at(200), &[7..=9]);
-    let told = spy.told().clone();
-    let numbers: Vec<_> = told.lost.iter().map(|lost| lost.number.get()).collect();
+    let events = spy.events().clone();
+    let numbers: Vec<_> = events.lost.iter().map(|lost| lost.number.get()).collect();
     assert_eq!(numbers, [0, 1, 3, 4, 5]);
-    assert_eq!(told.congested.len(), 1);
-    let lost: Vec<_> = told.lost.iter().map(|lost| lost.lost / 1_200).collect();
+    assert_eq!(events.congested.len(), 1);
+    let lost: Vec<_> = events.lost.iter().map(|lost| lost.lost / 1_200).collect();
     assert_eq!(
         lost,
         [1, 2, 3, 4, 5],
         "since they were sent, all in one round trip"
     );
-    assert_eq!(told.acks.last().unwrap().lost, 5 * 1_200);
+    assert_eq!(events.acks.last().unwrap().lost, 5 * 1_200);
     assert_eq!(
-        told.lost[0],
+        events.lost[0],
         LostPacket {
             now: at(100),
             number: number(0),
@@ -259,12 +263,12 @@ fn each_lost_packet_is_told_also_during_recovery_and_probes_of_the_mtu_are_not()
     assert_eq!(
         snapshot.bytes_lost,
         9_000 + 5 * 1_200,
-        "people are told of the probe"
+        "the statistics include the probe"
     );
 }
 
 #[test]
-fn congestion_is_told_with_the_flight_before_its_losses() {
+fn congestion_event_reports_flight_before_losses() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 10);
@@ -274,11 +278,11 @@ fn congestion_is_told_with_the_flight_before_its_losses() {
         cause: Cause::Loss,
         inflight: 7 * 1_200,
     };
-    assert_eq!(spy.told().congested, [event]);
+    assert_eq!(spy.events().congested, [event]);
 }
 
 #[test]
-fn a_late_arrival_is_delivered_but_tells_no_rate() {
+fn late_ack_counts_as_delivered_without_rate_sample() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 5);
@@ -296,39 +300,43 @@ fn a_late_arrival_is_delivered_but_tells_no_rate() {
 }
 
 #[test]
-fn a_window_that_was_not_full_when_packets_left_is_not_limited_however_wide_it_looks_later() {
+fn cwnd_limited_is_determined_at_send_time() {
     let spy = Spy::default();
     let mut script = spy.script();
-    // Nine of ten packets of room: not full.
+    // Nine packets do not fill the window of ten.
     script.send(at(0), 9);
     script.ack(at(100), &[0..=8]);
     assert_eq!(
         (spy.last_ack().cwnd_limited, spy.last_ack().growth),
         (false, 0)
     );
-    // Full; when the acknowledgements come, the window has room for all but one, and it counts all the same.
+    // Ten packets fill it. Every one of their ACKs counts, although the flight drains meanwhile.
     script.send(at(100), 10);
     for n in 9..19 {
         script.ack(at(200), &[n..=n]);
         assert!(spy.last_ack().cwnd_limited, "packet {n}");
         assert_eq!(spy.last_ack().growth, 1_200);
     }
-    // The round after: room again.
+    // The next round does not fill the window.
     script.send(at(200), 3);
     script.ack(at(300), &[19..=21]);
     assert!(!spy.last_ack().cwnd_limited);
 }
 
 #[test]
-fn packets_of_an_earlier_path_tell_the_controller_of_the_new_one_nothing() {
+fn old_path_packets_do_not_reach_controller() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 10);
     script.recovery.on_new_path(MTU);
-    let before = spy.told().order.len();
+    let before = spy.events().order.len();
     script.ack(at(100), &[3..=9]);
     assert_eq!(script.lost(), [0, 1, 2]);
-    assert_eq!(spy.told().order.len(), before, "not a word");
+    assert_eq!(
+        spy.events().order.len(),
+        before,
+        "the controller receives no event"
+    );
     script.send(at(100), 2);
     script.ack(at(200), &[3..=11]);
     let sample = spy.last_ack();
@@ -337,17 +345,21 @@ fn packets_of_an_earlier_path_tell_the_controller_of_the_new_one_nothing() {
 }
 
 #[test]
-fn what_went_to_a_port_that_is_gone_is_no_loss_to_the_controller() {
+fn nat_rebinding_reports_no_loss_to_controller() {
     let spy = Spy::default();
     let mut script = spy.script();
     script.send(at(0), 10);
     script.recovery.begin_batch(at(0));
-    let before = spy.told().order.len();
+    let before = spy.events().order.len();
     script.out = Outcome::default();
     script.recovery.on_rebound(at(100), &mut script.out);
     assert_eq!(script.lost(), (0..10).collect::<Vec<_>>());
-    assert_eq!(spy.told().order.len(), before, "not a word");
-    // The gap is the path's, and says nothing of its rate.
+    assert_eq!(
+        spy.events().order.len(),
+        before,
+        "the controller receives no event"
+    );
+    // The stall during the rebinding must not count as a low delivery rate.
     script.send(at(100), 2);
     script.ack(at(200), &[10..=11]);
     let sample = spy.last_ack();
@@ -356,7 +368,7 @@ fn what_went_to_a_port_that_is_gone_is_no_loss_to_the_controller() {
 }
 
 #[test]
-fn the_quantum_that_a_controller_wants_is_the_pacers() {
+fn pacer_uses_the_controllers_send_quantum() {
     for (wanted, quantum) in [(None, 2_400), (Some(1_200), 1_200), (Some(6_500), 6_000)] {
         let spy = Spy {
             quantum: wanted,
@@ -371,7 +383,7 @@ fn the_quantum_that_a_controller_wants_is_the_pacers() {
 }
 
 #[test]
-fn another_path_may_be_another_algorithms() {
+fn auto_chooses_again_on_each_new_path() {
     let mut script = Script::new();
     script.recovery = Recovery::new(number(0), Congestion::Auto, Setup::new(MTU));
     script.recovery.skips = Skips::new(0, number(u64::MAX), 0);
@@ -380,7 +392,7 @@ fn another_path_may_be_another_algorithms() {
     assert_eq!(name(&script), "undecided");
     script.ack(Time::from_millis(1), &[0..=0]);
     assert_eq!(name(&script), "CUBIC");
-    // From the network of the house into that of the telephone, and back.
+    // Move from a LAN to a cellular network, and back.
     script.recovery.on_new_path(MTU);
     assert_eq!(name(&script), "undecided");
     script.send(Time::from_millis(10), 1);
