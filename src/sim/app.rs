@@ -1,4 +1,4 @@
-//! What runs on a host: applications, and the face of a connection that they see.
+//! The application trait, and the handle through which an application uses its connection.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use super::ledger::Ledger;
 /// use aqueduct::sim::{App, Io, Link, Sim, apps};
 /// use std::time::Duration;
 ///
-/// /// Says one word, and leaves.
+/// /// Writes one message and closes the stream.
 /// struct Hello;
 /// impl App for Hello {
 ///     fn on_wake(&mut self, io: &mut Io<'_>) {
@@ -55,7 +55,7 @@ impl<F: FnMut(&mut Io<'_>)> App for F {
 /// reports the end of the stream after received data was discarded.
 pub struct Io<'s> {
     pub(super) now: Time,
-    /// What the host's clock shows: what the connection is told.
+    /// The time on the host's clock, which is the time passed to the connection.
     pub(super) clock: Time,
     pub(super) connection: &'s mut Connection,
     pub(super) seat: &'s mut Seat,
@@ -249,7 +249,7 @@ impl Io<'_> {
         self.seat.report.read += u64::try_from(data.len()).expect("a length");
     }
 
-    /// `Ok(0)` must not hide acknowledged bytes, even if an error was reported before.
+    /// Checks that `Ok(0)` hides no acknowledged bytes, even if an error was reported earlier.
     fn check_nothing_discarded(&mut self) {
         let (read, received) = (self.seat.report.read, self.connection.arrived());
         if read < received && !self.seat.is_read_shut {
@@ -293,7 +293,7 @@ impl Io<'_> {
         self.ledger.flow_mut(self.seat.flow).is_finished = true;
     }
 
-    /// From now on bytes of both directions may miss their reader.
+    /// Marks both directions as aborted, so that written bytes need no longer reach the reader.
     fn cut(&mut self) {
         self.ledger.flow_mut(self.seat.flow).is_cut = true;
         if let Some(flow) = self.peer_flow() {

@@ -1,4 +1,4 @@
-//! What the simulator records about the application on one end of a connection.
+//! The state that the simulator keeps for the application on one end of a connection.
 
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
@@ -25,7 +25,7 @@ pub struct Report {
     pub closed_at: Option<Time>,
 }
 
-/// What an application's calls change beside the connection.
+/// The state, outside the connection itself, that an application's calls modify.
 #[derive(Debug)]
 pub(super) struct Seat {
     pub(super) report: Report,

@@ -8,7 +8,7 @@ use aqueduct_proto::time::Time;
 
 use super::{App, Io, content};
 
-/// The most that an application hands to or takes from a connection in one call.
+/// The most bytes that an application reads or writes in one call.
 const CHUNK: usize = 16 << 10;
 
 /// The action that a [`Transfer`] takes after writing all of its data.
@@ -35,7 +35,7 @@ pub enum Ending {
 /// use aqueduct::sim::apps::{Ending, Transfer};
 /// use std::time::Duration;
 ///
-/// // Writes 100 kB in pieces of up to 1,000 bytes, and reads 500 bytes every 10 ms.
+/// // Writes 100 kB in chunks of up to 1,000 bytes, and reads 500 bytes every 10 ms.
 /// let app = Transfer::send(100_000)
 ///     .writes_of(1_000)
 ///     .reads_of(500)
@@ -61,7 +61,7 @@ pub struct Transfer {
     next_read: Time,
     has_ended: bool,
     at_end: bool,
-    /// Where it reads into; made when it first reads.
+    /// The read buffer, allocated on the first read.
     scratch: Vec<u8>,
 }
 
@@ -150,7 +150,7 @@ impl Transfer {
         self
     }
 
-    /// Writes what is due; whether the connection failed.
+    /// Performs the writes that are due. Returns true if the connection failed.
     fn write(&mut self, io: &mut Io<'_>) -> bool {
         if self.written >= self.total || !io.connection().is_writable() {
             return false;
@@ -172,7 +172,7 @@ impl Transfer {
         false
     }
 
-    /// Reads what is due; whether the connection failed.
+    /// Performs the reads that are due. Returns true if the connection failed.
     fn read(&mut self, io: &mut Io<'_>) -> bool {
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.resize(self.read_max, 0);
@@ -230,7 +230,7 @@ impl Transfer {
         }
     }
 
-    /// Asks to be woken for the next paced call.
+    /// Schedules a wake-up for the next paced read or write.
     fn plan(&self, io: &mut Io<'_>) {
         let now = io.now();
         let write = (self.written < self.total).then_some(self.next_write);

@@ -1,13 +1,13 @@
-//! A queue with one rate that several links go through: where flows meet, and share.
+//! A rate-limited queue that several links share, so that their flows compete.
 //!
-//! A datagram of a link that leads [through](super::Link::through) a bottleneck passes the policer, then waits in
-//! the queue, then is sent at the rate, then goes its link's own way: flows that share a queue may have
-//! different round trips.
+//! A datagram on a link routed [through](super::Link::through) a bottleneck passes the policer,
+//! waits in the queue and is sent at the bottleneck's rate. Its own link's delay applies after
+//! that, so flows that share a queue can have different RTTs.
 //!
 //! ```text
-//!   link a: loss, damage, own rate --+                                  +-- delay, jitter of a
+//!   link a: loss, corruption, rate --+                                  +-- delay, jitter of a
 //!                                    +-- policer, queue, rate, bursts --+
-//!   link b: loss, damage, own rate --+                                  +-- delay, jitter of b
+//!   link b: loss, corruption, rate --+                                  +-- delay, jitter of b
 //! ```
 
 mod meter;
@@ -47,7 +47,9 @@ pub struct BottleneckId(pub(super) usize);
 /// let both = [near, far].map(|host| {
 ///     sim.connect(host, server, Config::default(), apps::Transfer::send(1_000_000))
 /// });
-/// assert!(sim.run_until(Duration::from_secs(60), |sim| both.iter().all(|key| sim.is_closed(*key))));
+/// assert!(sim.run_until(Duration::from_secs(60), |sim| {
+///     both.iter().all(|key| sim.is_closed(*key))
+/// }));
 /// assert!(sim.queue_meter(queue).bytes() > 2_000_000);
 /// ```
 #[derive(Clone, Debug, Default)]
@@ -59,7 +61,7 @@ pub struct Bottleneck {
     burst_every: Duration,
 }
 
-/// A token bucket: what comes faster is dropped, not delayed.
+/// A token bucket that drops traffic above its rate instead of delaying it.
 #[derive(Clone, Copy, Debug)]
 struct Policer {
     rate_bits: u64,
@@ -119,14 +121,14 @@ impl Bottleneck {
         self
     }
 
-    /// The time that so many bytes take at the rate.
+    /// Returns the time needed to transmit `bytes` bytes at the configured rate.
     fn serialization(&self, bytes: usize) -> Duration {
         self.rate_bits
             .map_or(Duration::ZERO, |rate| time_of(length(bytes), rate))
     }
 }
 
-/// The time that `bytes` bytes take at `rate` bits a second.
+/// Returns the time needed to transmit `bytes` bytes at `rate` bits per second.
 fn time_of(bytes: u64, rate: u64) -> Duration {
     let nanos = u128::from(bytes) * 8_000_000_000 / u128::from(rate);
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
@@ -149,14 +151,14 @@ pub struct BottleneckStats {
     pub marked: u64,
 }
 
-/// What a bottleneck does with a datagram that comes.
+/// The outcome for a datagram that arrives at a bottleneck.
 #[derive(Debug)]
 pub(super) enum Admission {
-    /// It goes on at once: nothing bounds the rate.
+    /// The datagram is forwarded at once, because there is no rate limit.
     Passes(Parcel),
-    /// It waits; others are before it.
+    /// The datagram is queued behind others.
     Waits,
-    /// It is the first: its last bit leaves then.
+    /// The queue was empty, so transmission starts now and ends at this time.
     Begins(Time),
     /// The queue is full.
     Overflows(Parcel),
@@ -164,25 +166,25 @@ pub(super) enum Admission {
     Policed(Parcel),
 }
 
-/// A datagram that was sent.
+/// A datagram that the bottleneck has finished transmitting.
 #[derive(Debug)]
 pub(super) struct Served {
     pub(super) link: usize,
     pub(super) parcel: Parcel,
-    /// When it goes its link's way: now, or with the next burst.
+    /// When the datagram continues on its link: now, or with the next burst.
     pub(super) leaves_at: Time,
 }
 
-/// A bottleneck at work.
+/// The runtime state of a bottleneck.
 #[derive(Debug)]
 pub(super) struct BottleneckState {
     config: Bottleneck,
     stats: BottleneckStats,
     meter: QueueMeter,
-    /// The first one is being sent.
+    /// The queued datagrams. The first is being transmitted.
     waiting: VecDeque<Waiting>,
     waiting_bytes: u64,
-    /// When the last bit of the first one leaves.
+    /// When the transmission of the first queued datagram ends.
     done_at: Time,
     /// When the policer's bucket will be full again.
     full_at: Time,
@@ -208,7 +210,7 @@ impl BottleneckState {
         }
     }
 
-    /// A datagram comes over a link.
+    /// Polices, marks and enqueues a datagram that arrives from `link`.
     pub(super) fn enter(&mut self, now: Time, link: usize, mut parcel: Parcel) -> Admission {
         self.stats.entered += 1;
         let bytes = length(parcel.bytes.len());
@@ -243,12 +245,12 @@ impl BottleneckState {
         }
     }
 
-    /// Whether the policer lets so many bytes pass; then its tokens are spent.
+    /// Returns whether the policer admits `bytes` bytes, and consumes their tokens if so.
     fn conforms(&mut self, now: Time, bytes: u64) -> bool {
         let Some(policer) = self.config.policer else {
             return true;
         };
-        // The bucket as a time: how long ago it would have to have been full.
+        // The bucket's level is stored as the time at which it will be full again.
         let full_at = self.full_at.max(now) + time_of(bytes, policer.rate_bits);
         if full_at - now > time_of(policer.bucket_bytes, policer.rate_bits) {
             return false;
@@ -257,7 +259,7 @@ impl BottleneckState {
         true
     }
 
-    /// The first datagram begins to be sent; when its last bit leaves.
+    /// Starts transmitting the first queued datagram, and returns when the transmission ends.
     fn begin(&mut self, now: Time) -> Time {
         let bytes = self
             .waiting
@@ -269,8 +271,8 @@ impl BottleneckState {
         self.done_at
     }
 
-    /// The last bit of the first datagram may have left: what leaves, and when the next one's last bit does.
-    /// `None`: the time was changed.
+    /// Dequeues the datagram whose transmission ends now, and returns it with the end time of the
+    /// next transmission. Returns `None` if a rate change has made this event stale.
     pub(super) fn serve(&mut self, now: Time) -> Option<(Served, Option<Time>)> {
         if self.done_at != now {
             return None;
@@ -304,7 +306,7 @@ impl BottleneckState {
         Time::from_nanos(nanos)
     }
 
-    /// Changes what the bottleneck does; when the datagram that is being sent is now done, if there is one.
+    /// Replaces the configuration. Returns the new end time of the current transmission, if any.
     fn change(&mut self, now: Time, config: Bottleneck) -> Option<Time> {
         let (before, after) = (self.config.rate_bits, config.rate_bits);
         self.config = config;

@@ -1,4 +1,5 @@
-//! What must hold after every event, seen from outside: from the packets, and from what a connection says of itself.
+//! Invariants that are checked after every event, using only a connection's packets and the
+//! statistics that it reports.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,44 +14,49 @@ use aqueduct_proto::wire::{
 
 use super::ledger::Ledger;
 
-/// Wakes without progress of time after which a connection is said to spin.
+/// The number of timeouts at one instant beyond which a connection is considered to be spinning.
 const SPINS_MAX: u32 = 1_000;
-/// What a connection may hold beside its two buffers: unfinished chunks, sets of ranges, what it keeps to reuse.
+/// The memory that a connection may use in addition to its two buffers, for partly filled chunks,
+/// range sets and allocations kept for reuse.
 const SPARE_BYTES: usize = (128 << 10) + 2 * DATAGRAM_BYTES_QUEUED_MAX;
-/// The handshake's clock counts whole microseconds.
+/// The resolution of the timestamps in the handshake.
 const CLOCK_UNIT: Duration = Duration::from_micros(1);
-/// No datagram holds more bytes.
+/// The largest possible UDP payload.
 const DATAGRAM_LIMIT: u64 = 65_507;
-/// How much more than it received a connection may send to an address that has proved nothing.
+/// The anti-amplification limit: a connection may send an unvalidated address this many times the
+/// bytes that it received from that address.
 const UNPROVEN_FACTOR: u64 = 3;
 
-/// What the simulator saw one connection send and receive.
+/// Observes the packets that one connection sends and receives, and checks its invariants.
 #[derive(Debug, Default)]
 pub(super) struct Tap {
-    /// The last packet number sent; every further one must be higher.
+    /// The last packet number sent. Every later one must be higher.
     last_number: Option<PacketNumber>,
-    /// The highest offset that the peer has allowed.
+    /// The peer's flow control limit, as a stream offset.
     credit: u64,
-    /// The right edge, and the acknowledged offset, that this side said last.
+    /// The right edge of the receive window that this side last advertised. The next field is the
+    /// offset that it last acknowledged.
     promised: u64,
     acknowledged: u64,
     state: Option<TcpState>,
     addresses: Vec<Address>,
     spinning: (Time, u32),
     cwnd: u64,
-    /// Before it sent last. The largest datagram that is no probe is of this size (I17).
+    /// The connection's counters before its latest transmit. Only MTU probes may exceed the path
+    /// MTU recorded here.
     load: Load,
-    /// Datagrams with a number of their own, as the network saw them.
+    /// The number of sent packets that consumed a packet number.
     numbered: u64,
-    /// Bytes of memory that both buffers may hold (I8).
+    /// The memory limit for the connection, in bytes, including both buffers.
     memory_max: usize,
-    /// Further bytes that it may hold, because the peer has asked it to buffer a remainder.
+    /// Extra bytes of memory allowed once the peer has asked the connection to buffer the remainder
+    /// of the stream beyond its window.
     remainder_max: usize,
     /// The highest offset that the peer has acknowledged.
     acked_by_peer: u64,
 }
 
-/// What went to and came from one address.
+/// The bytes exchanged with one remote address, and whether that address is validated.
 #[derive(Debug)]
 struct Address {
     at: SocketAddr,
@@ -60,7 +66,7 @@ struct Address {
 }
 
 impl Tap {
-    /// The tap of a connection whose peer's first address needs no proof.
+    /// Creates a checker that treats the peer's initial address as validated.
     pub(super) fn new(peer: SocketAddr, config: &Config) -> Self {
         let first = Address {
             at: peer,
@@ -69,7 +75,8 @@ impl Tap {
             is_proven: true,
         };
         let window = usize::try_from(config.receive_window_max()).unwrap_or(usize::MAX);
-        // A vector doubles as it grows; what arrives lies in whole chunks.
+        // The send buffer doubles its capacity as it grows. Received data is stored in whole
+        // chunks.
         let memory_max = (2 * config.send_buffer_max()).saturating_add(window) + SPARE_BYTES;
         Tap {
             addresses: vec![first],
@@ -92,7 +99,7 @@ impl Tap {
         &mut self.addresses[index]
     }
 
-    /// The connection is given a packet.
+    /// Records a packet that is about to be passed to the connection.
     pub(super) fn on_received(&mut self, from: SocketAddr, packet: &Packet<'_>, len: usize) {
         let address = self.address(from);
         address.received += u64::try_from(len).expect("a length");
@@ -121,13 +128,14 @@ impl Tap {
         self.credit = self.credit.max(window.into());
     }
 
-    /// A transmit begins: remember what the congestion controller allows.
+    /// Records the congestion controller's limit and the counters before a transmit.
     pub(super) fn before_sending(&mut self, connection: &Connection) {
         self.cwnd = connection.flight_limit();
         self.load = connection.load();
     }
 
-    /// A transmit is done: I6, in flight within the window, two probes aside.
+    /// Checks that a transmit kept the bytes in flight within the congestion window, except for up
+    /// to two probes.
     pub(super) fn after_sending(&self, connection: &Connection) -> Result<(), String> {
         let load = connection.load();
         let grown = load
@@ -147,7 +155,8 @@ impl Tap {
         ))
     }
 
-    /// The connection sent a datagram: I5, I7, I12, I17, and acknowledgements that only grow.
+    /// Checks a sent datagram against flow control, the anti-amplification limit and the path MTU.
+    /// Also checks that packet numbers increase and that acknowledgements never go back.
     pub(super) fn on_sent(
         &mut self,
         to: SocketAddr,
@@ -249,7 +258,7 @@ impl Tap {
         Ok(())
     }
 
-    /// A timer of the connection fired: I9, no loop at one instant.
+    /// Counts a timeout, and fails if too many occur at one instant.
     pub(super) fn on_timer(&mut self, now: Time) -> Result<(), String> {
         let (since, count) = self.spinning;
         self.spinning = if since == now {
@@ -263,7 +272,8 @@ impl Tap {
         Ok(())
     }
 
-    /// Everything is drained: I8, I9, I10, I19, I20.
+    /// Checks a flushed connection: its state transition, minimum RTT, acknowledged bytes, memory
+    /// use and congestion window, and that a timer is armed while data is outstanding.
     pub(super) fn on_drained(
         &mut self,
         connection: &Connection,
@@ -309,8 +319,9 @@ impl Tap {
         Ok(())
     }
 
-    /// I14: every packet that was sent is acknowledged, lost, or in flight, and only those in flight have an age.
-    /// This is for connections that are not over: the end forgets what is in flight.
+    /// Checks that every sent packet is counted as acknowledged, lost or in flight, and that the
+    /// other statistics agree. It applies only to live connections, because closing discards the
+    /// packets in flight.
     pub(super) fn check_packets(&self, info: &Info) -> Result<(), String> {
         let wrong = |what: &str| Err(format!("I14: {what}: {} seen, {info:?}", self.numbered));
         if info.packets_sent != self.numbered {
@@ -337,7 +348,7 @@ impl Tap {
     }
 }
 
-/// Whether packets of this kind consume a packet number.
+/// Returns whether packets of this kind consume a packet number.
 fn is_numbered(packet: &Packet<'_>) -> bool {
     matches!(
         packet.body,
@@ -345,7 +356,8 @@ fn is_numbered(packet: &Packet<'_>) -> bool {
     )
 }
 
-/// Whether RFC 9293 figure 5 leads from one state to the other, in one step or several; RST leads to CLOSED.
+/// Returns whether RFC 9293 figure 5 leads from `from` to `to` in any number of steps. A RST can
+/// lead to CLOSED from any state.
 fn may_become(from: TcpState, to: TcpState) -> bool {
     use TcpState::*;
     if from == to || to == Closed {

@@ -1,4 +1,4 @@
-//! The connections of a simulation: opened, asked, acted for.
+//! The methods of [`Sim`] that open, inspect and operate on connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -113,7 +113,7 @@ impl Sim {
         (config, app): (&Config, Box<dyn App>),
     ) -> usize {
         let key = self.connections.len();
-        // Virtual time is no time of day.
+        // Virtual time has no wall-clock equivalent to record in the trace.
         let tracer = connection.open_trace(self.address(host), || None);
         let rng = Rng::new(self.seed, &format!("application {key}"));
         let flow = self.ledger.open(connection.local_cid());

@@ -1,4 +1,5 @@
-//! Drives hosts as a runtime does: datagrams in, deadlines, and the drain rule after each.
+//! Drives hosts as a runtime would: delivers datagrams, fires timers, and flushes the affected
+//! connection after each input.
 
 mod drain;
 
@@ -18,7 +19,7 @@ use super::parcel::Parcel;
 use super::trace::Step;
 use super::{HostId, Sim};
 
-/// Datagrams that a process takes from its socket before it looks at its connections.
+/// The most datagrams that a host reads from its socket before it flushes its connections.
 const RECEIVE_BATCH: usize = 64;
 
 impl Sim {
@@ -68,7 +69,7 @@ impl Sim {
         }
     }
 
-    /// One datagram, and all that follows from it.
+    /// Delivers one datagram to a host, and processes the resulting output.
     pub(super) fn arrive(
         &mut self,
         host: HostId,
@@ -85,7 +86,7 @@ impl Sim {
         self.arm_endpoint(host);
     }
 
-    /// Gives connections up that stand still, if the host's memory is used up.
+    /// Evicts stalled connections while the host is out of buffer memory.
     fn relieve(&mut self, host: HostId) {
         let now = self.clock(host);
         while let Some((handle, eviction)) = self.hosts[host.0].endpoint.poll_eviction_at(now) {
@@ -99,7 +100,7 @@ impl Sim {
         }
     }
 
-    /// One datagram goes to its connection; which.
+    /// Routes a datagram, and returns the connection that received it, if any.
     fn receive(
         &mut self,
         host: HostId,
@@ -155,8 +156,9 @@ impl Sim {
         }
     }
 
-    /// I7: an answer to a stranger goes back to him and is not longer than what he sent. An ACK answers no
-    /// stranger, but the peer of a connection in TIME_WAIT.
+    /// Checks that a stateless reply goes to the sender and is no larger than the datagram that
+    /// caused it. ACKs are exempt from the size limit, because they go to the known peer of a
+    /// connection in TIME_WAIT.
     fn check_reply(&mut self, from: SocketAddr, len: usize, reply: &Transmit) {
         let bytes = self.batch.bytes();
         let answer = bytes.len();
@@ -206,7 +208,8 @@ impl Sim {
         }
         let clock = self.clock(host);
         let occupied = &mut self.connections[key];
-        // On real sockets it may have waited packed: every scenario shows that nothing is lost by that.
+        // The real runtime compacts idle connections. Do the same here, so that every scenario
+        // checks that compaction loses no state.
         if let Some(idle) = occupied.connection.take_if(|it| it.idle_since().is_some()) {
             occupied.connection = Some(idle.pack().unpack());
         }
@@ -256,7 +259,8 @@ impl Sim {
         self.drain(key);
     }
 
-    /// A host goes on: first what its socket holds, then its timers, as a late turn of a loop does.
+    /// Resumes a host. Like a delayed event loop iteration, it first reads the queued datagrams and
+    /// then fires its timers.
     fn on_resume(&mut self, host: HostId) {
         let now = self.now;
         match self.hosts[host.0].process {
@@ -347,7 +351,7 @@ impl Sim {
         }
     }
 
-    /// The process of a host dies: its connections are gone without a word.
+    /// Drops all connections of a host without notifying their peers, as when its process dies.
     pub(super) fn forget_connections(&mut self, host: HostId) {
         let now = self.now;
         let here = |seat: &super::app_state::Seat| seat.report.host == host;
@@ -374,7 +378,7 @@ impl Sim {
 }
 
 impl Occupied {
-    /// Does what `Connection::handle_sealed` does, and shows the tap the plaintext.
+    /// Behaves like `Connection::handle_sealed`, but also passes the plaintext to the checker.
     fn receive_sealed(&mut self, now: Time, meta: &Meta, bytes: &[u8]) {
         let (Some(connection), mut bytes) = (&mut self.connection, bytes.to_vec()) else {
             return;

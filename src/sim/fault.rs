@@ -1,4 +1,4 @@
-//! Faults: models of loss, kinds of damage, and the fate that a filter gives to a datagram.
+//! Network faults: loss models, corruption, ECN faults and filter decisions.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -71,7 +71,7 @@ impl Loss {
     }
 }
 
-/// A model of loss at work.
+/// The runtime state of a loss model.
 #[derive(Debug, Default)]
 pub(super) struct LossState {
     seen: u64,
@@ -79,7 +79,7 @@ pub(super) struct LossState {
 }
 
 impl LossState {
-    /// Whether the next datagram is lost.
+    /// Advances the model by one datagram, and returns whether that datagram is lost.
     pub(super) fn is_lost(&mut self, loss: &Loss, rng: &mut Rng) -> bool {
         let number = self.seen;
         self.seen += 1;

@@ -1,4 +1,4 @@
-//! A host: one endpoint, the connections that it has, and the applications that use them.
+//! A simulated host, with one endpoint, its connections and their applications.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -17,40 +17,41 @@ use super::parcel::Parcel;
 use super::random::{fnv1a, mix};
 use super::{App, HostId, Rng, Sim};
 
-/// Whether a host's process does anything.
+/// The state of a host's process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Process {
     Running,
-    /// Neither receives nor sends nor looks at its clock until then; its socket still takes datagrams.
+    /// The process is suspended until this time. Its socket still queues incoming datagrams.
     Paused(Time),
-    /// Its port is closed.
+    /// The process has exited, and its port is closed.
     Dead,
 }
 
-/// Who listens on a host.
+/// A listener's configuration, and the factory for its applications.
 pub(super) struct ListenerState {
     pub(super) config: Arc<Config>,
     pub(super) make: Box<dyn FnMut() -> Box<dyn App>>,
 }
 
-/// What a host's clock and timers are like: they need not be good.
+/// A model of a host's clock resolution and timer latency.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
-    /// The clock moves in steps of this length.
+    /// The clock's resolution.
     step: Duration,
-    /// Timers fire up to this much too late.
+    /// The maximum delay with which a timer fires.
     late: Duration,
     seed: u64,
 }
 
 impl Clock {
-    /// What the clock shows.
+    /// Returns the clock's reading at the true time `now`.
     pub(super) fn show(&self, now: Time) -> Time {
         let step = nanos(self.step).max(1);
         Time::from_nanos(now.as_nanos() / step * step)
     }
 
-    /// When a timer for `at` fires that is set now. Equal deadlines are equally late, however often they are set.
+    /// Returns when a timer that is set `now` for the deadline `at` fires. The delay depends only
+    /// on the deadline, so setting the timer again does not change it.
     pub(super) fn due(&self, now: Time, at: Time) -> Time {
         let step = nanos(self.step).max(1);
         let at = Time::from_nanos(at.as_nanos().div_ceil(step).saturating_mul(step)).max(now);
@@ -71,7 +72,7 @@ fn nanos(duration: Duration) -> u64 {
 }
 
 impl Sim {
-    /// What a host's clock shows.
+    /// Returns the current reading of a host's clock.
     pub(super) fn clock(&self, host: HostId) -> Time {
         self.hosts[host.0].clock.show(self.now)
     }
@@ -88,26 +89,26 @@ impl Sim {
     }
 }
 
-/// One host.
+/// The state of one host.
 pub(super) struct Host {
     pub(super) name: String,
-    /// The address that the network sees.
+    /// The host's address as other hosts see it.
     pub(super) address: SocketAddr,
     pub(super) config: Arc<EndpointConfig>,
     pub(super) endpoint: Endpoint,
     pub(super) listener: Option<ListenerState>,
     pub(super) process: Process,
     pub(super) clock: Clock,
-    /// Until then the socket takes no datagram to send.
+    /// The socket rejects all sends until this time.
     pub(super) sends_refused_until: Time,
-    /// The largest datagram that its interface takes; a larger one is refused, as `EMSGSIZE`.
+    /// The largest datagram that the interface accepts. Larger ones fail as with `EMSGSIZE`.
     pub(super) interface_mtu: usize,
-    /// Datagrams in the socket buffer of a paused process, and their bytes.
+    /// The datagrams queued in the socket buffer while the process is paused.
     pub(super) inbox: VecDeque<Parcel>,
     pub(super) inbox_bytes: usize,
     pub(super) inbox_bytes_max: usize,
     pub(super) inbox_drops: u64,
-    /// The connection of each slot of the endpoint.
+    /// Maps each of the endpoint's slots to an index into the simulation's connections.
     pub(super) by_slot: Vec<Option<usize>>,
     pub(super) timer: Option<Time>,
     pub(super) rng: Rng,
@@ -115,7 +116,7 @@ pub(super) struct Host {
     pub(super) accepted: Vec<usize>,
 }
 
-/// Ethernet's, over IPv4: the largest UDP payload of most hosts.
+/// The largest UDP payload over IPv4 on Ethernet, which is the limit on most hosts.
 const INTERFACE_MTU: usize = 1_472;
 
 impl Host {
@@ -149,7 +150,7 @@ impl Host {
         }
     }
 
-    /// A new process on the same address: it knows nothing of the old one's connections.
+    /// Starts a new process at the same address, with no knowledge of earlier connections.
     pub(super) fn restart(&mut self) {
         self.endpoint = Endpoint::new(Arc::clone(&self.config), self.rng.seed());
         self.process = Process::Running;
@@ -163,7 +164,7 @@ impl Host {
         }
     }
 
-    /// The connection that an endpoint's handle names.
+    /// Returns the index of the connection with this endpoint handle.
     pub(super) fn connection(&self, handle: Handle) -> Option<usize> {
         let index = usize::try_from(handle.index).ok()?;
         self.by_slot.get(index).copied().flatten()
@@ -177,7 +178,7 @@ impl Host {
         self.by_slot[index] = connection;
     }
 
-    /// A datagram reaches the socket buffer of a paused process.
+    /// Queues a datagram for a paused process, or drops it if the socket buffer is full.
     pub(super) fn store(&mut self, parcel: Parcel) {
         if self.inbox_bytes + parcel.bytes.len() > self.inbox_bytes_max {
             self.inbox_drops += 1;
@@ -188,10 +189,10 @@ impl Host {
     }
 }
 
-/// One end of a connection: the core, its application, and what the simulator knows.
+/// One end of a connection: its state machine, its application and the simulator's records.
 pub(super) struct Occupied {
     pub(super) handle: Handle,
-    /// `None` once it is over and nobody can read from it any more.
+    /// `None` once the connection has closed and the application can no longer read from it.
     pub(super) connection: Option<Connection>,
     pub(super) app: Option<Box<dyn App>>,
     pub(super) seat: Seat,
@@ -199,10 +200,10 @@ pub(super) struct Occupied {
     pub(super) tracer: Tracer,
     /// The host at the peer's first address.
     pub(super) peer_host: Option<HostId>,
-    /// When the pending timer event fires; earlier ones are stale.
+    /// When the armed timer fires. Queued timer events for any other time are stale.
     pub(super) timer: Option<Time>,
     pub(super) wake: Option<Time>,
-    /// Whether the endpoint no longer knows it.
+    /// Whether the connection has been removed from its endpoint.
     pub(super) is_removed: bool,
     /// An incoming secure connection that the application cannot see yet.
     pub(super) is_unauthenticated: bool,

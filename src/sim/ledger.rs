@@ -1,25 +1,26 @@
-//! The book of what every application wrote and read: the oracle for content, kept apart from the core.
+//! Records what each application wrote and read, to verify stream content independently of the
+//! protocol code.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use aqueduct_proto::wire::ConnectionId;
 
-/// What one side of a connection wrote, and what its peer has read of it.
+/// One direction of a stream: the bytes written, and how many of them the peer has read.
 #[derive(Debug, Default)]
 pub(super) struct Flow {
-    /// Bytes that `write` took.
+    /// The number of bytes that `write` accepted.
     pub(super) written: u64,
     /// The window in the SYN of a secure connection that writes this flow.
     pub(super) syn_window: u32,
-    /// Of the written bytes, those that the peer's application read.
+    /// The number of bytes that the peer's application has read.
     pub(super) read: u64,
-    /// Written and not read: what must come next.
+    /// The bytes written but not yet read. The next read must return a prefix of them.
     pending: VecDeque<u8>,
-    /// Nobody reads any more: what is written is counted, and not kept.
+    /// Whether the reader is gone. Further writes are then counted but not stored.
     is_reader_gone: bool,
-    /// Whether the writer said that no more follows.
+    /// Whether the writer has shut down or dropped the stream.
     pub(super) is_finished: bool,
-    /// Whether an end was cut off by a reset, a crash or an abort on either side.
+    /// Whether a reset, crash or abort on either side may have truncated the stream.
     pub(super) is_cut: bool,
     /// Whether the reader saw the end of the stream.
     pub(super) is_end_seen: bool,
@@ -27,7 +28,7 @@ pub(super) struct Flow {
     pub(super) largest_sent: Option<u64>,
 }
 
-/// All flows of a simulation, by the connection id of the side that writes.
+/// All flows of a simulation, indexed by the writer's connection ID.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     flows: Vec<Flow>,
@@ -35,14 +36,14 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Opens the book of a connection: what it will write.
+    /// Adds the flow that a new connection will write, and returns its index.
     pub(super) fn open(&mut self, cid: ConnectionId) -> usize {
         self.flows.push(Flow::default());
         self.by_cid.insert(cid.get(), self.flows.len() - 1);
         self.flows.len() - 1
     }
 
-    /// The flow that the connection with this id writes.
+    /// Returns the index of the flow written by the connection with this ID.
     pub(super) fn find(&self, cid: ConnectionId) -> Option<usize> {
         self.by_cid.get(&cid.get()).copied()
     }
@@ -61,7 +62,7 @@ impl Ledger {
 }
 
 impl Flow {
-    /// The application wrote these bytes.
+    /// Records bytes that the application wrote.
     pub(super) fn on_written(&mut self, data: &[u8]) {
         if !self.is_reader_gone {
             self.pending.extend(data);
@@ -69,7 +70,7 @@ impl Flow {
         self.written += u64::try_from(data.len()).expect("a length");
     }
 
-    /// The peer's application read these bytes: they must be the next ones.
+    /// Checks and consumes bytes that the peer's application read.
     pub(super) fn on_read(&mut self, data: &[u8]) -> Result<(), String> {
         self.check(data)?;
         self.pending.drain(..data.len());
@@ -77,7 +78,7 @@ impl Flow {
         Ok(())
     }
 
-    /// The next bytes to be read must be these.
+    /// Checks that `data` matches the next unread bytes, without consuming them.
     pub(super) fn check(&self, data: &[u8]) -> Result<(), String> {
         if data.len() > self.pending.len() {
             let (read, written) = (self.read, self.written);
@@ -100,7 +101,8 @@ impl Flow {
         Err(format!("byte {at} of the stream was changed on its way"))
     }
 
-    /// The peer's application saw the end of the stream: all must have been read.
+    /// Records that the reader saw the end of the stream. Fails unless the writer has finished and
+    /// every byte was read.
     pub(super) fn on_end(&mut self) -> Result<(), String> {
         let (read, written) = (self.read, self.written);
         if !self.is_finished || read != written {
@@ -118,7 +120,7 @@ impl Flow {
         Ok(())
     }
 
-    /// The peer's application reads no more: memory for what it might have read is given back.
+    /// Frees the unread bytes, because the peer's application will read no more.
     pub(super) fn on_reader_gone(&mut self) {
         self.is_reader_gone = true;
         self.pending = VecDeque::new();

@@ -77,7 +77,7 @@ use host::{Host, Occupied, Process};
 use ledger::Ledger;
 use network::{Happening, Network};
 
-/// Events at one instant that no run needs: one that has more never ends.
+/// The limit on events at one instant. A run that exceeds it is in an endless loop.
 const EVENTS_AT_ONCE_MAX: u64 = 4_000_000;
 
 /// The identifier of a simulated host.
@@ -93,14 +93,14 @@ pub struct Sim {
     seed: u64,
     now: Time,
     events: u64,
-    /// Of these, those since time moved on.
+    /// The number of events processed since time last advanced.
     events_now: u64,
     network: Network,
     hosts: Vec<Host>,
     connections: Vec<Occupied>,
     ledger: Ledger,
     violation: Option<String>,
-    /// A RST is being handled: nothing that follows from it may be one (I13).
+    /// Whether a RST is being handled. It must not trigger another RST.
     is_reset: bool,
     batch: Batch,
     touched: Vec<usize>,
@@ -125,7 +125,7 @@ impl Sim {
         }
     }
 
-    /// The seed.
+    /// Returns the seed of this simulation.
     pub fn seed(&self) -> u64 {
         self.seed
     }
@@ -397,7 +397,7 @@ impl Sim {
         panic!("{what}\nat {:?}, after\n{trace}\n{connections}", self.now);
     }
 
-    /// The first connections that are not over, with all that they say of themselves.
+    /// Formats the next timeout and statistics of the first few live connections.
     fn describe_connections(&self) -> String {
         const SHOWN: usize = 4;
         let open = self.connections.iter().filter(|it| !it.is_removed);
@@ -419,7 +419,7 @@ impl Sim {
     }
 }
 
-/// Whatever panics while a simulation runs, a check of it or an assertion of a test, can be replayed.
+/// Prints how to replay the run after a panic, whether from an invariant or a test's assertion.
 impl Drop for Sim {
     fn drop(&mut self) {
         if std::thread::panicking() {

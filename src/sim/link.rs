@@ -1,8 +1,8 @@
-//! One direction of a path: which datagrams get through it, when, and in what condition.
+//! One direction of a network path, which delays, drops and modifies datagrams.
 //!
-//! A datagram passes the stages in this order: filters, partition, loss, MTU, ECN marks, duplication, corruption,
-//! queue and rate, a bottleneck that is shared with other links, delay and jitter. Sizes are those of the UDP
-//! payload; headers of UDP and IP count nothing.
+//! A datagram passes these stages in order: filters, partition, loss, MTU, ECN marking,
+//! duplication, corruption, queue and rate limit, shared bottleneck, delay and jitter. All sizes
+//! refer to the UDP payload and exclude the UDP and IP headers.
 
 mod backlog;
 mod stats;
@@ -155,7 +155,7 @@ impl Link {
         self
     }
 
-    /// Sets the probability that a datagram is followed by a copy of one of the previous 64.
+    /// Sets the probability that a datagram is followed by a copy of one of 64 earlier ones.
     #[must_use]
     pub fn replay(mut self, probability: f64) -> Self {
         self.replay = probability;
@@ -216,24 +216,24 @@ impl Link {
     }
 }
 
-/// What a link does with a datagram that entered.
+/// The next step for a datagram that a link has accepted.
 #[derive(Debug)]
 pub(super) enum Leaving {
-    /// It arrives at this time.
+    /// The datagram reaches the receiver at this time.
     At(Time, Parcel),
-    /// It comes to the bottleneck at this time.
+    /// The datagram reaches the shared bottleneck at this time.
     Bottleneck(Time, Parcel),
-    /// It waits for others; look again at this time if it is still there.
+    /// The datagram with this ID is held for reordering, and must be released by this time.
     Held(Time, u64),
 }
 
-/// One direction of a path at work.
+/// The runtime state of a link.
 #[derive(Debug)]
 pub(super) struct LinkState {
     pub(super) link: Link,
     pub(super) stats: LinkStats,
     pub(super) is_down: bool,
-    /// The shortest way that this link ever was.
+    /// The smallest propagation delay that this link has ever had.
     pub(super) delay_min: Duration,
     loss: LossState,
     rng: Rng,
@@ -251,9 +251,9 @@ struct Held {
     parcel: Parcel,
 }
 
-/// Old datagrams that a link keeps for replays.
+/// The number of past datagrams that a link keeps for replay.
 const HISTORY: usize = 64;
-/// The longest that a reordered datagram waits for others.
+/// The longest time that a reordered datagram waits for later ones to pass it.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 
 impl LinkState {
@@ -273,7 +273,7 @@ impl LinkState {
         }
     }
 
-    /// Changes what the link does.
+    /// Replaces the link's configuration.
     pub(super) fn set(&mut self, link: Link) {
         self.delay_min = self.delay_min.min(link.delay);
         if let Some(old) = self
@@ -286,7 +286,7 @@ impl LinkState {
         self.link = link;
     }
 
-    /// Takes a datagram in; what leaves, and when, is added to `out`.
+    /// Applies the link's faults to a datagram, and appends each surviving copy to `out`.
     pub(super) fn enter(&mut self, now: Time, mut parcel: Parcel, out: &mut Vec<Leaving>) {
         if self.is_dropped(&parcel) {
             return;
@@ -326,7 +326,7 @@ impl LinkState {
         true
     }
 
-    /// What becomes of the ECN field.
+    /// Applies CE marking and the configured ECN fault to a datagram.
     fn change_mark(&mut self, parcel: &mut Parcel) {
         if parcel.ecn.is_none() {
             return;
@@ -343,7 +343,7 @@ impl LinkState {
         };
     }
 
-    /// Keeps a copy of the datagram for later, and chooses one of the kept ones to come again.
+    /// Stores a copy of the datagram for replay, and may return an earlier one to replay now.
     fn remember(&mut self, parcel: &Parcel) -> Option<Parcel> {
         if self.link.replay <= 0.0 {
             return None;
@@ -360,7 +360,8 @@ impl LinkState {
         old
     }
 
-    /// Damage, queue and rate of one copy; then the bottleneck, or the way.
+    /// Applies corruption, queuing and the rate limit to one copy of a datagram, and then passes it
+    /// to the bottleneck or propagates it.
     fn transport(&mut self, now: Time, mut parcel: Parcel, out: &mut Vec<Leaving>) {
         if self.rng.chance(self.link.corrupt) {
             self.stats.corrupted += 1;
@@ -377,7 +378,7 @@ impl LinkState {
         }
     }
 
-    /// The way of a datagram whose last bit was sent at `sent_at`: reordering, delay and jitter.
+    /// Applies reordering, delay and jitter to a datagram whose transmission ended at `sent_at`.
     pub(super) fn travel(&mut self, sent_at: Time, parcel: Parcel, out: &mut Vec<Leaving>) {
         let is_reordered = self.rng.chance(self.link.reorder);
         self.stats.reordered += u64::from(is_reordered);
@@ -397,7 +398,7 @@ impl LinkState {
         }
     }
 
-    /// When the last bit leaves the queue; `None` if there is no room in it.
+    /// Enqueues a datagram and returns when its transmission ends, or `None` if the queue is full.
     fn through_queue(&mut self, now: Time, bytes: usize) -> Option<Time> {
         let Some(rate) = self.link.rate_bits else {
             return Some(now);
@@ -410,7 +411,7 @@ impl LinkState {
         Some(self.backlog.take(now, self.link.serialization(bytes)))
     }
 
-    /// Of a datagram that keeps no order. Links without jitter ask no chance.
+    /// Returns the jitter for a reordered datagram. A link without jitter does not advance the RNG.
     fn own_jitter(&mut self) -> Duration {
         let jitter = self.link.jitter;
         if jitter.is_zero() {
@@ -442,7 +443,7 @@ impl LinkState {
         out.push(Leaving::Held(sent_at + HOLD_MAX, id));
     }
 
-    /// One more datagram has gone ahead of those that wait.
+    /// Counts one more datagram as passing the held ones, and delivers those whose wait is over.
     fn release_overtaken(&mut self, at: Time, out: &mut Vec<Leaving>) {
         let mut index = 0;
         while let Some(held) = self.held.get_mut(index) {
@@ -456,7 +457,7 @@ impl LinkState {
         }
     }
 
-    /// The waiting datagram, if it still waits, leaves now.
+    /// Delivers the held datagram `id`, unless it has been delivered already.
     pub(super) fn release(&mut self, now: Time, id: u64, out: &mut Vec<Leaving>) {
         if let Some(index) = self.held.iter().position(|held| held.id == id) {
             let held = self.held.remove(index);

@@ -1,4 +1,4 @@
-//! What lies between the hosts: addresses, links, filters, and the queue of everything that will happen.
+//! The network between the hosts: addresses, links, filters and the event queue.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,29 +16,29 @@ use super::queue::Queue;
 use super::trace::Step;
 use super::{HostId, Link, Sim, Trace};
 
-/// Something that will happen.
+/// A scheduled event.
 pub(super) enum Happening {
-    /// A datagram arrives.
+    /// A datagram reaches its destination host.
     Arrival { link: usize, parcel: Parcel },
-    /// A delayed datagram enters its link.
+    /// A datagram that a filter delayed enters its link.
     Departure { link: usize, parcel: Parcel },
-    /// A datagram has passed its link's own queue, and comes to the bottleneck behind it.
+    /// A datagram leaves its link's own queue and reaches the shared bottleneck.
     Joins { link: usize, parcel: Parcel },
-    /// The last bit of a datagram leaves a bottleneck.
+    /// A bottleneck finishes transmitting a datagram.
     Served { bottleneck: usize },
-    /// A datagram that waits for others on this link waits no longer.
+    /// The hold time of a reordered datagram expires.
     Release { link: usize, id: u64 },
-    /// ICMP: the port that this datagram was sent to is closed.
+    /// An ICMP port unreachable error for this datagram reaches its sender.
     PortUnreachable { host: HostId, parcel: Parcel },
-    /// A connection's deadline.
+    /// A connection's timer fires.
     ConnectionTimer { connection: usize },
-    /// An endpoint's deadline.
+    /// An endpoint's timer fires.
     EndpointTimer { host: HostId },
-    /// An application wanted to be woken.
+    /// A wake-up that an application requested is due.
     Application { connection: usize },
-    /// A paused host goes on, or a full socket takes datagrams again.
+    /// A paused host resumes, or a full socket becomes writable again.
     Resume { host: HostId },
-    /// A step of the test.
+    /// A closure that the test scheduled is due.
     Action(Box<dyn FnOnce(&mut Sim)>),
 }
 
@@ -60,7 +60,7 @@ impl fmt::Debug for Happening {
     }
 }
 
-/// A closure that decides over each datagram from one host to another.
+/// A closure that decides what happens to each datagram on one link.
 struct Filter {
     link: usize,
     seen: u64,
@@ -73,7 +73,7 @@ impl fmt::Debug for Filter {
     }
 }
 
-/// Links, addresses and the queue.
+/// The links, address table and event queue of a simulation.
 #[derive(Debug)]
 pub(super) struct Network {
     pub(super) seed: u64,
@@ -89,7 +89,7 @@ pub(super) struct Network {
     spare: Vec<Vec<u8>>,
 }
 
-/// Buffers that wait to be used again; more datagrams than this are seldom on their way.
+/// The most buffers kept for reuse. More datagrams than this are rarely in flight.
 const SPARE_MAX: usize = 4_096;
 
 impl Network {
@@ -109,7 +109,7 @@ impl Network {
         }
     }
 
-    /// Puts a link between two hosts, in this direction; one that was there is gone, its datagrams arrive.
+    /// Adds or reconfigures the link from `from` to `to`. Datagrams in flight still arrive.
     pub(super) fn set_link(&mut self, from: HostId, to: HostId, link: Link) {
         if let Some(&index) = self.routes.get(&(from, to)) {
             self.links[index].set(link);
@@ -125,7 +125,7 @@ impl Network {
         self.routes.get(&(from, to)).copied()
     }
 
-    /// The shortest round trip that there ever was between two hosts, queues aside.
+    /// Returns the smallest RTT that two hosts have ever had, excluding queuing.
     pub(super) fn round_trip_min(&self, a: HostId, b: HostId) -> Duration {
         let way = |from, to| {
             self.route(from, to)
@@ -158,12 +158,12 @@ impl Network {
         self.filters.retain(|filter| filter.link != link);
     }
 
-    /// The two hosts of a link.
+    /// Returns the sender and receiver of a link.
     pub(super) fn ends(&self, link: usize) -> (HostId, HostId) {
         self.ends[link]
     }
 
-    /// A host sends a datagram; where no link leads, it is lost.
+    /// Sends a datagram from a host. The datagram is lost if no link leads to its destination.
     pub(super) fn send(
         &mut self,
         now: Time,
@@ -197,7 +197,7 @@ impl Network {
         copy
     }
 
-    /// Takes a buffer back.
+    /// Keeps a datagram's buffer for reuse.
     pub(super) fn recycle(&mut self, bytes: Vec<u8>) {
         if self.spare.len() < SPARE_MAX {
             self.spare.push(bytes);
@@ -265,7 +265,7 @@ impl Network {
         }
     }
 
-    /// A datagram enters a link, behind its filters.
+    /// Passes a datagram that the filters have accepted to its link.
     pub(super) fn enter(&mut self, now: Time, link: usize, parcel: Parcel) {
         let mut leaving = std::mem::take(&mut self.leaving);
         self.links[link].enter(now, parcel, &mut leaving);
@@ -273,7 +273,7 @@ impl Network {
         self.leaving = leaving;
     }
 
-    /// A datagram that was held leaves.
+    /// Releases a datagram that was held for reordering.
     pub(super) fn release(&mut self, now: Time, link: usize, id: u64) {
         let mut leaving = std::mem::take(&mut self.leaving);
         self.links[link].release(now, id, &mut leaving);
@@ -281,7 +281,7 @@ impl Network {
         self.leaving = leaving;
     }
 
-    /// A datagram comes to the bottleneck of its link.
+    /// Passes a datagram to its link's bottleneck.
     pub(super) fn join(&mut self, now: Time, link: usize, parcel: Parcel) {
         let Some(id) = self.links[link].link.bottleneck else {
             return self.travel(now, link, parcel);
@@ -302,12 +302,12 @@ impl Network {
         }
     }
 
-    /// The bottleneck is to be asked at this time.
+    /// Schedules the end of a bottleneck's current transmission.
     pub(super) fn serve_at(&mut self, bottleneck: usize, at: Time) {
         self.queue.push(at, Happening::Served { bottleneck });
     }
 
-    /// The last bit of a datagram leaves a bottleneck, if its time was not changed.
+    /// Completes a bottleneck's current transmission, unless a rate change made the event stale.
     pub(super) fn serve(&mut self, now: Time, bottleneck: usize) {
         let Some((served, next)) = self.bottlenecks[bottleneck].serve(now) else {
             return;
@@ -318,7 +318,7 @@ impl Network {
         self.travel(served.leaves_at, served.link, served.parcel);
     }
 
-    /// A datagram goes its link's way from `sent_at` on.
+    /// Propagates a datagram along its link, starting at `sent_at`.
     fn travel(&mut self, sent_at: Time, link: usize, parcel: Parcel) {
         let mut leaving = std::mem::take(&mut self.leaving);
         self.links[link].travel(sent_at, parcel, &mut leaving);

@@ -2,7 +2,7 @@
 
 use aqueduct_proto::wire::Ecn;
 
-/// A datagram on its way.
+/// A datagram with its addresses and ECN field.
 #[derive(Clone, Debug)]
 pub(super) struct Parcel {
     pub(super) from: std::net::SocketAddr,

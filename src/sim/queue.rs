@@ -1,15 +1,16 @@
-//! What happens next: events in order of time, and at one instant in the order in which they were added.
+//! The simulator's event queue.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use aqueduct_proto::time::Time;
 
-/// Events by time; equal times come out first in, first out, so that a run has one order only.
+/// A queue ordered by time. Events with equal times are first in, first out, which keeps runs
+/// deterministic.
 #[derive(Debug)]
 pub(super) struct Queue<E> {
     heap: BinaryHeap<Reverse<(Time, u64, usize)>>,
-    /// The events themselves: the heap moves small keys, not events.
+    /// The events are stored outside the heap, so that the heap moves only small keys.
     slots: Vec<Option<E>>,
     free: Vec<usize>,
     added: u64,
@@ -25,7 +26,7 @@ impl<E> Queue<E> {
         }
     }
 
-    /// Adds an event.
+    /// Schedules an event for the time `at`.
     pub(super) fn push(&mut self, at: Time, event: E) {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
@@ -36,12 +37,12 @@ impl<E> Queue<E> {
         self.added += 1;
     }
 
-    /// The time of the next event.
+    /// Returns the time of the next event.
     pub(super) fn next_at(&self) -> Option<Time> {
         self.heap.peek().map(|Reverse((at, _, _))| *at)
     }
 
-    /// Takes the next event.
+    /// Removes and returns the next event.
     pub(super) fn pop(&mut self) -> Option<(Time, E)> {
         let Reverse((at, _, slot)) = self.heap.pop()?;
         self.free.push(slot);

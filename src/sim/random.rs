@@ -1,4 +1,5 @@
-//! Seeded randomness: one generator for each component, so that adding a component shifts no other.
+//! Seeded randomness. Each component has its own generator, so adding a component does not change
+//! the random sequence of any other.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ impl Rng {
         Rng { state }
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         let [a, b, c, d] = self.state;
         let result = b.wrapping_mul(5).rotate_left(7).wrapping_mul(9);
@@ -38,7 +39,7 @@ impl Rng {
         result
     }
 
-    /// 32 random bits.
+    /// Returns 32 random bits.
     pub fn next_u32(&mut self) -> u32 {
         let [a, b, c, d, ..] = self.next_u64().to_be_bytes();
         u32::from_be_bytes([a, b, c, d])
@@ -61,7 +62,7 @@ impl Rng {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
 
-    /// A number in 0..1.
+    /// Returns a uniformly random number in `0.0..1.0`.
     pub fn unit(&mut self) -> f64 {
         f64::from(self.next_u32()) / 4_294_967_296.0
     }
@@ -97,25 +98,25 @@ impl Rng {
     }
 }
 
-/// 2^64 divided by the golden ratio: the step of splitmix64.
+/// The increment of SplitMix64: 2^64 divided by the golden ratio.
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// The finisher of splitmix64: every bit of the input changes half the bits of the output.
+/// Applies the SplitMix64 finalizer, in which each input bit flips about half of the output bits.
 pub(super) fn mix(value: u64) -> u64 {
     let value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     value ^ (value >> 31)
 }
 
-/// FNV-1a with 64 bits.
+/// Returns the 64-bit FNV-1a hash of `bytes`.
 pub(super) fn fnv1a(bytes: &[u8]) -> u64 {
     fnv1a_on(FNV_START, bytes)
 }
 
-/// Where FNV-1a begins.
+/// The FNV-1a offset basis.
 pub(super) const FNV_START: u64 = 0xCBF2_9CE4_8422_2325;
 
-/// FNV-1a continued.
+/// Extends an FNV-1a hash with more bytes.
 pub(super) fn fnv1a_on(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3)

@@ -8,7 +8,7 @@
 //! # mod aqueduct { pub use aqueduct_sim as sim; }
 //! let report = aqueduct::sim::script::run(
 //!     "
-//!     # A peer says five bytes and finishes.
+//!     # The peer sends five bytes and a FIN.
 //!     listen
 //!     0.0   < S
 //!           > SA cookie
@@ -19,7 +19,7 @@
 //!     state CLOSE_WAIT
 //!     ",
 //! );
-//! // What it says when the endpoint does otherwise:
+//! // A mismatch is reported with its line number.
 //! let wrong = aqueduct::sim::script::run("listen\n0.0 < S\n> D 0:1\n").unwrap_err();
 //! assert_eq!(wrong.line, 3);
 //! # let _ = report;
@@ -27,72 +27,95 @@
 //!
 //! # Lines
 //!
-//! `#` begins a comment. Otherwise a line is `[TIME] < PACKET`, `[TIME] > PACKET` or `[TIME] VERB …`.
+//! `#` begins a comment. Any other line is `[TIME] < PACKET`, `[TIME] > PACKET` or `[TIME] VERB …`.
 //!
 //! | time | meaning |
 //! |---|---|
 //! | `1.5` | seconds after the start |
-//! | `+0.25` | seconds after the line before |
-//! | none | at the time of the line before |
-//! | `0.9..1.1`, `+0.9..1.1` | for `>`: between these |
+//! | `+0.25` | seconds after the previous line |
+//! | none | at the time of the previous line |
+//! | `0.9..1.1`, `+0.9..1.1` | for `>` only: any time in this range |
 //!
-//! An expected packet may come 10 µs early or late.
+//! An expected packet may be sent up to 10 µs early or late.
 //!
 //! # Packets
 //!
-//! A packet is its kind and then words. In an injected packet a word that is missing has a sensible value;
-//! in an expected one it is not compared, FIN aside. Packets are counted from 0 at the sender's first; a number
-//! that the endpoint leaves out is not counted.
+//! A packet is written as its kind, followed by flags and fields. In an injected packet, omitted
+//! fields have default values. In an expected packet they are not compared, except that a FIN must
+//! always be listed. Packets are numbered from 0 for each sender, ignoring any packet numbers that
+//! the endpoint skips.
 //!
 //! | kind | packet | | kind | packet |
 //! |---|---|---|---|---|
-//! | `S` | SYN | | `P` | PROBE of liveness |
-//! | `SA` | SYNACK | | `PM` | PROBE of path MTU |
+//! | `S` | SYN | | `P` | liveness PROBE |
+//! | `SA` | SYNACK | | `PM` | path MTU PROBE |
 //! | `D a:b` | DATA, bytes a to b | | `PC`, `PR` | PATH challenge, response |
 //! | `A` | ACK | | `U` | UNKNOWN |
 //! | `R` | RST | | `V` | VERSIONS |
 //!
-//! | word | meaning |
+//! | flag or field | meaning |
 //! |---|---|
-//! | `F` `I` `H` `X` | flags FIN, IMM, PSH, RETX; `-F` for none (expected packets) |
-//! | `pn N` | packet number (injected: the next one by default; `pn echo`: that of the SYN, for a RST that refuses) |
-//! | `ack 0-3,5` | an ACK block for these numbers; `ack none`, `ack all` (injected: all seen), `ack every` (injected: up to the newest, also what was left out) |
-//! | `up N` | all bytes below are received (kept from packet to packet) |
-//! | `cr N` | credit: bytes below may be sent (kept; 65,536 at first) |
-//! | `unread N` `delay S` `dropped` | the rest of an ACK block |
-//! | `num N` | the number of an ACK |
-//! | `cookie` | carries a cookie (injected: the one that the endpoint gave; `cookie flip`: with a wrong bit) |
-//! | `win N` `maxdg N` `service N` `clock N` | of SYN and SYNACK; `clock wrong`: an echo of no SYN |
-//! | `code N` `highest N` | of RST |
-//! | `size N` | bytes of the datagram (injected: padded to it) |
+//! | `F` `I` `H` `X` | the flags FIN, IMM, PSH and RETX; `-F` expects the flag to be clear |
+//! | `pn N` | the packet number; injected packets default to the next one |
+//! | `pn echo` | the number of the endpoint's SYN, for a RST that refuses the connection |
+//! | `ack 0-3,5`, `ack none` | an ACK block for these packets, or for none |
+//! | `ack all` | injected: acknowledges every packet sent so far |
+//! | `ack every` | injected: like `ack all`, but includes skipped packet numbers |
+//! | `up N` | all bytes below this offset were received; persists across packets |
+//! | `cr N` | the flow control limit as an offset; persists, and is initially 65,536 |
+//! | `unread N` `delay S` `dropped` | the other fields of an ACK block |
+//! | `num N` | the sequence number of an ACK packet |
+//! | `cookie` | carries a cookie; injected packets echo the endpoint's |
+//! | `cookie flip` | injected: the cookie with one bit flipped |
+//! | `win N` `maxdg N` `service N` `clock N` | the fields of SYN and SYNACK |
+//! | `clock wrong` | injected: a timestamp echo that matches no SYN |
+//! | `code N` `highest N` | the fields of RST |
+//! | `size N` | the datagram's length; injected packets are padded to it |
 //! | `tracked N` | the oldest packet that the sender still tracks |
-//! | `nonce N` | of PATH (injected PR: the last challenge's by default) |
-//! | `from A`, `to A` | address of the peer: `a` by default; `a2` another port, `b` another host |
-//! | `conn N` | the connection: the script's first is 1, each has ids of its own |
-//! | `cid wrong` | for a connection that does not exist |
-//! | `content N` | payload of another stream than the right one |
-//! | `flip N` | bit N of the datagram is wrong; `version N` instead of ours; `critical`, `unknown`: an unknown option; `reserved`: the bit that means nothing |
+//! | `nonce N` | the nonce of PATH; an injected `PR` defaults to that of the last challenge |
+//! | `from A`, `to A` | the peer's address: `a` (default), `a2` (other port), `b` (other host) |
+//! | `conn N` | selects a connection, counting from 1; each has its own connection IDs |
+//! | `cid wrong` | addresses a connection that does not exist |
+//! | `content N` | takes the payload from content stream N instead of the correct one |
+//! | `flip N` | flips bit N of the datagram |
+//! | `version N` | replaces the protocol version |
+//! | `critical`, `unknown` | adds an unknown option that is critical, or that may be ignored |
+//! | `reserved` | sets the reserved flag bit |
 //!
-//! Values of expected packets may be `*` (any), `A..B`, `<=N`, `>=N`. `< raw HEX` injects any bytes, `< zeros N` zeros.
+//! Values in expected packets may be `*` (any), `A..B`, `<=N` or `>=N`. `< raw HEX` injects
+//! arbitrary bytes, and `< zeros N` injects N zero bytes.
 //!
 //! # Verbs
 //!
 //! | verb | meaning |
 //! |---|---|
-//! | `config NAME VALUE` | before the endpoint is used: `receive_window`, `send_buffer`, `user_timeout`, `connect_timeout`, `idle_timeout`, `idle_probe` (off unless set), `keepalive IDLE INTERVAL COUNT`, `max_ack_delay`, `max_datagram`, `nodelay`, `abort_on_unread`, `time_wait`, `backlog` |
-//! | `listen`, `unlisten`, `backlog full` | whether incoming connections are accepted |
+//! | `config NAME VALUE` | changes a setting (see below) before the endpoint is first used |
+//! | `listen`, `unlisten`, `backlog full` | sets whether incoming connections are accepted |
 //! | `connect`, `rendezvous TOKEN` | opens a connection to address `a` |
-//! | `write N`, `write N = M` | writes the next N bytes of content; M or `blocked`, `closed`, or an error's kind |
-//! | `read N`, `read = M` | reads exactly N bytes and checks them; or `eof`, `blocked`, or an error's kind |
-//! | `shutdown`, `shutdown_read`, `close`, `linger S`, `abort CODE` | as the application does |
-//! | `keepalive IDLE INTERVAL COUNT`, `user_timeout S` | sets them |
-//! | `icmp` | ICMP says that the port of the last packet is closed |
-//! | `ignore PACKET` | from now on packets like this need not be expected; `heed` ends all that |
-//! | `quiet` | nothing more was sent up to now |
-//! | `state NAME` | the state in the words of RFC 9293 |
-//! | `info NAME VALUE` | a number of `Info`: `cwnd`, `ssthresh`, `inflight`, `srtt`, `min_rtt`, `sent`, `acked`, `lost`, `written`, `received`, `retransmitted`, `duplicate`, `unread_at_peer`, `mtu` |
-//! | `failed KIND`, `alive` | whether the connection failed, and with which `io::ErrorKind` |
-//! | `closed`, `accepted N` | the connection is over; so many were accepted |
+//! | `write N` | writes the next N bytes of content |
+//! | `write N = M` | expects the result M: a count, `blocked`, `closed` or an error kind |
+//! | `read N` | reads exactly N bytes and verifies them |
+//! | `read = M` | reads once and expects M: a count, `eof`, `blocked` or an error kind |
+//! | `shutdown`, `shutdown_read`, `close`, `linger S`, `abort CODE` | makes that application call |
+//! | `keepalive IDLE INTERVAL COUNT`, `user_timeout S` | sets that option on the connection |
+//! | `icmp` | delivers an ICMP port unreachable error for the last packet sent |
+//! | `ignore PACKET` | allows matching packets to be sent without being expected |
+//! | `heed` | cancels every `ignore` |
+//! | `quiet` | checks that no unexpected packet has been sent |
+//! | `state NAME` | checks the connection state, named as in RFC 9293 |
+//! | `info NAME VALUE` | checks a statistic (see below) |
+//! | `failed KIND`, `alive` | checks that the connection failed with this `ErrorKind`, or has not |
+//! | `closed` | checks that the connection has closed |
+//! | `accepted N` | checks the number of accepted connections |
+//!
+//! The settings of `config` are `receive_window`, `send_buffer`, `user_timeout`, `connect_timeout`,
+//! `idle_timeout`, `idle_probe` (off unless set), `keepalive IDLE INTERVAL COUNT`, `max_ack_delay`,
+//! `max_datagram`, `congestion` (`cubic` or `newreno`), `nodelay`, `abort_on_unread`, `time_wait`
+//! and `backlog`.
+//!
+//! The statistics of `info` are `cwnd`, `ssthresh`, `inflight`, `srtt`, `min_rtt`, `sent`, `acked`,
+//! `lost`, `spurious`, `written`, `received`, `retransmitted`, `duplicate`, `unread_at_peer` and
+//! `mtu`.
 
 mod build;
 mod device;
@@ -118,7 +141,7 @@ pub struct Failure {
     pub log: Vec<String>,
 }
 
-/// Packets that a failure shows: the latest.
+/// The number of most recent packets that a failure displays.
 const LOG_SHOWN: usize = 12;
 
 impl fmt::Display for Failure {

@@ -1,4 +1,4 @@
-//! What went over the links: a hash of all of it, and the last of it as text.
+//! Records all datagrams as a running hash, and keeps the most recent ones for display.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -8,9 +8,10 @@ use aqueduct_proto::time::Time;
 use super::HostId;
 use super::random::{FNV_START, fnv1a_on};
 
-/// Bytes of a datagram that the trace keeps: the base header and most of an ACK block.
+/// The number of bytes kept of each datagram, enough for the base header and most of an ACK block.
 const SEEN: usize = 64;
-/// Bytes of a datagram that are hashed: the base header, whose checksum stands for all the rest.
+/// The number of bytes hashed of each datagram. This is the base header, whose checksum covers the
+/// rest.
 const HASHED: usize = 32;
 
 /// A record of every datagram sent and delivered.
@@ -24,7 +25,7 @@ pub struct Trace {
     keep: usize,
 }
 
-/// What happened to a datagram.
+/// Whether a record describes the sending or the delivery of a datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     Sent,
@@ -125,7 +126,7 @@ impl fmt::Display for Record {
     }
 }
 
-/// What a header says, also a damaged one: nothing here trusts it.
+/// Formats a packet header without validating it, so that corrupt headers can be shown too.
 pub(super) fn describe(f: &mut fmt::Formatter<'_>, head: &[u8]) -> fmt::Result {
     const NAMES: [&str; 10] = [
         "SYN", "SYNACK", "DATA", "ACK", "DGRAM", "RST", "PROBE", "PATH", "UNKNOWN", "?",

@@ -1,12 +1,12 @@
-//! What a bottleneck measures of itself over a window of time.
+//! Queuing delay, throughput and utilization of a bottleneck over a measurement period.
 
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-/// Steps within each doubling of the delay: percentiles are exact to 1/64.
+/// Histogram buckets per doubling of the delay, which makes percentiles accurate to 1/64.
 const STEPS: u64 = 64;
-/// Doublings of a nanosecond.
+/// The number of powers of two that a delay in nanoseconds can span.
 const DOUBLINGS: usize = 64;
 
 /// Measurements of queuing delay, throughput and utilization.
@@ -20,7 +20,7 @@ pub struct QueueMeter {
     longest: Duration,
     busy: Duration,
     busy_until: Time,
-    /// Datagrams by waiting time: `STEPS` counts for each doubling, on demand.
+    /// A histogram of queuing delays, with `STEPS` buckets per doubling. It grows on demand.
     counts: Vec<u64>,
 }
 
@@ -59,13 +59,13 @@ impl QueueMeter {
         self.counts[index] += 1;
     }
 
-    /// Something is being sent until then.
+    /// Records a transmission that lasts from `from` to `until`.
     pub(super) fn on_busy(&mut self, from: Time, until: Time) {
         self.busy += until - from;
         self.busy_until = until;
     }
 
-    /// What is being sent takes until `after`, instead of until the time that was said before.
+    /// Moves the end of the current transmission to `after`, following a rate change.
     pub(super) fn on_busy_until(&mut self, after: Time) {
         let before = std::mem::replace(&mut self.busy_until, after);
         self.busy = (self.busy + (after - before)).saturating_sub(before - after);
@@ -132,7 +132,8 @@ impl QueueMeter {
     }
 }
 
-/// The bucket of a waiting time: small ones by themselves, then `STEPS` for each doubling.
+/// Returns the histogram bucket of a delay. Each value below `STEPS` has its own bucket, and larger
+/// values share `STEPS` buckets per doubling.
 fn bucket(nanos: u64) -> usize {
     if nanos < STEPS {
         return usize::try_from(nanos).expect("a small number");
@@ -145,7 +146,7 @@ fn bucket(nanos: u64) -> usize {
     steps + doubling * steps + step
 }
 
-/// The largest waiting time of a bucket.
+/// Returns the largest delay, in nanoseconds, that falls into a bucket.
 fn ceiling(index: usize) -> u64 {
     let steps = usize::try_from(STEPS).expect("a small number");
     if index < steps {

@@ -12,11 +12,11 @@ fn parcel(len: usize) -> Parcel {
     }
 }
 
-/// A bottleneck and the events that the network would keep for it.
+/// A bottleneck with its pending events, which the network would normally hold.
 struct Bench {
     state: BottleneckState,
     due: Vec<Time>,
-    /// Link, length, mark and time of what left.
+    /// The link, length, ECN field and departure time of each forwarded datagram.
     left: Vec<(usize, usize, Option<Ecn>, Time)>,
 }
 
@@ -29,7 +29,7 @@ impl Bench {
         }
     }
 
-    /// Serves what is due until `now`.
+    /// Completes all transmissions that end by `now`.
     fn run(&mut self, now: Time) {
         while let Some(index) = (0..self.due.len()).min_by_key(|index| self.due[*index]) {
             let at = self.due[index];
@@ -51,7 +51,7 @@ impl Bench {
         }
     }
 
-    /// A datagram comes; whether it was taken.
+    /// Offers a datagram to the bottleneck. Returns false if it was dropped.
     fn enter(&mut self, now: Time, link: usize, len: usize) -> bool {
         self.run(now);
         match self.state.enter(now, link, parcel(len)) {
@@ -81,7 +81,7 @@ impl Bench {
 
 const FOREVER: Time = Time::from_millis(1 << 40);
 
-/// 1,000 bytes a millisecond.
+/// Returns a bottleneck that sends 1,000 bytes per millisecond.
 fn slow() -> Bottleneck {
     Bottleneck::new().rate_bits(8_000_000)
 }
@@ -115,8 +115,8 @@ fn a_full_queue_drops_the_newest_and_an_empty_one_takes_any() {
     assert_eq!((stats.entered, stats.overflowed, stats.passed), (6, 2, 3));
 }
 
-/// The mean wait of random arrivals at a server of constant time (M/D/1) is load / (2 (1 - load)) services
-/// (Pollaczek and Khinchine), and the server is busy for `load` of the time.
+/// In an M/D/1 queue (Poisson arrivals, constant service time), the mean wait is load / (2 (1 -
+/// load)) service times (Pollaczek-Khinchine), and the utilization equals the load.
 #[test]
 fn the_mean_delay_is_that_of_m_d_1() {
     for load in [0.3, 0.5, 0.8] {
@@ -142,14 +142,14 @@ fn the_mean_delay_is_that_of_m_d_1() {
     }
 }
 
-/// A policer lets pass what a token bucket does: never more than bucket + rate x time, and no less where
-/// there was always something to pass.
+/// A token bucket passes at most bucket + rate x time bytes. It reaches that bound if the offered
+/// load always exceeds the rate.
 #[test]
 fn the_policer_is_a_token_bucket() {
     let mut rng = Rng::new(4, "policer");
     for bucket in [3_000, 20_000, 200_000_u64] {
         let mut bench = Bench::new(Bottleneck::new().policer(8_000_000, bucket));
-        // Four times the rate, and never a pause in which the bucket could fill.
+        // Offer four times the rate, with no gap long enough to refill the bucket.
         let (mut now, mut passed) = (Time::ZERO, 0_u64);
         for _ in 0..100_000 {
             now += rng.duration(Duration::from_micros(500));
@@ -212,9 +212,9 @@ fn another_rate_holds_for_what_is_being_sent() {
     for _ in 0..3 {
         bench.enter(Time::ZERO, 0, 1_000);
     }
-    // Half of the first is sent: the rest of it and the others take ten times as long.
+    // The rate falls tenfold when half of the first datagram has been sent.
     bench.change(Time::from_micros(500), |it| it.rate_bits(800_000));
-    // Then half of the second: the rest at once.
+    // Halfway through the second datagram, the rate rises so that the rest is sent almost at once.
     bench.change(Time::from_micros(10_500), |it| it.rate_bits(8_000_000_000));
     bench.run(FOREVER);
     let times = [5_500_000, 10_500_500, 10_501_500].map(Time::from_nanos);

@@ -1,4 +1,5 @@
-//! The drain rule (contract C1): after each input a connection's datagrams, events and deadline are seen to.
+//! Flushes a connection after each input, as every driver must: sends its datagrams, handles its
+//! events and rearms its timer.
 
 use aqueduct_proto::connection::Event;
 use aqueduct_proto::limits::DATAGRAM_FLOOR;
@@ -8,11 +9,11 @@ use aqueduct_proto::wire::{self, Batch, Body, Kind, Transmit};
 use crate::network::Happening;
 use crate::{HostId, Sim};
 
-/// Rounds of output after one input that no honest connection needs.
+/// The limit on rounds of output after one input. A correct connection never reaches it.
 const ROUNDS_MAX: u32 = 1_000;
 
 impl Sim {
-    /// Transmits, events, then the deadline, until there is none left.
+    /// Sends datagrams and handles events until none remain, and then rearms the timer.
     pub(crate) fn drain(&mut self, key: usize) {
         let host = self.connections[key].seat.report.host;
         if self.is_stopped(host) {
@@ -56,7 +57,8 @@ impl Sim {
             let is_refused = self.batch.segment_size() > interface;
             if is_refused {
                 connection.handle_refused(clock, &self.batch, 0);
-                // There is no smaller size than this one: such packets count as sent, and are lost.
+                // The size cannot be reduced below the floor, so such packets count as sent and
+                // lost.
                 if self.batch.segment_size() > DATAGRAM_FLOOR {
                     continue;
                 }
@@ -120,7 +122,7 @@ impl Sim {
         }
     }
 
-    /// Hands events on; whether there was one.
+    /// Handles the connection's pending events. Returns true if there were any.
     fn drain_events(&mut self, key: usize) -> bool {
         let mut any = false;
         let clock = self.clock(self.connections[key].seat.report.host);
@@ -164,7 +166,7 @@ impl Sim {
         }
     }
 
-    /// The deadline and the checks, once everything is drained.
+    /// Checks the invariants of a flushed connection, and rearms its timer.
     fn settle(&mut self, key: usize, may_send: bool) {
         let (now, timing) = (
             self.now,
@@ -179,7 +181,7 @@ impl Sim {
         if may_send {
             let (host, peer) = (occupied.seat.report.host, occupied.peer_host);
             let floor = peer.map(|peer| self.network.round_trip_min(host, peer));
-            // A coarse clock may show a round trip by one step too short.
+            // A coarse clock can underestimate the RTT by one tick.
             let rtt_min = floor.unwrap_or_default().saturating_sub(timing.step());
             let info = connection.info(clock);
             let mut checked = occupied.tap.on_drained(connection, &info, rtt_min);
@@ -191,7 +193,7 @@ impl Sim {
             }
         }
         if occupied.is_removed {
-            // All is told: a file that stayed open would be one of the few that a process may have.
+            // The trace is complete. Close its file, because file descriptors are limited.
             occupied.tracer = Tracer::default();
             if occupied.seat.is_released {
                 occupied.connection = None;
@@ -205,7 +207,8 @@ impl Sim {
         let deadline = connection
             .poll_timeout()
             .map(|deadline| timing.due(now, deadline.at));
-        // An earlier event that is still in the queue will look again; a later one is made stale.
+        // If an earlier timer is already queued, it rearms when it fires. A later one becomes
+        // stale.
         if let Some(at) = deadline.filter(|at| occupied.timer.is_none_or(|armed| *at < armed)) {
             occupied.timer = Some(at);
             self.network
@@ -227,7 +230,7 @@ impl Sim {
     }
 }
 
-/// A secure connection sends nothing but its handshake in the clear.
+/// Checks that a secure connection sends only handshake packets unencrypted.
 fn check_clear(batch: &Batch) -> Result<(), String> {
     let is_handshake = |datagram| {
         let kind = wire::decode(datagram).map(|packet| packet.kind());

@@ -1,4 +1,4 @@
-//! [`Backlog`]: what waits before a link with a rate.
+//! The transmit queue of a rate-limited link.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,17 +7,19 @@ use aqueduct_proto::time::Time;
 
 const BIT_NANOS_IN_A_BYTE: u128 = 8_000_000_000;
 
-/// What waits, as the time that it takes: when a datagram leaves is certain as soon as it is there.
+/// A queue represented by the time at which it empties. This is enough because a datagram's
+/// departure time is fixed when it is enqueued.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// When the last bit leaves.
+    /// When the last queued bit is transmitted.
     busy_until: Time,
-    /// What came before the rate changed: until when it leaves, and at how many bits a second.
+    /// For data queued before a rate change: when its transmission ends, and the old rate in bits
+    /// per second.
     earlier: VecDeque<(Time, u64)>,
 }
 
 impl Backlog {
-    /// The rate is another from now on; what waits still leaves at `old`.
+    /// Records a rate change. Data that is already queued is still sent at the rate `old`.
     pub(super) fn on_change(&mut self, old: u64) {
         if self
             .earlier
@@ -28,7 +30,7 @@ impl Backlog {
         }
     }
 
-    /// Bytes that wait, begun ones included; `rate` is the present one.
+    /// Returns the number of queued bytes, rounded up. `rate` is the current rate.
     pub(super) fn bytes(&mut self, now: Time, rate: u64) -> u128 {
         while self.earlier.front().is_some_and(|(until, _)| *until <= now) {
             self.earlier.pop_front();
@@ -47,7 +49,7 @@ impl Backlog {
         bit_nanos.div_ceil(BIT_NANOS_IN_A_BYTE)
     }
 
-    /// A datagram takes its place behind all others, and `time` to be sent; when its last bit leaves.
+    /// Enqueues a datagram that takes `time` to transmit, and returns when its transmission ends.
     pub(super) fn take(&mut self, now: Time, time: Duration) -> Time {
         self.busy_until = self.busy_until.max(now) + time;
         self.busy_until

@@ -1,4 +1,4 @@
-//! What a link has counted.
+//! Link statistics.
 
 /// The datagram counters of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -19,7 +19,7 @@ fn state(link: Link) -> LinkState {
     LinkState::new(link, 42, "test")
 }
 
-/// Sends one datagram; when it arrives.
+/// Sends one datagram, and returns its arrival time or `None` if it was dropped.
 fn arrival(state: &mut LinkState, now: Time, len: usize) -> Option<Time> {
     let mut out = Vec::new();
     state.enter(now, parcel(len), &mut out);
@@ -40,7 +40,7 @@ fn a_rate_lets_through_exactly_its_bytes() {
     for _ in 0..1_000 {
         last = arrival(&mut state, Time::ZERO, 1_000);
     }
-    // 1,000 datagrams of 1 ms each, then the way.
+    // 1,000 datagrams take 1 ms each, plus 5 ms of propagation delay.
     assert_eq!(last, Some(Time::from_millis(1_005)));
 }
 
@@ -52,7 +52,7 @@ fn a_full_queue_drops_the_newest() {
         .collect();
     assert_eq!(taken, [true, true, true, true, true, false, false, false]);
     assert_eq!(state.stats.overflowed, 3);
-    // Half a datagram is sent: no room for a whole one yet; then there is.
+    // After 0.5 ms the queue has space for only half a datagram, and after 1 ms for a whole one.
     assert_eq!(arrival(&mut state, Time::from_micros(500), 1_000), None);
     assert_eq!(
         arrival(&mut state, Time::from_millis(1), 1_000),
@@ -92,8 +92,8 @@ fn an_idle_link_takes_a_datagram_larger_than_its_queue() {
     assert!(arrival(&mut state, Time::ZERO, 1).is_none());
 }
 
-/// The mean wait in the queue of random arrivals at a server of constant time (M/D/1) is
-/// load / (2 (1 - load)) services (Pollaczek and Khinchine).
+/// In an M/D/1 queue (Poisson arrivals, constant service time), the mean wait is load / (2 (1 -
+/// load)) service times (Pollaczek-Khinchine).
 #[test]
 fn the_mean_queue_is_that_of_m_d_1() {
     let service = Duration::from_millis(1);

@@ -1,4 +1,4 @@
-//! From notation to bytes: the packets that the script's peer sends.
+//! Encodes the packets that the scripted peer sends.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -15,21 +15,21 @@ use super::line::parse_seconds;
 use super::notation::Notation;
 use super::numbers::Numbers;
 
-/// The stream whose content the endpoint writes, and the one that the script's peer writes.
+/// The label of the content that the endpoint writes. `THEIRS` is that of the scripted peer.
 pub(super) const OURS: u64 = 1;
 pub(super) const THEIRS: u64 = 2;
-/// The first packet number of the script's peer.
+/// The first packet number of the scripted peer.
 pub(super) const FIRST: u64 = 1_000;
-/// The cookie of a script that plays the server.
+/// The cookie that the scripted peer sends when it acts as the server.
 const COOKIE: [u8; 16] = *b"a script's proof";
-/// The largest datagram that a script can write.
+/// The largest datagram that a script can inject.
 const DATAGRAM: usize = 65_507;
 
-/// What the script's peer knows of one connection.
+/// The scripted peer's state for one connection.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) cid: ConnectionId,
-    /// The endpoint's connection of this peer, in order of creation.
+    /// The index of the corresponding connection in the endpoint under test.
     pub(super) line: Option<usize>,
     pub(super) their_cid: Option<ConnectionId>,
     pub(super) their_first: Option<PacketNumber>,
@@ -65,7 +65,7 @@ impl Peer {
         }
     }
 
-    /// The datagram that a notation means.
+    /// Encodes a packet from its script notation.
     pub(super) fn build(&mut self, packet: &Notation) -> Result<Vec<u8>, String> {
         if packet.kind == "raw" {
             return parse_hex(&packet.argument);
@@ -147,7 +147,7 @@ impl Peer {
         Ok(builder.finish())
     }
 
-    /// What no honest sender would write.
+    /// Applies the modifications that a correct sender would never make, such as flipped bits.
     fn patch(&mut self, packet: &Notation, bytes: &mut Vec<u8>) -> Result<(), String> {
         if let Some(version) = packet.number::<u8>("version")? {
             bytes[0] = (version << 4) | (bytes[0] & 15);
@@ -211,7 +211,7 @@ impl Peer {
             Some("wrong") => return Ok(ConnectionId::new(0xBAD0_BAD0_BAD0_BAD0)),
             Some(other) => return Err(format!("cid {other}: only `wrong` is known")),
             None if kind == Kind::Syn => return Ok(None),
-            // It repeats the id that the endpoint's packet was for.
+            // UNKNOWN echoes the destination connection ID of the endpoint's packet.
             None if kind == Kind::Unknown => return Ok(Some(self.cid)),
             None => {}
         }
@@ -284,7 +284,7 @@ impl Peer {
     }
 }
 
-/// The address that a script calls so: a letter for the host, a digit for the port.
+/// Parses an address name, which is a letter for the host and an optional digit for the port.
 pub(super) fn address(name: &str) -> Result<SocketAddr, String> {
     let bytes = name.as_bytes();
     let host = bytes.first().filter(|byte| byte.is_ascii_lowercase());

@@ -1,4 +1,4 @@
-//! The endpoint under test, driven as a runtime drives it.
+//! The endpoint under test, and a minimal driver for it.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -10,9 +10,9 @@ use aqueduct_proto::endpoint::{Endpoint, Handle, Listening, Route};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Meta, Packet};
 
-/// When scripts begin: late enough that nothing lies before the origin.
+/// The start time of a script. It is late enough that earlier times can still be represented.
 const START: Time = Time::from_millis(1_000);
-/// Deadlines at one instant that no honest connection needs.
+/// The limit on timeouts at one instant. A correct connection never reaches it.
 const SPINS_MAX: u32 = 1_000;
 
 /// A datagram that the endpoint sent.
@@ -33,7 +33,7 @@ pub(super) struct Line {
     pub(super) is_closed: bool,
 }
 
-/// The endpoint, its connections, its clock, and what it sent.
+/// The endpoint under test, with its connections, clock and sent datagrams.
 #[derive(Debug)]
 pub(super) struct Device {
     pub(super) now: Time,
@@ -62,12 +62,12 @@ impl Device {
         }
     }
 
-    /// Time since the start of the script.
+    /// Converts a time to an offset from the start of the script.
     pub(super) fn since_start(at: Time) -> std::time::Duration {
         at - START
     }
 
-    /// The time so long after the start of the script.
+    /// Converts an offset from the start of the script to a time.
     pub(super) fn at(since_start: std::time::Duration) -> Time {
         START + since_start
     }
@@ -106,7 +106,7 @@ impl Device {
         self.lines.len() - 1
     }
 
-    /// A datagram arrives.
+    /// Delivers a datagram to the endpoint.
     pub(super) fn receive(&mut self, from: SocketAddr, bytes: &[u8]) -> Result<(), String> {
         let (now, meta) = (
             self.now,
@@ -154,7 +154,7 @@ impl Device {
         self.drain(index)
     }
 
-    /// ICMP says that the port of the packet that was sent last is closed.
+    /// Delivers an ICMP port unreachable error for the last packet sent.
     pub(super) fn unreachable(&mut self) -> Result<(), String> {
         let Some(sent) = self.last_sent.clone() else {
             return Err("nothing was sent".to_owned());
@@ -174,7 +174,7 @@ impl Device {
         self.drain(index)
     }
 
-    /// The next deadline of all.
+    /// Returns the earliest deadline of the endpoint and its connections.
     pub(super) fn deadline(&self) -> Option<Time> {
         let lines = self.lines.iter().filter(|line| !line.is_closed);
         let of_lines = lines
@@ -185,7 +185,7 @@ impl Device {
             .min()
     }
 
-    /// Moves the clock to `to`, and serves all deadlines on the way.
+    /// Advances the clock to `to`, and fires every timer that expires by then.
     pub(super) fn advance(&mut self, to: Time) -> Result<(), String> {
         let mut spins = 0;
         while let Some(due) = self.deadline().filter(|due| *due <= to) {
@@ -219,7 +219,7 @@ impl Device {
         Ok(())
     }
 
-    /// The drain rule: transmits, then events, until there is none left.
+    /// Flushes a connection: collects its datagrams and handles its events until none remain.
     pub(super) fn drain(&mut self, index: usize) -> Result<(), String> {
         for _ in 0..SPINS_MAX {
             let now = self.now;
@@ -253,7 +253,7 @@ impl Device {
         true
     }
 
-    /// Keeps what the batch holds.
+    /// Appends the datagrams in the batch to the queue of sent datagrams.
     fn collect(&mut self, to: SocketAddr) {
         for datagram in self.batch.datagrams() {
             let sent = Sent {
@@ -267,7 +267,7 @@ impl Device {
     }
 }
 
-/// The endpoint, made when it is first needed.
+/// Returns the endpoint, creating it on first use.
 fn started<'e>(slot: &'e mut Option<Endpoint>, config: &EndpointConfig) -> &'e mut Endpoint {
     slot.get_or_insert_with(|| Endpoint::new(Arc::new(config.clone()), [7; 32]))
 }

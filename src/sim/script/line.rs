@@ -1,26 +1,26 @@
-//! A line of a script as a value.
+//! Parses the lines of a script.
 
 use std::time::Duration;
 
 use super::notation::Notation;
 
-/// When a line happens.
+/// The time range in which a line takes effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum When {
-    /// Between these, from the start.
+    /// The earliest and latest time, measured from the start of the script.
     Absolute(Duration, Duration),
-    /// Between these, from the line before.
+    /// The earliest and latest time, measured from the previous line.
     Relative(Duration, Duration),
 }
 
-/// What a line says.
+/// The action of a line.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Action {
-    /// The peer sends this.
+    /// The scripted peer sends this packet.
     Inject(Notation),
-    /// The endpoint sends this.
+    /// The endpoint must send this packet.
     Expect(Notation),
-    /// A verb and its words.
+    /// A verb and its arguments.
     Verb(Vec<String>),
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Line {
     pub(super) action: Action,
 }
 
-/// Reads a line; `None` if it is empty.
+/// Parses a line. Returns `None` if it is blank or only a comment.
 pub(super) fn parse(text: &str) -> Result<Option<Line>, String> {
     let text = text.split('#').next().unwrap_or_default();
     let mut words = text.split_whitespace().peekable();
@@ -72,7 +72,7 @@ fn parse_when(word: &str) -> Result<When, String> {
     })
 }
 
-/// Seconds, as `0.25`.
+/// Parses a duration in seconds, such as `0.25`.
 pub(super) fn parse_seconds(word: &str) -> Result<Duration, String> {
     let seconds: f64 = word.parse().map_err(|_| format!("{word} is no time"))?;
     Duration::try_from_secs_f64(seconds).map_err(|_| format!("{word} is no time"))

@@ -1,32 +1,32 @@
-//! A packet as a script writes it, and whether a packet that was sent is like it.
+//! The script notation for packets, and matching of sent packets against expected ones.
 
 use std::fmt;
 
-/// Kinds of packet, and of other things that can be injected.
+/// The packet kinds, and the two forms that inject raw bytes.
 const KINDS: [&str; 14] = [
     "S", "SA", "D", "A", "G", "R", "P", "PM", "PC", "PR", "U", "V", "raw", "zeros",
 ];
-/// Words that a value follows.
+/// The keywords that take a value.
 const FIELDS: [&str; 22] = [
     "pn", "ack", "up", "cr", "unread", "delay", "num", "cookie", "win", "maxdg", "service",
     "clock", "code", "highest", "size", "tracked", "nonce", "from", "to", "conn", "cid", "content",
 ];
-/// More of them, that only injected packets know.
+/// Further keywords that take a value, and apply only to injected packets.
 const INJECTED: [&str; 2] = ["flip", "version"];
-/// Words that stand alone.
+/// The keywords that take no value.
 const FLAGS: [&str; 8] = [
     "F", "I", "H", "X", "dropped", "critical", "unknown", "reserved",
 ];
 
-/// A packet: its kind and its words.
+/// A packet in script notation: its kind, flags and fields.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Notation {
     pub(super) kind: String,
     pub(super) range: Option<(String, String)>,
-    /// Flags that are set, and flags that are said not to be.
+    /// The listed flags, each with whether it must be set or clear.
     pub(super) flags: Vec<(String, bool)>,
     fields: Vec<(String, String)>,
-    /// What follows `raw` and `zeros`.
+    /// The argument of `raw` or `zeros`.
     pub(super) argument: String,
 }
 
@@ -83,7 +83,7 @@ impl Notation {
         }
     }
 
-    /// The value of a word, if it is there.
+    /// Returns the value of a field, if present.
     pub(super) fn field(&self, name: &str) -> Option<&str> {
         self.fields
             .iter()
@@ -91,7 +91,7 @@ impl Notation {
             .map(|(_, value)| value.as_str())
     }
 
-    /// The value of a word as a number.
+    /// Parses the value of a field as a number, if present.
     pub(super) fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, String> {
         let parse = |value: &str| {
             value
@@ -107,7 +107,7 @@ impl Notation {
             .any(|(name, is_set)| name == flag && *is_set)
     }
 
-    /// Whether `sent` is the packet that is expected here; if not, in which word they differ.
+    /// Checks that `sent` matches this expected packet. The error names the first difference.
     pub(super) fn matches(&self, sent: &Notation) -> Result<(), String> {
         if sent.has("F") && !self.has("F") {
             return Err("an unexpected FIN".to_owned());
@@ -115,7 +115,8 @@ impl Notation {
         self.covers(sent)
     }
 
-    /// Whether `sent` has every word of this.
+    /// Checks that `sent` has the kind, range, flags and fields listed here. Unlike `matches`, it
+    /// allows an unlisted FIN.
     pub(super) fn covers(&self, sent: &Notation) -> Result<(), String> {
         if self.kind != sent.kind {
             return Err(format!("{}, not {}", sent.kind, self.kind));
@@ -164,7 +165,7 @@ impl fmt::Display for Notation {
     }
 }
 
-/// Whether a value is as a script wants it: equal, any, between two, at most, at least.
+/// Returns whether `value` matches the pattern `wanted`: a literal, `*`, `A..B`, `<=N` or `>=N`.
 pub(super) fn is_like(wanted: &str, value: &str) -> bool {
     if wanted == "*" || wanted == value {
         return true;

@@ -1,29 +1,29 @@
-//! The numbers of the endpoint's packets as a script counts them.
+//! Maps the endpoint's packet numbers to the consecutive indexes that scripts use.
 //!
-//! An endpoint leaves numbers out now and then (docs/WIRE.md section 2.5). A script counts the packets
-//! themselves, from 0: what was left out has no place in its counting, and no acknowledgement names it.
+//! An endpoint occasionally skips a packet number (docs/WIRE.md section 2.3). Scripts count only
+//! the packets actually sent, from 0, so a skipped number has no index and is not acknowledged.
 
-/// The packets that the endpoint has sent, by their distance from its first number, ascending.
+/// The sent packets in ascending order, each stored as its distance from the first packet number.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Numbers {
     sent: Vec<u64>,
 }
 
 impl Numbers {
-    /// The endpoint sent a packet so far above its first number.
+    /// Records a sent packet whose number is `distance` above the first.
     pub(super) fn note(&mut self, distance: u64) {
         if let Err(place) = self.sent.binary_search(&distance) {
             self.sent.insert(place, distance);
         }
     }
 
-    /// How many packets were sent.
+    /// Returns the number of packets sent.
     pub(super) fn count(&self) -> i64 {
         i64::try_from(self.sent.len()).unwrap_or(i64::MAX)
     }
 
-    /// Which packet it is whose number is so far above the first; what was not sent is counted on from the
-    /// newest.
+    /// Returns the script index of the packet whose number is `distance` above the first. Numbers
+    /// beyond the newest packet are assumed to have no gaps.
     pub(super) fn place(&self, distance: u64) -> u64 {
         let below = self.sent.partition_point(|&sent| sent < distance);
         let place = u64::try_from(below).unwrap_or(u64::MAX);
@@ -31,7 +31,7 @@ impl Numbers {
         place + distance.saturating_sub(newest)
     }
 
-    /// How far above the first number the packet at this place is.
+    /// Returns the distance from the first packet number of the packet with this script index.
     pub(super) fn distance(&self, place: i64) -> i64 {
         let known = usize::try_from(place)
             .ok()
@@ -45,7 +45,7 @@ impl Numbers {
         distance.unwrap_or(i64::MAX)
     }
 
-    /// The packets from one place to another, as ranges of neighbours.
+    /// Converts an inclusive range of script indexes to ranges of consecutive distances.
     pub(super) fn ranges(&self, low: i64, high: i64) -> Vec<(i64, i64)> {
         if high >= self.count() + 1_000 || low < 0 {
             return vec![(self.distance(low), self.distance(high))];

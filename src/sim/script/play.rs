@@ -1,4 +1,4 @@
-//! Plays the lines of a script against the device.
+//! Executes the lines of a script against the endpoint under test.
 
 use aqueduct_proto::time::Time;
 
@@ -8,16 +8,16 @@ use super::device::{Device, Sent};
 use super::line::{Action, Line, When};
 use super::notation::Notation;
 
-/// How early or late a packet may be.
+/// How early or late an expected packet may be sent.
 const TOLERANCE: std::time::Duration = std::time::Duration::from_micros(10);
 
-/// A script being played.
+/// The state of a running script.
 #[derive(Debug)]
 pub(super) struct Player {
     pub(super) device: Device,
     pub(super) peers: Vec<Peer>,
     ignored: Vec<Notation>,
-    /// The time of the line before.
+    /// The time of the previous line.
     last: Time,
     log: Vec<String>,
     report: Report,
@@ -36,7 +36,7 @@ impl Player {
         }
     }
 
-    /// The packets so far.
+    /// Returns the packets exchanged so far, in script notation.
     pub(super) fn log(&self) -> &[String] {
         &self.log
     }
@@ -67,7 +67,7 @@ impl Player {
         }
     }
 
-    /// Nothing may be left over.
+    /// Ends the script. Fails if the endpoint sent a packet that no line expected.
     pub(super) fn finish(&mut self) -> Result<Report, String> {
         self.nothing_waits()?;
         Ok(self.report)
@@ -87,7 +87,7 @@ impl Player {
         Ok(())
     }
 
-    /// The peer of a packet's connection; a new one if the script never spoke of it.
+    /// Returns the scripted peer for a packet's `conn` field, creating it on first use.
     fn peer(&mut self, packet: &Notation) -> Result<&mut Peer, String> {
         let number = packet.number::<usize>("conn")?.unwrap_or(1);
         if !(1..=99).contains(&number) {
@@ -100,7 +100,7 @@ impl Player {
         Ok(&mut self.peers[number - 1])
     }
 
-    /// Finds out which connection of the device belongs to which peer.
+    /// Associates each of the endpoint's connections with its scripted peer, by connection ID.
     fn match_lines(&mut self) {
         for (index, line) in self.device.lines.iter().enumerate() {
             let cid = line.core.peer_cid();
@@ -133,7 +133,7 @@ impl Player {
         }
     }
 
-    /// The next packet that the endpoint sent, as a notation.
+    /// Dequeues and decodes the next packet that the endpoint sent.
     fn next_sent(&mut self) -> Result<Option<(Sent, Notation)>, String> {
         let Some(sent) = self.device.sent.pop_front() else {
             return Ok(None);
@@ -149,7 +149,7 @@ impl Player {
         Ok(Some((sent, seen)))
     }
 
-    /// Whom a packet is for; one with an unknown id goes to the first.
+    /// Returns the index of the peer that a packet is addressed to, or 0 for an unknown ID.
     fn receiver(&self, sent: &Sent) -> usize {
         let dcid = aqueduct_proto::wire::glance(&sent.bytes)
             .ok()
@@ -173,7 +173,7 @@ impl Player {
         }
     }
 
-    /// Every packet so far must have been expected.
+    /// Fails if any sent packet was neither expected nor ignored.
     pub(super) fn nothing_waits(&mut self) -> Result<(), String> {
         while let Some((sent, seen)) = self.next_sent()? {
             if !self.is_ignored(&seen) {

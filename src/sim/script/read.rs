@@ -1,4 +1,4 @@
-//! From bytes to notation: the packets that the endpoint sent, as a script would write them.
+//! Decodes the packets that the endpoint sent into script notation.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -14,12 +14,12 @@ use super::build::{FIRST, OURS, Peer, address};
 use super::notation::Notation;
 
 impl Peer {
-    /// The notation of a packet that the endpoint sent; learns from it what a peer learns.
+    /// Decodes a packet from the endpoint, and updates the peer's state as a real peer would.
     pub(super) fn read(&mut self, to: SocketAddr, bytes: &[u8]) -> Result<Notation, String> {
         if !integrity::is_intact(bytes) {
             return Err("sent a wrong checksum".to_owned());
         }
-        // VERSIONS carries the version of the SYN that it answers, whatever that is.
+        // VERSIONS echoes the version of the SYN that caused it, so it may not be decodable.
         if bytes.first().is_some_and(|first| first & 15 == 15) {
             let mut sent = Notation::new("V");
             sent.set("size", bytes.len());
@@ -76,7 +76,7 @@ impl Peer {
         }
     }
 
-    /// How far the number of a packet of the endpoint is above its first.
+    /// Returns the distance of a packet's number from the endpoint's first packet number.
     fn distance(&self, packet: &Packet<'_>) -> Option<u64> {
         let first = self.their_first?;
         packet.pn.expand(first).get().checked_sub(first.get())
@@ -170,7 +170,7 @@ fn write_ranges(ranges: impl Iterator<Item = RangeInclusive<PacketNumber>>) -> S
     let mut parts: Vec<String> = ranges
         .filter_map(|range| {
             let high = range.end().get().checked_sub(FIRST)?;
-            // The number before the first counts as received, and says nothing.
+            // The number just before the first always counts as received, so omit it.
             let low = range.start().get().max(FIRST) - FIRST;
             Some(if low == high {
                 format!("{low}")

@@ -1,4 +1,4 @@
-//! The verbs of scripts: what the application does, and questions.
+//! The verbs of scripts: application calls and state checks.
 
 use std::time::Duration;
 
@@ -178,7 +178,7 @@ fn write(line: &mut Line, count: usize, wanted: &str) -> Done {
     same("write", wanted, &result)
 }
 
-/// Reads exactly so many bytes.
+/// Reads exactly `count` bytes and verifies their content.
 fn read(line: &mut Line, count: usize) -> Done {
     let mut buffer = vec![0; count];
     let mut done = 0;
@@ -199,7 +199,7 @@ fn read(line: &mut Line, count: usize) -> Done {
     Ok(())
 }
 
-/// One call, of at most 64 KiB.
+/// Reads once, up to 64 KiB, and returns the result in script notation.
 fn read_once(line: &mut Line) -> Result<String, String> {
     let mut buffer = vec![0; 65_536];
     Ok(match line.core.read(&mut buffer) {
@@ -217,7 +217,7 @@ fn read_once(line: &mut Line) -> Result<String, String> {
     })
 }
 
-/// The state as RFC 9293 writes it.
+/// Returns the RFC 9293 name of the connection's state.
 fn state_name(info: &Info) -> String {
     use aqueduct_proto::connection::TcpState::*;
     let name = match info.state {
