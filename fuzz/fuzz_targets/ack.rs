@@ -1,4 +1,4 @@
-//! The arithmetic of an ACK block against a twin whose numbers cannot overflow.
+//! Compares the decoding of ACK ranges with a reference model whose arithmetic cannot overflow.
 
 #![no_main]
 
@@ -16,7 +16,7 @@ struct Input {
     first: u64,
 }
 
-/// Numbers that matter come in all sizes.
+/// A `u32` that is biased toward both ends of its range, where overflows occur.
 #[derive(Arbitrary, Clone, Copy, Debug)]
 enum Number {
     Small(u8),
@@ -49,7 +49,7 @@ fuzz_target!(|input: Input| {
     assert_eq!(ranges, expected(&input));
 });
 
-/// An ACK with these numbers (docs/WIRE.md, "The ACK block").
+/// Encodes an ACK packet with the input's fields (docs/WIRE.md, "The ACK block").
 fn datagram(input: &Input) -> Vec<u8> {
     let count = u8::try_from(input.ranges.len()).expect("at most 64");
     let mut datagram = vec![0; 60];
@@ -84,7 +84,7 @@ fn expected(input: &Input) -> Option<Vec<(u64, u64)>> {
     pairs.collect()
 }
 
-/// Of all numbers with these low bits the nearest to `expected`; of two the higher.
+/// Returns the number with these low 32 bits that is nearest to `expected`, or the higher in a tie.
 fn nearest(bits: u32, expected: u64) -> i128 {
     let expected = i128::from(expected);
     let epoch = expected >> 32;

@@ -1,4 +1,5 @@
-//! Any segments, in any order, against a model that keeps the first copy of every byte.
+//! Inserts arbitrary segments into the reassembly buffer, and compares it with a model that keeps
+//! the first copy of every byte.
 
 #![no_main]
 
@@ -25,7 +26,7 @@ enum Op {
         len: u16,
         tag: u8,
     },
-    /// The next bytes in order.
+    /// A segment that starts at `rcv_nxt`.
     Next {
         len: u16,
         tag: u8,
@@ -42,7 +43,7 @@ enum Op {
     Shrink,
 }
 
-/// The first copy of every byte.
+/// A reference model that keeps the first copy of every byte.
 #[derive(Default)]
 struct Model {
     bytes: Vec<Option<u8>>,
@@ -126,7 +127,7 @@ impl Model {
         result
     }
 
-    /// The next bytes that can be read, at most `max`.
+    /// Returns up to `max` readable bytes without consuming them.
     fn next(&self, max: usize) -> Vec<u8> {
         let to = self.rcv_nxt.min(self.read + max);
         self.bytes[self.read..to]

@@ -1,4 +1,4 @@
-//! A backup file, and so the snapshot in it. What is accepted must survive a round trip.
+//! Parses a backup file and its snapshot. Any accepted state must survive a round trip.
 
 #![no_main]
 

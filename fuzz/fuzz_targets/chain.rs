@@ -1,4 +1,4 @@
-//! A chain's membership record, its snapshot, and the frames that a replica receives in each role.
+//! Parses a chain's membership record and snapshot, and feeds frames to a replica in each role.
 
 #![no_main]
 
@@ -32,7 +32,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     }
 });
 
-/// Feeds messages, each after one byte of length, to the replica that holds `lease`.
+/// Feeds messages, each with a one-byte length prefix, to the replica that holds `lease`.
 fn drive(state: State<Store>, lease: u64, mut bytes: &[u8]) {
     let member = |id| Member {
         id,

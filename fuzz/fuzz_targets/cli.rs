@@ -1,4 +1,4 @@
-//! The frames of `aqueduct send`, and the messages of `aqueduct perf`.
+//! Parses the frames of `aqueduct send` and the messages of `aqueduct perf`.
 
 #![no_main]
 #![allow(dead_code, reason = "only the parsers of these modules are used")]

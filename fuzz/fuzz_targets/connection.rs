@@ -1,5 +1,5 @@
-//! One connection, anything from its peer, its application and its clock: it never panics, its memory is bounded,
-//! what it sends is well-formed, and it comes to rest.
+//! Drives one connection with arbitrary packets, application calls and timeouts. It must not panic,
+//! its memory and output must be bounded, and every packet that it sends must be well-formed.
 
 #![no_main]
 
@@ -21,7 +21,7 @@ use libfuzzer_sys::fuzz_target;
 
 const LOCAL_FIRST: u64 = 1_000;
 const PEER_FIRST: u64 = 2_000;
-/// Outputs after one input that no connection needs.
+/// The limit on outputs after one input. A correct connection never reaches it.
 const ROUNDS_MAX: usize = 10_000;
 
 #[derive(Arbitrary, Debug)]
@@ -56,7 +56,7 @@ enum Op {
     UserTimeout(Option<u8>),
     SendDatagram(u16),
     RecvDatagram,
-    /// A packet, and so many that continue it.
+    /// A packet, followed by a run of consecutive packets that continue its data.
     Row(Packet, u8),
 }
 
@@ -84,7 +84,7 @@ struct Ack {
     delay: u16,
 }
 
-/// A byte that is changed before the checksum is put right again.
+/// A change to one byte of a packet. The checksum is recomputed afterwards.
 #[derive(Arbitrary, Debug)]
 struct Mutation {
     at: u16,
@@ -96,7 +96,8 @@ struct Driver {
     connection: Connection,
     batch: Batch,
     memory_max: usize,
-    /// Further memory, once the peer has asked this side to buffer a remainder.
+    /// Extra memory allowed once the peer has asked this side to buffer the remainder of the stream
+    /// beyond its window.
     remainder_max: usize,
 }
 
@@ -111,7 +112,7 @@ fuzz_target!(|input: Input| {
             "memory beyond the buffers"
         );
     }
-    // Left alone it comes to rest: nothing more to wait for, or its timers far apart.
+    // With no further input, the remaining timers must also fire without a panic or endless output.
     for _ in 0..200 {
         driver.apply(&Op::Fire);
         driver.drain();
@@ -141,12 +142,13 @@ impl Driver {
             Connection::accept(now, passive_open(window), config, input.seed)
         };
         let window = usize::try_from(window).expect("fits");
-        // A ring and its growth on the sending side; whole chunks on the receiving side.
+        // The send buffer is a ring that grows by doubling. Received data is stored in whole
+        // chunks.
         let memory_max = 4 * buffer.next_power_of_two()
             + 2 * window
             + 4 * CHUNK_BYTES
             + 2 * DATAGRAM_BYTES_QUEUED_MAX
-            // Data that was read, and the symbols of both directions.
+            // Forward error correction keeps data that was read, and symbols for both directions.
             + aqueduct::limits::REPAIR_BLOCK_BYTES_MAX + 2 * 65 * aqueduct::limits::REPAIR_SYMBOLS_MAX;
         Driver {
             now,
@@ -246,7 +248,7 @@ impl Driver {
         }
     }
 
-    /// The drain rule; every datagram must be a packet.
+    /// Polls the connection until it has no more output, and checks that every datagram is valid.
     fn drain(&mut self) {
         for round in 0.. {
             assert!(round < ROUNDS_MAX, "output without end");
@@ -265,7 +267,7 @@ impl Driver {
     }
 }
 
-/// What continues a packet of data, whatever else that says.
+/// Returns a copy of a DATA packet with the next packet number and stream offset.
 fn next(datagram: &[u8]) -> Vec<u8> {
     let mut next = datagram.to_vec();
     let len = u16::from_be_bytes([next[2], next[3]]);
@@ -329,7 +331,7 @@ impl Packet {
             });
         }
         if is_repair {
-            // The length of the block, its recovery symbols, and the first of them here.
+            // The repair header: block length, number of recovery symbols, first symbol's index.
             let fields = [self.aux, self.len % 600, self.len >> 10];
             packet.payload(&fields.map(u16::to_be_bytes).concat());
             packet.payload(&vec![7; 64 * usize::from(self.len % 23)]);
@@ -388,7 +390,7 @@ fn opening(packet: &Packet) -> Opening {
         cid: ConnectionId::new(u64::from(packet.offset) + 1).expect("not 0"),
         max_datagram: packet.len,
         window: Window::new(u32::from(packet.aux)),
-        // The clock of the first SYN, which left at one second.
+        // Echo the timestamp of the first SYN, which was sent at one second.
         clock: 1_000_000,
         service: 0,
     }

@@ -1,7 +1,8 @@
-//! Datagrams that try to open a connection without a good cookie, and to draw more than they cost.
+//! Tries to open a connection without a valid cookie, and to obtain a reply that is larger than the
+//! request.
 //!
-//! The one good cookie of the run is known to nobody but the target, so an arrival that does not carry it is a
-//! forgery that was believed.
+//! Each run has one valid cookie, which is not part of the fuzzer's input. An incoming connection
+//! that does not carry it means that the endpoint accepted a forgery.
 
 #![no_main]
 
@@ -26,7 +27,8 @@ struct Input {
 
 #[derive(Arbitrary, Debug)]
 enum Attempt {
-    /// The good cookie with these bytes changed, after so many milliseconds, from this port.
+    /// The valid cookie with one byte and the connection ID XORed, sent `later` ms after it was
+    /// issued, from `port`.
     Changed {
         at: u8,
         mask: u8,
@@ -34,9 +36,9 @@ enum Attempt {
         later: u32,
         port: u16,
     },
-    /// A cookie made up.
+    /// An arbitrary cookie.
     Invented(Vec<u8>),
-    /// Any datagram, its checksum put right.
+    /// An arbitrary datagram with a correct checksum.
     Datagram(Vec<u8>),
 }
 
@@ -63,7 +65,7 @@ fn third(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
     buffer
 }
 
-/// The server's id and cookie.
+/// Sends a SYN, and returns the connection ID and cookie from the server's SYNACK.
 fn good_cookie(endpoint: &mut Endpoint, reply: &mut Batch) -> (ConnectionId, Vec<u8>) {
     let mut buffer = [0; 256];
     let mut packet = PacketBuilder::new(&mut buffer, Kind::Syn, None, PacketNumber::new(1));

@@ -1,4 +1,5 @@
-//! Any datagram, as it came and as somebody would send it who wants to do harm: with a right checksum.
+//! Decodes an arbitrary datagram, both unchanged and with the correct checksum that an attacker
+//! would compute.
 
 #![no_main]
 
@@ -23,7 +24,7 @@ fn read(datagram: &[u8]) {
     let packet = match wire::decode(datagram) {
         Ok(packet) => packet,
         Err(error) => {
-            // The first look finds nothing that the full one does not.
+            // The header peek may fail only with the same error as the full decode.
             assert!(glance.is_ok() || glance == Err(error));
             return;
         }
@@ -39,7 +40,7 @@ fn read(datagram: &[u8]) {
     }
 }
 
-/// Ranges go down, none is empty, none touches the one before.
+/// Checks that the ACK ranges are descending, non-empty and separated by gaps.
 fn walk(ack: &AckBlock<'_>, largest_sent: PacketNumber) {
     let Ok(ranges) = ack.expand(largest_sent, PacketNumber::new(1)) else {
         return;

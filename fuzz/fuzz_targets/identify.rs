@@ -1,4 +1,4 @@
-//! The cards that Raft nodes exchange in IDENTIFY.
+//! Checks the identity records that Raft nodes exchange in IDENTIFY.
 
 #![no_main]
 

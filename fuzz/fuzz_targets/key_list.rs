@@ -1,4 +1,4 @@
-//! A file of public keys.
+//! Parses a file of public keys. Accepted keys must survive a round trip.
 
 #![no_main]
 
@@ -7,7 +7,7 @@ use aqueduct::secure::parse_public_keys;
 const KEY: &str = "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=";
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
-    // Random input would rarely contain these.
+    // Expand single characters to a key and PEM markers, which random input would rarely contain.
     let text = text
         .replace('K', KEY)
         .replace('<', "-----BEGIN PUBLIC KEY-----");

@@ -1,7 +1,8 @@
-//! Two real endpoints and a hostile middle: what is delivered is always a prefix of what was written.
+//! Runs two real endpoints over a hostile network. The data read must always be a prefix of the
+//! data written, which the simulator checks.
 //!
-//! The middle drops, copies, delays, damages and replays as the input says, but forges no checksum: against who can
-//! do that the plain protocol promises nothing. The simulator's own checks do the comparing.
+//! The input makes the network drop, duplicate, delay, corrupt and replay datagrams. It does not
+//! forge checksums, because the unencrypted protocol offers no protection against that.
 
 #![no_main]
 
@@ -17,7 +18,7 @@ use aqueduct::sim::{ConnectionKey, Fate, Io, Link, Sim};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 
-/// Datagrams of one input: enough for a whole life, few enough to be fast.
+/// The limit on simulator events per wait. It covers a connection's lifetime but keeps runs fast.
 const STEPS_MAX: u32 = 20_000;
 
 #[derive(Arbitrary, Debug)]
@@ -29,7 +30,7 @@ struct Input {
     acts: Vec<Act>,
 }
 
-/// What the middle does with the next datagram.
+/// The fault that the network applies to the next datagram.
 #[derive(Arbitrary, Debug, Clone)]
 enum Middle {
     Pass,
@@ -43,7 +44,7 @@ enum Middle {
     Garbage(Vec<u8>),
 }
 
-/// What an application does.
+/// An application call, a wait or a host failure.
 #[derive(Arbitrary, Debug)]
 enum Act {
     Write { client: bool, len: u16 },

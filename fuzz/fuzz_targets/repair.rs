@@ -1,4 +1,5 @@
-//! Repair packets: any bytes are safe to decode, and honest ones decode to the data that was sent.
+//! Checks that arbitrary repair packets are safe to decode, and that genuine ones recover the data
+//! that was sent.
 
 #![no_main]
 

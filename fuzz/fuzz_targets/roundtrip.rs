@@ -1,4 +1,4 @@
-//! What can be read can be written, and what is written says the same.
+//! Checks that every decodable packet can be encoded again without changing its meaning.
 
 #![no_main]
 
@@ -11,7 +11,7 @@ use aqueduct::wire::{
 };
 use libfuzzer_sys::fuzz_target;
 
-/// What a packet acknowledges.
+/// The fields and ranges of a packet's ACK block, if it has one.
 type Acknowledged = Option<(AckFields, Vec<RangeInclusive<PacketNumber>>)>;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -45,7 +45,7 @@ fuzz_target!(|bytes: &[u8]| {
     );
 });
 
-/// `None` if a packet names numbers that nobody can have sent.
+/// Expands a packet's ACK block. Returns `None` if it acknowledges impossible packet numbers.
 fn acknowledged(packet: &Packet<'_>) -> Option<Acknowledged> {
     let Some(ack) = packet.ack else {
         return Some(None);

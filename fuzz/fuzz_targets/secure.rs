@@ -1,5 +1,5 @@
-//! A secure connection whose every packet an attacker on the path may rewrite, with a correct
-//! checksum. The simulator checks that what is read is a prefix of what was written.
+//! Runs a secure connection past an on-path attacker who can rewrite any packet and correct its
+//! checksum. The simulator checks that the data read is a prefix of the data written.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! One side of calls (`aqueduct::msg::Session`): frames that are right and frames that are not, in any order with what a program does.
+//! Drives one side of an RPC session (`aqueduct::msg::Session`) with valid and invalid frames,
+//! interleaved with application calls.
 
 #![no_main]
 
@@ -15,9 +16,9 @@ use libfuzzer_sys::fuzz_target;
 
 #[derive(Arbitrary, Debug)]
 enum Op {
-    /// Whatever comes.
+    /// Arbitrary bytes from the peer.
     Bytes(Vec<u8>),
-    /// A frame whose form is right.
+    /// A well-formed frame from the peer, with arbitrary fields.
     Frame(Form),
     Call {
         len: u32,
@@ -56,7 +57,7 @@ struct Form {
     number: u64,
 }
 
-/// What follows the names in HELLO.
+/// The optional bytes that follow the names in a HELLO frame.
 #[derive(Arbitrary, Debug)]
 struct Greeting {
     /// The version of an at-most-once offer.
@@ -92,13 +93,13 @@ fuzz_target!(|input: Input| {
     assert!(side.session.is_closed() && side.session.calls() == 0);
 });
 
-/// The session, and what a program knows of it.
+/// The session under test, and the state that an application would track for it.
 struct Side {
     session: Session,
     now: Time,
-    /// Calls of this side that have no end yet.
+    /// The IDs of this side's outstanding calls.
     running: BTreeSet<u64>,
-    /// What it says must be frames.
+    /// Parses the session's output, which must consist of valid frames.
     said: Parser,
     pushed: usize,
     is_over: bool,
@@ -124,7 +125,7 @@ impl Side {
         }
     }
 
-    /// The other side says who it is, as another session would.
+    /// Delivers a valid HELLO from the peer, with the given trailing bytes.
     fn greet(&mut self, greeting: &Greeting) {
         let mut peer = Session::new(Role::Connector, Hello::default());
         let hello = peer.poll_output().expect("HELLO is first");
