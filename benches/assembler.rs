@@ -1,4 +1,4 @@
-//! What a received segment of 1,452 bytes costs, from the packet to the application's buffer.
+//! Measures the cost of a received 1,452-byte segment, from the packet to the application's buffer.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use aqueduct::wire::Offset;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
 const SEGMENT: usize = 1_452;
-/// Segments in one offloaded receive call.
+/// The number of segments in one GRO batch.
 const BATCH: usize = 45;
 const WINDOW: usize = 256 << 10;
 
@@ -69,7 +69,8 @@ fn batches(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A hostile peer: single bytes, each behind a gap, in the order that moves the most ranges.
+/// Measures the worst case from a hostile peer: single bytes separated by gaps, in an order that
+/// moves many ranges.
 fn scattered_bytes(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("assembler");
     group.throughput(Throughput::Elements(1_000));
@@ -92,7 +93,7 @@ fn scattered_bytes(criterion: &mut Criterion) {
             Assembler::new,
             |assembler| {
                 for index in 0..1_000 {
-                    // 617 has no factor in common with 1,000: every place once, in scattered order.
+                    // 617 and 1,000 are coprime, so this visits each offset once, out of order.
                     let at = 1 + 2 * (index * 617 % 1_000);
                     assembler
                         .insert(Offset::new(at), b"x", limit)

@@ -1,6 +1,7 @@
-//! What the layer of calls costs above the stream that carries it: a long body beside the bare stream, and small calls.
+//! Measures the overhead of RPC: a large request body compared with a plain stream, and the rate of
+//! small calls.
 //!
-//! `cargo bench --bench calls` has both ends in one runtime of two threads; rounds are interleaved.
+//! `cargo bench --bench calls` runs both ends in one two-thread runtime, with interleaved rounds.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -15,28 +16,28 @@ use tokio::task::JoinSet;
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Bytes of one write, and of one piece of a body.
+/// The size in bytes of one stream write, and of one chunk of a body.
 const PIECE: usize = 128 << 10;
-/// Bytes of a small request; the answer is as long.
+/// The size in bytes of a small request and of its response.
 const SMALL: usize = 64;
 const COUNT: u16 = 1;
 const ECHO: u16 = 2;
 
 #[derive(Parser)]
 struct Arguments {
-    /// Runs of each kind
+    /// Number of runs of each workload
     #[arg(long, default_value_t = 9)]
     rounds: usize,
-    /// MiB of a body
+    /// Size of the large body in MiB
     #[arg(long, default_value_t = 256)]
     mib: usize,
-    /// Small calls of a run
+    /// Number of small calls per run
     #[arg(long, default_value_t = 20_000)]
     calls: usize,
-    /// A short run, for `cargo test --benches`
+    /// Run briefly, for `cargo test --benches`
     #[arg(long)]
     test: bool,
-    /// Given by `cargo bench`
+    /// Passed by `cargo bench`
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -46,7 +47,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Counts what is long, gives back what is short.
+/// Echoes `ECHO` requests, and responds to all others with the length of their body.
 struct Server;
 
 impl Service for Server {
@@ -65,7 +66,7 @@ impl Service for Server {
     }
 }
 
-/// A bare stream, whose end is answered by one byte.
+/// Times a transfer over a plain stream, until the receiver confirms its end with one byte.
 async fn stream(bytes: usize) -> Outcome<Duration> {
     let listener = Listener::bind("127.0.0.1:0").await?;
     let to = listener.local_addr()?;
@@ -89,7 +90,7 @@ async fn stream(bytes: usize) -> Outcome<Duration> {
     Ok(took)
 }
 
-/// The same bytes as the body of one call.
+/// Times a transfer of `bytes` bytes as the body of one call.
 async fn body(client: &RpcClient, bytes: usize) -> Outcome<Duration> {
     let piece = Bytes::from(vec![7; PIECE]);
     let begin = now();
@@ -107,7 +108,7 @@ async fn body(client: &RpcClient, bytes: usize) -> Outcome<Duration> {
     }
 }
 
-/// So many small calls, from so many tasks.
+/// Times `calls` small calls, divided among `tasks` concurrent tasks.
 async fn small(client: &RpcClient, calls: usize, tasks: usize) -> Outcome<Duration> {
     let begin = now();
     let mut callers = JoinSet::new();
@@ -126,7 +127,7 @@ async fn small(client: &RpcClient, calls: usize, tasks: usize) -> Outcome<Durati
     Ok(begin.elapsed())
 }
 
-/// The median and the best.
+/// Prints the median and the best rate.
 fn show(name: &str, amount: f64, unit: &str, mut times: Vec<Duration>) {
     times.sort_unstable();
     let rate = |took: Duration| amount / took.as_secs_f64();

@@ -1,11 +1,12 @@
-//! What the checksum costs for datagrams of the sizes that occur.
+//! Measures the checksum for typical datagram sizes.
 
 use std::hint::black_box;
 
 use aqueduct::wire::integrity;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
-/// An ACK, the base size, Ethernet over IPv4, a jumbo frame, the ceiling.
+/// The sizes of an ACK, the base MTU, Ethernet over IPv4, a jumbo frame and the largest UDP
+/// payload.
 const SIZES: [usize; 5] = [60, 1_200, 1_472, 8_972, 65_507];
 
 fn checksum(c: &mut Criterion) {

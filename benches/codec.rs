@@ -1,4 +1,4 @@
-//! What it costs to read and to write a packet, the checksum aside where that can be done.
+//! Measures packet decoding and encoding, excluding the checksum where possible.
 
 use std::hint::black_box;
 use std::ops::RangeInclusive;
@@ -10,10 +10,10 @@ use aqueduct::wire::{
 };
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
-/// The largest datagram of an Ethernet path over IPv4.
+/// The largest UDP payload over IPv4 on Ethernet.
 const DATAGRAM: usize = 1_472;
 
-/// An ACK block that says much: counters, and as many further ranges as wanted.
+/// An ACK block. If it has additional ranges, it also has ECN counts.
 struct Ack {
     fields: AckFields,
     ranges: Vec<RangeInclusive<PacketNumber>>,
@@ -42,7 +42,7 @@ impl Ack {
     }
 }
 
-/// Writes DATA; with `payload` as large as the buffer allows, all of it is used.
+/// Encodes a DATA packet with as much of `payload` as fits, and returns its length.
 fn write_data(buffer: &mut [u8], ack: Option<&Ack>, payload: &[u8]) -> usize {
     let dcid = ConnectionId::new(0x0123_4567_89ab_cdef);
     let mut packet = PacketBuilder::new(buffer, Kind::Data, dcid, PacketNumber::new(1_234));
@@ -100,7 +100,7 @@ fn write(c: &mut Criterion) {
     let payload = [0xa5; DATAGRAM];
     let mut buffer = [0; DATAGRAM];
     let mut group = c.benchmark_group("write");
-    // With an empty payload the checksum runs over little more than the header.
+    // With an empty payload, the checksum covers little more than the header.
     for (size, payload) in [("header", &payload[..0]), ("full", &payload[..])] {
         for (name, ack) in [("data", None), ("data+ack", Some(Ack::new(0)))] {
             let len = write_data(&mut buffer, ack.as_ref(), payload);

@@ -1,8 +1,9 @@
-//! What a packet of a bulk transfer costs in the core alone: two endpoints, no socket, no clock, 1,472 bytes each.
+//! Measures the cost per 1,472-byte packet of a bulk transfer between two protocol state machines,
+//! without sockets and in virtual time.
 //!
-//! `cargo bench --bench core_transfer` measures time; `-- --mib 64` moves so much. Instructions tell more where others
-//! use the machine, too: the program that `cargo bench --bench core_transfer --no-run` names, under
-//! `valgrind --tool=callgrind`.
+//! Run `cargo bench --bench core_transfer`, and add `-- --mib 64` to set the transfer size. On a
+//! busy machine, instruction counts are more reliable than times. To obtain them, build with
+//! `--no-run` and run the resulting binary under `valgrind --tool=callgrind`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,11 +15,11 @@ use aqueduct::endpoint::{Endpoint, Handle, Listening, Route};
 use aqueduct::time::Time;
 use aqueduct::wire::{Batch, Meta, Slab, Succession};
 
-/// A full datagram of an Ethernet path.
+/// The largest UDP payload over IPv4 on Ethernet.
 const DATAGRAM: u16 = 1_472;
-/// What is moved before the measurement begins: the windows have grown by then.
+/// The bytes transferred before the measurement starts, so that the windows have grown.
 const WARM_UP: u64 = 8 << 20;
-/// Between two batches: below 250 µs of round trip nothing is paced.
+/// The virtual time between batches. It keeps the RTT below 250 µs, where pacing is off.
 const STEP: Duration = Duration::from_micros(30);
 
 struct Host {
@@ -40,12 +41,12 @@ impl Host {
         }
     }
 
-    /// Receives a batch as the runtime does; the answer to a stranger, if there is one, is in `reply`.
+    /// Receives a batch as the runtime does. A stateless reply, such as a SYNACK, goes to `reply`.
     fn receive(&mut self, now: Time, from: SocketAddr, batch: &Batch, reply: &mut Batch) {
         let slab = match Arc::get_mut(&mut self.slab) {
             Some(slab) => slab,
             None => {
-                // The stream keeps the last one.
+                // The stream still references the previous slab.
                 self.slab = Arc::new(Slab::new());
                 Arc::get_mut(&mut self.slab).expect("it is new")
             }
@@ -87,7 +88,7 @@ impl Host {
         }
     }
 
-    /// Does what time asks for, and fills the batch.
+    /// Handles timeouts and events, fills `batch`, and returns the number of datagrams in it.
     fn transmit(&mut self, now: Time, batch: &mut Batch) -> usize {
         batch.clear();
         let Some((handle, connection)) = &mut self.connection else {
@@ -107,7 +108,7 @@ impl Host {
             .map_or(0, |_| batch.len())
     }
 
-    /// Reads all that there is; how many bytes.
+    /// Reads all available data, and returns the number of bytes read.
     fn read(&mut self, buf: &mut [u8]) -> u64 {
         let Some((_, connection)) = &mut self.connection else {
             return 0;
@@ -144,7 +145,7 @@ fn main() {
         }
         now += STEP;
         if let Some((_, connection)) = &mut client.connection {
-            // Full, or not open yet.
+            // The write fails if the send buffer is full or the connection is not open yet.
             _ = connection.write(&data);
         }
         packets += client.transmit(now, &mut batch);

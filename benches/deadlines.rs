@@ -1,4 +1,4 @@
-//! What timers cost a packet, and a timeout, beside 100 and beside 100,000 other connections.
+//! Measures the timer queue's cost per packet and per timeout, with 100 and 100,000 connections.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -16,7 +16,7 @@ mod deadlines;
 
 const STEP: Duration = Duration::from_micros(1);
 
-/// So many connections whose deadlines follow each other, and the last of those.
+/// Returns a queue of `count` connections with consecutive deadlines, and the last deadline.
 fn queue(count: u32) -> (Deadlines, Time) {
     let (mut deadlines, mut at) = (Deadlines::default(), Time::ZERO);
     for index in 0..count {
@@ -41,7 +41,7 @@ fn main() {
             |bench| {
                 let ((mut deadlines, mut at), mut index) = (queue(count), 0);
                 bench.iter(|| {
-                    // A prime: all have their turn, in no order that a cache likes.
+                    // A prime stride visits every connection, in an order that defeats the cache.
                     (at, index) = (at + STEP, (index + 7_919) % count);
                     deadlines.set(black_box(handle(index)), Some(at));
                 });

@@ -1,4 +1,5 @@
-//! What a datagram costs before its connection sees it: garbage, strangers, and 10,000 live connections.
+//! Measures how an endpoint with 10,000 connections routes garbage, handshakes from unknown peers
+//! and packets of established connections.
 
 use std::hint::black_box;
 use std::net::SocketAddr;
@@ -14,7 +15,7 @@ use aqueduct::wire::{
 use criterion::{Criterion, criterion_group, criterion_main};
 
 const CONNECTIONS: u64 = 10_000;
-/// A full datagram of an Ethernet path.
+/// The largest UDP payload over IPv4 on Ethernet.
 const FULL: usize = 1_472;
 const NOW: Time = Time::from_millis(1_000);
 
@@ -91,7 +92,7 @@ impl Host {
             .handle_datagram(NOW, &client(), datagram, &mut self.reply)
     }
 
-    /// Our id and the cookie that a SYN draws.
+    /// Sends a SYN, and returns the connection ID and cookie from the SYNACK.
     fn cookie(&mut self, cid: u64) -> (ConnectionId, Vec<u8>) {
         assert!(matches!(self.receive(&syn(cid)), Route::Reply(_)));
         let packet = wire::decode(self.reply.bytes()).expect("a packet");
@@ -102,7 +103,7 @@ impl Host {
         (opening.cid, cookie.to_vec())
     }
 
-    /// A connection that a whole handshake opened; its id here.
+    /// Completes a handshake, and returns the connection's ID at this endpoint.
     fn open(&mut self, cid: u64, config: &Arc<Config>) -> ConnectionId {
         let (dcid, cookie) = self.cookie(cid);
         let Route::Arrival(arrival, _) = self.receive(&third(dcid, &cookie)) else {

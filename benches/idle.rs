@@ -1,4 +1,4 @@
-//! CPU time and memory of 10,000 idle connections, with and without the idle probe.
+//! Measures the CPU time and memory of 10,000 idle connections, with and without the idle probe.
 //!
 //! `cargo bench --bench idle` takes about two minutes and needs Linux. The server is this process
 //! and the client is a child process. Each reports its own cost.
@@ -12,9 +12,10 @@ use aqueduct::{Config, Endpoint, Stream};
 use aqueduct_benchkit::cpu;
 
 const CONNECTIONS: u32 = 10_000;
-/// Three times the mean interval between probes, including jitter.
+/// The measurement period: three times the mean interval between probes, including jitter.
 const WINDOW: Duration = Duration::from_millis(46_500);
-/// Lets the connections compact, and puts three whole rounds of probes inside the window.
+/// The delay before measuring. It lets the connections compact, and aligns `WINDOW` with three
+/// whole rounds of probes.
 const SETTLE: Duration = Duration::from_secs(6);
 
 fn main() -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! What the pacer adds to each packet.
+//! Measures the pacer's cost per packet.
 
 use std::hint::black_box;
 
@@ -8,7 +8,7 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
 const MTU: u16 = 1_472;
 
-/// Sends everything that may leave at `now`; how many packets, and when the next may.
+/// Sends all packets that the pacer allows at `now`. Returns their count and the next send time.
 fn burst(pacer: &mut Pacer, now: Time) -> (u64, Time) {
     let mut packets = 0;
     loop {

@@ -1,4 +1,4 @@
-//! What a change of a set of ranges costs: at its end, and in the middle of the most it may hold.
+//! Measures updates to a range set, both at its end and in the middle of a large set.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use aqueduct::range_set::RangeSet;
 use criterion::{Criterion, criterion_group, criterion_main};
 
-/// A set of `count` single numbers, every other one.
+/// Returns a set of the first `count` even numbers, each in its own range.
 fn scattered(count: u64) -> RangeSet {
     let mut set = RangeSet::new();
     for number in 0..count {

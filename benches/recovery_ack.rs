@@ -1,5 +1,5 @@
-//! One ACK block through all of recovery, with up to 200,000 packets in flight: its cost must follow
-//! what it newly settles, never the flight.
+//! Measures loss recovery's cost per ACK block, with up to 200,000 packets in flight. The cost must
+//! depend on the packets newly acknowledged or lost, not on the number in flight.
 
 use std::hint::black_box;
 use std::ops::RangeInclusive;
@@ -18,9 +18,9 @@ struct Flow {
     recovery: Recovery,
     outcome: Outcome,
     now: Time,
-    /// The oldest number that the receiver has not acknowledged.
+    /// The oldest packet number that the receiver has not acknowledged.
     oldest: PacketNumber,
-    /// What it has acknowledged: a hole after every so many numbers, newest range first.
+    /// The acknowledged ranges, newest first.
     ranges: Vec<RangeInclusive<PacketNumber>>,
 }
 
@@ -58,7 +58,8 @@ impl Flow {
         }
     }
 
-    /// Acknowledges the next `count` packets, with everything before; how many it settled.
+    /// Acknowledges the next `count` packets along with the earlier ranges. Returns how many
+    /// packets were newly acknowledged or declared lost.
     fn acknowledge(&mut self, count: u64) -> u64 {
         self.now += Duration::from_micros(1);
         let newest = self.oldest.plus(count - 1);
@@ -74,7 +75,7 @@ impl Flow {
         u64::try_from(settled).unwrap_or(u64::MAX)
     }
 
-    /// The next packet is missing from now on: a new range begins behind it.
+    /// Treats the next packet as lost, and starts a new ACK range after it.
     fn skip(&mut self) {
         let start = self.oldest.next();
         self.oldest = start;
@@ -102,7 +103,8 @@ fn in_order(c: &mut Criterion) {
     group.finish();
 }
 
-/// One packet in 64 is lost: 32 ranges in every block, and lost packets remembered in between.
+/// Loses one packet in 64, so that every block has 32 ranges with tracked lost packets between
+/// them.
 fn with_losses(c: &mut Criterion) {
     let mut group = c.benchmark_group("recovery_ack/one_in_64_lost");
     group.throughput(Throughput::Elements(64));
@@ -120,7 +122,7 @@ fn with_losses(c: &mut Criterion) {
     group.finish();
 }
 
-/// A block that says nothing new.
+/// Measures an ACK block that acknowledges nothing new.
 fn duplicate(c: &mut Criterion) {
     c.bench_function("recovery_ack/nothing_new", |b| {
         let mut flow = Flow::new(200_000);
@@ -134,7 +136,7 @@ fn duplicate(c: &mut Criterion) {
     });
 }
 
-/// Nanoseconds for one packet sent and one acknowledgement of one packet, with so many in flight.
+/// Returns the mean nanoseconds needed to send one packet and acknowledge one packet.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 fn nanos_each(flow: &mut Flow) -> f64 {
     const EACH: u32 = 20_000;
@@ -146,10 +148,11 @@ fn nanos_each(flow: &mut Flow) -> f64 {
     begin.elapsed().as_secs_f64() * 1e9 / f64::from(EACH)
 }
 
-/// The cost with 200,000 packets in flight beside that with 100: the median of pairs that are measured one after the
-/// other, so that what else the machine does strikes both. The ring of 4.8 MB lies outside the nearer caches; more than
-/// that must not show. (How many slots are looked at is the same to a tenth:
-/// `recovery::tests::large::work_follows_what_is_settled_and_not_what_is_in_flight`.)
+/// Checks the cost with 200,000 packets in flight against the cost with 100.
+///
+/// It uses the median of back-to-back pairs, so that other load on the machine affects both
+/// equally. The limit allows only for cache misses, since the 4.8 MB ring exceeds the inner caches.
+/// A unit test of loss recovery checks that the number of slots visited differs by at most 10%.
 fn ratio(_: &mut Criterion) {
     const RATIO_MAX: f64 = 2.0;
     let (mut small, mut large) = (Flow::new(100), Flow::new(200_000));

@@ -1,4 +1,4 @@
-//! Round-trip time between two processes over loopback, for aqueduct and kernel TCP.
+//! Measures the round-trip time of aqueduct and kernel TCP between two processes over loopback.
 //!
 //! `cargo bench --bench rtt` runs a criterion group. `-- --compare` instead prints p50, p99 and the
 //! connection rate, with bare UDP as a baseline. Results depend heavily on whether the processes
@@ -18,13 +18,13 @@ const MESSAGES: [(&str, usize); 2] = [("64 B", 64), ("1 KiB", 1 << 10)];
 
 #[derive(clap::Args)]
 struct Sizes {
-    /// Runs of each kind
+    /// Number of runs of each workload
     #[arg(long, default_value_t = 7)]
     rounds: u64,
-    /// Round trips in a run
+    /// Number of round trips per run
     #[arg(long, default_value_t = 10_000)]
     messages: u64,
-    /// Connections in a run
+    /// Number of connections per run
     #[arg(long, default_value_t = 2_000)]
     connections: u64,
 }
@@ -69,7 +69,7 @@ impl Benchmark for Sizes {
     }
 }
 
-/// The figures of one carrier.
+/// The results of one transport.
 #[derive(Default)]
 struct Figures {
     round_trips: [RoundTrips; MESSAGES.len()],

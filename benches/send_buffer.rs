@@ -1,4 +1,4 @@
-//! What a sent segment of 1,452 bytes costs, from the application's write to its acknowledgement.
+//! Measures the cost of a sent 1,452-byte segment, from the application's write to its ACK.
 
 use std::hint::black_box;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 const SEGMENT: usize = 1_452;
 const WRITE: usize = 64 << 10;
 
-/// Sends and copies out one segment, as the packet builder does.
+/// Takes the next unsent segment and copies it into `packet`, as the packet builder does.
 fn send(buffer: &mut SendBuffer, packet: &mut [u8; SEGMENT]) -> Option<(Offset, Offset)> {
     let range = buffer.take_new(SEGMENT, Offset::MAX)?;
     let sent = (range.start, range.end);
@@ -93,7 +93,8 @@ fn transfer(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A long fat path: the cost of a segment must not depend on how many are in flight.
+/// Models a path with a large bandwidth-delay product. The cost of a segment must not depend on how
+/// many are in flight.
 fn many_in_flight(criterion: &mut Criterion) {
     const SEGMENTS: usize = 200_000;
     const SMALL: usize = 64;

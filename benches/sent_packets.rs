@@ -1,4 +1,4 @@
-//! The ring of sent packets alone: what one packet costs from sending to acknowledgement.
+//! Measures the ring of sent packets in isolation, from sending a packet to its acknowledgement.
 
 use std::hint::black_box;
 
@@ -7,7 +7,7 @@ use aqueduct::time::Time;
 use aqueduct::wire::{Offset, PacketNumber};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 
-/// Packets that one acknowledgement settles.
+/// The number of packets that each ACK newly acknowledges.
 const BATCH: u64 = 64;
 
 fn packet(number: PacketNumber) -> SentPacket {
@@ -34,7 +34,7 @@ fn send(sent: &mut SentPackets, now: &mut u64, count: u64) {
     }
 }
 
-/// Sends a batch and acknowledges the oldest, with a fixed number in flight.
+/// Sends one batch and acknowledges the oldest batch, so that the number in flight is constant.
 fn push_and_acknowledge(c: &mut Criterion) {
     let mut group = c.benchmark_group("sent_packets/push_and_acknowledge");
     group.throughput(Throughput::Elements(BATCH));
@@ -45,7 +45,7 @@ fn push_and_acknowledge(c: &mut Criterion) {
             send(&mut sent, &mut now, flight);
             b.iter(|| {
                 send(&mut sent, &mut now, BATCH);
-                // Everything so far, as a receiver that lost nothing says it.
+                // Acknowledge one range from the first packet, as a receiver without losses does.
                 let newest = sent.oldest_tracked().plus(BATCH - 1);
                 let mut bytes = 0;
                 sent.acknowledge(first..=newest, |_, packet| bytes += u64::from(packet.size));
@@ -57,7 +57,7 @@ fn push_and_acknowledge(c: &mut Criterion) {
     group.finish();
 }
 
-/// A range that was settled before, repeated while an old packet is still missing.
+/// Repeats an already acknowledged range while an older packet is still outstanding.
 fn repeat(c: &mut Criterion) {
     let mut group = c.benchmark_group("sent_packets/repeated_range");
     for span in [2_000, 200_000] {

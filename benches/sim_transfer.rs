@@ -1,17 +1,17 @@
-//! Simulated transfers: how many datagrams a second the simulator and the core handle, and, in virtual time, how
-//! much of a link the core uses. The latter is asserted.
+//! Measures how many events per second the simulator handles during a transfer. It also asserts
+//! that the transfer reaches a minimum link utilization in virtual time.
 
 use std::time::{Duration, Instant};
 
 use aqueduct::config::Config;
 use aqueduct::sim::{Link, Loss, Sim, apps};
 
-/// One cell of the table.
+/// One transfer to simulate.
 struct Cell {
     name: &'static str,
     link: Link,
     bytes: u64,
-    /// The least share of the link's rate, in virtual time.
+    /// The minimum fraction of the link's rate that the transfer must reach.
     utilisation: f64,
 }
 
@@ -84,7 +84,7 @@ fn run(cell: &Cell) {
         .link
         .serialization(usize::try_from(cell.bytes).expect("fits"));
     let utilisation = ideal.as_secs_f64() / (sim.now() - begin).as_secs_f64();
-    // Sent and delivered are one datagram here.
+    // The trace counts each datagram twice: when it is sent and when it is delivered.
     let rate = sim.events() as f64 / took.as_secs_f64();
     let datagrams = sim.trace().count() / 2;
     println!(

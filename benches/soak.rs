@@ -1,8 +1,8 @@
 //! Runs a server under connection churn, packet loss and killed clients, and fails on a wrong byte
 //! or on growth of its memory, descriptors or threads.
 //!
-//! `cargo bench --bench soak -- [MINUTES]` takes 20 minutes by default and needs Linux. This process
-//! serves with a thread per connection on one port and with tokio on another.
+//! `cargo bench --bench soak -- [MINUTES]` takes 20 minutes by default and needs Linux. This
+//! process serves with a thread per connection on one port and with tokio on another.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
@@ -22,13 +22,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const CLIENT_PROCESSES: usize = 4;
 const THREADS_PER_CLIENT: u64 = 4;
-/// A client process is killed this often, so each lives for four of these.
+/// The interval at which the oldest client process is killed. Each lives for four intervals.
 const KILL_INTERVAL: Duration = Duration::from_millis(500);
-/// Bounds the sockets of a client's relay.
+/// Limits the number of sockets that a client's relay opens.
 const CONNECTIONS_PER_THREAD: usize = 100;
 /// The default `net.core.rmem_max`, which the uploads overflow.
 const STOCK_BUFFER: usize = 212_992;
-/// Longer than it takes to notice a killed client and to finish closing.
+/// A timeout longer than the server needs to detect a killed client and finish closing.
 const DRAIN: Duration = Duration::from_secs(120);
 
 static PATTERN: LazyLock<Pattern> = LazyLock::new(Pattern::new);
@@ -50,7 +50,7 @@ fn parse<T: std::str::FromStr>(text: &str) -> io::Result<T> {
     text.parse().map_err(invalid)
 }
 
-/// Ends the process unless `data` is the pattern of this message.
+/// Exits the process unless `data` is the expected content of this message.
 fn verify(message: u64, data: &[u8]) {
     if data.len() > SLICE_MAX || !PATTERN.matches(message, 0, data) {
         eprintln!("error: message {message} of {} bytes is wrong", data.len());
@@ -59,7 +59,7 @@ fn verify(message: u64, data: &[u8]) {
     BYTES.fetch_add(data.len() as u64, Relaxed);
 }
 
-/// A message is this number, followed by as many bytes as it says.
+/// Returns the payload length that a message's 8-byte header implies.
 fn length_of(message: u64) -> usize {
     let bits = message % 21;
     usize::try_from((message >> 8) % (1 << bits)).unwrap_or(0)
@@ -87,7 +87,7 @@ async fn serve_task(mut stream: aqueduct::tokio::Stream) -> io::Result<()> {
     }
 }
 
-/// Starts both servers. Their connections end with an error when the client goes.
+/// Starts the blocking and the tokio server. A connection ends with an error when its client exits.
 fn listen(runtime: &tokio::runtime::Runtime) -> io::Result<[SocketAddr; 2]> {
     let stock = EndpointConfig::new().with_socket_buffer(STOCK_BUFFER);
     let builder = Endpoint::builder().endpoint_config(stock.clone());
@@ -151,7 +151,7 @@ fn server(minutes: u32) -> io::Result<()> {
     drop(clients);
     let (connections, mib) = (CONNECTIONS.load(Relaxed), BYTES.load(Relaxed) >> 20);
     println!("{seed} clients killed, {connections} connections, {mib} MiB verified each way");
-    // The first quarter fills the tables of closed connections.
+    // Compare with the second quarter, because the first fills the tables of closed connections.
     if (0..3).any(|index| peaks[3][index] > peaks[1][index] * 5 / 4) {
         return Err(io::Error::other("the server grew by more than a quarter"));
     }
@@ -202,7 +202,8 @@ fn converse(server: SocketAddr, random: &mut Random) -> io::Result<()> {
         let message = random.next();
         let data = PATTERN.slice(message, 0, length_of(message));
         stream.write_all(&message.to_be_bytes())?;
-        // Small pieces are coalesced, and large ones copied in steps.
+        // Vary the write size, to cover both coalescing of small writes and splitting of large
+        // ones.
         let piece = [100, SLICE_MAX][random.below(2)];
         data.chunks(piece).try_for_each(|it| stream.write_all(it))?;
         let mut response = vec![0; data.len()];

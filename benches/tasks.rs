@@ -1,9 +1,12 @@
-//! The face for tasks beside the blocking one and beside kernel TCP through tokio, in one run.
+//! Compares aqueduct's tokio API with its blocking API and with kernel TCP on tokio.
 //!
-//! `cargo bench --bench tasks` prints, for each carrier, the best and the median rate of a bulk transfer in pieces of
-//! 64 KiB, and the median of a ping-pong of 64 B. All carriers have the same layout: one process, two threads, for
-//! tasks a runtime of one thread on each, or of `--workers` threads. Rounds are interleaved, so that what else the machine does hits all alike.
-//! `-- --check` fails unless bulk is at least 0.8 of the blocking face, and the round trip at most kernel TCP's.
+//! `cargo bench --bench tasks` prints each transport's best and median throughput with 64 KiB
+//! writes, and its median round-trip time for 64 bytes. Both ends run in one process, each on its
+//! own thread. An async end has its own runtime, which is single-threaded unless `--workers` is
+//! set. Rounds are interleaved, so that other load on the machine affects all transports equally.
+//!
+//! `-- --check` fails unless the tokio API reaches 80% of the blocking API's throughput, and its
+//! round-trip time is at most kernel TCP's.
 
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
@@ -16,50 +19,50 @@ use tokio::runtime::{Builder, Runtime};
 
 use aqueduct_benchkit::placement::Placement;
 
-/// Bytes of one write or read of a bulk transfer.
+/// The size in bytes of each read and write in a bulk transfer.
 const PIECE: usize = 64 << 10;
-/// Bytes of a message.
+/// The size in bytes of a ping-pong message.
 const MESSAGE: usize = 64;
 
 #[derive(Parser)]
 struct Arguments {
-    /// Runs of each kind
+    /// Number of runs of each workload
     #[arg(long, default_value_t = 9)]
     rounds: usize,
-    /// MiB of a bulk transfer
+    /// Size of a bulk transfer in MiB
     #[arg(long, default_value_t = 256)]
     mib: usize,
-    /// Round trips of a ping-pong
+    /// Number of round trips per ping-pong run
     #[arg(long, default_value_t = 5_000)]
     messages: usize,
-    /// Threads of each runtime; none: the current-thread runtime
+    /// Worker threads per runtime; 0 selects the current-thread runtime
     #[arg(long, default_value_t = 0)]
     workers: usize,
-    /// Processors of the two ends: it decides what a round trip is made of
+    /// Which CPUs the two ends run on. This dominates the round-trip time
     #[arg(long, value_enum, default_value_t)]
     place: Placement,
     /// Fail unless the goals are met
     #[arg(long)]
     check: bool,
-    /// A short run
+    /// Run one short round
     #[arg(long)]
     quick: bool,
-    /// The same, for `cargo test --benches`
+    /// Same as --quick, for `cargo test --benches`
     #[arg(long)]
     test: bool,
-    /// Given by `cargo bench`
+    /// Passed by `cargo bench`
     #[arg(long, hide = true)]
     bench: bool,
 }
 
-/// How the ends run.
+/// The worker threads and CPU placement of the two ends.
 #[derive(Clone, Copy)]
 struct Layout {
     workers: usize,
     place: Placement,
 }
 
-/// What carries the bytes.
+/// A transport and API under test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Carrier {
     Blocking,
@@ -88,7 +91,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Measures and prints; whether the goals are met, if that is asked.
+/// Runs all rounds and prints the results. Returns false if `--check` is set and a goal is missed.
 fn measure(arguments: &Arguments) -> io::Result<bool> {
     let layout = Layout {
         workers: arguments.workers,
@@ -128,7 +131,7 @@ fn median(sorted: &[f64]) -> f64 {
     sorted.get(sorted.len() / 2).copied().unwrap_or_default()
 }
 
-/// A runtime of so many threads; of none: one that runs where it is called.
+/// Builds a runtime with `workers` threads, or a current-thread runtime for 0.
 fn runtime(workers: usize) -> io::Result<Runtime> {
     match workers {
         0 => Builder::new_current_thread().enable_all().build(),
@@ -139,7 +142,7 @@ fn runtime(workers: usize) -> io::Result<Runtime> {
     }
 }
 
-/// Both ends of a connection on loopback, each a task of its own runtime.
+/// Runs both ends of a loopback connection, each as a task in its own runtime.
 macro_rules! in_two_runtimes {
     ($layout:expr, $listener:ty, $stream:ty, $serve:expr, $call:expr) => {{
         let Layout { workers, place } = $layout;
@@ -237,7 +240,7 @@ async fn receive_all(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Res
     stream.write_all(&[1]).await
 }
 
-/// The median round trip.
+/// Runs a ping-pong, and returns the median round-trip time.
 fn ping_pong(carrier: Carrier, layout: Layout, messages: usize) -> io::Result<Duration> {
     match carrier {
         Carrier::Blocking => ping_pong_blocking(layout.place, messages),

@@ -1,4 +1,4 @@
-//! Bulk throughput between two processes over loopback, for aqueduct and kernel TCP.
+//! Measures bulk throughput of aqueduct and kernel TCP between two processes over loopback.
 //!
 //! `cargo bench --bench throughput` runs a criterion group. `-- --compare` instead prints medians,
 //! ratios and CPU time per gigabyte, with bare UDP as a baseline.
@@ -21,10 +21,10 @@ const WRITES: [(&str, usize); 3] = [("1 KiB", 1 << 10), ("64 KiB", 64 << 10), ("
 
 #[derive(clap::Args)]
 struct Sizes {
-    /// Transfers of each kind
+    /// Number of transfers per transport and write size
     #[arg(long, default_value_t = 5)]
     rounds: u64,
-    /// MiB in a transfer
+    /// Size of a transfer in MiB
     #[arg(long, default_value_t = 512)]
     mib: u64,
 }
@@ -67,11 +67,11 @@ impl Benchmark for Sizes {
     }
 }
 
-/// The figures of one carrier and one size of writes.
+/// The results of one transport and write size.
 #[derive(Clone, Default)]
 struct Figures {
     rates: Samples,
-    /// Processor nanoseconds per gigabyte.
+    /// The CPU time in nanoseconds per gigabyte.
     processor: Samples,
 }
 
@@ -88,7 +88,7 @@ fn measure(sizes: &Sizes, servers: &[Server]) -> io::Result<()> {
             .iter()
             .flat_map(|write| servers.iter().map(move |c| (write, c)));
         for (figure, ((name, write), (carrier, peer))) in figures.iter_mut().zip(kinds) {
-            // Never 0, which a server of bare UDP begins with.
+            // The connection number must not be 0, which is the bare UDP server's initial value.
             let number = nanos(begin.elapsed());
             let bulk = carrier.bulk(peer.address(), number, *write, total)?;
             let rate = per_second(bulk.arrived, bulk.elapsed);
@@ -116,7 +116,7 @@ fn print(servers: &[Server], figures: &[Figures]) {
                 format!("{}, writes of {name}", carrier.name()),
                 figure.rates.show(megabytes),
                 ratio(figure.rates.median(), figures[0].rates.median()),
-                // Nanoseconds to milliseconds, by way of microseconds.
+                // `micros` divides by 1,000 again, so this prints milliseconds.
                 figure.processor.show(|nanos| micros(nanos / 1_000)),
             ]);
         }

@@ -1,13 +1,15 @@
-//! UDP with nothing on top: the ceiling for what stands on it.
+//! Plain UDP without reliability, as an upper bound for any transport built on it.
 //!
-//! Bulk: datagrams that carry their connection and offset (and a CRC-32 over all of it if asked to), 44
-//! in a system call by GSO, received by GRO. Without the copy the payload is gathered from where it
-//! stands, and compared where it arrives; with it there is one more copy on each side, as any transport
-//! makes whose `write` and `read` are those of a stream. The server answers now and then with its count,
-//! and the client keeps at most [`WINDOW`] bytes unanswered: without that the kernel would drop most of
-//! them. What is lost all the same is not sent again, and does not count.
+//! In a bulk transfer, each datagram carries a connection number, an offset and optionally a
+//! CRC-32. They are sent 44 per system call with GSO, and received with GRO. By default the payload
+//! is sent by scatter-gather and verified in the receive buffer. The `copy` mode adds one copy on
+//! each side, which any transport with a stream's `read` and `write` needs.
 //!
-//! Ping-pong: one datagram each way. Both sides block in their calls, or never sleep.
+//! The server periodically acknowledges its byte count, and the client keeps at most [`WINDOW`]
+//! bytes unacknowledged. Otherwise the kernel would drop most datagrams. Lost data is neither
+//! retransmitted nor counted.
+//!
+//! A ping-pong sends one datagram each way. Both sides either block or busy-poll.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -26,36 +28,36 @@ use crate::statistics::nanos;
 use crate::works::{Bulk, round_trips, wide, wrong};
 use crate::{now, peer};
 
-/// The UDP payload that fits an Ethernet frame with room for tunnels.
+/// A UDP payload size that fits in an Ethernet frame, with space for tunnel headers.
 const DATAGRAM: usize = 1_452;
-/// Connection and offset, then the CRC of those and the data, or zero.
+/// The header length: connection number, offset, and a CRC of both and the data (or zero).
 const HEADER: usize = 20;
 const CRC_AT: usize = 16;
-/// Datagrams in one system call: as many as GSO takes bytes.
+/// The datagrams per system call, chosen to fit within the GSO limit of 64 KiB.
 const BATCH: usize = 44;
-/// Bytes without an answer, at most; well below the receive buffer.
+/// The limit on unacknowledged bytes. It is well below the size of the receive buffer.
 const WINDOW: u64 = 1 << 20;
-/// The server answers whenever so many bytes have come.
+/// The server sends an acknowledgement after receiving this many bytes.
 const ANSWER_EVERY: u64 = 256 << 10;
-/// Set in the connection's number of a datagram that wants an answer at once.
+/// A flag in the connection number that requests an immediate acknowledgement.
 const ANSWER_NOW: u64 = 1 << 63;
-/// After this time without an answer, what is on its way is lost.
+/// After this time without an acknowledgement, the data in flight is considered lost.
 const LOSS_TIMEOUT: Duration = Duration::from_millis(200);
 /// The buffer size requested for both directions.
 const SOCKET_BUFFER: usize = 4 << 20;
-/// Room for one batch as GRO delivers it.
+/// The buffer size for one GRO batch.
 const RECEIVE: usize = 65_536;
 
-/// Bare UDP, in one of its modes.
+/// The options of the bare UDP transport.
 #[derive(Clone, Copy, Default)]
 pub struct BareUdp {
-    /// A CRC-32 over each datagram.
+    /// Computes and verifies a CRC-32 of each datagram.
     pub crc: bool,
-    /// One more copy on each side.
+    /// Copies the payload once more on each side.
     pub copy: bool,
-    /// A batch is one datagram, as aqueduct's are on loopback.
+    /// Sends each batch as one large datagram, as aqueduct does on loopback.
     pub whole: bool,
-    /// Never sleep.
+    /// Busy-polls instead of blocking.
     pub spin: bool,
 }
 
@@ -113,12 +115,12 @@ impl Carrier for Baseline {
     }
 }
 
-/// Returns the CPU time of this process. The server asks too often to read it from `/proc`.
+/// Returns the CPU time of this process. The server needs it too often to read it from `/proc`.
 fn cpu_time() -> io::Result<Duration> {
     Ok(clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID)?.into())
 }
 
-/// A socket whose receives wait in the system call, or spin.
+/// A UDP socket that either blocks or busy-polls when receiving.
 pub struct Socket(UdpSocket);
 
 impl Socket {
@@ -129,7 +131,7 @@ impl Socket {
         Ok(Socket(socket))
     }
 
-    /// Makes this a client of `server`.
+    /// Connects the socket to `server`, and sets its read timeout.
     pub fn connect(self, server: SocketAddr) -> io::Result<Socket> {
         self.0.connect(server)?;
         self.0.set_read_timeout(Some(LOSS_TIMEOUT))?;
@@ -152,7 +154,7 @@ impl Socket {
         }
     }
 
-    /// Receives one batch; returns its sender, its bytes and the size of its datagrams.
+    /// Receives one batch. Returns its sender, its total length and the size of its datagrams.
     fn receive(&self, buffer: &mut [u8]) -> io::Result<(SocketAddr, usize, usize)> {
         let begin = now();
         loop {
@@ -181,7 +183,7 @@ impl Socket {
         Ok((from, got.bytes, stride.unwrap_or(got.bytes).max(1)))
     }
 
-    /// Sends what the slices hold together as datagrams of `size` bytes.
+    /// Sends the concatenated slices as datagrams of `size` bytes, using GSO.
     fn send(&self, slices: &[IoSlice<'_>], size: usize) -> io::Result<()> {
         let size = u16::try_from(size).expect("a datagram is small");
         let notes = [ControlMessage::UdpGsoSegments(&size)];
@@ -195,7 +197,7 @@ impl Socket {
     }
 }
 
-/// The checksum of a datagram whose own field is zero.
+/// Returns the CRC-32 of a datagram's header, without its CRC field, and data.
 fn checksum(head: &[u8], data: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(head);
@@ -203,8 +205,8 @@ fn checksum(head: &[u8], data: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Serves the bulk work for ever: answers with `[connection, bytes so far, wrong so far,
-/// processor time in nanoseconds]`.
+/// Serves bulk transfers forever. Each acknowledgement contains the connection number, the bytes
+/// received, the number of corrupt datagrams and the CPU time in nanoseconds.
 pub fn serve_bulk(mode: BareUdp, socket: &Socket) -> io::Result<()> {
     let pattern = Pattern::new();
     let mut buffer = vec![0; RECEIVE];
@@ -257,7 +259,7 @@ fn parse(mode: BareUdp, datagram: &[u8]) -> Option<(u64, u64, &[u8])> {
     Some((connection, offset, data))
 }
 
-/// What the server answered last.
+/// The contents of an acknowledgement from the server.
 #[derive(Clone, Copy, Default)]
 struct Answer {
     bytes: u64,
@@ -270,14 +272,15 @@ struct Client {
     socket: Socket,
     connection: u64,
     pattern: Pattern,
-    /// Space of the headers, or of whole datagrams.
+    /// The send buffer. It holds only headers, or whole datagrams in `copy` mode.
     space: Vec<u8>,
     heard: Option<Answer>,
-    /// Bytes that were given up.
+    /// The number of bytes considered lost.
     lost: u64,
 }
 
-/// Sends batches of up to `write` bytes while `wants_more(bytes sent)`. Also returns the bytes sent.
+/// Sends batches of up to `write` bytes while `wants_more(bytes sent)` is true. Returns the
+/// measurements and the number of bytes sent.
 pub fn send_bulk(
     mode: BareUdp,
     socket: Socket,
@@ -300,7 +303,7 @@ pub fn send_bulk(
     let mut goes_on = true;
     while goes_on {
         goes_on = wants_more(offset);
-        // The first answer tells where the server's processor time began, the last ends it.
+        // Request ACKs for the first and last batch, to sample the server's CPU time at both ends.
         offset = client.send(offset, write, offset == 0 || !goes_on)?;
         client.hear(offset, WINDOW)?;
         first = first.or(client.heard.map(|answer| answer.processor));
@@ -324,7 +327,7 @@ pub fn send_bulk(
 }
 
 impl Client {
-    /// Sends one batch from `offset` on; where the next begins.
+    /// Sends one batch starting at `offset`, and returns the offset of the next batch.
     fn send(&mut self, offset: u64, write: usize, answer_now: bool) -> io::Result<u64> {
         self.space.clear();
         let flag = if answer_now { ANSWER_NOW } else { 0 };
@@ -362,7 +365,7 @@ impl Client {
         Ok(end)
     }
 
-    /// Waits until no more than `window` of the `sent` bytes are without an answer.
+    /// Waits until at most `window` of the `sent` bytes are unacknowledged.
     fn hear(&mut self, sent: u64, window: u64) -> io::Result<()> {
         let mut buffer = [0; 64];
         loop {
@@ -396,7 +399,7 @@ impl Client {
     }
 }
 
-/// Serves the ping-pong work for ever: sends every datagram back.
+/// Echoes every datagram, forever.
 pub fn serve_ping_pong(socket: &Socket) -> io::Result<()> {
     let mut buffer = vec![0; RECEIVE];
     loop {

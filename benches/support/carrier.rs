@@ -1,4 +1,4 @@
-//! Whatever carries bytes between two processes, as the benchmarks list it.
+//! An object-safe interface to the transports that the benchmarks compare.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,11 +7,11 @@ use std::time::Duration;
 use super::transport::Transport;
 use super::works::{self, Bulk};
 
-/// The works of one carrier; what it cannot do at all is `None`.
+/// The workloads that a transport can run. An unsupported workload returns `None`.
 pub trait Carrier {
-    /// What tables call it.
+    /// Returns the transport's name in tables.
     fn name(&self) -> &'static str;
-    /// Is the server, for ever.
+    /// Runs the server forever.
     fn serve(&self) -> io::Result<()>;
     /// See [`works::bulk`].
     fn bulk(&self, server: SocketAddr, number: u64, write: usize, total: u64) -> io::Result<Bulk>;

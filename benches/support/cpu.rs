@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-/// Processor time of the threads that run now, since they began.
+/// Returns the total CPU time of this process's live threads.
 pub fn time() -> Duration {
     let tasks = fs::read_dir("/proc/self/task")
         .into_iter()

@@ -1,4 +1,4 @@
-//! The figures of ping-pongs and of connecting, and their tables.
+//! Measures round-trip times and connection rates, and prints them as tables.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use super::carrier::Carrier;
 use super::peer::Peer;
 use super::statistics::{Samples, micros, per_second, percentile, print_table, ratio};
 
-/// The round trips of one carrier and one size of messages, nanoseconds.
+/// The RTT percentiles of one transport and message size, in nanoseconds.
 #[derive(Clone, Default)]
 pub struct RoundTrips {
     p50: Samples,
@@ -14,11 +14,11 @@ pub struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// Plays `count` messages of `size` bytes to and fro.
+    /// Times `count` round trips of `size` bytes, and records their percentiles.
     ///
     /// # Errors
     ///
-    /// The carrier's error.
+    /// Fails if the transport does.
     pub fn measure(
         &mut self,
         carrier: &dyn Carrier,
@@ -40,7 +40,7 @@ impl RoundTrips {
     }
 }
 
-/// The connections a second of one carrier; none if it has no connections.
+/// The connections per second of one transport, or `None` if it is connectionless.
 #[derive(Clone, Default)]
 pub struct Connects(Option<Samples>);
 
@@ -49,7 +49,7 @@ impl Connects {
     ///
     /// # Errors
     ///
-    /// The carrier's error.
+    /// Fails if the transport does.
     pub fn measure(&mut self, carrier: &dyn Carrier, peer: &Peer, count: u64) -> io::Result<()> {
         if let Some(elapsed) = carrier.connects(peer.address(), count)? {
             let rate = per_second(count, elapsed);
@@ -60,7 +60,7 @@ impl Connects {
     }
 }
 
-/// Prints round trips; the first of each group is what the others are compared with.
+/// Prints a table of round-trip times. The first entry of each group is its baseline.
 pub fn print_round_trips(groups: &[(String, Vec<(&str, &RoundTrips)>)]) {
     let mut rows = Vec::new();
     let mut first_name = "";
@@ -88,7 +88,7 @@ pub fn print_round_trips(groups: &[(String, Vec<(&str, &RoundTrips)>)]) {
     );
 }
 
-/// Prints connections a second; the first is what the others are compared with.
+/// Prints a table of connections per second. The first entry is the baseline.
 pub fn print_connects(carriers: &[(&str, &Connects)]) {
     let measured: Vec<_> = carriers
         .iter()

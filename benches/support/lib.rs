@@ -21,7 +21,7 @@ pub mod works;
 
 use std::time::Instant;
 
-/// The time, for measurements.
+/// Returns the current real time.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 pub fn now() -> Instant {
     Instant::now()

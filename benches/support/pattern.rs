@@ -1,24 +1,25 @@
-//! Streams whose every byte is known: a function of the connection and the offset.
+//! Test data that is a function of a connection number and an offset.
 //!
-//! All are windows into one random block of a prime length, repeated without end: making the bytes
-//! costs the sender nothing, checking them costs the receiver one comparison, and bytes that are
-//! lost, doubled or moved by less than a period do not match.
+//! Every stream repeats the same random block of prime length, from a different starting point. The
+//! sender therefore generates nothing, and the receiver needs only one comparison. Bytes that are
+//! lost, duplicated or moved by less than one period cause a mismatch.
 
 use aqueduct_testkit::random::Random;
 use bytes::Bytes;
 
-/// Prime, so that no packet or buffer size divides it; small, so that it stays in the cache.
+/// The block length. It is prime so that no packet or buffer size divides it, and small enough to
+/// stay in the cache.
 const PERIOD: usize = 262_139;
-/// The longest slice that can be had in one piece.
+/// The maximum length of one contiguous slice.
 pub const SLICE_MAX: usize = 1 << 20;
-/// Moves every connection to another place in the block.
+/// The distance in the block between the starting points of consecutive connections.
 const STEP: u64 = 104_729;
 
-/// The random block.
+/// The random block, extended so that slices need not wrap around.
 pub struct Pattern(Bytes);
 
 impl Pattern {
-    /// The one pattern that both processes make.
+    /// Generates the block, which is the same in every process.
     #[expect(clippy::new_without_default, reason = "it generates a megabyte")]
     pub fn new() -> Pattern {
         let mut block = Random::quiet(1).bytes(PERIOD);
@@ -28,19 +29,19 @@ impl Pattern {
         Pattern(block.into())
     }
 
-    /// `length` bytes, at most [`SLICE_MAX`], from `offset` of the stream of `connection`.
+    /// Returns `length` bytes, at most [`SLICE_MAX`], of the stream of `connection` at `offset`.
     pub fn slice(&self, connection: u64, offset: u64, length: usize) -> &[u8] {
         let begin = begin(connection, offset);
         &self.0[begin..begin + length]
     }
 
-    /// The same bytes, shared instead of borrowed.
+    /// Like [`Pattern::slice`], but returns shared bytes.
     pub fn bytes(&self, connection: u64, offset: u64, length: usize) -> Bytes {
         let begin = begin(connection, offset);
         self.0.slice(begin..begin + length)
     }
 
-    /// Whether `bytes` are those from `offset` of the stream of `connection`.
+    /// Returns whether `bytes` equals the stream of `connection` at `offset`.
     pub fn matches(&self, connection: u64, offset: u64, bytes: &[u8]) -> bool {
         self.slice(connection, offset, bytes.len()) == bytes
     }

@@ -1,4 +1,4 @@
-//! The other process: this program again, as a server.
+//! Starts a second copy of this program as the server.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
@@ -9,18 +9,18 @@ use std::time::Duration;
 
 use super::placement::Placement;
 
-/// A running server; dropping it ends it.
+/// A server process, which is killed on drop.
 pub struct Peer {
     _child: Running,
     address: SocketAddr,
 }
 
 impl Peer {
-    /// Starts this program with `--peer ROLE`, and waits until it says where it listens.
+    /// Starts this program with `--peer ROLE`, and waits until it prints its address.
     ///
     /// # Errors
     ///
-    /// The system's error, or that the program said something else.
+    /// Fails if the process cannot be started or does not print an address.
     pub fn start(placement: Placement, role: &str) -> io::Result<Peer> {
         let child = placement
             .server(&std::env::current_exe()?)
@@ -41,13 +41,13 @@ impl Peer {
         })
     }
 
-    /// Where it listens.
+    /// Returns the address that the server listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 }
 
-/// A process; dropping it ends it.
+/// A child process, which is killed on drop.
 pub struct Running(pub Child);
 
 impl Running {
@@ -61,7 +61,8 @@ impl Running {
             let mut output = BufReader::new(output);
             let mut line = String::new();
             let read = output.read_line(&mut line).map(|_| line);
-            // Who waited may have gone; what else the process prints must not block it.
+            // The receiver may have timed out. Keep reading, so that a full pipe cannot block the
+            // child.
             let _ = sender.send(read);
             let _ = output.read_to_end(&mut Vec::new());
         });
@@ -80,22 +81,22 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It has ended, or it ends now; there is nothing to do about an error.
+        // Ignore errors, because the process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// In the server: says where it listens, and sees to it that it does not outlive its client.
+/// Prints the server's address, and makes this process exit when its client does.
 ///
 /// # Errors
 ///
-/// The system's error.
+/// Fails if standard output cannot be flushed.
 pub fn announce(address: SocketAddr) -> io::Result<()> {
     println!("{address}");
     io::stdout().flush()?;
     thread::spawn(|| {
-        // The client holds the other end, and its death closes it.
+        // The client holds the other end of stdin, so this read returns when the client exits.
         let _ = io::stdin().read(&mut [0]);
         exit(0);
     });

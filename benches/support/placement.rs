@@ -1,31 +1,31 @@
-//! Which processor each of the two processes runs on.
+//! Pins the client and the server to CPUs.
 //!
-//! It decides what a round trip means: on one processor a message costs a change of context, on two
-//! it wakes a processor that sleeps, which takes ten times as long on many virtual machines. The
-//! system's scheduler changes its mind about that between two runs; a fixed place does not.
+//! Placement dominates the round-trip time. On one CPU, a message costs a context switch. On two,
+//! it wakes an idle CPU, which takes ten times as long on many virtual machines. Without pinning,
+//! the scheduler may choose differently in each run.
 
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Where the processes run.
+/// Which CPUs the client and the server run on.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, clap::ValueEnum)]
 pub enum Placement {
-    /// Wherever the system puts them.
+    /// Let the scheduler choose.
     #[default]
     Free,
-    /// Both on the first processor.
+    /// Run both on the first CPU.
     One,
-    /// The client on the first, the server on the second.
+    /// Run the client on the first CPU and the server on the second.
     Two,
 }
 
 impl Placement {
-    /// Puts this process, the client, in its place. To be called before any thread starts.
+    /// Pins this process to the client's CPU. Call it before starting any thread.
     ///
     /// # Errors
     ///
-    /// That `taskset` is missing, or did not obey.
+    /// Fails if `taskset` is missing or fails.
     pub fn enter(self) -> io::Result<()> {
         if self == Placement::Free {
             return Ok(());
@@ -36,7 +36,8 @@ impl Placement {
         obeyed(taskset)
     }
 
-    /// Puts the calling thread in the client's place or in the server's: for both ends in one process. What it starts follows it.
+    /// Pins the calling thread to the client's or the server's CPU, for benchmarks that run both in
+    /// one process. Threads that it spawns inherit the affinity.
     ///
     /// # Errors
     ///
@@ -55,7 +56,8 @@ impl Placement {
         obeyed(taskset)
     }
 
-    /// The command that starts `program` as the server; it inherits the place of the client.
+    /// Returns a command that starts `program` as the server. It inherits the client's affinity
+    /// unless the placement is `Two`.
     pub fn server(self, program: &Path) -> Command {
         if self != Placement::Two {
             return Command::new(program);

@@ -3,14 +3,14 @@
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 
-/// A way to carry a stream of bytes between two processes.
+/// A blocking stream transport.
 pub trait Transport {
-    /// Waits for clients.
+    /// The transport's listening socket.
     type Listener;
-    /// One connection.
+    /// The transport's connection.
     type Stream: Read + Write;
 
-    /// What tables call it.
+    /// Returns the transport's name in tables.
     fn name(&self) -> &'static str;
     /// Listens on a free port of the loopback address.
     fn listen(&self) -> io::Result<(Self::Listener, SocketAddr)>;
@@ -18,11 +18,11 @@ pub trait Transport {
     fn accept(&self, listener: &Self::Listener) -> io::Result<Self::Stream>;
     /// Connects to a server.
     fn connect(&self, server: SocketAddr) -> io::Result<Self::Stream>;
-    /// Says that nothing more will be written.
+    /// Shuts down the writing half of the stream.
     fn finish(&self, stream: &mut Self::Stream) -> io::Result<()>;
 }
 
-/// TCP as the kernel has it.
+/// Kernel TCP.
 pub struct Kernel;
 
 impl Transport for Kernel {
@@ -56,7 +56,7 @@ impl Transport for Kernel {
     }
 }
 
-/// Aqueduct, each connection of a client with a UDP socket of its own, as `Stream::connect` makes it.
+/// aqueduct, with one UDP socket per client connection, as `Stream::connect` creates.
 pub struct Aqueduct;
 
 impl Transport for Aqueduct {

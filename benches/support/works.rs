@@ -1,6 +1,7 @@
-//! The works that are measured, the same for every stream transport.
+//! The workloads, which are the same for every stream transport.
 //!
-//! The first byte of a connection names the work. The server does one connection after the other.
+//! The first byte of a connection selects the workload. The server handles one connection at a
+//! time.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -15,26 +16,26 @@ const BULK: u8 = b'b';
 const PING_PONG: u8 = b'p';
 const CONNECT: u8 = b'c';
 
-/// Bytes that the server reads at once in the bulk work.
+/// The size of the server's reads in a bulk transfer.
 const READ: usize = 256 << 10;
-/// The largest message of the ping-pong work.
+/// The maximum size of a ping-pong message.
 const MESSAGE_MAX: usize = 64 << 10;
 
-/// What a bulk transfer took.
+/// The measurements of a bulk transfer.
 pub struct Bulk {
-    /// Bytes that arrived: all of them, but for bare UDP.
+    /// The number of bytes received. Only bare UDP can receive fewer than were sent.
     pub arrived: u64,
-    /// From the first byte until the server's word that all are there and right.
+    /// The time from the first write until the server confirmed the whole transfer.
     pub elapsed: Duration,
-    /// Processor time of both processes.
+    /// The CPU time of both processes.
     pub processor: Duration,
 }
 
-/// Serves clients for ever.
+/// Serves clients forever.
 ///
 /// # Errors
 ///
-/// The listener's error. A connection that fails is reported and left.
+/// Fails if the listener does. An error on one connection is only printed.
 pub fn serve<T: Transport>(transport: &T) -> io::Result<()> {
     let (listener, address) = transport.listen()?;
     peer::announce(address)?;
@@ -67,7 +68,7 @@ fn serve_one(
     Ok(())
 }
 
-/// The client closes first, so that nothing is reset under it.
+/// Waits for the client to close first, so that it is not reset while still reading.
 fn wait_for_close(stream: &mut impl Read) -> io::Result<()> {
     let _ = stream.read(&mut [0])?;
     Ok(())
@@ -117,7 +118,7 @@ fn serve_ping_pong(stream: &mut (impl Read + Write), buffer: &mut [u8]) -> io::R
 ///
 /// # Errors
 ///
-/// The stream's error, or that something else arrived.
+/// Fails on a stream error, or if the server received different data.
 pub fn bulk<T: Transport>(
     transport: &T,
     server: SocketAddr,
@@ -154,12 +155,12 @@ pub fn bulk<T: Transport>(
     })
 }
 
-/// Sends `count` messages of `size` bytes, each when the one before is back; returns how long each
-/// took, nanoseconds, in order of size. The first tenth warms up and does not count.
+/// Sends `count` messages of `size` bytes, each after the echo of the previous one. Returns the
+/// sorted round-trip times in nanoseconds. An additional 10% are sent first as a warm-up.
 ///
 /// # Errors
 ///
-/// The stream's error, or that something else came back.
+/// Fails on a stream error, or if an echo differs from its message.
 pub fn ping_pong<T: Transport>(
     transport: &T,
     server: SocketAddr,
@@ -207,7 +208,7 @@ pub(super) fn round_trips(
 ///
 /// # Errors
 ///
-/// The stream's error, or that something else came back.
+/// Fails on a stream error, or if the server responds with a different byte.
 pub fn connects<T: Transport>(
     transport: &T,
     server: SocketAddr,

@@ -1,4 +1,4 @@
-//! An etcd cluster, and a gRPC client with the few fields of its API that are needed.
+//! Starts an etcd cluster, and implements a minimal gRPC client for it.
 
 use std::path::Path;
 use std::process::Stdio;

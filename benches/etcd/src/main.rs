@@ -30,10 +30,10 @@ struct Arguments {
     /// Rounds for each system and number of clients
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Seconds of each round
+    /// Duration of each round in seconds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Where the nodes keep their files. It must be on a real disk
+    /// Directory for the nodes' files. It must be on a real disk
     #[arg(long, default_value = ".")]
     data: PathBuf,
     /// Runs one node of the store

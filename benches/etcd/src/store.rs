@@ -1,4 +1,4 @@
-//! A cluster of the replicated store.
+//! Starts a three-node cluster of the replicated store.
 
 use std::path::Path;
 

@@ -1,34 +1,34 @@
-//! The model of one direction of a link. No I/O and no clock of its own: time is passed in, in nanoseconds.
+//! The sans-I/O model of one direction of a link. The caller passes in the time, in nanoseconds.
 //!
-//! A packet goes through, in this order:
-//!   blackout -> bottleneck (bounded drop-tail queue, then serialisation at `rate`) -> loss -> corruption
-//!   -> delay + jitter (order kept) -> reorder (some packets held back) -> duplicate.
-//! A lost packet has used link time, as a packet corrupted on a real wire has.
+//! A packet passes these stages in order: blackout, bottleneck (a drop-tail queue, then
+//! serialization at `rate`), loss, corruption, delay and order-preserving jitter, reordering and
+//! duplication. A lost packet still consumes link time, like one corrupted on a real wire.
 
 use std::collections::BinaryHeap;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// Bits per second; 0 is unlimited (then there is no queue either).
+    /// The rate in bits per second. Zero means unlimited, with no queue.
     pub rate: u64,
     /// One-way delay after the bottleneck.
     pub delay_ns: u64,
-    /// Uniform extra delay in 0..=jitter; order is kept.
+    /// The upper bound of a uniformly random extra delay, which preserves order.
     pub jitter_ns: u64,
     /// Fraction of packets lost.
     pub loss: f64,
     /// Mean length of a loss burst in packets (1 is independent loss).
     pub burst: f64,
-    /// Queue limit in bytes, with the packet in transmission.
+    /// The queue limit in bytes, including the packet being transmitted.
     pub queue: u64,
     /// Fraction of packets held back by `reorder_ns`, so that later ones overtake them.
     pub reorder: f64,
     pub reorder_ns: u64,
     /// Fraction of packets delivered twice.
     pub duplicate: f64,
-    /// Fraction of packets with two 16-bit words of payload exchanged: wrong data, right Internet checksum.
+    /// Fraction of packets in which two 16-bit payload words are swapped. This corrupts the data
+    /// but keeps the Internet checksum valid.
     pub corrupt: f64,
-    /// (start, end) since the link's start: everything that enters is dropped.
+    /// The periods in which all packets are dropped, as (start, end) in ns since the link started.
     pub blackouts: Vec<(u64, u64)>,
 }
 
@@ -50,11 +50,11 @@ impl Default for Config {
     }
 }
 
-/// xorshift64*: small, seeded, the same on every machine.
+/// A seeded xorshift64* generator, which gives the same sequence on every machine.
 pub struct Rng(u64);
 impl Rng {
     pub fn new(seed: u64) -> Rng {
-        // splitmix64 of the seed, so that near seeds give unlike streams; never zero.
+        // SplitMix64 turns similar seeds into unrelated states. The state must not be zero.
         let mut z = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
@@ -66,13 +66,13 @@ impl Rng {
         self.0 ^= self.0 >> 27;
         self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
     }
-    /// 0.0 <= x < 1.0
+    /// Returns a uniformly random number in `0.0..1.0`.
     pub fn unit(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1u64 << 53) as f64
     }
 }
 
-/// Log-spaced histogram: 16 steps per doubling, about 4 % wide. No growth with time.
+/// A fixed-size logarithmic histogram with 16 buckets per doubling, each about 4% wide.
 pub struct Hist {
     n: Vec<u64>,
     pub count: u64,
@@ -132,9 +132,9 @@ pub struct Stats {
     pub reordered: u64,
     pub duplicated: u64,
     pub corrupted: u64,
-    /// Waiting time in the bottleneck queue, ns.
+    /// The time spent in the bottleneck queue, in ns.
     pub queue_delay: Hist,
-    /// How much later than planned a packet was handed over, ns.
+    /// How much later than scheduled each packet was delivered, in ns.
     pub late: Hist,
 }
 
@@ -155,7 +155,7 @@ impl PartialOrd for Held {
     }
 }
 impl Ord for Held {
-    // The heap gives the greatest first; we want the earliest.
+    // Reversed, so that the max-heap yields the earliest packet first.
     fn cmp(&self, o: &Self) -> std::cmp::Ordering {
         (o.at, o.seq).cmp(&(self.at, self.seq))
     }
@@ -190,7 +190,7 @@ impl Link {
         }
     }
 
-    /// Bytes in the bottleneck (queue and packet in transmission) at `now`.
+    /// Returns the bytes in the bottleneck at `now`, including the packet being transmitted.
     pub fn backlog(&self, now: u64) -> u64 {
         if self.cfg.rate == 0 {
             return 0;
@@ -198,8 +198,9 @@ impl Link {
         (self.busy_until.saturating_sub(now) as u128 * self.cfg.rate as u128 / 8_000_000_000) as u64
     }
 
-    /// Gilbert model: mean loss `loss`, mean burst `burst`. One random number for each packet in every case,
-    /// so that the fate of packet n depends on the seed and n only.
+    /// Returns whether the next packet is lost, by the Gilbert model with mean loss rate `loss` and
+    /// mean burst length `burst`. It always draws exactly one random number, so the result for
+    /// packet n depends only on the seed and n.
     fn lost(&mut self) -> bool {
         let x = self.rng.unit();
         let (p, b) = (self.cfg.loss, self.cfg.burst);
@@ -217,14 +218,14 @@ impl Link {
         self.bad
     }
 
-    /// A packet enters at `now`.
+    /// Applies the link model to a packet that enters at `now`, and schedules its delivery.
     pub fn enter(&mut self, now: u64, pkt: &[u8]) {
         let len = pkt.len() as u64;
         self.stats.in_pkts += 1;
         self.stats.in_bytes += len;
-        // All random numbers are drawn first: what happens to packet n does not shift the stream for packet n+1.
-        // Only TCP and UDP take part: the kernel's own chatter (IPv6 neighbours, multicast) comes at its own times and
-        // must not shift the stream either.
+        // Draw all random numbers first, so that the outcome for one packet does not shift the
+        // sequence for the next. Draw them only for TCP and UDP, because the kernel's own traffic
+        // (IPv6 neighbor discovery, multicast) has unpredictable timing.
         let (mut lost, mut jit, mut ro, mut dup, mut cor, mut w) = (false, 0.0, 1.0, 1.0, 1.0, 0);
         if matches!(transport(pkt), Some((_, 6 | 17))) {
             lost = self.lost();
@@ -292,12 +293,12 @@ impl Link {
         });
     }
 
-    /// When the next packet is due.
+    /// Returns when the next packet is due for delivery.
     pub fn next_due(&self) -> Option<u64> {
         self.held.peek().map(|h| h.at)
     }
 
-    /// Hands over every packet that is due at `now`.
+    /// Passes every packet that is due at `now` to `out`.
     pub fn deliver(&mut self, now: u64, mut out: impl FnMut(&[u8])) {
         while let Some(h) = self.held.peek() {
             if h.at > now {
@@ -319,7 +320,8 @@ impl Link {
     }
 }
 
-/// Where the transport header begins, and the protocol number. IPv6 extension headers are not looked into.
+/// Returns the offset of the transport header and the protocol number. IPv6 extension headers are
+/// not parsed.
 fn transport(p: &[u8]) -> Option<(usize, u8)> {
     match p.first()? >> 4 {
         4 if p.len() >= 20 => Some(((p[0] & 15) as usize * 4, p[9])),
@@ -328,7 +330,8 @@ fn transport(p: &[u8]) -> Option<(usize, u8)> {
     }
 }
 
-/// Exchanges two unlike 16-bit words of a UDP or TCP payload: the Internet checksum stays right.
+/// Swaps two different 16-bit words of a UDP or TCP payload, which keeps the Internet checksum
+/// valid. Returns false if there are no such words.
 fn swap_words(p: &mut [u8], w: u64) -> bool {
     let Some((ip, proto)) = transport(p) else {
         return false;
@@ -343,7 +346,7 @@ fn swap_words(p: &mut [u8], w: u64) -> bool {
         return false;
     }
     let a = w as usize % words;
-    // The first word, from a random place on, that differs from word a.
+    // Search from a random position for a word that differs from word `a`.
     for k in 0..words {
         let b = ((w >> 32) as usize + k) % words;
         let (i, j) = (at + 2 * a, at + 2 * b);

@@ -1,4 +1,4 @@
-//! linkem: run two commands in two network namespaces joined by an emulated link. See README.md.
+//! Runs two commands in two network namespaces joined by an emulated link. See README.md.
 
 mod link;
 mod ns;
@@ -53,7 +53,7 @@ fn usage(msg: &str) -> ! {
     std::process::exit(2)
 }
 
-/// A number with a unit. Units are matched without case.
+/// Parses a number followed by one of `units`, ignoring case.
 pub fn parse_unit(s: &str, units: &[(&str, f64)]) -> Option<f64> {
     let s = s.trim().to_ascii_lowercase();
     let at = s
@@ -191,7 +191,7 @@ impl Opts {
             f
         };
         let rate = get("rate", RATE, 0.0);
-        // Round trip of the two propagation delays, for queues in BDP.
+        // The RTT is the sum of both propagation delays. It converts queue sizes given in BDP.
         let both: f64 = ["up", "down"]
             .iter()
             .map(|d| {
@@ -261,7 +261,7 @@ struct Pcap(io::BufWriter<File>);
 impl Pcap {
     fn new(path: &str) -> io::Result<Pcap> {
         let mut w = io::BufWriter::new(File::create(path)?);
-        // Nanosecond pcap, LINKTYPE_RAW.
+        // The pcap file header, with nanosecond timestamps and LINKTYPE_RAW.
         for x in [0xa1b2_3c4du32, 0x0004_0002, 0, 0, 65_535, 101] {
             w.write_all(&x.to_le_bytes())?;
         }
@@ -284,7 +284,7 @@ impl Pcap {
 }
 
 fn read_all(fd: RawFd, link: &mut Link, buf: &mut [u8]) {
-    // Bounded, so that due packets are not kept waiting by a flood.
+    // Limit the reads, so that a flood cannot delay packets that are due.
     for _ in 0..64 {
         let n = unsafe { libc::read(fd, buf.as_mut_ptr() as *mut _, buf.len()) };
         if n <= 0 {
@@ -294,7 +294,7 @@ fn read_all(fd: RawFd, link: &mut Link, buf: &mut [u8]) {
     }
 }
 
-/// The link thread: moves packets until `stop`. One thread for both directions.
+/// Forwards packets in both directions until `stop` is set. This is the link thread.
 fn pump(
     a: RawFd,
     b: RawFd,
@@ -313,7 +313,7 @@ fn pump(
     }
     let mut buf = vec![0u8; 70_000];
     let write = |fd: RawFd, p: &[u8], pcap: &mut Option<Pcap>| {
-        // A write to a TUN device does not block; it fails only when the far side is down.
+        // A write to a TUN device never blocks, and fails only if the interface is down.
         unsafe { libc::write(fd, p.as_ptr() as *const _, p.len()) };
         if let Some(c) = pcap {
             c.put(p);
@@ -356,9 +356,9 @@ fn pump(
     (down, up)
 }
 
-/// One spinning thread for each processor at the lowest scheduling class (SCHED_IDLE), so that a virtual processor
-/// never halts. A halted one may be woken by its hypervisor milliseconds late, and every timer with it. Any other
-/// work pushes these threads aside at once.
+/// Starts one spinning thread per CPU, so that no virtual CPU ever halts. A hypervisor may wake a
+/// halted CPU milliseconds late, which delays every timer. The threads use the lowest scheduling
+/// class (SCHED_IDLE), so any other work preempts them at once.
 fn keep_hot(stop: &Arc<AtomicBool>) {
     let n = std::thread::available_parallelism().map_or(1, |n| n.get());
     for cpu in 0..n {
@@ -371,7 +371,7 @@ fn keep_hot(stop: &Arc<AtomicBool>) {
             if libc::sched_setscheduler(0, libc::SCHED_IDLE, &p) != 0 {
                 return;
             }
-            // No PAUSE instruction here: a hypervisor may take it as a reason to deschedule us.
+            // Avoid the PAUSE instruction, which may make a hypervisor deschedule this CPU.
             let mut x = 0u64;
             while !stop.load(SeqCst) {
                 for _ in 0..1000 {
@@ -382,7 +382,7 @@ fn keep_hot(stop: &Arc<AtomicBool>) {
     }
 }
 
-/// Starts a command in a namespace, in a process group of its own; it dies with us.
+/// Starts a command in a namespace, in its own process group. It is killed when linkem exits.
 fn start(cmd: &[String], ns: &Ns, stdin: bool) -> io::Result<Child> {
     let fd = ns.ns.as_raw_fd();
     let parent = std::process::id() as i32;
@@ -407,7 +407,7 @@ fn start(cmd: &[String], ns: &Ns, stdin: bool) -> io::Result<Child> {
         .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", cmd[0])))
 }
 
-/// SIGTERM, then SIGKILL after two seconds, to the whole group.
+/// Sends SIGTERM to the child's process group, and SIGKILL at most two seconds later.
 fn end(c: &mut Child) {
     let pg = -(c.id() as i32);
     unsafe { libc::kill(pg, libc::SIGTERM) };
@@ -502,7 +502,7 @@ fn run(o: &Opts) -> io::Result<i32> {
     let mut rc = 0;
     let mut server_rc = None;
     let mut client = None;
-    // One loop for all that can happen; 5 ms is fine enough for the end of a run.
+    // Poll for every way in which the run can end. A resolution of 5 ms is sufficient.
     let (_keep, tick) = mpsc::channel::<()>();
     loop {
         if client.is_none() && begin.elapsed() >= wait {

@@ -1,5 +1,5 @@
-//! A network namespace without a name, with one TUN device. It vanishes with the last process in it and our
-//! descriptors, so nothing is left over even after SIGKILL.
+//! An anonymous network namespace with one TUN device. The kernel removes it once its last process
+//! exits and its descriptors are closed, so nothing is left behind even after SIGKILL.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -43,7 +43,7 @@ struct In6Ifreq {
 }
 
 impl Ns {
-    /// Made in a thread of its own: unshare moves only that thread.
+    /// Creates the namespace on a temporary thread, because `unshare` moves the calling thread.
     pub fn new(
         v4: Ipv4Addr,
         v6: Ipv6Addr,
@@ -89,7 +89,7 @@ impl Ns {
             let mut r = named(DEV);
             r.ifr_ifru.ifru_mtu = mtu as i32;
             io("SIOCSIFMTU", libc::SIOCSIFMTU, &r)?;
-            // A long device queue: the emulator drains it at once, and must not lose packets by itself.
+            // Lengthen the device queue, so that the kernel drops nothing before linkem reads it.
             let mut r = named(DEV);
             r.ifr_ifru.ifru_metric = 10_000;
             io("SIOCSIFTXQLEN", libc::SIOCSIFTXQLEN, &r)?;
@@ -103,7 +103,7 @@ impl Ns {
                 r.ifr_ifru.ifru_flags = (libc::IFF_UP | libc::IFF_RUNNING) as i16;
                 io("SIOCSIFFLAGS", libc::SIOCSIFFLAGS, &r)?;
             }
-            // IPv6 is a convenience: not every kernel has it.
+            // IPv6 is optional, so ignore errors on kernels that lack it.
             std::fs::write(format!("/proc/sys/net/ipv6/conf/{DEV}/accept_dad"), "0").ok();
             std::fs::write(
                 format!("/proc/sys/net/ipv6/conf/{DEV}/router_solicitations"),
@@ -130,7 +130,8 @@ impl Ns {
         }
     }
 
-    /// Packets that the kernel dropped because the emulator read too slowly (device statistics, tx dropped).
+    /// Returns how many packets the kernel dropped because the emulator read too slowly. This is
+    /// the device's "tx dropped" counter.
     pub fn overruns(&self) -> u64 {
         let fd = self.ns.as_raw_fd();
         std::thread::scope(|s| {

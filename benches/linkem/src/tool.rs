@@ -1,4 +1,4 @@
-//! Small programs to check a link with: `linkem tool udp-echo|udp-ping|tcp-sink|tcp-send ...`.
+//! Small programs for testing a link: `linkem tool udp-echo|udp-ping|tcp-sink|tcp-send ...`.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 pub fn main(a: Vec<String>) {
     let s: Vec<&str> = a.iter().map(|x| x.as_str()).collect();
     match s.as_slice() {
-        // Echoes datagrams for ever.
+        // Echoes datagrams forever.
         ["udp-echo", addr] => {
             let s = UdpSocket::bind(addr).expect("bind");
             let mut b = [0u8; 65_536];
@@ -15,14 +15,15 @@ pub fn main(a: Vec<String>) {
                 s.send_to(&b[..n], from).ok();
             }
         }
-        // COUNT datagrams of SIZE bytes, GAP ms apart; prints received count, RTT percentiles, order, wrong data.
+        // Sends COUNT datagrams of SIZE bytes, GAP ms apart. Prints the RTT percentiles, and how
+        // many echoes were received, reordered and corrupted.
         ["udp-ping", addr, count, gap, size] => ping(
             addr,
             count.parse().unwrap(),
             gap.parse().unwrap(),
             size.parse().unwrap(),
         ),
-        // Accepts one connection after the other, reads to the end, answers the byte count.
+        // Reads each connection to its end, and responds with the number of bytes read.
         ["tcp-sink", addr] => {
             let l = TcpListener::bind(addr).expect("bind");
             for c in l.incoming().flatten() {
@@ -40,7 +41,7 @@ pub fn main(a: Vec<String>) {
                 });
             }
         }
-        // Sends for SECS; prints goodput from the first write to the receiver's answer.
+        // Sends for SECS seconds. Prints the goodput from the first write until the response.
         ["tcp-send", addr, secs] => {
             let secs: f64 = secs.parse().unwrap();
             let mut c = TcpStream::connect(addr).expect("connect");

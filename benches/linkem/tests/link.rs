@@ -1,12 +1,12 @@
-//! Whole runs of linkem. They need root and /dev/net/tun.
-//! Timing limits are wide: a shared virtual machine may stop us for many milliseconds.
+//! End-to-end tests of linkem, which need root and /dev/net/tun. The timing limits are generous,
+//! because a shared virtual machine can stall for many milliseconds.
 
 use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 const BIN: &str = env!("CARGO_BIN_EXE_linkem");
-// One link at a time: two would disturb each other's timing.
+// Runs one link at a time, because two would disturb each other's timing.
 static ONE: Mutex<()> = Mutex::new(());
 
 fn ready() -> MutexGuard<'static, ()> {
@@ -152,7 +152,7 @@ fn nothing_is_left_after_signals() {
         .into_iter()
         .enumerate()
     {
-        // A number of its own for each run marks the commands.
+        // A unique `sleep` argument identifies this run's processes.
         let mark = format!("{}", 70_000 + std::process::id() as usize % 10_000 * 3 + i);
         let mut c = Command::new(BIN)
             .args(["--quiet", "--", "sleep", &mark, "::", "sleep", &mark])

@@ -1,4 +1,4 @@
-//! The sending end: flows side by side for a time, or transfers of a size one after the other.
+//! The sending side, which runs concurrent timed flows or consecutive fixed-size transfers.
 #![allow(clippy::disallowed_methods, reason = "a measurement reads the clock")]
 
 use std::io;
@@ -15,23 +15,23 @@ use crate::stack::{Connection, Counters, Stack, kernel_counters};
 
 const WRITE: usize = 64 << 10;
 
-/// What one flow achieved.
+/// The measurements of one flow.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Flow {
     pub(crate) stack: String,
-    /// Mbit/s of content that arrived in the time that counts.
+    /// The goodput in Mbit/s, excluding the warm-up period.
     pub(crate) goodput: f64,
-    /// Mbit/s of content from the first byte on.
+    /// The goodput in Mbit/s, including the warm-up period.
     pub(crate) overall: f64,
-    /// Packets sent again, of all packets; over all kernel flows together for kernel TCP.
+    /// The fraction of packets that were retransmitted. For kernel TCP it covers all of its flows.
     pub(crate) retransmitted: f64,
-    /// The transport's own words at the end.
+    /// The transport's final statistics, as text.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) info: String,
 }
 
-/// Runs the flows side by side, each begun `apart` after the one before; of each only what arrives between `skip`
-/// and `until` after its beginning counts.
+/// Runs one flow per stack concurrently, starting them `apart` from each other. Each flow's goodput
+/// is measured from `skip` to `until` after its own start.
 pub(crate) fn flows(
     to: SocketAddr,
     stacks: &[Stack],
@@ -94,7 +94,7 @@ fn timed(
     })
 }
 
-/// Writes the content until the server has answered; the end of the connection ends it too.
+/// Writes test data until `done` is set or a write fails.
 fn write_until(to: &mut dyn Connection, seed: u64, done: &AtomicBool) {
     let mut buffer = vec![0; WRITE];
     let mut offset = 0;
@@ -111,7 +111,8 @@ fn counters(connection: &dyn Connection) -> io::Result<Counters> {
     connection.counters().map_or_else(kernel_counters, Ok)
 }
 
-/// The seconds of `times` transfers of `bytes`, each from before `connect` to the server's answer.
+/// Makes `times` transfers of `bytes` bytes. Returns the duration of each in seconds, from before
+/// `connect` until the server's response.
 pub(crate) fn sized(to: SocketAddr, stack: &Stack, bytes: u64, times: u64) -> io::Result<Vec<f64>> {
     (1..=times)
         .map(|seed| transfer(to, stack, bytes, seed))

@@ -1,11 +1,11 @@
-//! Every byte of a flow is a function of the flow and of its place, so that any misplaced byte is seen.
+//! Test data that is a function of a flow's seed and the offset, so that misplaced bytes are found.
 
-/// Writes the bytes of the flow `seed` from `offset` on.
+/// Fills `buffer` with the content of flow `seed`, starting at `offset`.
 pub(crate) fn fill(seed: u64, offset: u64, buffer: &mut [u8]) {
     let skip = (offset % 8) as usize;
     let (head, rest) = buffer.split_at_mut(buffer.len().min(8 - skip));
     head.copy_from_slice(&word(seed, offset / 8).to_le_bytes()[skip..skip + head.len()]);
-    // Whole words by themselves: both ends share their processors with the path.
+    // Copy whole words for speed, because both ends share their CPUs with the link emulator.
     let mut index = offset / 8 + 1;
     let mut words = rest.chunks_exact_mut(8);
     for bytes in &mut words {
@@ -16,7 +16,7 @@ pub(crate) fn fill(seed: u64, offset: u64, buffer: &mut [u8]) {
     tail.copy_from_slice(&word(seed, index).to_le_bytes()[..tail.len()]);
 }
 
-/// Compares what arrived.
+/// Verifies received data against the expected content.
 #[derive(Debug)]
 pub(crate) struct Checker {
     seed: u64,
@@ -42,7 +42,7 @@ impl Checker {
         self.offset += bytes.len() as u64;
     }
 
-    /// Bytes taken.
+    /// Returns the number of bytes checked so far.
     pub(crate) fn total(&self) -> u64 {
         self.offset
     }
@@ -52,7 +52,7 @@ impl Checker {
     }
 }
 
-/// The splitmix64 of the place.
+/// Returns the SplitMix64 output number `index` for this seed.
 fn word(seed: u64, index: u64) -> u64 {
     let mut z = seed.wrapping_add(index.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15));
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

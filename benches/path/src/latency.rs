@@ -1,4 +1,4 @@
-//! The latency of echoed messages, and of Raft commits.
+//! Measures the latency of echoed messages and of Raft commits.
 
 use std::error::Error;
 use std::io;
@@ -22,7 +22,7 @@ const RTT: Duration = Duration::from_millis(80);
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Sends a message at each interval. Returns the seconds from when each was due until its echo.
+/// Sends one message per interval. Returns the seconds from each scheduled send until its echo.
 pub(crate) fn echoes(
     to: SocketAddr,
     stack: &Stack,
@@ -75,7 +75,7 @@ fn block_on<T>(work: impl Future<Output = Outcome<T>>) -> io::Result<T> {
     runtime.block_on(work).map_err(io::Error::other)
 }
 
-/// Runs nodes 2 and 3 while `serve` does.
+/// Runs Raft nodes 2 and 3 until `serve` returns.
 pub(crate) fn with_followers(
     at: SocketAddr,
     serve: impl FnOnce() -> io::Result<()> + Send + 'static,
@@ -89,7 +89,8 @@ pub(crate) fn with_followers(
     })
 }
 
-/// Leads the followers at `to`. Returns the seconds of each of `times` consecutive writes.
+/// Runs the Raft leader for the followers at `to`. Returns the duration in seconds of each of
+/// `times` consecutive writes.
 pub(crate) fn commits(
     to: SocketAddr,
     stack: &Stack,

@@ -1,4 +1,5 @@
-//! Compares aqueduct with kernel TCP on emulated paths: goodput, delay, retransmission and fairness.
+//! Compares aqueduct with kernel TCP on emulated paths, by goodput, delay, retransmissions and
+//! fairness.
 //!
 //! `path run PLAN --out RESULTS.jsonl` measures, and resumes an interrupted run. It needs root, and
 //! uses `benches/linkem` unless `LINKEM` names another program. `path report RESULTS.jsonl DIR`
@@ -36,36 +37,37 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Measure what is not measured yet
+    /// Run the measurements that the results file does not contain yet
     Run {
-        /// matrix, shares, sizes, figures, lossy, latency
+        /// The sets of measurements to run
         #[arg(required = true)]
         plans: Vec<run::Plan>,
-        /// Where results are kept
+        /// File in which results are stored
         #[arg(long)]
         out: PathBuf,
-        /// Seconds of a flow alone on its path
+        /// Duration of single-flow measurements in seconds
         #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(plan::START + 1..))]
         seconds: u64,
-        /// Measurements at a time that carry at most 100 Mbit/s; of those with at most 15, four times as many
+        /// Number of concurrent measurements of up to 100 Mbit/s. Four times as many run
+        /// concurrently at up to 15 Mbit/s
         #[arg(long, default_value_t = 1)]
         jobs: usize,
-        /// Measurements of each kind on each path, with as many patterns of random loss
+        /// Number of repetitions of each measurement, each with a different random loss pattern
         #[arg(long, default_value_t = 1)]
         seeds: u64,
-        /// Only what has all of these in its name or path
+        /// Run only measurements whose name or path contains all of these strings
         #[arg(long)]
         only: Vec<String>,
-        /// Nothing that has one of these
+        /// Skip measurements whose name or path contains any of these strings
         #[arg(long)]
         except: Vec<String>,
     },
-    /// Write the table and the pictures of what was measured
+    /// Write tables and plots of the stored results
     Report {
         results: PathBuf,
         directory: PathBuf,
     },
-    /// Serve both transports
+    /// Run the server for both aqueduct and TCP
     Serve {
         at: SocketAddr,
         /// Also run a kcptun server
@@ -88,22 +90,22 @@ enum Command {
         times: u32,
         stack: Stack,
     },
-    /// Flows at once, to a server
+    /// Run concurrent flows to a server
     Flows {
         #[arg(long)]
         to: SocketAddr,
-        /// Milliseconds from one flow's beginning to the next one's
+        /// Milliseconds between the starts of consecutive flows
         #[arg(long, default_value_t = 0)]
         apart: u64,
-        /// Seconds after which what arrives counts
+        /// Start of the measurement period, in seconds after a flow starts
         #[arg(long, default_value_t = 0)]
         skip: u64,
-        /// Seconds after which it no longer does
+        /// End of the measurement period, in seconds after a flow starts
         #[arg(long)]
         until: u64,
         stacks: Vec<Stack>,
     },
-    /// Transfers of a size one after the other, to a server
+    /// Run consecutive fixed-size transfers to a server
     Sized {
         #[arg(long)]
         to: SocketAddr,

@@ -1,33 +1,33 @@
-//! What a client asks of the server, and what it is told: the first and the last bytes of a flow.
+//! The request that starts a flow, and the server's response that ends it.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-/// How long a flow lasts.
+/// The client's request, which determines when the flow ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// What arrives from `skip` to `until` counts, from the first byte on; then the server answers.
+    /// The server counts the bytes received from `skip` to `until` after the request, and responds.
     Timed { skip: Duration, until: Duration },
-    /// The server answers when so many bytes have come.
+    /// The server responds after receiving this many bytes.
     Sized { bytes: u64 },
-    /// The server returns all data.
+    /// The server echoes all data.
     Echo,
 }
 
-/// What the server saw.
+/// The server's report on the data that it received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
-    /// Bytes that came before the time that counts.
+    /// The bytes received before the measurement period.
     pub(crate) before: u64,
-    /// Bytes that count.
+    /// The bytes received during the measurement period.
     pub(crate) counted: u64,
-    /// Whether every byte was right.
+    /// Whether every byte was correct.
     pub(crate) right: bool,
 }
 
 impl Order {
-    /// Its text, followed by `content`: in one write, or a segment of its own would take a place in TCP's first
-    /// window, which counts segments.
+    /// Sends the request and `content` in one write. A separate write would use up one segment of
+    /// TCP's initial window, which is counted in segments.
     pub(crate) fn write(self, seed: u64, content: &[u8], to: &mut dyn Write) -> io::Result<()> {
         let (kind, first, second) = match self {
             Order::Timed { skip, until } => (0, skip.as_nanos() as u64, until.as_nanos() as u64),
@@ -42,7 +42,7 @@ impl Order {
         to.write_all(&text)
     }
 
-    /// The order, and the seed of the content.
+    /// Reads a request, and returns it with the seed of the flow's content.
     pub(crate) fn read(from: &mut dyn Read) -> io::Result<(Order, u64)> {
         let [kind, seed, first, second] = read_words(from)?;
         let order = match kind {

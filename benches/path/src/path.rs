@@ -1,5 +1,5 @@
-//! An emulated path, and one measurement on it: a server and a client in namespaces of their own, joined by
-//! the link emulator.
+//! Describes an emulated path and runs one measurement on it. The server and the client run in
+//! separate network namespaces, joined by the link emulator.
 
 use std::env;
 use std::fmt;
@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// The server's address inside the emulator.
 const SERVER: &str = "10.88.0.1:5000";
-/// Kernel TCP may use what the longest path needs: its defaults would bound it, not its algorithm.
+/// Sysctls that give kernel TCP enough buffer for the longest path, so that its algorithm limits it
+/// rather than its default buffer sizes.
 const KERNEL: [&str; 4] = [
     "net.ipv4.tcp_rmem=4096 131072 67108864",
     "net.ipv4.tcp_wmem=4096 65536 67108864",
@@ -18,25 +19,26 @@ const KERNEL: [&str; 4] = [
     "net.ipv4.tcp_slow_start_after_idle=1",
 ];
 
-/// Both ends run just below the emulator, whatever their stack. Kernel TCP does its work within the emulator's system calls, and so at its
-/// real-time priority; an ordinary thread that shares a processor with it waits for milliseconds, which no path makes it do.
+/// Runs both ends at real-time priority, for every stack. Kernel TCP does its work inside the
+/// emulator's system calls, and thus at the emulator's real-time priority. A normal thread that
+/// shares a CPU with the emulator would wait for milliseconds, which no real path causes.
 const REAL_TIME: [&str; 3] = ["chrt", "--fifo", "1"];
 
-/// Rate, round trip, loss and queue.
+/// The parameters of an emulated path.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Path {
-    /// Mbit/s of IP packets.
+    /// The rate in Mbit/s, including IP headers.
     pub(crate) rate: f64,
-    /// Round trip without a queue, ms.
+    /// The RTT without queuing, in ms.
     pub(crate) rtt: f64,
-    /// Percent of the packets, of either direction of data.
+    /// The packet loss in percent, in each direction.
     pub(crate) loss: f64,
-    /// The queue, in products of rate and round trip.
+    /// The queue size, as a multiple of the bandwidth-delay product.
     pub(crate) queue: f64,
-    /// How much longer than others a packet may take each way, ms.
+    /// The maximum random extra delay in each direction, in ms.
     #[serde(default)]
     pub(crate) jitter: f64,
-    /// The mean length of a burst of losses, or 0 if they are independent.
+    /// The mean length of a loss burst, or 0 if losses are independent.
     #[serde(default)]
     pub(crate) burst: u32,
     pub(crate) seed: u64,
@@ -78,7 +80,7 @@ impl fmt::Display for Path {
     }
 }
 
-/// What the emulator saw in the direction of the data.
+/// The emulator's statistics for the direction from client to server.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Link {
     pub(crate) in_pkts: u64,
@@ -105,7 +107,8 @@ struct Links {
 }
 
 impl Path {
-    /// Runs this program's client on the path, with `arguments`; its line of JSON, and what the link saw.
+    /// Runs a server and a client with `arguments` on this path. Returns the client's JSON output
+    /// and the link's statistics.
     pub(crate) fn run(
         &self,
         arguments: &[String],

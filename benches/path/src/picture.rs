@@ -1,4 +1,4 @@
-//! One picture for each figure of the matrix: a point for every path and stack.
+//! Plots each metric of the matrix, with one point per path and stack.
 
 use std::io;
 use std::path::Path as File;
@@ -9,7 +9,7 @@ use crate::plan::{PAIRS, cells};
 use crate::report::{delay, series};
 use crate::results::{Result, Results};
 
-/// What a picture shows.
+/// The metric, title and axis limit of one plot.
 pub(crate) struct Figure {
     file: &'static str,
     title: &'static str,

@@ -1,4 +1,4 @@
-//! What is measured: the matrix of paths, shares of a path, sizes.
+//! The sets of measurements, such as the matrix of paths, fairness and transfer times.
 
 use crate::path::Path;
 use crate::stack::Stack;
@@ -8,16 +8,16 @@ const ROUND_TRIPS: [f64; 3] = [10.0, 40.0, 200.0];
 const LOSSES: [f64; 4] = [0.0, 0.1, 1.0, 5.0];
 const QUEUES: [f64; 3] = [0.25, 1.0, 5.0];
 
-/// A packet of 1,500 bytes.
+/// The size of a 1,500-byte packet in kilobits.
 const PACKET_KBIT: f64 = 12.0;
 
-/// Seconds after which a flow alone on its path has found its rate.
+/// The warm-up in seconds, after which a single flow has reached its steady rate.
 pub(crate) const START: u64 = 3;
 
-/// Milliseconds by which one of two flows is ahead of the other.
+/// The head start in milliseconds of the first of two competing flows.
 const APART: u64 = 1_000;
 
-/// The stacks of the matrix: ours, and the kernel's of the same algorithm.
+/// The stacks of the matrix. Each pair is aqueduct and kernel TCP with the same algorithm.
 pub(crate) const PAIRS: [(&str, &str); 3] = [
     ("aqueduct:newreno", "tcp:reno"),
     ("aqueduct:cubic", "tcp:cubic"),
@@ -34,21 +34,21 @@ pub(crate) struct Task {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Work {
-    /// Flows side by side, begun `apart` milliseconds from each other; what arrives from `skip` to `until` seconds
-    /// counts.
+    /// Concurrent flows that start `apart` milliseconds from each other, and are measured from
+    /// `skip` to `until` seconds.
     Flows {
         stacks: Vec<Stack>,
         apart: u64,
         skip: u64,
         until: u64,
     },
-    /// Transfers of a size, one after the other.
+    /// Consecutive transfers of a fixed size.
     Sized {
         stack: Stack,
         bytes: u64,
         times: u64,
     },
-    /// Messages that are echoed, at an interval in milliseconds. Without one, Raft commits.
+    /// Echoed messages sent every `interval` milliseconds, or Raft commits if that is `None`.
     Latency {
         stack: Stack,
         bytes: u64,
@@ -58,13 +58,14 @@ pub(crate) enum Work {
 }
 
 impl Task {
-    /// The same, with another pattern of random loss.
+    /// Sets the seed of the random loss pattern.
     pub(crate) fn with_seed(mut self, seed: u64) -> Self {
         self.path.seed = seed;
         self
     }
 
-    /// About what the path will carry, Mbit/s: less than its rate for a flow that answers every loss (Mathis et al., 1997).
+    /// Estimates the throughput in Mbit/s. For loss-based congestion control, random loss can keep
+    /// it below the path's rate (Mathis et al., 1997).
     pub(crate) fn load(&self) -> f64 {
         let Path {
             rate, rtt, loss, ..
@@ -78,7 +79,7 @@ impl Task {
         rate.min(packets * PACKET_KBIT / rtt)
     }
 
-    /// The name under which its result is kept.
+    /// Returns the name under which the result is stored.
     pub(crate) fn name(&self) -> String {
         match &self.work {
             Work::Flows { stacks, .. } => join(stacks),
@@ -101,7 +102,8 @@ pub(crate) fn join(stacks: &[Stack]) -> String {
     names.join(" ")
 }
 
-/// The paths of the matrix: every rate, round trip and loss in every pair; the queues in turn.
+/// Returns the paths of the matrix. They combine every rate with every RTT, and rotate through the
+/// queue sizes for each loss rate.
 pub(crate) fn cells() -> Vec<Path> {
     let mut cells = Vec::new();
     for (i, rate) in RATES.into_iter().enumerate() {
@@ -117,7 +119,7 @@ pub(crate) fn cells() -> Vec<Path> {
                     seed: 1,
                 });
             };
-            // Without loss the queue decides: 1 BDP everywhere, and the others in turn.
+            // Without loss the queue size matters most, so test 1 BDP and one of the other sizes.
             add(LOSSES[0], QUEUES[1]);
             add(LOSSES[0], QUEUES[2 * ((i + j) % 2)]);
             add(LOSSES[1], QUEUES[(i + j) % 3]);
@@ -152,9 +154,11 @@ pub(crate) fn matrix(seconds: u64) -> Vec<Task> {
         .collect()
 }
 
-/// 50 Mbit/s and 40 ms, with a queue of `queue` BDP. Where every packet takes the same time, those of a flow that answers
-/// acknowledgements arrive just before there is room for them, and it loses for both (Floyd and Jacobson, "On Traffic Phase
-/// Effects in Packet-Switched Gateways"): no such path exists.
+/// Returns a path of 50 Mbit/s and 40 ms, with a queue of `queue` BDP.
+///
+/// It has jitter to avoid phase effects, which real paths do not show. With a constant delay, an
+/// ACK-clocked flow's packets arrive just before the queue has space, so that flow suffers the
+/// losses of both (Floyd and Jacobson, "On Traffic Phase Effects in Packet-Switched Gateways").
 fn shared(queue: f64) -> Path {
     Path {
         rate: 50.0,
@@ -167,7 +171,8 @@ fn shared(queue: f64) -> Path {
     }
 }
 
-/// One flow beside one kernel CUBIC flow, each of both begun first, and ten flows of a kind.
+/// Returns the fairness measurements: one flow against one kernel CUBIC flow in both starting
+/// orders, and ten flows of the same stack.
 pub(crate) fn shares() -> Vec<Task> {
     let flows = |kind, queue, stacks: Vec<Stack>| Task {
         kind,
@@ -202,7 +207,7 @@ pub(crate) fn shares() -> Vec<Task> {
     tasks
 }
 
-/// 100 KB, 1 MB and 20 MB over 100 Mbit/s and 40 ms, without and with loss.
+/// Returns transfers of 100 KB, 1 MB and 20 MB at 100 Mbit/s and 40 ms, with and without loss.
 pub(crate) fn sizes() -> Vec<Task> {
     let mut tasks = Vec::new();
     for loss in [0.0, 1.0] {
@@ -238,7 +243,7 @@ pub(crate) fn sizes() -> Vec<Task> {
     tasks
 }
 
-/// What the figures of BBR are about: single flows on paths of their own.
+/// Returns single-flow measurements that compare BBR and CUBIC under random loss and deep queues.
 pub(crate) fn figures(seconds: u64) -> Vec<Task> {
     let path = Path::new;
     let paths = [
@@ -273,7 +278,8 @@ pub(crate) fn figures(seconds: u64) -> Vec<Task> {
         .collect()
 }
 
-/// The default controller, kernel BBR and kcptun under heavy or bursty loss.
+/// Returns measurements of the default controller, kernel BBR and kcptun under heavy or bursty
+/// loss.
 pub(crate) fn lossy(seconds: u64) -> Vec<Task> {
     let path = Path::new;
     let paths = [
@@ -300,7 +306,7 @@ pub(crate) fn lossy(seconds: u64) -> Vec<Task> {
     paths.into_iter().flat_map(all).collect()
 }
 
-/// Echoes and Raft commits on 10 Mbit/s and 80 ms with 5% loss.
+/// Returns measurements of echoes and Raft commits at 10 Mbit/s and 80 ms with 5% loss.
 pub(crate) fn latency(seconds: u64) -> Vec<Task> {
     let task = |name, bytes, interval: Option<u64>| Task {
         kind: "latency",

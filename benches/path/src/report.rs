@@ -1,4 +1,4 @@
-//! The table, and which pictures are drawn.
+//! Writes the results as Markdown tables and plots.
 
 use std::fmt::Write;
 use std::fs;
@@ -10,7 +10,7 @@ use crate::picture;
 use crate::plan::{PAIRS, START, cells};
 use crate::results::{Result, Results, jain, percentile};
 
-/// Writes `path.md` and the pictures into the directory.
+/// Writes `path.md` and the plots into `directory`.
 pub(crate) fn write(results: PathBuf, directory: &File) -> io::Result<()> {
     let results = Results::open(results)?;
     fs::create_dir_all(directory)?;
@@ -27,7 +27,7 @@ pub(crate) fn write(results: PathBuf, directory: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Round trip of the 95th percentile, ms: the path's own and the time in its queue.
+/// Returns the 95th percentile of the RTT in ms, as the base RTT plus the queuing delay.
 pub(crate) fn delay(result: &Result) -> f64 {
     result.path.rtt + result.link.queue_p95_us as f64 / 1e3
 }
@@ -37,7 +37,7 @@ fn line(text: &mut String, row: std::fmt::Arguments<'_>) {
     let _ = writeln!(text, "{row}");
 }
 
-/// Every path with every pair: goodput, delay, repeated.
+/// Writes the goodput, delay and retransmissions of each pair of stacks on each path.
 fn matrix(results: &Results, text: &mut String) {
     line(
         text,
@@ -80,13 +80,13 @@ fn matrix(results: &Results, text: &mut String) {
     }
 }
 
-/// Ours in parts of the kernel's, for each pattern of losses.
+/// Returns the ratio of aqueduct's goodput to kernel TCP's, for each loss pattern.
 fn goodput_ratios(runs: &[[&Result; 2]]) -> Vec<f64> {
     let ratio = |[ours, kernel]: &[&Result; 2]| ours.flows[0].overall / kernel.flows[0].overall;
     runs.iter().map(ratio).collect()
 }
 
-/// The columns of one path and algorithm: medians.
+/// Formats the median results of one path and algorithm as table columns.
 fn cell(runs: &[[&Result; 2]]) -> String {
     let both = |digits: usize, figure: fn(&Result) -> f64| {
         let [ours, kernel] = [0, 1].map(|side| {
@@ -110,7 +110,7 @@ fn cell(runs: &[[&Result; 2]]) -> String {
     columns.join(" | ")
 }
 
-/// Single flows on the paths of the figures.
+/// Writes the table of the `figures` and `lossy` plans.
 fn single(results: &Results, text: &mut String) {
     let rows = results
         .all
@@ -171,7 +171,7 @@ fn shares(results: &Results, text: &mut String) {
     line(text, format_args!(""));
 }
 
-/// Ten equal names are one name, ten times.
+/// Formats a list of stacks, abbreviating ten identical ones as `10 x NAME`.
 fn described(name: &str) -> String {
     let names: Vec<_> = name.split(' ').collect();
     if names.len() > 2 && names.iter().all(|one| *one == names[0]) {
@@ -214,7 +214,8 @@ fn latency(results: &Results, text: &mut String) {
     }
 }
 
-/// The paths of the matrix that were measured with this stack, in order, with a figure of each.
+/// Returns the index and the value of `figure` for each path of the matrix that has a result for
+/// `stack`.
 pub(crate) fn series(
     results: &Results,
     stack: &str,

@@ -1,4 +1,4 @@
-//! Measurements in a file of JSON lines: a run that was interrupted goes on where it stopped.
+//! Stores measurements as JSON lines, so that an interrupted run can resume.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,20 +12,20 @@ use crate::path::{Link, Path};
 /// One measurement.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Result {
-    /// What it belongs to: `matrix`, `share`, `jain`, `sized`.
+    /// The kind of task: `matrix`, `share`, `jain`, `sized`, `figures`, `lossy` or `latency`.
     pub(crate) kind: String,
     pub(crate) path: Path,
-    /// The flows' stacks, in order; of sized transfers the stack and the bytes.
+    /// The task's name, which lists its stacks and any transfer or message size.
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) flows: Vec<Flow>,
-    /// Seconds of sized transfers.
+    /// The duration in seconds of each transfer, echo or commit.
     #[serde(default)]
     pub(crate) times: Vec<f64>,
     pub(crate) link: Link,
 }
 
-/// The file.
+/// The results file and its contents.
 pub(crate) struct Results {
     file: PathBuf,
     pub(crate) all: Vec<Result>,
@@ -43,7 +43,7 @@ impl Results {
             .find(|one| one.kind == kind && one.path == *path && one.name == name)
     }
 
-    /// What two stacks made of a path of the matrix, for each pattern of losses that both were measured with.
+    /// Returns the results of two stacks on one path of the matrix, for each seed that both have.
     pub(crate) fn pairs(&self, path: Path, (one, other): (&str, &str)) -> Vec<[&Result; 2]> {
         let find = |seed, name| self.find("matrix", &Path { seed, ..path }, name);
         let pair = |seed| Some([find(seed, one)?, find(seed, other)?]);
@@ -57,7 +57,7 @@ impl Results {
     }
 }
 
-/// The value in the middle; the `percent`th of the sorted values in general.
+/// Returns the given percentile of `values`, or NaN if there are none.
 pub(crate) fn percentile(values: &[f64], percent: usize) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -65,7 +65,7 @@ pub(crate) fn percentile(values: &[f64], percent: usize) -> f64 {
     sorted.get(index).copied().unwrap_or(f64::NAN)
 }
 
-/// Jain's index of fairness: 1 if all are equal, 1/n if one has all.
+/// Returns Jain's fairness index, which is 1 for equal shares and 1/n if one flow takes everything.
 pub(crate) fn jain(values: &[f64]) -> f64 {
     let sum: f64 = values.iter().sum();
     let squares: f64 = values.iter().map(|value| value * value).sum();

@@ -1,4 +1,4 @@
-//! Measures what a plan wants and no earlier run has measured.
+//! Runs the measurements of a plan that have no stored result yet.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,23 +13,23 @@ use crate::path::Link;
 use crate::plan::{self, Task, Work};
 use crate::results::{Result, Results};
 
-/// Measurements that carry no more leave the processors mostly idle: several may be made at a time, Mbit/s.
+/// Measurements up to this rate in Mbit/s leave the CPUs mostly idle, so several can run at once.
 const LIGHT: f64 = 100.0;
-/// Of those that carry no more than this, [`TRICKLES`] count as one.
+/// Up to this rate in Mbit/s, [`TRICKLES`] concurrent measurements count as one job.
 const TRICKLE: f64 = 15.0;
 const TRICKLES: usize = 4;
-/// Between the beginnings of those that are made at a time: each is busiest in its slow start.
+/// The delay between starting concurrent measurements, because each is busiest in slow start.
 const STAGGER: Duration = Duration::from_millis(1_700);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Plan {
-    /// Every path with every algorithm
+    /// Every algorithm on every path
     Matrix,
     /// Flows that share a path
     Shares,
-    /// The time of transfers of a size
+    /// Completion times of fixed-size transfers
     Sizes,
-    /// The paths that the README's figures name
+    /// Single flows under random loss
     Figures,
     /// Heavy or bursty loss
     Lossy,
@@ -50,21 +50,21 @@ impl Plan {
     }
 }
 
-/// Which measurements are to be made.
+/// The selection of measurements to run.
 pub(crate) struct Wanted {
     pub(crate) plans: Vec<Plan>,
-    /// Seconds of a flow alone on its path.
+    /// The duration of single-flow measurements in seconds.
     pub(crate) seconds: u64,
-    /// Measurements of each kind on each path.
+    /// The number of repetitions of each measurement, each with a different seed.
     pub(crate) seeds: u64,
-    /// What their names and paths must contain.
+    /// Strings that a measurement's name or path must all contain.
     pub(crate) only: Vec<String>,
-    /// And what they must not.
+    /// Strings that a measurement's name and path must not contain.
     pub(crate) except: Vec<String>,
 }
 
 impl Wanted {
-    /// Seed by seed, so that a run that is interrupted has measured all of them as often.
+    /// Returns the tasks ordered by seed, so that an interrupted run has repeated them all equally.
     fn tasks(&self) -> Vec<Task> {
         let planned = (1..=self.seeds).flat_map(|seed| {
             let tasks = self.plans.iter().flat_map(|plan| plan.tasks(self.seconds));
@@ -127,7 +127,7 @@ fn measure(task: &Task, results: &Mutex<Results>) -> io::Result<()> {
     let is_real_time = !["lossy", "latency"].contains(&task.kind);
     let (answer, link) = match task.path.run(&arguments, serve, is_real_time, limit) {
         Ok(found) => found,
-        // One failure must not cost the measurements behind it; it is measured again next time.
+        // Continue with the other measurements. The next run retries this one.
         Err(error) => {
             println!("{} on {}: FAILED: {error}", task.name(), task.path);
             return Ok(());

@@ -1,4 +1,4 @@
-//! The receiving end: counts, compares, answers.
+//! The receiving side, which counts and verifies the data and reports the result.
 #![allow(clippy::disallowed_methods, reason = "a measurement reads the clock")]
 
 use std::io;
@@ -11,7 +11,7 @@ use crate::stack::{Connection, Server};
 
 const READ: usize = 256 << 10;
 
-/// Serves until it is ended from outside.
+/// Serves flows until the process is killed.
 pub(crate) fn run(at: SocketAddr) -> io::Result<()> {
     Server::bind(at)?.run(|mut connection| {
         if let Err(error) = serve(&mut *connection) {
@@ -61,7 +61,7 @@ fn serve(connection: &mut dyn Connection) -> io::Result<()> {
     };
     answer.write(connection)?;
     connection.finish_writing()?;
-    // The client closes first; whatever it still sends is not counted.
+    // Wait for the client to close, and discard any further data.
     while connection.read(&mut buffer)? > 0 {}
     Ok(())
 }

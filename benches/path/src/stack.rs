@@ -1,4 +1,4 @@
-//! The transports under comparison, behind one face.
+//! A common interface to the transports that are compared.
 
 use std::fmt;
 use std::fs;
@@ -9,7 +9,7 @@ use std::str::FromStr;
 use aqueduct::{Config, Congestion, Listener, Stream};
 use socket2::{Domain, Socket, Type};
 
-/// A transport and its congestion control, as `aqueduct:bbr` or `tcp:cubic`.
+/// A transport and its congestion control, written like `aqueduct:bbr` or `tcp:cubic`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stack {
     Aqueduct {
@@ -21,7 +21,7 @@ pub(crate) enum Stack {
     Tcp {
         control: String,
     },
-    /// `kcptun:fast3`.
+    /// `kcptun:fast3`: TCP through a kcptun tunnel.
     Kcptun,
 }
 
@@ -39,7 +39,7 @@ impl FromStr for Stack {
                 control: control.to_owned(),
             }),
             "aqueduct" => {
-                // `bbr+150` tolerates a loss of 150 thousandths.
+                // `bbr+150` sets a loss tolerance of 150 per thousand.
                 let (control, tolerance) = control.split_once('+').unwrap_or((control, "0"));
                 congestion(control)?;
                 let tolerance = tolerance
@@ -84,7 +84,7 @@ fn congestion(name: &str) -> Result<Congestion, String> {
     }
 }
 
-/// What a sender's transport counted, over the whole namespace for kernel TCP.
+/// A sender's packet counters. For kernel TCP they cover the whole network namespace.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) sent: u64,
@@ -96,9 +96,9 @@ pub(crate) trait Connection: Read + Write + Send {
     fn twin(&self) -> io::Result<Box<dyn Connection>>;
     fn finish_writing(&self) -> io::Result<()>;
     fn set_nodelay(&self) -> io::Result<()>;
-    /// `None` where counters belong to the namespace: [`kernel_counters`].
+    /// Returns the connection's counters, or `None` if only [`kernel_counters`] has them.
     fn counters(&self) -> Option<Counters>;
-    /// What people want to know when a figure surprises.
+    /// Returns the transport's statistics as text, to help explain unexpected results.
     fn describe(&self) -> String;
 }
 
@@ -151,7 +151,7 @@ impl Connection for Stream {
 }
 
 impl Stack {
-    /// Opens a connection. Each has a socket of its own.
+    /// Opens a connection on a new socket.
     pub(crate) fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Connection>> {
         match self {
             Stack::Tcp { control } => {
@@ -176,7 +176,7 @@ impl Stack {
     }
 }
 
-/// Listens for both transports at one address: TCP and UDP ports do not meet.
+/// Listens for TCP and aqueduct on the same port number, which TCP and UDP can share.
 pub(crate) struct Server {
     tcp: TcpListener,
     aqueduct: Listener,
@@ -190,7 +190,7 @@ impl Server {
         })
     }
 
-    /// Calls `serve` on every connection, on a thread of its own; never returns.
+    /// Calls `serve` on a new thread for each connection. Returns only on an error.
     pub(crate) fn run(self, serve: fn(Box<dyn Connection>)) -> io::Result<()> {
         let tcp = self.tcp;
         std::thread::spawn(move || {
@@ -205,7 +205,7 @@ impl Server {
     }
 }
 
-/// The segments that this namespace's kernel sent and repeated (RFC 4022).
+/// Returns the numbers of TCP segments sent and retransmitted in this namespace (RFC 4022).
 pub(crate) fn kernel_counters() -> io::Result<Counters> {
     let text = fs::read_to_string("/proc/net/snmp")?;
     let mut lines = text.lines().filter(|line| line.starts_with("Tcp:"));

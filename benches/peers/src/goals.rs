@@ -1,4 +1,4 @@
-//! What aqueduct aims at, and whether one run has met it: ratios of medians.
+//! Performance goals, most of them ratios of medians, and a table of whether a run met them.
 
 use crate::results::{Results, median};
 use crate::run::name;
@@ -13,7 +13,7 @@ const STOCK: &str = "aqueduct, stock";
 const SECURE: &str = "aqueduct, secure";
 const CEILING: &str = "bare UDP, CRC, copy";
 
-/// A scenario, one of the compared, and a figure.
+/// Identifies a result by scenario, variant and metric.
 type Measure = (Scenario, &'static str, &'static str);
 
 #[derive(Clone, Copy)]
@@ -22,11 +22,11 @@ enum Bound {
     AtMost(f64),
 }
 
-/// What a figure is divided by.
+/// The baseline by which a result is divided.
 #[derive(Clone, Copy)]
 enum Unit {
     Itself,
-    /// The same figure of another of the compared.
+    /// The same metric of another variant.
     Peer(&'static str),
     Of(Measure),
 }
@@ -67,13 +67,14 @@ const GOALS: &[(Measure, Bound, Unit)] = &[
     ((Connects, "aqueduct", "a second"), AtLeast(1.5), Peer(TCP)),
     ((Connects64, "aqueduct", "a second"), AtLeast(1.0), Peer(TCP)),
     ((Idle, "aqueduct", "server, B"), AtMost(2_048.0), Itself),
-    // The two questions wake it, too; a timer of each connection would do so hundreds of times.
+    // The two status requests also wake the server. Per-connection timers would cause hundreds of
+    // wake-ups.
     ((Idle, "aqueduct", "server, wake-ups"), AtMost(50.0), Itself),
     ((Many, "aqueduct", "MB/s"), AtLeast(0.8), Of((Bulk, "aqueduct", "MB/s"))),
     ((Many, "aqueduct", "Jain"), AtLeast(0.95), Itself),
 ];
 
-/// All goals, in Markdown.
+/// Returns a Markdown table of all goals and their results.
 pub(crate) fn table(results: &Results) -> String {
     let rows: String = GOALS.iter().map(|goal| row(results, *goal)).collect();
     format!("\n| Goal | in parts of | wanted | measured | |\n|---|---|---:|---:|---|\n{rows}")

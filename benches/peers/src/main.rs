@@ -1,20 +1,25 @@
-//! Aqueduct beside kernel TCP, bare UDP, quinn, s2n-quic and KCP, from one run.
+//! Compares aqueduct with kernel TCP, bare UDP, quinn, s2n-quic and KCP in one run.
 //!
-//! `cargo run --release --manifest-path benches/peers/Cargo.toml` measures, between two processes:
+//! `cargo run --release --manifest-path benches/peers/Cargo.toml` runs these scenarios between two
+//! processes:
 //!
-//! * `bulk`: one connection that sends for a second in writes of 64 KiB, over loopback, and the processor
-//!   time of both processes; `veth`: the same between two network namespaces, with an MTU of 1500;
-//! * `ping-pong`: the p50 and p99 of 64 bytes to and fro;
-//! * `connects`: connect, one byte each way, close; `connects-64`: the same, 64 at once;
-//! * `idle`: 10,000 connections that rest: memory of processes and kernel, and processor time;
-//! * `many`: 1,000 connections that send at once: their sum, and Jain's index of fairness;
-//! * server workloads over veth, from `thread-per-connection` on in `--help`.
+//! * `bulk`: throughput and CPU time of one connection that sends 64 KiB writes over loopback for
+//!   one second.
+//! * `veth`: the same between two network namespaces, with an MTU of 1500.
+//! * `ping-pong`: p50 and p99 round-trip time of 64-byte messages.
+//! * `connects`: the rate of connecting, exchanging one byte and closing. `connects-64` does this
+//!   on 64 connections at once.
+//! * `idle`: user memory, kernel memory and CPU time of 10,000 idle connections.
+//! * `many`: total throughput and Jain's fairness index of 1,000 concurrent senders.
+//! * Server workloads over veth, which `--help` lists from `thread-per-connection` on.
 //!
-//! The compared take turns within each round, each measurement has two fresh processes, every byte is
-//! compared where it arrives, and every figure is the median of the rounds with its range. All of it takes
-//! 20 minutes; `--scenario`, `--only`, `--rounds` and `--short` make it less. Results are kept in
-//! a file, and a run goes on where one that was interrupted stopped: `--results`. QUIC encrypts, and
-//! aqueduct does not: the comparison says what each costs, not which is better.
+//! Each round runs every variant once, in two new processes, and the receiver verifies every byte.
+//! The tables show the median and range over all rounds. A full run takes 20 minutes; `--scenario`,
+//! `--only`, `--rounds` and `--short` shorten it. With `--results`, an interrupted run resumes
+//! where it stopped.
+//!
+//! QUIC always encrypts, but aqueduct does so only in its `secure` variant. The other rows
+//! therefore show what each transport costs, not which is better.
 
 mod goals;
 mod peers;
@@ -50,30 +55,31 @@ struct Arguments {
 
 #[derive(clap::Args)]
 struct Options {
-    /// What to measure; all of it by default
+    /// Scenarios to run; all by default
     #[arg(long, value_enum)]
     scenario: Vec<Scenario>,
-    /// Only these of the compared, by their names in the table
+    /// Run only these variants, named as in the tables
     #[arg(long)]
     only: Vec<String>,
-    /// Measurements of each kind
+    /// Number of repetitions of each measurement
     #[arg(long, default_value_t = 5)]
     rounds: u64,
     #[command(flatten)]
     amount: Amount,
-    /// One short round of everything, with fewer connections
+    /// Run one short round, with fewer connections
     #[arg(long)]
     short: bool,
-    /// Which processors the two processes run on
+    /// Which CPUs the two processes run on
     #[arg(long, value_enum, default_value_t)]
     placement: Placement,
-    /// Where single measurements are kept, and looked for; without it a run begins anew
+    /// File in which measurements are stored and from which a run resumes. Without it, each run
+    /// starts afresh
     #[arg(long)]
     results: Option<PathBuf>,
-    /// Where the table and the picture go
+    /// Directory for the tables and the plot
     #[arg(long, default_value = "target/peers")]
     out: PathBuf,
-    /// Measure nothing: write the table and the picture of the results that there are
+    /// Only write the tables and the plot, from existing results
     #[arg(long, requires = "results")]
     report: bool,
 }
@@ -87,17 +93,17 @@ impl Options {
     }
 }
 
-/// What the two processes of a measurement are told.
+/// The hidden flags that make this process the server or the client of one measurement.
 #[derive(clap::Args)]
 struct Role {
     #[arg(long, hide = true)]
     variant: Option<String>,
     #[arg(long, hide = true)]
     certificate: Option<PathBuf>,
-    /// Be the server, here.
+    /// Run as the server, listening on this address
     #[arg(long, hide = true)]
     at: Option<SocketAddr>,
-    /// Be the client of this server.
+    /// Run as the client of this server
     #[arg(long, hide = true)]
     to: Option<SocketAddr>,
 }
@@ -142,7 +148,7 @@ fn follow(Arguments { mut options, role }: Arguments) -> io::Result<()> {
     Ok(())
 }
 
-/// Is one of the two processes.
+/// Runs the server or the client of one measurement.
 fn be(variant: &str, role: &Role, options: &Options) -> io::Result<()> {
     let certificate = role.certificate.clone().unwrap_or_default();
     let works = peers::find(variant)?.make(&certificate)?;

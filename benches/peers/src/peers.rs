@@ -1,4 +1,4 @@
-//! Everything that is compared: one line each.
+//! The list of transports and configurations that are compared.
 
 mod aqueduct;
 mod bare_udp;
@@ -21,19 +21,19 @@ use aqueduct_benchkit::bare_udp::BareUdp;
 
 pub(crate) use quic::make_certificate;
 
-/// What every UDP socket asks of the kernel, for both directions.
+/// The send and receive buffer size requested for every UDP socket.
 const SOCKET_BUFFER: usize = 4 << 20;
 
-/// One of the compared.
+/// A transport in one configuration.
 pub(crate) struct Variant {
     pub(crate) name: &'static str,
     pub(crate) scenarios: &'static [Scenario],
-    /// The server workloads that it takes part in.
+    /// The server workloads that this variant runs.
     pub(crate) loads: &'static [Scenario],
     make: Make,
 }
 
-/// Makes one of the compared, with the certificate in a directory.
+/// Constructs a variant, given the directory that contains the TLS certificate.
 type Make = fn(&Path) -> io::Result<Box<dyn Works>>;
 
 impl Variant {
@@ -42,16 +42,16 @@ impl Variant {
         self
     }
 
-    /// Makes it ready to serve or to be a client.
+    /// Constructs the variant, ready to act as server or client.
     ///
     /// # Errors
     ///
-    /// The system's, or that of TLS.
+    /// Fails on an I/O or TLS error.
     pub(crate) fn make(&self, certificate: &Path) -> io::Result<Box<dyn Works>> {
         (self.make)(certificate)
     }
 
-    /// Why it cannot be measured here, if it cannot.
+    /// Returns the reason why this machine cannot run the variant, if any.
     pub(crate) fn hindrance(&self) -> Option<String> {
         let algorithm = self.name.strip_prefix("kernel TCP, ")?;
         let known = kernel::algorithms();
@@ -105,7 +105,7 @@ const TASK_LOADS: &[Scenario] = &[
     Scenario::Http,
 ];
 
-/// What is compared. The first of a scenario is what the others are compared with.
+/// All variants. The first one that runs a scenario is the baseline for that scenario.
 #[rustfmt::skip]
 pub(crate) const VARIANTS: &[Variant] = &[
     variant("kernel TCP, cubic", ALL, |_| streams(kernel::Kernel::new("cubic"))).under(THREAD_LOADS),
@@ -130,7 +130,7 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)).under(&[Scenario::Echo64, Scenario::Echo1000]),
     variant("quinn, one thread", IN_TURN, |at| streams(quic::Quic::on_one_thread(at)?)),
     variant("s2n-quic", ALL, |at| streams(s2n::S2n::new(at)?)),
-    // It has no handshake and no end of a connection: nothing to count, and nothing that rests.
+    // KCP has no handshake and no close, so the connect and idle scenarios do not apply.
     variant("KCP", SINGLE, |_| streams(kcp::Kcp::new()?)),
 ];
 
@@ -147,12 +147,12 @@ fn streams(peer: impl crate::stream::Peer) -> io::Result<Box<dyn Works>> {
     boxed(Streams::new(peer))
 }
 
-/// With the outcome that the lines of the table have, of which some can fail.
+/// Boxes a variant, and wraps it in `Ok` to match the constructors that can fail.
 fn boxed(works: impl Works + 'static) -> io::Result<Box<dyn Works>> {
     Ok(Box::new(works))
 }
 
-/// A socket that does not block, with the buffers that all have.
+/// Binds a non-blocking UDP socket with the buffer sizes that all variants use.
 fn udp_socket(at: SocketAddr) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind(at)?;
     let options = socket2::SockRef::from(&socket);
@@ -162,11 +162,11 @@ fn udp_socket(at: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// The variant of this name.
+/// Looks up a variant by name.
 ///
 /// # Errors
 ///
-/// That there is none.
+/// Fails if no variant has this name.
 pub(crate) fn find(name: &str) -> io::Result<&'static Variant> {
     let found = VARIANTS.iter().find(|variant| variant.name == name);
     found.ok_or_else(|| io::Error::other(format!("there is no {name}")))

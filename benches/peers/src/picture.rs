@@ -1,4 +1,4 @@
-//! One picture with a panel for each table: a bar for every variant.
+//! Plots the results as bar charts, with one panel per table and one bar per variant.
 
 use std::error::Error;
 use std::io;
@@ -13,15 +13,15 @@ use crate::results::{Results, median};
 const WIDTH: u32 = 1_000;
 const BAR: i32 = 20;
 const HEAD: i32 = 44;
-/// Where the bars begin and how long the longest is; its figure stands behind it.
+/// The x coordinate at which bars start. `LONGEST` leaves space for a label after the longest bar.
 const LEFT: i32 = 190;
 const LONGEST: f64 = 660.0;
 
-/// Draws all that was measured.
+/// Writes an SVG plot of all results to `file`.
 ///
 /// # Errors
 ///
-/// That of the file.
+/// Fails if the file cannot be written.
 pub(crate) fn draw(results: &Results, file: &Path) -> io::Result<()> {
     let panels: Vec<_> = TABLES
         .iter()
@@ -37,7 +37,7 @@ pub(crate) fn draw(results: &Results, file: &Path) -> io::Result<()> {
     picture(&panels, &area).map_err(|error| io::Error::other(error.to_string()))
 }
 
-/// The median of each variant.
+/// Returns each variant's median of the table's first metric.
 fn bars(results: &Results, table: &Table) -> Vec<(&'static str, f64)> {
     rows(results, table)
         .map(|variant| {

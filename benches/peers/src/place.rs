@@ -1,4 +1,4 @@
-//! Where the two processes of a measurement run: on which processors, and in which network namespaces.
+//! Assigns the two processes of a measurement to CPUs and network namespaces.
 
 use std::ffi::OsStr;
 use std::io;
@@ -6,19 +6,19 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Which processors the two processes run on.
+/// Which CPUs the two processes run on.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, clap::ValueEnum)]
 pub(crate) enum Placement {
-    /// Wherever the system puts them.
+    /// Let the scheduler choose.
     #[default]
     Free,
-    /// Both on the first processor.
+    /// Run both on the first CPU.
     One,
-    /// The client on the first, the server on the second.
+    /// Run the client on the first CPU and the server on the second.
     Two,
 }
 
-/// Which of the two processes.
+/// The role of a process in a measurement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Side {
     Client,
@@ -36,7 +36,7 @@ impl Placement {
     }
 }
 
-/// Two network namespaces that a pair of veth devices joins; dropping it removes them.
+/// Two network namespaces joined by a veth pair. They are removed on drop.
 pub(crate) struct Veth {
     names: [String; 2],
 }
@@ -46,11 +46,11 @@ const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 89, 0, 2);
 const MTU: &str = "1500";
 
 impl Veth {
-    /// Makes them; needs root and the command `ip`.
+    /// Creates the namespaces. This needs root and the `ip` command.
     ///
     /// # Errors
     ///
-    /// What `ip` said.
+    /// Fails with the error message of `ip`.
     pub(crate) fn new() -> io::Result<Veth> {
         let own = std::process::id();
         let veth = Veth {
@@ -82,7 +82,7 @@ impl Veth {
 impl Drop for Veth {
     fn drop(&mut self) {
         for name in &self.names {
-            // It may never have been made; there is nothing to do about an error.
+            // Ignore errors, because the namespace may never have been created.
             let _ = ip(&["netns", "delete", name]);
         }
     }
@@ -100,13 +100,13 @@ fn ip(arguments: &[&str]) -> io::Result<()> {
     )))
 }
 
-/// The address that the server listens at.
+/// Returns the address that the server should listen on.
 pub(crate) fn listen_at(veth: Option<&Veth>) -> SocketAddr {
     let address = veth.map_or(Ipv4Addr::LOCALHOST, |_| SERVER);
     (address, 0).into()
 }
 
-/// The command that runs `program` in its place.
+/// Returns a command that runs `program` on the CPU and in the namespace of `side`.
 pub(crate) fn command(
     placement: Placement,
     veth: Option<&Veth>,

@@ -1,4 +1,4 @@
-//! The tables, in Markdown.
+//! Formats the results as Markdown tables.
 
 use std::fmt::Write;
 use std::fs;
@@ -10,15 +10,15 @@ use crate::results::{Results, median};
 use crate::scenarios::Scenario;
 use crate::{goals, picture};
 
-/// One table.
+/// The layout of one scenario's table.
 pub(crate) struct Table {
     pub(crate) scenario: Scenario,
     pub(crate) title: &'static str,
-    /// Names of the figures; the first one is drawn and compared.
+    /// The names of the metrics. The first is plotted and compared with the baseline.
     pub(crate) figures: &'static [&'static str],
-    /// Digits behind the point.
+    /// The number of decimal places.
     digits: usize,
-    /// Whether less is better.
+    /// Whether lower values of the first metric are better.
     pub(crate) lower_is_better: bool,
 }
 
@@ -73,7 +73,7 @@ const fn table(
 ///
 /// # Errors
 ///
-/// That of a file.
+/// Fails if a file cannot be written.
 pub(crate) fn write(results: &Results, directory: &Path) -> io::Result<String> {
     fs::create_dir_all(directory)?;
     let mut text = format!("{}\n", machine());
@@ -87,7 +87,7 @@ pub(crate) fn write(results: &Results, directory: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-/// What was measured on.
+/// Describes this machine's CPUs and kernel.
 fn machine() -> String {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let processors = read("/proc/cpuinfo");
@@ -107,7 +107,7 @@ fn machine() -> String {
     )
 }
 
-/// The variants that the table has rows for.
+/// Returns the variants that have results for this table.
 pub(crate) fn rows<'r>(
     results: &'r Results,
     table: &'r Table,
@@ -150,7 +150,7 @@ fn write_table(results: &Results, table: &Table, text: &mut String) -> std::fmt:
     Ok(())
 }
 
-/// Whole megabytes, other figures with the digits of the table.
+/// Returns the number of decimal places for a metric. Rates are shown as whole numbers.
 fn digits(table: &Table, figure: &str) -> usize {
     match figure {
         "MB/s" | "a second" => 0,

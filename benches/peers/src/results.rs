@@ -1,4 +1,4 @@
-//! Measurements in a file of JSON lines: a run that was interrupted goes on where it stopped.
+//! Stores measurements as JSON lines, so that an interrupted run can resume.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,14 +14,14 @@ pub(crate) struct Outcome {
     pub(crate) scenario: Scenario,
     pub(crate) variant: String,
     pub(crate) round: u64,
-    /// Empty if it failed.
+    /// The measured values, which are empty if the measurement failed.
     pub(crate) figures: Figures,
-    /// Why it failed, or was not tried.
+    /// The reason why the measurement failed or was skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failure: Option<String>,
 }
 
-/// The file, and what it holds.
+/// The results file and its contents.
 pub(crate) struct Results {
     file: PathBuf,
     pub(crate) all: Vec<Outcome>,
@@ -30,13 +30,13 @@ pub(crate) struct Results {
 impl Results {
     /// # Errors
     ///
-    /// That of the file, or that it holds something else.
+    /// Fails if the file cannot be read or parsed.
     pub(crate) fn open(file: PathBuf) -> io::Result<Results> {
         let all = records::load(&file)?;
         Ok(Results { file, all })
     }
 
-    /// Whether this was measured.
+    /// Returns whether this measurement has a stored result.
     pub(crate) fn has(&self, scenario: Scenario, variant: &str, round: u64) -> bool {
         self.all
             .iter()
@@ -45,14 +45,14 @@ impl Results {
 
     /// # Errors
     ///
-    /// That of the file.
+    /// Fails if the file cannot be written.
     pub(crate) fn add(&mut self, outcome: Outcome) -> io::Result<()> {
         records::append(&self.file, &outcome)?;
         self.all.push(outcome);
         Ok(())
     }
 
-    /// The values of one figure, sorted.
+    /// Returns the sorted values of one metric from all rounds.
     pub(crate) fn values(&self, scenario: Scenario, variant: &str, figure: &str) -> Vec<f64> {
         let outcomes = self.all.iter();
         let mut values: Vec<f64> = outcomes
@@ -63,7 +63,7 @@ impl Results {
         values
     }
 
-    /// Why the variant has no figures here.
+    /// Returns the variant's first failure in this scenario, if any.
     pub(crate) fn failure(&self, scenario: Scenario, variant: &str) -> Option<&str> {
         let outcomes = self.all.iter();
         let mut failures = outcomes
@@ -73,7 +73,7 @@ impl Results {
     }
 }
 
-/// The one in the middle, of an even number the lower of the two; not a number of nothing.
+/// Returns the median, which is the lower middle value for an even count, or NaN for no values.
 pub(crate) fn median(sorted: &[f64]) -> f64 {
     let middle = sorted.len().saturating_sub(1) / 2;
     sorted.get(middle).copied().unwrap_or(f64::NAN)

@@ -1,4 +1,5 @@
-//! Measures what is not measured yet: rounds interleaved, two fresh processes for each measurement.
+//! Runs the measurements that have no result yet, in interleaved rounds with new processes for
+//! each.
 
 use std::env;
 use std::io;
@@ -14,14 +15,15 @@ use crate::results::{Outcome, Results};
 use crate::scenarios::{Figures, Scenario};
 use crate::system;
 
-/// What a measurement may take beyond its own time: 10,000 connections to be made, one after the other.
+/// The time allowed beyond a measurement's nominal duration. It covers opening 10,000 connections
+/// in sequence.
 const PATIENCE: Duration = Duration::from_secs(45);
 
-/// Measures all that the options ask for.
+/// Runs all measurements that the options select.
 ///
 /// # Errors
 ///
-/// That of a file. A measurement that fails is noted as such.
+/// Fails on a setup or file error. A failed measurement is recorded in the results instead.
 pub(crate) fn run(options: &Options, results: &mut Results) -> io::Result<()> {
     system::raise_file_limit()?;
     let certificate = tempfile::tempdir()?;
@@ -93,7 +95,7 @@ impl Bench<'_> {
         }
     }
 
-    /// Starts a server and a client, and reads what the client says.
+    /// Starts a server and a client, and parses the results that the client prints.
     fn measure(&self, variant: &Variant) -> io::Result<Figures> {
         let mut server = Running(self.command(Side::Server, variant)?.spawn()?);
         let address = server.first_line(PATIENCE)?;
@@ -125,7 +127,7 @@ impl Bench<'_> {
     }
 }
 
-/// The scenario as the command line names it.
+/// Returns the scenario's name on the command line.
 pub(crate) fn name(scenario: Scenario) -> String {
     let value = clap::ValueEnum::to_possible_value(&scenario);
     value.map_or_else(String::new, |value| value.get_name().to_owned())

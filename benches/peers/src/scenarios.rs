@@ -1,4 +1,5 @@
-//! The works that are measured, written once for all streams; bare UDP does two of them in its own way.
+//! The workloads, written once for all stream transports. Bare UDP has its own implementation of
+//! bulk transfer and ping-pong.
 
 pub(crate) mod bulk;
 mod connects;
@@ -26,26 +27,26 @@ use crate::pattern::Pattern;
 use crate::stream::{Buffer, Peer, READ_MAX, Stream, Tasks, read_exact};
 use crate::system;
 
-/// What is measured.
+/// A workload to measure.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum, Serialize, Deserialize,
 )]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Scenario {
-    /// One connection that sends, over loopback
+    /// Bulk transfer on one connection, over loopback
     Bulk,
-    /// The same between two network namespaces, over veth with MTU 1500
+    /// Bulk transfer between two network namespaces, over veth with MTU 1500
     Veth,
-    /// Messages of 64 bytes to and fro
+    /// Round trips of 64-byte messages
     PingPong,
-    /// Connect, one byte each way, close; one after the other
+    /// Connect, exchange one byte and close, one connection at a time
     Connects,
-    /// The same, 64 at once
+    /// Connect, exchange one byte and close, 64 connections at a time
     #[value(name = "connects-64")]
     Connects64,
-    /// Connections that do nothing
+    /// Idle connections
     Idle,
-    /// Connections that send at once
+    /// Many connections that send concurrently
     Many,
     /// A thread per connection, and a connection per request
     ThreadPerConnection,
@@ -54,10 +55,10 @@ pub(crate) enum Scenario {
     /// Echo of 256 bytes on 64 connections
     #[value(name = "echo-64")]
     Echo64,
-    /// The same on 1,000 connections
+    /// Echo of 256 bytes on 1,000 connections
     #[value(name = "echo-1000")]
     Echo1000,
-    /// The same on 10,000 connections
+    /// Echo of 256 bytes on 10,000 connections
     #[value(name = "echo-10000")]
     Echo10000,
     /// HTTP/1.1 requests to axum on 64 connections
@@ -73,48 +74,48 @@ pub(crate) enum Scenario {
 }
 
 impl Scenario {
-    /// Whether the two processes run in separate network namespaces.
+    /// Returns whether the two processes run in separate network namespaces.
     pub(crate) fn uses_veth(self) -> bool {
         self == Scenario::Veth || self.is_server_load()
     }
 
-    /// Whether the server starts a thread or task for each connection.
+    /// Returns whether the server starts a thread or task for each connection.
     fn is_server_load(self) -> bool {
         self >= Scenario::ThreadPerConnection
     }
 }
 
-/// How much of it.
+/// The duration and connection counts of the scenarios.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Amount {
-    /// How long a transfer, a ping-pong or a series of connections lasts, ms
+    /// Duration of a timed scenario in milliseconds
     #[arg(long, default_value_t = 1_000)]
     pub(crate) milliseconds: u64,
-    /// Connections that rest
+    /// Number of connections in the `idle` scenario
     #[arg(long, default_value_t = 10_000)]
     pub(crate) idle: u64,
-    /// Connections that send at once
+    /// Number of connections in the `many` scenario
     #[arg(long, default_value_t = 1_000)]
     pub(crate) many: u64,
-    /// Client processes that upload at once
+    /// Number of client processes in the `incast` scenario
     #[arg(long, default_value_t = 128)]
     pub(crate) senders: u64,
-    /// Be this one of them.
+    /// Run as the `incast` client with this number
     #[arg(long, hide = true)]
     pub(crate) sender: Option<u64>,
 }
 
 impl Amount {
-    /// How long a transfer, a ping-pong or a series of connections lasts.
+    /// Returns the duration of a timed scenario.
     pub(crate) fn time(&self) -> Duration {
         Duration::from_millis(self.milliseconds)
     }
 }
 
-/// Figures by name.
+/// Measured values by metric name.
 pub(crate) type Figures = BTreeMap<String, f64>;
 
-/// Names the figures of one measurement; what is not a number could not be measured.
+/// Collects the values of one measurement, omitting those that are not finite (not measurable).
 pub(crate) fn figures<const N: usize>(named: [(&str, f64); N]) -> Figures {
     let known = named.into_iter().filter(|(_, value)| value.is_finite());
     known
@@ -122,20 +123,20 @@ pub(crate) fn figures<const N: usize>(named: [(&str, f64); N]) -> Figures {
         .collect()
 }
 
-/// One of the compared, as server and as client.
+/// The server and the client side of a variant.
 pub(crate) trait Works {
-    /// Serves one scenario for ever.
+    /// Serves one scenario until the process exits.
     ///
     /// # Errors
     ///
-    /// The listener's error.
+    /// Fails if the listener does.
     fn serve(&self, scenario: Scenario, at: SocketAddr, amount: &Amount) -> io::Result<()>;
 
-    /// Is the client of one measurement.
+    /// Runs the client side of one measurement.
     ///
     /// # Errors
     ///
-    /// The stream's error, or that something else arrived than was sent.
+    /// Fails on a stream error, or if the data received differs from the data sent.
     fn measure(
         &self,
         scenario: Scenario,
@@ -144,7 +145,7 @@ pub(crate) trait Works {
     ) -> io::Result<Figures>;
 }
 
-/// The first byte of a connection: what the client wants.
+/// The first byte of a connection, which selects the server's behavior.
 mod request {
     pub(super) const BULK: u8 = b'b';
     pub(super) const PING_PONG: u8 = b'p';
@@ -158,7 +159,7 @@ mod request {
     pub(super) const USAGE: u8 = b'u';
 }
 
-/// The works of a transport of streams.
+/// Runs the scenarios on a stream transport.
 pub(crate) struct Streams<P>(Arc<P>);
 
 impl<P: Peer> Streams<P> {
@@ -167,12 +168,12 @@ impl<P: Peer> Streams<P> {
     }
 }
 
-/// What the connections of a server share.
+/// The state shared by all connections of a server.
 struct Served<S> {
     pattern: Pattern,
-    /// Connections that rest.
+    /// The idle connections, kept here so that they stay open.
     held: Mutex<Vec<S>>,
-    /// Bytes of each of the connections that send at once.
+    /// The bytes received from each concurrent sender.
     counts: Vec<AtomicU64>,
 }
 
@@ -201,7 +202,7 @@ impl<P: Peer> Works for Streams<P> {
             };
             return tasks.run(spawn_for_each(peer, listener, served, read_max));
         }
-        // One thread or task for each connection that there is at a time, but one for all that rest.
+        // Start one worker per concurrently active connection. Idle connections share one worker.
         let at_once = match scenario {
             Scenario::Connects64 => connects::AT_ONCE,
             Scenario::Many => amount.many + 1,
@@ -246,7 +247,7 @@ impl<P: Peer> Works for Streams<P> {
     }
 }
 
-/// Serves one connection after the other; ends only with the listener.
+/// Serves connections one at a time, until the listener fails.
 async fn accept_for_ever<P: Peer>(
     peer: Arc<P>,
     listener: Arc<P::Listener>,
@@ -276,7 +277,8 @@ async fn spawn_for_each<P: Peer>(
 
 fn report_failure(served: io::Result<()>) {
     match served {
-        // A client that has its figures leaves as it is; one that is reset before says so itself.
+        // Ignore resets, because a finished client exits without closing. A client that is reset
+        // earlier reports the error itself.
         Err(error) if error.kind() != io::ErrorKind::ConnectionReset => {
             eprintln!("the server: {error}")
         }
@@ -314,7 +316,7 @@ pub(crate) fn wide(length: usize) -> u64 {
     u64::try_from(length).expect("a length in memory is no more than 64 bits")
 }
 
-/// Waits without work.
+/// Sleeps on the current thread or tokio task.
 async fn pause(tasks: &Tasks, time: Duration) {
     match tasks {
         Tasks::Threads => system::pause(time),
@@ -322,7 +324,7 @@ async fn pause(tasks: &Tasks, time: Duration) {
     }
 }
 
-/// Starts the same work several times at once; all outcomes.
+/// Runs `count` instances of `work` concurrently, and returns all their results.
 fn at_once<P: Peer, T: Send + 'static, F>(
     peer: &Arc<P>,
     count: u64,

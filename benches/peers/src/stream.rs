@@ -1,8 +1,8 @@
-//! What every stream can do, whether its calls block a thread or are awaited.
+//! A common interface to blocking and async stream transports.
 //!
-//! The scenarios are written once, as asynchronous functions. A peer whose calls block has futures that
-//! are ready at once, and its tasks are threads; quinn, s2n-quic and KCP have tokio's. So each is
-//! measured in the way that it was made for.
+//! The scenarios are written once, as async functions. A blocking transport returns futures that
+//! are ready on the first poll, and runs each task on its own thread. quinn, s2n-quic and KCP run
+//! on tokio. Each transport is thus measured in the way that it is meant to be used.
 
 use std::future::Future;
 use std::io;
@@ -14,17 +14,17 @@ use std::thread;
 use bytes::Bytes;
 use tokio::runtime::{Builder, Runtime};
 
-/// The most that one read asks for.
+/// The maximum size of one read.
 pub(crate) const READ_MAX: usize = 256 << 10;
-/// Stack of a thread that serves one connection: there may be a thousand of them.
+/// The stack size of a connection's thread. It is small because there can be a thousand of them.
 const STACK: usize = 256 << 10;
 
-/// A transport of streams.
+/// A stream transport.
 pub(crate) trait Peer: Send + Sync + 'static {
     type Listener: Send + Sync + 'static;
     type Stream: Stream;
 
-    /// Listens at an address; port 0 lets the system choose.
+    /// Listens on an address. Port 0 lets the system choose a port.
     fn listen(&self, at: SocketAddr) -> io::Result<(Self::Listener, SocketAddr)>;
     /// Waits for the next client.
     fn accept(
@@ -33,9 +33,9 @@ pub(crate) trait Peer: Send + Sync + 'static {
     ) -> impl Future<Output = io::Result<Self::Stream>> + Send;
     /// Connects to a server.
     fn connect(&self, server: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send;
-    /// Who runs its tasks.
+    /// Returns the executor for this transport's tasks.
     fn tasks(&self) -> &Tasks;
-    /// Serves HTTP with axum, if the transport can.
+    /// Serves HTTP with axum, if the transport supports that.
     fn serve_http(
         _listener: Self::Listener,
         _router: axum::Router,
@@ -44,9 +44,10 @@ pub(crate) trait Peer: Send + Sync + 'static {
     }
 }
 
-/// One connection; dropping it closes it.
+/// A connection, which is closed on drop.
 pub(crate) trait Stream: Send + 'static {
-    /// Reads at most `max` bytes, 0 only at the end; they stand in the buffer until the next call.
+    /// Reads up to `max` bytes into the buffer and returns them. An empty slice means end of
+    /// stream.
     fn read<'b>(
         &mut self,
         into: &'b mut Buffer,
@@ -58,20 +59,20 @@ pub(crate) trait Stream: Send + 'static {
     fn allow_delay(&self) -> io::Result<()> {
         Ok(())
     }
-    /// Returns the bytes sent more than once, if the transport reports them.
+    /// Returns the number of bytes retransmitted, if the transport reports it.
     fn retransmitted(&self) -> Option<u64> {
         None
     }
 }
 
-/// Where a read puts its bytes: copies them into `space`, or hands out `bytes`.
+/// The destination of a read. A transport either copies into `space` or stores its own `bytes`.
 pub(crate) struct Buffer {
     pub(crate) space: Box<[u8]>,
     pub(crate) bytes: Bytes,
 }
 
 impl Buffer {
-    /// Room for reads of at most `max` bytes.
+    /// Creates a buffer for reads of up to `max` bytes.
     pub(crate) fn new(max: usize) -> Buffer {
         Buffer {
             space: vec![0; max].into(),
@@ -80,11 +81,11 @@ impl Buffer {
     }
 }
 
-/// Fills `target`, by as many reads as that takes.
+/// Reads until `target` is full.
 ///
 /// # Errors
 ///
-/// The stream's error, or that it ended.
+/// Fails on a stream error or an early end of stream.
 pub(crate) async fn read_exact(
     stream: &mut impl Stream,
     buffer: &mut Buffer,
@@ -103,7 +104,7 @@ pub(crate) async fn read_exact(
     Ok(())
 }
 
-/// Reads so many numbers.
+/// Reads `N` big-endian 64-bit integers.
 ///
 /// # Errors
 ///
@@ -121,21 +122,21 @@ pub(crate) async fn read_numbers<const N: usize>(
     Ok(numbers)
 }
 
-/// Writes numbers.
+/// Writes big-endian 64-bit integers.
 ///
 /// # Errors
 ///
-/// The stream's error.
+/// Fails on a stream error.
 pub(crate) async fn write_numbers(stream: &mut impl Stream, numbers: &[u64]) -> io::Result<()> {
     let bytes: Vec<u8> = numbers.iter().flat_map(|one| one.to_be_bytes()).collect();
     stream.write(bytes.into()).await
 }
 
-/// Waits until the other side has closed: who drops a stream at once may cut off what it wrote.
+/// Waits until the peer closes, because dropping a stream at once may discard unsent data.
 ///
 /// # Errors
 ///
-/// The stream's error.
+/// Fails on a stream error.
 pub(crate) async fn wait_for_close(
     stream: &mut impl Stream,
     buffer: &mut Buffer,
@@ -144,44 +145,44 @@ pub(crate) async fn wait_for_close(
     Ok(())
 }
 
-/// Who runs the tasks of a peer.
+/// The executor for a transport's tasks.
 pub(crate) enum Tasks {
-    /// A thread for each.
+    /// Runs each task on its own thread.
     Threads,
-    /// tokio.
+    /// Runs tasks on a tokio runtime.
     Tokio(Runtime),
 }
 
-/// A task that runs.
+/// A handle to a running task.
 pub(crate) enum Task<T> {
     Thread(thread::JoinHandle<T>),
     Tokio(tokio::task::JoinHandle<T>),
 }
 
 impl Tasks {
-    /// tokio with a thread for each processor.
+    /// Creates a tokio runtime with one thread per CPU.
     ///
     /// # Errors
     ///
-    /// The system's error.
+    /// Fails if the runtime cannot be started.
     pub(crate) fn tokio() -> io::Result<Tasks> {
         Ok(Tasks::Tokio(
             Builder::new_multi_thread().enable_all().build()?,
         ))
     }
 
-    /// tokio on the thread that calls.
+    /// Creates a tokio runtime that runs on the calling thread.
     ///
     /// # Errors
     ///
-    /// The system's error.
+    /// Fails if the runtime cannot be started.
     pub(crate) fn tokio_on_one_thread() -> io::Result<Tasks> {
         Ok(Tasks::Tokio(
             Builder::new_current_thread().enable_all().build()?,
         ))
     }
 
-    /// Calls `act` where tokio's sockets can be made.
+    /// Calls `act` in the runtime's context, which creating a tokio socket requires.
     pub(crate) fn inside<T>(&self, act: impl FnOnce() -> T) -> T {
         match self {
             Tasks::Threads => act(),
@@ -210,7 +211,7 @@ impl Tasks {
     ///
     /// # Panics
     ///
-    /// If the task did.
+    /// If the task panicked.
     pub(crate) fn join<T>(&self, task: Task<T>) -> T {
         match (self, task) {
             (_, Task::Thread(thread)) => thread.join().expect("the task does not panic"),
@@ -221,11 +222,11 @@ impl Tasks {
         }
     }
 
-    /// Does the work: on this thread if its calls block, as a task of tokio's otherwise.
+    /// Runs `work` to completion, on this thread for a blocking transport and otherwise as a task.
     ///
     /// # Errors
     ///
-    /// The work's.
+    /// Returns the error of `work`.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = io::Result<T>> + Send + 'static,
@@ -237,7 +238,7 @@ impl Tasks {
     }
 }
 
-/// The outcome of a future that blocks instead of waiting.
+/// Polls a future once and returns its output. The future must block rather than return `Pending`.
 fn finish<T>(work: impl Future<Output = T>) -> T {
     match pin!(work).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(outcome) => outcome,

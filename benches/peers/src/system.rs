@@ -1,4 +1,4 @@
-//! What the system says of this process, and what this process tells the other.
+//! Reads this process's resource usage, and announces a server's address to its parent.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
 use nix::sys::time::TimeVal;
 
-/// The kernel's objects that a socket consists of, as it names them.
+/// The names in `/proc/slabinfo` of the kernel objects that make up a socket.
 const SOCKET_OBJECTS: [&str; 7] = [
     "TCP",
     "UDP",
@@ -21,13 +21,13 @@ const SOCKET_OBJECTS: [&str; 7] = [
     "filp",
 ];
 
-/// The time, for measurements.
+/// Returns the current real time.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Waits while nothing is to be done.
+/// Sleeps on the current thread.
 #[expect(
     clippy::disallowed_methods,
     reason = "to be idle for a time is the work"
@@ -36,12 +36,12 @@ pub(crate) fn pause(time: Duration) {
     thread::sleep(time);
 }
 
-/// `time` in nanoseconds.
+/// Converts a duration to nanoseconds, saturating at `u64::MAX`.
 pub(crate) fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Processor time of this process, of its threads that have ended too.
+/// Returns the CPU time of this process, including threads that have exited.
 pub(crate) fn processor_time() -> Duration {
     let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else {
         return Duration::ZERO;
@@ -49,7 +49,7 @@ pub(crate) fn processor_time() -> Duration {
     duration(usage.user_time()) + duration(usage.system_time())
 }
 
-/// How often the threads of this process went to sleep, and so were woken.
+/// Returns this process's voluntary context switches, which approximate its wake-ups.
 pub(crate) fn sleeps() -> u64 {
     let usage = getrusage(UsageWho::RUSAGE_SELF);
     usage.map_or(0, |usage| {
@@ -62,7 +62,7 @@ fn duration(time: TimeVal) -> Duration {
     Duration::from_secs(part(time.tv_sec())) + Duration::from_micros(part(time.tv_usec()))
 }
 
-/// Resident bytes of this process.
+/// Returns the resident memory of this process in bytes.
 pub(crate) fn resident_memory() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -70,7 +70,7 @@ pub(crate) fn resident_memory() -> u64 {
     kib.unwrap_or(0) * 1_024
 }
 
-/// Open sockets of this process.
+/// Returns the number of sockets that this process has open.
 pub(crate) fn sockets() -> u64 {
     let files = fs::read_dir("/proc/self/fd")
         .into_iter()
@@ -81,7 +81,7 @@ pub(crate) fn sockets() -> u64 {
     u64::try_from(sockets.count()).unwrap_or(u64::MAX)
 }
 
-/// Bytes of all the kernel's objects for sockets; `None` where it does not say.
+/// Returns the bytes in all kernel socket objects, or `None` if `/proc/slabinfo` is unreadable.
 pub(crate) fn socket_memory() -> Option<u64> {
     let table = fs::read_to_string("/proc/slabinfo").ok()?;
     let bytes = table.lines().filter_map(|line| {
@@ -94,26 +94,26 @@ pub(crate) fn socket_memory() -> Option<u64> {
     Some(bytes.sum())
 }
 
-/// Allows this process, and those that it starts, as many open files as the system does.
+/// Raises the open file limit of this process and its children to the hard limit.
 ///
 /// # Errors
 ///
-/// The system's error.
+/// Fails if the limit cannot be read or set.
 pub(crate) fn raise_file_limit() -> io::Result<()> {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     Ok(setrlimit(Resource::RLIMIT_NOFILE, most, most)?)
 }
 
-/// In the server: says where it listens, and sees to it that it does not outlive who started it.
+/// Prints the server's address, and makes this process exit when its parent does.
 ///
 /// # Errors
 ///
-/// The system's error.
+/// Fails if standard output cannot be flushed.
 pub(crate) fn announce(address: SocketAddr) -> io::Result<()> {
     println!("{address}");
     io::stdout().flush()?;
     thread::spawn(|| {
-        // Who started it holds the other end, and its death closes it.
+        // The parent holds the other end of stdin, so this read returns when the parent exits.
         let _ = io::stdin().read(&mut [0]);
         exit(0);
     });

@@ -1,4 +1,4 @@
-//! aqueduct: by `read` and `write`, by `Bytes`, and with all connections of a client on one socket.
+//! The variants of aqueduct's blocking API: copying, zero-copy with `Bytes`, and one shared socket.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,32 +8,32 @@ use bytes::{Buf, Bytes};
 
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
-/// Room for a thousand clients that connect at once.
+/// A backlog large enough for a thousand clients that connect at once.
 const BACKLOG: usize = 4_096;
 /// The default `net.core.rmem_max` of most Linux distributions.
 const STOCK_BUFFER: usize = 212_992;
 
-/// The listener's configuration with the largest socket buffer that this machine grants.
+/// Returns the listener's configuration, with the largest socket buffer that this machine allows.
 pub(crate) fn endpoint() -> EndpointConfig {
     EndpointConfig::new().with_backlog(BACKLOG)
 }
 
-/// The same with the buffer that a stock machine grants.
+/// Returns the listener's configuration, with the socket buffer that an untuned machine allows.
 pub(crate) fn stock_endpoint() -> EndpointConfig {
     endpoint().with_socket_buffer(STOCK_BUFFER)
 }
 
-/// aqueduct with a configuration.
+/// One configuration of aqueduct's blocking API.
 pub(crate) struct Aqueduct {
     config: Config,
     endpoint: EndpointConfig,
-    /// Streams by `read_bytes` and `write_bytes` instead of `read` and `write`.
+    /// Whether to use `read_bytes` and `write_bytes` instead of `read` and `write`.
     shares: bool,
-    /// The socket of all connections of this client; otherwise each has its own.
+    /// The endpoint that all client connections share. If `None`, each has its own socket.
     client: Option<Endpoint>,
 }
 
-/// By `read` and `write`, as `TcpStream` is used.
+/// Returns a variant that uses `read` and `write`, like `TcpStream`.
 pub(crate) fn copying(config: Config) -> Aqueduct {
     Aqueduct {
         config,
@@ -43,7 +43,7 @@ pub(crate) fn copying(config: Config) -> Aqueduct {
     }
 }
 
-/// Like [`copying`], with a listener on a stock machine.
+/// Like [`copying`], but limits the listener to the socket buffer of an untuned machine.
 pub(crate) fn on_stock_machine(config: Config) -> Aqueduct {
     Aqueduct {
         endpoint: stock_endpoint(),
@@ -51,7 +51,7 @@ pub(crate) fn on_stock_machine(config: Config) -> Aqueduct {
     }
 }
 
-/// By `read_bytes` and `write_bytes`.
+/// Returns a variant that uses `read_bytes` and `write_bytes`.
 pub(crate) fn sharing(config: Config) -> Aqueduct {
     Aqueduct {
         shares: true,
@@ -59,11 +59,11 @@ pub(crate) fn sharing(config: Config) -> Aqueduct {
     }
 }
 
-/// By `read` and `write`, the client's connections on one UDP socket.
+/// Like [`copying`], but all client connections share one UDP socket.
 ///
 /// # Errors
 ///
-/// The system's error.
+/// Fails if the socket cannot be bound.
 pub(crate) fn on_one_socket(config: Config) -> io::Result<Aqueduct> {
     let client = Endpoint::builder()
         .config(config.clone())
@@ -114,7 +114,7 @@ impl Peer for Aqueduct {
     }
 }
 
-/// A stream, and how it is used.
+/// A stream, and whether it is read and written through `Bytes`.
 pub(crate) struct Shared {
     connection: Connection,
     shares: bool,

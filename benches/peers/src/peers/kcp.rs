@@ -1,4 +1,4 @@
-//! KCP, by the crate `tokio_kcp`, with the settings that its authors call the fastest.
+//! KCP from the `tokio_kcp` crate, with its `fastest` settings.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,10 +12,10 @@ use tokio_kcp::{KcpConfig, KcpListener, KcpNoDelayConfig, KcpStream};
 use super::udp_socket;
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
-/// Packets in each window.
+/// The size of the send and receive windows, in packets.
 const WINDOW: u16 = 1_024;
 
-/// KCP on tokio's threads.
+/// KCP on tokio's multi-threaded runtime.
 pub(crate) struct Kcp {
     tasks: Tasks,
     config: KcpConfig,
@@ -24,7 +24,7 @@ pub(crate) struct Kcp {
 impl Kcp {
     /// # Errors
     ///
-    /// The system's error.
+    /// Fails if the runtime cannot be started.
     pub(crate) fn new() -> io::Result<Kcp> {
         let config = KcpConfig {
             nodelay: KcpNoDelayConfig::fastest(),

@@ -1,4 +1,4 @@
-//! TCP as the kernel has it.
+//! Kernel TCP.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -9,13 +9,13 @@ use socket2::{Domain, Socket, Type};
 
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
-/// Connections that may wait for `accept`: the standard library asks for 128 only.
+/// The accept backlog. The standard library would request only 128.
 const BACKLOG: i32 = 4_096;
 
-/// Kernel TCP with one of the kernel's congestion controls.
+/// Kernel TCP with the named congestion control algorithm.
 pub(crate) struct Kernel(&'static str);
 
-/// The congestion controls that this kernel has.
+/// Returns the congestion control algorithms that this kernel offers, separated by spaces.
 pub(crate) fn algorithms() -> String {
     fs::read_to_string("/proc/sys/net/ipv4/tcp_available_congestion_control").unwrap_or_default()
 }
@@ -25,7 +25,8 @@ impl Kernel {
         Kernel(algorithm)
     }
 
-    /// The algorithm is chosen before the handshake: where the system's is bbr, its pacing would stay on after a change.
+    /// Creates a socket, and selects the algorithm before the handshake. If the system default is
+    /// BBR, its pacing would stay enabled after a later change.
     pub(super) fn socket(&self, address: SocketAddr) -> io::Result<Socket> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
         socket.set_tcp_congestion(self.0.as_bytes())?;

@@ -1,8 +1,8 @@
-//! quinn: one QUIC connection with one bidirectional stream.
+//! quinn, with one bidirectional stream per QUIC connection.
 //!
-//! It runs on tokio, in two ways: with tokio's threads, as most programs have it, or on one thread
-//! alone, which spares hops between them. Settings are quinn's own, but for socket buffers of
-//! the size that all others here have. It encrypts, which most others here do not.
+//! It runs either on tokio's multi-threaded runtime, as in most programs, or on a single thread,
+//! which avoids handoffs between threads. It uses quinn's defaults, except for the socket buffer
+//! size that all variants share. Unlike most variants, it encrypts.
 
 use std::fs;
 use std::io;
@@ -19,26 +19,26 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
-/// Whom the certificate is for.
+/// The server name in the certificate.
 pub(super) const NAME: &str = "localhost";
 const CERTIFICATE: &str = "certificate.der";
 const KEY: &str = "key.der";
-/// The same two as text.
+/// The file names of the certificate and the key in PEM format.
 pub(super) const CERTIFICATE_TEXT: &str = "certificate.pem";
 pub(super) const KEY_TEXT: &str = "key.pem";
 
-/// Both sides of QUIC, with a certificate that both processes find in one directory.
+/// A QUIC client and server configuration. Both processes load the same certificate.
 pub(crate) struct Quic {
     tasks: Tasks,
     client: Endpoint,
     server: ServerConfig,
 }
 
-/// Makes a certificate for the server and its clients.
+/// Writes a self-signed certificate and its key into `directory`.
 ///
 /// # Errors
 ///
-/// That of the file, or of TLS.
+/// Fails if the certificate cannot be generated or written.
 pub(crate) fn make_certificate(directory: &Path) -> io::Result<()> {
     let made = rcgen::generate_simple_self_signed(vec![NAME.into()]).map_err(io::Error::other)?;
     fs::write(directory.join(CERTIFICATE), made.cert.der())?;
@@ -56,16 +56,16 @@ pub(super) fn read_certificate(
 }
 
 impl Quic {
-    /// A client and a server on tokio's threads, with the certificate in `directory`.
+    /// Sets up QUIC on the multi-threaded runtime, with the certificate in `directory`.
     ///
     /// # Errors
     ///
-    /// That of the file, of TLS, or of the system.
+    /// Fails on an I/O or TLS error.
     pub(crate) fn with_threads(directory: &Path) -> io::Result<Quic> {
         Quic::new(Tasks::tokio()?, directory)
     }
 
-    /// The same on one thread.
+    /// Like [`Quic::with_threads`], but on a single-threaded runtime.
     ///
     /// # Errors
     ///
@@ -128,7 +128,7 @@ impl Peer for Quic {
     }
 }
 
-/// One connection with its one stream.
+/// A QUIC connection and its only stream.
 pub(crate) struct QuicStream {
     connection: Connection,
     send: SendStream,
@@ -149,7 +149,7 @@ impl Stream for QuicStream {
     async fn read<'b>(&mut self, into: &'b mut Buffer, max: usize) -> io::Result<&'b [u8]> {
         let length = match self.receive.read(&mut into.space[..max]).await {
             Ok(length) => length.unwrap_or(0),
-            // The other side closes the whole connection, which ends its stream here.
+            // The peer closes the whole connection, so treat that as the end of the stream.
             Err(quinn::ReadError::ConnectionLost(quinn::ConnectionError::ApplicationClosed(_))) => {
                 0
             }

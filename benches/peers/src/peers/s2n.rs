@@ -1,6 +1,7 @@
-//! s2n-quic: one QUIC connection with one bidirectional stream, on tokio's threads.
+//! s2n-quic on tokio's multi-threaded runtime, with one bidirectional stream per connection.
 //!
-//! It takes and hands out `Bytes`, as its own interface does. Settings are its own, but for the socket's buffers.
+//! Data is passed as `Bytes`, as in its native API. It uses its default settings, except for the
+//! socket buffer size.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,7 +20,7 @@ use super::SOCKET_BUFFER;
 use super::quic::{CERTIFICATE_TEXT, KEY_TEXT, NAME};
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
-/// s2n-quic with the certificate in a directory.
+/// An s2n-quic client, and the directory that holds the server's certificate.
 pub(crate) struct S2n {
     tasks: Tasks,
     client: Client,
@@ -29,7 +30,7 @@ pub(crate) struct S2n {
 impl S2n {
     /// # Errors
     ///
-    /// That of the file, of TLS, or of the system.
+    /// Fails on an I/O or TLS error.
     pub(crate) fn new(directory: &Path) -> io::Result<S2n> {
         let tasks = Tasks::tokio()?;
         let tls = rustls::Client::builder()
@@ -104,11 +105,11 @@ impl Peer for S2n {
     }
 }
 
-/// One connection with its one stream.
+/// A QUIC connection and its only stream.
 pub(crate) struct S2nStream {
     connection: Handle,
     stream: BidirectionalStream,
-    /// Received, and not read yet.
+    /// Data that was received but not yet read.
     rest: Bytes,
 }
 
@@ -128,7 +129,7 @@ impl Stream for S2nStream {
             match self.stream.receive().await {
                 Ok(Some(data)) => self.rest = data,
                 Ok(None) => break,
-                // The other side closes the whole connection, which ends its stream here.
+                // The peer closes the whole connection, so treat that as the end of the stream.
                 Err(Error::ConnectionError {
                     error: connection::Error::Application { .. } | connection::Error::Closed { .. },
                     ..

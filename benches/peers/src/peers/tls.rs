@@ -59,7 +59,7 @@ impl Tls {
     }
 }
 
-/// A TLS stream of either side.
+/// A client or server TLS stream.
 pub(crate) trait Duplex: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Duplex for T {}

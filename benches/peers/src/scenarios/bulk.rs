@@ -1,7 +1,8 @@
-//! Bulk: one connection that sends as fast as it can for a time, in writes of 64 KiB.
+//! Bulk transfer: one connection sends as fast as it can for a fixed time, in writes of 64 KiB.
 //!
-//! The bytes go in blocks; a byte before each says whether it is there. The server compares every byte,
-//! and its answer at the end, with what it counted and the processor time that it took, ends the time.
+//! The data is sent in blocks, each preceded by a `MORE` byte, and ends with an `END` byte. The
+//! server verifies every byte, and responds with its byte count and CPU time. The measurement ends
+//! when that response arrives.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,12 +19,12 @@ use crate::stream::{
 use crate::system::{self, nanos, now};
 
 const WRITE: usize = 64 << 10;
-/// Bytes of a block, without the byte before it.
+/// The size of a block in bytes, excluding its `MORE` byte.
 const BLOCK: u64 = 4 << 20;
 const MORE: u8 = 1;
 const END: u8 = 0;
 
-/// MB/s, and processor seconds of both processes for each GiB.
+/// Returns the throughput in MB/s, and the CPU seconds of both processes per GiB.
 pub(crate) fn rates(bytes: u64, elapsed: Duration, processor: Duration) -> Figures {
     let bytes = bytes as f64;
     figures([
@@ -35,7 +36,7 @@ pub(crate) fn rates(bytes: u64, elapsed: Duration, processor: Duration) -> Figur
     ])
 }
 
-/// Is the client.
+/// Sends data for `time`, and returns the throughput and CPU cost.
 pub(super) async fn send<P: Peer>(
     peer: Arc<P>,
     server: SocketAddr,
@@ -69,7 +70,7 @@ pub(super) async fn send<P: Peer>(
     Ok(rates(arrived, elapsed, processor))
 }
 
-/// Is the server.
+/// Receives and verifies a transfer, and responds with its statistics.
 pub(super) async fn serve(
     mut stream: impl Stream,
     buffer: &mut Buffer,

@@ -1,4 +1,4 @@
-//! Connects: connect, one byte each way, close; over and over, alone or 64 at once.
+//! Connection rate: repeatedly connects, exchanges one byte and closes, on 1 or 64 tasks.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,11 +11,11 @@ use super::{Figures, at_once, figures, request, wrong};
 use crate::stream::{Buffer, Peer, Stream, read_exact, wait_for_close};
 use crate::system::now;
 
-/// Connections that are made at once.
+/// The number of concurrent connections in `connects-64`.
 pub(super) const AT_ONCE: u64 = 64;
 const BYTE: &[u8] = &[request::CONNECT];
 
-/// Is the client, with so many tasks that connect one time after the other.
+/// Runs `tasks` connect loops for `time`, and returns the total connections per second.
 pub(super) fn make<P: Peer>(
     peer: &Arc<P>,
     server: SocketAddr,
@@ -51,7 +51,7 @@ async fn connect_once(peer: &impl Peer, server: SocketAddr, buffer: &mut Buffer)
     Ok(())
 }
 
-/// Is the server. The client closes first, so that nothing is reset under it.
+/// Responds with one byte, and waits for the client to close first so that it is not reset.
 pub(super) async fn serve(mut stream: impl Stream, buffer: &mut Buffer) -> io::Result<()> {
     stream.write(Bytes::from_static(BYTE)).await?;
     wait_for_close(&mut stream, buffer).await

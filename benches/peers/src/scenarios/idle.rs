@@ -1,7 +1,7 @@
-//! Idle: connections that carried one byte each way, and then nothing; what each costs.
+//! The cost of connections that exchange one byte and then stay idle.
 //!
-//! User memory is what the two processes grew by (resident). The kernel's is what its objects for
-//! sockets grew by in all, divided by the sockets that both processes opened, times those of the server.
+//! User memory is the growth of each process's resident set. Kernel memory is the growth of the
+//! kernel's socket slabs, divided between the processes by the number of sockets that each opened.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,18 +16,18 @@ use crate::stream::{
 };
 use crate::system::{self, nanos};
 
-/// What is left of the work before, such as late acknowledgements and buffers that are given back, is not idleness.
+/// The delay before measuring, so that delayed ACKs and the release of buffers are not counted.
 const SETTLE: Duration = Duration::from_millis(1_500);
-/// How long the connections are watched.
+/// The period over which CPU time and wake-ups are measured.
 const WATCH: Duration = Duration::from_secs(2);
 
-/// Is the client.
+/// Opens `count` idle connections, and returns their memory and CPU cost.
 pub(super) async fn rest<P: Peer>(
     peer: Arc<P>,
     server: SocketAddr,
     count: u64,
 ) -> io::Result<Figures> {
-    // The first connection brings what all of them share into memory.
+    // Make one connection first, so that shared state is allocated before the baseline is taken.
     ask(&*peer, server).await?;
     let kernel = system::socket_memory();
     let before = (Report::own(), ask(&*peer, server).await?);
@@ -43,7 +43,7 @@ pub(super) async fn rest<P: Peer>(
     let full = (Report::own(), ask(&*peer, server).await?);
     let kernel = kernel.zip(system::socket_memory());
     pause(peer.tasks(), WATCH).await;
-    // No whole report: to count ten thousand sockets is no idleness.
+    // Read only the CPU time, because counting 10,000 sockets for a full report would add to it.
     let own = nanos(system::processor_time()) - full.0.processor;
     let watched = ask(&*peer, server).await?.since(&full.1);
     let count = count as f64;
@@ -69,15 +69,15 @@ pub(super) async fn rest<P: Peer>(
     ]))
 }
 
-/// What a process says of itself.
+/// The resource usage of one process.
 struct Report {
-    /// Resident bytes.
+    /// The resident memory in bytes.
     memory: u64,
-    /// Open sockets.
+    /// The number of open sockets.
     sockets: u64,
-    /// Nanoseconds.
+    /// The CPU time in nanoseconds.
     processor: u64,
-    /// How often its threads went to sleep; to ask for it costs some.
+    /// The number of voluntary context switches. Requesting a report adds a few.
     sleeps: u64,
 }
 
@@ -114,7 +114,7 @@ async fn ask(peer: &impl Peer, server: SocketAddr) -> io::Result<Report> {
     })
 }
 
-/// Is the server of one that rests.
+/// Responds with one byte, and then keeps the connection open.
 pub(super) async fn serve<S: Stream>(mut stream: S, served: &Served<S>) -> io::Result<()> {
     stream.write(Bytes::from_static(&[request::IDLE])).await?;
     let mut held = served.held.lock().expect("nobody panics with this lock");
@@ -122,7 +122,7 @@ pub(super) async fn serve<S: Stream>(mut stream: S, served: &Served<S>) -> io::R
     Ok(())
 }
 
-/// Is the server of one that asks.
+/// Responds with this process's resource usage.
 pub(super) async fn report(mut stream: impl Stream, buffer: &mut Buffer) -> io::Result<()> {
     let Report {
         memory,

@@ -1,4 +1,4 @@
-//! Client processes that start to upload at the same moment.
+//! Incast: many client processes start to upload at the same moment.
 //!
 //! The measuring client starts them as copies of itself. All figures cover the whole upload,
 //! including its first burst.
@@ -39,7 +39,7 @@ struct Sender {
 }
 
 impl Sender {
-    /// Starts it, and waits until it has connected.
+    /// Starts a client process, and waits until it has connected.
     fn start(number: u64) -> io::Result<Sender> {
         let mut command = Command::new(env::current_exe()?);
         command.args(env::args_os().skip(1));
@@ -97,7 +97,7 @@ async fn measure<P: Peer>(
     let (end, received) = counts(&mut counter, count).await?;
     micros += meter.read().await?.since(before).server_micros;
     let bytes = received.iter().sum::<u64>() as f64;
-    // Fairness covers the time in which all of them send.
+    // Compute fairness only over the period in which all clients are sending.
     let shares = last.iter().flatten().zip(&halfway);
     let shares: Vec<f64> = shares.map(|(last, first)| (last - first) as f64).collect();
     Ok(figures([

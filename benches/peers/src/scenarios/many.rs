@@ -1,7 +1,7 @@
-//! Many: a thousand connections that send at once; what they carry together, and how evenly.
+//! Total throughput and fairness of a thousand connections that send concurrently.
 //!
-//! The server counts each connection's bytes. A connection beside them asks for all counts twice; what
-//! came in between is the figure. So neither the beginning nor the end disturbs it.
+//! The server counts the bytes of each connection. A separate connection requests all counts twice
+//! during the run, and the result is their difference. This excludes startup and shutdown.
 
 use std::convert::Infallible;
 use std::io;
@@ -18,14 +18,15 @@ use crate::stream::{Buffer, Peer, READ_MAX, Stream, read_numbers, write_numbers}
 use crate::system::{nanos, now};
 
 pub(super) const WRITE: usize = 64 << 10;
-/// Until the first sends: beside those that do already, it takes a minute to start the threads of the others.
+/// The delay before any connection sends. Starting the remaining threads while others are already
+/// sending would take a minute.
 const MUSTER: Duration = Duration::from_secs(2);
-/// Sent before the first count, in parts of the time that is measured.
+/// The warm-up lasts for the measurement period divided by this.
 const WARM_UP: u32 = 2;
-/// How many times the usual time: a thousand need longer until they are even.
+/// Multiplies the usual duration, because a thousand flows take longer to converge.
 const TIMES: u32 = 3;
 
-/// Is the client.
+/// Starts `count` senders, and returns their total throughput and fairness.
 pub(super) fn send<P: Peer>(
     peer: &Arc<P>,
     server: SocketAddr,
@@ -36,7 +37,7 @@ pub(super) fn send<P: Peer>(
     let pattern = Arc::new(Pattern::new());
     let begin = now() + MUSTER;
     let (failed, failures) = mpsc::channel();
-    // Nobody waits for the senders, who end with the process.
+    // The senders are not joined. They end when the process exits.
     for number in 0..count {
         let (own, pattern, failed) = (peer.clone(), pattern.clone(), failed.clone());
         peer.tasks().start(async move {
@@ -51,7 +52,7 @@ pub(super) fn send<P: Peer>(
     failures.try_recv().map_or(figures, Err)
 }
 
-/// Sends from `begin` on, for ever.
+/// Connects, waits until `begin`, and then sends until an error occurs.
 async fn push(
     peer: &impl Peer,
     server: SocketAddr,
@@ -95,14 +96,14 @@ async fn watch(
     ]))
 }
 
-/// Jain's fairness index: 1 if all shares are equal.
+/// Returns Jain's fairness index, which is 1 if all shares are equal.
 pub(super) fn jain(shares: &[f64]) -> f64 {
     let sum: f64 = shares.iter().sum();
     let squares: f64 = shares.iter().map(|one| one * one).sum();
     sum * sum / (shares.len() as f64 * squares)
 }
 
-/// When the server counted, by its clock, and what.
+/// Requests the byte count of each connection. Returns the server's timestamp and the counts.
 pub(super) async fn counts(
     stream: &mut impl Stream,
     count: u64,
@@ -118,7 +119,7 @@ pub(super) async fn counts(
     Ok((Duration::from_nanos(at), counts))
 }
 
-/// Is the server of one that sends.
+/// Receives, verifies and counts the data of one sender.
 pub(super) async fn serve<S: Stream>(
     mut stream: S,
     buffer: &mut Buffer,
@@ -142,7 +143,7 @@ pub(super) async fn serve<S: Stream>(
     }
 }
 
-/// Is the server of the one that counts.
+/// Responds to each request with all byte counts and a timestamp.
 pub(super) async fn report<S: Stream>(
     mut stream: S,
     buffer: &mut Buffer,

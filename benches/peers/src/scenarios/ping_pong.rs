@@ -1,4 +1,4 @@
-//! Ping-pong: messages of 64 bytes, each when the one before is back.
+//! Ping-pong: sends 64-byte messages, each after the echo of the previous one.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,10 +13,10 @@ use crate::stream::{Buffer, Peer, Stream, read_exact};
 use crate::system::now;
 
 pub(crate) const MESSAGE: usize = 64;
-/// The part of the time that warms up and does not count: one in so many.
+/// The warm-up, whose samples are discarded, lasts for the total time divided by this.
 const WARM_UP: u32 = 10;
 
-/// Median and 99th percentile, microseconds.
+/// Returns the median and the 99th percentile in microseconds.
 pub(crate) fn round_trips(mut times: Vec<Duration>) -> Figures {
     times.sort_unstable();
     let at = |percent: usize| {
@@ -28,7 +28,7 @@ pub(crate) fn round_trips(mut times: Vec<Duration>) -> Figures {
     figures([("p50 us", at(50)), ("p99 us", at(99))])
 }
 
-/// Plays for a time; what `exchange` does with a number is one round trip.
+/// Collects round-trip times for a fixed duration.
 pub(crate) struct Game {
     begin: std::time::Instant,
     time: Duration,
@@ -48,7 +48,7 @@ impl Game {
         self.begin.elapsed() < self.time
     }
 
-    /// A round trip that began then has ended now.
+    /// Records a round trip that started at `from` and has just ended.
     pub(crate) fn count(&mut self, from: std::time::Instant) {
         let time = from.elapsed();
         if self.begin.elapsed() > self.time / WARM_UP {
@@ -61,7 +61,7 @@ impl Game {
     }
 }
 
-/// Is the client.
+/// Exchanges messages for `time`, and returns the RTT percentiles.
 pub(super) async fn play<P: Peer>(
     peer: Arc<P>,
     server: SocketAddr,
@@ -91,7 +91,7 @@ pub(super) async fn play<P: Peer>(
     Ok(game.end())
 }
 
-/// Is the server.
+/// Echoes messages until the client closes.
 pub(super) async fn serve(mut stream: impl Stream, buffer: &mut Buffer) -> io::Result<()> {
     let mut message = [0; MESSAGE];
     loop {

@@ -1,4 +1,5 @@
-//! Requests and responses: on many connections at once, at a fixed rate, or on a new connection each.
+//! Request-response workloads: on many connections at once, at a fixed rate, or with a new
+//! connection per request.
 
 use std::convert::Infallible;
 use std::io;
@@ -21,7 +22,7 @@ use crate::system::now;
 const MESSAGE: usize = 256;
 /// Larger than any message, so that tokio's TCP sees a short read and saves a system call.
 pub(super) const READ_MAX: usize = 1_024;
-/// The size of other requests.
+/// The size of a request in the paced and connection-per-request scenarios.
 const SHORT_MESSAGE: usize = 64;
 const HTTP_REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: bench\r\n\r\n";
 const HTTP_BODY: &str = "Hello from the other namespace.";
@@ -174,7 +175,7 @@ pub(super) fn saturate<P: Peer>(
             clients.push(client);
         }
         let (pattern, done) = (Arc::new(Pattern::new()), Arc::new(AtomicU64::new(0)));
-        // The tasks end with the process.
+        // The tasks are not joined. They end when the process exits.
         for client in clients {
             let (pattern, done, failed) = (pattern.clone(), done.clone(), failed.clone());
             own.tasks().start(async move {
@@ -200,7 +201,7 @@ pub(super) fn saturate<P: Peer>(
     failures.try_recv().map_or(measured, Err)
 }
 
-/// Without a meter, every figure is unknown.
+/// Reads the meter, or returns [`Usage::UNKNOWN`] if there is none.
 async fn read_meter(meter: &mut Option<Meter<impl Stream>>) -> io::Result<Usage> {
     match meter {
         Some(meter) => meter.read().await,

@@ -1,4 +1,4 @@
-//! Unbuffered writes of 20 bytes, as `writeln!` or a serializer makes them.
+//! Unbuffered writes of 20 bytes, like those of `writeln!` or a serializer.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use crate::pattern::Pattern;
 use crate::stream::{Buffer, Peer, READ_MAX, Stream, read_numbers, wait_for_close, write_numbers};
 
 const WRITE: usize = 20;
-/// Writes for each millisecond of the requested duration.
+/// The number of writes per millisecond of the requested duration.
 const WRITES_PER_MILLISECOND: u32 = 200;
 
 pub(super) async fn send<P: Peer>(
@@ -39,7 +39,7 @@ pub(super) async fn send<P: Peer>(
     Ok(figures([("CPU us", used.micros() / writes as f64)]))
 }
 
-/// Answers only if every byte is right.
+/// Receives the data, and responds only if every byte is correct.
 pub(super) async fn serve(
     mut stream: impl Stream,
     buffer: &mut Buffer,

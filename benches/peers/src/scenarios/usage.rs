@@ -9,7 +9,7 @@ use super::request;
 use crate::stream::{Buffer, Peer, Stream, read_numbers, write_numbers};
 use crate::system::{self, nanos};
 
-/// What the processes have used so far.
+/// The CPU time of both processes so far, and the server's resident memory.
 #[derive(Clone, Copy)]
 pub(super) struct Usage {
     pub(super) client_micros: f64,
