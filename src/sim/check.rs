@@ -379,7 +379,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_lead_where_figure_5_says() {
+    fn state_transitions_follow_rfc_9293() {
         use TcpState::*;
         assert!(may_become(Established, TimeWait), "several steps at once");
         assert!(!may_become(FinWait2, Closing) && !may_become(CloseWait, FinWait1));
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loop_of_timeouts_at_one_instant_is_seen() {
+    fn timeout_loop_at_one_instant_is_detected() {
         let mut tap = Tap::new(SocketAddr::from(([10, 0, 0, 1], 1)), &Config::default());
         for _ in 0..SPINS_MAX {
             assert!(tap.on_timer(Time::from_nanos(7)).is_ok());
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_three_times_what_came_from_an_unproven_address_is_seen() {
+    fn exceeding_amplification_limit_is_detected() {
         let proven = SocketAddr::from(([10, 0, 0, 1], 1));
         let other = SocketAddr::from(([10, 0, 0, 2], 1));
         let mut tap = Tap::new(proven, &Config::default());

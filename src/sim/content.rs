@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cut_of_a_stream_fits_the_whole() {
+    fn content_slices_match_the_whole_stream() {
         let mut whole = vec![0; 3_000];
         fill(9, 5, &mut whole);
         for (start, len) in [
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_wrong_byte_is_named() {
+    fn mismatch_returns_index_of_first_wrong_byte() {
         let mut data = vec![0; 2_500];
         fill(9, 77, &mut data);
         assert_eq!(mismatch(9, 77, &data), None);

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn random_loss_has_its_mean() {
+    fn random_loss_matches_configured_rate() {
         for mean in [0.001, 0.01, 0.1, 0.5] {
             let share = share_lost(&Loss::random(mean), 1_000_000);
             assert!((share / mean - 1.0).abs() < 0.1, "{share} for {mean}");
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn bursts_have_the_mean_of_gilbert_and_elliott() {
+    fn burst_loss_rate_matches_gilbert_elliott_model() {
         let models = [
             Loss::bursts(0.05, 10.0),
             Loss::bursts(0.1, 200.0),
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn bursts_have_their_mean_length() {
+    fn loss_bursts_have_configured_mean_length() {
         let loss = Loss::bursts(0.05, 10.0);
         let (mut rng, mut state) = (Rng::new(5, "length"), LossState::default());
         let (mut lost, mut bursts, mut before) = (0_u32, 0_u32, false);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn named_datagrams_are_lost_and_no_others() {
+    fn deterministic_loss_drops_only_selected_datagrams() {
         let mut rng = Rng::new(1, "named");
         let mut lost = |loss: Loss| -> Vec<u64> {
             let mut state = LossState::default();
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_changes_a_datagram_as_its_kind_says() {
+    fn each_corruption_kind_has_its_documented_effect() {
         let mut rng = Rng::new(2, "damage");
         let whole: Vec<u8> = (0..100).collect();
         for _ in 0..1_000 {

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_coarse_clock_shows_a_deadline_as_passed_when_its_timer_fires() {
+    fn coarse_clock_reaches_deadline_when_timer_fires() {
         let clock = clock(Duration::from_micros(15_600), Duration::ZERO);
         for micros in (0..100_000).step_by(37) {
             let at = Time::from_micros(micros);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn late_timers_are_late_within_their_bound_and_the_same_each_time() {
+    fn timer_lateness_is_bounded_and_deterministic() {
         let late = Duration::from_millis(4);
         let clock = clock(Duration::ZERO, late);
         let mut sum = Duration::ZERO;

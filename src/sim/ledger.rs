@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_may_be_read_once_and_in_order() {
+    fn written_bytes_must_be_read_once_in_order() {
         let mut flow = Flow::default();
         flow.on_written(b"hello ");
         flow.on_written(b"world");

@@ -65,7 +65,7 @@ mod tests {
     use crate::Rng;
 
     #[test]
-    fn events_come_in_order_of_time_then_of_arrival() {
+    fn events_are_ordered_by_time_then_insertion() {
         let mut rng = Rng::new(3, "queue");
         let mut queue = Queue::new();
         let mut twin = Vec::new();

@@ -128,13 +128,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fnv_has_its_published_values() {
+    fn fnv1a_matches_published_test_vectors() {
         assert_eq!(fnv1a(b""), 0xCBF2_9CE4_8422_2325);
         assert_eq!(fnv1a(b"foobar"), 0x8594_4171_F739_67E8);
     }
 
     #[test]
-    fn numbers_below_a_bound_are_even() {
+    fn bounded_random_numbers_are_uniform() {
         let mut rng = Rng::new(1, "even");
         let mut counts = [0_u32; 10];
         for _ in 0..100_000 {
@@ -147,13 +147,13 @@ mod tests {
     }
 
     #[test]
-    fn probabilities_at_the_ends_are_certain() {
+    fn probabilities_zero_and_one_are_exact() {
         let mut rng = Rng::new(1, "ends");
         assert!((0..1_000).all(|_| rng.chance(1.0) && !rng.chance(0.0)));
     }
 
     #[test]
-    fn exponential_times_have_their_mean() {
+    fn exponential_durations_have_requested_mean() {
         let mut rng = Rng::new(1, "mean");
         let mean = Duration::from_millis(10);
         let sum: Duration = (0..100_000).map(|_| rng.exponential(mean)).sum();

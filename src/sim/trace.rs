@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_sees_time_length_and_content() {
+    fn trace_hash_covers_time_length_and_content() {
         let hash = |at, bytes: &[u8]| {
             let mut trace = Trace::new();
             record(&mut trace, at, bytes);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_latest_lines_are_kept() {
+    fn trace_keeps_only_latest_records() {
         let mut trace = Trace::new();
         trace.keep(2);
         for at in 0..5 {
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_can_be_described() {
+    fn arbitrary_bytes_can_be_displayed_as_header() {
         for len in 0..SEEN {
             for byte in 0..=255 {
                 assert!(!Described(&vec![byte; len]).to_string().is_empty());

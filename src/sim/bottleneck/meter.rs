@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_holds_its_times_to_a_sixty_fourth() {
+    fn histogram_buckets_have_bounded_relative_error() {
         for nanos in (0..100_000).chain([u64::MAX / 3, u64::MAX - 1, u64::MAX]) {
             let top = ceiling(bucket(nanos));
             assert!(
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_and_the_mean_are_those_of_the_times() {
+    fn percentiles_and_mean_match_recorded_delays() {
         let mut meter = QueueMeter::new(Time::ZERO);
         for micros in (1..=1_000).rev() {
             meter.on_passed(Time::from_millis(9), Duration::from_micros(micros), 10);

@@ -91,7 +91,7 @@ fn ms(millis: u64) -> Duration {
 }
 
 #[test]
-fn datagrams_of_all_links_leave_in_the_order_in_which_they_came() {
+fn shared_queue_is_fifo_across_links() {
     let mut bench = Bench::new(slow());
     for (link, len) in [(1, 1_000), (2, 500), (1, 1_500)] {
         assert!(bench.enter(Time::ZERO, link, len));
@@ -104,7 +104,7 @@ fn datagrams_of_all_links_leave_in_the_order_in_which_they_came() {
 }
 
 #[test]
-fn a_full_queue_drops_the_newest_and_an_empty_one_takes_any() {
+fn queue_drops_excess_unless_empty() {
     let mut bench = Bench::new(slow().queue_bytes(3_000));
     let taken = [1_000; 4].map(|len| bench.enter(Time::ZERO, 0, len));
     assert_eq!(taken, [true, true, true, false]);
@@ -118,7 +118,7 @@ fn a_full_queue_drops_the_newest_and_an_empty_one_takes_any() {
 /// In an M/D/1 queue (Poisson arrivals, constant service time), the mean wait is load / (2 (1 -
 /// load)) service times (Pollaczek-Khinchine), and the utilization equals the load.
 #[test]
-fn the_mean_delay_is_that_of_m_d_1() {
+fn bottleneck_delay_matches_queuing_theory() {
     for load in [0.3, 0.5, 0.8] {
         let mut bench = Bench::new(slow());
         let (mut rng, mut now) = (Rng::new(9, "arrivals"), Time::ZERO);
@@ -145,7 +145,7 @@ fn the_mean_delay_is_that_of_m_d_1() {
 /// A token bucket passes at most bucket + rate x time bytes. It reaches that bound if the offered
 /// load always exceeds the rate.
 #[test]
-fn the_policer_is_a_token_bucket() {
+fn policer_enforces_token_bucket_limit() {
     let mut rng = Rng::new(4, "policer");
     for bucket in [3_000, 20_000, 200_000_u64] {
         let mut bench = Bench::new(Bottleneck::new().policer(8_000_000, bucket));
@@ -163,7 +163,7 @@ fn the_policer_is_a_token_bucket() {
 }
 
 #[test]
-fn the_bucket_fills_while_nothing_comes_and_no_further() {
+fn idle_policer_refills_up_to_bucket_size() {
     let mut bench = Bench::new(Bottleneck::new().policer(8_000_000, 5_000));
     let burst = |bench: &mut Bench, at| (0..10).filter(|_| bench.enter(at, 0, 1_000)).count();
     assert_eq!(burst(&mut bench, Time::ZERO), 5, "it begins full");
@@ -172,7 +172,7 @@ fn the_bucket_fills_while_nothing_comes_and_no_further() {
 }
 
 #[test]
-fn what_joins_a_long_queue_is_marked_if_its_sender_understands() {
+fn long_queue_marks_only_ecn_capable_datagrams() {
     let mut bench = Bench::new(slow().mark_above(2_000));
     for _ in 0..4 {
         bench.enter(Time::ZERO, 0, 1_000);
@@ -188,7 +188,7 @@ fn what_joins_a_long_queue_is_marked_if_its_sender_understands() {
 }
 
 #[test]
-fn aggregation_lets_datagrams_leave_at_its_ticks_and_halves_its_period_on_average() {
+fn aggregation_delays_datagrams_until_next_burst() {
     let mut bench = Bench::new(slow().bursts_every(ms(5)));
     let mut now = Time::ZERO;
     let mut rng = Rng::new(1, "arrivals");
@@ -207,7 +207,7 @@ fn aggregation_lets_datagrams_leave_at_its_ticks_and_halves_its_period_on_averag
 }
 
 #[test]
-fn another_rate_holds_for_what_is_being_sent() {
+fn rate_change_applies_to_current_transmission() {
     let mut bench = Bench::new(slow());
     for _ in 0..3 {
         bench.enter(Time::ZERO, 0, 1_000);

@@ -30,7 +30,7 @@ fn arrival(state: &mut LinkState, now: Time, len: usize) -> Option<Time> {
 }
 
 #[test]
-fn a_rate_lets_through_exactly_its_bytes() {
+fn link_transmits_at_exactly_its_rate() {
     let mut state = state(
         Link::new()
             .rate_bits(8_000_000)
@@ -45,7 +45,7 @@ fn a_rate_lets_through_exactly_its_bytes() {
 }
 
 #[test]
-fn a_full_queue_drops_the_newest() {
+fn full_queue_drops_newest_datagram() {
     let mut state = state(Link::new().rate_bits(8_000_000).queue_bytes(5_000));
     let taken: Vec<bool> = (0..8)
         .map(|_| arrival(&mut state, Time::ZERO, 1_000).is_some())
@@ -61,7 +61,7 @@ fn a_full_queue_drops_the_newest() {
 }
 
 #[test]
-fn what_waits_when_the_rate_rises_is_no_more_than_before() {
+fn rate_increase_does_not_change_queued_bytes() {
     let slow = Link::new().rate_bits(1_000_000).queue_bytes(100_000);
     let mut state = state(slow.clone());
     for _ in 0..90 {
@@ -74,7 +74,7 @@ fn what_waits_when_the_rate_rises_is_no_more_than_before() {
 }
 
 #[test]
-fn a_late_datagram_has_jitter_as_all_others_have() {
+fn jitter_also_applies_to_reordered_datagrams() {
     let late = Reorder::Delay(Duration::from_millis(2));
     let link = Link::new().delay(Duration::from_millis(20));
     let mut state = state(link.jitter(Duration::from_millis(10)).reorder(1.0, late));
@@ -86,7 +86,7 @@ fn a_late_datagram_has_jitter_as_all_others_have() {
 }
 
 #[test]
-fn an_idle_link_takes_a_datagram_larger_than_its_queue() {
+fn idle_link_accepts_datagram_larger_than_queue() {
     let mut state = state(Link::new().rate_bits(8_000_000).queue_bytes(100));
     assert!(arrival(&mut state, Time::ZERO, 1_000).is_some());
     assert!(arrival(&mut state, Time::ZERO, 1).is_none());
@@ -95,7 +95,7 @@ fn an_idle_link_takes_a_datagram_larger_than_its_queue() {
 /// In an M/D/1 queue (Poisson arrivals, constant service time), the mean wait is load / (2 (1 -
 /// load)) service times (Pollaczek-Khinchine).
 #[test]
-fn the_mean_queue_is_that_of_m_d_1() {
+fn link_delay_matches_queuing_theory() {
     let service = Duration::from_millis(1);
     for load in [0.3, 0.5, 0.8] {
         let mut state = state(Link::new().rate_bits(8_000_000));
@@ -117,7 +117,7 @@ fn the_mean_queue_is_that_of_m_d_1() {
 }
 
 #[test]
-fn jitter_keeps_the_order_unless_told_otherwise() {
+fn jitter_preserves_order_by_default() {
     let jitter = Duration::from_millis(50);
     let order = |link: Link| {
         let mut state = state(link.delay(Duration::from_millis(10)));
@@ -135,7 +135,7 @@ fn jitter_keeps_the_order_unless_told_otherwise() {
 }
 
 #[test]
-fn a_reordered_datagram_falls_behind_the_given_number() {
+fn datagram_is_reordered_by_configured_distance() {
     let mut state = state(Link::new().reorder(1.0, Reorder::Distance(2)));
     let mut out = Vec::new();
     state.enter(Time::ZERO, parcel(1), &mut out);
@@ -154,7 +154,7 @@ fn a_reordered_datagram_falls_behind_the_given_number() {
 }
 
 #[test]
-fn a_held_datagram_leaves_when_nothing_follows() {
+fn held_datagram_is_released_after_timeout() {
     let mut state = state(Link::new().reorder(1.0, Reorder::Distance(2)));
     let mut out = Vec::new();
     state.enter(Time::ZERO, parcel(1), &mut out);
@@ -168,7 +168,7 @@ fn a_held_datagram_leaves_when_nothing_follows() {
 }
 
 #[test]
-fn copies_and_replays_are_counted_and_equal() {
+fn duplicates_and_replays_are_counted() {
     let mut state = state(Link::new().duplicate(1.0, 3).replay(1.0));
     let mut out = Vec::new();
     for len in 1..=100 {
@@ -186,7 +186,7 @@ fn copies_and_replays_are_counted_and_equal() {
 }
 
 #[test]
-fn what_is_too_large_or_cut_off_vanishes() {
+fn oversized_and_partitioned_datagrams_are_dropped() {
     let mut state = state(Link::new().mtu(1_200));
     assert!(arrival(&mut state, Time::ZERO, 1_200).is_some());
     assert!(arrival(&mut state, Time::ZERO, 1_201).is_none());
@@ -196,7 +196,7 @@ fn what_is_too_large_or_cut_off_vanishes() {
 }
 
 #[test]
-fn marks_fall_on_those_who_understand_them_and_boxes_spoil_them() {
+fn ecn_faults_affect_only_ecn_capable_datagrams() {
     let leave = |link: Link, ecn: Option<Ecn>| {
         let (mut state, mut out) = (state(link), Vec::new());
         let sent = Parcel { ecn, ..parcel(9) };
@@ -223,7 +223,7 @@ fn marks_fall_on_those_who_understand_them_and_boxes_spoil_them() {
 }
 
 #[test]
-fn a_link_with_a_bottleneck_hands_on_what_its_own_rate_lets_through() {
+fn link_rate_applies_before_shared_bottleneck() {
     let link = Link::new()
         .rate_bits(8_000_000)
         .delay(Duration::from_millis(5));

@@ -363,18 +363,18 @@ mod tests {
     use aqueduct_proto::wire::{self, Body};
 
     #[test]
-    fn ranges_are_read_lowest_first() {
+    fn ack_ranges_are_parsed_lowest_first() {
         assert_eq!(parse_ranges("0-3,5"), Ok(vec![(0, 3), (5, 5)]));
     }
 
     #[test]
-    fn hexadecimal_becomes_bytes() {
+    fn hex_strings_are_parsed_to_bytes() {
         assert_eq!(parse_hex("00fF10"), Ok(vec![0, 255, 16]));
         assert!(parse_hex("0g").is_err());
     }
 
     #[test]
-    fn what_is_built_reads_as_it_was_written() {
+    fn built_packet_decodes_to_its_script_fields() {
         let mut peer = Peer::new(1);
         peer.their_cid = ConnectionId::new(9);
         peer.their_first = Some(PacketNumber::new(500));

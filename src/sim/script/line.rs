@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_absolute_relative_or_missing() {
+    fn line_times_are_absolute_relative_or_omitted() {
         let [half, one] = [500, 1_000].map(Duration::from_millis);
         assert_eq!(when("0.5 quiet"), When::Absolute(half, half));
         assert_eq!(when("+0.5..1 > A"), When::Relative(half, one));
@@ -99,13 +99,13 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_empty_lines_say_nothing() {
+    fn comments_and_blank_lines_are_skipped() {
         assert_eq!(parse("   # all is well"), Ok(None));
         assert_eq!(parse(""), Ok(None));
     }
 
     #[test]
-    fn what_is_no_line_is_refused() {
+    fn malformed_script_lines_are_rejected() {
         for text in [
             "1.0",
             "1..0 > A",

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_is_written_as_it_was_read() {
+    fn packet_notation_round_trips() {
         for text in [
             "D 0:1000 F I pn 3 ack 0-2 up 9 cookie",
             "A -F num 7",
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn words_that_are_missing_are_not_compared_fin_aside() {
+    fn omitted_fields_match_anything_except_fin() {
         let sent = notation("D 0:1000 I pn 3 ack 0-2 up 9");
         for like in [
             "D",
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn values_may_be_bounds() {
+    fn expected_values_can_be_ranges_or_wildcards() {
         assert!(is_like("*", "x") && is_like("<=5", "5") && is_like(">=5", "5.5"));
         assert!(is_like("1..2", "1.5") && is_like("1.50", "1.5") && !is_like("1..2", "2.1"));
         assert!(!is_like("<=5", "none"));

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_are_counted_without_the_numbers_left_out() {
+    fn packet_indexes_ignore_skipped_numbers() {
         let numbers = numbers(&[0, 1, 3, 4, 6]);
         let places: Vec<u64> = [0, 1, 3, 4, 6].map(|n| numbers.place(n)).to_vec();
         assert_eq!(places, [0, 1, 2, 3, 4]);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_of_packets_names_no_number_that_was_left_out() {
+    fn ack_ranges_exclude_skipped_numbers() {
         let numbers = numbers(&[0, 1, 3, 4, 6]);
         assert_eq!(numbers.ranges(0, 4), [(0, 1), (3, 4), (6, 6)]);
         assert_eq!(numbers.ranges(2, 3), [(3, 4)]);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn before_anything_was_sent_a_place_is_a_number() {
+    fn index_equals_distance_before_first_packet() {
         let numbers = numbers(&[]);
         assert_eq!((numbers.place(3), numbers.distance(3)), (3, 3));
     }

@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_have_names() {
+    fn address_names_round_trip() {
         for name in ["a", "a2", "b", "z9"] {
             assert_eq!(name_of_address(address(name).expect("an address")), name);
         }
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_written_lowest_first() {
+    fn ack_ranges_are_formatted_lowest_first() {
         let number = |n| PacketNumber::new(FIRST + n);
         let written = write_ranges([number(7)..=number(9), number(0)..=number(4)].into_iter());
         assert_eq!(written, "0-4,7-9");
