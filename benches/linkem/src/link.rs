@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn serialises_at_the_rate_and_adds_the_delay() {
+    fn delivery_time_is_serialization_plus_delay() {
         // 1500 bytes at 12 Mbit/s take 1 ms.
         let (_, out) = run(
             Config {
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn drop_tail_at_the_byte_limit() {
+    fn queue_drops_packets_beyond_byte_limit() {
         let (l, out) = run(
             Config {
                 rate: 12_000_000,
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_is_near_its_mean_and_repeats_with_the_seed() {
+    fn loss_matches_configured_rate_and_is_reproducible() {
         for burst in [1.0, 4.0] {
             let c = Config {
                 loss: 0.02,
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn bursts_have_their_mean_length() {
+    fn loss_bursts_have_configured_mean_length() {
         let (_, out) = run(
             Config {
                 loss: 0.02,
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn reorder_and_duplicate() {
+    fn reordering_and_duplication_match_configured_rates() {
         let c = Config {
             delay_ns: MS,
             reorder: 0.1,
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn blackout_drops_all() {
+    fn blackout_drops_all_packets() {
         let (l, out) = run(
             Config {
                 blackouts: vec![(10 * MS, 20 * MS)],
@@ -547,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn histogram_percentiles() {
+    fn histogram_percentiles_are_accurate() {
         let mut h = Hist::default();
         for i in 1..=1000 {
             h.add(i * 1000);

@@ -616,7 +616,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units() {
+    fn values_with_units_are_parsed() {
         assert_eq!(parse_unit("20ms", TIME), Some(2e7));
         assert_eq!(parse_unit("1.5", TIME), Some(1.5e9));
         assert_eq!(parse_unit("100Mbit", RATE), Some(1e8));
@@ -641,7 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn directions_and_queue_defaults() {
+    fn options_apply_per_direction_with_default_queue() {
         let o = opts(&[
             ("rate", "100mbit"),
             ("delay", "20ms"),

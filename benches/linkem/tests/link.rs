@@ -79,7 +79,7 @@ fn delay_is_exact_to_a_millisecond() {
 }
 
 #[test]
-fn ipv6_goes_through() {
+fn link_forwards_ipv6() {
     let _g = ready();
     let o = linkem(
         "--delay 1ms",
@@ -90,7 +90,7 @@ fn ipv6_goes_through() {
 }
 
 #[test]
-fn loss_in_one_direction_is_the_same_for_the_same_seed() {
+fn same_seed_gives_same_loss_pattern() {
     let _g = ready();
     let go = |seed: u32| {
         linkem(
@@ -107,7 +107,7 @@ fn loss_in_one_direction_is_the_same_for_the_same_seed() {
 }
 
 #[test]
-fn corruption_duplicates_and_disorder_reach_the_application() {
+fn corruption_duplication_and_reordering_reach_the_application() {
     let _g = ready();
     let o = linkem(
         "--quiet --delay 2ms --corrupt 5% --duplicate 5% --reorder 5%",
@@ -120,7 +120,7 @@ fn corruption_duplicates_and_disorder_reach_the_application() {
 }
 
 #[test]
-fn blackout_stops_all_for_its_time() {
+fn blackout_drops_traffic_for_its_duration() {
     let _g = ready();
     let o = linkem(
         "--quiet --delay 1ms --wait 0.2 --blackout 0.5+0.5",
@@ -132,7 +132,7 @@ fn blackout_stops_all_for_its_time() {
 }
 
 #[test]
-fn exit_codes() {
+fn exit_code_reports_how_the_run_ended() {
     let _g = ready();
     let rc = |o: &str, s: &str, c: &str| linkem(o, s, c).status.code().unwrap();
     assert_eq!(rc("--quiet", "sleep 9", "true"), 0);
@@ -146,7 +146,7 @@ fn exit_codes() {
 }
 
 #[test]
-fn nothing_is_left_after_signals() {
+fn signals_leave_no_child_processes() {
     let _g = ready();
     for (i, sig) in [libc::SIGINT, libc::SIGTERM, libc::SIGKILL]
         .into_iter()
