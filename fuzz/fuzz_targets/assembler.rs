@@ -100,7 +100,10 @@ impl Model {
                     .iter()
                     .take(at + data.len() + 1)
                     .skip(at.saturating_sub(1));
-                assert!(around.all(Option::is_none), "it makes no gap");
+                assert!(
+                    around.all(Option::is_none),
+                    "a segment that adds no gap was rejected"
+                );
             }
             Err(other) => panic!("unknown error {other:?}"),
         }
@@ -114,11 +117,11 @@ impl Model {
         let highest = self.bytes.len();
         result.out_of_order = at > self.rcv_nxt;
         self.bytes.resize(highest.max(at + data.len()), None);
-        for (place, &byte) in (at..).zip(data) {
-            if self.bytes[place].is_none() {
-                self.bytes[place] = Some(byte);
+        for (position, &byte) in (at..).zip(data) {
+            if self.bytes[position].is_none() {
+                self.bytes[position] = Some(byte);
                 result.new += 1;
-                result.filled_gap |= place < highest;
+                result.filled_gap |= position < highest;
             }
         }
         let rest = &self.bytes[self.rcv_nxt..];

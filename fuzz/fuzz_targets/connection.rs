@@ -57,7 +57,7 @@ enum Op {
     SendDatagram(u16),
     RecvDatagram,
     /// A packet, followed by a run of consecutive packets that continue its data.
-    Row(Packet, u8),
+    Run(Packet, u8),
 }
 
 #[derive(Arbitrary, Debug)]
@@ -109,7 +109,7 @@ fuzz_target!(|input: Input| {
         driver.drain();
         assert!(
             driver.connection.memory() <= driver.memory_max + driver.remainder_max,
-            "memory beyond the buffers"
+            "the memory limit was exceeded"
         );
     }
     // With no further input, the remaining timers must also fire without a panic or endless output.
@@ -149,7 +149,8 @@ impl Driver {
             + 4 * CHUNK_BYTES
             + 2 * DATAGRAM_BYTES_QUEUED_MAX
             // Forward error correction keeps data that was read, and symbols for both directions.
-            + aqueduct::limits::REPAIR_BLOCK_BYTES_MAX + 2 * 65 * aqueduct::limits::REPAIR_SYMBOLS_MAX;
+            + aqueduct::limits::REPAIR_BLOCK_BYTES_MAX
+            + 2 * 65 * aqueduct::limits::REPAIR_SYMBOLS_MAX;
         Driver {
             now,
             connection,
@@ -174,9 +175,9 @@ impl Driver {
                 }
                 self.receive(packet.from, &bytes);
             }
-            Op::Row(packet, count) => {
+            Op::Run(packet, count) => {
                 let bytes = packet.build(self.connection.local_cid());
-                self.receive_row(packet.from, &bytes, *count % 64);
+                self.receive_run(packet.from, &bytes, *count % 64);
             }
             Op::Raw(bytes) => self.receive(0, bytes),
             Op::Advance(micros) => self.now += Duration::from_micros(u64::from(*micros)),
@@ -223,15 +224,15 @@ impl Driver {
         }
     }
 
-    fn receive_row(&mut self, from: u8, first: &[u8], count: u8) {
+    fn receive_run(&mut self, from: u8, first: &[u8], count: u8) {
         self.receive(from, first);
-        let mut row = Vec::new();
+        let mut run = Vec::new();
         let mut before = first.to_vec();
         for _ in 0..count {
             before = next(&before);
-            row.extend_from_slice(&before);
+            run.extend_from_slice(&before);
         }
-        if let Some(packets) = Succession::after(first, &row) {
+        if let Some(packets) = Succession::after(first, &run) {
             let meta = Meta {
                 from: address(from),
                 to_ip: None,
@@ -251,7 +252,7 @@ impl Driver {
     /// Polls the connection until it has no more output, and checks that every datagram is valid.
     fn drain(&mut self) {
         for round in 0.. {
-            assert!(round < ROUNDS_MAX, "output without end");
+            assert!(round < ROUNDS_MAX, "the output does not end");
             self.batch.clear();
             let transmit = self.connection.poll_transmit(self.now, &mut self.batch);
             assert_eq!(transmit.is_some(), !self.batch.is_empty());

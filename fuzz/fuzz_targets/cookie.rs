@@ -37,7 +37,7 @@ enum Attempt {
         port: u16,
     },
     /// An arbitrary cookie.
-    Invented(Vec<u8>),
+    Forged(Vec<u8>),
     /// An arbitrary datagram with a correct checksum.
     Datagram(Vec<u8>),
 }
@@ -53,7 +53,7 @@ fn meta(port: u16) -> Meta {
     }
 }
 
-fn third(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
+fn final_handshake_packet(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
     let mut buffer = vec![0; 300];
     let mut packet = PacketBuilder::new(&mut buffer, Kind::Data, Some(dcid), PacketNumber::new(1));
     packet.options(&Options {
@@ -108,11 +108,11 @@ fuzz_target!(|input: Input| {
                 dcid = ConnectionId::new(cid.get() ^ u64::from(*other_id)).unwrap_or(cid);
                 now = Time::from_millis(100_000 + u64::from(*later));
                 port = *from;
-                third(dcid, &cookie)
+                final_handshake_packet(dcid, &cookie)
             }
-            Attempt::Invented(bytes) => {
+            Attempt::Forged(bytes) => {
                 cookie = bytes.iter().copied().take(112).collect();
-                third(dcid, &cookie)
+                final_handshake_packet(dcid, &cookie)
             }
             Attempt::Datagram(bytes) => {
                 let mut bytes = bytes.clone();

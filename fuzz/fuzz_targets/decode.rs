@@ -29,7 +29,7 @@ fn read(datagram: &[u8]) {
             return;
         }
     };
-    let glance = glance.expect("what can be decoded passes the first look");
+    let glance = glance.expect("a decodable packet passes the header peek");
     assert_eq!((glance.kind, glance.dcid), (packet.kind(), packet.dcid));
     assert_eq!(quoted, Some((packet.kind(), packet.dcid, packet.pn)));
     if let Some(ack) = packet.ack {

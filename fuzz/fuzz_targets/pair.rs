@@ -26,13 +26,13 @@ struct Input {
     seed: u64,
     delay_micros: u16,
     windows: [u16; 2],
-    fates: Vec<Middle>,
-    acts: Vec<Act>,
+    fates: Vec<Fault>,
+    ops: Vec<Op>,
 }
 
 /// The fault that the network applies to the next datagram.
 #[derive(Arbitrary, Debug, Clone)]
-enum Middle {
+enum Fault {
     Pass,
     Drop,
     Copies(u8),
@@ -46,7 +46,7 @@ enum Middle {
 
 /// An application call, a wait or a host failure.
 #[derive(Arbitrary, Debug)]
-enum Act {
+enum Op {
     Write { client: bool, len: u16 },
     Read { client: bool, len: u16 },
     ShutdownWrite { client: bool },
@@ -71,7 +71,7 @@ fuzz_target!(|input: Input| {
         let fates = Rc::clone(&fates);
         let mut old: Vec<Vec<u8>> = Vec::new();
         sim.filter(from, to, move |passing| {
-            let fate = fates.borrow_mut().pop_front().unwrap_or(Middle::Pass);
+            let fate = fates.borrow_mut().pop_front().unwrap_or(Fault::Pass);
             let fate = decide(fate, passing.bytes, &old);
             if old.len() < 64 {
                 old.push(passing.bytes.to_vec());
@@ -87,68 +87,68 @@ fuzz_target!(|input: Input| {
         config(input.windows[1]),
         |_: &mut Io<'_>| {},
     );
-    for act in &input.acts {
+    for op in &input.ops {
         let peer = sim.accepted(server).first().copied();
-        match *act {
-            Act::Wait { millis } => run(&mut sim, Duration::from_millis(u64::from(millis))),
-            Act::Rebind => sim.rebind(client),
-            Act::Restart { client: true } => sim.restart(client),
-            Act::Restart { client: false } => sim.restart(server),
-            _ => perform(&mut sim, key, peer, act),
+        match *op {
+            Op::Wait { millis } => run(&mut sim, Duration::from_millis(u64::from(millis))),
+            Op::Rebind => sim.rebind(client),
+            Op::Restart { client: true } => sim.restart(client),
+            Op::Restart { client: false } => sim.restart(server),
+            _ => perform(&mut sim, key, peer, op),
         }
     }
     run(&mut sim, Duration::from_secs(600));
 });
 
-fn decide(fate: Middle, bytes: &[u8], old: &[Vec<u8>]) -> Fate {
+fn decide(fate: Fault, bytes: &[u8], old: &[Vec<u8>]) -> Fate {
     let mut changed = bytes.to_vec();
     match fate {
-        Middle::Pass => return Fate::Pass,
-        Middle::Drop => return Fate::Drop,
-        Middle::Copies(count) => return Fate::Copies(u32::from(count % 5)),
-        Middle::Delay(millis) => return Fate::Delay(Duration::from_millis(u64::from(millis))),
-        Middle::Replay(index) => {
+        Fault::Pass => return Fate::Pass,
+        Fault::Drop => return Fate::Drop,
+        Fault::Copies(count) => return Fate::Copies(u32::from(count % 5)),
+        Fault::Delay(millis) => return Fate::Delay(Duration::from_millis(u64::from(millis))),
+        Fault::Replay(index) => {
             let old = old.get(usize::from(index) % old.len().max(1)).cloned();
             return Fate::Inject(old.into_iter().collect());
         }
-        Middle::Garbage(bytes) => return Fate::Inject(vec![bytes]),
-        Middle::Flip(at, bit) => {
+        Fault::Garbage(bytes) => return Fate::Inject(vec![bytes]),
+        Fault::Flip(at, bit) => {
             if let Some(byte) = changed.get_mut(usize::from(at) % bytes.len().max(1)) {
                 *byte ^= 1 << (bit % 8);
             }
         }
-        Middle::Cut(len) => changed.truncate(usize::from(len)),
-        Middle::Extend(count) => changed.extend((0..count).map(|n| n ^ 0x55)),
+        Fault::Cut(len) => changed.truncate(usize::from(len)),
+        Fault::Extend(count) => changed.extend((0..count).map(|n| n ^ 0x55)),
     }
     Fate::Replace(changed)
 }
 
-fn perform(sim: &mut Sim, key: ConnectionKey, peer: Option<ConnectionKey>, act: &Act) {
+fn perform(sim: &mut Sim, key: ConnectionKey, peer: Option<ConnectionKey>, op: &Op) {
     let of = |client: bool| if client { Some(key) } else { peer };
-    let (who, verb): (bool, &dyn Fn(&mut Io<'_>)) = match *act {
-        Act::Write { client, len } => (client, &move |io| {
+    let (is_client, verb): (bool, &dyn Fn(&mut Io<'_>)) = match *op {
+        Op::Write { client, len } => (client, &move |io| {
             let bytes: Vec<u8> = (0..len).map(|n| (n ^ (n >> 8)).to_le_bytes()[0]).collect();
             let _ = io.write(&bytes);
         }),
-        Act::Read { client, len } => (client, &move |io| {
+        Op::Read { client, len } => (client, &move |io| {
             drop(io.read(&mut vec![0; usize::from(len)]))
         }),
-        Act::ShutdownWrite { client } => (client, &|io| io.shutdown_write()),
-        Act::ShutdownRead { client } => (client, &|io| io.shutdown_read()),
-        Act::Close { client } => (client, &|io| io.close()),
-        Act::Exit { client } => (client, &|io| {
+        Op::ShutdownWrite { client } => (client, &|io| io.shutdown_write()),
+        Op::ShutdownRead { client } => (client, &|io| io.shutdown_read()),
+        Op::Close { client } => (client, &|io| io.close()),
+        Op::Exit { client } => (client, &|io| {
             io.close();
             io.connection().hand_over_remainder();
         }),
-        Act::Linger { client, millis } => (client, &move |io| {
+        Op::Linger { client, millis } => (client, &move |io| {
             io.release(Linger::For(Duration::from_millis(u64::from(millis))));
         }),
-        Act::Abort { client, code } => (client, &move |io| {
+        Op::Abort { client, code } => (client, &move |io| {
             io.abort(ResetCode::from_application(code))
         }),
         _ => return,
     };
-    if let Some(key) = of(who) {
+    if let Some(key) = of(is_client) {
         sim.with(key, |io| {
             if !io.is_released() {
                 verb(io);
@@ -163,5 +163,5 @@ fn run(sim: &mut Sim, time: Duration) {
         steps += 1;
         steps > STEPS_MAX
     });
-    assert!(steps <= STEPS_MAX, "events without end");
+    assert!(steps <= STEPS_MAX, "the events do not end");
 }

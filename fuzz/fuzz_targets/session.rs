@@ -19,7 +19,7 @@ enum Op {
     /// Arbitrary bytes from the peer.
     Bytes(Vec<u8>),
     /// A well-formed frame from the peer, with arbitrary fields.
-    Frame(Form),
+    Frame(FrameSpec),
     Call {
         len: u32,
         timeout: Option<u8>,
@@ -30,7 +30,7 @@ enum Op {
         id: u8,
         len: u32,
     },
-    RespondInPieces(u8),
+    RespondStreaming(u8),
     Refuse(u8),
     Push {
         id: u8,
@@ -46,7 +46,7 @@ enum Op {
 }
 
 #[derive(Arbitrary, Debug)]
-struct Form {
+struct FrameSpec {
     kind: u8,
     method: u16,
     id: u8,
@@ -59,7 +59,7 @@ struct Form {
 
 /// The optional bytes that follow the names in a HELLO frame.
 #[derive(Arbitrary, Debug)]
-struct Greeting {
+struct HelloTail {
     /// The version of an at-most-once offer.
     offer: Option<u8>,
     rest: Vec<u8>,
@@ -69,7 +69,7 @@ struct Greeting {
 struct Input {
     accepts: bool,
     /// The peer's HELLO, if it sends a valid one.
-    greeting: Option<Greeting>,
+    hello_tail: Option<HelloTail>,
     ops: Vec<Op>,
 }
 
@@ -80,8 +80,8 @@ fuzz_target!(|input: Input| {
         Role::Connector
     };
     let mut side = Side::new(role);
-    if let Some(greeting) = &input.greeting {
-        side.greet(greeting);
+    if let Some(hello_tail) = &input.hello_tail {
+        side.receive_hello(hello_tail);
     }
     for op in &input.ops {
         side.act(op);
@@ -89,7 +89,7 @@ fuzz_target!(|input: Input| {
     }
     side.session.handle_lost("the end");
     side.check();
-    assert!(side.running.is_empty(), "every call has an end");
+    assert!(side.running.is_empty(), "every call must finish");
     assert!(side.session.is_closed() && side.session.calls() == 0);
 });
 
@@ -100,9 +100,9 @@ struct Side {
     /// The IDs of this side's outstanding calls.
     running: BTreeSet<u64>,
     /// Parses the session's output, which must consist of valid frames.
-    said: Parser,
+    output: Parser,
     pushed: usize,
-    is_over: bool,
+    is_closed: bool,
 }
 
 fn body(len: usize) -> bytes::Bytes {
@@ -119,28 +119,28 @@ impl Side {
             session: Session::new(role, hello).with_greeting_by(Time::from_millis(500)),
             now: Time::from_millis(1),
             running: BTreeSet::new(),
-            said: Parser::new(1 << 20),
+            output: Parser::new(1 << 20),
             pushed: 0,
-            is_over: false,
+            is_closed: false,
         }
     }
 
     /// Delivers a valid HELLO from the peer, with the given trailing bytes.
-    fn greet(&mut self, greeting: &Greeting) {
+    fn receive_hello(&mut self, hello_tail: &HelloTail) {
         let mut peer = Session::new(Role::Connector, Hello::default());
         let hello = peer.poll_output().expect("HELLO is first");
         let mut payload = hello[HEAD_BYTES..].to_vec();
-        if let Some(version) = greeting.offer {
+        if let Some(version) = hello_tail.offer {
             payload.extend([b'A', b'M', b'O', version % 3]);
         }
-        payload.extend(greeting.rest.iter().take(1_000));
+        payload.extend(hello_tail.rest.iter().take(1_000));
         let frame = Frame::new(Kind::Hello, 0).with_payload(payload.into());
-        self.hear(&frame.encode());
+        self.receive(&frame.encode());
         self.check();
         assert!(self.session.is_open(), "trailing bytes never fail a HELLO");
     }
 
-    fn hear(&mut self, bytes: &[u8]) {
+    fn receive(&mut self, bytes: &[u8]) {
         if self.session.wants_input() {
             self.pushed = bytes.len();
             self.session.handle_bytes(self.now, bytes);
@@ -150,8 +150,8 @@ impl Side {
     fn act(&mut self, op: &Op) {
         let (now, ext) = (self.now, Ext::default());
         match op {
-            Op::Bytes(bytes) => self.hear(bytes),
-            Op::Frame(form) => self.hear(&encoded(form)),
+            Op::Bytes(bytes) => self.receive(bytes),
+            Op::Frame(spec) => self.receive(&encoded(spec)),
             Op::Call { len, timeout } => {
                 let timeout = timeout.map(|ms| Duration::from_millis(ms.into()));
                 let call = self.session.call(now, 1, ext, body(*len as usize), timeout);
@@ -168,7 +168,7 @@ impl Side {
             Op::Respond { id, len } => {
                 self.session.respond((*id).into(), ext, body(*len as usize));
             }
-            Op::RespondInPieces(id) => drop(self.session.respond_streaming((*id).into(), ext)),
+            Op::RespondStreaming(id) => drop(self.session.respond_streaming((*id).into(), ext)),
             Op::Refuse(id) => drop(self.session.refuse((*id).into(), &Status::new(300, "no"))),
             Op::Push { id, len } => {
                 let id = (*id).into();
@@ -192,16 +192,19 @@ impl Side {
     fn write(&mut self) {
         let has_output = self.session.has_output();
         if let Some(bytes) = self.session.poll_output() {
-            assert!(has_output, "it said that it had nothing to say");
-            self.said.push(&bytes);
-            let frame = self.said.next().expect("well-formed");
-            assert!(frame.is_some() && self.said.held() == 0, "one frame, whole");
+            assert!(has_output, "has_output() was false despite pending output");
+            self.output.push(&bytes);
+            let frame = self.output.next().expect("well-formed");
+            assert!(
+                frame.is_some() && self.output.held() == 0,
+                "one frame, whole"
+            );
         }
     }
 
     fn check(&mut self) {
         while let Some(event) = self.session.poll_event() {
-            assert!(!self.is_over, "something after the end: {event:?}");
+            assert!(!self.is_closed, "an event after Closed: {event:?}");
             match event {
                 Event::Response { id, more, .. } => {
                     assert!(self.running.contains(&id));
@@ -212,7 +215,7 @@ impl Side {
                 Event::Failed { id, .. } => assert!(self.running.remove(&id), "fails once"),
                 Event::End { id } => drop(self.running.remove(&id)),
                 Event::Chunk { id, data } => self.session.consumed(id, data.len()),
-                Event::Closed(_) => self.is_over = true,
+                Event::Closed(_) => self.is_closed = true,
                 _ => {}
             }
         }
@@ -223,20 +226,20 @@ impl Side {
         assert!(
             self.session
                 .poll_timeout()
-                .is_none_or(|at| at > self.now || !self.is_over)
+                .is_none_or(|at| at > self.now || !self.is_closed)
         );
     }
 }
 
-fn encoded(form: &Form) -> bytes::Bytes {
-    let kind = Kind::ALL[usize::from(form.kind) % Kind::ALL.len()];
-    let mut payload = form.number.to_be_bytes().to_vec();
-    payload.resize(usize::from(form.len), 3);
-    let mut frame = Frame::new(kind, form.id.into()).with_payload(payload.into());
-    (frame.method, frame.more, frame.refused) = (form.method, form.more, form.refused);
-    if form.ext {
-        frame.ext.deadline_ms = u32::try_from(form.number % 1_000).ok();
-        frame.ext.lamport = Some(form.number);
+fn encoded(spec: &FrameSpec) -> bytes::Bytes {
+    let kind = Kind::ALL[usize::from(spec.kind) % Kind::ALL.len()];
+    let mut payload = spec.number.to_be_bytes().to_vec();
+    payload.resize(usize::from(spec.len), 3);
+    let mut frame = Frame::new(kind, spec.id.into()).with_payload(payload.into());
+    (frame.method, frame.more, frame.refused) = (spec.method, spec.more, spec.refused);
+    if spec.ext {
+        frame.ext.deadline_ms = u32::try_from(spec.number % 1_000).ok();
+        frame.ext.lamport = Some(spec.number);
     }
     frame.encode()
 }
