@@ -62,7 +62,7 @@ fn data(dcid: ConnectionId, len: usize) -> Vec<u8> {
     })
 }
 
-fn third(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
+fn final_handshake_packet(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
     build(Kind::Data, Some(dcid), |packet| {
         packet.options(&Options {
             cookie: Some(cookie),
@@ -106,7 +106,8 @@ impl Host {
     /// Completes a handshake, and returns the connection's ID at this endpoint.
     fn open(&mut self, cid: u64, config: &Arc<Config>) -> ConnectionId {
         let (dcid, cookie) = self.cookie(cid);
-        let Route::Arrival(arrival, _) = self.receive(&third(dcid, &cookie)) else {
+        let Route::Arrival(arrival, _) = self.receive(&final_handshake_packet(dcid, &cookie))
+        else {
             panic!("no arrival");
         };
         self.endpoint.accept(NOW, arrival, config.clone());
@@ -126,36 +127,36 @@ fn route(c: &mut Criterion) {
     group.bench_function("garbage", |b| {
         b.iter(|| assert!(matches!(host.receive(black_box(&garbage)), Route::Drop(_))));
     });
-    let nobody = build(Kind::Rst, Some(id(5)), |_| {});
+    let unknown_rst = build(Kind::Rst, Some(id(5)), |_| {});
     group.bench_function("a RST for nobody", |b| {
-        b.iter(|| assert!(matches!(host.receive(black_box(&nobody)), Route::Drop(_))));
+        b.iter(|| {
+            assert!(matches!(
+                host.receive(black_box(&unknown_rst)),
+                Route::Drop(_)
+            ))
+        });
     });
     for len in [32, FULL] {
-        let mut spoiled = data(id(5), len);
-        spoiled[31] ^= 1;
+        let mut corrupt = data(id(5), len);
+        corrupt[31] ^= 1;
         group.bench_function(format!("{len} spoiled bytes for nobody"), |b| {
-            b.iter(|| assert!(matches!(host.receive(black_box(&spoiled)), Route::Drop(_))));
+            b.iter(|| assert!(matches!(host.receive(black_box(&corrupt)), Route::Drop(_))));
         });
     }
     let (dcid, cookie) = host.cookie(CONNECTIONS + 1);
     let mut forged = cookie.clone();
     forged[9] ^= 1;
-    let forged = third(dcid, &forged);
+    let forged = final_handshake_packet(dcid, &forged);
     group.bench_function("a forged cookie", |b| {
         b.iter(|| assert!(matches!(host.receive(black_box(&forged)), Route::Drop(_))));
     });
-    let good = third(dcid, &cookie);
+    let good = final_handshake_packet(dcid, &cookie);
     group.bench_function("a good cookie", |b| {
         b.iter(|| assert!(matches!(host.receive(black_box(&good)), Route::Arrival(..))));
     });
-    let stranger = syn(CONNECTIONS + 2);
+    let new_syn = syn(CONNECTIONS + 2);
     group.bench_function("a SYN, answered", |b| {
-        b.iter(|| {
-            assert!(matches!(
-                host.receive(black_box(&stranger)),
-                Route::Reply(_)
-            ))
-        });
+        b.iter(|| assert!(matches!(host.receive(black_box(&new_syn)), Route::Reply(_))));
     });
 
     for len in [32, FULL] {
@@ -166,10 +167,10 @@ fn route(c: &mut Criterion) {
                 assert!(matches!(route, Route::Connection(..)));
             });
         });
-        let mut turn = packets.iter().cycle();
+        let mut cycle = packets.iter().cycle();
         group.bench_function(format!("{len} bytes, another connection each time"), |b| {
             b.iter(|| {
-                let packet = turn.next().expect("a cycle has no end");
+                let packet = cycle.next().expect("a cycle has no end");
                 assert!(matches!(
                     host.receive(black_box(packet)),
                     Route::Connection(..)

@@ -169,10 +169,10 @@ impl Socket {
 
     fn receive_once(&self, buffer: &mut [u8]) -> io::Result<(SocketAddr, usize, usize)> {
         let mut into = [IoSliceMut::new(buffer)];
-        let mut notes = nix::cmsg_space!(i32);
+        let mut cmsgs = nix::cmsg_space!(i32);
         let fd = self.0.as_raw_fd();
-        let got = recvmsg::<SockaddrIn>(fd, &mut into, Some(&mut notes), MsgFlags::empty())?;
-        let stride = got.cmsgs()?.find_map(|note| match note {
+        let got = recvmsg::<SockaddrIn>(fd, &mut into, Some(&mut cmsgs), MsgFlags::empty())?;
+        let stride = got.cmsgs()?.find_map(|cmsg| match cmsg {
             ControlMessageOwned::UdpGroSegments(stride) => usize::try_from(stride).ok(),
             _ => None,
         });
@@ -186,10 +186,10 @@ impl Socket {
     /// Sends the concatenated slices as datagrams of `size` bytes, using GSO.
     fn send(&self, slices: &[IoSlice<'_>], size: usize) -> io::Result<()> {
         let size = u16::try_from(size).expect("a datagram is small");
-        let notes = [ControlMessage::UdpGsoSegments(&size)];
+        let cmsgs = [ControlMessage::UdpGsoSegments(&size)];
         let fd = self.0.as_raw_fd();
         loop {
-            match sendmsg::<()>(fd, slices, &notes, MsgFlags::empty(), None) {
+            match sendmsg::<()>(fd, slices, &cmsgs, MsgFlags::empty(), None) {
                 Err(nix::errno::Errno::EAGAIN) => {}
                 outcome => return Ok(outcome.map(drop)?),
             }
@@ -218,7 +218,7 @@ pub fn serve_bulk(mode: BareUdp, socket: &Socket) -> io::Result<()> {
             outcome => outcome?,
         };
         let mut wanted = false;
-        let mut place = 0;
+        let mut copy_at = 0;
         for datagram in buffer[..length].chunks(stride) {
             let Some((connection, offset, mut data)) = parse(mode, datagram) else {
                 wrong += 1;
@@ -230,9 +230,9 @@ pub fn serve_bulk(mode: BareUdp, socket: &Socket) -> io::Result<()> {
                 [current, bytes, wrong, answered] = [connection, 0, 0, 0];
             }
             if mode.copy {
-                let to = place..place + data.len();
+                let to = copy_at..copy_at + data.len();
                 copied[to.clone()].copy_from_slice(data);
-                place = to.end;
+                copy_at = to.end;
                 data = &copied[to];
             }
             bytes += wide(data.len());
@@ -274,7 +274,7 @@ struct Client {
     pattern: Pattern,
     /// The send buffer. It holds only headers, or whole datagrams in `copy` mode.
     space: Vec<u8>,
-    heard: Option<Answer>,
+    last_ack: Option<Answer>,
     /// The number of bytes considered lost.
     lost: u64,
 }
@@ -294,23 +294,23 @@ pub fn send_bulk(
         connection,
         pattern: Pattern::new(),
         space: Vec::new(),
-        heard: None,
+        last_ack: None,
         lost: 0,
     };
     let (begin, processor) = (now(), cpu_time()?);
     let mut first = None;
     let mut offset = 0;
-    let mut goes_on = true;
-    while goes_on {
-        goes_on = wants_more(offset);
+    let mut has_more = true;
+    while has_more {
+        has_more = wants_more(offset);
         // Request ACKs for the first and last batch, to sample the server's CPU time at both ends.
-        offset = client.send(offset, write, offset == 0 || !goes_on)?;
-        client.hear(offset, WINDOW)?;
-        first = first.or(client.heard.map(|answer| answer.processor));
+        offset = client.send(offset, write, offset == 0 || !has_more)?;
+        client.wait_for_acks(offset, WINDOW)?;
+        first = first.or(client.last_ack.map(|answer| answer.processor));
     }
-    client.hear(offset, 0)?;
+    client.wait_for_acks(offset, 0)?;
     let elapsed = begin.elapsed();
-    let last = client.heard.unwrap_or_default();
+    let last = client.last_ack.unwrap_or_default();
     if last.wrong > 0 {
         return Err(wrong("a datagram arrived changed"));
     }
@@ -366,10 +366,10 @@ impl Client {
     }
 
     /// Waits until at most `window` of the `sent` bytes are unacknowledged.
-    fn hear(&mut self, sent: u64, window: u64) -> io::Result<()> {
+    fn wait_for_acks(&mut self, sent: u64, window: u64) -> io::Result<()> {
         let mut buffer = [0; 64];
         loop {
-            let arrived = self.heard.map_or(0, |answer| answer.bytes);
+            let arrived = self.last_ack.map_or(0, |answer| answer.bytes);
             if sent.saturating_sub(arrived + self.lost) <= window {
                 return Ok(());
             }
@@ -390,7 +390,7 @@ impl Client {
         let mut next = || numbers.next().unwrap_or(0);
         let [connection, bytes, wrong, processor] = [next(), next(), next(), next()];
         if connection == self.connection {
-            self.heard = Some(Answer {
+            self.last_ack = Some(Answer {
                 bytes,
                 wrong,
                 processor: Duration::from_nanos(processor),

@@ -33,7 +33,7 @@ impl Placement {
         let own = std::process::id().to_string();
         let mut taskset = Command::new("taskset");
         taskset.args(["-a", "-c", "-p", "0", &own]);
-        obeyed(taskset)
+        run_taskset(taskset)
     }
 
     /// Pins the calling thread to the client's or the server's CPU, for benchmarks that run both in
@@ -53,7 +53,7 @@ impl Placement {
         taskset
             .args(["-c", "-p", &processor.to_string()])
             .arg(thread);
-        obeyed(taskset)
+        run_taskset(taskset)
     }
 
     /// Returns a command that starts `program` as the server. It inherits the client's affinity
@@ -68,7 +68,7 @@ impl Placement {
     }
 }
 
-fn obeyed(mut taskset: Command) -> io::Result<()> {
+fn run_taskset(mut taskset: Command) -> io::Result<()> {
     match taskset.stdout(Stdio::null()).status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(io::Error::other(format!("taskset: {status}"))),

@@ -9,8 +9,8 @@ pub struct Samples(Vec<u64>);
 impl Samples {
     /// Adds a sample.
     pub fn add(&mut self, value: u64) {
-        let place = self.0.partition_point(|sample| *sample <= value);
-        self.0.insert(place, value);
+        let index = self.0.partition_point(|sample| *sample <= value);
+        self.0.insert(index, value);
     }
 
     /// Returns the median, which is the lower middle value for an even count.

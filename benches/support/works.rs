@@ -63,7 +63,7 @@ fn serve_one(
             stream.write_all(&work)?;
             wait_for_close(stream)?;
         }
-        _ => return Err(wrong("a client asked for no work that there is")),
+        _ => return Err(wrong("unknown workload")),
     }
     Ok(())
 }
@@ -146,7 +146,7 @@ pub fn bulk<T: Transport>(
     let elapsed = begin.elapsed();
     transport.finish(&mut stream)?;
     if arrived != total || wrong_pieces > 0 {
-        return Err(wrong("what arrived is not what was sent"));
+        return Err(wrong("the received data differs from what was sent"));
     }
     Ok(Bulk {
         arrived,
@@ -194,7 +194,7 @@ pub(super) fn round_trips(
         exchange(message, &mut answer)?;
         let time = begin.elapsed();
         if message != answer {
-            return Err(wrong("what came back is not what was sent"));
+            return Err(wrong("the response differs from the request"));
         }
         if number >= count / 10 {
             times.push(nanos(time));
@@ -221,7 +221,7 @@ pub fn connects<T: Transport>(
         let mut answer = [0];
         stream.read_exact(&mut answer)?;
         if answer != [CONNECT] {
-            return Err(wrong("what came back is not what was sent"));
+            return Err(wrong("the response differs from the request"));
         }
     }
     Ok(begin.elapsed())

@@ -68,7 +68,7 @@ fn timed(
 ) -> io::Result<Flow> {
     let mut connection = stack.connect(to)?;
     Order::Timed { skip, until }.write(seed, &[], &mut connection)?;
-    let mut writer = connection.twin()?;
+    let mut writer = connection.try_clone_boxed()?;
     let done = AtomicBool::new(false);
     let answer = thread::scope(|scope| {
         let done = &done;
@@ -122,7 +122,7 @@ pub(crate) fn sized(to: SocketAddr, stack: &Stack, bytes: u64, times: u64) -> io
 fn transfer(to: SocketAddr, stack: &Stack, bytes: u64, seed: u64) -> io::Result<f64> {
     let begin = Instant::now();
     let mut connection = stack.connect(to)?;
-    let mut writer = connection.twin()?;
+    let mut writer = connection.try_clone_boxed()?;
     let mut buffer = vec![0; WRITE];
     let mut offset = 0;
     while offset < bytes {

@@ -34,7 +34,7 @@ pub(crate) fn echoes(
     connection.set_nodelay()?;
     Order::Echo.write(1, &[0], &mut connection)?;
     connection.read_exact(&mut [0])?;
-    let (mut writer, start) = (connection.twin()?, Instant::now());
+    let (mut writer, start) = (connection.try_clone_boxed()?, Instant::now());
     thread::spawn(move || {
         let mut message = vec![0; bytes];
         (0..times).try_for_each(|number| {

@@ -11,8 +11,8 @@ mod kcptun;
 mod latency;
 mod order;
 mod path;
-mod picture;
 mod plan;
+mod plot;
 mod report;
 mod results;
 mod run;
@@ -118,7 +118,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    match follow(Arguments::parse().command) {
+    match execute(Arguments::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error}");
@@ -127,7 +127,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn follow(command: Command) -> io::Result<()> {
+fn execute(command: Command) -> io::Result<()> {
     match command {
         Command::Run {
             plans,

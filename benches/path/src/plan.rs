@@ -71,8 +71,8 @@ impl Task {
             rate, rtt, loss, ..
         } = self.path;
         let name = self.name();
-        let answers_losses = name.contains("cubic") || name.contains("reno");
-        if !answers_losses {
+        let is_loss_based = name.contains("cubic") || name.contains("reno");
+        if !is_loss_based {
             return rate;
         }
         let packets = (1.5 / (loss / 100.0)).sqrt();

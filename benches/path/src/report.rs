@@ -6,8 +6,8 @@ use std::io;
 use std::path::{Path as File, PathBuf};
 
 use crate::path::Path;
-use crate::picture;
 use crate::plan::{PAIRS, START, cells};
+use crate::plot;
 use crate::results::{Result, Results, jain, percentile};
 
 /// Writes `path.md` and the plots into `directory`.
@@ -21,8 +21,8 @@ pub(crate) fn write(results: PathBuf, directory: &File) -> io::Result<()> {
     sizes(&results, &mut text);
     latency(&results, &mut text);
     fs::write(directory.join("path.md"), text)?;
-    for figure in [picture::GOODPUT, picture::DELAY, picture::REPEATED] {
-        picture::draw(&figure, &results, directory)?;
+    for figure in [plot::GOODPUT, plot::DELAY, plot::RETRANSMITTED] {
+        plot::draw(&figure, &results, directory)?;
     }
     Ok(())
 }

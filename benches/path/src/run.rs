@@ -15,9 +15,9 @@ use crate::results::{Result, Results};
 
 /// Measurements up to this rate in Mbit/s leave the CPUs mostly idle, so several can run at once.
 const LIGHT: f64 = 100.0;
-/// Up to this rate in Mbit/s, [`TRICKLES`] concurrent measurements count as one job.
-const TRICKLE: f64 = 15.0;
-const TRICKLES: usize = 4;
+/// Up to this rate in Mbit/s, [`VERY_LIGHT_PER_JOB`] concurrent measurements count as one job.
+const VERY_LIGHT: f64 = 15.0;
+const VERY_LIGHT_PER_JOB: usize = 4;
 /// The delay between starting concurrent measurements, because each is busiest in slow start.
 const STAGGER: Duration = Duration::from_millis(1_700);
 
@@ -89,10 +89,10 @@ pub(crate) fn run(wanted: &Wanted, out: PathBuf, jobs: usize) -> io::Result<()> 
         .collect();
     println!("{} measurements to make", tasks.len());
     let (light, heavy): (Vec<_>, Vec<_>) = tasks.into_iter().partition(|it| it.load() <= LIGHT);
-    let (trickles, light): (Vec<_>, Vec<_>) =
-        light.into_iter().partition(|it| it.load() <= TRICKLE);
+    let (very_light, light): (Vec<_>, Vec<_>) =
+        light.into_iter().partition(|it| it.load() <= VERY_LIGHT);
     let results = Mutex::new(results);
-    measure_all(&trickles, TRICKLES * jobs.max(1), &results)?;
+    measure_all(&very_light, VERY_LIGHT_PER_JOB * jobs.max(1), &results)?;
     measure_all(&light, jobs.max(1), &results)?;
     measure_all(&heavy, 1, &results)
 }
@@ -145,7 +145,7 @@ fn measure(task: &Task, results: &Mutex<Results>) -> io::Result<()> {
         Work::Flows { .. } => result.flows = serde_json::from_str(&answer)?,
         Work::Sized { .. } | Work::Latency { .. } => result.times = serde_json::from_str(&answer)?,
     }
-    say(&result, &link);
+    print_result(&result, &link);
     results
         .lock()
         .map_err(|_| io::Error::other("another measurement panicked"))?
@@ -191,7 +191,7 @@ fn arguments(work: &Work) -> (Vec<String>, u64) {
     }
 }
 
-fn say(result: &Result, link: &Link) {
+fn print_result(result: &Result, link: &Link) {
     let goodput: Vec<_> = result
         .flows
         .iter()

@@ -93,7 +93,7 @@ pub(crate) struct Counters {
 
 /// An open connection.
 pub(crate) trait Connection: Read + Write + Send {
-    fn twin(&self) -> io::Result<Box<dyn Connection>>;
+    fn try_clone_boxed(&self) -> io::Result<Box<dyn Connection>>;
     fn finish_writing(&self) -> io::Result<()>;
     fn set_nodelay(&self) -> io::Result<()>;
     /// Returns the connection's counters, or `None` if only [`kernel_counters`] has them.
@@ -107,7 +107,7 @@ impl Connection for TcpStream {
         TcpStream::set_nodelay(self, true)
     }
 
-    fn twin(&self) -> io::Result<Box<dyn Connection>> {
+    fn try_clone_boxed(&self) -> io::Result<Box<dyn Connection>> {
         Ok(Box::new(self.try_clone()?))
     }
 
@@ -129,7 +129,7 @@ impl Connection for Stream {
         Stream::set_nodelay(self, true)
     }
 
-    fn twin(&self) -> io::Result<Box<dyn Connection>> {
+    fn try_clone_boxed(&self) -> io::Result<Box<dyn Connection>> {
         Ok(Box::new(self.try_clone()?))
     }
 

@@ -23,8 +23,8 @@
 
 mod goals;
 mod peers;
-mod picture;
-mod place;
+mod placement;
+mod plot;
 mod report;
 mod results;
 mod run;
@@ -41,7 +41,7 @@ use std::process::ExitCode;
 use aqueduct_benchkit::pattern;
 use clap::{Parser, ValueEnum};
 
-use place::Placement;
+use placement::Placement;
 use results::Results;
 use scenarios::{Amount, Scenario};
 
@@ -109,7 +109,7 @@ struct Role {
 }
 
 fn main() -> ExitCode {
-    match follow(Arguments::parse()) {
+    match execute(Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error}");
@@ -118,9 +118,9 @@ fn main() -> ExitCode {
     }
 }
 
-fn follow(Arguments { mut options, role }: Arguments) -> io::Result<()> {
+fn execute(Arguments { mut options, role }: Arguments) -> io::Result<()> {
     if let Some(variant) = &role.variant {
-        return be(variant, &role, &options);
+        return run_role(variant, &role, &options);
     }
     if options.short {
         options.rounds = 1;
@@ -149,16 +149,16 @@ fn follow(Arguments { mut options, role }: Arguments) -> io::Result<()> {
 }
 
 /// Runs the server or the client of one measurement.
-fn be(variant: &str, role: &Role, options: &Options) -> io::Result<()> {
+fn run_role(variant: &str, role: &Role, options: &Options) -> io::Result<()> {
     let certificate = role.certificate.clone().unwrap_or_default();
-    let works = peers::find(variant)?.make(&certificate)?;
+    let workloads = peers::find(variant)?.make(&certificate)?;
     let [scenario] = options.scenario[..] else {
         return Err(io::Error::other("a process does one scenario"));
     };
     match (role.at, role.to) {
-        (Some(at), _) => works.serve(scenario, at, &options.amount),
+        (Some(at), _) => workloads.serve(scenario, at, &options.amount),
         (None, Some(server)) => {
-            let figures = works.measure(scenario, server, &options.amount)?;
+            let figures = workloads.measure(scenario, server, &options.amount)?;
             println!("{}", serde_json::to_string(&figures)?);
             Ok(())
         }

@@ -16,7 +16,7 @@ use std::path::Path;
 use ::aqueduct::congestion::Congestion;
 use ::aqueduct::{BusyPoll, Config};
 
-use crate::scenarios::{Scenario, Streams, Works};
+use crate::scenarios::{Scenario, Streams, Workloads};
 use aqueduct_benchkit::bare_udp::BareUdp;
 
 pub(crate) use quic::make_certificate;
@@ -34,7 +34,7 @@ pub(crate) struct Variant {
 }
 
 /// Constructs a variant, given the directory that contains the TLS certificate.
-type Make = fn(&Path) -> io::Result<Box<dyn Works>>;
+type Make = fn(&Path) -> io::Result<Box<dyn Workloads>>;
 
 impl Variant {
     const fn under(mut self, loads: &'static [Scenario]) -> Variant {
@@ -47,12 +47,12 @@ impl Variant {
     /// # Errors
     ///
     /// Fails on an I/O or TLS error.
-    pub(crate) fn make(&self, certificate: &Path) -> io::Result<Box<dyn Works>> {
+    pub(crate) fn make(&self, certificate: &Path) -> io::Result<Box<dyn Workloads>> {
         (self.make)(certificate)
     }
 
     /// Returns the reason why this machine cannot run the variant, if any.
-    pub(crate) fn hindrance(&self) -> Option<String> {
+    pub(crate) fn skip_reason(&self) -> Option<String> {
         let algorithm = self.name.strip_prefix("kernel TCP, ")?;
         let known = kernel::algorithms();
         let is_known = known.split_whitespace().any(|one| one == algorithm);
@@ -143,13 +143,13 @@ const fn variant(name: &'static str, scenarios: &'static [Scenario], make: Make)
     }
 }
 
-fn streams(peer: impl crate::stream::Peer) -> io::Result<Box<dyn Works>> {
+fn streams(peer: impl crate::stream::Peer) -> io::Result<Box<dyn Workloads>> {
     boxed(Streams::new(peer))
 }
 
 /// Boxes a variant, and wraps it in `Ok` to match the constructors that can fail.
-fn boxed(works: impl Works + 'static) -> io::Result<Box<dyn Works>> {
-    Ok(Box::new(works))
+fn boxed(workloads: impl Workloads + 'static) -> io::Result<Box<dyn Workloads>> {
+    Ok(Box::new(workloads))
 }
 
 /// Binds a non-blocking UDP socket with the buffer sizes that all variants use.

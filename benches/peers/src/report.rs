@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::peers::{VARIANTS, Variant};
 use crate::results::{Results, median};
 use crate::scenarios::Scenario;
-use crate::{goals, picture};
+use crate::{goals, plot};
 
 /// The layout of one scenario's table.
 pub(crate) struct Table {
@@ -83,7 +83,7 @@ pub(crate) fn write(results: &Results, directory: &Path) -> io::Result<String> {
     }
     text += &goals::table(results);
     fs::write(directory.join("peers.md"), &text)?;
-    picture::draw(results, &directory.join("peers.svg"))?;
+    plot::draw(results, &directory.join("peers.svg"))?;
     Ok(text)
 }
 

@@ -10,14 +10,14 @@ use aqueduct_benchkit::peer::Running;
 
 use crate::Options;
 use crate::peers::{self, VARIANTS, Variant};
-use crate::place::{self, Side, Veth};
+use crate::placement::{self, Side, Veth};
 use crate::results::{Outcome, Results};
 use crate::scenarios::{Figures, Scenario};
 use crate::system;
 
 /// The time allowed beyond a measurement's nominal duration. It covers opening 10,000 connections
 /// in sequence.
-const PATIENCE: Duration = Duration::from_secs(45);
+const TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Runs all measurements that the options select.
 ///
@@ -78,7 +78,7 @@ impl Bench<'_> {
     }
 
     fn outcome(&self, variant: &Variant, round: u64) -> Outcome {
-        let measured = match variant.hindrance() {
+        let measured = match variant.skip_reason() {
             Some(why) => Err(io::Error::other(format!("SKIPPED, {why}"))),
             None => self.measure(variant),
         };
@@ -98,17 +98,17 @@ impl Bench<'_> {
     /// Starts a server and a client, and parses the results that the client prints.
     fn measure(&self, variant: &Variant) -> io::Result<Figures> {
         let mut server = Running(self.command(Side::Server, variant)?.spawn()?);
-        let address = server.first_line(PATIENCE)?;
+        let address = server.first_line(TIMEOUT)?;
         let mut command = self.command(Side::Client, variant)?;
         let mut client = Running(command.args(["--to", address.trim()]).spawn()?);
-        let said = client.first_line(self.options.amount.time() * 8 + PATIENCE)?;
-        Ok(serde_json::from_str(&said)?)
+        let output = client.first_line(self.options.amount.time() * 8 + TIMEOUT)?;
+        Ok(serde_json::from_str(&output)?)
     }
 
     fn command(&self, side: Side, variant: &Variant) -> io::Result<Command> {
         let program = env::current_exe()?;
         let options = self.options;
-        let mut command = place::command(options.placement, self.veth.as_ref(), side, &program);
+        let mut command = placement::command(options.placement, self.veth.as_ref(), side, &program);
         let amount = &options.amount;
         command
             .args(["--variant", variant.name])
@@ -120,7 +120,7 @@ impl Bench<'_> {
             .arg(format!("--many={}", amount.many))
             .arg(format!("--senders={}", amount.senders));
         if side == Side::Server {
-            let at = place::listen_at(self.veth.as_ref());
+            let at = placement::listen_at(self.veth.as_ref());
             command.arg(format!("--at={at}"));
         }
         Ok(command)
@@ -139,10 +139,10 @@ fn line(outcome: &Outcome) -> String {
         .iter()
         .map(|(name, value)| format!("{value:.2} {name}"))
         .collect();
-    let said = outcome.failure.clone().unwrap_or(figures.join(", "));
+    let output = outcome.failure.clone().unwrap_or(figures.join(", "));
     let scenario = name(outcome.scenario);
     format!(
-        "{scenario}, round {}: {}: {said}",
+        "{scenario}, round {}: {}: {output}",
         outcome.round, outcome.variant
     )
 }

@@ -124,7 +124,7 @@ pub(crate) fn figures<const N: usize>(named: [(&str, f64); N]) -> Figures {
 }
 
 /// The server and the client side of a variant.
-pub(crate) trait Works {
+pub(crate) trait Workloads {
     /// Serves one scenario until the process exits.
     ///
     /// # Errors
@@ -177,7 +177,7 @@ struct Served<S> {
     counts: Vec<AtomicU64>,
 }
 
-impl<P: Peer> Works for Streams<P> {
+impl<P: Peer> Workloads for Streams<P> {
     fn serve(&self, scenario: Scenario, at: SocketAddr, amount: &Amount) -> io::Result<()> {
         let (listener, address) = self.0.listen(at)?;
         let many = match scenario {
@@ -304,7 +304,7 @@ async fn serve_one<S: Stream>(
         [request::ECHO] => requests::echo(stream, buffer).await,
         [request::SMALL_WRITES] => small_writes::serve(stream, buffer, &served.pattern).await,
         [request::USAGE] => usage::serve(stream, buffer).await,
-        _ => Err(wrong("a client asked for no work that there is")),
+        _ => Err(wrong("unknown workload")),
     }
 }
 

@@ -218,7 +218,9 @@ impl Tasks {
             (Tasks::Tokio(runtime), Task::Tokio(task)) => {
                 runtime.block_on(task).expect("the task does not panic")
             }
-            (Tasks::Threads, Task::Tokio(_)) => unreachable!("threads start no task of tokio's"),
+            (Tasks::Threads, Task::Tokio(_)) => {
+                unreachable!("the thread executor creates no tokio tasks")
+            }
         }
     }
 
@@ -242,6 +244,6 @@ impl Tasks {
 fn finish<T>(work: impl Future<Output = T>) -> T {
     match pin!(work).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(outcome) => outcome,
-        Poll::Pending => unreachable!("calls that block leave nothing pending"),
+        Poll::Pending => unreachable!("a blocking transport never returns Pending"),
     }
 }

@@ -30,7 +30,7 @@ pub(crate) fn now() -> Instant {
 /// Sleeps on the current thread.
 #[expect(
     clippy::disallowed_methods,
-    reason = "to be idle for a time is the work"
+    reason = "the benchmark waits in real time"
 )]
 pub(crate) fn pause(time: Duration) {
     thread::sleep(time);

@@ -7,10 +7,10 @@ use std::time::Duration;
 use aqueduct_benchkit::bare_udp::{BareUdp, Socket, send_bulk, serve_bulk, serve_ping_pong};
 
 use crate::pattern::Pattern;
-use crate::scenarios::{Amount, Figures, Scenario, Works, bulk, ping_pong, wrong};
+use crate::scenarios::{Amount, Figures, Scenario, Workloads, bulk, ping_pong, wrong};
 use crate::system::{self, now};
 
-impl Works for BareUdp {
+impl Workloads for BareUdp {
     fn serve(&self, scenario: Scenario, at: SocketAddr, _: &Amount) -> io::Result<()> {
         let socket = super::udp_socket(at)?;
         let address = socket.local_addr()?;
@@ -53,18 +53,18 @@ fn transfer(mode: BareUdp, socket: Socket, time: Duration) -> io::Result<Figures
 fn round_trips(socket: &Socket, time: Duration) -> io::Result<Figures> {
     let pattern = Pattern::new();
     let mut answer = [0; ping_pong::MESSAGE];
-    let mut game = ping_pong::Game::new(time);
+    let mut sampler = ping_pong::RttSampler::new(time);
     for number in 0.. {
-        if !game.goes_on() {
+        if !sampler.is_running() {
             break;
         }
         let message = pattern.slice(number, 0, ping_pong::MESSAGE);
         let begin = now();
         socket.exchange(message, &mut answer)?;
-        game.count(begin);
+        sampler.count(begin);
         if answer != *message {
             return Err(wrong("the response differs from the request"));
         }
     }
-    Ok(game.end())
+    Ok(sampler.end())
 }

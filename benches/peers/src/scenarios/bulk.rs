@@ -65,7 +65,7 @@ pub(super) async fn send<P: Peer>(
     let elapsed = begin.elapsed();
     let processor = system::processor_time() - before + Duration::from_nanos(theirs);
     if arrived != offset || wrong_pieces > 0 {
-        return Err(wrong("what arrived is not what was sent"));
+        return Err(wrong("the received data differs from what was sent"));
     }
     Ok(rates(arrived, elapsed, processor))
 }

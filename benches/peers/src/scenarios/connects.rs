@@ -46,7 +46,7 @@ async fn connect_once(peer: &impl Peer, server: SocketAddr, buffer: &mut Buffer)
     let mut answer = [0];
     read_exact(&mut stream, buffer, &mut answer).await?;
     if answer != BYTE {
-        return Err(wrong("what came back is not what was sent"));
+        return Err(wrong("the response differs from the request"));
     }
     Ok(())
 }

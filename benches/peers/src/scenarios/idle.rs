@@ -117,7 +117,7 @@ async fn ask(peer: &impl Peer, server: SocketAddr) -> io::Result<Report> {
 /// Responds with one byte, and then keeps the connection open.
 pub(super) async fn serve<S: Stream>(mut stream: S, served: &Served<S>) -> io::Result<()> {
     stream.write(Bytes::from_static(&[request::IDLE])).await?;
-    let mut held = served.held.lock().expect("nobody panics with this lock");
+    let mut held = served.held.lock().expect("the lock is not poisoned");
     held.push(stream);
     Ok(())
 }

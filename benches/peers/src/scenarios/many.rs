@@ -20,7 +20,7 @@ use crate::system::{nanos, now};
 pub(super) const WRITE: usize = 64 << 10;
 /// The delay before any connection sends. Starting the remaining threads while others are already
 /// sending would take a minute.
-const MUSTER: Duration = Duration::from_secs(2);
+const START_DELAY: Duration = Duration::from_secs(2);
 /// The warm-up lasts for the measurement period divided by this.
 const WARM_UP: u32 = 2;
 /// Multiplies the usual duration, because a thousand flows take longer to converge.
@@ -35,7 +35,7 @@ pub(super) fn send<P: Peer>(
 ) -> io::Result<Figures> {
     let time = time * TIMES;
     let pattern = Arc::new(Pattern::new());
-    let begin = now() + MUSTER;
+    let begin = now() + START_DELAY;
     let (failed, failures) = mpsc::channel();
     // The senders are not joined. They end when the process exits.
     for number in 0..count {
@@ -79,7 +79,7 @@ async fn watch(
 ) -> io::Result<Figures> {
     let mut stream = peer.connect(server).await?;
     stream.write(Bytes::from_static(&[request::COUNTS])).await?;
-    pause(peer.tasks(), MUSTER + time / WARM_UP).await;
+    pause(peer.tasks(), START_DELAY + time / WARM_UP).await;
     let (begin, before) = counts(&mut stream, count).await?;
     pause(peer.tasks(), time).await;
     let (end, after) = counts(&mut stream, count).await?;
@@ -128,7 +128,7 @@ pub(super) async fn serve<S: Stream>(
     let [number] = read_numbers(&mut stream, buffer).await?;
     let index = usize::try_from(number).unwrap_or(usize::MAX);
     let count = served.counts.get(index);
-    let count = count.ok_or_else(|| wrong("a connection has no number that there is"))?;
+    let count = count.ok_or_else(|| wrong("invalid connection number"))?;
     let mut offset = 0;
     loop {
         let part = stream.read(buffer, READ_MAX).await?;
@@ -136,7 +136,7 @@ pub(super) async fn serve<S: Stream>(
             return Ok(());
         }
         if !served.pattern.matches(number, offset, part) {
-            return Err(wrong("what arrived is not what was sent"));
+            return Err(wrong("the received data differs from what was sent"));
         }
         offset += wide(part.len());
         count.store(offset, Ordering::Relaxed);

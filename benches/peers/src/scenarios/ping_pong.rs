@@ -29,22 +29,22 @@ pub(crate) fn round_trips(mut times: Vec<Duration>) -> Figures {
 }
 
 /// Collects round-trip times for a fixed duration.
-pub(crate) struct Game {
+pub(crate) struct RttSampler {
     begin: std::time::Instant,
     time: Duration,
     times: Vec<Duration>,
 }
 
-impl Game {
-    pub(crate) fn new(time: Duration) -> Game {
-        Game {
+impl RttSampler {
+    pub(crate) fn new(time: Duration) -> RttSampler {
+        RttSampler {
             begin: now(),
             time,
             times: Vec::new(),
         }
     }
 
-    pub(crate) fn goes_on(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.begin.elapsed() < self.time
     }
 
@@ -74,21 +74,21 @@ pub(super) async fn play<P: Peer>(
         .await?;
     let mut buffer = Buffer::new(MESSAGE);
     let mut answer = [0; MESSAGE];
-    let mut game = Game::new(time);
+    let mut sampler = RttSampler::new(time);
     for number in 0.. {
-        if !game.goes_on() {
+        if !sampler.is_running() {
             break;
         }
         let message = pattern.bytes(number, 0, MESSAGE);
         let begin = now();
         stream.write(message.clone()).await?;
         read_exact(&mut stream, &mut buffer, &mut answer).await?;
-        game.count(begin);
+        sampler.count(begin);
         if message != answer[..] {
-            return Err(wrong("what came back is not what was sent"));
+            return Err(wrong("the response differs from the request"));
         }
     }
-    Ok(game.end())
+    Ok(sampler.end())
 }
 
 /// Echoes messages until the client closes.

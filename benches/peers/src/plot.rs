@@ -34,7 +34,7 @@ pub(crate) fn draw(results: &Results, file: &Path) -> io::Result<()> {
         u32::try_from(heights.sum::<i32>() + BAR).unwrap_or(WIDTH),
     );
     let area = SVGBackend::new(file, size).into_drawing_area();
-    picture(&panels, &area).map_err(|error| io::Error::other(error.to_string()))
+    plot(&panels, &area).map_err(|error| io::Error::other(error.to_string()))
 }
 
 /// Returns each variant's median of the table's first metric.
@@ -54,7 +54,7 @@ fn height(bars: usize) -> i32 {
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-fn picture(panels: &[(&Table, Vec<(&str, f64)>)], area: &Area<'_>) -> Result<(), Box<dyn Error>> {
+fn plot(panels: &[(&Table, Vec<(&str, f64)>)], area: &Area<'_>) -> Result<(), Box<dyn Error>> {
     area.fill(&WHITE)?;
     let mut top = 0;
     for (table, bars) in panels {

@@ -31,7 +31,7 @@ pub(crate) const DELAY: Figure = Figure {
     most: 6.5,
 };
 
-pub(crate) const REPEATED: Figure = Figure {
+pub(crate) const RETRANSMITTED: Figure = Figure {
     file: "repeated.svg",
     title: "Packets sent again, %",
     value: |one| Some(one.flows.first()?.retransmitted * 100.0),
@@ -48,14 +48,14 @@ const COLOURS: [RGBColor; 3] = [
 pub(crate) fn draw(figure: &Figure, results: &Results, directory: &File) -> io::Result<()> {
     let file = directory.join(figure.file);
     let area = SVGBackend::new(&file, SIZE).into_drawing_area();
-    picture(figure, results, &area).map_err(|error| io::Error::other(error.to_string()))?;
+    plot(figure, results, &area).map_err(|error| io::Error::other(error.to_string()))?;
     area.present()
         .map_err(|error| io::Error::other(error.to_string()))
 }
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
 
-fn picture(
+fn plot(
     figure: &Figure,
     results: &Results,
     area: &Area<'_>,

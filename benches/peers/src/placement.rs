@@ -93,9 +93,9 @@ fn ip(arguments: &[&str]) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     Err(io::Error::other(format!(
-        "ip {}: {said}",
+        "ip {}: {stderr}",
         arguments[..2].join(" ")
     )))
 }
