@@ -7,7 +7,7 @@ use aqueduct_proto::error::{CloseReason, ResetCode};
 use aqueduct_proto::time::Time;
 
 use super::Rng;
-use super::app_state::Seat;
+use super::app_state::AppState;
 use super::ledger::Ledger;
 
 /// An application on one end of a simulated connection. Closures implement this trait.
@@ -58,7 +58,7 @@ pub struct Io<'s> {
     /// The time on the host's clock, which is the time passed to the connection.
     pub(super) clock: Time,
     pub(super) connection: &'s mut Connection,
-    pub(super) seat: &'s mut Seat,
+    pub(super) app_state: &'s mut AppState,
     pub(super) ledger: &'s mut Ledger,
     pub(super) violation: &'s mut Option<String>,
 }
@@ -67,7 +67,7 @@ impl std::fmt::Debug for Io<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Io")
             .field("now", &self.now)
-            .field("report", &self.seat.report)
+            .field("report", &self.app_state.report)
             .finish()
     }
 }
@@ -80,7 +80,7 @@ impl Io<'_> {
 
     /// Returns this application's seeded random generator.
     pub fn rng(&mut self) -> &mut Rng {
-        &mut self.seat.rng
+        &mut self.app_state.rng
     }
 
     /// Queues data and returns the number of bytes accepted.
@@ -95,9 +95,9 @@ impl Io<'_> {
             }
             Ok(taken) => {
                 self.ledger
-                    .flow_mut(self.seat.flow)
+                    .flow_mut(self.app_state.flow)
                     .on_written(&data[..*taken]);
-                self.seat.report.written = self.ledger.flow(self.seat.flow).written;
+                self.app_state.report.written = self.ledger.flow(self.app_state.flow).written;
             }
             Err(WriteError::Failed(reason)) => self.on_failed(reason.clone()),
             Err(_) => {}
@@ -165,7 +165,7 @@ impl Io<'_> {
 
     /// Discards data that arrives from now on.
     pub fn shutdown_read(&mut self) {
-        self.seat.is_read_shut = true;
+        self.app_state.is_read_shut = true;
         self.connection.shutdown_read();
     }
 
@@ -178,16 +178,16 @@ impl Io<'_> {
     pub fn release(&mut self, linger: Linger) {
         self.finish();
         if linger != Linger::Background {
-            self.cut();
+            self.mark_truncated();
         }
-        self.seat.is_released = true;
+        self.app_state.is_released = true;
         self.connection.release(self.clock, linger);
     }
 
     /// Resets the connection.
     pub fn abort(&mut self, code: ResetCode) {
-        self.cut();
-        self.seat.is_aborted = true;
+        self.mark_truncated();
+        self.app_state.is_aborted = true;
         self.connection.abort(code);
     }
 
@@ -202,7 +202,7 @@ impl Io<'_> {
 
     /// Requests a wakeup at the given time, replacing any earlier request.
     pub fn wake_at(&mut self, at: Time) {
-        self.seat.wake_wanted = Some(at);
+        self.app_state.wake_wanted = Some(at);
     }
 
     /// Schedules a wake-up of the application after `time`.
@@ -217,7 +217,7 @@ impl Io<'_> {
 
     /// Returns whether the application has dropped the stream.
     pub fn is_released(&self) -> bool {
-        self.seat.is_released
+        self.app_state.is_released
     }
 
     /// Returns the connection's statistics, like `TCP_INFO`.
@@ -232,27 +232,27 @@ impl Io<'_> {
     }
 
     fn peer_flow(&mut self) -> Option<usize> {
-        if self.seat.peer_flow.is_none() {
+        if self.app_state.peer_flow.is_none() {
             let peer = self.connection.peer_cid();
-            self.seat.peer_flow = peer.and_then(|cid| self.ledger.find(cid));
+            self.app_state.peer_flow = peer.and_then(|cid| self.ledger.find(cid));
         }
-        self.seat.peer_flow
+        self.app_state.peer_flow
     }
 
     fn on_read(&mut self, data: &[u8]) {
         let Some(flow) = self.peer_flow() else {
-            return self.violate(format!("{} bytes read that nobody wrote", data.len()));
+            return self.violate(format!("read {} bytes from an unknown peer", data.len()));
         };
         if let Err(fault) = self.ledger.flow_mut(flow).on_read(data) {
             return self.violate(fault);
         }
-        self.seat.report.read += u64::try_from(data.len()).expect("a length");
+        self.app_state.report.read += u64::try_from(data.len()).expect("a length");
     }
 
     /// Checks that `Ok(0)` hides no acknowledged bytes, even if an error was reported earlier.
     fn check_nothing_discarded(&mut self) {
-        let (read, received) = (self.seat.report.read, self.connection.arrived());
-        if read < received && !self.seat.is_read_shut {
+        let (read, received) = (self.app_state.report.read, self.connection.arrived());
+        if read < received && !self.app_state.is_read_shut {
             self.violate(format!(
                 "end of stream after {read} of {received} received bytes"
             ));
@@ -261,15 +261,16 @@ impl Io<'_> {
 
     fn on_end(&mut self) {
         self.check_nothing_discarded();
-        let is_first = self.seat.report.end_at.is_none();
-        let is_explained =
-            self.seat.report.failure.is_some() || self.seat.is_read_shut || self.seat.is_aborted;
+        let is_first = self.app_state.report.end_at.is_none();
+        let is_explained = self.app_state.report.failure.is_some()
+            || self.app_state.is_read_shut
+            || self.app_state.is_aborted;
         if is_explained || !is_first {
             return;
         }
-        self.seat.report.end_at = Some(self.now);
+        self.app_state.report.end_at = Some(self.now);
         let Some(flow) = self.peer_flow() else {
-            return self.violate("end of a stream that nobody wrote".to_owned());
+            return self.violate("end of stream from an unknown peer".to_owned());
         };
         if let Err(fault) = self.ledger.flow_mut(flow).on_end() {
             self.violate(fault);
@@ -278,26 +279,26 @@ impl Io<'_> {
 
     fn on_failed(&mut self, reason: CloseReason) {
         let is_discard = matches!(reason, CloseReason::Resources(_) | CloseReason::Discarded);
-        let is_repeated = self.seat.report.failure.as_ref() == Some(&reason);
+        let is_repeated = self.app_state.report.failure.as_ref() == Some(&reason);
         if is_repeated && (is_discard || self.connection.is_secure()) {
             return;
         }
-        if self.seat.report.failure.is_some() {
+        if self.app_state.report.failure.is_some() {
             return self.violate(format!("an error reported twice: {reason}"));
         }
-        self.seat.report.failure = Some(reason);
-        self.cut();
+        self.app_state.report.failure = Some(reason);
+        self.mark_truncated();
     }
 
     fn finish(&mut self) {
-        self.ledger.flow_mut(self.seat.flow).is_finished = true;
+        self.ledger.flow_mut(self.app_state.flow).is_finished = true;
     }
 
     /// Marks both directions as aborted, so that written bytes need no longer reach the reader.
-    fn cut(&mut self) {
-        self.ledger.flow_mut(self.seat.flow).is_cut = true;
+    fn mark_truncated(&mut self) {
+        self.ledger.flow_mut(self.app_state.flow).is_truncated = true;
         if let Some(flow) = self.peer_flow() {
-            self.ledger.flow_mut(flow).is_cut = true;
+            self.ledger.flow_mut(flow).is_truncated = true;
         }
     }
 

@@ -27,7 +27,7 @@ pub struct Report {
 
 /// The state, outside the connection itself, that an application's calls modify.
 #[derive(Debug)]
-pub(super) struct Seat {
+pub(super) struct AppState {
     pub(super) report: Report,
     pub(super) flow: usize,
     pub(super) peer_flow: Option<usize>,
@@ -38,7 +38,7 @@ pub(super) struct Seat {
     pub(super) rng: Rng,
 }
 
-impl Seat {
+impl AppState {
     pub(super) fn new(host: HostId, flow: usize, rng: Rng) -> Self {
         let report = Report {
             host,
@@ -49,7 +49,7 @@ impl Seat {
             failure: None,
             closed_at: None,
         };
-        Seat {
+        AppState {
             report,
             flow,
             peer_flow: None,

@@ -158,9 +158,9 @@ impl Transfer {
         let mut chunk = [0; CHUNK];
         while self.written < self.total && io.now() >= self.next_write {
             let left = usize::try_from(self.total - self.written).unwrap_or(CHUNK);
-            let piece = &mut chunk[..left.min(self.write_max)];
-            content::fill(self.label, self.written, piece);
-            match io.write(piece) {
+            let part = &mut chunk[..left.min(self.write_max)];
+            content::fill(self.label, self.written, part);
+            match io.write(part) {
                 Ok(taken) => self.written += u64::try_from(taken).expect("a length"),
                 Err(WriteError::Blocked) => return false,
                 Err(_) => return true,
@@ -231,7 +231,7 @@ impl Transfer {
     }
 
     /// Schedules a wake-up for the next paced read or write.
-    fn plan(&self, io: &mut Io<'_>) {
+    fn schedule_wake(&self, io: &mut Io<'_>) {
         let now = io.now();
         let write = (self.written < self.total).then_some(self.next_write);
         let read = (!self.at_end).then_some(self.next_read);
@@ -258,7 +258,7 @@ impl App for Transfer {
         }
         self.end(io);
         if !io.is_released() {
-            self.plan(io);
+            self.schedule_wake(io);
         }
     }
 }
@@ -331,9 +331,9 @@ impl App for Requests {
                 (self.to_write, self.to_read) = (self.request, self.response);
             }
             let progress = if self.to_write > 0 {
-                let piece = &mut chunk[..self.to_write.min(CHUNK)];
-                content::fill(0, self.offset, piece);
-                match io.write(piece) {
+                let part = &mut chunk[..self.to_write.min(CHUNK)];
+                content::fill(0, self.offset, part);
+                match io.write(part) {
                     Ok(taken) => {
                         self.to_write -= taken;
                         self.offset += u64::try_from(taken).expect("a length");
@@ -388,9 +388,9 @@ impl App for Responder {
         let mut chunk = [0; CHUNK];
         loop {
             if self.to_write > 0 {
-                let piece = &mut chunk[..self.to_write.min(CHUNK)];
-                content::fill(1, self.offset, piece);
-                match io.write(piece) {
+                let part = &mut chunk[..self.to_write.min(CHUNK)];
+                content::fill(1, self.offset, part);
+                match io.write(part) {
                     Ok(taken) => {
                         self.to_write -= taken;
                         self.offset += u64::try_from(taken).expect("a length");

@@ -19,7 +19,7 @@ use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Ecn;
 
 use super::Sim;
-use super::parcel::Parcel;
+use super::datagram::Datagram;
 
 pub use meter::QueueMeter;
 
@@ -123,13 +123,14 @@ impl Bottleneck {
 
     /// Returns the time needed to transmit `bytes` bytes at the configured rate.
     fn serialization(&self, bytes: usize) -> Duration {
-        self.rate_bits
-            .map_or(Duration::ZERO, |rate| time_of(length(bytes), rate))
+        self.rate_bits.map_or(Duration::ZERO, |rate| {
+            transmission_time(length(bytes), rate)
+        })
     }
 }
 
 /// Returns the time needed to transmit `bytes` bytes at `rate` bits per second.
-fn time_of(bytes: u64, rate: u64) -> Duration {
+fn transmission_time(bytes: u64, rate: u64) -> Duration {
     let nanos = u128::from(bytes) * 8_000_000_000 / u128::from(rate);
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
@@ -155,22 +156,22 @@ pub struct BottleneckStats {
 #[derive(Debug)]
 pub(super) enum Admission {
     /// The datagram is forwarded at once, because there is no rate limit.
-    Passes(Parcel),
+    Forwarded(Datagram),
     /// The datagram is queued behind others.
-    Waits,
+    Queued,
     /// The queue was empty, so transmission starts now and ends at this time.
-    Begins(Time),
+    Started(Time),
     /// The queue is full.
-    Overflows(Parcel),
+    Overflowed(Datagram),
     /// The token bucket is empty.
-    Policed(Parcel),
+    Policed(Datagram),
 }
 
 /// A datagram that the bottleneck has finished transmitting.
 #[derive(Debug)]
-pub(super) struct Served {
+pub(super) struct Transmitted {
     pub(super) link: usize,
-    pub(super) parcel: Parcel,
+    pub(super) datagram: Datagram,
     /// When the datagram continues on its link: now, or with the next burst.
     pub(super) leaves_at: Time,
 }
@@ -193,7 +194,7 @@ pub(super) struct BottleneckState {
 #[derive(Debug)]
 struct Waiting {
     link: usize,
-    parcel: Parcel,
+    datagram: Datagram,
     since: Time,
 }
 
@@ -211,37 +212,37 @@ impl BottleneckState {
     }
 
     /// Polices, marks and enqueues a datagram that arrives from `link`.
-    pub(super) fn enter(&mut self, now: Time, link: usize, mut parcel: Parcel) -> Admission {
+    pub(super) fn enter(&mut self, now: Time, link: usize, mut datagram: Datagram) -> Admission {
         self.stats.entered += 1;
-        let bytes = length(parcel.bytes.len());
+        let bytes = length(datagram.bytes.len());
         if !self.conforms(now, bytes) {
             self.stats.policed += 1;
-            return Admission::Policed(parcel);
+            return Admission::Policed(datagram);
         }
         let is_idle = self.waiting.is_empty();
         let queued = self.waiting_bytes + bytes;
         if !is_idle && self.config.queue_bytes.is_some_and(|most| queued > most) {
             self.stats.overflowed += 1;
-            return Admission::Overflows(parcel);
+            return Admission::Overflowed(datagram);
         }
-        if self.config.mark_above.is_some_and(|most| queued > most) && parcel.ecn.is_some() {
-            self.stats.marked += u64::from(parcel.ecn != Some(Ecn::Ce));
-            parcel.ecn = Some(Ecn::Ce);
+        if self.config.mark_above.is_some_and(|most| queued > most) && datagram.ecn.is_some() {
+            self.stats.marked += u64::from(datagram.ecn != Some(Ecn::Ce));
+            datagram.ecn = Some(Ecn::Ce);
         }
         if self.config.rate_bits.is_none() && is_idle {
             self.count(now, Duration::ZERO, bytes);
-            return Admission::Passes(parcel);
+            return Admission::Forwarded(datagram);
         }
         self.waiting_bytes = queued;
         self.waiting.push_back(Waiting {
             link,
-            parcel,
+            datagram,
             since: now,
         });
         if is_idle {
-            Admission::Begins(self.begin(now))
+            Admission::Started(self.begin(now))
         } else {
-            Admission::Waits
+            Admission::Queued
         }
     }
 
@@ -251,8 +252,8 @@ impl BottleneckState {
             return true;
         };
         // The bucket's level is stored as the time at which it will be full again.
-        let full_at = self.full_at.max(now) + time_of(bytes, policer.rate_bits);
-        if full_at - now > time_of(policer.bucket_bytes, policer.rate_bits) {
+        let full_at = self.full_at.max(now) + transmission_time(bytes, policer.rate_bits);
+        if full_at - now > transmission_time(policer.bucket_bytes, policer.rate_bits) {
             return false;
         }
         self.full_at = full_at;
@@ -264,7 +265,7 @@ impl BottleneckState {
         let bytes = self
             .waiting
             .front()
-            .map_or(0, |first| first.parcel.bytes.len());
+            .map_or(0, |first| first.datagram.bytes.len());
         let takes = self.config.serialization(bytes);
         self.done_at = now + takes;
         self.meter.on_busy(now, self.done_at);
@@ -273,22 +274,22 @@ impl BottleneckState {
 
     /// Dequeues the datagram whose transmission ends now, and returns it with the end time of the
     /// next transmission. Returns `None` if a rate change has made this event stale.
-    pub(super) fn serve(&mut self, now: Time) -> Option<(Served, Option<Time>)> {
+    pub(super) fn serve(&mut self, now: Time) -> Option<(Transmitted, Option<Time>)> {
         if self.done_at != now {
             return None;
         }
         let first = self.waiting.pop_front()?;
-        let bytes = length(first.parcel.bytes.len());
+        let bytes = length(first.datagram.bytes.len());
         self.waiting_bytes -= bytes;
-        let takes = self.config.serialization(first.parcel.bytes.len());
+        let takes = self.config.serialization(first.datagram.bytes.len());
         self.count(now, (now - first.since).saturating_sub(takes), bytes);
         let next = (!self.waiting.is_empty()).then(|| self.begin(now));
-        let served = Served {
+        let transmitted = Transmitted {
             link: first.link,
-            parcel: first.parcel,
+            datagram: first.datagram,
             leaves_at: self.next_burst(now),
         };
-        Some((served, next))
+        Some((transmitted, next))
     }
 
     fn count(&mut self, now: Time, waited: Duration, bytes: u64) {

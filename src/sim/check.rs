@@ -18,25 +18,25 @@ use super::ledger::Ledger;
 const SPINS_MAX: u32 = 1_000;
 /// The memory that a connection may use in addition to its two buffers, for partly filled chunks,
 /// range sets and allocations kept for reuse.
-const SPARE_BYTES: usize = (128 << 10) + 2 * DATAGRAM_BYTES_QUEUED_MAX;
+const OVERHEAD_BYTES: usize = (128 << 10) + 2 * DATAGRAM_BYTES_QUEUED_MAX;
 /// The resolution of the timestamps in the handshake.
 const CLOCK_UNIT: Duration = Duration::from_micros(1);
 /// The largest possible UDP payload.
 const DATAGRAM_LIMIT: u64 = 65_507;
 /// The anti-amplification limit: a connection may send an unvalidated address this many times the
 /// bytes that it received from that address.
-const UNPROVEN_FACTOR: u64 = 3;
+const AMPLIFICATION_FACTOR: u64 = 3;
 
 /// Observes the packets that one connection sends and receives, and checks its invariants.
 #[derive(Debug, Default)]
-pub(super) struct Tap {
+pub(super) struct Checker {
     /// The last packet number sent. Every later one must be higher.
     last_number: Option<PacketNumber>,
     /// The peer's flow control limit, as a stream offset.
-    credit: u64,
+    send_limit: u64,
     /// The right edge of the receive window that this side last advertised. The next field is the
     /// offset that it last acknowledged.
-    promised: u64,
+    window_edge: u64,
     acknowledged: u64,
     state: Option<TcpState>,
     addresses: Vec<Address>,
@@ -62,26 +62,26 @@ struct Address {
     at: SocketAddr,
     received: u64,
     sent: u64,
-    is_proven: bool,
+    is_validated: bool,
 }
 
-impl Tap {
+impl Checker {
     /// Creates a checker that treats the peer's initial address as validated.
     pub(super) fn new(peer: SocketAddr, config: &Config) -> Self {
         let first = Address {
             at: peer,
             received: 0,
             sent: 0,
-            is_proven: true,
+            is_validated: true,
         };
         let window = usize::try_from(config.receive_window_max()).unwrap_or(usize::MAX);
         // The send buffer doubles its capacity as it grows. Received data is stored in whole
         // chunks.
-        let memory_max = (2 * config.send_buffer_max()).saturating_add(window) + SPARE_BYTES;
-        Tap {
+        let memory_max = (2 * config.send_buffer_max()).saturating_add(window) + OVERHEAD_BYTES;
+        Checker {
             addresses: vec![first],
             memory_max,
-            ..Tap::default()
+            ..Checker::default()
         }
     }
 
@@ -92,7 +92,7 @@ impl Tap {
                 at,
                 received: 0,
                 sent: 0,
-                is_proven: false,
+                is_validated: false,
             });
             self.addresses.len() - 1
         });
@@ -104,10 +104,10 @@ impl Tap {
         let address = self.address(from);
         address.received += u64::try_from(len).expect("a length");
         if let Body::Path(wire::PathMessage::Response(_)) = packet.body {
-            address.is_proven = true;
+            address.is_validated = true;
         }
         if let Body::Syn(opening) | Body::SynAck(opening) = &packet.body {
-            self.credit = self.credit.max(u64::from(opening.window.get()));
+            self.send_limit = self.send_limit.max(u64::from(opening.window.get()));
         }
         if matches!(&packet.body, Body::Data(data) if data.payload.is_empty() && !packet.flags.fin)
         {
@@ -119,13 +119,13 @@ impl Tap {
                 .fields
                 .ack_offset
                 .plus(u64::from(ack.fields.window.get()));
-            self.credit = self.credit.max(edge.get());
+            self.send_limit = self.send_limit.max(edge.get());
         }
     }
 
     /// Accounts for a SYN that only the endpoint has seen.
     pub(super) fn on_syn_window(&mut self, window: u32) {
-        self.credit = self.credit.max(window.into());
+        self.send_limit = self.send_limit.max(window.into());
     }
 
     /// Records the congestion controller's limit and the counters before a transmit.
@@ -150,7 +150,7 @@ impl Tap {
             return Ok(());
         }
         Err(format!(
-            "I6: {} bytes in flight, window {}",
+            "congestion window exceeded: {} bytes in flight, window {}",
             load.bytes_in_flight, self.cwnd
         ))
     }
@@ -165,13 +165,14 @@ impl Tap {
         peer: Option<ConnectionId>,
         ledger: &mut Ledger,
     ) -> Result<(), String> {
-        let packet = wire::decode(bytes).map_err(|error| format!("I18: sent garbage: {error}"))?;
+        let packet =
+            wire::decode(bytes).map_err(|error| format!("sent a malformed packet: {error}"))?;
         self.check_address(to, bytes.len())?;
         let is_mtu_probe = matches!(packet.body, Body::Probe(ProbeKind::Mtu));
         let path_mtu = usize::from(self.load.path_mtu);
         if bytes.len() > path_mtu.max(DATAGRAM_MIN) && !is_mtu_probe {
             return Err(format!(
-                "I17: {} bytes on a path of {path_mtu}",
+                "path MTU exceeded: {} bytes, MTU {path_mtu}",
                 bytes.len()
             ));
         }
@@ -181,12 +182,15 @@ impl Tap {
         }
         if let Body::Data(data) = &packet.body {
             let end = data.offset.plus_len(data.payload.len()).get();
-            if end > self.credit && !data.payload.is_empty() {
-                return Err(format!("I5: sent up to {end}, allowed {}", self.credit));
+            if end > self.send_limit && !data.payload.is_empty() {
+                return Err(format!(
+                    "flow control violated: sent up to {end}, limit {}",
+                    self.send_limit
+                ));
             }
             if end > ledger.flow(flow).written {
                 return Err(format!(
-                    "sent up to {end}, written {}",
+                    "sent unwritten data: sent up to {end}, written {}",
                     ledger.flow(flow).written
                 ));
             }
@@ -200,11 +204,13 @@ impl Tap {
     fn check_address(&mut self, to: SocketAddr, len: usize) -> Result<(), String> {
         let address = self.address(to);
         address.sent += u64::try_from(len).expect("a length");
-        if !address.is_proven && address.sent > UNPROVEN_FACTOR * address.received {
+        if !address.is_validated && address.sent > AMPLIFICATION_FACTOR * address.received {
             let Address {
                 at, received, sent, ..
             } = address;
-            return Err(format!("I7: {sent} bytes to {at}, which sent {received}"));
+            return Err(format!(
+                "amplification limit exceeded: sent {sent} bytes to {at}, received {received}"
+            ));
         }
         Ok(())
     }
@@ -215,7 +221,9 @@ impl Tap {
             Some(last) => {
                 let number = number.expand(last.next());
                 if number <= last {
-                    return Err(format!("I12: number {number:?} after {last:?}"));
+                    return Err(format!(
+                        "packet number did not increase: {number:?} after {last:?}"
+                    ));
                 }
                 number
             }
@@ -232,26 +240,28 @@ impl Tap {
         ledger: &Ledger,
     ) -> Result<(), String> {
         let acknowledged = ack.fields.ack_offset.get();
-        let promised = acknowledged + u64::from(ack.fields.window.get());
-        if acknowledged < self.acknowledged || promised + 1 < self.promised {
-            let before = (self.acknowledged, self.promised);
-            return Err(format!("I2: ({acknowledged}, {promised}) after {before:?}"));
+        let window_edge = acknowledged + u64::from(ack.fields.window.get());
+        if acknowledged < self.acknowledged || window_edge + 1 < self.window_edge {
+            let before = (self.acknowledged, self.window_edge);
+            return Err(format!(
+                "ACK or window edge moved back: ({acknowledged}, {window_edge}) after {before:?}"
+            ));
         }
-        (self.acknowledged, self.promised) = (acknowledged, promised);
+        (self.acknowledged, self.window_edge) = (acknowledged, window_edge);
         let Some(flow) = peer.and_then(|peer| ledger.find(peer)) else {
             return Ok(());
         };
         let flow = ledger.flow(flow);
         if acknowledged > flow.written + u64::from(flow.is_finished) {
             return Err(format!(
-                "I4: acknowledged {acknowledged} of {} written",
+                "acknowledged unwritten data: {acknowledged} bytes of {} written",
                 flow.written
             ));
         }
         let readable = acknowledged.saturating_sub(u64::from(ack.fields.unread));
-        if !flow.is_cut && readable > flow.written + 1 {
+        if !flow.is_truncated && readable > flow.written + 1 {
             return Err(format!(
-                "I4: says that {readable} of {} were read",
+                "reported unwritten data as read: {readable} bytes of {} written",
                 flow.written
             ));
         }
@@ -267,7 +277,9 @@ impl Tap {
             (now, 1)
         };
         if self.spinning.1 > SPINS_MAX {
-            return Err(format!("I9: more than {SPINS_MAX} timeouts at {now:?}"));
+            return Err(format!(
+                "timer loop: more than {SPINS_MAX} timeouts at {now:?}"
+            ));
         }
         Ok(())
     }
@@ -281,14 +293,17 @@ impl Tap {
         rtt_min: Duration,
     ) -> Result<(), String> {
         if let Some(before) = self.state {
-            if !may_become(before, info.state) {
-                return Err(format!("I10: {before:?} became {:?}", info.state));
+            if !is_valid_transition(before, info.state) {
+                return Err(format!(
+                    "invalid state transition: {before:?} to {:?}",
+                    info.state
+                ));
             }
         }
         self.state = Some(info.state);
         if let Some(rtt) = info.min_rtt.filter(|rtt| *rtt + CLOCK_UNIT < rtt_min) {
             return Err(format!(
-                "I20: a round trip of {rtt:?} on a path of {rtt_min:?}"
+                "RTT estimate too low: {rtt:?} on a path of {rtt_min:?}"
             ));
         }
         if info.bytes_acked > self.acked_by_peer {
@@ -299,7 +314,7 @@ impl Tap {
         }
         if connection.memory() > self.memory_max.saturating_add(self.remainder_max) {
             return Err(format!(
-                "I8: {} bytes held, bound {}",
+                "memory limit exceeded: {} bytes used, limit {}",
                 connection.memory(),
                 self.memory_max
             ));
@@ -311,10 +326,10 @@ impl Tap {
             || info.state == TcpState::SynSent
             || (connection.is_open() && !connection.is_all_acked());
         if awaits && connection.poll_timeout().is_none() {
-            return Err(format!("I9: waits without a deadline: {info:?}"));
+            return Err(format!("no timer is armed for outstanding data: {info:?}"));
         }
         if connection.is_open() && info.cwnd < info.path_mtu.min(1_200).into() {
-            return Err(format!("I19: congestion window {}", info.cwnd));
+            return Err(format!("congestion window below one packet: {}", info.cwnd));
         }
         Ok(())
     }
@@ -323,26 +338,31 @@ impl Tap {
     /// other statistics agree. It applies only to live connections, because closing discards the
     /// packets in flight.
     pub(super) fn check_packets(&self, info: &Info) -> Result<(), String> {
-        let wrong = |what: &str| Err(format!("I14: {what}: {} seen, {info:?}", self.numbered));
+        let wrong = |what: &str| {
+            Err(format!(
+                "inconsistent statistics: {what}: {} packets seen, {info:?}",
+                self.numbered
+            ))
+        };
         if info.packets_sent != self.numbered {
-            return wrong("other packets were sent than are counted");
+            return wrong("packets_sent differs from the packets observed");
         }
         let in_flight = info.packets_in_flight;
         if info.packets_sent != info.packets_acked + info.packets_lost + in_flight {
-            return wrong("packets came to an end that were not sent, or never came to one");
+            return wrong("acknowledged, lost and in-flight packets do not add up to those sent");
         }
         let limits = info.limited_by_application + info.limited_by_window;
         if info.time_sending < limits + info.limited_by_cwnd + info.limited_by_pacing {
-            return wrong("a time was counted twice");
+            return wrong("the limited_by times exceed time_sending");
         }
         if (in_flight > 0) != info.oldest_unacked.is_some() {
-            return wrong("packets in flight without an age, or none with one");
+            return wrong("oldest_unacked disagrees with packets_in_flight");
         }
         if info.bytes_in_flight > in_flight * DATAGRAM_LIMIT {
-            return wrong("more bytes in flight than the packets hold");
+            return wrong("more bytes in flight than the packets can hold");
         }
         if info.packets_spurious > info.packets_lost {
-            return wrong("more packets lost by mistake than lost");
+            return wrong("more spurious losses than losses");
         }
         Ok(())
     }
@@ -358,7 +378,7 @@ fn is_numbered(packet: &Packet<'_>) -> bool {
 
 /// Returns whether RFC 9293 figure 5 leads from `from` to `to` in any number of steps. A RST can
 /// lead to CLOSED from any state.
-fn may_become(from: TcpState, to: TcpState) -> bool {
+fn is_valid_transition(from: TcpState, to: TcpState) -> bool {
     use TcpState::*;
     if from == to || to == Closed {
         return true;
@@ -381,29 +401,36 @@ mod tests {
     #[test]
     fn state_transitions_follow_rfc_9293() {
         use TcpState::*;
-        assert!(may_become(Established, TimeWait), "several steps at once");
-        assert!(!may_become(FinWait2, Closing) && !may_become(CloseWait, FinWait1));
-        assert!(!may_become(TimeWait, Established) && !may_become(Closed, SynSent));
+        assert!(
+            is_valid_transition(Established, TimeWait),
+            "several steps at once"
+        );
+        assert!(
+            !is_valid_transition(FinWait2, Closing) && !is_valid_transition(CloseWait, FinWait1)
+        );
+        assert!(
+            !is_valid_transition(TimeWait, Established) && !is_valid_transition(Closed, SynSent)
+        );
     }
 
     #[test]
     fn timeout_loop_at_one_instant_is_detected() {
-        let mut tap = Tap::new(SocketAddr::from(([10, 0, 0, 1], 1)), &Config::default());
+        let mut checker = Checker::new(SocketAddr::from(([10, 0, 0, 1], 1)), &Config::default());
         for _ in 0..SPINS_MAX {
-            assert!(tap.on_timer(Time::from_nanos(7)).is_ok());
+            assert!(checker.on_timer(Time::from_nanos(7)).is_ok());
         }
-        assert!(tap.on_timer(Time::from_nanos(7)).is_err());
-        assert!(tap.on_timer(Time::from_nanos(8)).is_ok());
+        assert!(checker.on_timer(Time::from_nanos(7)).is_err());
+        assert!(checker.on_timer(Time::from_nanos(8)).is_ok());
     }
 
     #[test]
     fn exceeding_amplification_limit_is_detected() {
-        let proven = SocketAddr::from(([10, 0, 0, 1], 1));
+        let validated = SocketAddr::from(([10, 0, 0, 1], 1));
         let other = SocketAddr::from(([10, 0, 0, 2], 1));
-        let mut tap = Tap::new(proven, &Config::default());
-        assert!(tap.check_address(proven, 10_000).is_ok());
-        tap.address(other).received = 100;
-        assert!(tap.check_address(other, 300).is_ok());
-        assert!(tap.check_address(other, 1).is_err());
+        let mut checker = Checker::new(validated, &Config::default());
+        assert!(checker.check_address(validated, 10_000).is_ok());
+        checker.address(other).received = 100;
+        assert!(checker.check_address(other, 300).is_ok());
+        assert!(checker.check_address(other, 1).is_err());
     }
 }

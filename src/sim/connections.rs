@@ -8,9 +8,9 @@ use aqueduct_proto::connection::{Connection, Info};
 use aqueduct_proto::endpoint::{ConnectError, Handle, Listening};
 
 use super::app::{App, Io};
-use super::app_state::{Report, Seat};
-use super::check::Tap;
-use super::host::{ListenerState, Occupied};
+use super::app_state::{AppState, Report};
+use super::check::Checker;
+use super::host::{ConnectionSlot, ListenerState};
 use super::random::Rng;
 use super::{ConnectionKey, HostId, Sim};
 
@@ -117,20 +117,20 @@ impl Sim {
         let tracer = connection.open_trace(self.address(host), || None);
         let rng = Rng::new(self.seed, &format!("application {key}"));
         let flow = self.ledger.open(connection.local_cid());
-        self.connections.push(Occupied {
+        self.connections.push(ConnectionSlot {
             handle,
             peer_host: self.network.host_at(connection.remote()),
-            tap: Tap::new(connection.remote(), config),
+            checker: Checker::new(connection.remote(), config),
             tracer,
             connection: Some(connection),
             app: Some(app),
-            seat: Seat::new(host, flow, rng),
+            app_state: AppState::new(host, flow, rng),
             timer: None,
             wake: None,
             is_removed: false,
             is_unauthenticated: false,
         });
-        self.hosts[host.0].seat(handle, Some(key));
+        self.hosts[host.0].set_slot(handle, Some(key));
         key
     }
 
@@ -144,7 +144,7 @@ impl Sim {
 
     /// Returns the history of one end of a connection.
     pub fn report(&self, key: ConnectionKey) -> &Report {
-        &self.connections[key.0].seat.report
+        &self.connections[key.0].app_state.report
     }
 
     /// Returns a connection's statistics, or `None` if it is gone.
@@ -160,9 +160,10 @@ impl Sim {
 
     /// Returns the other end of a connection, if it exists.
     pub fn peer(&self, key: ConnectionKey) -> Option<ConnectionKey> {
-        let own = &self.connections[key.0].seat;
+        let own = &self.connections[key.0].app_state;
         let found = self.connections.iter().position(|other| {
-            other.seat.peer_flow == Some(own.flow) || own.peer_flow == Some(other.seat.flow)
+            other.app_state.peer_flow == Some(own.flow)
+                || own.peer_flow == Some(other.app_state.flow)
         });
         found.map(ConnectionKey)
     }
@@ -184,19 +185,19 @@ impl Sim {
 
     /// Returns whether a connection has closed, with nothing left to send or receive.
     pub fn is_closed(&self, key: ConnectionKey) -> bool {
-        self.connections[key.0].seat.report.closed_at.is_some()
+        self.connections[key.0].app_state.report.closed_at.is_some()
     }
 
     /// Returns whether the application has dropped the stream or its process was killed.
     pub fn has_left(&self, key: ConnectionKey) -> bool {
-        let occupied = &self.connections[key.0];
-        occupied.seat.is_released || occupied.app.is_none()
+        let slot = &self.connections[key.0];
+        slot.app_state.is_released || slot.app.is_none()
     }
 
     /// Returns whether the peer has read everything that this end wrote, including any end of
     /// stream.
     pub fn is_delivered(&self, key: ConnectionKey) -> bool {
-        let flow = self.ledger.flow(self.connections[key.0].seat.flow);
+        let flow = self.ledger.flow(self.connections[key.0].app_state.flow);
         flow.read == flow.written && (flow.is_end_seen || !flow.is_finished)
     }
 

@@ -75,10 +75,10 @@ mod tests {
             (0, 3_000),
             (1_023, 1_100),
         ] {
-            let mut cut = vec![0; len];
-            fill(9, 5 + start, &mut cut);
+            let mut slice = vec![0; len];
+            fill(9, 5 + start, &mut slice);
             let start = usize::try_from(start).unwrap();
-            assert_eq!(cut, whole[start..start + len]);
+            assert_eq!(slice, whole[start..start + len]);
         }
     }
 

@@ -13,9 +13,9 @@ use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{self, Ecn, Kind, Meta, Packet, Transmit};
 
 use super::app::Io;
-use super::host::{Occupied, Process};
-use super::network::Happening;
-use super::parcel::Parcel;
+use super::datagram::Datagram;
+use super::host::{ConnectionSlot, Process};
+use super::network::SimEvent;
 use super::trace::Step;
 use super::{HostId, Sim};
 
@@ -23,45 +23,47 @@ use super::{HostId, Sim};
 const RECEIVE_BATCH: usize = 64;
 
 impl Sim {
-    pub(super) fn handle(&mut self, happening: Happening) {
-        match happening {
-            Happening::Arrival { link, parcel } => self.on_arrival(link, parcel),
-            Happening::Departure { link, parcel } => self.network.enter(self.now, link, parcel),
-            Happening::Joins { link, parcel } => self.network.join(self.now, link, parcel),
-            Happening::Served { bottleneck } => self.network.serve(self.now, bottleneck),
-            Happening::Release { link, id } => self.network.release(self.now, link, id),
-            Happening::PortUnreachable { host, parcel } => self.on_unreachable(host, &parcel),
-            Happening::ConnectionTimer { connection } => self.on_connection_timer(connection),
-            Happening::EndpointTimer { host } => self.on_endpoint_timer(host),
-            Happening::Application { connection } => self.on_application_timer(connection),
-            Happening::Resume { host } => self.on_resume(host),
-            Happening::Action(action) => action(self),
+    pub(super) fn handle(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Arrival { link, datagram } => self.on_arrival(link, datagram),
+            SimEvent::Departure { link, datagram } => self.network.enter(self.now, link, datagram),
+            SimEvent::BottleneckArrival { link, datagram } => {
+                self.network.join(self.now, link, datagram)
+            }
+            SimEvent::Transmitted { bottleneck } => self.network.serve(self.now, bottleneck),
+            SimEvent::Release { link, id } => self.network.release(self.now, link, id),
+            SimEvent::PortUnreachable { host, datagram } => self.on_unreachable(host, &datagram),
+            SimEvent::ConnectionTimer { connection } => self.on_connection_timer(connection),
+            SimEvent::EndpointTimer { host } => self.on_endpoint_timer(host),
+            SimEvent::Application { connection } => self.on_application_timer(connection),
+            SimEvent::Resume { host } => self.on_resume(host),
+            SimEvent::Action(action) => action(self),
         }
     }
 
-    fn on_arrival(&mut self, link: usize, parcel: Parcel) {
+    fn on_arrival(&mut self, link: usize, datagram: Datagram) {
         let (sender, receiver) = self.network.ends(link);
         let host = &mut self.hosts[receiver.0];
-        if host.address != parcel.to {
+        if host.address != datagram.to {
             return;
         }
         let now = self.now;
         self.network
             .trace
-            .record(now, Step::Delivered, sender, receiver, &parcel.bytes);
+            .record(now, Step::Delivered, sender, receiver, &datagram.bytes);
         match host.process {
             Process::Running => {
-                self.arrive(receiver, parcel.from, parcel.ecn, &parcel.bytes);
-                self.network.recycle(parcel.bytes);
+                self.arrive(receiver, datagram.from, datagram.ecn, &datagram.bytes);
+                self.network.recycle(datagram.bytes);
             }
-            Process::Paused(_) => host.store(parcel),
+            Process::Paused(_) => host.store(datagram),
             Process::Dead => {
-                let way_back = self.network.route(receiver, sender);
-                if let Some(back) = way_back {
+                let return_link = self.network.route(receiver, sender);
+                if let Some(back) = return_link {
                     let at = now + self.network.links[back].link.delay;
-                    let event = Happening::PortUnreachable {
+                    let event = SimEvent::PortUnreachable {
                         host: sender,
-                        parcel,
+                        datagram,
                     };
                     self.network.queue.push(at, event);
                 }
@@ -82,12 +84,12 @@ impl Sim {
             self.drain(key);
         }
         self.is_reset = false;
-        self.relieve(host);
+        self.evict_stalled(host);
         self.arm_endpoint(host);
     }
 
     /// Evicts stalled connections while the host is out of buffer memory.
-    fn relieve(&mut self, host: HostId) {
+    fn evict_stalled(&mut self, host: HostId) {
         let now = self.clock(host);
         while let Some((handle, eviction)) = self.hosts[host.0].endpoint.poll_eviction_at(now) {
             let Some(key) = self.hosts[host.0].connection(handle) else {
@@ -129,7 +131,9 @@ impl Sim {
                 let key = state.connection(handle);
                 match key {
                     Some(key) => self.deliver(key, &meta, &packet, bytes.len()),
-                    None => self.violate("a route to a connection that was removed".to_owned()),
+                    None => {
+                        self.violate("a datagram was routed to a removed connection".to_owned())
+                    }
                 }
                 key
             }
@@ -161,29 +165,29 @@ impl Sim {
     /// connection in TIME_WAIT.
     fn check_reply(&mut self, from: SocketAddr, len: usize, reply: &Transmit) {
         let bytes = self.batch.bytes();
-        let answer = bytes.len();
-        let is_stranger = wire::glance(bytes).is_ok_and(|glance| glance.kind != Kind::Ack);
-        if (is_stranger && answer > len) || reply.to != from {
+        let reply_len = bytes.len();
+        let is_unknown_peer = wire::glance(bytes).is_ok_and(|glance| glance.kind != Kind::Ack);
+        if (is_unknown_peer && reply_len > len) || reply.to != from {
             self.violate(format!(
-                "I7: {answer} bytes to {} for {len} of {from}",
+                "amplified or misdirected reply: {reply_len} bytes to {} for {len} from {from}",
                 reply.to
             ));
         }
     }
 
     fn deliver(&mut self, key: usize, meta: &Meta, packet: &Packet<'_>, len: usize) {
-        let now = self.clock(self.connections[key].seat.report.host);
-        let occupied = &mut self.connections[key];
-        occupied.tap.on_received(meta.from, packet, len);
-        if let Some(connection) = &mut occupied.connection {
+        let now = self.clock(self.connections[key].app_state.report.host);
+        let slot = &mut self.connections[key];
+        slot.checker.on_received(meta.from, packet, len);
+        if let Some(connection) = &mut slot.connection {
             connection.handle_packet(now, meta, packet, len);
         }
     }
 
-    fn on_unreachable(&mut self, host: HostId, parcel: &Parcel) {
+    fn on_unreachable(&mut self, host: HostId, datagram: &Datagram) {
         let now = self.clock(host);
         let state = &mut self.hosts[host.0];
-        let Some(quoted) = state.endpoint.find_quoted(parcel.to, &parcel.bytes) else {
+        let Some(quoted) = state.endpoint.find_quoted(datagram.to, &datagram.bytes) else {
             return;
         };
         let Some(key) = state.connection(quoted.handle) else {
@@ -197,30 +201,30 @@ impl Sim {
 
     fn on_connection_timer(&mut self, key: usize) {
         let now = self.now;
-        let occupied = &mut self.connections[key];
-        if occupied.timer != Some(now) {
+        let slot = &mut self.connections[key];
+        if slot.timer != Some(now) {
             return;
         }
-        occupied.timer = None;
-        let host = occupied.seat.report.host;
+        slot.timer = None;
+        let host = slot.app_state.report.host;
         if self.is_stopped(host) {
             return;
         }
         let clock = self.clock(host);
-        let occupied = &mut self.connections[key];
+        let slot = &mut self.connections[key];
         // The real runtime compacts idle connections. Do the same here, so that every scenario
         // checks that compaction loses no state.
-        if let Some(idle) = occupied.connection.take_if(|it| it.idle_since().is_some()) {
-            occupied.connection = Some(idle.pack().unpack());
+        if let Some(idle) = slot.connection.take_if(|it| it.idle_since().is_some()) {
+            slot.connection = Some(idle.pack().unpack());
         }
-        let Some(connection) = &mut occupied.connection else {
+        let Some(connection) = &mut slot.connection else {
             return;
         };
         if connection
             .poll_timeout()
             .is_some_and(|deadline| deadline.at <= clock)
         {
-            if let Err(violation) = occupied.tap.on_timer(now) {
+            if let Err(violation) = slot.checker.on_timer(now) {
                 return self.violate(violation);
             }
             connection.handle_timeout(clock);
@@ -244,15 +248,15 @@ impl Sim {
     }
 
     fn on_application_timer(&mut self, key: usize) {
-        let occupied = &mut self.connections[key];
-        if occupied.wake != Some(self.now) {
+        let slot = &mut self.connections[key];
+        if slot.wake != Some(self.now) {
             return;
         }
-        occupied.wake = None;
-        occupied.seat.wake_wanted = None;
-        let host = occupied.seat.report.host;
+        slot.wake = None;
+        slot.app_state.wake_wanted = None;
+        let host = slot.app_state.report.host;
         if let Process::Paused(until) = self.hosts[host.0].process {
-            self.connections[key].seat.wake_wanted = Some(until);
+            self.connections[key].app_state.wake_wanted = Some(until);
             return self.arm_application(key);
         }
         self.wake_application(key);
@@ -272,7 +276,9 @@ impl Sim {
             self.receive_batch(host);
         }
         for key in 0..self.connections.len() {
-            if self.connections[key].seat.report.host == host && !self.connections[key].is_removed {
+            if self.connections[key].app_state.report.host == host
+                && !self.connections[key].is_removed
+            {
                 self.connections[key].timer = Some(now);
                 self.on_connection_timer(key);
             }
@@ -284,11 +290,11 @@ impl Sim {
     fn receive_batch(&mut self, host: HostId) {
         let mut touched = std::mem::take(&mut self.touched);
         for _ in 0..RECEIVE_BATCH {
-            let Some(parcel) = self.hosts[host.0].inbox.pop_front() else {
+            let Some(datagram) = self.hosts[host.0].inbox.pop_front() else {
                 break;
             };
-            self.hosts[host.0].inbox_bytes -= parcel.bytes.len();
-            touched.extend(self.receive(host, parcel.from, parcel.ecn, &parcel.bytes));
+            self.hosts[host.0].inbox_bytes -= datagram.bytes.len();
+            touched.extend(self.receive(host, datagram.from, datagram.ecn, &datagram.bytes));
         }
         touched.sort_unstable();
         touched.dedup();
@@ -317,21 +323,21 @@ impl Sim {
                 app.on_wake(io);
             }
         });
-        let occupied = &mut self.connections[key];
-        if !occupied.seat.is_released {
-            occupied.app = Some(app);
+        let slot = &mut self.connections[key];
+        if !slot.app_state.is_released {
+            slot.app = Some(app);
         }
     }
 
     pub(super) fn act<R>(&mut self, key: usize, act: impl FnOnce(&mut Io<'_>) -> R) -> Option<R> {
-        let clock = self.clock(self.connections[key].seat.report.host);
-        let occupied = &mut self.connections[key];
-        let connection = occupied.connection.as_mut()?;
+        let clock = self.clock(self.connections[key].app_state.report.host);
+        let slot = &mut self.connections[key];
+        let connection = slot.connection.as_mut()?;
         let result = act(&mut Io {
             now: self.now,
             clock,
             connection,
-            seat: &mut occupied.seat,
+            app_state: &mut slot.app_state,
             ledger: &mut self.ledger,
             violation: &mut self.violation,
         });
@@ -340,35 +346,35 @@ impl Sim {
     }
 
     fn arm_application(&mut self, key: usize) {
-        let occupied = &mut self.connections[key];
-        if occupied.wake != occupied.seat.wake_wanted {
-            occupied.wake = occupied.seat.wake_wanted.map(|at| at.max(self.now));
-            if let Some(at) = occupied.wake {
+        let slot = &mut self.connections[key];
+        if slot.wake != slot.app_state.wake_wanted {
+            slot.wake = slot.app_state.wake_wanted.map(|at| at.max(self.now));
+            if let Some(at) = slot.wake {
                 self.network
                     .queue
-                    .push(at, Happening::Application { connection: key });
+                    .push(at, SimEvent::Application { connection: key });
             }
         }
     }
 
     /// Drops all connections of a host without notifying their peers, as when its process dies.
-    pub(super) fn forget_connections(&mut self, host: HostId) {
+    pub(super) fn drop_connections(&mut self, host: HostId) {
         let now = self.now;
-        let here = |seat: &super::app_state::Seat| seat.report.host == host;
-        for occupied in self.connections.iter_mut().filter(|it| here(&it.seat)) {
-            if occupied.connection.take().is_some() && !occupied.is_removed {
-                occupied.seat.report.closed_at = Some(now);
-                self.ledger.flow_mut(occupied.seat.flow).is_cut = true;
-                if let Some(flow) = occupied.seat.peer_flow {
-                    self.ledger.flow_mut(flow).is_cut = true;
+        let here = |app_state: &super::app_state::AppState| app_state.report.host == host;
+        for slot in self.connections.iter_mut().filter(|it| here(&it.app_state)) {
+            if slot.connection.take().is_some() && !slot.is_removed {
+                slot.app_state.report.closed_at = Some(now);
+                self.ledger.flow_mut(slot.app_state.flow).is_truncated = true;
+                if let Some(flow) = slot.app_state.peer_flow {
+                    self.ledger.flow_mut(flow).is_truncated = true;
                 }
             }
-            if let Some(flow) = occupied.seat.peer_flow {
+            if let Some(flow) = slot.app_state.peer_flow {
                 self.ledger.flow_mut(flow).on_reader_gone();
             }
-            occupied.tracer = Tracer::default();
-            occupied.app = None;
-            occupied.is_removed = true;
+            slot.tracer = Tracer::default();
+            slot.app = None;
+            slot.is_removed = true;
         }
     }
 
@@ -377,7 +383,7 @@ impl Sim {
     }
 }
 
-impl Occupied {
+impl ConnectionSlot {
     /// Behaves like `Connection::handle_sealed`, but also passes the plaintext to the checker.
     fn receive_sealed(&mut self, now: Time, meta: &Meta, bytes: &[u8]) {
         let (Some(connection), mut bytes) = (&mut self.connection, bytes.to_vec()) else {
@@ -385,7 +391,7 @@ impl Occupied {
         };
         if connection.open_sealed(&mut bytes) {
             if let Ok(packet) = wire::decode(&bytes) {
-                self.tap.on_received(meta.from, &packet, bytes.len());
+                self.checker.on_received(meta.from, &packet, bytes.len());
             }
             connection.handle_opened(now, meta, &bytes, bytes.len());
         }

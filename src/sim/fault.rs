@@ -92,8 +92,8 @@ impl LossState {
                 loss_in_good,
                 loss_in_bad,
             } => {
-                let turn = if self.is_bad { *to_good } else { *to_bad };
-                self.is_bad ^= rng.chance(turn);
+                let switch = if self.is_bad { *to_good } else { *to_bad };
+                self.is_bad ^= rng.chance(switch);
                 rng.chance(if self.is_bad {
                     *loss_in_bad
                 } else {

@@ -11,9 +11,9 @@ use aqueduct_proto::endpoint::{Endpoint, Handle, Listening};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
 
-use super::app_state::Seat;
-use super::check::Tap;
-use super::parcel::Parcel;
+use super::app_state::AppState;
+use super::check::Checker;
+use super::datagram::Datagram;
 use super::random::{fnv1a, mix};
 use super::{App, HostId, Rng, Sim};
 
@@ -45,7 +45,7 @@ pub(super) struct Clock {
 
 impl Clock {
     /// Returns the clock's reading at the true time `now`.
-    pub(super) fn show(&self, now: Time) -> Time {
+    pub(super) fn reading(&self, now: Time) -> Time {
         let step = nanos(self.step).max(1);
         Time::from_nanos(now.as_nanos() / step * step)
     }
@@ -74,7 +74,7 @@ fn nanos(duration: Duration) -> u64 {
 impl Sim {
     /// Returns the current reading of a host's clock.
     pub(super) fn clock(&self, host: HostId) -> Time {
-        self.hosts[host.0].clock.show(self.now)
+        self.hosts[host.0].clock.reading(self.now)
     }
 
     /// Sets the resolution of a host's clock, to model systems whose clock advances in steps such
@@ -104,7 +104,7 @@ pub(super) struct Host {
     /// The largest datagram that the interface accepts. Larger ones fail as with `EMSGSIZE`.
     pub(super) interface_mtu: usize,
     /// The datagrams queued in the socket buffer while the process is paused.
-    pub(super) inbox: VecDeque<Parcel>,
+    pub(super) inbox: VecDeque<Datagram>,
     pub(super) inbox_bytes: usize,
     pub(super) inbox_bytes_max: usize,
     pub(super) inbox_drops: u64,
@@ -170,7 +170,7 @@ impl Host {
         self.by_slot.get(index).copied().flatten()
     }
 
-    pub(super) fn seat(&mut self, handle: Handle, connection: Option<usize>) {
+    pub(super) fn set_slot(&mut self, handle: Handle, connection: Option<usize>) {
         let index = usize::try_from(handle.index).expect("a slot in memory");
         if self.by_slot.len() <= index {
             self.by_slot.resize(index + 1, None);
@@ -179,24 +179,24 @@ impl Host {
     }
 
     /// Queues a datagram for a paused process, or drops it if the socket buffer is full.
-    pub(super) fn store(&mut self, parcel: Parcel) {
-        if self.inbox_bytes + parcel.bytes.len() > self.inbox_bytes_max {
+    pub(super) fn store(&mut self, datagram: Datagram) {
+        if self.inbox_bytes + datagram.bytes.len() > self.inbox_bytes_max {
             self.inbox_drops += 1;
             return;
         }
-        self.inbox_bytes += parcel.bytes.len();
-        self.inbox.push_back(parcel);
+        self.inbox_bytes += datagram.bytes.len();
+        self.inbox.push_back(datagram);
     }
 }
 
 /// One end of a connection: its state machine, its application and the simulator's records.
-pub(super) struct Occupied {
+pub(super) struct ConnectionSlot {
     pub(super) handle: Handle,
     /// `None` once the connection has closed and the application can no longer read from it.
     pub(super) connection: Option<Connection>,
     pub(super) app: Option<Box<dyn App>>,
-    pub(super) seat: Seat,
-    pub(super) tap: Tap,
+    pub(super) app_state: AppState,
+    pub(super) checker: Checker,
     pub(super) tracer: Tracer,
     /// The host at the peer's first address.
     pub(super) peer_host: Option<HostId>,
@@ -226,9 +226,9 @@ mod tests {
         let clock = clock(Duration::from_micros(15_600), Duration::ZERO);
         for micros in (0..100_000).step_by(37) {
             let at = Time::from_micros(micros);
-            assert!(clock.show(at) <= at && at - clock.show(at) < clock.step());
+            assert!(clock.reading(at) <= at && at - clock.reading(at) < clock.step());
             let due = clock.due(Time::ZERO, at);
-            assert!(due >= at && clock.show(due) >= at && due - at < clock.step());
+            assert!(due >= at && clock.reading(due) >= at && due - at < clock.step());
             assert_eq!(
                 clock.due(due + clock.step(), at),
                 due + clock.step(),

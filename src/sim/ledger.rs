@@ -21,7 +21,7 @@ pub(super) struct Flow {
     /// Whether the writer has shut down or dropped the stream.
     pub(super) is_finished: bool,
     /// Whether a reset, crash or abort on either side may have truncated the stream.
-    pub(super) is_cut: bool,
+    pub(super) is_truncated: bool,
     /// Whether the reader saw the end of the stream.
     pub(super) is_end_seen: bool,
     /// The largest packet number that the writer's side sent.
@@ -98,7 +98,9 @@ impl Flow {
             .position(|(a, b)| a != b)
             .unwrap_or(0);
         let at = self.read + u64::try_from(wrong).expect("a length");
-        Err(format!("byte {at} of the stream was changed on its way"))
+        Err(format!(
+            "byte {at} of the stream differs from what was written"
+        ))
     }
 
     /// Records that the reader saw the end of the stream. Fails unless the writer has finished and
@@ -149,7 +151,7 @@ mod tests {
         assert_eq!(
             flow.pending.capacity(),
             0,
-            "a run of many streams keeps none"
+            "a finished flow frees its buffer"
         );
     }
 }

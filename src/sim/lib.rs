@@ -45,13 +45,13 @@ mod bottleneck;
 mod check;
 mod connections;
 pub mod content;
+mod datagram;
 mod drive;
 mod fault;
 mod host;
 mod ledger;
 mod link;
 mod network;
-mod parcel;
 mod queue;
 mod random;
 pub mod script;
@@ -73,9 +73,9 @@ pub use link::{Link, LinkStats, Reorder};
 pub use random::Rng;
 pub use trace::{Described, Trace};
 
-use host::{Host, Occupied, Process};
+use host::{ConnectionSlot, Host, Process};
 use ledger::Ledger;
-use network::{Happening, Network};
+use network::{Network, SimEvent};
 
 /// The limit on events at one instant. A run that exceeds it is in an endless loop.
 const EVENTS_AT_ONCE_MAX: u64 = 4_000_000;
@@ -97,7 +97,7 @@ pub struct Sim {
     events_now: u64,
     network: Network,
     hosts: Vec<Host>,
-    connections: Vec<Occupied>,
+    connections: Vec<ConnectionSlot>,
     ledger: Ledger,
     violation: Option<String>,
     /// Whether a RST is being handled. It must not trigger another RST.
@@ -275,7 +275,7 @@ impl Sim {
     pub fn pause(&mut self, host: HostId, time: Duration) {
         let until = self.now + time;
         self.hosts[host.0].process = Process::Paused(until);
-        self.network.queue.push(until, Happening::Resume { host });
+        self.network.queue.push(until, SimEvent::Resume { host });
     }
 
     /// Sets how many bytes the socket of a paused host can queue. The default is 8 MiB.
@@ -294,18 +294,18 @@ impl Sim {
     pub fn refuse_sends(&mut self, host: HostId, time: Duration) {
         let until = self.now + time;
         self.hosts[host.0].sends_refused_until = until;
-        self.network.queue.push(until, Happening::Resume { host });
+        self.network.queue.push(until, SimEvent::Resume { host });
     }
 
     /// Kills a host's process and restarts it at the same address. A listening host listens again.
     pub fn restart(&mut self, host: HostId) {
-        self.forget_connections(host);
+        self.drop_connections(host);
         self.hosts[host.0].restart();
     }
 
     /// Kills a host's process. Datagrams sent to its port then cause ICMP port unreachable errors.
     pub fn kill(&mut self, host: HostId) {
-        self.forget_connections(host);
+        self.drop_connections(host);
         self.hosts[host.0].process = Process::Dead;
     }
 
@@ -321,7 +321,7 @@ impl Sim {
         let at = at.max(self.now);
         self.network
             .queue
-            .push(at, Happening::Action(Box::new(action)));
+            .push(at, SimEvent::Action(Box::new(action)));
     }
 
     /// Schedules an action after a delay.
@@ -331,7 +331,7 @@ impl Sim {
 
     /// Processes the next event. Returns `false` if there is none.
     pub fn step(&mut self) -> bool {
-        let Some((at, happening)) = self.network.queue.pop() else {
+        let Some((at, event)) = self.network.queue.pop() else {
             return false;
         };
         self.events_now = if at > self.now {
@@ -340,11 +340,11 @@ impl Sim {
             self.events_now + 1
         };
         if self.events_now > EVENTS_AT_ONCE_MAX {
-            self.fail("time stands still: what happens now makes something else happen now, again and again");
+            self.fail("time stands still: events keep scheduling more events for the same instant");
         }
         self.now = self.now.max(at);
         self.events += 1;
-        self.handle(happening);
+        self.handle(event);
         self.stop_on_violation();
         true
     }
@@ -375,12 +375,9 @@ impl Sim {
     pub fn run_to_end(&mut self, limit: Duration) -> bool {
         self.run_until(limit, |sim| {
             sim.network.queue.iter().all(|event| match event {
-                network::Happening::ConnectionTimer { connection } => {
-                    let occupied = &sim.connections[*connection];
-                    let connection = occupied
-                        .connection
-                        .as_ref()
-                        .filter(|_| !occupied.is_removed);
+                network::SimEvent::ConnectionTimer { connection } => {
+                    let slot = &sim.connections[*connection];
+                    let connection = slot.connection.as_ref().filter(|_| !slot.is_removed);
                     connection.is_none_or(|connection| connection.is_at_rest())
                 }
                 _ => false,
@@ -403,7 +400,7 @@ impl Sim {
         let open = self.connections.iter().filter(|it| !it.is_removed);
         let described = open.take(SHOWN).filter_map(|it| {
             let connection = it.connection.as_ref()?;
-            let (host, due) = (it.seat.report.host.0, connection.poll_timeout());
+            let (host, due) = (it.app_state.report.host.0, connection.poll_timeout());
             Some(format!(
                 "host {host}: next {due:?}, {:?}\n",
                 connection.info(self.now)
@@ -453,7 +450,7 @@ impl fmt::Debug for Sim {
 /// # Panics
 /// If the variable is not a number.
 pub fn seed(default: u64) -> u64 {
-    seed_of_environment().unwrap_or(default)
+    seed_from_env().unwrap_or(default)
 }
 
 /// Yields only `AQUEDUCT_SEED` if it is set, and otherwise consecutive seeds from `first`.
@@ -461,11 +458,11 @@ pub fn seed(default: u64) -> u64 {
 /// # Panics
 /// If the variable is not a number.
 pub fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
-    let (first, count) = seed_of_environment().map_or((first, count), |seed| (seed, 1));
+    let (first, count) = seed_from_env().map_or((first, count), |seed| (seed, 1));
     first..first.saturating_add(count)
 }
 
-fn seed_of_environment() -> Option<u64> {
+fn seed_from_env() -> Option<u64> {
     let value = std::env::var("AQUEDUCT_SEED").ok()?;
     Some(value.trim().parse().expect("AQUEDUCT_SEED is a number"))
 }

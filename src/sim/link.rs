@@ -13,8 +13,8 @@ use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Ecn;
 
 use self::backlog::Backlog;
+use super::datagram::Datagram;
 use super::fault::{Corruption, EcnFault, Loss, LossState};
-use super::parcel::Parcel;
 use super::{BottleneckId, Rng};
 
 pub use stats::LinkStats;
@@ -218,11 +218,11 @@ impl Link {
 
 /// The next step for a datagram that a link has accepted.
 #[derive(Debug)]
-pub(super) enum Leaving {
+pub(super) enum LinkOutput {
     /// The datagram reaches the receiver at this time.
-    At(Time, Parcel),
+    At(Time, Datagram),
     /// The datagram reaches the shared bottleneck at this time.
-    Bottleneck(Time, Parcel),
+    Bottleneck(Time, Datagram),
     /// The datagram with this ID is held for reordering, and must be released by this time.
     Held(Time, u64),
 }
@@ -241,14 +241,14 @@ pub(super) struct LinkState {
     last_arrival: Time,
     held: Vec<Held>,
     held_count: u64,
-    history: Vec<Parcel>,
+    history: Vec<Datagram>,
 }
 
 #[derive(Debug)]
 struct Held {
     id: u64,
     left: u32,
-    parcel: Parcel,
+    datagram: Datagram,
 }
 
 /// The number of past datagrams that a link keeps for replay.
@@ -287,38 +287,38 @@ impl LinkState {
     }
 
     /// Applies the link's faults to a datagram, and appends each surviving copy to `out`.
-    pub(super) fn enter(&mut self, now: Time, mut parcel: Parcel, out: &mut Vec<Leaving>) {
-        if self.is_dropped(&parcel) {
+    pub(super) fn enter(&mut self, now: Time, mut datagram: Datagram, out: &mut Vec<LinkOutput>) {
+        if self.is_dropped(&datagram) {
             return;
         }
-        self.change_mark(&mut parcel);
-        let old = self.remember(&parcel);
+        self.apply_ecn(&mut datagram);
+        let old = self.record_for_replay(&datagram);
         let mut copies = 0;
         if self.rng.chance(self.link.duplicate) {
             copies = self.rng.between(1, u64::from(self.link.copies_max));
         }
         for _ in 0..copies {
             self.stats.duplicated += 1;
-            self.transport(now, parcel.clone(), out);
+            self.transmit(now, datagram.clone(), out);
         }
-        self.transport(now, parcel, out);
+        self.transmit(now, datagram, out);
         if let Some(old) = old {
             self.stats.replayed += 1;
-            self.transport(now, old, out);
+            self.transmit(now, old, out);
         }
     }
 
-    fn is_dropped(&mut self, parcel: &Parcel) -> bool {
+    fn is_dropped(&mut self, datagram: &Datagram) -> bool {
         let stats = &mut self.stats;
         stats.entered += 1;
-        stats.entered_bytes += length(&parcel.bytes);
+        stats.entered_bytes += length(&datagram.bytes);
         if self.is_down {
             stats.partitioned += 1;
         } else if self.loss.is_lost(&self.link.loss, &mut self.rng) {
             stats.lost += 1;
-        } else if parcel.bytes.len() > self.link.mtu {
+        } else if datagram.bytes.len() > self.link.mtu {
             stats.too_large += 1;
-        } else if parcel.ecn.is_some() && self.link.ecn == EcnFault::Drop {
+        } else if datagram.ecn.is_some() && self.link.ecn == EcnFault::Drop {
             stats.ecn_dropped += 1;
         } else {
             return false;
@@ -327,24 +327,24 @@ impl LinkState {
     }
 
     /// Applies CE marking and the configured ECN fault to a datagram.
-    fn change_mark(&mut self, parcel: &mut Parcel) {
-        if parcel.ecn.is_none() {
+    fn apply_ecn(&mut self, datagram: &mut Datagram) {
+        if datagram.ecn.is_none() {
             return;
         }
         if self.rng.chance(self.link.mark) {
-            parcel.ecn = Some(Ecn::Ce);
+            datagram.ecn = Some(Ecn::Ce);
             self.stats.marked += 1;
         }
-        parcel.ecn = match self.link.ecn {
+        datagram.ecn = match self.link.ecn {
             EcnFault::Bleach => None,
-            EcnFault::Ect1 if parcel.ecn == Some(Ecn::Ect0) => Some(Ecn::Ect1),
+            EcnFault::Ect1 if datagram.ecn == Some(Ecn::Ect0) => Some(Ecn::Ect1),
             EcnFault::Ce => Some(Ecn::Ce),
-            EcnFault::Ect1 | EcnFault::None | EcnFault::Drop => parcel.ecn,
+            EcnFault::Ect1 | EcnFault::None | EcnFault::Drop => datagram.ecn,
         };
     }
 
     /// Stores a copy of the datagram for replay, and may return an earlier one to replay now.
-    fn remember(&mut self, parcel: &Parcel) -> Option<Parcel> {
+    fn record_for_replay(&mut self, datagram: &Datagram) -> Option<Datagram> {
         if self.link.replay <= 0.0 {
             return None;
         }
@@ -352,54 +352,59 @@ impl LinkState {
         let old = (kept > 0 && self.rng.chance(self.link.replay))
             .then(|| self.history[self.rng.index(kept)].clone());
         if kept < HISTORY {
-            self.history.push(parcel.clone());
+            self.history.push(datagram.clone());
         } else {
             let slot = self.rng.index(kept);
-            self.history[slot] = parcel.clone();
+            self.history[slot] = datagram.clone();
         }
         old
     }
 
     /// Applies corruption, queuing and the rate limit to one copy of a datagram, and then passes it
     /// to the bottleneck or propagates it.
-    fn transport(&mut self, now: Time, mut parcel: Parcel, out: &mut Vec<Leaving>) {
+    fn transmit(&mut self, now: Time, mut datagram: Datagram, out: &mut Vec<LinkOutput>) {
         if self.rng.chance(self.link.corrupt) {
             self.stats.corrupted += 1;
-            Corruption::random(&mut self.rng).apply(&mut self.rng, &mut parcel.bytes);
+            Corruption::random(&mut self.rng).apply(&mut self.rng, &mut datagram.bytes);
         }
-        let Some(sent_at) = self.through_queue(now, parcel.bytes.len()) else {
+        let Some(sent_at) = self.enqueue(now, datagram.bytes.len()) else {
             self.stats.overflowed += 1;
             return;
         };
         if self.link.bottleneck.is_some() {
-            out.push(Leaving::Bottleneck(sent_at, parcel));
+            out.push(LinkOutput::Bottleneck(sent_at, datagram));
         } else {
-            self.travel(sent_at, parcel, out);
+            self.propagate(sent_at, datagram, out);
         }
     }
 
     /// Applies reordering, delay and jitter to a datagram whose transmission ended at `sent_at`.
-    pub(super) fn travel(&mut self, sent_at: Time, parcel: Parcel, out: &mut Vec<Leaving>) {
+    pub(super) fn propagate(
+        &mut self,
+        sent_at: Time,
+        datagram: Datagram,
+        out: &mut Vec<LinkOutput>,
+    ) {
         let is_reordered = self.rng.chance(self.link.reorder);
         self.stats.reordered += u64::from(is_reordered);
         match self.link.reorder_by {
             Reorder::Distance(left) if is_reordered && left > 0 => {
-                self.hold(sent_at, left, parcel, out);
+                self.hold(sent_at, left, datagram, out);
             }
             Reorder::Delay(delay) if is_reordered => {
-                let at = sent_at + self.link.delay + self.own_jitter() + delay;
-                self.deliver(at, parcel, out);
+                let at = sent_at + self.link.delay + self.reorder_jitter() + delay;
+                self.deliver(at, datagram, out);
             }
             _ => {
                 let at = self.arrival(sent_at);
-                self.deliver(at, parcel, out);
+                self.deliver(at, datagram, out);
                 self.release_overtaken(at, out);
             }
         }
     }
 
     /// Enqueues a datagram and returns when its transmission ends, or `None` if the queue is full.
-    fn through_queue(&mut self, now: Time, bytes: usize) -> Option<Time> {
+    fn enqueue(&mut self, now: Time, bytes: usize) -> Option<Time> {
         let Some(rate) = self.link.rate_bits else {
             return Some(now);
         };
@@ -408,11 +413,11 @@ impl LinkState {
         if backlog > 0 && wanted > u128::from(self.link.queue_bytes) {
             return None;
         }
-        Some(self.backlog.take(now, self.link.serialization(bytes)))
+        Some(self.backlog.enqueue(now, self.link.serialization(bytes)))
     }
 
     /// Returns the jitter for a reordered datagram. A link without jitter does not advance the RNG.
-    fn own_jitter(&mut self) -> Duration {
+    fn reorder_jitter(&mut self) -> Duration {
         let jitter = self.link.jitter;
         if jitter.is_zero() {
             jitter
@@ -430,27 +435,27 @@ impl LinkState {
         self.last_arrival
     }
 
-    fn deliver(&mut self, at: Time, parcel: Parcel, out: &mut Vec<Leaving>) {
+    fn deliver(&mut self, at: Time, datagram: Datagram, out: &mut Vec<LinkOutput>) {
         self.stats.delivered += 1;
-        self.stats.delivered_bytes += length(&parcel.bytes);
-        out.push(Leaving::At(at, parcel));
+        self.stats.delivered_bytes += length(&datagram.bytes);
+        out.push(LinkOutput::At(at, datagram));
     }
 
-    fn hold(&mut self, sent_at: Time, left: u32, parcel: Parcel, out: &mut Vec<Leaving>) {
+    fn hold(&mut self, sent_at: Time, left: u32, datagram: Datagram, out: &mut Vec<LinkOutput>) {
         let id = self.held_count;
         self.held_count += 1;
-        self.held.push(Held { id, left, parcel });
-        out.push(Leaving::Held(sent_at + HOLD_MAX, id));
+        self.held.push(Held { id, left, datagram });
+        out.push(LinkOutput::Held(sent_at + HOLD_MAX, id));
     }
 
     /// Counts one more datagram as passing the held ones, and delivers those whose wait is over.
-    fn release_overtaken(&mut self, at: Time, out: &mut Vec<Leaving>) {
+    fn release_overtaken(&mut self, at: Time, out: &mut Vec<LinkOutput>) {
         let mut index = 0;
         while let Some(held) = self.held.get_mut(index) {
             held.left -= 1;
             if held.left == 0 {
                 let held = self.held.remove(index);
-                self.deliver(at, held.parcel, out);
+                self.deliver(at, held.datagram, out);
             } else {
                 index += 1;
             }
@@ -458,10 +463,10 @@ impl LinkState {
     }
 
     /// Delivers the held datagram `id`, unless it has been delivered already.
-    pub(super) fn release(&mut self, now: Time, id: u64, out: &mut Vec<Leaving>) {
+    pub(super) fn release(&mut self, now: Time, id: u64, out: &mut Vec<LinkOutput>) {
         if let Some(index) = self.held.iter().position(|held| held.id == id) {
             let held = self.held.remove(index);
-            self.deliver(now + self.link.delay, held.parcel, out);
+            self.deliver(now + self.link.delay, held.datagram, out);
         }
     }
 }

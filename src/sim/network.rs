@@ -9,27 +9,27 @@ use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Transmit;
 
 use super::bottleneck::{Admission, BottleneckState};
+use super::datagram::Datagram;
 use super::fault::{Fate, Passing};
-use super::link::{Leaving, LinkState};
-use super::parcel::Parcel;
+use super::link::{LinkOutput, LinkState};
 use super::queue::Queue;
 use super::trace::Step;
 use super::{HostId, Link, Sim, Trace};
 
 /// A scheduled event.
-pub(super) enum Happening {
+pub(super) enum SimEvent {
     /// A datagram reaches its destination host.
-    Arrival { link: usize, parcel: Parcel },
+    Arrival { link: usize, datagram: Datagram },
     /// A datagram that a filter delayed enters its link.
-    Departure { link: usize, parcel: Parcel },
+    Departure { link: usize, datagram: Datagram },
     /// A datagram leaves its link's own queue and reaches the shared bottleneck.
-    Joins { link: usize, parcel: Parcel },
+    BottleneckArrival { link: usize, datagram: Datagram },
     /// A bottleneck finishes transmitting a datagram.
-    Served { bottleneck: usize },
+    Transmitted { bottleneck: usize },
     /// The hold time of a reordered datagram expires.
     Release { link: usize, id: u64 },
     /// An ICMP port unreachable error for this datagram reaches its sender.
-    PortUnreachable { host: HostId, parcel: Parcel },
+    PortUnreachable { host: HostId, datagram: Datagram },
     /// A connection's timer fires.
     ConnectionTimer { connection: usize },
     /// An endpoint's timer fires.
@@ -42,20 +42,20 @@ pub(super) enum Happening {
     Action(Box<dyn FnOnce(&mut Sim)>),
 }
 
-impl fmt::Debug for Happening {
+impl fmt::Debug for SimEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Happening::Arrival { .. } => "arrival",
-            Happening::Departure { .. } => "departure",
-            Happening::Joins { .. } => "joins",
-            Happening::Served { .. } => "served",
-            Happening::Release { .. } => "release",
-            Happening::PortUnreachable { .. } => "port unreachable",
-            Happening::ConnectionTimer { .. } => "connection timer",
-            Happening::EndpointTimer { .. } => "endpoint timer",
-            Happening::Application { .. } => "application",
-            Happening::Resume { .. } => "resume",
-            Happening::Action(_) => "action",
+            SimEvent::Arrival { .. } => "arrival",
+            SimEvent::Departure { .. } => "departure",
+            SimEvent::BottleneckArrival { .. } => "bottleneck arrival",
+            SimEvent::Transmitted { .. } => "transmitted",
+            SimEvent::Release { .. } => "release",
+            SimEvent::PortUnreachable { .. } => "port unreachable",
+            SimEvent::ConnectionTimer { .. } => "connection timer",
+            SimEvent::EndpointTimer { .. } => "endpoint timer",
+            SimEvent::Application { .. } => "application",
+            SimEvent::Resume { .. } => "resume",
+            SimEvent::Action(_) => "action",
         })
     }
 }
@@ -77,7 +77,7 @@ impl fmt::Debug for Filter {
 #[derive(Debug)]
 pub(super) struct Network {
     pub(super) seed: u64,
-    pub(super) queue: Queue<Happening>,
+    pub(super) queue: Queue<SimEvent>,
     pub(super) trace: Trace,
     pub(super) links: Vec<LinkState>,
     pub(super) bottlenecks: Vec<BottleneckState>,
@@ -85,7 +85,7 @@ pub(super) struct Network {
     routes: BTreeMap<(HostId, HostId), usize>,
     addresses: BTreeMap<SocketAddr, HostId>,
     filters: Vec<Filter>,
-    leaving: Vec<Leaving>,
+    outputs: Vec<LinkOutput>,
     spare: Vec<Vec<u8>>,
 }
 
@@ -104,7 +104,7 @@ impl Network {
             routes: BTreeMap::new(),
             addresses: BTreeMap::new(),
             filters: Vec::new(),
-            leaving: Vec::new(),
+            outputs: Vec::new(),
             spare: Vec::new(),
         }
     }
@@ -127,11 +127,11 @@ impl Network {
 
     /// Returns the smallest RTT that two hosts have ever had, excluding queuing.
     pub(super) fn round_trip_min(&self, a: HostId, b: HostId) -> Duration {
-        let way = |from, to| {
+        let one_way = |from, to| {
             self.route(from, to)
                 .map_or(Duration::ZERO, |link| self.links[link].delay_min)
         };
-        way(a, b) + way(b, a)
+        one_way(a, b) + one_way(b, a)
     }
 
     pub(super) fn bind(&mut self, address: SocketAddr, host: HostId) {
@@ -181,13 +181,13 @@ impl Network {
         };
         self.trace.record(now, Step::Sent, sender, receiver, bytes);
         let bytes = self.copy(bytes);
-        let parcel = Parcel {
+        let datagram = Datagram {
             from,
             to,
             bytes,
             ecn,
         };
-        self.pass_filters(now, link, parcel);
+        self.pass_filters(now, link, datagram);
     }
 
     fn copy(&mut self, bytes: &[u8]) -> Vec<u8> {
@@ -204,18 +204,18 @@ impl Network {
         }
     }
 
-    fn pass_filters(&mut self, now: Time, link: usize, mut parcel: Parcel) {
+    fn pass_filters(&mut self, now: Time, link: usize, mut datagram: Datagram) {
         let mut copies = 0;
         let mut delay = Duration::ZERO;
         let mut extra = Vec::new();
         let (sender, receiver) = self.ends[link];
         for filter in self.filters.iter_mut().filter(|filter| filter.link == link) {
-            let Parcel {
+            let Datagram {
                 from,
                 to,
                 ref bytes,
                 ecn,
-            } = parcel;
+            } = datagram;
             let index = filter.seen;
             filter.seen += 1;
             match (filter.decide)(&Passing {
@@ -235,106 +235,113 @@ impl Network {
                 }
                 Fate::Copies(more) => copies += more,
                 Fate::Delay(time) => delay += time,
-                Fate::Replace(bytes) => parcel.bytes = bytes,
-                Fate::Remark(ecn) => parcel.ecn = ecn,
+                Fate::Replace(bytes) => datagram.bytes = bytes,
+                Fate::Remark(ecn) => datagram.ecn = ecn,
                 Fate::Inject(more) => extra.extend(more),
             }
         }
-        let Parcel { from, to, ecn, .. } = parcel;
+        let Datagram { from, to, ecn, .. } = datagram;
         for _ in 0..copies {
-            self.depart(now, link, delay, parcel.clone());
+            self.depart(now, link, delay, datagram.clone());
         }
-        self.depart(now, link, delay, parcel);
+        self.depart(now, link, delay, datagram);
         for bytes in extra {
-            let parcel = Parcel {
+            let datagram = Datagram {
                 from,
                 to,
                 bytes,
                 ecn,
             };
-            self.depart(now, link, delay, parcel);
+            self.depart(now, link, delay, datagram);
         }
     }
 
-    fn depart(&mut self, now: Time, link: usize, delay: Duration, parcel: Parcel) {
+    fn depart(&mut self, now: Time, link: usize, delay: Duration, datagram: Datagram) {
         if delay.is_zero() {
-            self.enter(now, link, parcel);
+            self.enter(now, link, datagram);
         } else {
             self.queue
-                .push(now + delay, Happening::Departure { link, parcel });
+                .push(now + delay, SimEvent::Departure { link, datagram });
         }
     }
 
     /// Passes a datagram that the filters have accepted to its link.
-    pub(super) fn enter(&mut self, now: Time, link: usize, parcel: Parcel) {
-        let mut leaving = std::mem::take(&mut self.leaving);
-        self.links[link].enter(now, parcel, &mut leaving);
-        self.schedule(now, link, &mut leaving);
-        self.leaving = leaving;
+    pub(super) fn enter(&mut self, now: Time, link: usize, datagram: Datagram) {
+        let mut outputs = std::mem::take(&mut self.outputs);
+        self.links[link].enter(now, datagram, &mut outputs);
+        self.schedule(now, link, &mut outputs);
+        self.outputs = outputs;
     }
 
     /// Releases a datagram that was held for reordering.
     pub(super) fn release(&mut self, now: Time, link: usize, id: u64) {
-        let mut leaving = std::mem::take(&mut self.leaving);
-        self.links[link].release(now, id, &mut leaving);
-        self.schedule(now, link, &mut leaving);
-        self.leaving = leaving;
+        let mut outputs = std::mem::take(&mut self.outputs);
+        self.links[link].release(now, id, &mut outputs);
+        self.schedule(now, link, &mut outputs);
+        self.outputs = outputs;
     }
 
     /// Passes a datagram to its link's bottleneck.
-    pub(super) fn join(&mut self, now: Time, link: usize, parcel: Parcel) {
+    pub(super) fn join(&mut self, now: Time, link: usize, datagram: Datagram) {
         let Some(id) = self.links[link].link.bottleneck else {
-            return self.travel(now, link, parcel);
+            return self.propagate(now, link, datagram);
         };
         let stats = &mut self.links[link].stats;
-        match self.bottlenecks[id.0].enter(now, link, parcel) {
-            Admission::Passes(parcel) => self.travel(now, link, parcel),
-            Admission::Waits => {}
-            Admission::Begins(at) => self.serve_at(id.0, at),
-            Admission::Overflows(parcel) => {
+        match self.bottlenecks[id.0].enter(now, link, datagram) {
+            Admission::Forwarded(datagram) => self.propagate(now, link, datagram),
+            Admission::Queued => {}
+            Admission::Started(at) => self.serve_at(id.0, at),
+            Admission::Overflowed(datagram) => {
                 stats.overflowed += 1;
-                self.recycle(parcel.bytes);
+                self.recycle(datagram.bytes);
             }
-            Admission::Policed(parcel) => {
+            Admission::Policed(datagram) => {
                 stats.policed += 1;
-                self.recycle(parcel.bytes);
+                self.recycle(datagram.bytes);
             }
         }
     }
 
     /// Schedules the end of a bottleneck's current transmission.
     pub(super) fn serve_at(&mut self, bottleneck: usize, at: Time) {
-        self.queue.push(at, Happening::Served { bottleneck });
+        self.queue.push(at, SimEvent::Transmitted { bottleneck });
     }
 
     /// Completes a bottleneck's current transmission, unless a rate change made the event stale.
     pub(super) fn serve(&mut self, now: Time, bottleneck: usize) {
-        let Some((served, next)) = self.bottlenecks[bottleneck].serve(now) else {
+        let Some((transmitted, next)) = self.bottlenecks[bottleneck].serve(now) else {
             return;
         };
         if let Some(at) = next {
             self.serve_at(bottleneck, at);
         }
-        self.travel(served.leaves_at, served.link, served.parcel);
+        self.propagate(
+            transmitted.leaves_at,
+            transmitted.link,
+            transmitted.datagram,
+        );
     }
 
     /// Propagates a datagram along its link, starting at `sent_at`.
-    fn travel(&mut self, sent_at: Time, link: usize, parcel: Parcel) {
-        let mut leaving = std::mem::take(&mut self.leaving);
-        self.links[link].travel(sent_at, parcel, &mut leaving);
-        self.schedule(sent_at, link, &mut leaving);
-        self.leaving = leaving;
+    fn propagate(&mut self, sent_at: Time, link: usize, datagram: Datagram) {
+        let mut outputs = std::mem::take(&mut self.outputs);
+        self.links[link].propagate(sent_at, datagram, &mut outputs);
+        self.schedule(sent_at, link, &mut outputs);
+        self.outputs = outputs;
     }
 
-    fn schedule(&mut self, now: Time, link: usize, leaving: &mut Vec<Leaving>) {
-        for leaving in leaving.drain(..) {
-            match leaving {
-                Leaving::At(at, parcel) => self.queue.push(at, Happening::Arrival { link, parcel }),
-                Leaving::Bottleneck(at, parcel) if at <= now => self.join(now, link, parcel),
-                Leaving::Bottleneck(at, parcel) => {
-                    self.queue.push(at, Happening::Joins { link, parcel });
+    fn schedule(&mut self, now: Time, link: usize, outputs: &mut Vec<LinkOutput>) {
+        for output in outputs.drain(..) {
+            match output {
+                LinkOutput::At(at, datagram) => {
+                    self.queue.push(at, SimEvent::Arrival { link, datagram })
                 }
-                Leaving::Held(at, id) => self.queue.push(at, Happening::Release { link, id }),
+                LinkOutput::Bottleneck(at, datagram) if at <= now => self.join(now, link, datagram),
+                LinkOutput::Bottleneck(at, datagram) => {
+                    self.queue
+                        .push(at, SimEvent::BottleneckArrival { link, datagram });
+                }
+                LinkOutput::Held(at, id) => self.queue.push(at, SimEvent::Release { link, id }),
             }
         }
     }

@@ -68,19 +68,19 @@ mod tests {
     fn events_are_ordered_by_time_then_insertion() {
         let mut rng = Rng::new(3, "queue");
         let mut queue = Queue::new();
-        let mut twin = Vec::new();
+        let mut model = Vec::new();
         for step in 0..5_000_u64 {
             if rng.chance(0.6) {
                 let at = Time::from_nanos(rng.below(20) + step / 100);
                 queue.push(at, step);
-                twin.push((at, step));
+                model.push((at, step));
             } else {
-                twin.sort();
-                let first = (!twin.is_empty()).then(|| twin.remove(0));
+                model.sort();
+                let first = (!model.is_empty()).then(|| model.remove(0));
                 assert_eq!(queue.next_at(), first.map(|(at, _)| at));
                 assert_eq!(queue.pop(), first);
             }
-            assert_eq!(queue.iter().count(), twin.len());
+            assert_eq!(queue.iter().count(), model.len());
         }
     }
 }

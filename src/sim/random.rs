@@ -10,8 +10,8 @@ use std::time::Duration;
 /// use aqueduct::sim::Rng;
 ///
 /// let mut loss = Rng::new(7, "loss of link a-b");
-/// let mut twin = Rng::new(7, "loss of link a-b");
-/// assert_eq!(loss.next_u64(), twin.next_u64());
+/// let mut same = Rng::new(7, "loss of link a-b");
+/// assert_eq!(loss.next_u64(), same.next_u64());
 /// assert_ne!(Rng::new(7, "another name").next_u64(), Rng::new(8, "another name").next_u64());
 /// ```
 #[derive(Clone, Debug)]
@@ -110,14 +110,14 @@ pub(super) fn mix(value: u64) -> u64 {
 
 /// Returns the 64-bit FNV-1a hash of `bytes`.
 pub(super) fn fnv1a(bytes: &[u8]) -> u64 {
-    fnv1a_on(FNV_START, bytes)
+    fnv1a_extend(FNV_OFFSET_BASIS, bytes)
 }
 
 /// The FNV-1a offset basis.
-pub(super) const FNV_START: u64 = 0xCBF2_9CE4_8422_2325;
+pub(super) const FNV_OFFSET_BASIS: u64 = 0xCBF2_9CE4_8422_2325;
 
 /// Extends an FNV-1a hash with more bytes.
-pub(super) fn fnv1a_on(hash: u64, bytes: &[u8]) -> u64 {
+pub(super) fn fnv1a_extend(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3)
     })

@@ -6,13 +6,13 @@ use std::fmt;
 use aqueduct_proto::time::Time;
 
 use super::HostId;
-use super::random::{FNV_START, fnv1a_on};
+use super::random::{FNV_OFFSET_BASIS, fnv1a_extend};
 
 /// The number of bytes kept of each datagram, enough for the base header and most of an ACK block.
-const SEEN: usize = 64;
+const KEPT_BYTES: usize = 64;
 /// The number of bytes hashed of each datagram. This is the base header, whose checksum covers the
 /// rest.
-const HASHED: usize = 32;
+const HASHED_BYTES: usize = 32;
 
 /// A record of every datagram sent and delivered.
 ///
@@ -40,13 +40,13 @@ struct Record {
     from: HostId,
     to: HostId,
     len: usize,
-    head: [u8; SEEN],
+    head: [u8; KEPT_BYTES],
 }
 
 impl Trace {
     pub(super) fn new() -> Self {
         Trace {
-            hash: FNV_START,
+            hash: FNV_OFFSET_BASIS,
             count: 0,
             last: VecDeque::new(),
             keep: 40,
@@ -72,15 +72,15 @@ impl Trace {
     }
 
     pub(super) fn record(&mut self, at: Time, step: Step, from: HostId, to: HostId, bytes: &[u8]) {
-        let seen = bytes.len().min(SEEN);
+        let seen = bytes.len().min(KEPT_BYTES);
         let mut fixed = [0; 20];
         fixed[..8].copy_from_slice(&at.as_nanos().to_le_bytes());
-        for (place, number) in [(8, from.0), (12, to.0), (16, bytes.len())] {
+        for (offset, number) in [(8, from.0), (12, to.0), (16, bytes.len())] {
             let number = u32::try_from(number).unwrap_or(u32::MAX);
-            fixed[place..place + 4].copy_from_slice(&number.to_le_bytes());
+            fixed[offset..offset + 4].copy_from_slice(&number.to_le_bytes());
         }
-        self.hash = fnv1a_on(self.hash, &fixed);
-        self.hash = fnv1a_on(self.hash, &bytes[..seen.min(HASHED)]);
+        self.hash = fnv1a_extend(self.hash, &fixed);
+        self.hash = fnv1a_extend(self.hash, &bytes[..seen.min(HASHED_BYTES)]);
         self.count += 1;
         if self.keep == 0 {
             return;
@@ -88,7 +88,7 @@ impl Trace {
         if self.last.len() >= self.keep {
             self.last.pop_front();
         }
-        let mut head = [0; SEEN];
+        let mut head = [0; KEPT_BYTES];
         head[..seen].copy_from_slice(&bytes[..seen]);
         self.last.push_back(Record {
             at,
@@ -116,7 +116,7 @@ impl fmt::Display for Record {
             Step::Sent => "->",
             Step::Delivered => "=>",
         };
-        let head = &self.head[..self.len.min(SEEN)];
+        let head = &self.head[..self.len.min(KEPT_BYTES)];
         write!(
             f,
             "{:>12?} {} {step} {} {:>5} B  ",
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn arbitrary_bytes_can_be_displayed_as_header() {
-        for len in 0..SEEN {
+        for len in 0..KEPT_BYTES {
             for byte in 0..=255 {
                 assert!(!Described(&vec![byte; len]).to_string().is_empty());
             }

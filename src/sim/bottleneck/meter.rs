@@ -139,7 +139,7 @@ fn bucket(nanos: u64) -> usize {
         return usize::try_from(nanos).expect("a small number");
     }
     let shift = nanos.ilog2() - STEPS.ilog2();
-    let step = usize::try_from((nanos >> shift) - STEPS).expect("below the steps");
+    let step = usize::try_from((nanos >> shift) - STEPS).expect("less than STEPS");
     let doubling = usize::try_from(shift).expect("below 64");
     let steps = usize::try_from(STEPS).expect("a small number");
     debug_assert!(doubling < DOUBLINGS, "a number of 64 bits");
@@ -153,7 +153,7 @@ fn ceiling(index: usize) -> u64 {
         return u64::try_from(index).expect("a small number");
     }
     let (doubling, step) = ((index - steps) / steps, (index - steps) % steps);
-    let step = STEPS + u64::try_from(step).expect("below the steps");
+    let step = STEPS + u64::try_from(step).expect("less than STEPS");
     let low = u128::from(step) << doubling;
     let width = 1_u128 << doubling;
     u64::try_from(low + width - 1).unwrap_or(u64::MAX)

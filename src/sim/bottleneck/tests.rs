@@ -3,8 +3,8 @@ use std::net::SocketAddr;
 use super::*;
 use crate::Rng;
 
-fn parcel(len: usize) -> Parcel {
-    Parcel {
+fn datagram(len: usize) -> Datagram {
+    Datagram {
         from: SocketAddr::from(([10, 0, 0, 1], 1)),
         to: SocketAddr::from(([10, 0, 0, 2], 2)),
         bytes: vec![7; len],
@@ -13,16 +13,16 @@ fn parcel(len: usize) -> Parcel {
 }
 
 /// A bottleneck with its pending events, which the network would normally hold.
-struct Bench {
+struct Fixture {
     state: BottleneckState,
     due: Vec<Time>,
     /// The link, length, ECN field and departure time of each forwarded datagram.
     left: Vec<(usize, usize, Option<Ecn>, Time)>,
 }
 
-impl Bench {
+impl Fixture {
     fn new(config: Bottleneck) -> Self {
-        Bench {
+        Fixture {
             state: BottleneckState::new(Time::ZERO, config),
             due: Vec::new(),
             left: Vec::new(),
@@ -37,34 +37,34 @@ impl Bench {
                 break;
             }
             self.due.swap_remove(index);
-            let Some((served, next)) = self.state.serve(at) else {
+            let Some((transmitted, next)) = self.state.serve(at) else {
                 continue;
             };
             self.due.extend(next);
-            let Served {
+            let Transmitted {
                 link,
-                parcel,
+                datagram,
                 leaves_at,
-            } = served;
+            } = transmitted;
             self.left
-                .push((link, parcel.bytes.len(), parcel.ecn, leaves_at));
+                .push((link, datagram.bytes.len(), datagram.ecn, leaves_at));
         }
     }
 
     /// Offers a datagram to the bottleneck. Returns false if it was dropped.
     fn enter(&mut self, now: Time, link: usize, len: usize) -> bool {
         self.run(now);
-        match self.state.enter(now, link, parcel(len)) {
-            Admission::Passes(parcel) => {
-                self.left.push((link, len, parcel.ecn, now));
+        match self.state.enter(now, link, datagram(len)) {
+            Admission::Forwarded(datagram) => {
+                self.left.push((link, len, datagram.ecn, now));
                 true
             }
-            Admission::Waits => true,
-            Admission::Begins(at) => {
+            Admission::Queued => true,
+            Admission::Started(at) => {
                 self.due.push(at);
                 true
             }
-            Admission::Overflows(_) | Admission::Policed(_) => false,
+            Admission::Overflowed(_) | Admission::Policed(_) => false,
         }
     }
 
@@ -92,26 +92,26 @@ fn ms(millis: u64) -> Duration {
 
 #[test]
 fn shared_queue_is_fifo_across_links() {
-    let mut bench = Bench::new(slow());
+    let mut fixture = Fixture::new(slow());
     for (link, len) in [(1, 1_000), (2, 500), (1, 1_500)] {
-        assert!(bench.enter(Time::ZERO, link, len));
+        assert!(fixture.enter(Time::ZERO, link, len));
     }
-    bench.run(FOREVER);
-    let order: Vec<(usize, usize)> = bench.left.iter().map(|left| (left.0, left.1)).collect();
+    fixture.run(FOREVER);
+    let order: Vec<(usize, usize)> = fixture.left.iter().map(|left| (left.0, left.1)).collect();
     assert_eq!(order, [(1, 1_000), (2, 500), (1, 1_500)]);
     let times = [1_000, 1_500, 3_000].map(Time::from_micros);
-    assert_eq!(bench.times(), times);
+    assert_eq!(fixture.times(), times);
 }
 
 #[test]
 fn queue_drops_excess_unless_empty() {
-    let mut bench = Bench::new(slow().queue_bytes(3_000));
-    let taken = [1_000; 4].map(|len| bench.enter(Time::ZERO, 0, len));
+    let mut fixture = Fixture::new(slow().queue_bytes(3_000));
+    let taken = [1_000; 4].map(|len| fixture.enter(Time::ZERO, 0, len));
     assert_eq!(taken, [true, true, true, false]);
-    bench.run(FOREVER);
-    assert!(bench.enter(Time::from_millis(10), 0, 9_000));
-    assert!(!bench.enter(Time::from_millis(10), 0, 1));
-    let stats = bench.state.stats;
+    fixture.run(FOREVER);
+    assert!(fixture.enter(Time::from_millis(10), 0, 9_000));
+    assert!(!fixture.enter(Time::from_millis(10), 0, 1));
+    let stats = fixture.state.stats;
     assert_eq!((stats.entered, stats.overflowed, stats.passed), (6, 2, 3));
 }
 
@@ -120,14 +120,14 @@ fn queue_drops_excess_unless_empty() {
 #[test]
 fn bottleneck_delay_matches_queuing_theory() {
     for load in [0.3, 0.5, 0.8] {
-        let mut bench = Bench::new(slow());
+        let mut fixture = Fixture::new(slow());
         let (mut rng, mut now) = (Rng::new(9, "arrivals"), Time::ZERO);
         for _ in 0..400_000 {
             now += rng.exponential(ms(1).div_f64(load));
-            assert!(bench.enter(now, 0, 1_000));
+            assert!(fixture.enter(now, 0, 1_000));
         }
-        bench.run(now);
-        let meter = bench.state.meter.at(now);
+        fixture.run(now);
+        let meter = fixture.state.meter.at(now);
         let mean = meter.mean_delay().as_secs_f64() * 1e3;
         let expected = load / (2.0 * (1.0 - load));
         assert!(
@@ -148,12 +148,16 @@ fn bottleneck_delay_matches_queuing_theory() {
 fn policer_enforces_token_bucket_limit() {
     let mut rng = Rng::new(4, "policer");
     for bucket in [3_000, 20_000, 200_000_u64] {
-        let mut bench = Bench::new(Bottleneck::new().policer(8_000_000, bucket));
+        let mut fixture = Fixture::new(Bottleneck::new().policer(8_000_000, bucket));
         // Offer four times the rate, with no gap long enough to refill the bucket.
         let (mut now, mut passed) = (Time::ZERO, 0_u64);
         for _ in 0..100_000 {
             now += rng.duration(Duration::from_micros(500));
-            passed += if bench.enter(now, 0, 1_000) { 1_000 } else { 0 };
+            passed += if fixture.enter(now, 0, 1_000) {
+                1_000
+            } else {
+                0
+            };
             let most = bucket + now.as_micros();
             assert!(passed <= most, "{passed} of {most} at {now:?}");
         }
@@ -164,43 +168,43 @@ fn policer_enforces_token_bucket_limit() {
 
 #[test]
 fn idle_policer_refills_up_to_bucket_size() {
-    let mut bench = Bench::new(Bottleneck::new().policer(8_000_000, 5_000));
-    let burst = |bench: &mut Bench, at| (0..10).filter(|_| bench.enter(at, 0, 1_000)).count();
-    assert_eq!(burst(&mut bench, Time::ZERO), 5, "it begins full");
-    assert_eq!(burst(&mut bench, Time::from_millis(2)), 2);
-    assert_eq!(burst(&mut bench, Time::from_millis(1_000)), 5);
+    let mut fixture = Fixture::new(Bottleneck::new().policer(8_000_000, 5_000));
+    let burst = |fixture: &mut Fixture, at| (0..10).filter(|_| fixture.enter(at, 0, 1_000)).count();
+    assert_eq!(burst(&mut fixture, Time::ZERO), 5, "the bucket starts full");
+    assert_eq!(burst(&mut fixture, Time::from_millis(2)), 2);
+    assert_eq!(burst(&mut fixture, Time::from_millis(1_000)), 5);
 }
 
 #[test]
 fn long_queue_marks_only_ecn_capable_datagrams() {
-    let mut bench = Bench::new(slow().mark_above(2_000));
+    let mut fixture = Fixture::new(slow().mark_above(2_000));
     for _ in 0..4 {
-        bench.enter(Time::ZERO, 0, 1_000);
+        fixture.enter(Time::ZERO, 0, 1_000);
     }
-    let mut deaf = parcel(1_000);
-    deaf.ecn = None;
-    bench.state.enter(Time::ZERO, 0, deaf);
-    bench.run(FOREVER);
-    let marks: Vec<_> = bench.left.iter().map(|left| left.2).collect();
+    let mut not_ect = datagram(1_000);
+    not_ect.ecn = None;
+    fixture.state.enter(Time::ZERO, 0, not_ect);
+    fixture.run(FOREVER);
+    let marks: Vec<_> = fixture.left.iter().map(|left| left.2).collect();
     let (ect, ce) = (Some(Ecn::Ect0), Some(Ecn::Ce));
     assert_eq!(marks, [ect, ect, ce, ce, None]);
-    assert_eq!(bench.state.stats.marked, 2);
+    assert_eq!(fixture.state.stats.marked, 2);
 }
 
 #[test]
 fn aggregation_delays_datagrams_until_next_burst() {
-    let mut bench = Bench::new(slow().bursts_every(ms(5)));
+    let mut fixture = Fixture::new(slow().bursts_every(ms(5)));
     let mut now = Time::ZERO;
     let mut rng = Rng::new(1, "arrivals");
     let mut waited = Duration::ZERO;
     for _ in 0..20_000 {
         now += ms(3) + rng.exponential(ms(7));
-        bench.enter(now, 0, 1_000);
-        bench.run(FOREVER);
-        let left = *bench.times().last().expect("it left");
+        fixture.enter(now, 0, 1_000);
+        fixture.run(FOREVER);
+        let left = *fixture.times().last().expect("the datagram was forwarded");
         assert!(left.as_nanos() % 5_000_000 == 0);
         waited += left - now - ms(1);
-        bench.left.clear();
+        fixture.left.clear();
     }
     let mean = (waited / 20_000).as_secs_f64() * 1e3;
     assert!((mean - 2.5).abs() < 0.1, "{mean} ms");
@@ -208,17 +212,17 @@ fn aggregation_delays_datagrams_until_next_burst() {
 
 #[test]
 fn rate_change_applies_to_current_transmission() {
-    let mut bench = Bench::new(slow());
+    let mut fixture = Fixture::new(slow());
     for _ in 0..3 {
-        bench.enter(Time::ZERO, 0, 1_000);
+        fixture.enter(Time::ZERO, 0, 1_000);
     }
     // The rate falls tenfold when half of the first datagram has been sent.
-    bench.change(Time::from_micros(500), |it| it.rate_bits(800_000));
+    fixture.change(Time::from_micros(500), |it| it.rate_bits(800_000));
     // Halfway through the second datagram, the rate rises so that the rest is sent almost at once.
-    bench.change(Time::from_micros(10_500), |it| it.rate_bits(8_000_000_000));
-    bench.run(FOREVER);
+    fixture.change(Time::from_micros(10_500), |it| it.rate_bits(8_000_000_000));
+    fixture.run(FOREVER);
     let times = [5_500_000, 10_500_500, 10_501_500].map(Time::from_nanos);
-    assert_eq!(bench.times(), times);
-    let meter = bench.state.meter.at(Time::from_nanos(21_003_000));
+    assert_eq!(fixture.times(), times);
+    let meter = fixture.state.meter.at(Time::from_nanos(21_003_000));
     assert!((meter.utilisation() - 0.5).abs() < 1e-6, "{meter:?}");
 }

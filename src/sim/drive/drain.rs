@@ -6,7 +6,7 @@ use aqueduct_proto::limits::DATAGRAM_FLOOR;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{self, Batch, Body, Kind, Transmit};
 
-use crate::network::Happening;
+use crate::network::SimEvent;
 use crate::{HostId, Sim};
 
 /// The limit on rounds of output after one input. A correct connection never reaches it.
@@ -15,7 +15,7 @@ const ROUNDS_MAX: u32 = 1_000;
 impl Sim {
     /// Sends datagrams and handles events until none remain, and then rearms the timer.
     pub(crate) fn drain(&mut self, key: usize) {
-        let host = self.connections[key].seat.report.host;
+        let host = self.connections[key].app_state.report.host;
         if self.is_stopped(host) {
             return;
         }
@@ -29,31 +29,33 @@ impl Sim {
             }
             self.wake_application(key);
             if round > ROUNDS_MAX {
-                return self.violate(format!("I11: {ROUNDS_MAX} rounds of events at one instant"));
+                return self.violate(format!("endless output: {ROUNDS_MAX} rounds of events"));
             }
         }
-        self.settle(key, may_send);
+        self.check_and_rearm(key, may_send);
     }
 
     fn drain_transmits(&mut self, key: usize) {
-        let clock = self.clock(self.connections[key].seat.report.host);
+        let clock = self.clock(self.connections[key].app_state.report.host);
         for count in 0.. {
             if count > ROUNDS_MAX {
-                return self.violate(format!("I11: {ROUNDS_MAX} batches at one instant"));
+                return self.violate(format!(
+                    "endless output: {ROUNDS_MAX} batches at one instant"
+                ));
             }
-            let occupied = &mut self.connections[key];
-            let Some(connection) = &mut occupied.connection else {
+            let slot = &mut self.connections[key];
+            let Some(connection) = &mut slot.connection else {
                 return;
             };
-            occupied.tap.before_sending(connection);
+            slot.checker.before_sending(connection);
             self.batch.clear();
             let Some(transmit) = connection.poll_unsealed(clock, &mut self.batch) else {
                 return;
             };
             if self.batch.is_empty() {
-                return self.violate("I11: a transmit without a datagram".to_owned());
+                return self.violate("a transmit contained no datagram".to_owned());
             }
-            let interface = self.hosts[occupied.seat.report.host.0].interface_mtu;
+            let interface = self.hosts[slot.app_state.report.host.0].interface_mtu;
             let is_refused = self.batch.segment_size() > interface;
             if is_refused {
                 connection.handle_refused(clock, &self.batch, 0);
@@ -63,36 +65,31 @@ impl Sim {
                     continue;
                 }
             }
-            let checked = occupied.tap.after_sending(connection);
+            let checked = slot.checker.after_sending(connection);
             if let Err(violation) = checked.and_then(|()| self.check_sent(key, &transmit)) {
                 return self.violate(violation);
             }
-            let occupied = &mut self.connections[key];
-            let is_sealed = occupied
+            let slot = &mut self.connections[key];
+            let is_sealed = slot
                 .connection
                 .as_mut()
                 .is_some_and(|it| it.seal(&mut self.batch));
             if is_sealed && !is_refused {
-                let host = occupied.seat.report.host;
+                let host = slot.app_state.report.host;
                 self.send_batch(host, &transmit);
             }
         }
     }
 
     fn check_sent(&mut self, key: usize, transmit: &Transmit) -> Result<(), String> {
-        let occupied = &mut self.connections[key];
-        let peer = occupied
+        let slot = &mut self.connections[key];
+        let peer = slot
             .connection
             .as_ref()
             .and_then(|connection| connection.peer_cid());
-        let flow = occupied.seat.flow;
+        let flow = slot.app_state.flow;
         let wants_seal = self.batch.wants_seal();
-        if !wants_seal
-            && occupied
-                .connection
-                .as_ref()
-                .is_some_and(|it| it.is_secure())
-        {
+        if !wants_seal && slot.connection.as_ref().is_some_and(|it| it.is_secure()) {
             for packet in self.batch.datagrams().flat_map(wire::decode) {
                 if let Body::Syn(opening) = packet.body {
                     self.ledger.flow_mut(flow).syn_window = opening.window.get();
@@ -102,10 +99,9 @@ impl Sim {
         }
         for datagram in self.batch.datagrams() {
             if !wants_seal && !wire::integrity::is_intact(datagram) {
-                return Err("I18: sent a wrong checksum".to_owned());
+                return Err("sent a packet with a wrong checksum".to_owned());
             }
-            occupied
-                .tap
+            slot.checker
                 .on_sent(transmit.to, datagram, flow, peer, &mut self.ledger)?;
         }
         Ok(())
@@ -115,7 +111,7 @@ impl Sim {
         let from = self.hosts[host.0].address;
         let is_reset = |bytes| wire::glance(bytes).is_ok_and(|glance| glance.kind == Kind::Rst);
         if self.is_reset && self.batch.datagrams().any(is_reset) {
-            self.violate("I13: a RST answers a RST".to_owned());
+            self.violate("sent a RST in response to a RST".to_owned());
         }
         for datagram in self.batch.datagrams() {
             self.network.send(self.now, host, from, transmit, datagram);
@@ -125,83 +121,82 @@ impl Sim {
     /// Handles the connection's pending events. Returns true if there were any.
     fn drain_events(&mut self, key: usize) -> bool {
         let mut any = false;
-        let clock = self.clock(self.connections[key].seat.report.host);
+        let clock = self.clock(self.connections[key].app_state.report.host);
         loop {
-            let occupied = &mut self.connections[key];
-            let Some(event) = occupied.connection.as_mut().and_then(|it| it.poll_event()) else {
+            let slot = &mut self.connections[key];
+            let Some(event) = slot.connection.as_mut().and_then(|it| it.poll_event()) else {
                 return any;
             };
             any = true;
-            let host = &mut self.hosts[occupied.seat.report.host.0];
+            let host = &mut self.hosts[slot.app_state.report.host.0];
             match event {
                 Event::Opened { peer_cid } => {
-                    occupied.seat.report.opened_at.get_or_insert(self.now);
-                    occupied.seat.peer_flow = self.ledger.find(peer_cid);
-                    host.endpoint.on_opened(occupied.handle, peer_cid);
-                    if std::mem::take(&mut occupied.is_unauthenticated) {
+                    slot.app_state.report.opened_at.get_or_insert(self.now);
+                    slot.app_state.peer_flow = self.ledger.find(peer_cid);
+                    host.endpoint.on_opened(slot.handle, peer_cid);
+                    if std::mem::take(&mut slot.is_unauthenticated) {
                         host.accepted.push(key);
-                        let peer = occupied.seat.peer_flow.map(|it| self.ledger.flow(it));
-                        occupied
-                            .tap
+                        let peer = slot.app_state.peer_flow.map(|it| self.ledger.flow(it));
+                        slot.checker
                             .on_syn_window(peer.map_or(0, |it| it.syn_window));
                     }
                 }
-                Event::Closed(farewell) => {
-                    occupied.seat.report.closed_at = Some(self.now);
-                    host.endpoint.remove(clock, occupied.handle, farewell);
-                    if let Some(connection) = &mut occupied.connection {
+                Event::Closed(time_wait) => {
+                    slot.app_state.report.closed_at = Some(self.now);
+                    host.endpoint.remove(clock, slot.handle, time_wait);
+                    if let Some(connection) = &mut slot.connection {
                         if let Some(ack) = connection.take_sealed_ack() {
                             host.endpoint.set_sealed_ack(connection.local_cid(), ack);
                         }
                     }
-                    if occupied.is_unauthenticated {
-                        (occupied.app, occupied.seat.is_released) = (None, true);
+                    if slot.is_unauthenticated {
+                        (slot.app, slot.app_state.is_released) = (None, true);
                     }
-                    host.seat(occupied.handle, None);
-                    occupied.is_removed = true;
+                    host.set_slot(slot.handle, None);
+                    slot.is_removed = true;
                 }
-                Event::Stalled(since) => host.endpoint.on_stalled(occupied.handle, since),
+                Event::Stalled(since) => host.endpoint.on_stalled(slot.handle, since),
                 Event::Readable | Event::Writable | Event::Delivered | Event::Failed(_) => {}
             }
         }
     }
 
     /// Checks the invariants of a flushed connection, and rearms its timer.
-    fn settle(&mut self, key: usize, may_send: bool) {
+    fn check_and_rearm(&mut self, key: usize, may_send: bool) {
         let (now, timing) = (
             self.now,
-            self.hosts[self.connections[key].seat.report.host.0].clock,
+            self.hosts[self.connections[key].app_state.report.host.0].clock,
         );
-        let clock = timing.show(now);
-        let occupied = &mut self.connections[key];
-        let Some(connection) = &mut occupied.connection else {
+        let clock = timing.reading(now);
+        let slot = &mut self.connections[key];
+        let Some(connection) = &mut slot.connection else {
             return;
         };
-        connection.write_trace(&mut occupied.tracer);
+        connection.write_trace(&mut slot.tracer);
         if may_send {
-            let (host, peer) = (occupied.seat.report.host, occupied.peer_host);
+            let (host, peer) = (slot.app_state.report.host, slot.peer_host);
             let floor = peer.map(|peer| self.network.round_trip_min(host, peer));
             // A coarse clock can underestimate the RTT by one tick.
             let rtt_min = floor.unwrap_or_default().saturating_sub(timing.step());
             let info = connection.info(clock);
-            let mut checked = occupied.tap.on_drained(connection, &info, rtt_min);
-            if !occupied.is_removed && !connection.is_failed() {
-                checked = checked.and_then(|()| occupied.tap.check_packets(&info));
+            let mut checked = slot.checker.on_drained(connection, &info, rtt_min);
+            if !slot.is_removed && !connection.is_failed() {
+                checked = checked.and_then(|()| slot.checker.check_packets(&info));
             }
             if let Err(violation) = checked {
                 return self.violate(violation);
             }
         }
-        if occupied.is_removed {
+        if slot.is_removed {
             // The trace is complete. Close its file, because file descriptors are limited.
-            occupied.tracer = Tracer::default();
-            if occupied.seat.is_released {
-                occupied.connection = None;
-                if let Some(flow) = occupied.seat.peer_flow {
+            slot.tracer = Tracer::default();
+            if slot.app_state.is_released {
+                slot.connection = None;
+                if let Some(flow) = slot.app_state.peer_flow {
                     self.ledger.flow_mut(flow).on_reader_gone();
                 }
             }
-            let host = occupied.seat.report.host;
+            let host = slot.app_state.report.host;
             return self.arm_endpoint(host);
         }
         let deadline = connection
@@ -209,11 +204,11 @@ impl Sim {
             .map(|deadline| timing.due(now, deadline.at));
         // If an earlier timer is already queued, it rearms when it fires. A later one becomes
         // stale.
-        if let Some(at) = deadline.filter(|at| occupied.timer.is_none_or(|armed| *at < armed)) {
-            occupied.timer = Some(at);
+        if let Some(at) = deadline.filter(|at| slot.timer.is_none_or(|armed| *at < armed)) {
+            slot.timer = Some(at);
             self.network
                 .queue
-                .push(at, Happening::ConnectionTimer { connection: key });
+                .push(at, SimEvent::ConnectionTimer { connection: key });
         }
     }
 
@@ -225,7 +220,7 @@ impl Sim {
             state.timer = Some(at);
             self.network
                 .queue
-                .push(at, Happening::EndpointTimer { host });
+                .push(at, SimEvent::EndpointTimer { host });
         }
     }
 }

@@ -50,7 +50,7 @@ impl Backlog {
     }
 
     /// Enqueues a datagram that takes `time` to transmit, and returns when its transmission ends.
-    pub(super) fn take(&mut self, now: Time, time: Duration) -> Time {
+    pub(super) fn enqueue(&mut self, now: Time, time: Duration) -> Time {
         self.busy_until = self.busy_until.max(now) + time;
         self.busy_until
     }

@@ -6,8 +6,8 @@ fn address(port: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], port))
 }
 
-fn parcel(len: usize) -> Parcel {
-    Parcel {
+fn datagram(len: usize) -> Datagram {
+    Datagram {
         from: address(1),
         to: address(2),
         bytes: vec![7; len],
@@ -22,9 +22,9 @@ fn state(link: Link) -> LinkState {
 /// Sends one datagram, and returns its arrival time or `None` if it was dropped.
 fn arrival(state: &mut LinkState, now: Time, len: usize) -> Option<Time> {
     let mut out = Vec::new();
-    state.enter(now, parcel(len), &mut out);
+    state.enter(now, datagram(len), &mut out);
     match out.pop() {
-        Some(Leaving::At(at, _)) => Some(at),
+        Some(LinkOutput::At(at, _)) => Some(at),
         _ => None,
     }
 }
@@ -104,7 +104,7 @@ fn link_delay_matches_queuing_theory() {
         let count = 400_000;
         for _ in 0..count {
             now += rng.exponential(service.div_f64(load));
-            let at = arrival(&mut state, now, 1_000).expect("no bound");
+            let at = arrival(&mut state, now, 1_000).expect("the queue is unlimited");
             waited += at - now - service;
         }
         let mean = (waited / count).as_secs_f64() / service.as_secs_f64();
@@ -138,16 +138,16 @@ fn jitter_preserves_order_by_default() {
 fn datagram_is_reordered_by_configured_distance() {
     let mut state = state(Link::new().reorder(1.0, Reorder::Distance(2)));
     let mut out = Vec::new();
-    state.enter(Time::ZERO, parcel(1), &mut out);
+    state.enter(Time::ZERO, datagram(1), &mut out);
     state.link.reorder = 0.0;
     for len in [2, 3, 4] {
-        state.enter(Time::ZERO, parcel(len), &mut out);
+        state.enter(Time::ZERO, datagram(len), &mut out);
     }
     let order: Vec<usize> = out
         .iter()
-        .filter_map(|leaving| match leaving {
-            Leaving::At(_, parcel) => Some(parcel.bytes.len()),
-            Leaving::Bottleneck(..) | Leaving::Held(..) => None,
+        .filter_map(|output| match output {
+            LinkOutput::At(_, datagram) => Some(datagram.bytes.len()),
+            LinkOutput::Bottleneck(..) | LinkOutput::Held(..) => None,
         })
         .collect();
     assert_eq!(order, [2, 3, 1, 4]);
@@ -157,14 +157,14 @@ fn datagram_is_reordered_by_configured_distance() {
 fn held_datagram_is_released_after_timeout() {
     let mut state = state(Link::new().reorder(1.0, Reorder::Distance(2)));
     let mut out = Vec::new();
-    state.enter(Time::ZERO, parcel(1), &mut out);
-    let Some(Leaving::Held(at, id)) = out.pop() else {
-        panic!("held");
+    state.enter(Time::ZERO, datagram(1), &mut out);
+    let Some(LinkOutput::Held(at, id)) = out.pop() else {
+        panic!("expected a held datagram");
     };
     state.release(at, id, &mut out);
-    assert!(matches!(out[..], [Leaving::At(when, _)] if when == at));
+    assert!(matches!(out[..], [LinkOutput::At(when, _)] if when == at));
     state.release(at, id, &mut out);
-    assert_eq!(out.len(), 1, "it leaves once");
+    assert_eq!(out.len(), 1, "the datagram is delivered only once");
 }
 
 #[test]
@@ -172,16 +172,16 @@ fn duplicates_and_replays_are_counted() {
     let mut state = state(Link::new().duplicate(1.0, 3).replay(1.0));
     let mut out = Vec::new();
     for len in 1..=100 {
-        state.enter(Time::ZERO, parcel(len), &mut out);
+        state.enter(Time::ZERO, datagram(len), &mut out);
     }
     let stats = state.stats;
     assert_eq!(stats.entered, 100);
     assert_eq!(stats.delivered, 100 + stats.duplicated + stats.replayed);
     assert!(
         (150..250).contains(&stats.duplicated),
-        "two of one to three on average"
+        "one to three copies average two"
     );
-    assert_eq!(stats.replayed, 99, "all but the first have one before them");
+    assert_eq!(stats.replayed, 99, "only the first has nothing to replay");
     assert_eq!(out.len(), usize::try_from(stats.delivered).unwrap());
 }
 
@@ -199,11 +199,11 @@ fn oversized_and_partitioned_datagrams_are_dropped() {
 fn ecn_faults_affect_only_ecn_capable_datagrams() {
     let leave = |link: Link, ecn: Option<Ecn>| {
         let (mut state, mut out) = (state(link), Vec::new());
-        let sent = Parcel { ecn, ..parcel(9) };
+        let sent = Datagram { ecn, ..datagram(9) };
         state.enter(Time::ZERO, sent, &mut out);
-        let left = out.pop().map(|leaving| match leaving {
-            Leaving::At(_, parcel) => parcel.ecn,
-            _ => panic!("nothing holds it"),
+        let left = out.pop().map(|output| match output {
+            LinkOutput::At(_, datagram) => datagram.ecn,
+            _ => panic!("expected a delivery"),
         });
         (left, state.stats.marked, state.stats.ecn_dropped)
     };
@@ -229,11 +229,11 @@ fn link_rate_applies_before_shared_bottleneck() {
         .delay(Duration::from_millis(5));
     let mut state = state(link.through(BottleneckId(0)));
     let mut out = Vec::new();
-    state.enter(Time::ZERO, parcel(1_000), &mut out);
-    let Some(Leaving::Bottleneck(at, sent)) = out.pop() else {
-        panic!("it comes to the bottleneck");
+    state.enter(Time::ZERO, datagram(1_000), &mut out);
+    let Some(LinkOutput::Bottleneck(at, sent)) = out.pop() else {
+        panic!("expected an arrival at the bottleneck");
     };
     assert_eq!((at, state.stats.delivered), (Time::from_millis(1), 0));
-    state.travel(Time::from_millis(20), sent, &mut out);
-    assert!(matches!(out[..], [Leaving::At(at, _)] if at == Time::from_millis(25)));
+    state.propagate(Time::from_millis(20), sent, &mut out);
+    assert!(matches!(out[..], [LinkOutput::At(at, _)] if at == Time::from_millis(25)));
 }

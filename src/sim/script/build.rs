@@ -30,7 +30,7 @@ const DATAGRAM: usize = 65_507;
 pub(super) struct Peer {
     pub(super) cid: ConnectionId,
     /// The index of the corresponding connection in the endpoint under test.
-    pub(super) line: Option<usize>,
+    pub(super) connection: Option<usize>,
     pub(super) their_cid: Option<ConnectionId>,
     pub(super) their_first: Option<PacketNumber>,
     pub(super) their_clock: u32,
@@ -49,7 +49,7 @@ impl Peer {
     pub(super) fn new(number: u64) -> Self {
         Peer {
             cid: ConnectionId::new(0xC11E_4700_0000_0000 + number).expect("not 0"),
-            line: None,
+            connection: None,
             their_cid: None,
             their_first: None,
             their_clock: 0,
@@ -74,7 +74,7 @@ impl Peer {
             let len = packet
                 .argument
                 .parse()
-                .map_err(|_| "no number of zeros".to_owned())?;
+                .map_err(|_| "`zeros` needs a byte count".to_owned())?;
             return Ok(vec![0; len]);
         }
         let mut bytes = vec![0; DATAGRAM];
@@ -203,7 +203,7 @@ impl Peer {
         }
         FIRST
             .checked_add_signed(relative)
-            .ok_or_else(|| "no packet number".to_owned())
+            .ok_or_else(|| "packet number out of range".to_owned())
     }
 
     fn dcid(&self, packet: &Notation, kind: Kind) -> Result<Option<ConnectionId>, String> {
@@ -217,7 +217,7 @@ impl Peer {
         }
         self.their_cid
             .map(Some)
-            .ok_or_else(|| "the endpoint has named no connection".to_owned())
+            .ok_or_else(|| "the endpoint has not sent a connection ID yet".to_owned())
     }
 
     fn cookie_for(&self, packet: &Notation) -> Option<Vec<u8>> {
@@ -300,7 +300,7 @@ pub(super) fn address(name: &str) -> Result<SocketAddr, String> {
             40_000 + port,
         ))),
         _ => Err(format!(
-            "{name} is no address: a letter, and a digit perhaps"
+            "invalid address {name}: expected a letter and an optional digit"
         )),
     }
 }
@@ -324,8 +324,8 @@ fn data_range(packet: &Notation) -> Result<(u64, u64), String> {
     let (start, end) = packet
         .range
         .clone()
-        .ok_or("DATA needs its bytes, as 0:100")?;
-    let parse = |text: String| text.parse().map_err(|_| format!("{text} is no offset"));
+        .ok_or("DATA needs a byte range, such as 0:100")?;
+    let parse = |text: String| text.parse().map_err(|_| format!("{text} is not an offset"));
     Ok((parse(start)?, parse(end)?))
 }
 
@@ -336,7 +336,7 @@ fn nothing_sent() -> String {
 fn parse_ranges(list: &str) -> Result<Vec<(i64, i64)>, String> {
     let number = |text: &str| {
         text.parse::<i64>()
-            .map_err(|_| format!("{text} is no number"))
+            .map_err(|_| format!("{text} is not a number"))
     };
     let range = |part: &str| match part.split_once('-') {
         Some((low, high)) => Ok((number(low)?, number(high)?)),

@@ -25,7 +25,7 @@ pub(super) struct Sent {
 
 /// One connection of the endpoint.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct TestConnection {
     pub(super) handle: Handle,
     pub(super) core: Connection,
     pub(super) written: u64,
@@ -40,7 +40,7 @@ pub(super) struct Device {
     pub(super) config: Config,
     pub(super) endpoint_config: EndpointConfig,
     endpoint: Option<Endpoint>,
-    pub(super) lines: Vec<Line>,
+    pub(super) connections: Vec<TestConnection>,
     pub(super) accepted: usize,
     pub(super) sent: VecDeque<Sent>,
     pub(super) last_sent: Option<Sent>,
@@ -54,7 +54,7 @@ impl Device {
             config: Config::default().with_idle_probe(None),
             endpoint_config: EndpointConfig::default(),
             endpoint: None,
-            lines: Vec::new(),
+            connections: Vec::new(),
             accepted: 0,
             sent: VecDeque::new(),
             last_sent: None,
@@ -96,14 +96,14 @@ impl Device {
     }
 
     fn add(&mut self, handle: Handle, core: Connection) -> usize {
-        self.lines.push(Line {
+        self.connections.push(TestConnection {
             handle,
             core,
             written: 0,
             read: 0,
             is_closed: false,
         });
-        self.lines.len() - 1
+        self.connections.len() - 1
     }
 
     /// Delivers a datagram to the endpoint.
@@ -119,15 +119,13 @@ impl Device {
         self.batch.clear();
         let endpoint = started(&mut self.endpoint, &self.endpoint_config);
         match endpoint.handle_datagram(now, &meta, bytes, &mut self.batch) {
-            Route::Connection(handle, packet) => {
-                self.hand_over(handle, &meta, &packet, bytes.len())
-            }
+            Route::Connection(handle, packet) => self.deliver(handle, &meta, &packet, bytes.len()),
             Route::Arrival(arrival, packet) => {
                 let config = Arc::new(self.config.clone());
                 let (handle, core) = self.endpoint().accept(now, arrival, config);
                 self.add(handle, core);
                 self.accepted += 1;
-                self.hand_over(handle, &meta, &packet, bytes.len())
+                self.deliver(handle, &meta, &packet, bytes.len())
             }
             Route::Reply(transmit) => {
                 self.collect(transmit.to);
@@ -137,7 +135,7 @@ impl Device {
         }
     }
 
-    fn hand_over(
+    fn deliver(
         &mut self,
         handle: Handle,
         meta: &Meta,
@@ -145,12 +143,14 @@ impl Device {
         len: usize,
     ) -> Result<(), String> {
         let known = self
-            .lines
+            .connections
             .iter()
-            .position(|line| line.handle == handle && !line.is_closed);
-        let index = known.ok_or("a route to a connection that was removed")?;
+            .position(|connection| connection.handle == handle && !connection.is_closed);
+        let index = known.ok_or("a datagram was routed to a removed connection")?;
         let now = self.now;
-        self.lines[index].core.handle_packet(now, meta, packet, len);
+        self.connections[index]
+            .core
+            .handle_packet(now, meta, packet, len);
         self.drain(index)
     }
 
@@ -164,11 +164,11 @@ impl Device {
         };
         let now = self.now;
         let known = self
-            .lines
+            .connections
             .iter()
-            .position(|line| line.handle == quoted.handle);
-        let index = known.ok_or("a quote of a connection that was removed")?;
-        self.lines[index]
+            .position(|connection| connection.handle == quoted.handle);
+        let index = known.ok_or("the ICMP error refers to a removed connection")?;
+        self.connections[index]
             .core
             .handle_icmp(now, IcmpError::PortUnreachable, quoted.number);
         self.drain(index)
@@ -176,11 +176,14 @@ impl Device {
 
     /// Returns the earliest deadline of the endpoint and its connections.
     pub(super) fn deadline(&self) -> Option<Time> {
-        let lines = self.lines.iter().filter(|line| !line.is_closed);
-        let of_lines = lines
-            .filter_map(|line| line.core.poll_timeout())
+        let connections = self
+            .connections
+            .iter()
+            .filter(|connection| !connection.is_closed);
+        let deadlines = connections
+            .filter_map(|connection| connection.core.poll_timeout())
             .map(|due| due.at);
-        of_lines
+        deadlines
             .chain(self.endpoint.as_ref().and_then(Endpoint::poll_timeout))
             .min()
     }
@@ -205,11 +208,14 @@ impl Device {
 
     fn serve(&mut self) -> Result<(), String> {
         let now = self.now;
-        for index in 0..self.lines.len() {
-            let line = &mut self.lines[index];
-            let due = line.core.poll_timeout().is_some_and(|due| due.at <= now);
-            if due && !line.is_closed {
-                line.core.handle_timeout(now);
+        for index in 0..self.connections.len() {
+            let connection = &mut self.connections[index];
+            let due = connection
+                .core
+                .poll_timeout()
+                .is_some_and(|due| due.at <= now);
+            if due && !connection.is_closed {
+                connection.core.handle_timeout(now);
                 self.drain(index)?;
             }
         }
@@ -224,7 +230,9 @@ impl Device {
         for _ in 0..SPINS_MAX {
             let now = self.now;
             self.batch.clear();
-            let transmit = self.lines[index].core.poll_transmit(now, &mut self.batch);
+            let transmit = self.connections[index]
+                .core
+                .poll_transmit(now, &mut self.batch);
             if let Some(transmit) = transmit {
                 self.collect(transmit.to);
             }
@@ -232,21 +240,21 @@ impl Device {
                 return Ok(());
             }
         }
-        Err("output without end".to_owned())
+        Err("the connection's output does not end".to_owned())
     }
 
     fn take_event(&mut self, index: usize) -> bool {
         let now = self.now;
-        let line = &mut self.lines[index];
-        let handle = line.handle;
-        let Some(event) = line.core.poll_event() else {
+        let connection = &mut self.connections[index];
+        let handle = connection.handle;
+        let Some(event) = connection.core.poll_event() else {
             return false;
         };
         match event {
             Event::Opened { peer_cid } => self.endpoint().on_opened(handle, peer_cid),
-            Event::Closed(farewell) => {
-                line.is_closed = true;
-                self.endpoint().remove(now, handle, farewell);
+            Event::Closed(time_wait) => {
+                connection.is_closed = true;
+                self.endpoint().remove(now, handle, time_wait);
             }
             _ => {}
         }

@@ -45,7 +45,7 @@ pub(super) fn parse(text: &str) -> Result<Option<Line>, String> {
     }
     let rest: Vec<String> = words.map(str::to_owned).collect();
     let action = match rest.split_first() {
-        None => return Err("a time, but nothing happens".to_owned()),
+        None => return Err("the line has a time but no action".to_owned()),
         Some((arrow, packet)) if arrow == "<" => Action::Inject(Notation::parse(packet)?),
         Some((arrow, packet)) if arrow == ">" => Action::Expect(Notation::parse(packet)?),
         Some(_) => Action::Verb(rest),
@@ -74,8 +74,10 @@ fn parse_when(word: &str) -> Result<When, String> {
 
 /// Parses a duration in seconds, such as `0.25`.
 pub(super) fn parse_seconds(word: &str) -> Result<Duration, String> {
-    let seconds: f64 = word.parse().map_err(|_| format!("{word} is no time"))?;
-    Duration::try_from_secs_f64(seconds).map_err(|_| format!("{word} is no time"))
+    let seconds: f64 = word
+        .parse()
+        .map_err(|_| format!("{word} is not a valid time"))?;
+    Duration::try_from_secs_f64(seconds).map_err(|_| format!("{word} is not a valid time"))
 }
 
 #[cfg(test)]

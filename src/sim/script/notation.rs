@@ -41,7 +41,7 @@ impl Notation {
     pub(super) fn parse(words: &[String]) -> Result<Self, String> {
         let (kind, words) = words.split_first().ok_or("no packet")?;
         if !KINDS.contains(&kind.as_str()) {
-            return Err(format!("{kind} is no kind of packet"));
+            return Err(format!("{kind} is not a packet kind"));
         }
         let mut notation = Notation::new(kind);
         if kind == "raw" || kind == "zeros" {
@@ -67,7 +67,7 @@ impl Notation {
             } else if let Some((start, end)) = word.split_once(':') {
                 self.range = Some((start.to_owned(), end.to_owned()));
             } else {
-                return Err(format!("{word} says nothing about a packet"));
+                return Err(format!("{word} is not a packet flag or field"));
             }
         }
         Ok(self)
@@ -96,7 +96,7 @@ impl Notation {
         let parse = |value: &str| {
             value
                 .parse()
-                .map_err(|_| format!("{name} {value}: no number"))
+                .map_err(|_| format!("{name} {value}: not a number"))
         };
         self.field(name).map(parse).transpose()
     }
@@ -123,7 +123,7 @@ impl Notation {
         }
         if let Some((start, end)) = &self.range {
             let (sent_start, sent_end) = sent.range.clone().unwrap_or_default();
-            if !is_like(start, &sent_start) || !is_like(end, &sent_end) {
+            if !matches_pattern(start, &sent_start) || !matches_pattern(end, &sent_end) {
                 return Err(format!("{sent_start}:{sent_end}, not {start}:{end}"));
             }
         }
@@ -134,7 +134,7 @@ impl Notation {
         }
         for (name, value) in &self.fields {
             match sent.field(name) {
-                Some(sent) if is_like(value, sent) => {}
+                Some(sent) if matches_pattern(value, sent) => {}
                 Some(sent) => return Err(format!("{name} {sent}, not {value}")),
                 None => return Err(format!("no {name}")),
             }
@@ -166,7 +166,7 @@ impl fmt::Display for Notation {
 }
 
 /// Returns whether `value` matches the pattern `wanted`: a literal, `*`, `A..B`, `<=N` or `>=N`.
-pub(super) fn is_like(wanted: &str, value: &str) -> bool {
+pub(super) fn matches_pattern(wanted: &str, value: &str) -> bool {
     if wanted == "*" || wanted == value {
         return true;
     }
@@ -239,8 +239,16 @@ mod tests {
 
     #[test]
     fn expected_values_can_be_ranges_or_wildcards() {
-        assert!(is_like("*", "x") && is_like("<=5", "5") && is_like(">=5", "5.5"));
-        assert!(is_like("1..2", "1.5") && is_like("1.50", "1.5") && !is_like("1..2", "2.1"));
-        assert!(!is_like("<=5", "none"));
+        assert!(
+            matches_pattern("*", "x")
+                && matches_pattern("<=5", "5")
+                && matches_pattern(">=5", "5.5")
+        );
+        assert!(
+            matches_pattern("1..2", "1.5")
+                && matches_pattern("1.50", "1.5")
+                && !matches_pattern("1..2", "2.1")
+        );
+        assert!(!matches_pattern("<=5", "none"));
     }
 }

@@ -11,9 +11,9 @@ pub(super) struct Numbers {
 
 impl Numbers {
     /// Records a sent packet whose number is `distance` above the first.
-    pub(super) fn note(&mut self, distance: u64) {
-        if let Err(place) = self.sent.binary_search(&distance) {
-            self.sent.insert(place, distance);
+    pub(super) fn record(&mut self, distance: u64) {
+        if let Err(index) = self.sent.binary_search(&distance) {
+            self.sent.insert(index, distance);
         }
     }
 
@@ -24,23 +24,23 @@ impl Numbers {
 
     /// Returns the script index of the packet whose number is `distance` above the first. Numbers
     /// beyond the newest packet are assumed to have no gaps.
-    pub(super) fn place(&self, distance: u64) -> u64 {
+    pub(super) fn index(&self, distance: u64) -> u64 {
         let below = self.sent.partition_point(|&sent| sent < distance);
-        let place = u64::try_from(below).unwrap_or(u64::MAX);
+        let index = u64::try_from(below).unwrap_or(u64::MAX);
         let newest = self.sent.last().map_or(0, |newest| newest + 1);
-        place + distance.saturating_sub(newest)
+        index + distance.saturating_sub(newest)
     }
 
     /// Returns the distance from the first packet number of the packet with this script index.
-    pub(super) fn distance(&self, place: i64) -> i64 {
-        let known = usize::try_from(place)
+    pub(super) fn distance(&self, index: i64) -> i64 {
+        let known = usize::try_from(index)
             .ok()
-            .and_then(|place| self.sent.get(place));
+            .and_then(|index| self.sent.get(index));
         let newest = self.sent.last().map_or(0, |newest| newest + 1);
         let distance = match known {
             Some(&distance) => i64::try_from(distance),
-            None if place < 0 => return place,
-            None => i64::try_from(newest).map(|newest| newest.saturating_add(place - self.count())),
+            None if index < 0 => return index,
+            None => i64::try_from(newest).map(|newest| newest.saturating_add(index - self.count())),
         };
         distance.unwrap_or(i64::MAX)
     }
@@ -51,7 +51,7 @@ impl Numbers {
             return vec![(self.distance(low), self.distance(high))];
         }
         let mut ranges: Vec<(i64, i64)> = Vec::new();
-        for distance in (low..=high).map(|place| self.distance(place)) {
+        for distance in (low..=high).map(|index| self.distance(index)) {
             match ranges.last_mut() {
                 Some((_, end)) if distance == *end + 1 => *end = distance,
                 _ => ranges.push((distance, distance)),
@@ -67,18 +67,18 @@ mod tests {
 
     fn numbers(sent: &[u64]) -> Numbers {
         let mut numbers = Numbers::default();
-        sent.iter().for_each(|&distance| numbers.note(distance));
+        sent.iter().for_each(|&distance| numbers.record(distance));
         numbers
     }
 
     #[test]
     fn packet_indexes_ignore_skipped_numbers() {
         let numbers = numbers(&[0, 1, 3, 4, 6]);
-        let places: Vec<u64> = [0, 1, 3, 4, 6].map(|n| numbers.place(n)).to_vec();
-        assert_eq!(places, [0, 1, 2, 3, 4]);
-        let distances: Vec<i64> = (-1..7).map(|place| numbers.distance(place)).collect();
+        let indexes: Vec<u64> = [0, 1, 3, 4, 6].map(|n| numbers.index(n)).to_vec();
+        assert_eq!(indexes, [0, 1, 2, 3, 4]);
+        let distances: Vec<i64> = (-1..7).map(|index| numbers.distance(index)).collect();
         assert_eq!(distances, [-1, 0, 1, 3, 4, 6, 7, 8]);
-        assert_eq!(numbers.place(8), 6);
+        assert_eq!(numbers.index(8), 6);
     }
 
     #[test]
@@ -86,13 +86,13 @@ mod tests {
         let numbers = numbers(&[0, 1, 3, 4, 6]);
         assert_eq!(numbers.ranges(0, 4), [(0, 1), (3, 4), (6, 6)]);
         assert_eq!(numbers.ranges(2, 3), [(3, 4)]);
-        assert_eq!(numbers.ranges(4, 6), [(6, 8)], "what was not sent");
+        assert_eq!(numbers.ranges(4, 6), [(6, 8)], "packets not sent yet");
         assert_eq!(numbers.ranges(-1, -1), [(-1, -1)]);
     }
 
     #[test]
     fn index_equals_distance_before_first_packet() {
         let numbers = numbers(&[]);
-        assert_eq!((numbers.place(3), numbers.distance(3)), (3, 3));
+        assert_eq!((numbers.index(3), numbers.distance(3)), (3, 3));
     }
 }

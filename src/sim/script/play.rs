@@ -50,11 +50,11 @@ impl Player {
             return self.expect(packet, from, to);
         }
         if from != to {
-            return Err("only what the endpoint sends may have a span of time".to_owned());
+            return Err("only an expected packet can have a time range".to_owned());
         }
         if from < self.device.now {
             return Err(format!(
-                "the time is {:?} already",
+                "the time is already {:?}",
                 Device::since_start(self.device.now)
             ));
         }
@@ -69,12 +69,12 @@ impl Player {
 
     /// Ends the script. Fails if the endpoint sent a packet that no line expected.
     pub(super) fn finish(&mut self) -> Result<Report, String> {
-        self.nothing_waits()?;
+        self.expect_no_packets()?;
         Ok(self.report)
     }
 
     fn inject(&mut self, packet: &Notation) -> Result<(), String> {
-        self.nothing_waits()?;
+        self.expect_no_packets()?;
         let from = address(packet.field("from").unwrap_or("a"))?;
         let bytes = self.peer(packet)?.build(packet)?;
         self.log.push(format!(
@@ -83,7 +83,7 @@ impl Player {
         ));
         self.report.injected += 1;
         self.device.receive(from, &bytes)?;
-        self.match_lines();
+        self.match_connections();
         Ok(())
     }
 
@@ -101,11 +101,11 @@ impl Player {
     }
 
     /// Associates each of the endpoint's connections with its scripted peer, by connection ID.
-    fn match_lines(&mut self) {
-        for (index, line) in self.device.lines.iter().enumerate() {
-            let cid = line.core.peer_cid();
+    fn match_connections(&mut self) {
+        for (index, connection) in self.device.connections.iter().enumerate() {
+            let cid = connection.core.peer_cid();
             for peer in self.peers.iter_mut().filter(|peer| Some(peer.cid) == cid) {
-                peer.line = Some(index);
+                peer.connection = Some(index);
             }
         }
     }
@@ -119,16 +119,19 @@ impl Player {
                 }
                 packet
                     .matches(&seen)
-                    .map_err(|what| format!("{what}\n  it sent {seen}"))?;
+                    .map_err(|what| format!("{what}\n  the endpoint sent {seen}"))?;
                 if sent.at + TOLERANCE < from || sent.at > to {
-                    return Err(format!("it came at {:?}", Device::since_start(sent.at)));
+                    return Err(format!(
+                        "the packet was sent at {:?}",
+                        Device::since_start(sent.at)
+                    ));
                 }
                 self.last = sent.at;
                 return Ok(());
             }
             match self.device.deadline() {
                 Some(due) if due <= to => self.device.advance(due)?,
-                _ => return Err("it was not sent".to_owned()),
+                _ => return Err("the expected packet was not sent".to_owned()),
             }
         }
     }
@@ -174,11 +177,11 @@ impl Player {
     }
 
     /// Fails if any sent packet was neither expected nor ignored.
-    pub(super) fn nothing_waits(&mut self) -> Result<(), String> {
+    pub(super) fn expect_no_packets(&mut self) -> Result<(), String> {
         while let Some((sent, seen)) = self.next_sent()? {
             if !self.is_ignored(&seen) {
                 let at = Device::since_start(sent.at);
-                return Err(format!("at {at:?} it sent, unexpected: {seen}"));
+                return Err(format!("unexpected packet at {at:?}: {seen}"));
             }
         }
         Ok(())

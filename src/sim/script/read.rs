@@ -26,7 +26,8 @@ impl Peer {
             sent.set("to", name_of_address(to));
             return Ok(sent);
         }
-        let packet = wire::decode(bytes).map_err(|error| format!("sent garbage: {error}"))?;
+        let packet =
+            wire::decode(bytes).map_err(|error| format!("sent a malformed packet: {error}"))?;
         let mut sent = Notation::new(name_of(&packet));
         if let Body::Data(data) = &packet.body {
             let end = data.offset.plus_len(data.payload.len()).get();
@@ -72,7 +73,7 @@ impl Peer {
             Body::Data(_) | Body::Dgram { .. } | Body::Probe(_) | Body::Path(_)
         );
         if let (true, Some(distance)) = (is_numbered, self.distance(packet)) {
-            self.numbers.note(distance);
+            self.numbers.record(distance);
         }
     }
 
@@ -96,10 +97,10 @@ impl Peer {
             }
             _ => {
                 if let Some(distance) = self.distance(packet) {
-                    sent.set("pn", self.numbers.place(distance));
+                    sent.set("pn", self.numbers.index(distance));
                     if let Body::Data(data) = &packet.body {
                         let tracked = distance.saturating_sub(u64::from(data.tracked));
-                        sent.set("tracked", self.numbers.place(tracked));
+                        sent.set("tracked", self.numbers.index(tracked));
                     }
                 }
             }

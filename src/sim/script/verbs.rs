@@ -11,9 +11,9 @@ use aqueduct_proto::error::ResetCode;
 use crate::content;
 
 use super::build::{OURS, THEIRS, address};
-use super::device::Line;
+use super::device::TestConnection;
 use super::line::parse_seconds;
-use super::notation::{Notation, is_like};
+use super::notation::{Notation, matches_pattern};
 use super::play::Player;
 
 type Done = Result<(), String>;
@@ -42,10 +42,12 @@ impl Player {
                 self.ignore(None);
                 Ok(())
             }
-            ["quiet"] => self.nothing_waits(),
+            ["quiet"] => self.expect_no_packets(),
             ["icmp"] => self.device.unreachable(),
-            ["accepted", count] => same("accepted", count, &self.device.accepted.to_string()),
-            _ => self.on_line(number, &words),
+            ["accepted", count] => {
+                check_value("accepted", count, &self.device.accepted.to_string())
+            }
+            _ => self.connection_verb(number, &words),
         }
     }
 
@@ -55,55 +57,72 @@ impl Player {
     }
 
     fn open(&mut self, number: usize, token: Option<u64>) -> Done {
-        let line = self.device.connect(address("a")?, token)?;
+        let connection = self.device.connect(address("a")?, token)?;
         let peer = self.peers.get_mut(number).ok_or("no such connection")?;
-        peer.line = Some(line);
-        self.device.drain(line)
+        peer.connection = Some(connection);
+        self.device.drain(connection)
     }
 
-    fn on_line(&mut self, number: usize, words: &[&str]) -> Done {
+    fn connection_verb(&mut self, number: usize, words: &[&str]) -> Done {
         let peer = self.peers.get(number).ok_or("no such connection")?;
-        let index = peer.line.ok_or("the endpoint has no such connection")?;
+        let index = peer
+            .connection
+            .ok_or("the endpoint has no such connection")?;
         let now = self.device.now;
-        let line = self
+        let connection = self
             .device
-            .lines
+            .connections
             .get_mut(index)
             .ok_or("the connection is gone")?;
         match words {
-            ["write", count] => write(line, parse(count)?, count)?,
-            ["write", count, "=", result] => write(line, parse(count)?, result)?,
-            ["read", count] => read(line, parse(count)?)?,
-            ["read", "=", result] => same("read", result, &read_once(line)?)?,
-            ["shutdown"] => line.core.shutdown_write(),
-            ["shutdown_read"] => line.core.shutdown_read(),
-            ["close"] => line.core.release(now, Linger::Background),
-            ["linger", time] => line.core.release(now, Linger::For(parse_seconds(time)?)),
-            ["abort", code] => line.core.abort(ResetCode::from_application(parse(code)?)),
-            ["keepalive", "off"] => line.core.set_keepalive(now, None),
-            ["keepalive", times @ ..] => line.core.set_keepalive(now, Some(keepalive(times)?)),
+            ["write", count] => write(connection, parse(count)?, count)?,
+            ["write", count, "=", result] => write(connection, parse(count)?, result)?,
+            ["read", count] => read(connection, parse(count)?)?,
+            ["read", "=", result] => check_value("read", result, &read_once(connection)?)?,
+            ["shutdown"] => connection.core.shutdown_write(),
+            ["shutdown_read"] => connection.core.shutdown_read(),
+            ["close"] => connection.core.release(now, Linger::Background),
+            ["linger", time] => connection
+                .core
+                .release(now, Linger::For(parse_seconds(time)?)),
+            ["abort", code] => connection
+                .core
+                .abort(ResetCode::from_application(parse(code)?)),
+            ["keepalive", "off"] => connection.core.set_keepalive(now, None),
+            ["keepalive", times @ ..] => {
+                connection.core.set_keepalive(now, Some(keepalive(times)?))
+            }
             ["user_timeout", time] => {
                 let time = parse_seconds(time)?;
-                line.core.set_user_timeout(now, Some(time));
+                connection.core.set_user_timeout(now, Some(time));
             }
-            ["state", name] => same("state", name, &state_name(&line.core.info(now)))?,
-            ["info", name, value] => same(name, value, &number_of(&line.core.info(now), name)?)?,
+            ["state", name] => check_value("state", name, &state_name(&connection.core.info(now)))?,
+            ["info", name, value] => {
+                check_value(name, value, &statistic(&connection.core.info(now), name)?)?
+            }
             ["failed", kind] => {
-                let error = line.core.take_error().ok_or("it has not failed")?;
-                same("failed", kind, &format!("{:?}", error.kind()))?;
+                let error = connection
+                    .core
+                    .take_error()
+                    .ok_or("the connection has not failed")?;
+                check_value("failed", kind, &format!("{:?}", error.kind()))?;
             }
-            ["alive"] if line.core.is_failed() => return Err("it has failed".to_owned()),
+            ["alive"] if connection.core.is_failed() => {
+                return Err("the connection has failed".to_owned());
+            }
             ["alive"] => {}
-            ["closed"] if !line.is_closed => return Err("it is not over".to_owned()),
+            ["closed"] if !connection.is_closed => {
+                return Err("the connection has not closed".to_owned());
+            }
             ["closed"] => {}
-            _ => return Err(format!("{words:?} is no verb")),
+            _ => return Err(format!("{words:?} is not a known verb")),
         }
         self.device.drain(index)
     }
 
     fn configure(&mut self, setting: &[&str]) -> Done {
         if self.device.is_started() {
-            return Err("the endpoint exists already".to_owned());
+            return Err("`config` must come before the endpoint is used".to_owned());
         }
         let config = std::mem::take(&mut self.device.config);
         let endpoint = std::mem::take(&mut self.device.endpoint_config);
@@ -134,7 +153,7 @@ fn configured(
         ["abort_on_unread"] => config.with_abort_on_unread(true),
         ["time_wait", time] => return Ok((config, endpoint.with_time_wait(parse_seconds(time)?))),
         ["backlog", count] => return Ok((config, endpoint.with_backlog(parse(count)?))),
-        _ => return Err(format!("{setting:?} is no setting")),
+        _ => return Err(format!("{setting:?} is not a known setting")),
     };
     Ok((config, endpoint))
 }
@@ -151,23 +170,23 @@ fn keepalive(times: &[&str]) -> Result<Keepalive, String> {
 }
 
 fn parse<T: std::str::FromStr>(word: &str) -> Result<T, String> {
-    word.parse().map_err(|_| format!("{word} is no number"))
+    word.parse().map_err(|_| format!("{word} is not a number"))
 }
 
-fn same(what: &str, wanted: &str, value: &str) -> Done {
-    if is_like(wanted, value) {
+fn check_value(what: &str, wanted: &str, value: &str) -> Done {
+    if matches_pattern(wanted, value) {
         Ok(())
     } else {
         Err(format!("{what} is {value}, not {wanted}"))
     }
 }
 
-fn write(line: &mut Line, count: usize, wanted: &str) -> Done {
+fn write(connection: &mut TestConnection, count: usize, wanted: &str) -> Done {
     let mut bytes = vec![0; count];
-    content::fill(OURS, line.written, &mut bytes);
-    let result = match line.core.write(&bytes) {
+    content::fill(OURS, connection.written, &mut bytes);
+    let result = match connection.core.write(&bytes) {
         Ok(taken) => {
-            line.written += u64::try_from(taken).expect("a length");
+            connection.written += u64::try_from(taken).expect("a length");
             taken.to_string()
         }
         Err(WriteError::Blocked) => "blocked".to_owned(),
@@ -175,40 +194,40 @@ fn write(line: &mut Line, count: usize, wanted: &str) -> Done {
         Err(WriteError::Failed(reason)) => format!("{:?}", reason.kind()),
         Err(other) => return Err(other.to_string()),
     };
-    same("write", wanted, &result)
+    check_value("write", wanted, &result)
 }
 
 /// Reads exactly `count` bytes and verifies their content.
-fn read(line: &mut Line, count: usize) -> Done {
+fn read(connection: &mut TestConnection, count: usize) -> Done {
     let mut buffer = vec![0; count];
     let mut done = 0;
     while done < count {
-        match line.core.read(&mut buffer[done..]) {
+        match connection.core.read(&mut buffer[done..]) {
             Ok(0) => return Err(format!("end of stream after {done} bytes")),
             Ok(taken) => done += taken,
             Err(error) => return Err(format!("{error} after {done} bytes")),
         }
     }
-    if let Some(wrong) = content::mismatch(THEIRS, line.read, &buffer) {
+    if let Some(wrong) = content::mismatch(THEIRS, connection.read, &buffer) {
         return Err(format!(
             "byte {} of the stream is wrong",
-            line.read + u64::try_from(wrong).expect("a length")
+            connection.read + u64::try_from(wrong).expect("a length")
         ));
     }
-    line.read += u64::try_from(count).expect("a length");
+    connection.read += u64::try_from(count).expect("a length");
     Ok(())
 }
 
 /// Reads once, up to 64 KiB, and returns the result in script notation.
-fn read_once(line: &mut Line) -> Result<String, String> {
+fn read_once(connection: &mut TestConnection) -> Result<String, String> {
     let mut buffer = vec![0; 65_536];
-    Ok(match line.core.read(&mut buffer) {
+    Ok(match connection.core.read(&mut buffer) {
         Ok(0) => "eof".to_owned(),
         Ok(taken) => {
-            if content::mismatch(THEIRS, line.read, &buffer[..taken]).is_some() {
+            if content::mismatch(THEIRS, connection.read, &buffer[..taken]).is_some() {
                 return Err("the stream is wrong".to_owned());
             }
-            line.read += u64::try_from(taken).expect("a length");
+            connection.read += u64::try_from(taken).expect("a length");
             taken.to_string()
         }
         Err(ReadError::Blocked) => "blocked".to_owned(),
@@ -235,7 +254,7 @@ fn state_name(info: &Info) -> String {
     name.to_owned()
 }
 
-fn number_of(info: &Info, name: &str) -> Result<String, String> {
+fn statistic(info: &Info, name: &str) -> Result<String, String> {
     let seconds = |time: Option<Duration>| {
         time.map_or_else(|| "none".to_owned(), |time| time.as_secs_f64().to_string())
     };
@@ -255,7 +274,7 @@ fn number_of(info: &Info, name: &str) -> Result<String, String> {
         "mtu" => u64::from(info.path_mtu),
         "srtt" => return Ok(seconds(info.srtt)),
         "min_rtt" => return Ok(seconds(info.min_rtt)),
-        _ => return Err(format!("{name} is no number of a connection")),
+        _ => return Err(format!("{name} is not a known statistic")),
     };
     Ok(number.to_string())
 }
