@@ -1,4 +1,5 @@
-//! Any segments, in any order, against a model that keeps the first copy of every byte.
+//! Inserts arbitrary segments into the reassembly buffer, and compares it with a model that keeps
+//! the first copy of every byte.
 
 #![no_main]
 
@@ -25,7 +26,7 @@ enum Op {
         len: u16,
         tag: u8,
     },
-    /// The next bytes in order.
+    /// A segment that starts at `rcv_nxt`.
     Next {
         len: u16,
         tag: u8,
@@ -42,7 +43,7 @@ enum Op {
     Shrink,
 }
 
-/// The first copy of every byte.
+/// A reference model that keeps the first copy of every byte.
 #[derive(Default)]
 struct Model {
     bytes: Vec<Option<u8>>,
@@ -99,7 +100,10 @@ impl Model {
                     .iter()
                     .take(at + data.len() + 1)
                     .skip(at.saturating_sub(1));
-                assert!(around.all(Option::is_none), "it makes no gap");
+                assert!(
+                    around.all(Option::is_none),
+                    "a segment that adds no gap was rejected"
+                );
             }
             Err(other) => panic!("unknown error {other:?}"),
         }
@@ -113,11 +117,11 @@ impl Model {
         let highest = self.bytes.len();
         result.out_of_order = at > self.rcv_nxt;
         self.bytes.resize(highest.max(at + data.len()), None);
-        for (place, &byte) in (at..).zip(data) {
-            if self.bytes[place].is_none() {
-                self.bytes[place] = Some(byte);
+        for (position, &byte) in (at..).zip(data) {
+            if self.bytes[position].is_none() {
+                self.bytes[position] = Some(byte);
                 result.new += 1;
-                result.filled_gap |= place < highest;
+                result.filled_gap |= position < highest;
             }
         }
         let rest = &self.bytes[self.rcv_nxt..];
@@ -126,7 +130,7 @@ impl Model {
         result
     }
 
-    /// The next bytes that can be read, at most `max`.
+    /// Returns up to `max` readable bytes without consuming them.
     fn next(&self, max: usize) -> Vec<u8> {
         let to = self.rcv_nxt.min(self.read + max);
         self.bytes[self.read..to]

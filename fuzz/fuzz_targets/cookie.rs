@@ -1,7 +1,8 @@
-//! Datagrams that try to open a connection without a good cookie, and to draw more than they cost.
+//! Tries to open a connection without a valid cookie, and to obtain a reply that is larger than the
+//! request.
 //!
-//! The one good cookie of the run is known to nobody but the target, so an arrival that does not carry it is a
-//! forgery that was believed.
+//! Each run has one valid cookie, which is not part of the fuzzer's input. An incoming connection
+//! that does not carry it means that the endpoint accepted a forgery.
 
 #![no_main]
 
@@ -26,7 +27,8 @@ struct Input {
 
 #[derive(Arbitrary, Debug)]
 enum Attempt {
-    /// The good cookie with these bytes changed, after so many milliseconds, from this port.
+    /// The valid cookie with one byte and the connection ID XORed, sent `later` ms after it was
+    /// issued, from `port`.
     Changed {
         at: u8,
         mask: u8,
@@ -34,9 +36,9 @@ enum Attempt {
         later: u32,
         port: u16,
     },
-    /// A cookie made up.
-    Invented(Vec<u8>),
-    /// Any datagram, its checksum put right.
+    /// An arbitrary cookie.
+    Forged(Vec<u8>),
+    /// An arbitrary datagram with a correct checksum.
     Datagram(Vec<u8>),
 }
 
@@ -51,7 +53,7 @@ fn meta(port: u16) -> Meta {
     }
 }
 
-fn third(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
+fn final_handshake_packet(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
     let mut buffer = vec![0; 300];
     let mut packet = PacketBuilder::new(&mut buffer, Kind::Data, Some(dcid), PacketNumber::new(1));
     packet.options(&Options {
@@ -63,7 +65,7 @@ fn third(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
     buffer
 }
 
-/// The server's id and cookie.
+/// Sends a SYN, and returns the connection ID and cookie from the server's SYNACK.
 fn good_cookie(endpoint: &mut Endpoint, reply: &mut Batch) -> (ConnectionId, Vec<u8>) {
     let mut buffer = [0; 256];
     let mut packet = PacketBuilder::new(&mut buffer, Kind::Syn, None, PacketNumber::new(1));
@@ -106,11 +108,11 @@ fuzz_target!(|input: Input| {
                 dcid = ConnectionId::new(cid.get() ^ u64::from(*other_id)).unwrap_or(cid);
                 now = Time::from_millis(100_000 + u64::from(*later));
                 port = *from;
-                third(dcid, &cookie)
+                final_handshake_packet(dcid, &cookie)
             }
-            Attempt::Invented(bytes) => {
+            Attempt::Forged(bytes) => {
                 cookie = bytes.iter().copied().take(112).collect();
-                third(dcid, &cookie)
+                final_handshake_packet(dcid, &cookie)
             }
             Attempt::Datagram(bytes) => {
                 let mut bytes = bytes.clone();

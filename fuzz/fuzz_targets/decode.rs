@@ -1,4 +1,5 @@
-//! Any datagram, as it came and as somebody would send it who wants to do harm: with a right checksum.
+//! Decodes an arbitrary datagram, both unchanged and with the correct checksum that an attacker
+//! would compute.
 
 #![no_main]
 
@@ -23,12 +24,12 @@ fn read(datagram: &[u8]) {
     let packet = match wire::decode(datagram) {
         Ok(packet) => packet,
         Err(error) => {
-            // The first look finds nothing that the full one does not.
+            // The header peek may fail only with the same error as the full decode.
             assert!(glance.is_ok() || glance == Err(error));
             return;
         }
     };
-    let glance = glance.expect("what can be decoded passes the first look");
+    let glance = glance.expect("a decodable packet passes the header peek");
     assert_eq!((glance.kind, glance.dcid), (packet.kind(), packet.dcid));
     assert_eq!(quoted, Some((packet.kind(), packet.dcid, packet.pn)));
     if let Some(ack) = packet.ack {
@@ -39,7 +40,7 @@ fn read(datagram: &[u8]) {
     }
 }
 
-/// Ranges go down, none is empty, none touches the one before.
+/// Checks that the ACK ranges are descending, non-empty and separated by gaps.
 fn walk(ack: &AckBlock<'_>, largest_sent: PacketNumber) {
     let Ok(ranges) = ack.expand(largest_sent, PacketNumber::new(1)) else {
         return;

@@ -1,4 +1,4 @@
-//! What the simulator records about the application on one end of a connection.
+//! The state that the simulator keeps for the application on one end of a connection.
 
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
@@ -25,9 +25,9 @@ pub struct Report {
     pub closed_at: Option<Time>,
 }
 
-/// What an application's calls change beside the connection.
+/// The state, outside the connection itself, that an application's calls modify.
 #[derive(Debug)]
-pub(super) struct Seat {
+pub(super) struct AppState {
     pub(super) report: Report,
     pub(super) flow: usize,
     pub(super) peer_flow: Option<usize>,
@@ -38,7 +38,7 @@ pub(super) struct Seat {
     pub(super) rng: Rng,
 }
 
-impl Seat {
+impl AppState {
     pub(super) fn new(host: HostId, flow: usize, rng: Rng) -> Self {
         let report = Report {
             host,
@@ -49,7 +49,7 @@ impl Seat {
             failure: None,
             closed_at: None,
         };
-        Seat {
+        AppState {
             report,
             flow,
             peer_flow: None,

@@ -8,7 +8,7 @@ use aqueduct_proto::time::Time;
 
 use super::{App, Io, content};
 
-/// The most that an application hands to or takes from a connection in one call.
+/// The most bytes that an application reads or writes in one call.
 const CHUNK: usize = 16 << 10;
 
 /// The action that a [`Transfer`] takes after writing all of its data.
@@ -35,7 +35,7 @@ pub enum Ending {
 /// use aqueduct::sim::apps::{Ending, Transfer};
 /// use std::time::Duration;
 ///
-/// // Writes 100 kB in pieces of up to 1,000 bytes, and reads 500 bytes every 10 ms.
+/// // Writes 100 kB in chunks of up to 1,000 bytes, and reads 500 bytes every 10 ms.
 /// let app = Transfer::send(100_000)
 ///     .writes_of(1_000)
 ///     .reads_of(500)
@@ -61,7 +61,7 @@ pub struct Transfer {
     next_read: Time,
     has_ended: bool,
     at_end: bool,
-    /// Where it reads into; made when it first reads.
+    /// The read buffer, allocated on the first read.
     scratch: Vec<u8>,
 }
 
@@ -150,7 +150,7 @@ impl Transfer {
         self
     }
 
-    /// Writes what is due; whether the connection failed.
+    /// Performs the writes that are due. Returns true if the connection failed.
     fn write(&mut self, io: &mut Io<'_>) -> bool {
         if self.written >= self.total || !io.connection().is_writable() {
             return false;
@@ -158,9 +158,9 @@ impl Transfer {
         let mut chunk = [0; CHUNK];
         while self.written < self.total && io.now() >= self.next_write {
             let left = usize::try_from(self.total - self.written).unwrap_or(CHUNK);
-            let piece = &mut chunk[..left.min(self.write_max)];
-            content::fill(self.label, self.written, piece);
-            match io.write(piece) {
+            let part = &mut chunk[..left.min(self.write_max)];
+            content::fill(self.label, self.written, part);
+            match io.write(part) {
                 Ok(taken) => self.written += u64::try_from(taken).expect("a length"),
                 Err(WriteError::Blocked) => return false,
                 Err(_) => return true,
@@ -172,7 +172,7 @@ impl Transfer {
         false
     }
 
-    /// Reads what is due; whether the connection failed.
+    /// Performs the reads that are due. Returns true if the connection failed.
     fn read(&mut self, io: &mut Io<'_>) -> bool {
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.resize(self.read_max, 0);
@@ -230,8 +230,8 @@ impl Transfer {
         }
     }
 
-    /// Asks to be woken for the next paced call.
-    fn plan(&self, io: &mut Io<'_>) {
+    /// Schedules a wake-up for the next paced read or write.
+    fn schedule_wake(&self, io: &mut Io<'_>) {
         let now = io.now();
         let write = (self.written < self.total).then_some(self.next_write);
         let read = (!self.at_end).then_some(self.next_read);
@@ -258,7 +258,7 @@ impl App for Transfer {
         }
         self.end(io);
         if !io.is_released() {
-            self.plan(io);
+            self.schedule_wake(io);
         }
     }
 }
@@ -331,9 +331,9 @@ impl App for Requests {
                 (self.to_write, self.to_read) = (self.request, self.response);
             }
             let progress = if self.to_write > 0 {
-                let piece = &mut chunk[..self.to_write.min(CHUNK)];
-                content::fill(0, self.offset, piece);
-                match io.write(piece) {
+                let part = &mut chunk[..self.to_write.min(CHUNK)];
+                content::fill(0, self.offset, part);
+                match io.write(part) {
                     Ok(taken) => {
                         self.to_write -= taken;
                         self.offset += u64::try_from(taken).expect("a length");
@@ -388,9 +388,9 @@ impl App for Responder {
         let mut chunk = [0; CHUNK];
         loop {
             if self.to_write > 0 {
-                let piece = &mut chunk[..self.to_write.min(CHUNK)];
-                content::fill(1, self.offset, piece);
-                match io.write(piece) {
+                let part = &mut chunk[..self.to_write.min(CHUNK)];
+                content::fill(1, self.offset, part);
+                match io.write(part) {
                     Ok(taken) => {
                         self.to_write -= taken;
                         self.offset += u64::try_from(taken).expect("a length");

@@ -1,13 +1,13 @@
-//! A queue with one rate that several links go through: where flows meet, and share.
+//! A rate-limited queue that several links share, so that their flows compete.
 //!
-//! A datagram of a link that leads [through](super::Link::through) a bottleneck passes the policer, then waits in
-//! the queue, then is sent at the rate, then goes its link's own way: flows that share a queue may have
-//! different round trips.
+//! A datagram on a link routed [through](super::Link::through) a bottleneck passes the policer,
+//! waits in the queue and is sent at the bottleneck's rate. Its own link's delay applies after
+//! that, so flows that share a queue can have different RTTs.
 //!
 //! ```text
-//!   link a: loss, damage, own rate --+                                  +-- delay, jitter of a
+//!   link a: loss, corruption, rate --+                                  +-- delay, jitter of a
 //!                                    +-- policer, queue, rate, bursts --+
-//!   link b: loss, damage, own rate --+                                  +-- delay, jitter of b
+//!   link b: loss, corruption, rate --+                                  +-- delay, jitter of b
 //! ```
 
 mod meter;
@@ -19,7 +19,7 @@ use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Ecn;
 
 use super::Sim;
-use super::parcel::Parcel;
+use super::datagram::Datagram;
 
 pub use meter::QueueMeter;
 
@@ -47,7 +47,9 @@ pub struct BottleneckId(pub(super) usize);
 /// let both = [near, far].map(|host| {
 ///     sim.connect(host, server, Config::default(), apps::Transfer::send(1_000_000))
 /// });
-/// assert!(sim.run_until(Duration::from_secs(60), |sim| both.iter().all(|key| sim.is_closed(*key))));
+/// assert!(sim.run_until(Duration::from_secs(60), |sim| {
+///     both.iter().all(|key| sim.is_closed(*key))
+/// }));
 /// assert!(sim.queue_meter(queue).bytes() > 2_000_000);
 /// ```
 #[derive(Clone, Debug, Default)]
@@ -59,7 +61,7 @@ pub struct Bottleneck {
     burst_every: Duration,
 }
 
-/// A token bucket: what comes faster is dropped, not delayed.
+/// A token bucket that drops traffic above its rate instead of delaying it.
 #[derive(Clone, Copy, Debug)]
 struct Policer {
     rate_bits: u64,
@@ -119,15 +121,16 @@ impl Bottleneck {
         self
     }
 
-    /// The time that so many bytes take at the rate.
+    /// Returns the time needed to transmit `bytes` bytes at the configured rate.
     fn serialization(&self, bytes: usize) -> Duration {
-        self.rate_bits
-            .map_or(Duration::ZERO, |rate| time_of(length(bytes), rate))
+        self.rate_bits.map_or(Duration::ZERO, |rate| {
+            transmission_time(length(bytes), rate)
+        })
     }
 }
 
-/// The time that `bytes` bytes take at `rate` bits a second.
-fn time_of(bytes: u64, rate: u64) -> Duration {
+/// Returns the time needed to transmit `bytes` bytes at `rate` bits per second.
+fn transmission_time(bytes: u64, rate: u64) -> Duration {
     let nanos = u128::from(bytes) * 8_000_000_000 / u128::from(rate);
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
@@ -149,40 +152,40 @@ pub struct BottleneckStats {
     pub marked: u64,
 }
 
-/// What a bottleneck does with a datagram that comes.
+/// The outcome for a datagram that arrives at a bottleneck.
 #[derive(Debug)]
 pub(super) enum Admission {
-    /// It goes on at once: nothing bounds the rate.
-    Passes(Parcel),
-    /// It waits; others are before it.
-    Waits,
-    /// It is the first: its last bit leaves then.
-    Begins(Time),
+    /// The datagram is forwarded at once, because there is no rate limit.
+    Forwarded(Datagram),
+    /// The datagram is queued behind others.
+    Queued,
+    /// The queue was empty, so transmission starts now and ends at this time.
+    Started(Time),
     /// The queue is full.
-    Overflows(Parcel),
+    Overflowed(Datagram),
     /// The token bucket is empty.
-    Policed(Parcel),
+    Policed(Datagram),
 }
 
-/// A datagram that was sent.
+/// A datagram that the bottleneck has finished transmitting.
 #[derive(Debug)]
-pub(super) struct Served {
+pub(super) struct Transmitted {
     pub(super) link: usize,
-    pub(super) parcel: Parcel,
-    /// When it goes its link's way: now, or with the next burst.
+    pub(super) datagram: Datagram,
+    /// When the datagram continues on its link: now, or with the next burst.
     pub(super) leaves_at: Time,
 }
 
-/// A bottleneck at work.
+/// The runtime state of a bottleneck.
 #[derive(Debug)]
 pub(super) struct BottleneckState {
     config: Bottleneck,
     stats: BottleneckStats,
     meter: QueueMeter,
-    /// The first one is being sent.
+    /// The queued datagrams. The first is being transmitted.
     waiting: VecDeque<Waiting>,
     waiting_bytes: u64,
-    /// When the last bit of the first one leaves.
+    /// When the transmission of the first queued datagram ends.
     done_at: Time,
     /// When the policer's bucket will be full again.
     full_at: Time,
@@ -191,7 +194,7 @@ pub(super) struct BottleneckState {
 #[derive(Debug)]
 struct Waiting {
     link: usize,
-    parcel: Parcel,
+    datagram: Datagram,
     since: Time,
 }
 
@@ -208,85 +211,85 @@ impl BottleneckState {
         }
     }
 
-    /// A datagram comes over a link.
-    pub(super) fn enter(&mut self, now: Time, link: usize, mut parcel: Parcel) -> Admission {
+    /// Polices, marks and enqueues a datagram that arrives from `link`.
+    pub(super) fn enter(&mut self, now: Time, link: usize, mut datagram: Datagram) -> Admission {
         self.stats.entered += 1;
-        let bytes = length(parcel.bytes.len());
+        let bytes = length(datagram.bytes.len());
         if !self.conforms(now, bytes) {
             self.stats.policed += 1;
-            return Admission::Policed(parcel);
+            return Admission::Policed(datagram);
         }
         let is_idle = self.waiting.is_empty();
         let queued = self.waiting_bytes + bytes;
         if !is_idle && self.config.queue_bytes.is_some_and(|most| queued > most) {
             self.stats.overflowed += 1;
-            return Admission::Overflows(parcel);
+            return Admission::Overflowed(datagram);
         }
-        if self.config.mark_above.is_some_and(|most| queued > most) && parcel.ecn.is_some() {
-            self.stats.marked += u64::from(parcel.ecn != Some(Ecn::Ce));
-            parcel.ecn = Some(Ecn::Ce);
+        if self.config.mark_above.is_some_and(|most| queued > most) && datagram.ecn.is_some() {
+            self.stats.marked += u64::from(datagram.ecn != Some(Ecn::Ce));
+            datagram.ecn = Some(Ecn::Ce);
         }
         if self.config.rate_bits.is_none() && is_idle {
             self.count(now, Duration::ZERO, bytes);
-            return Admission::Passes(parcel);
+            return Admission::Forwarded(datagram);
         }
         self.waiting_bytes = queued;
         self.waiting.push_back(Waiting {
             link,
-            parcel,
+            datagram,
             since: now,
         });
         if is_idle {
-            Admission::Begins(self.begin(now))
+            Admission::Started(self.begin(now))
         } else {
-            Admission::Waits
+            Admission::Queued
         }
     }
 
-    /// Whether the policer lets so many bytes pass; then its tokens are spent.
+    /// Returns whether the policer admits `bytes` bytes, and consumes their tokens if so.
     fn conforms(&mut self, now: Time, bytes: u64) -> bool {
         let Some(policer) = self.config.policer else {
             return true;
         };
-        // The bucket as a time: how long ago it would have to have been full.
-        let full_at = self.full_at.max(now) + time_of(bytes, policer.rate_bits);
-        if full_at - now > time_of(policer.bucket_bytes, policer.rate_bits) {
+        // The bucket's level is stored as the time at which it will be full again.
+        let full_at = self.full_at.max(now) + transmission_time(bytes, policer.rate_bits);
+        if full_at - now > transmission_time(policer.bucket_bytes, policer.rate_bits) {
             return false;
         }
         self.full_at = full_at;
         true
     }
 
-    /// The first datagram begins to be sent; when its last bit leaves.
+    /// Starts transmitting the first queued datagram, and returns when the transmission ends.
     fn begin(&mut self, now: Time) -> Time {
         let bytes = self
             .waiting
             .front()
-            .map_or(0, |first| first.parcel.bytes.len());
+            .map_or(0, |first| first.datagram.bytes.len());
         let takes = self.config.serialization(bytes);
         self.done_at = now + takes;
         self.meter.on_busy(now, self.done_at);
         self.done_at
     }
 
-    /// The last bit of the first datagram may have left: what leaves, and when the next one's last bit does.
-    /// `None`: the time was changed.
-    pub(super) fn serve(&mut self, now: Time) -> Option<(Served, Option<Time>)> {
+    /// Dequeues the datagram whose transmission ends now, and returns it with the end time of the
+    /// next transmission. Returns `None` if a rate change has made this event stale.
+    pub(super) fn serve(&mut self, now: Time) -> Option<(Transmitted, Option<Time>)> {
         if self.done_at != now {
             return None;
         }
         let first = self.waiting.pop_front()?;
-        let bytes = length(first.parcel.bytes.len());
+        let bytes = length(first.datagram.bytes.len());
         self.waiting_bytes -= bytes;
-        let takes = self.config.serialization(first.parcel.bytes.len());
+        let takes = self.config.serialization(first.datagram.bytes.len());
         self.count(now, (now - first.since).saturating_sub(takes), bytes);
         let next = (!self.waiting.is_empty()).then(|| self.begin(now));
-        let served = Served {
+        let transmitted = Transmitted {
             link: first.link,
-            parcel: first.parcel,
+            datagram: first.datagram,
             leaves_at: self.next_burst(now),
         };
-        Some((served, next))
+        Some((transmitted, next))
     }
 
     fn count(&mut self, now: Time, waited: Duration, bytes: u64) {
@@ -304,7 +307,7 @@ impl BottleneckState {
         Time::from_nanos(nanos)
     }
 
-    /// Changes what the bottleneck does; when the datagram that is being sent is now done, if there is one.
+    /// Replaces the configuration. Returns the new end time of the current transmission, if any.
     fn change(&mut self, now: Time, config: Bottleneck) -> Option<Time> {
         let (before, after) = (self.config.rate_bits, config.rate_bits);
         self.config = config;

@@ -1,4 +1,5 @@
-//! What must hold after every event, seen from outside: from the packets, and from what a connection says of itself.
+//! Invariants that are checked after every event, using only a connection's packets and the
+//! statistics that it reports.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,68 +14,74 @@ use aqueduct_proto::wire::{
 
 use super::ledger::Ledger;
 
-/// Wakes without progress of time after which a connection is said to spin.
+/// The number of timeouts at one instant beyond which a connection is considered to be spinning.
 const SPINS_MAX: u32 = 1_000;
-/// What a connection may hold beside its two buffers: unfinished chunks, sets of ranges, what it keeps to reuse.
-const SPARE_BYTES: usize = (128 << 10) + 2 * DATAGRAM_BYTES_QUEUED_MAX;
-/// The handshake's clock counts whole microseconds.
+/// The memory that a connection may use in addition to its two buffers, for partly filled chunks,
+/// range sets and allocations kept for reuse.
+const OVERHEAD_BYTES: usize = (128 << 10) + 2 * DATAGRAM_BYTES_QUEUED_MAX;
+/// The resolution of the timestamps in the handshake.
 const CLOCK_UNIT: Duration = Duration::from_micros(1);
-/// No datagram holds more bytes.
+/// The largest possible UDP payload.
 const DATAGRAM_LIMIT: u64 = 65_507;
-/// How much more than it received a connection may send to an address that has proved nothing.
-const UNPROVEN_FACTOR: u64 = 3;
+/// The anti-amplification limit: a connection may send an unvalidated address this many times the
+/// bytes that it received from that address.
+const AMPLIFICATION_FACTOR: u64 = 3;
 
-/// What the simulator saw one connection send and receive.
+/// Observes the packets that one connection sends and receives, and checks its invariants.
 #[derive(Debug, Default)]
-pub(super) struct Tap {
-    /// The last packet number sent; every further one must be higher.
+pub(super) struct Checker {
+    /// The last packet number sent. Every later one must be higher.
     last_number: Option<PacketNumber>,
-    /// The highest offset that the peer has allowed.
-    credit: u64,
-    /// The right edge, and the acknowledged offset, that this side said last.
-    promised: u64,
+    /// The peer's flow control limit, as a stream offset.
+    send_limit: u64,
+    /// The right edge of the receive window that this side last advertised. The next field is the
+    /// offset that it last acknowledged.
+    window_edge: u64,
     acknowledged: u64,
     state: Option<TcpState>,
     addresses: Vec<Address>,
     spinning: (Time, u32),
     cwnd: u64,
-    /// Before it sent last. The largest datagram that is no probe is of this size (I17).
+    /// The connection's counters before its latest transmit. Only MTU probes may exceed the path
+    /// MTU recorded here.
     load: Load,
-    /// Datagrams with a number of their own, as the network saw them.
+    /// The number of sent packets that consumed a packet number.
     numbered: u64,
-    /// Bytes of memory that both buffers may hold (I8).
+    /// The memory limit for the connection, in bytes, including both buffers.
     memory_max: usize,
-    /// Further bytes that it may hold, because the peer has asked it to buffer a remainder.
+    /// Extra bytes of memory allowed once the peer has asked the connection to buffer the remainder
+    /// of the stream beyond its window.
     remainder_max: usize,
     /// The highest offset that the peer has acknowledged.
     acked_by_peer: u64,
 }
 
-/// What went to and came from one address.
+/// The bytes exchanged with one remote address, and whether that address is validated.
 #[derive(Debug)]
 struct Address {
     at: SocketAddr,
     received: u64,
     sent: u64,
-    is_proven: bool,
+    is_validated: bool,
 }
 
-impl Tap {
-    /// The tap of a connection whose peer's first address needs no proof.
+impl Checker {
+    /// Creates a checker that treats the peer's initial address as validated.
     pub(super) fn new(peer: SocketAddr, config: &Config) -> Self {
         let first = Address {
             at: peer,
             received: 0,
             sent: 0,
-            is_proven: true,
+            is_validated: true,
         };
         let window = usize::try_from(config.receive_window_max()).unwrap_or(usize::MAX);
-        // A vector doubles as it grows; what arrives lies in whole chunks.
-        let memory_max = (2 * config.send_buffer_max()).saturating_add(window) + SPARE_BYTES;
-        Tap {
+        // The send buffer doubles its capacity as it grows. Received data is stored in whole
+        // chunks.
+        let memory_max = (2 * config.send_buffer_max()).saturating_add(window) + OVERHEAD_BYTES;
+        Checker {
             addresses: vec![first],
             memory_max,
-            ..Tap::default()
+            ..Checker::default()
         }
     }
 
@@ -85,22 +92,22 @@ impl Tap {
                 at,
                 received: 0,
                 sent: 0,
-                is_proven: false,
+                is_validated: false,
             });
             self.addresses.len() - 1
         });
         &mut self.addresses[index]
     }
 
-    /// The connection is given a packet.
+    /// Records a packet that is about to be passed to the connection.
     pub(super) fn on_received(&mut self, from: SocketAddr, packet: &Packet<'_>, len: usize) {
         let address = self.address(from);
         address.received += u64::try_from(len).expect("a length");
         if let Body::Path(wire::PathMessage::Response(_)) = packet.body {
-            address.is_proven = true;
+            address.is_validated = true;
         }
         if let Body::Syn(opening) | Body::SynAck(opening) = &packet.body {
-            self.credit = self.credit.max(u64::from(opening.window.get()));
+            self.send_limit = self.send_limit.max(u64::from(opening.window.get()));
         }
         if matches!(&packet.body, Body::Data(data) if data.payload.is_empty() && !packet.flags.fin)
         {
@@ -112,22 +119,23 @@ impl Tap {
                 .fields
                 .ack_offset
                 .plus(u64::from(ack.fields.window.get()));
-            self.credit = self.credit.max(edge.get());
+            self.send_limit = self.send_limit.max(edge.get());
         }
     }
 
     /// Accounts for a SYN that only the endpoint has seen.
     pub(super) fn on_syn_window(&mut self, window: u32) {
-        self.credit = self.credit.max(window.into());
+        self.send_limit = self.send_limit.max(window.into());
     }
 
-    /// A transmit begins: remember what the congestion controller allows.
+    /// Records the congestion controller's limit and the counters before a transmit.
     pub(super) fn before_sending(&mut self, connection: &Connection) {
         self.cwnd = connection.flight_limit();
         self.load = connection.load();
     }
 
-    /// A transmit is done: I6, in flight within the window, two probes aside.
+    /// Checks that a transmit kept the bytes in flight within the congestion window, except for up
+    /// to two probes.
     pub(super) fn after_sending(&self, connection: &Connection) -> Result<(), String> {
         let load = connection.load();
         let grown = load
@@ -142,12 +150,13 @@ impl Tap {
             return Ok(());
         }
         Err(format!(
-            "I6: {} bytes in flight, window {}",
+            "congestion window exceeded: {} bytes in flight, window {}",
             load.bytes_in_flight, self.cwnd
         ))
     }
 
-    /// The connection sent a datagram: I5, I7, I12, I17, and acknowledgements that only grow.
+    /// Checks a sent datagram against flow control, the anti-amplification limit and the path MTU.
+    /// Also checks that packet numbers increase and that acknowledgements never go back.
     pub(super) fn on_sent(
         &mut self,
         to: SocketAddr,
@@ -156,13 +165,14 @@ impl Tap {
         peer: Option<ConnectionId>,
         ledger: &mut Ledger,
     ) -> Result<(), String> {
-        let packet = wire::decode(bytes).map_err(|error| format!("I18: sent garbage: {error}"))?;
+        let packet =
+            wire::decode(bytes).map_err(|error| format!("sent a malformed packet: {error}"))?;
         self.check_address(to, bytes.len())?;
         let is_mtu_probe = matches!(packet.body, Body::Probe(ProbeKind::Mtu));
         let path_mtu = usize::from(self.load.path_mtu);
         if bytes.len() > path_mtu.max(DATAGRAM_MIN) && !is_mtu_probe {
             return Err(format!(
-                "I17: {} bytes on a path of {path_mtu}",
+                "path MTU exceeded: {} bytes, MTU {path_mtu}",
                 bytes.len()
             ));
         }
@@ -172,12 +182,15 @@ impl Tap {
         }
         if let Body::Data(data) = &packet.body {
             let end = data.offset.plus_len(data.payload.len()).get();
-            if end > self.credit && !data.payload.is_empty() {
-                return Err(format!("I5: sent up to {end}, allowed {}", self.credit));
+            if end > self.send_limit && !data.payload.is_empty() {
+                return Err(format!(
+                    "flow control violated: sent up to {end}, limit {}",
+                    self.send_limit
+                ));
             }
             if end > ledger.flow(flow).written {
                 return Err(format!(
-                    "sent up to {end}, written {}",
+                    "sent unwritten data: sent up to {end}, written {}",
                     ledger.flow(flow).written
                 ));
             }
@@ -191,11 +204,13 @@ impl Tap {
     fn check_address(&mut self, to: SocketAddr, len: usize) -> Result<(), String> {
         let address = self.address(to);
         address.sent += u64::try_from(len).expect("a length");
-        if !address.is_proven && address.sent > UNPROVEN_FACTOR * address.received {
+        if !address.is_validated && address.sent > AMPLIFICATION_FACTOR * address.received {
             let Address {
                 at, received, sent, ..
             } = address;
-            return Err(format!("I7: {sent} bytes to {at}, which sent {received}"));
+            return Err(format!(
+                "amplification limit exceeded: sent {sent} bytes to {at}, received {received}"
+            ));
         }
         Ok(())
     }
@@ -206,7 +221,9 @@ impl Tap {
             Some(last) => {
                 let number = number.expand(last.next());
                 if number <= last {
-                    return Err(format!("I12: number {number:?} after {last:?}"));
+                    return Err(format!(
+                        "packet number did not increase: {number:?} after {last:?}"
+                    ));
                 }
                 number
             }
@@ -223,33 +240,35 @@ impl Tap {
         ledger: &Ledger,
     ) -> Result<(), String> {
         let acknowledged = ack.fields.ack_offset.get();
-        let promised = acknowledged + u64::from(ack.fields.window.get());
-        if acknowledged < self.acknowledged || promised + 1 < self.promised {
-            let before = (self.acknowledged, self.promised);
-            return Err(format!("I2: ({acknowledged}, {promised}) after {before:?}"));
+        let window_edge = acknowledged + u64::from(ack.fields.window.get());
+        if acknowledged < self.acknowledged || window_edge + 1 < self.window_edge {
+            let before = (self.acknowledged, self.window_edge);
+            return Err(format!(
+                "ACK or window edge moved back: ({acknowledged}, {window_edge}) after {before:?}"
+            ));
         }
-        (self.acknowledged, self.promised) = (acknowledged, promised);
+        (self.acknowledged, self.window_edge) = (acknowledged, window_edge);
         let Some(flow) = peer.and_then(|peer| ledger.find(peer)) else {
             return Ok(());
         };
         let flow = ledger.flow(flow);
         if acknowledged > flow.written + u64::from(flow.is_finished) {
             return Err(format!(
-                "I4: acknowledged {acknowledged} of {} written",
+                "acknowledged unwritten data: {acknowledged} bytes of {} written",
                 flow.written
             ));
         }
         let readable = acknowledged.saturating_sub(u64::from(ack.fields.unread));
-        if !flow.is_cut && readable > flow.written + 1 {
+        if !flow.is_truncated && readable > flow.written + 1 {
             return Err(format!(
-                "I4: says that {readable} of {} were read",
+                "reported unwritten data as read: {readable} bytes of {} written",
                 flow.written
             ));
         }
         Ok(())
     }
 
-    /// A timer of the connection fired: I9, no loop at one instant.
+    /// Counts a timeout, and fails if too many occur at one instant.
     pub(super) fn on_timer(&mut self, now: Time) -> Result<(), String> {
         let (since, count) = self.spinning;
         self.spinning = if since == now {
@@ -258,12 +277,15 @@ impl Tap {
             (now, 1)
         };
         if self.spinning.1 > SPINS_MAX {
-            return Err(format!("I9: more than {SPINS_MAX} timeouts at {now:?}"));
+            return Err(format!(
+                "timer loop: more than {SPINS_MAX} timeouts at {now:?}"
+            ));
         }
         Ok(())
     }
 
-    /// Everything is drained: I8, I9, I10, I19, I20.
+    /// Checks a flushed connection: its state transition, minimum RTT, acknowledged bytes, memory
+    /// use and congestion window, and that a timer is armed while data is outstanding.
     pub(super) fn on_drained(
         &mut self,
         connection: &Connection,
@@ -271,14 +293,17 @@ impl Tap {
         rtt_min: Duration,
     ) -> Result<(), String> {
         if let Some(before) = self.state {
-            if !may_become(before, info.state) {
-                return Err(format!("I10: {before:?} became {:?}", info.state));
+            if !is_valid_transition(before, info.state) {
+                return Err(format!(
+                    "invalid state transition: {before:?} to {:?}",
+                    info.state
+                ));
             }
         }
         self.state = Some(info.state);
         if let Some(rtt) = info.min_rtt.filter(|rtt| *rtt + CLOCK_UNIT < rtt_min) {
             return Err(format!(
-                "I20: a round trip of {rtt:?} on a path of {rtt_min:?}"
+                "RTT estimate too low: {rtt:?} on a path of {rtt_min:?}"
             ));
         }
         if info.bytes_acked > self.acked_by_peer {
@@ -289,7 +314,7 @@ impl Tap {
         }
         if connection.memory() > self.memory_max.saturating_add(self.remainder_max) {
             return Err(format!(
-                "I8: {} bytes held, bound {}",
+                "memory limit exceeded: {} bytes used, limit {}",
                 connection.memory(),
                 self.memory_max
             ));
@@ -301,43 +326,49 @@ impl Tap {
             || info.state == TcpState::SynSent
             || (connection.is_open() && !connection.is_all_acked());
         if awaits && connection.poll_timeout().is_none() {
-            return Err(format!("I9: waits without a deadline: {info:?}"));
+            return Err(format!("no timer is armed for outstanding data: {info:?}"));
         }
         if connection.is_open() && info.cwnd < info.path_mtu.min(1_200).into() {
-            return Err(format!("I19: congestion window {}", info.cwnd));
+            return Err(format!("congestion window below one packet: {}", info.cwnd));
         }
         Ok(())
     }
 
-    /// I14: every packet that was sent is acknowledged, lost, or in flight, and only those in flight have an age.
-    /// This is for connections that are not over: the end forgets what is in flight.
+    /// Checks that every sent packet is counted as acknowledged, lost or in flight, and that the
+    /// other statistics agree. It applies only to live connections, because closing discards the
+    /// packets in flight.
     pub(super) fn check_packets(&self, info: &Info) -> Result<(), String> {
-        let wrong = |what: &str| Err(format!("I14: {what}: {} seen, {info:?}", self.numbered));
+        let wrong = |what: &str| {
+            Err(format!(
+                "inconsistent statistics: {what}: {} packets seen, {info:?}",
+                self.numbered
+            ))
+        };
         if info.packets_sent != self.numbered {
-            return wrong("other packets were sent than are counted");
+            return wrong("packets_sent differs from the packets observed");
         }
         let in_flight = info.packets_in_flight;
         if info.packets_sent != info.packets_acked + info.packets_lost + in_flight {
-            return wrong("packets came to an end that were not sent, or never came to one");
+            return wrong("acknowledged, lost and in-flight packets do not add up to those sent");
         }
         let limits = info.limited_by_application + info.limited_by_window;
         if info.time_sending < limits + info.limited_by_cwnd + info.limited_by_pacing {
-            return wrong("a time was counted twice");
+            return wrong("the limited_by times exceed time_sending");
         }
         if (in_flight > 0) != info.oldest_unacked.is_some() {
-            return wrong("packets in flight without an age, or none with one");
+            return wrong("oldest_unacked disagrees with packets_in_flight");
         }
         if info.bytes_in_flight > in_flight * DATAGRAM_LIMIT {
-            return wrong("more bytes in flight than the packets hold");
+            return wrong("more bytes in flight than the packets can hold");
         }
         if info.packets_spurious > info.packets_lost {
-            return wrong("more packets lost by mistake than lost");
+            return wrong("more spurious losses than losses");
         }
         Ok(())
     }
 }
 
-/// Whether packets of this kind consume a packet number.
+/// Returns whether packets of this kind consume a packet number.
 fn is_numbered(packet: &Packet<'_>) -> bool {
     matches!(
         packet.body,
@@ -345,8 +376,9 @@ fn is_numbered(packet: &Packet<'_>) -> bool {
     )
 }
 
-/// Whether RFC 9293 figure 5 leads from one state to the other, in one step or several; RST leads to CLOSED.
-fn may_become(from: TcpState, to: TcpState) -> bool {
+/// Returns whether RFC 9293 figure 5 leads from `from` to `to` in any number of steps. A RST can
+/// lead to CLOSED from any state.
+fn is_valid_transition(from: TcpState, to: TcpState) -> bool {
     use TcpState::*;
     if from == to || to == Closed {
         return true;
@@ -367,31 +399,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_lead_where_figure_5_says() {
+    fn state_transitions_follow_rfc_9293() {
         use TcpState::*;
-        assert!(may_become(Established, TimeWait), "several steps at once");
-        assert!(!may_become(FinWait2, Closing) && !may_become(CloseWait, FinWait1));
-        assert!(!may_become(TimeWait, Established) && !may_become(Closed, SynSent));
+        assert!(
+            is_valid_transition(Established, TimeWait),
+            "several steps at once"
+        );
+        assert!(
+            !is_valid_transition(FinWait2, Closing) && !is_valid_transition(CloseWait, FinWait1)
+        );
+        assert!(
+            !is_valid_transition(TimeWait, Established) && !is_valid_transition(Closed, SynSent)
+        );
     }
 
     #[test]
-    fn a_loop_of_timeouts_at_one_instant_is_seen() {
-        let mut tap = Tap::new(SocketAddr::from(([10, 0, 0, 1], 1)), &Config::default());
+    fn timeout_loop_at_one_instant_is_detected() {
+        let mut checker = Checker::new(SocketAddr::from(([10, 0, 0, 1], 1)), &Config::default());
         for _ in 0..SPINS_MAX {
-            assert!(tap.on_timer(Time::from_nanos(7)).is_ok());
+            assert!(checker.on_timer(Time::from_nanos(7)).is_ok());
         }
-        assert!(tap.on_timer(Time::from_nanos(7)).is_err());
-        assert!(tap.on_timer(Time::from_nanos(8)).is_ok());
+        assert!(checker.on_timer(Time::from_nanos(7)).is_err());
+        assert!(checker.on_timer(Time::from_nanos(8)).is_ok());
     }
 
     #[test]
-    fn more_than_three_times_what_came_from_an_unproven_address_is_seen() {
-        let proven = SocketAddr::from(([10, 0, 0, 1], 1));
+    fn exceeding_amplification_limit_is_detected() {
+        let validated = SocketAddr::from(([10, 0, 0, 1], 1));
         let other = SocketAddr::from(([10, 0, 0, 2], 1));
-        let mut tap = Tap::new(proven, &Config::default());
-        assert!(tap.check_address(proven, 10_000).is_ok());
-        tap.address(other).received = 100;
-        assert!(tap.check_address(other, 300).is_ok());
-        assert!(tap.check_address(other, 1).is_err());
+        let mut checker = Checker::new(validated, &Config::default());
+        assert!(checker.check_address(validated, 10_000).is_ok());
+        checker.address(other).received = 100;
+        assert!(checker.check_address(other, 300).is_ok());
+        assert!(checker.check_address(other, 1).is_err());
     }
 }

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cut_of_a_stream_fits_the_whole() {
+    fn content_slices_match_the_whole_stream() {
         let mut whole = vec![0; 3_000];
         fill(9, 5, &mut whole);
         for (start, len) in [
@@ -75,15 +75,15 @@ mod tests {
             (0, 3_000),
             (1_023, 1_100),
         ] {
-            let mut cut = vec![0; len];
-            fill(9, 5 + start, &mut cut);
+            let mut slice = vec![0; len];
+            fill(9, 5 + start, &mut slice);
             let start = usize::try_from(start).unwrap();
-            assert_eq!(cut, whole[start..start + len]);
+            assert_eq!(slice, whole[start..start + len]);
         }
     }
 
     #[test]
-    fn the_first_wrong_byte_is_named() {
+    fn mismatch_returns_index_of_first_wrong_byte() {
         let mut data = vec![0; 2_500];
         fill(9, 77, &mut data);
         assert_eq!(mismatch(9, 77, &data), None);

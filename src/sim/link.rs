@@ -1,8 +1,8 @@
-//! One direction of a path: which datagrams get through it, when, and in what condition.
+//! One direction of a network path, which delays, drops and modifies datagrams.
 //!
-//! A datagram passes the stages in this order: filters, partition, loss, MTU, ECN marks, duplication, corruption,
-//! queue and rate, a bottleneck that is shared with other links, delay and jitter. Sizes are those of the UDP
-//! payload; headers of UDP and IP count nothing.
+//! A datagram passes these stages in order: filters, partition, loss, MTU, ECN marking,
+//! duplication, corruption, queue and rate limit, shared bottleneck, delay and jitter. All sizes
+//! refer to the UDP payload and exclude the UDP and IP headers.
 
 mod backlog;
 mod stats;
@@ -13,8 +13,8 @@ use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Ecn;
 
 use self::backlog::Backlog;
+use super::datagram::Datagram;
 use super::fault::{Corruption, EcnFault, Loss, LossState};
-use super::parcel::Parcel;
 use super::{BottleneckId, Rng};
 
 pub use stats::LinkStats;
@@ -155,7 +155,7 @@ impl Link {
         self
     }
 
-    /// Sets the probability that a datagram is followed by a copy of one of the previous 64.
+    /// Sets the probability that a datagram is followed by a copy of one of 64 earlier ones.
     #[must_use]
     pub fn replay(mut self, probability: f64) -> Self {
         self.replay = probability;
@@ -216,24 +216,24 @@ impl Link {
     }
 }
 
-/// What a link does with a datagram that entered.
+/// The next step for a datagram that a link has accepted.
 #[derive(Debug)]
-pub(super) enum Leaving {
-    /// It arrives at this time.
-    At(Time, Parcel),
-    /// It comes to the bottleneck at this time.
-    Bottleneck(Time, Parcel),
-    /// It waits for others; look again at this time if it is still there.
+pub(super) enum LinkOutput {
+    /// The datagram reaches the receiver at this time.
+    At(Time, Datagram),
+    /// The datagram reaches the shared bottleneck at this time.
+    Bottleneck(Time, Datagram),
+    /// The datagram with this ID is held for reordering, and must be released by this time.
     Held(Time, u64),
 }
 
-/// One direction of a path at work.
+/// The runtime state of a link.
 #[derive(Debug)]
 pub(super) struct LinkState {
     pub(super) link: Link,
     pub(super) stats: LinkStats,
     pub(super) is_down: bool,
-    /// The shortest way that this link ever was.
+    /// The smallest propagation delay that this link has ever had.
     pub(super) delay_min: Duration,
     loss: LossState,
     rng: Rng,
@@ -241,19 +241,19 @@ pub(super) struct LinkState {
     last_arrival: Time,
     held: Vec<Held>,
     held_count: u64,
-    history: Vec<Parcel>,
+    history: Vec<Datagram>,
 }
 
 #[derive(Debug)]
 struct Held {
     id: u64,
     left: u32,
-    parcel: Parcel,
+    datagram: Datagram,
 }
 
-/// Old datagrams that a link keeps for replays.
+/// The number of past datagrams that a link keeps for replay.
 const HISTORY: usize = 64;
-/// The longest that a reordered datagram waits for others.
+/// The longest time that a reordered datagram waits for later ones to pass it.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 
 impl LinkState {
@@ -273,7 +273,7 @@ impl LinkState {
         }
     }
 
-    /// Changes what the link does.
+    /// Replaces the link's configuration.
     pub(super) fn set(&mut self, link: Link) {
         self.delay_min = self.delay_min.min(link.delay);
         if let Some(old) = self
@@ -286,39 +286,39 @@ impl LinkState {
         self.link = link;
     }
 
-    /// Takes a datagram in; what leaves, and when, is added to `out`.
-    pub(super) fn enter(&mut self, now: Time, mut parcel: Parcel, out: &mut Vec<Leaving>) {
-        if self.is_dropped(&parcel) {
+    /// Applies the link's faults to a datagram, and appends each surviving copy to `out`.
+    pub(super) fn enter(&mut self, now: Time, mut datagram: Datagram, out: &mut Vec<LinkOutput>) {
+        if self.is_dropped(&datagram) {
             return;
         }
-        self.change_mark(&mut parcel);
-        let old = self.remember(&parcel);
+        self.apply_ecn(&mut datagram);
+        let old = self.record_for_replay(&datagram);
         let mut copies = 0;
         if self.rng.chance(self.link.duplicate) {
             copies = self.rng.between(1, u64::from(self.link.copies_max));
         }
         for _ in 0..copies {
             self.stats.duplicated += 1;
-            self.transport(now, parcel.clone(), out);
+            self.transmit(now, datagram.clone(), out);
         }
-        self.transport(now, parcel, out);
+        self.transmit(now, datagram, out);
         if let Some(old) = old {
             self.stats.replayed += 1;
-            self.transport(now, old, out);
+            self.transmit(now, old, out);
         }
     }
 
-    fn is_dropped(&mut self, parcel: &Parcel) -> bool {
+    fn is_dropped(&mut self, datagram: &Datagram) -> bool {
         let stats = &mut self.stats;
         stats.entered += 1;
-        stats.entered_bytes += length(&parcel.bytes);
+        stats.entered_bytes += length(&datagram.bytes);
         if self.is_down {
             stats.partitioned += 1;
         } else if self.loss.is_lost(&self.link.loss, &mut self.rng) {
             stats.lost += 1;
-        } else if parcel.bytes.len() > self.link.mtu {
+        } else if datagram.bytes.len() > self.link.mtu {
             stats.too_large += 1;
-        } else if parcel.ecn.is_some() && self.link.ecn == EcnFault::Drop {
+        } else if datagram.ecn.is_some() && self.link.ecn == EcnFault::Drop {
             stats.ecn_dropped += 1;
         } else {
             return false;
@@ -326,25 +326,25 @@ impl LinkState {
         true
     }
 
-    /// What becomes of the ECN field.
-    fn change_mark(&mut self, parcel: &mut Parcel) {
-        if parcel.ecn.is_none() {
+    /// Applies CE marking and the configured ECN fault to a datagram.
+    fn apply_ecn(&mut self, datagram: &mut Datagram) {
+        if datagram.ecn.is_none() {
             return;
         }
         if self.rng.chance(self.link.mark) {
-            parcel.ecn = Some(Ecn::Ce);
+            datagram.ecn = Some(Ecn::Ce);
             self.stats.marked += 1;
         }
-        parcel.ecn = match self.link.ecn {
+        datagram.ecn = match self.link.ecn {
             EcnFault::Bleach => None,
-            EcnFault::Ect1 if parcel.ecn == Some(Ecn::Ect0) => Some(Ecn::Ect1),
+            EcnFault::Ect1 if datagram.ecn == Some(Ecn::Ect0) => Some(Ecn::Ect1),
             EcnFault::Ce => Some(Ecn::Ce),
-            EcnFault::Ect1 | EcnFault::None | EcnFault::Drop => parcel.ecn,
+            EcnFault::Ect1 | EcnFault::None | EcnFault::Drop => datagram.ecn,
         };
     }
 
-    /// Keeps a copy of the datagram for later, and chooses one of the kept ones to come again.
-    fn remember(&mut self, parcel: &Parcel) -> Option<Parcel> {
+    /// Stores a copy of the datagram for replay, and may return an earlier one to replay now.
+    fn record_for_replay(&mut self, datagram: &Datagram) -> Option<Datagram> {
         if self.link.replay <= 0.0 {
             return None;
         }
@@ -352,53 +352,59 @@ impl LinkState {
         let old = (kept > 0 && self.rng.chance(self.link.replay))
             .then(|| self.history[self.rng.index(kept)].clone());
         if kept < HISTORY {
-            self.history.push(parcel.clone());
+            self.history.push(datagram.clone());
         } else {
             let slot = self.rng.index(kept);
-            self.history[slot] = parcel.clone();
+            self.history[slot] = datagram.clone();
         }
         old
     }
 
-    /// Damage, queue and rate of one copy; then the bottleneck, or the way.
-    fn transport(&mut self, now: Time, mut parcel: Parcel, out: &mut Vec<Leaving>) {
+    /// Applies corruption, queuing and the rate limit to one copy of a datagram, and then passes it
+    /// to the bottleneck or propagates it.
+    fn transmit(&mut self, now: Time, mut datagram: Datagram, out: &mut Vec<LinkOutput>) {
         if self.rng.chance(self.link.corrupt) {
             self.stats.corrupted += 1;
-            Corruption::random(&mut self.rng).apply(&mut self.rng, &mut parcel.bytes);
+            Corruption::random(&mut self.rng).apply(&mut self.rng, &mut datagram.bytes);
         }
-        let Some(sent_at) = self.through_queue(now, parcel.bytes.len()) else {
+        let Some(sent_at) = self.enqueue(now, datagram.bytes.len()) else {
             self.stats.overflowed += 1;
             return;
         };
         if self.link.bottleneck.is_some() {
-            out.push(Leaving::Bottleneck(sent_at, parcel));
+            out.push(LinkOutput::Bottleneck(sent_at, datagram));
         } else {
-            self.travel(sent_at, parcel, out);
+            self.propagate(sent_at, datagram, out);
         }
     }
 
-    /// The way of a datagram whose last bit was sent at `sent_at`: reordering, delay and jitter.
-    pub(super) fn travel(&mut self, sent_at: Time, parcel: Parcel, out: &mut Vec<Leaving>) {
+    /// Applies reordering, delay and jitter to a datagram whose transmission ended at `sent_at`.
+    pub(super) fn propagate(
+        &mut self,
+        sent_at: Time,
+        datagram: Datagram,
+        out: &mut Vec<LinkOutput>,
+    ) {
         let is_reordered = self.rng.chance(self.link.reorder);
         self.stats.reordered += u64::from(is_reordered);
         match self.link.reorder_by {
             Reorder::Distance(left) if is_reordered && left > 0 => {
-                self.hold(sent_at, left, parcel, out);
+                self.hold(sent_at, left, datagram, out);
             }
             Reorder::Delay(delay) if is_reordered => {
-                let at = sent_at + self.link.delay + self.own_jitter() + delay;
-                self.deliver(at, parcel, out);
+                let at = sent_at + self.link.delay + self.reorder_jitter() + delay;
+                self.deliver(at, datagram, out);
             }
             _ => {
                 let at = self.arrival(sent_at);
-                self.deliver(at, parcel, out);
+                self.deliver(at, datagram, out);
                 self.release_overtaken(at, out);
             }
         }
     }
 
-    /// When the last bit leaves the queue; `None` if there is no room in it.
-    fn through_queue(&mut self, now: Time, bytes: usize) -> Option<Time> {
+    /// Enqueues a datagram and returns when its transmission ends, or `None` if the queue is full.
+    fn enqueue(&mut self, now: Time, bytes: usize) -> Option<Time> {
         let Some(rate) = self.link.rate_bits else {
             return Some(now);
         };
@@ -407,11 +413,11 @@ impl LinkState {
         if backlog > 0 && wanted > u128::from(self.link.queue_bytes) {
             return None;
         }
-        Some(self.backlog.take(now, self.link.serialization(bytes)))
+        Some(self.backlog.enqueue(now, self.link.serialization(bytes)))
     }
 
-    /// Of a datagram that keeps no order. Links without jitter ask no chance.
-    fn own_jitter(&mut self) -> Duration {
+    /// Returns the jitter for a reordered datagram. A link without jitter does not advance the RNG.
+    fn reorder_jitter(&mut self) -> Duration {
         let jitter = self.link.jitter;
         if jitter.is_zero() {
             jitter
@@ -429,38 +435,38 @@ impl LinkState {
         self.last_arrival
     }
 
-    fn deliver(&mut self, at: Time, parcel: Parcel, out: &mut Vec<Leaving>) {
+    fn deliver(&mut self, at: Time, datagram: Datagram, out: &mut Vec<LinkOutput>) {
         self.stats.delivered += 1;
-        self.stats.delivered_bytes += length(&parcel.bytes);
-        out.push(Leaving::At(at, parcel));
+        self.stats.delivered_bytes += length(&datagram.bytes);
+        out.push(LinkOutput::At(at, datagram));
     }
 
-    fn hold(&mut self, sent_at: Time, left: u32, parcel: Parcel, out: &mut Vec<Leaving>) {
+    fn hold(&mut self, sent_at: Time, left: u32, datagram: Datagram, out: &mut Vec<LinkOutput>) {
         let id = self.held_count;
         self.held_count += 1;
-        self.held.push(Held { id, left, parcel });
-        out.push(Leaving::Held(sent_at + HOLD_MAX, id));
+        self.held.push(Held { id, left, datagram });
+        out.push(LinkOutput::Held(sent_at + HOLD_MAX, id));
     }
 
-    /// One more datagram has gone ahead of those that wait.
-    fn release_overtaken(&mut self, at: Time, out: &mut Vec<Leaving>) {
+    /// Counts one more datagram as passing the held ones, and delivers those whose wait is over.
+    fn release_overtaken(&mut self, at: Time, out: &mut Vec<LinkOutput>) {
         let mut index = 0;
         while let Some(held) = self.held.get_mut(index) {
             held.left -= 1;
             if held.left == 0 {
                 let held = self.held.remove(index);
-                self.deliver(at, held.parcel, out);
+                self.deliver(at, held.datagram, out);
             } else {
                 index += 1;
             }
         }
     }
 
-    /// The waiting datagram, if it still waits, leaves now.
-    pub(super) fn release(&mut self, now: Time, id: u64, out: &mut Vec<Leaving>) {
+    /// Delivers the held datagram `id`, unless it has been delivered already.
+    pub(super) fn release(&mut self, now: Time, id: u64, out: &mut Vec<LinkOutput>) {
         if let Some(index) = self.held.iter().position(|held| held.id == id) {
             let held = self.held.remove(index);
-            self.deliver(now + self.link.delay, held.parcel, out);
+            self.deliver(now + self.link.delay, held.datagram, out);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Seeded randomness: one generator for each component, so that adding a component shifts no other.
+//! Seeded randomness. Each component has its own generator, so adding a component does not change
+//! the random sequence of any other.
 
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use std::time::Duration;
 /// use aqueduct::sim::Rng;
 ///
 /// let mut loss = Rng::new(7, "loss of link a-b");
-/// let mut twin = Rng::new(7, "loss of link a-b");
-/// assert_eq!(loss.next_u64(), twin.next_u64());
+/// let mut same = Rng::new(7, "loss of link a-b");
+/// assert_eq!(loss.next_u64(), same.next_u64());
 /// assert_ne!(Rng::new(7, "another name").next_u64(), Rng::new(8, "another name").next_u64());
 /// ```
 #[derive(Clone, Debug)]
@@ -29,7 +30,7 @@ impl Rng {
         Rng { state }
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         let [a, b, c, d] = self.state;
         let result = b.wrapping_mul(5).rotate_left(7).wrapping_mul(9);
@@ -38,7 +39,7 @@ impl Rng {
         result
     }
 
-    /// 32 random bits.
+    /// Returns 32 random bits.
     pub fn next_u32(&mut self) -> u32 {
         let [a, b, c, d, ..] = self.next_u64().to_be_bytes();
         u32::from_be_bytes([a, b, c, d])
@@ -61,7 +62,7 @@ impl Rng {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
 
-    /// A number in 0..1.
+    /// Returns a uniformly random number in `0.0..1.0`.
     pub fn unit(&mut self) -> f64 {
         f64::from(self.next_u32()) / 4_294_967_296.0
     }
@@ -97,26 +98,26 @@ impl Rng {
     }
 }
 
-/// 2^64 divided by the golden ratio: the step of splitmix64.
+/// The increment of SplitMix64: 2^64 divided by the golden ratio.
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// The finisher of splitmix64: every bit of the input changes half the bits of the output.
+/// Applies the SplitMix64 finalizer, in which each input bit flips about half of the output bits.
 pub(super) fn mix(value: u64) -> u64 {
     let value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     value ^ (value >> 31)
 }
 
-/// FNV-1a with 64 bits.
+/// Returns the 64-bit FNV-1a hash of `bytes`.
 pub(super) fn fnv1a(bytes: &[u8]) -> u64 {
-    fnv1a_on(FNV_START, bytes)
+    fnv1a_extend(FNV_OFFSET_BASIS, bytes)
 }
 
-/// Where FNV-1a begins.
-pub(super) const FNV_START: u64 = 0xCBF2_9CE4_8422_2325;
+/// The FNV-1a offset basis.
+pub(super) const FNV_OFFSET_BASIS: u64 = 0xCBF2_9CE4_8422_2325;
 
-/// FNV-1a continued.
-pub(super) fn fnv1a_on(hash: u64, bytes: &[u8]) -> u64 {
+/// Extends an FNV-1a hash with more bytes.
+pub(super) fn fnv1a_extend(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3)
     })
@@ -127,13 +128,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fnv_has_its_published_values() {
+    fn fnv1a_matches_published_test_vectors() {
         assert_eq!(fnv1a(b""), 0xCBF2_9CE4_8422_2325);
         assert_eq!(fnv1a(b"foobar"), 0x8594_4171_F739_67E8);
     }
 
     #[test]
-    fn numbers_below_a_bound_are_even() {
+    fn bounded_random_numbers_are_uniform() {
         let mut rng = Rng::new(1, "even");
         let mut counts = [0_u32; 10];
         for _ in 0..100_000 {
@@ -146,13 +147,13 @@ mod tests {
     }
 
     #[test]
-    fn probabilities_at_the_ends_are_certain() {
+    fn probabilities_zero_and_one_are_exact() {
         let mut rng = Rng::new(1, "ends");
         assert!((0..1_000).all(|_| rng.chance(1.0) && !rng.chance(0.0)));
     }
 
     #[test]
-    fn exponential_times_have_their_mean() {
+    fn exponential_durations_have_requested_mean() {
         let mut rng = Rng::new(1, "mean");
         let mean = Duration::from_millis(10);
         let sum: Duration = (0..100_000).map(|_| rng.exponential(mean)).sum();

@@ -6,8 +6,8 @@ fn address(port: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], port))
 }
 
-fn parcel(len: usize) -> Parcel {
-    Parcel {
+fn datagram(len: usize) -> Datagram {
+    Datagram {
         from: address(1),
         to: address(2),
         bytes: vec![7; len],
@@ -19,18 +19,18 @@ fn state(link: Link) -> LinkState {
     LinkState::new(link, 42, "test")
 }
 
-/// Sends one datagram; when it arrives.
+/// Sends one datagram, and returns its arrival time or `None` if it was dropped.
 fn arrival(state: &mut LinkState, now: Time, len: usize) -> Option<Time> {
     let mut out = Vec::new();
-    state.enter(now, parcel(len), &mut out);
+    state.enter(now, datagram(len), &mut out);
     match out.pop() {
-        Some(Leaving::At(at, _)) => Some(at),
+        Some(LinkOutput::At(at, _)) => Some(at),
         _ => None,
     }
 }
 
 #[test]
-fn a_rate_lets_through_exactly_its_bytes() {
+fn link_transmits_at_exactly_its_rate() {
     let mut state = state(
         Link::new()
             .rate_bits(8_000_000)
@@ -40,19 +40,19 @@ fn a_rate_lets_through_exactly_its_bytes() {
     for _ in 0..1_000 {
         last = arrival(&mut state, Time::ZERO, 1_000);
     }
-    // 1,000 datagrams of 1 ms each, then the way.
+    // 1,000 datagrams take 1 ms each, plus 5 ms of propagation delay.
     assert_eq!(last, Some(Time::from_millis(1_005)));
 }
 
 #[test]
-fn a_full_queue_drops_the_newest() {
+fn full_queue_drops_newest_datagram() {
     let mut state = state(Link::new().rate_bits(8_000_000).queue_bytes(5_000));
     let taken: Vec<bool> = (0..8)
         .map(|_| arrival(&mut state, Time::ZERO, 1_000).is_some())
         .collect();
     assert_eq!(taken, [true, true, true, true, true, false, false, false]);
     assert_eq!(state.stats.overflowed, 3);
-    // Half a datagram is sent: no room for a whole one yet; then there is.
+    // After 0.5 ms the queue has space for only half a datagram, and after 1 ms for a whole one.
     assert_eq!(arrival(&mut state, Time::from_micros(500), 1_000), None);
     assert_eq!(
         arrival(&mut state, Time::from_millis(1), 1_000),
@@ -61,7 +61,7 @@ fn a_full_queue_drops_the_newest() {
 }
 
 #[test]
-fn what_waits_when_the_rate_rises_is_no_more_than_before() {
+fn rate_increase_does_not_change_queued_bytes() {
     let slow = Link::new().rate_bits(1_000_000).queue_bytes(100_000);
     let mut state = state(slow.clone());
     for _ in 0..90 {
@@ -74,7 +74,7 @@ fn what_waits_when_the_rate_rises_is_no_more_than_before() {
 }
 
 #[test]
-fn a_late_datagram_has_jitter_as_all_others_have() {
+fn jitter_also_applies_to_reordered_datagrams() {
     let late = Reorder::Delay(Duration::from_millis(2));
     let link = Link::new().delay(Duration::from_millis(20));
     let mut state = state(link.jitter(Duration::from_millis(10)).reorder(1.0, late));
@@ -86,16 +86,16 @@ fn a_late_datagram_has_jitter_as_all_others_have() {
 }
 
 #[test]
-fn an_idle_link_takes_a_datagram_larger_than_its_queue() {
+fn idle_link_accepts_datagram_larger_than_queue() {
     let mut state = state(Link::new().rate_bits(8_000_000).queue_bytes(100));
     assert!(arrival(&mut state, Time::ZERO, 1_000).is_some());
     assert!(arrival(&mut state, Time::ZERO, 1).is_none());
 }
 
-/// The mean wait in the queue of random arrivals at a server of constant time (M/D/1) is
-/// load / (2 (1 - load)) services (Pollaczek and Khinchine).
+/// In an M/D/1 queue (Poisson arrivals, constant service time), the mean wait is load / (2 (1 -
+/// load)) service times (Pollaczek-Khinchine).
 #[test]
-fn the_mean_queue_is_that_of_m_d_1() {
+fn link_delay_matches_queuing_theory() {
     let service = Duration::from_millis(1);
     for load in [0.3, 0.5, 0.8] {
         let mut state = state(Link::new().rate_bits(8_000_000));
@@ -104,7 +104,7 @@ fn the_mean_queue_is_that_of_m_d_1() {
         let count = 400_000;
         for _ in 0..count {
             now += rng.exponential(service.div_f64(load));
-            let at = arrival(&mut state, now, 1_000).expect("no bound");
+            let at = arrival(&mut state, now, 1_000).expect("the queue is unlimited");
             waited += at - now - service;
         }
         let mean = (waited / count).as_secs_f64() / service.as_secs_f64();
@@ -117,7 +117,7 @@ fn the_mean_queue_is_that_of_m_d_1() {
 }
 
 #[test]
-fn jitter_keeps_the_order_unless_told_otherwise() {
+fn jitter_preserves_order_by_default() {
     let jitter = Duration::from_millis(50);
     let order = |link: Link| {
         let mut state = state(link.delay(Duration::from_millis(10)));
@@ -135,58 +135,58 @@ fn jitter_keeps_the_order_unless_told_otherwise() {
 }
 
 #[test]
-fn a_reordered_datagram_falls_behind_the_given_number() {
+fn datagram_is_reordered_by_configured_distance() {
     let mut state = state(Link::new().reorder(1.0, Reorder::Distance(2)));
     let mut out = Vec::new();
-    state.enter(Time::ZERO, parcel(1), &mut out);
+    state.enter(Time::ZERO, datagram(1), &mut out);
     state.link.reorder = 0.0;
     for len in [2, 3, 4] {
-        state.enter(Time::ZERO, parcel(len), &mut out);
+        state.enter(Time::ZERO, datagram(len), &mut out);
     }
     let order: Vec<usize> = out
         .iter()
-        .filter_map(|leaving| match leaving {
-            Leaving::At(_, parcel) => Some(parcel.bytes.len()),
-            Leaving::Bottleneck(..) | Leaving::Held(..) => None,
+        .filter_map(|output| match output {
+            LinkOutput::At(_, datagram) => Some(datagram.bytes.len()),
+            LinkOutput::Bottleneck(..) | LinkOutput::Held(..) => None,
         })
         .collect();
     assert_eq!(order, [2, 3, 1, 4]);
 }
 
 #[test]
-fn a_held_datagram_leaves_when_nothing_follows() {
+fn held_datagram_is_released_after_timeout() {
     let mut state = state(Link::new().reorder(1.0, Reorder::Distance(2)));
     let mut out = Vec::new();
-    state.enter(Time::ZERO, parcel(1), &mut out);
-    let Some(Leaving::Held(at, id)) = out.pop() else {
-        panic!("held");
+    state.enter(Time::ZERO, datagram(1), &mut out);
+    let Some(LinkOutput::Held(at, id)) = out.pop() else {
+        panic!("expected a held datagram");
     };
     state.release(at, id, &mut out);
-    assert!(matches!(out[..], [Leaving::At(when, _)] if when == at));
+    assert!(matches!(out[..], [LinkOutput::At(when, _)] if when == at));
     state.release(at, id, &mut out);
-    assert_eq!(out.len(), 1, "it leaves once");
+    assert_eq!(out.len(), 1, "the datagram is delivered only once");
 }
 
 #[test]
-fn copies_and_replays_are_counted_and_equal() {
+fn duplicates_and_replays_are_counted() {
     let mut state = state(Link::new().duplicate(1.0, 3).replay(1.0));
     let mut out = Vec::new();
     for len in 1..=100 {
-        state.enter(Time::ZERO, parcel(len), &mut out);
+        state.enter(Time::ZERO, datagram(len), &mut out);
     }
     let stats = state.stats;
     assert_eq!(stats.entered, 100);
     assert_eq!(stats.delivered, 100 + stats.duplicated + stats.replayed);
     assert!(
         (150..250).contains(&stats.duplicated),
-        "two of one to three on average"
+        "one to three copies average two"
     );
-    assert_eq!(stats.replayed, 99, "all but the first have one before them");
+    assert_eq!(stats.replayed, 99, "only the first has nothing to replay");
     assert_eq!(out.len(), usize::try_from(stats.delivered).unwrap());
 }
 
 #[test]
-fn what_is_too_large_or_cut_off_vanishes() {
+fn oversized_and_partitioned_datagrams_are_dropped() {
     let mut state = state(Link::new().mtu(1_200));
     assert!(arrival(&mut state, Time::ZERO, 1_200).is_some());
     assert!(arrival(&mut state, Time::ZERO, 1_201).is_none());
@@ -196,14 +196,14 @@ fn what_is_too_large_or_cut_off_vanishes() {
 }
 
 #[test]
-fn marks_fall_on_those_who_understand_them_and_boxes_spoil_them() {
+fn ecn_faults_affect_only_ecn_capable_datagrams() {
     let leave = |link: Link, ecn: Option<Ecn>| {
         let (mut state, mut out) = (state(link), Vec::new());
-        let sent = Parcel { ecn, ..parcel(9) };
+        let sent = Datagram { ecn, ..datagram(9) };
         state.enter(Time::ZERO, sent, &mut out);
-        let left = out.pop().map(|leaving| match leaving {
-            Leaving::At(_, parcel) => parcel.ecn,
-            _ => panic!("nothing holds it"),
+        let left = out.pop().map(|output| match output {
+            LinkOutput::At(_, datagram) => datagram.ecn,
+            _ => panic!("expected a delivery"),
         });
         (left, state.stats.marked, state.stats.ecn_dropped)
     };
@@ -223,17 +223,17 @@ fn marks_fall_on_those_who_understand_them_and_boxes_spoil_them() {
 }
 
 #[test]
-fn a_link_with_a_bottleneck_hands_on_what_its_own_rate_lets_through() {
+fn link_rate_applies_before_shared_bottleneck() {
     let link = Link::new()
         .rate_bits(8_000_000)
         .delay(Duration::from_millis(5));
     let mut state = state(link.through(BottleneckId(0)));
     let mut out = Vec::new();
-    state.enter(Time::ZERO, parcel(1_000), &mut out);
-    let Some(Leaving::Bottleneck(at, sent)) = out.pop() else {
-        panic!("it comes to the bottleneck");
+    state.enter(Time::ZERO, datagram(1_000), &mut out);
+    let Some(LinkOutput::Bottleneck(at, sent)) = out.pop() else {
+        panic!("expected an arrival at the bottleneck");
     };
     assert_eq!((at, state.stats.delivered), (Time::from_millis(1), 0));
-    state.travel(Time::from_millis(20), sent, &mut out);
-    assert!(matches!(out[..], [Leaving::At(at, _)] if at == Time::from_millis(25)));
+    state.propagate(Time::from_millis(20), sent, &mut out);
+    assert!(matches!(out[..], [LinkOutput::At(at, _)] if at == Time::from_millis(25)));
 }

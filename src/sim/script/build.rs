@@ -1,4 +1,4 @@
-//! From notation to bytes: the packets that the script's peer sends.
+//! Encodes the packets that the scripted peer sends.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -15,22 +15,22 @@ use super::line::parse_seconds;
 use super::notation::Notation;
 use super::numbers::Numbers;
 
-/// The stream whose content the endpoint writes, and the one that the script's peer writes.
+/// The label of the content that the endpoint writes. `THEIRS` is that of the scripted peer.
 pub(super) const OURS: u64 = 1;
 pub(super) const THEIRS: u64 = 2;
-/// The first packet number of the script's peer.
+/// The first packet number of the scripted peer.
 pub(super) const FIRST: u64 = 1_000;
-/// The cookie of a script that plays the server.
+/// The cookie that the scripted peer sends when it acts as the server.
 const COOKIE: [u8; 16] = *b"a script's proof";
-/// The largest datagram that a script can write.
+/// The largest datagram that a script can inject.
 const DATAGRAM: usize = 65_507;
 
-/// What the script's peer knows of one connection.
+/// The scripted peer's state for one connection.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) cid: ConnectionId,
-    /// The endpoint's connection of this peer, in order of creation.
-    pub(super) line: Option<usize>,
+    /// The index of the corresponding connection in the endpoint under test.
+    pub(super) connection: Option<usize>,
     pub(super) their_cid: Option<ConnectionId>,
     pub(super) their_first: Option<PacketNumber>,
     pub(super) their_clock: u32,
@@ -49,7 +49,7 @@ impl Peer {
     pub(super) fn new(number: u64) -> Self {
         Peer {
             cid: ConnectionId::new(0xC11E_4700_0000_0000 + number).expect("not 0"),
-            line: None,
+            connection: None,
             their_cid: None,
             their_first: None,
             their_clock: 0,
@@ -65,7 +65,7 @@ impl Peer {
         }
     }
 
-    /// The datagram that a notation means.
+    /// Encodes a packet from its script notation.
     pub(super) fn build(&mut self, packet: &Notation) -> Result<Vec<u8>, String> {
         if packet.kind == "raw" {
             return parse_hex(&packet.argument);
@@ -74,7 +74,7 @@ impl Peer {
             let len = packet
                 .argument
                 .parse()
-                .map_err(|_| "no number of zeros".to_owned())?;
+                .map_err(|_| "`zeros` needs a byte count".to_owned())?;
             return Ok(vec![0; len]);
         }
         let mut bytes = vec![0; DATAGRAM];
@@ -147,7 +147,7 @@ impl Peer {
         Ok(builder.finish())
     }
 
-    /// What no honest sender would write.
+    /// Applies the modifications that a correct sender would never make, such as flipped bits.
     fn patch(&mut self, packet: &Notation, bytes: &mut Vec<u8>) -> Result<(), String> {
         if let Some(version) = packet.number::<u8>("version")? {
             bytes[0] = (version << 4) | (bytes[0] & 15);
@@ -203,7 +203,7 @@ impl Peer {
         }
         FIRST
             .checked_add_signed(relative)
-            .ok_or_else(|| "no packet number".to_owned())
+            .ok_or_else(|| "packet number out of range".to_owned())
     }
 
     fn dcid(&self, packet: &Notation, kind: Kind) -> Result<Option<ConnectionId>, String> {
@@ -211,13 +211,13 @@ impl Peer {
             Some("wrong") => return Ok(ConnectionId::new(0xBAD0_BAD0_BAD0_BAD0)),
             Some(other) => return Err(format!("cid {other}: only `wrong` is known")),
             None if kind == Kind::Syn => return Ok(None),
-            // It repeats the id that the endpoint's packet was for.
+            // UNKNOWN echoes the destination connection ID of the endpoint's packet.
             None if kind == Kind::Unknown => return Ok(Some(self.cid)),
             None => {}
         }
         self.their_cid
             .map(Some)
-            .ok_or_else(|| "the endpoint has named no connection".to_owned())
+            .ok_or_else(|| "the endpoint has not sent a connection ID yet".to_owned())
     }
 
     fn cookie_for(&self, packet: &Notation) -> Option<Vec<u8>> {
@@ -284,7 +284,7 @@ impl Peer {
     }
 }
 
-/// The address that a script calls so: a letter for the host, a digit for the port.
+/// Parses an address name, which is a letter for the host and an optional digit for the port.
 pub(super) fn address(name: &str) -> Result<SocketAddr, String> {
     let bytes = name.as_bytes();
     let host = bytes.first().filter(|byte| byte.is_ascii_lowercase());
@@ -300,7 +300,7 @@ pub(super) fn address(name: &str) -> Result<SocketAddr, String> {
             40_000 + port,
         ))),
         _ => Err(format!(
-            "{name} is no address: a letter, and a digit perhaps"
+            "invalid address {name}: expected a letter and an optional digit"
         )),
     }
 }
@@ -324,8 +324,8 @@ fn data_range(packet: &Notation) -> Result<(u64, u64), String> {
     let (start, end) = packet
         .range
         .clone()
-        .ok_or("DATA needs its bytes, as 0:100")?;
-    let parse = |text: String| text.parse().map_err(|_| format!("{text} is no offset"));
+        .ok_or("DATA needs a byte range, such as 0:100")?;
+    let parse = |text: String| text.parse().map_err(|_| format!("{text} is not an offset"));
     Ok((parse(start)?, parse(end)?))
 }
 
@@ -336,7 +336,7 @@ fn nothing_sent() -> String {
 fn parse_ranges(list: &str) -> Result<Vec<(i64, i64)>, String> {
     let number = |text: &str| {
         text.parse::<i64>()
-            .map_err(|_| format!("{text} is no number"))
+            .map_err(|_| format!("{text} is not a number"))
     };
     let range = |part: &str| match part.split_once('-') {
         Some((low, high)) => Ok((number(low)?, number(high)?)),
@@ -363,18 +363,18 @@ mod tests {
     use aqueduct_proto::wire::{self, Body};
 
     #[test]
-    fn ranges_are_read_lowest_first() {
+    fn ack_ranges_are_parsed_lowest_first() {
         assert_eq!(parse_ranges("0-3,5"), Ok(vec![(0, 3), (5, 5)]));
     }
 
     #[test]
-    fn hexadecimal_becomes_bytes() {
+    fn hex_strings_are_parsed_to_bytes() {
         assert_eq!(parse_hex("00fF10"), Ok(vec![0, 255, 16]));
         assert!(parse_hex("0g").is_err());
     }
 
     #[test]
-    fn what_is_built_reads_as_it_was_written() {
+    fn built_packet_decodes_to_its_script_fields() {
         let mut peer = Peer::new(1);
         peer.their_cid = ConnectionId::new(9);
         peer.their_first = Some(PacketNumber::new(500));

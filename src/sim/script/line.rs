@@ -1,26 +1,26 @@
-//! A line of a script as a value.
+//! Parses the lines of a script.
 
 use std::time::Duration;
 
 use super::notation::Notation;
 
-/// When a line happens.
+/// The time range in which a line takes effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum When {
-    /// Between these, from the start.
+    /// The earliest and latest time, measured from the start of the script.
     Absolute(Duration, Duration),
-    /// Between these, from the line before.
+    /// The earliest and latest time, measured from the previous line.
     Relative(Duration, Duration),
 }
 
-/// What a line says.
+/// The action of a line.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Action {
-    /// The peer sends this.
+    /// The scripted peer sends this packet.
     Inject(Notation),
-    /// The endpoint sends this.
+    /// The endpoint must send this packet.
     Expect(Notation),
-    /// A verb and its words.
+    /// A verb and its arguments.
     Verb(Vec<String>),
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Line {
     pub(super) action: Action,
 }
 
-/// Reads a line; `None` if it is empty.
+/// Parses a line. Returns `None` if it is blank or only a comment.
 pub(super) fn parse(text: &str) -> Result<Option<Line>, String> {
     let text = text.split('#').next().unwrap_or_default();
     let mut words = text.split_whitespace().peekable();
@@ -45,7 +45,7 @@ pub(super) fn parse(text: &str) -> Result<Option<Line>, String> {
     }
     let rest: Vec<String> = words.map(str::to_owned).collect();
     let action = match rest.split_first() {
-        None => return Err("a time, but nothing happens".to_owned()),
+        None => return Err("the line has a time but no action".to_owned()),
         Some((arrow, packet)) if arrow == "<" => Action::Inject(Notation::parse(packet)?),
         Some((arrow, packet)) if arrow == ">" => Action::Expect(Notation::parse(packet)?),
         Some(_) => Action::Verb(rest),
@@ -72,10 +72,12 @@ fn parse_when(word: &str) -> Result<When, String> {
     })
 }
 
-/// Seconds, as `0.25`.
+/// Parses a duration in seconds, such as `0.25`.
 pub(super) fn parse_seconds(word: &str) -> Result<Duration, String> {
-    let seconds: f64 = word.parse().map_err(|_| format!("{word} is no time"))?;
-    Duration::try_from_secs_f64(seconds).map_err(|_| format!("{word} is no time"))
+    let seconds: f64 = word
+        .parse()
+        .map_err(|_| format!("{word} is not a valid time"))?;
+    Duration::try_from_secs_f64(seconds).map_err(|_| format!("{word} is not a valid time"))
 }
 
 #[cfg(test)]
@@ -87,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_absolute_relative_or_missing() {
+    fn line_times_are_absolute_relative_or_omitted() {
         let [half, one] = [500, 1_000].map(Duration::from_millis);
         assert_eq!(when("0.5 quiet"), When::Absolute(half, half));
         assert_eq!(when("+0.5..1 > A"), When::Relative(half, one));
@@ -99,13 +101,13 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_empty_lines_say_nothing() {
+    fn comments_and_blank_lines_are_skipped() {
         assert_eq!(parse("   # all is well"), Ok(None));
         assert_eq!(parse(""), Ok(None));
     }
 
     #[test]
-    fn what_is_no_line_is_refused() {
+    fn malformed_script_lines_are_rejected() {
         for text in [
             "1.0",
             "1..0 > A",

@@ -1,32 +1,32 @@
-//! A packet as a script writes it, and whether a packet that was sent is like it.
+//! The script notation for packets, and matching of sent packets against expected ones.
 
 use std::fmt;
 
-/// Kinds of packet, and of other things that can be injected.
+/// The packet kinds, and the two forms that inject raw bytes.
 const KINDS: [&str; 14] = [
     "S", "SA", "D", "A", "G", "R", "P", "PM", "PC", "PR", "U", "V", "raw", "zeros",
 ];
-/// Words that a value follows.
+/// The keywords that take a value.
 const FIELDS: [&str; 22] = [
     "pn", "ack", "up", "cr", "unread", "delay", "num", "cookie", "win", "maxdg", "service",
     "clock", "code", "highest", "size", "tracked", "nonce", "from", "to", "conn", "cid", "content",
 ];
-/// More of them, that only injected packets know.
+/// Further keywords that take a value, and apply only to injected packets.
 const INJECTED: [&str; 2] = ["flip", "version"];
-/// Words that stand alone.
+/// The keywords that take no value.
 const FLAGS: [&str; 8] = [
     "F", "I", "H", "X", "dropped", "critical", "unknown", "reserved",
 ];
 
-/// A packet: its kind and its words.
+/// A packet in script notation: its kind, flags and fields.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Notation {
     pub(super) kind: String,
     pub(super) range: Option<(String, String)>,
-    /// Flags that are set, and flags that are said not to be.
+    /// The listed flags, each with whether it must be set or clear.
     pub(super) flags: Vec<(String, bool)>,
     fields: Vec<(String, String)>,
-    /// What follows `raw` and `zeros`.
+    /// The argument of `raw` or `zeros`.
     pub(super) argument: String,
 }
 
@@ -41,7 +41,7 @@ impl Notation {
     pub(super) fn parse(words: &[String]) -> Result<Self, String> {
         let (kind, words) = words.split_first().ok_or("no packet")?;
         if !KINDS.contains(&kind.as_str()) {
-            return Err(format!("{kind} is no kind of packet"));
+            return Err(format!("{kind} is not a packet kind"));
         }
         let mut notation = Notation::new(kind);
         if kind == "raw" || kind == "zeros" {
@@ -67,7 +67,7 @@ impl Notation {
             } else if let Some((start, end)) = word.split_once(':') {
                 self.range = Some((start.to_owned(), end.to_owned()));
             } else {
-                return Err(format!("{word} says nothing about a packet"));
+                return Err(format!("{word} is not a packet flag or field"));
             }
         }
         Ok(self)
@@ -83,7 +83,7 @@ impl Notation {
         }
     }
 
-    /// The value of a word, if it is there.
+    /// Returns the value of a field, if present.
     pub(super) fn field(&self, name: &str) -> Option<&str> {
         self.fields
             .iter()
@@ -91,12 +91,12 @@ impl Notation {
             .map(|(_, value)| value.as_str())
     }
 
-    /// The value of a word as a number.
+    /// Parses the value of a field as a number, if present.
     pub(super) fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, String> {
         let parse = |value: &str| {
             value
                 .parse()
-                .map_err(|_| format!("{name} {value}: no number"))
+                .map_err(|_| format!("{name} {value}: not a number"))
         };
         self.field(name).map(parse).transpose()
     }
@@ -107,7 +107,7 @@ impl Notation {
             .any(|(name, is_set)| name == flag && *is_set)
     }
 
-    /// Whether `sent` is the packet that is expected here; if not, in which word they differ.
+    /// Checks that `sent` matches this expected packet. The error names the first difference.
     pub(super) fn matches(&self, sent: &Notation) -> Result<(), String> {
         if sent.has("F") && !self.has("F") {
             return Err("an unexpected FIN".to_owned());
@@ -115,14 +115,15 @@ impl Notation {
         self.covers(sent)
     }
 
-    /// Whether `sent` has every word of this.
+    /// Checks that `sent` has the kind, range, flags and fields listed here. Unlike `matches`, it
+    /// allows an unlisted FIN.
     pub(super) fn covers(&self, sent: &Notation) -> Result<(), String> {
         if self.kind != sent.kind {
             return Err(format!("{}, not {}", sent.kind, self.kind));
         }
         if let Some((start, end)) = &self.range {
             let (sent_start, sent_end) = sent.range.clone().unwrap_or_default();
-            if !is_like(start, &sent_start) || !is_like(end, &sent_end) {
+            if !matches_pattern(start, &sent_start) || !matches_pattern(end, &sent_end) {
                 return Err(format!("{sent_start}:{sent_end}, not {start}:{end}"));
             }
         }
@@ -133,7 +134,7 @@ impl Notation {
         }
         for (name, value) in &self.fields {
             match sent.field(name) {
-                Some(sent) if is_like(value, sent) => {}
+                Some(sent) if matches_pattern(value, sent) => {}
                 Some(sent) => return Err(format!("{name} {sent}, not {value}")),
                 None => return Err(format!("no {name}")),
             }
@@ -164,8 +165,8 @@ impl fmt::Display for Notation {
     }
 }
 
-/// Whether a value is as a script wants it: equal, any, between two, at most, at least.
-pub(super) fn is_like(wanted: &str, value: &str) -> bool {
+/// Returns whether `value` matches the pattern `wanted`: a literal, `*`, `A..B`, `<=N` or `>=N`.
+pub(super) fn matches_pattern(wanted: &str, value: &str) -> bool {
     if wanted == "*" || wanted == value {
         return true;
     }
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_is_written_as_it_was_read() {
+    fn packet_notation_round_trips() {
         for text in [
             "D 0:1000 F I pn 3 ack 0-2 up 9 cookie",
             "A -F num 7",
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn words_that_are_missing_are_not_compared_fin_aside() {
+    fn omitted_fields_match_anything_except_fin() {
         let sent = notation("D 0:1000 I pn 3 ack 0-2 up 9");
         for like in [
             "D",
@@ -237,9 +238,17 @@ mod tests {
     }
 
     #[test]
-    fn values_may_be_bounds() {
-        assert!(is_like("*", "x") && is_like("<=5", "5") && is_like(">=5", "5.5"));
-        assert!(is_like("1..2", "1.5") && is_like("1.50", "1.5") && !is_like("1..2", "2.1"));
-        assert!(!is_like("<=5", "none"));
+    fn expected_values_can_be_ranges_or_wildcards() {
+        assert!(
+            matches_pattern("*", "x")
+                && matches_pattern("<=5", "5")
+                && matches_pattern(">=5", "5.5")
+        );
+        assert!(
+            matches_pattern("1..2", "1.5")
+                && matches_pattern("1.50", "1.5")
+                && !matches_pattern("1..2", "2.1")
+        );
+        assert!(!matches_pattern("<=5", "none"));
     }
 }

@@ -1,4 +1,4 @@
-//! From bytes to notation: the packets that the endpoint sent, as a script would write them.
+//! Decodes the packets that the endpoint sent into script notation.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -14,19 +14,20 @@ use super::build::{FIRST, OURS, Peer, address};
 use super::notation::Notation;
 
 impl Peer {
-    /// The notation of a packet that the endpoint sent; learns from it what a peer learns.
+    /// Decodes a packet from the endpoint, and updates the peer's state as a real peer would.
     pub(super) fn read(&mut self, to: SocketAddr, bytes: &[u8]) -> Result<Notation, String> {
         if !integrity::is_intact(bytes) {
             return Err("sent a wrong checksum".to_owned());
         }
-        // VERSIONS carries the version of the SYN that it answers, whatever that is.
+        // VERSIONS echoes the version of the SYN that caused it, so it may not be decodable.
         if bytes.first().is_some_and(|first| first & 15 == 15) {
             let mut sent = Notation::new("V");
             sent.set("size", bytes.len());
             sent.set("to", name_of_address(to));
             return Ok(sent);
         }
-        let packet = wire::decode(bytes).map_err(|error| format!("sent garbage: {error}"))?;
+        let packet =
+            wire::decode(bytes).map_err(|error| format!("sent a malformed packet: {error}"))?;
         let mut sent = Notation::new(name_of(&packet));
         if let Body::Data(data) = &packet.body {
             let end = data.offset.plus_len(data.payload.len()).get();
@@ -72,11 +73,11 @@ impl Peer {
             Body::Data(_) | Body::Dgram { .. } | Body::Probe(_) | Body::Path(_)
         );
         if let (true, Some(distance)) = (is_numbered, self.distance(packet)) {
-            self.numbers.note(distance);
+            self.numbers.record(distance);
         }
     }
 
-    /// How far the number of a packet of the endpoint is above its first.
+    /// Returns the distance of a packet's number from the endpoint's first packet number.
     fn distance(&self, packet: &Packet<'_>) -> Option<u64> {
         let first = self.their_first?;
         packet.pn.expand(first).get().checked_sub(first.get())
@@ -96,10 +97,10 @@ impl Peer {
             }
             _ => {
                 if let Some(distance) = self.distance(packet) {
-                    sent.set("pn", self.numbers.place(distance));
+                    sent.set("pn", self.numbers.index(distance));
                     if let Body::Data(data) = &packet.body {
                         let tracked = distance.saturating_sub(u64::from(data.tracked));
-                        sent.set("tracked", self.numbers.place(tracked));
+                        sent.set("tracked", self.numbers.index(tracked));
                     }
                 }
             }
@@ -170,7 +171,7 @@ fn write_ranges(ranges: impl Iterator<Item = RangeInclusive<PacketNumber>>) -> S
     let mut parts: Vec<String> = ranges
         .filter_map(|range| {
             let high = range.end().get().checked_sub(FIRST)?;
-            // The number before the first counts as received, and says nothing.
+            // The number just before the first always counts as received, so omit it.
             let low = range.start().get().max(FIRST) - FIRST;
             Some(if low == high {
                 format!("{low}")
@@ -192,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_have_names() {
+    fn address_names_round_trip() {
         for name in ["a", "a2", "b", "z9"] {
             assert_eq!(name_of_address(address(name).expect("an address")), name);
         }
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_written_lowest_first() {
+    fn ack_ranges_are_formatted_lowest_first() {
         let number = |n| PacketNumber::new(FIRST + n);
         let written = write_ranges([number(7)..=number(9), number(0)..=number(4)].into_iter());
         assert_eq!(written, "0-4,7-9");

@@ -1,4 +1,4 @@
-//! One picture with a panel for each table: a bar for every variant.
+//! Plots the results as bar charts, with one panel per table and one bar per variant.
 
 use std::error::Error;
 use std::io;
@@ -13,15 +13,15 @@ use crate::results::{Results, median};
 const WIDTH: u32 = 1_000;
 const BAR: i32 = 20;
 const HEAD: i32 = 44;
-/// Where the bars begin and how long the longest is; its figure stands behind it.
+/// The x coordinate at which bars start. `LONGEST` leaves space for a label after the longest bar.
 const LEFT: i32 = 190;
 const LONGEST: f64 = 660.0;
 
-/// Draws all that was measured.
+/// Writes an SVG plot of all results to `file`.
 ///
 /// # Errors
 ///
-/// That of the file.
+/// Fails if the file cannot be written.
 pub(crate) fn draw(results: &Results, file: &Path) -> io::Result<()> {
     let panels: Vec<_> = TABLES
         .iter()
@@ -34,10 +34,10 @@ pub(crate) fn draw(results: &Results, file: &Path) -> io::Result<()> {
         u32::try_from(heights.sum::<i32>() + BAR).unwrap_or(WIDTH),
     );
     let area = SVGBackend::new(file, size).into_drawing_area();
-    picture(&panels, &area).map_err(|error| io::Error::other(error.to_string()))
+    plot(&panels, &area).map_err(|error| io::Error::other(error.to_string()))
 }
 
-/// The median of each variant.
+/// Returns each variant's median of the table's first metric.
 fn bars(results: &Results, table: &Table) -> Vec<(&'static str, f64)> {
     rows(results, table)
         .map(|variant| {
@@ -54,7 +54,7 @@ fn height(bars: usize) -> i32 {
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-fn picture(panels: &[(&Table, Vec<(&str, f64)>)], area: &Area<'_>) -> Result<(), Box<dyn Error>> {
+fn plot(panels: &[(&Table, Vec<(&str, f64)>)], area: &Area<'_>) -> Result<(), Box<dyn Error>> {
     area.fill(&WHITE)?;
     let mut top = 0;
     for (table, bars) in panels {
