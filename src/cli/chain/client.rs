@@ -7,7 +7,8 @@ use aqueduct_kv::Expect;
 use serde_json::json;
 
 use super::cli::ClientCommand;
-use crate::cluster::output::{Done, Output, one_line, record_json};
+use crate::cluster::escape::{message, one_line, one_word, quoted};
+use crate::cluster::output::{Done, Escaped, Output, record_json};
 
 pub(crate) async fn run(command: ClientCommand, out: Output) -> Done {
     let written = |rev: u64| {
@@ -35,7 +36,7 @@ pub(crate) async fn run(command: ClientCommand, out: Output) -> Done {
                 io::stdout().write_all(&record.value)?;
                 return Ok(io::stdout().flush()?);
             }
-            out.print(&record.value, record_json(key.as_bytes(), Some(&record)))
+            out.print_value(&record.value, record_json(key.as_bytes(), Some(&record)))
         }
         ClientCommand::Delete { key, target } => {
             let existed = target.connect().await?.delete(key).await?;
@@ -60,10 +61,11 @@ pub(crate) async fn run(command: ClientCommand, out: Output) -> Done {
             let why = match target.connect().await?.cas(key, expect, value).await? {
                 Ok(rev) => return written(rev),
                 Err(Some(found)) if found.value.len() > 200 => "holds another value".to_owned(),
-                Err(Some(found)) => format!("holds \"{}\"", one_line(&found.value)),
+                Err(Some(found)) if out.json => format!("holds \"{}\"", one_line(&found.value)),
+                Err(Some(found)) => format!("holds {}", quoted(&found.value)),
                 Err(None) => "does not exist".to_owned(),
             };
-            Err(format!("compare-and-swap failed; the key {why}").into())
+            Err(Escaped(format!("compare-and-swap failed; the key {why}")).into())
         }
         ClientCommand::Status { target } => status(&target.connect().await?, out).await,
     }
@@ -106,14 +108,15 @@ async fn status(client: &ChainClient<Store>, out: Output) -> Done {
             Ok(status) => status.problem,
             Err(error) => Some(error.to_string()),
         };
-        let mut text = format!("replica {id} at {}: {role}, epoch {epoch}", replica.address);
+        let address = one_word(replica.address.as_bytes());
+        let mut text = format!("replica {id} at {address}: {role}, epoch {epoch}");
         text.extend(committed.map(|it| format!(", committed {it}")));
-        text.extend(problem.as_ref().map(|it| format!("; {it}")));
+        text.extend(problem.as_ref().map(|it| format!("; {}", message(it))));
         let object = json!({
             "id": id, "address": replica.address, "role": role.to_string(), "epoch": epoch,
             "serving": is_serving, "committed": committed, "problem": problem,
         });
-        out.print(one_line(text.as_bytes()), object)?;
+        out.print_escaped(&text, object)?;
     }
     match failed {
         0 => Ok(()),

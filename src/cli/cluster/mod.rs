@@ -1,5 +1,6 @@
 //! What `kv` and `chain` share.
 
+pub(crate) mod escape;
 pub(crate) mod keys;
 pub(crate) mod output;
 pub(crate) mod program;

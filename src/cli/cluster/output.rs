@@ -7,6 +7,7 @@ use std::io::{self, IsTerminal, Write};
 use aqueduct_kv::Versioned;
 use serde_json::{Value, json};
 
+use super::escape::{for_terminal, message, one_line};
 use super::program;
 
 pub(crate) type Done = Result<(), Box<dyn Error>>;
@@ -17,17 +18,26 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Prints one result to standard output. Control characters do not reach a terminal.
+    /// Prints one result to standard output, as one line whatever `text` holds.
     pub(crate) fn print(self, text: impl AsRef<[u8]>, object: Value) -> Done {
-        let mut stdout = io::stdout().lock();
-        if self.json {
-            writeln!(stdout, "{}", escape_json(&object))?;
-        } else if stdout.is_terminal() {
-            writeln!(stdout, "{}", for_terminal(text.as_ref()))?;
-        } else {
-            stdout.write_all(&[text.as_ref(), b"\n"].concat())?;
+        self.print_escaped(&one_line(text.as_ref()), object)
+    }
+
+    /// Prints a result whose parts the caller has escaped.
+    pub(crate) fn print_escaped(self, text: &str, object: Value) -> Done {
+        match self.json {
+            true => writeln!(io::stdout(), "{}", escape_json(&object))?,
+            false => writeln!(io::stdout(), "{text}")?,
         }
         Ok(())
+    }
+
+    /// Prints a value unchanged, except that control characters do not reach a terminal.
+    pub(crate) fn print_value(self, value: &[u8], object: Value) -> Done {
+        if self.json || io::stdout().is_terminal() {
+            return self.print_escaped(&for_terminal(value), object);
+        }
+        Ok(io::stdout().write_all(&[value, b"\n"].concat())?)
     }
 
     /// Prints a progress line, which goes to standard error with `--json`.
@@ -47,49 +57,39 @@ impl Output {
     /// Prints an error followed by its sources.
     pub(crate) fn error(self, error: &(dyn Error + 'static)) {
         let kind = error.downcast_ref().map(io::Error::kind);
-        if kind != Some(io::ErrorKind::BrokenPipe) {
+        if let Some(Escaped(text)) = error.downcast_ref() {
+            self.note_escaped("error", text);
+        } else if kind != Some(io::ErrorKind::BrokenPipe) {
             self.note("error", &with_causes(error));
         }
     }
 
     fn note(self, kind: &str, text: &str) {
+        match self.json {
+            true => self.note_escaped(kind, text),
+            false => self.note_escaped(kind, &message(text)),
+        }
+    }
+
+    fn note_escaped(self, kind: &str, text: &str) {
         let name = program::name();
         let line = match kind {
             _ if self.json => escape_json(&json!({ kind: text })),
-            "error" => format!("{name}: {}", for_terminal(text.as_bytes())),
-            _ => format!("{name}: {kind}: {}", for_terminal(text.as_bytes())),
+            "error" => format!("{name}: {text}"),
+            _ => format!("{name}: {kind}: {text}"),
         };
         let _ = writeln!(io::stderr(), "{line}");
     }
 }
 
+/// An error whose text is printed without being escaped again.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Escaped(pub(crate) String);
+
 pub(crate) fn with_causes(error: &dyn Error) -> String {
     let causes = std::iter::successors(error.source(), |&cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
-}
-
-/// Escapes control characters, backslashes and invalid UTF-8, so that the result is one line.
-pub(crate) fn one_line(bytes: &[u8]) -> String {
-    escape(bytes, |it| it.is_control() || it == '\\')
-}
-
-fn for_terminal(bytes: &[u8]) -> String {
-    escape(bytes, |it| it.is_control() && it != '\n' && it != '\t')
-}
-
-fn escape(bytes: &[u8], is_special: impl Fn(char) -> bool) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            if is_special(character) {
-                text.extend(character.escape_default());
-            } else {
-                text.push(character);
-            }
-        }
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    text
 }
 
 /// serde_json leaves DEL and the C1 controls unescaped.

@@ -1,12 +1,13 @@
 //! Commands that read keys.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use aqueduct_kv::{Consistency, KvClient, KvError};
 use serde_json::json;
 
 use super::cli::Read;
-use crate::cluster::output::{Done, Output, one_line, record_json};
+use crate::cluster::escape::{one_line, one_word};
+use crate::cluster::output::{Done, Output, record_json};
 
 pub(crate) async fn run(command: Read, out: Output) -> Done {
     match command {
@@ -52,13 +53,13 @@ async fn get(
     let Some((key, record)) = found.records.first() else {
         return Err(format!("key not found at revision {revision}").into());
     };
-    if raw {
+    if raw && !io::stdout().is_terminal() {
         io::stdout().write_all(&record.value)?;
         return Ok(io::stdout().flush()?);
     }
     let mut object = record_json(key, Some(record));
     object["revision"] = revision.into();
-    out.print(&record.value, object)?;
+    out.print_value(&record.value, object)?;
     if !out.json {
         eprintln!(
             "(written at revision {}, read as of revision {revision})",
@@ -80,10 +81,10 @@ async fn list(
         let page = client.range(prefix.clone(), after, consistency).await?;
         for (key, record) in &page.records {
             let record = Some(record).filter(|_| !keys);
-            let value = record.map(|record| format!(" = {}", one_line(&record.value)));
+            let text = record.map_or_else(|| one_line(key), |it| assignment(key, &it.value));
             let mut object = record_json(key, record);
             object["revision"] = page.applied_index.into();
-            out.print(one_line(key) + &value.unwrap_or_default(), object)?;
+            out.print_escaped(&text, object)?;
         }
         if !page.has_more {
             return Ok(());
@@ -113,19 +114,18 @@ async fn watch(client: &KvClient, prefix: String, after: Option<u64>, out: Outpu
         };
         (at, is_waiting) = (upto, false);
         for event in events {
-            let key = String::from_utf8_lossy(&event.key);
-            let text = match &event.record {
-                Some(record) => format!(
-                    "{} {key} = {}",
-                    event.rev,
-                    String::from_utf8_lossy(&record.value)
-                ),
-                None => format!("{} {key} is deleted", event.rev),
+            let change = match &event.record {
+                Some(record) => assignment(&event.key, &record.value),
+                None => format!("{} is deleted", one_word(&event.key)),
             };
             let mut object = record_json(&event.key, event.record.as_ref());
             object["revision"] = event.rev.into();
             object["deleted"] = json!(event.record.is_none());
-            out.print(text, object)?;
+            out.print_escaped(&format!("{} {change}", event.rev), object)?;
         }
     }
+}
+
+fn assignment(key: &[u8], value: &[u8]) -> String {
+    format!("{} = {}", one_word(key), one_line(value))
 }

@@ -5,6 +5,7 @@ use aqueduct_raft::OpenError;
 use serde_json::json;
 
 use super::cli::{CLUSTER, Directory, Recovery, format_members, parse_members};
+use crate::cluster::escape::one_line;
 use crate::cluster::output::{Done, Output};
 
 pub(crate) async fn run(command: Recovery, out: Output) -> Done {
@@ -62,8 +63,9 @@ fn report(restored: &Restored, id: u64, out: Output) -> Done {
     let plural = if *records == 1 { "" } else { "s" };
     let text = format!(
         "node {id} now holds a new cluster with the {records} record{plural} of revision {source_revision}, and continues at revision {revision}\n\
-         its members are {join}\n\
-         start node {id} first, then {others}"
+         its members are {}\n\
+         start node {id} first, then {others}",
+        one_line(join.as_bytes())
     );
-    out.print(text, json!({ "source_revision": source_revision, "revision": revision, "records": records, "join": join }))
+    out.print_escaped(&text, json!({ "source_revision": source_revision, "revision": revision, "records": records, "join": join }))
 }

@@ -11,7 +11,8 @@ use aqueduct_kv::{
 use serde_json::json;
 
 use super::cli::{Lease, Nodes, Write};
-use crate::cluster::output::{Done, Output};
+use crate::cluster::escape::quoted;
+use crate::cluster::output::{Done, Escaped, Output};
 use crate::cluster::signal::interrupted;
 
 pub(crate) async fn run(command: Write, out: Output) -> Done {
@@ -57,9 +58,7 @@ pub(crate) async fn run(command: Write, out: Output) -> Done {
             let value = Some(value_or_stdin(value)?.into());
             match in_session(&nodes, async |it| Ok(it.cas(key, expect, value).await?)).await? {
                 Ok(rev) => written(rev, ""),
-                Err(found) => {
-                    Err(format!("compare-and-swap failed; the key holds {}", text(found)).into())
-                }
+                Err(found) => Err(holds("compare-and-swap failed; the key", found, out).into()),
             }
         }
         Write::Once { key, value, nodes } => {
@@ -67,7 +66,7 @@ pub(crate) async fn run(command: Write, out: Output) -> Done {
             match in_session(&nodes, async |it| Ok(it.write_once(key, value).await?)).await? {
                 WriteOnce::Written(rev) => written(rev, "permanently "),
                 WriteOnce::Already(found) => {
-                    Err(format!("the key already exists and holds {}", text(Some(found))).into())
+                    Err(holds("the key already exists and", Some(found), out).into())
                 }
             }
         }
@@ -147,10 +146,20 @@ fn value_or_stdin(value: Option<String>) -> Result<Vec<u8>, Box<dyn Error>> {
     Ok(value)
 }
 
-fn text(record: Option<Versioned>) -> String {
-    record.map_or("nothing".into(), |record| {
-        String::from_utf8_lossy(&record.value).into_owned()
-    })
+/// Ends an error with what a key holds. JSON gets the whole value.
+fn holds(start: &str, record: Option<Versioned>, out: Output) -> Escaped {
+    let value = record.map_or("nothing".into(), |record| {
+        let (text, quoted) = (
+            String::from_utf8_lossy(&record.value),
+            quoted(&record.value),
+        );
+        let is_plain = quoted == format!("\"{text}\"") && !matches!(&*text, "" | "nothing");
+        match out.json || is_plain {
+            true => text.into_owned(),
+            false => quoted,
+        }
+    });
+    Escaped(format!("{start} holds {value}"))
 }
 
 /// Waits for a lock, and holds it until the program is interrupted.

@@ -1,9 +1,9 @@
-use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
 
 use crate::process::{Place, Process};
+use crate::store::free_addresses;
 
 /// Starts two nodes that reach each other with an RTT of 80 ms. Returns their addresses too.
 fn distant_nodes(
@@ -11,10 +11,7 @@ fn distant_nodes(
     first_port: u16,
     flags: &str,
 ) -> (Vec<Process>, Vec<Relay>, String) {
-    // Below the ephemeral range, so that no other socket takes a port before its node does.
-    let first_port = first_port + u16::try_from(std::process::id() % 200).unwrap() * 4;
-    let ports = (first_port..).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-    let own = Vec::from_iter(ports.filter(|it| UdpSocket::bind(it).is_ok()).take(2));
+    let own = Vec::from_iter(free_addresses(first_port).take(2));
     let impairments = || Impairments {
         delay: Duration::from_millis(40),
         ..Impairments::default()

@@ -5,8 +5,10 @@
 
 mod cluster;
 mod files;
+mod lines;
 mod perf;
 mod process;
+mod store;
 mod tunnel;
 
 use process::Place;

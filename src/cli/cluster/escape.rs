@@ -1,0 +1,69 @@
+//! Makes text from users and peers safe to print in lines.
+//!
+//! A backslash always starts an escape, so different inputs give different lines.
+
+/// The longest value that an error message shows in full.
+const VALUE_BYTES_MAX: usize = 200;
+/// Leaves room for a cause, its advice and a few paths.
+const MESSAGE_BYTES_MAX: usize = 2_000;
+
+/// Escapes backslashes, invalid UTF-8, and characters that end or reorder a line.
+pub(crate) fn one_line(bytes: &[u8]) -> String {
+    escape(bytes, is_special)
+}
+
+/// Like [`one_line`], but also escapes white space, for a field that others follow.
+pub(crate) fn one_word(bytes: &[u8]) -> String {
+    escape(bytes, |it| is_special(it) || it.is_whitespace())
+}
+
+/// Escapes control characters other than newlines and tabs.
+pub(crate) fn for_terminal(bytes: &[u8]) -> String {
+    escape(bytes, |it| it.is_control() && it != '\n' && it != '\t')
+}
+
+/// Formats a value for an error message: in quotes, and only the start of a long one.
+pub(crate) fn quoted(value: &[u8]) -> String {
+    let start = &value[..value.len().min(VALUE_BYTES_MAX)];
+    let text = escape(start, |it| is_special(it) || it == '"');
+    match value.len() {
+        ..=VALUE_BYTES_MAX => format!("\"{text}\""),
+        len => format!("\"{text}\"... ({len} bytes)"),
+    }
+}
+
+/// Escapes a message. A long one loses its middle, because the cause and advice are at its end.
+pub(crate) fn message(text: &str) -> String {
+    let (bytes, half) = (text.as_bytes(), MESSAGE_BYTES_MAX / 2);
+    if bytes.len() <= MESSAGE_BYTES_MAX {
+        return one_line(bytes);
+    }
+    let (start, end) = (&bytes[..half], &bytes[bytes.len() - half..]);
+    let omitted = bytes.len() - MESSAGE_BYTES_MAX;
+    format!(
+        "{}[{omitted} bytes omitted]{}",
+        one_line(start),
+        one_line(end)
+    )
+}
+
+fn is_special(character: char) -> bool {
+    // Unicode's line and paragraph separators, and its bidirectional overrides and isolates.
+    character.is_control()
+        || matches!(character, '\\' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+fn escape(bytes: &[u8], is_special: impl Fn(char) -> bool) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                _ if !is_special(character) => text.push(character),
+                ' ' => text.push_str("\\x20"),
+                _ => text.extend(character.escape_default()),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
