@@ -1,0 +1,176 @@
+//! Two replicas of caf9491 and their control plane, all of which were killed.
+//!
+//! Replica 1 has all writes in its log, and replica 2 has the first half in its snapshot. Each
+//! command is the only one of its session.
+#![cfg(feature = "single-term-leader")]
+
+#[path = "../kv/stored/archive.rs"]
+mod archive;
+
+use std::time::Duration;
+
+use aqueduct::Config;
+use aqueduct::msg::tokio::Pool;
+use aqueduct::msg::{Class, Codec, Hello, PoolConfig, Postcard};
+use aqueduct_chain::{
+    ChainClient, ChainNode, ClientConfig, Command, NodeConfig, Outcome, ReadFrom, Rejection,
+    Response, Store, Write,
+};
+use aqueduct_kv::{Cmd, KvClient, KvNode};
+use aqueduct_raft::PeerIdentity;
+
+use self::archive::{Archive, CLUSTER, records_of};
+use crate::cluster::{endpoint, run};
+
+const NAME: &str = "default";
+const WRITES: u8 = 36;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[test]
+fn a_released_chain_restarts_from_its_head() {
+    run(restart([1, 2]));
+}
+
+#[test]
+fn a_released_chain_restarts_from_its_tail() {
+    run(restart([2, 1]));
+}
+
+async fn restart(order: [u64; 2]) {
+    let archive = Archive::unpack("chain");
+    let (sessions, records) = (sessions(&archive), archive.records("records.json"));
+    assert_eq!(records.len(), 12);
+    let (_node, control) = start_control(&archive).await;
+    check_membership(&archive, &control).await;
+    end_leases(&archive, &control).await;
+
+    let start = async |id| {
+        let mut config = NodeConfig::new(CLUSTER, control.clone(), NAME, id, archive.path(id));
+        config.lease = TIMEOUT;
+        let endpoint = endpoint().await;
+        let address = endpoint.local_addr().unwrap().to_string();
+        let node = ChainNode::<Store>::start(endpoint, config).await.unwrap();
+        node.serving().await.unwrap();
+        let client = connect(&control).await;
+        for (key, record) in &records {
+            let found = client.get(key.clone(), ReadFrom::Replica(id)).await;
+            assert_eq!(found.unwrap().as_ref(), Some(record));
+        }
+        assert_eq!(node.inspect(Store::clone), Store::from(records.clone()));
+        (node, address)
+    };
+    let (first, address) = start(order[0]).await;
+    assert_eq!(first.status().committed, u64::from(WRITES));
+    check_retries(order[0], address, &sessions).await;
+    let (second, _) = start(order[1]).await;
+    first.shutdown().await.unwrap();
+    second.shutdown().await.unwrap();
+
+    // This release has now written to the directory.
+    let (_last, address) = start(order[1]).await;
+    check_retries(order[1], address, &sessions).await;
+    let written = connect(&control).await.put("new", "").await;
+    assert!(written.unwrap() > u64::from(WRITES));
+}
+
+async fn start_control(archive: &Archive) -> (KvNode, Vec<String>) {
+    let endpoint = endpoint().await;
+    let address = endpoint.local_addr().unwrap().to_string();
+    let mut config = aqueduct_kv::NodeConfig::new(CLUSTER, 1, archive.path("control"));
+    config.moved.insert(1, address.clone());
+    let node = KvNode::start(endpoint, config).await.unwrap();
+    let revision = archive.objects("control.json")[0]["revision"].as_u64();
+    node.store().wait_applied(revision.unwrap()).await;
+    assert_eq!(
+        node.store().read(records_of),
+        archive.records("control.json")
+    );
+    (node, vec![address])
+}
+
+async fn connect(control: &[String]) -> ChainClient<Store> {
+    let mut config = ClientConfig::new(CLUSTER, NAME);
+    config.timeout = TIMEOUT;
+    ChainClient::connect(control.to_vec(), config)
+        .await
+        .unwrap()
+}
+
+async fn check_membership(archive: &Archive, control: &[String]) {
+    let (chain, printed) = (
+        connect(control).await.chain(),
+        archive.objects("status.json"),
+    );
+    assert_eq!((chain.members.len(), &chain.joiner), (2, &None));
+    let keys = archive.records("control.json");
+    for (member, printed) in chain.members.iter().zip(printed) {
+        assert_eq!(printed["id"], member.id);
+        assert_eq!(printed["address"], member.address);
+        assert_eq!(printed["role"], chain.role(member.lease).to_string());
+        assert_eq!(printed["epoch"], chain.epoch);
+        let live = format!("chain/{NAME}/live/{}", member.lease);
+        assert_eq!(keys[live.as_bytes()].value, member.id.to_string());
+        assert_eq!(member.since, member.id);
+    }
+}
+
+/// The stored leases last an hour, so that they cannot end before they are checked.
+async fn end_leases(archive: &Archive, control: &[String]) {
+    let mut config = aqueduct_kv::ClientConfig::new(CLUSTER);
+    config.timeout = TIMEOUT;
+    let client = KvClient::connect(control.to_vec(), config).await.unwrap();
+    for id in archive
+        .records("control.json")
+        .values()
+        .filter_map(|it| it.lease)
+    {
+        client
+            .execute(Cmd::LeaseRevoke { id, term: None })
+            .await
+            .unwrap();
+    }
+}
+
+/// Finds the session IDs, which no command prints, in the log of replica 1. Each is a varint whose
+/// low 64 bits are the index of the write that opened the session.
+fn sessions(archive: &Archive) -> Vec<u128> {
+    let log = std::fs::read(archive.path("1/log.redb")).unwrap();
+    let find = |index: u8| {
+        let low = [&[0x80 | index][..], &[0x80; 8]].concat();
+        let at = log.windows(low.len()).position(|it| it == low).unwrap();
+        let len = log[at..].iter().position(|byte| *byte < 0x80).unwrap();
+        Postcard.decode::<u128>(&log[at..=at + len]).unwrap()
+    };
+    (1..WRITES).step_by(2).map(find).collect()
+}
+
+/// Repeats each session's command number as a client of that release would. The replica must send
+/// the stored response instead of applying the command.
+async fn check_retries(id: u64, address: String, sessions: &[u128]) {
+    const WRITE: u16 = 1;
+    let hello = Hello {
+        cluster: CLUSTER,
+        wire: 0x4301,
+        service: "chain".into(),
+        expect_node: PeerIdentity::of(CLUSTER, &(NAME, id)).unwrap().node,
+        ..Hello::default()
+    };
+    let pool = Pool::to(address, Config::new(), hello, PoolConfig::default());
+    let client = pool.client(Class::NORMAL).await.unwrap();
+    let (key, expect, value) = ("repeated".into(), None, Some("applied".into()));
+    let command = Postcard.encode(&Command { key, expect, value }).unwrap();
+    for (number, &session) in (0..).zip(sessions) {
+        let write = Write::Command {
+            session,
+            seq: 1,
+            ack_below: 1,
+            command: command.clone(),
+        };
+        let body = client.call(WRITE, Postcard.encode(&write).unwrap()).await;
+        let outcome: Result<Outcome, Rejection> = Postcard.decode(&body.unwrap()).unwrap();
+        // The sixth and seventh of each nine commands change an existing key.
+        let (rev, existed) = (2 * number + 2, matches!(number % 9, 5 | 6));
+        let response = Postcard.encode(&Response::Done { rev, existed }).unwrap();
+        assert_eq!(outcome.unwrap(), Outcome::Applied(response));
+    }
+}

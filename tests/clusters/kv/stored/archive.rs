@@ -1,0 +1,65 @@
+//! The archives that `fixtures/caf9491.sh` creates. Each holds data, and JSON files with what that
+//! release printed about it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use aqueduct_kv::{StateMachine, Versioned};
+use bytes::Bytes;
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// The cluster ID of the `aqueduct` command.
+pub(super) const CLUSTER: u128 = 0x6b76_6578;
+
+pub(super) type Records = BTreeMap<Bytes, Versioned>;
+
+pub(super) struct Archive(TempDir);
+
+impl Archive {
+    pub(super) fn unpack(name: &str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("kv/fixtures/caf9491");
+        let mut tar = Command::new("tar");
+        tar.arg("-xozf")
+            .arg(fixtures.join(format!("{name}.tar.gz")));
+        assert!(tar.current_dir(&directory).status().unwrap().success());
+        Archive(directory)
+    }
+
+    pub(super) fn path(&self, name: impl ToString) -> PathBuf {
+        self.0.path().join(name.to_string())
+    }
+
+    pub(super) fn objects(&self, name: &str) -> Vec<Value> {
+        let text = std::fs::read_to_string(self.path(name)).unwrap();
+        Vec::from_iter(text.lines().map(|it| serde_json::from_str(it).unwrap()))
+    }
+
+    pub(super) fn records(&self, name: &str) -> Records {
+        let record = |it: &Value| Versioned {
+            value: bytes(it, "value"),
+            create_rev: it["create_revision"].as_u64().unwrap(),
+            mod_rev: it["mod_revision"].as_u64().unwrap(),
+            lease: it["lease"].as_u64(),
+            is_final: it["write_once"].as_bool().unwrap(),
+        };
+        let objects = self.objects(name);
+        Records::from_iter(objects.iter().map(|it| (bytes(it, "key"), record(it))))
+    }
+}
+
+pub(super) fn records_of(state: &StateMachine) -> Records {
+    let records = state.range(b"", None);
+    Records::from_iter(records.map(|(key, record)| (key.clone(), record.clone())))
+}
+
+fn bytes(object: &Value, name: &str) -> Bytes {
+    if let Some(text) = object[name].as_str() {
+        return text.to_owned().into();
+    }
+    let hex = object[format!("{name}_hex")].as_str().unwrap();
+    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+    (0..hex.len()).step_by(2).map(byte).collect()
+}

@@ -1,0 +1,141 @@
+//! Three nodes of caf9491 that were killed, and their backup. The keys below `early/` are in each
+//! node's snapshot, and the others in its log.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+
+use aqueduct::tokio::Endpoint;
+use aqueduct_kv::{
+    ClientConfig, KvClient, KvNode, Limits, NodeConfig, NodeError, StateMachine, read_backup,
+    restore,
+};
+use aqueduct_raft::{OpenError, RefusalCause};
+
+use super::archive::{Archive, CLUSTER, records_of};
+use crate::cluster::{PATIENCE, run};
+
+async fn endpoint() -> Endpoint {
+    Endpoint::bind("127.0.0.1:0").await.unwrap()
+}
+
+/// Starts the three nodes at new addresses, and returns those too.
+async fn start(archive: &Archive) -> (Vec<KvNode>, Vec<String>) {
+    let endpoints = [endpoint().await, endpoint().await, endpoint().await];
+    let addresses = endpoints
+        .iter()
+        .map(|it| it.local_addr().unwrap().to_string());
+    let (addresses, mut nodes) = (Vec::from_iter(addresses), Vec::new());
+    for (id, endpoint) in (1..).zip(endpoints) {
+        let mut config = NodeConfig::new(CLUSTER, id, archive.path(id));
+        config.moved = (1..).zip(addresses.clone()).collect();
+        nodes.push(KvNode::start(endpoint, config).await.unwrap());
+    }
+    (nodes, addresses)
+}
+
+fn revision(archive: &Archive) -> u64 {
+    archive.objects("records.json")[0]["revision"]
+        .as_u64()
+        .unwrap()
+}
+
+fn founding_id(archive: &Archive) -> Option<u128> {
+    let status = &archive.objects("status.json")[0];
+    Some(u128::from_str_radix(status["founding"].as_str().unwrap(), 16).unwrap())
+}
+
+fn assert_whole(state: &StateMachine, archive: &Archive) {
+    let records = archive.records("records.json");
+    assert_eq!((records_of(state), records.len()), (records.clone(), 17));
+    // These are `early/leased`, `late/leased` and the lock.
+    let leased = records
+        .iter()
+        .filter_map(|(key, it)| Some((it.lease?, key)));
+    let leases = Vec::from_iter(leased.zip([3_600_000, 1_800_000, 900_000]));
+    assert_eq!(state.leases().count(), 3);
+    for ((id, key), ttl_ms) in leases {
+        assert_eq!(state.lease_ttl_ms(id), Some(ttl_ms));
+        assert_eq!(state.lease_keys(id), std::slice::from_ref(key));
+    }
+}
+
+#[test]
+fn the_store_opens_whole() {
+    run(async {
+        let archive = Archive::unpack("store");
+        // Either file and the log are enough.
+        fs::remove_file(archive.path("2/state/state.redb")).unwrap();
+        fs::remove_file(archive.path("3/state/current.snap")).unwrap();
+        for _ in 0..2 {
+            let (nodes, addresses) = start(&archive).await;
+            let mut config = ClientConfig::new(CLUSTER);
+            config.timeout = PATIENCE;
+            let client = KvClient::connect(addresses, config).await.unwrap();
+            assert!(client.put("new", "").await.unwrap() > revision(&archive));
+            assert!(client.delete("new").await.unwrap());
+            for node in &nodes {
+                node.store().wait_applied(client.token()).await;
+                let state = node.store().read(Clone::clone);
+                assert_whole(&state, &archive);
+                // The other session is that of the lock's holder.
+                assert_eq!(state.session_count(), 2);
+                let report = node.report();
+                assert_eq!(report.founding_id, founding_id(&archive));
+                assert_eq!(report.status.voters, [1, 2, 3]);
+            }
+            client.close().await.unwrap();
+            for node in nodes {
+                node.shutdown().await.unwrap();
+            }
+        }
+    });
+}
+
+#[test]
+fn the_ledger_still_refuses_an_emptied_node() {
+    run(async {
+        let archive = Archive::unpack("store");
+        fs::remove_dir_all(archive.path(3)).unwrap();
+        fs::create_dir(archive.path(3)).unwrap();
+        match start(&archive).await.0[2].stopped().await {
+            NodeError::Refused(refusal) => assert_eq!(refusal.cause, RefusalCause::Replaced),
+            error => panic!("{error}"),
+        }
+    });
+}
+
+#[test]
+fn the_receipt_still_refuses_an_older_log() {
+    run(async {
+        let archive = Archive::unpack("store");
+        fs::rename(archive.path("earlier-log.redb"), archive.path("1/log.redb")).unwrap();
+        let config = NodeConfig::new(CLUSTER, 1, archive.path(1));
+        match KvNode::start(endpoint().await, config).await.unwrap_err() {
+            NodeError::Log(OpenError::Corrupt { what, .. }) if what.contains(".receipt") => {}
+            error => panic!("{error}"),
+        }
+    });
+}
+
+#[test]
+fn the_backup_restores_whole() {
+    run(async {
+        let archive = Archive::unpack("backup");
+        let path = archive.path("backup");
+        let backup = read_backup(&mut File::open(&path).unwrap(), &Limits::default()).unwrap();
+        assert_whole(&backup.state, &archive);
+        assert_eq!(backup.founding_id, founding_id(&archive));
+        assert_eq!(backup.state.session_count(), 1);
+
+        let (endpoint, config) = (
+            endpoint().await,
+            NodeConfig::new(CLUSTER, 1, archive.path(1)),
+        );
+        let members = BTreeMap::from([(1, endpoint.local_addr().unwrap().to_string())]);
+        let restored = restore(&path, &config, members).await.unwrap();
+        assert_eq!(restored.source_revision, revision(&archive));
+        let node = KvNode::start(endpoint, config).await.unwrap();
+        node.store().wait_applied(restored.revision + 1).await;
+        assert_whole(&node.store().read(Clone::clone), &archive);
+    });
+}
