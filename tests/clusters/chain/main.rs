@@ -18,4 +18,5 @@ mod register;
 mod requests;
 mod roles;
 mod simulation;
+mod stored;
 mod world;
