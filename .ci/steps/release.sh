@@ -26,6 +26,8 @@ step_upgrade() {
     release_cargo build --locked --features kv --example kv
     cargo build --example kv
     timeout 600 tests/kv_upgrade.sh {"$tools/$release/",}target/debug/examples/kv | sed 's/^/= /'
+    cargo build -p aqueduct-cli
+    timeout 1800 tests/chain_upgrade.sh target/debug/aqueduct | sed 's/^/= /'
 }
 
 # cargo-semver-checks does not follow re-exports into other crates, so each crate is compared with
