@@ -7,6 +7,7 @@ use std::time::Duration;
 use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError};
 use clap::{Args, Parser, Subcommand};
 
+use super::chain_guard::ChainGuard;
 use crate::cluster::keys::{ClientKeys, NodeKeys};
 use crate::cluster::timing::Timing;
 
@@ -222,11 +223,15 @@ pub(crate) enum Write {
         #[arg(long, value_name = "ID")]
         lease: Option<u64>,
         #[command(flatten)]
+        guard: ChainGuard,
+        #[command(flatten)]
         nodes: Nodes,
     },
     /// Delete a key
     Delete {
         key: String,
+        #[command(flatten)]
+        guard: ChainGuard,
         #[command(flatten)]
         nodes: Nodes,
     },
@@ -238,6 +243,8 @@ pub(crate) enum Write {
         /// The value. Without it, standard input is read
         value: Option<String>,
         #[command(flatten)]
+        guard: ChainGuard,
+        #[command(flatten)]
         nodes: Nodes,
     },
     /// Create a key that can never be changed or deleted
@@ -246,6 +253,8 @@ pub(crate) enum Write {
         key: String,
         /// The value. Without it, standard input is read
         value: Option<String>,
+        #[command(flatten)]
+        guard: ChainGuard,
         #[command(flatten)]
         nodes: Nodes,
     },
@@ -292,6 +301,8 @@ pub(crate) enum Lease {
     /// End a lease, and delete its keys
     Revoke {
         id: u64,
+        #[command(flatten)]
+        guard: ChainGuard,
         #[command(flatten)]
         nodes: Nodes,
     },

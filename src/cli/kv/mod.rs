@@ -4,6 +4,7 @@
 
 mod advice;
 mod bench;
+mod chain_guard;
 mod cli;
 mod demo;
 mod http;

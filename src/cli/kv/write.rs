@@ -10,12 +10,14 @@ use aqueduct_kv::{
 };
 use serde_json::json;
 
+use super::chain_guard::check_chains;
 use super::cli::{Lease, Nodes, Write};
 use crate::cluster::escape::quoted;
 use crate::cluster::output::{Done, Escaped, Output};
 use crate::cluster::signal::interrupted;
 
 pub(crate) async fn run(command: Write, out: Output) -> Done {
+    check_chains(&command, out).await?;
     let written = |rev: u64, how| {
         out.print(
             format!("written {how}at revision {rev}"),
@@ -28,6 +30,7 @@ pub(crate) async fn run(command: Write, out: Output) -> Done {
             value,
             lease,
             nodes,
+            ..
         } => {
             let (key, value) = (key.into(), value_or_stdin(value)?.into());
             match execute(&nodes, Cmd::Put { key, value, lease }).await? {
@@ -35,7 +38,7 @@ pub(crate) async fn run(command: Write, out: Output) -> Done {
                 _ => Err(KvError::Nonsense.into()),
             }
         }
-        Write::Delete { key, nodes } => {
+        Write::Delete { key, nodes, .. } => {
             let existed = in_session(&nodes, async |it| Ok(it.delete(key).await?)).await?;
             let text = if existed {
                 "deleted"
@@ -49,6 +52,7 @@ pub(crate) async fn run(command: Write, out: Output) -> Done {
             expect,
             value,
             nodes,
+            ..
         } => {
             let expect = if expect.is_empty() {
                 Expect::Absent
@@ -61,7 +65,9 @@ pub(crate) async fn run(command: Write, out: Output) -> Done {
                 Err(found) => Err(holds("compare-and-swap failed; the key", found, out).into()),
             }
         }
-        Write::Once { key, value, nodes } => {
+        Write::Once {
+            key, value, nodes, ..
+        } => {
             let value = value_or_stdin(value)?;
             match in_session(&nodes, async |it| Ok(it.write_once(key, value).await?)).await? {
                 WriteOnce::Written(rev) => written(rev, "permanently "),
@@ -103,7 +109,7 @@ async fn lease(command: Lease, out: Output) -> Done {
             nodes.without_session()?.renew_lease(id).await?;
             out.print("renewed", json!({ "lease": id }))
         }
-        Lease::Revoke { id, nodes } => {
+        Lease::Revoke { id, nodes, .. } => {
             match execute(&nodes, Cmd::LeaseRevoke { id, term: None }).await? {
                 Answer::Revoked { ended: true } => out.print("revoked", json!({ "lease": id })),
                 _ => Err(KvError::NotHeld.into()),

@@ -47,7 +47,7 @@ fn keys_and_values_cannot_pose_as_records() {
 fn errors_are_one_short_line() {
     let place = Place::new();
     let store = Store::start(&place, 21_000);
-    let _replica = store.replica();
+    let _replica = store.replica(60_000);
     let long = "x".repeat(50_000);
     let shortened = format!("\"{}\"... (50000 bytes)", &long[..200]);
     for (value, by_kv, by_chain) in [

@@ -89,6 +89,19 @@ impl Process {
         }
     }
 
+    /// Waits for a line of stdout that contains `text`, and discards all of stdout.
+    pub(crate) fn wait_for_output(&mut self, text: &'static str) {
+        let reader = BufReader::new(self.child.stdout.take().unwrap());
+        let (found, wait) = mpsc::channel();
+        thread::spawn(move || {
+            let lines = reader.lines().map_while(Result::ok);
+            lines
+                .filter(|it| it.contains(text))
+                .for_each(|it| _ = found.send(it));
+        });
+        wait.recv_timeout(TIMEOUT).expect(text);
+    }
+
     pub(crate) fn signal(&self, name: &str) {
         assert!(
             Command::new("kill")

@@ -23,12 +23,15 @@ impl<'a> Store<'a> {
         }
     }
 
-    pub(crate) fn replica(&self) -> Process {
-        self.place.start(&format!(
-            "chain node --id 1 --listen 127.0.0.1:0 --data r1 --control {} --lease-ms 10000 \
+    /// Starts a replica, and waits until it has created the chain.
+    pub(crate) fn replica(&self, lease_ms: u64) -> Process {
+        let mut replica = self.place.start(&format!(
+            "chain node --id 1 --listen 127.0.0.1:0 --data r1 --control {} --lease-ms {lease_ms} \
              --insecure",
             self.address
-        ))
+        ));
+        replica.wait_for_output("head and tail");
+        replica
     }
 
     pub(crate) fn kv(&self, arguments: &[&str]) -> Output {
