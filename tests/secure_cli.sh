@@ -60,7 +60,7 @@ serving() { [[ $(chain status --json | grep -c '"serving":true') == 3 ]]; }
 eventually serving
 prints 'written at revision *' chain put color green
 prints green chain get color --from any
-refuses '*may only read*' run kv delete chain/default/config --nodes "$(at 9)" --key client --peer k9.pub
+refuses '*may only read*' run kv delete chain/default/config --force --nodes "$(at 9)" --key client --peer k9.pub
 "$bin/chain" node --id 4 --listen "$(at 4)" --data r4 --control "$(at 9)" --key k4 \
     --node-key $nodes,4=k4.pub --peer k9.pub >out4 2>&1 &
 eventually grep -q "members list this replica's key" out4
