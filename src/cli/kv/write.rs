@@ -10,11 +10,14 @@ use aqueduct_kv::{
 };
 use serde_json::json;
 
+use super::chain_guard::check_chains;
 use super::cli::{Lease, Nodes, Write};
-use crate::cluster::output::{Done, Output};
+use crate::cluster::escape::quoted;
+use crate::cluster::output::{Done, Escaped, Output};
 use crate::cluster::signal::interrupted;
 
 pub(crate) async fn run(command: Write, out: Output) -> Done {
+    check_chains(&command, out).await?;
     let written = |rev: u64, how| {
         out.print(
             format!("written {how}at revision {rev}"),
@@ -27,6 +30,7 @@ pub(crate) async fn run(command: Write, out: Output) -> Done {
             value,
             lease,
             nodes,
+            ..
         } => {
             let (key, value) = (key.into(), value_or_stdin(value)?.into());
             match execute(&nodes, Cmd::Put { key, value, lease }).await? {
@@ -34,7 +38,7 @@ pub(crate) async fn run(command: Write, out: Output) -> Done {
                 _ => Err(KvError::Nonsense.into()),
             }
         }
-        Write::Delete { key, nodes } => {
+        Write::Delete { key, nodes, .. } => {
             let existed = in_session(&nodes, async |it| Ok(it.delete(key).await?)).await?;
             let text = if existed {
                 "deleted"
@@ -48,6 +52,7 @@ pub(crate) async fn run(command: Write, out: Output) -> Done {
             expect,
             value,
             nodes,
+            ..
         } => {
             let expect = if expect.is_empty() {
                 Expect::Absent
@@ -57,17 +62,17 @@ pub(crate) async fn run(command: Write, out: Output) -> Done {
             let value = Some(value_or_stdin(value)?.into());
             match in_session(&nodes, async |it| Ok(it.cas(key, expect, value).await?)).await? {
                 Ok(rev) => written(rev, ""),
-                Err(found) => {
-                    Err(format!("compare-and-swap failed; the key holds {}", text(found)).into())
-                }
+                Err(found) => Err(holds("compare-and-swap failed; the key", found, out).into()),
             }
         }
-        Write::Once { key, value, nodes } => {
+        Write::Once {
+            key, value, nodes, ..
+        } => {
             let value = value_or_stdin(value)?;
             match in_session(&nodes, async |it| Ok(it.write_once(key, value).await?)).await? {
                 WriteOnce::Written(rev) => written(rev, "permanently "),
                 WriteOnce::Already(found) => {
-                    Err(format!("the key already exists and holds {}", text(Some(found))).into())
+                    Err(holds("the key already exists and", Some(found), out).into())
                 }
             }
         }
@@ -104,7 +109,7 @@ async fn lease(command: Lease, out: Output) -> Done {
             nodes.without_session()?.renew_lease(id).await?;
             out.print("renewed", json!({ "lease": id }))
         }
-        Lease::Revoke { id, nodes } => {
+        Lease::Revoke { id, nodes, .. } => {
             match execute(&nodes, Cmd::LeaseRevoke { id, term: None }).await? {
                 Answer::Revoked { ended: true } => out.print("revoked", json!({ "lease": id })),
                 _ => Err(KvError::NotHeld.into()),
@@ -147,10 +152,20 @@ fn value_or_stdin(value: Option<String>) -> Result<Vec<u8>, Box<dyn Error>> {
     Ok(value)
 }
 
-fn text(record: Option<Versioned>) -> String {
-    record.map_or("nothing".into(), |record| {
-        String::from_utf8_lossy(&record.value).into_owned()
-    })
+/// Ends an error with what a key holds. JSON gets the whole value.
+fn holds(start: &str, record: Option<Versioned>, out: Output) -> Escaped {
+    let value = record.map_or("nothing".into(), |record| {
+        let (text, quoted) = (
+            String::from_utf8_lossy(&record.value),
+            quoted(&record.value),
+        );
+        let is_plain = quoted == format!("\"{text}\"") && !matches!(&*text, "" | "nothing");
+        match out.json || is_plain {
+            true => text.into_owned(),
+            false => quoted,
+        }
+    });
+    Escaped(format!("{start} holds {value}"))
 }
 
 /// Waits for a lock, and holds it until the program is interrupted.

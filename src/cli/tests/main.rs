@@ -4,9 +4,12 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod cluster;
+mod control_plane;
 mod files;
+mod lines;
 mod perf;
 mod process;
+mod store;
 mod tunnel;
 
 use process::Place;
