@@ -8,7 +8,7 @@ use aqueduct_proto::error::{CloseReason, ResetCode};
 use aqueduct_proto::time::Time;
 use tracing::subscriber::{NoSubscriber, with_default};
 
-use super::watchdog;
+use super::watchdog::{self, Latch};
 use crate::delivery::{Delivered, wait};
 use crate::runtime::{self, ConnectionRef, Shard};
 
@@ -59,19 +59,19 @@ pub(super) fn close_and_deliver(timeouts: Timeouts) {
 /// Each shard is closed on a separate thread, so that a blocked shard does not delay the others.
 fn close_shards(lock_timeout: Duration) -> (Vec<Pending>, usize) {
     let (shards, (sender, closed)) = (runtime::shards(), mpsc::channel());
-    let running = Arc::new(());
+    let running = Arc::new(Latch::new(shards.len()));
     for shard in &shards {
         let (own, sender, running) = (shard.clone(), sender.clone(), running.clone());
         let close = move || {
             // Disable tracing, because the subscriber may be the code that is blocked.
             let _ = sender.send(with_default(NoSubscriber::new(), || close_shard(&own)));
-            drop(running);
+            running.count_down();
         };
         if runtime::spawn("aqueduct-exit".into(), close.clone()).is_err() {
             close();
         }
     }
-    watchdog::wait_until(|| Arc::strong_count(&running) == 1, lock_timeout);
+    running.wait(lock_timeout);
     let closed: Vec<_> = closed.try_iter().collect();
     let blocked = shards.len() - closed.len();
     (closed.into_iter().flatten().collect(), blocked)

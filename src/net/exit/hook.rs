@@ -5,14 +5,15 @@
 
 use std::panic::catch_unwind;
 use std::process;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Mutex, Once};
 
 use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::flush::{Timeouts, close_and_deliver};
-use super::{timeouts, watchdog};
+use super::timeouts;
+use super::watchdog::Latch;
 use crate::runtime::{self, sys::lock};
 
 /// The process that last called [`install`]. A forked child that opened nothing must not run the
@@ -20,7 +21,7 @@ use crate::runtime::{self, sys::lock};
 static OWNER: AtomicU32 = AtomicU32::new(0);
 /// Wakes the helper thread of [`OWNER`].
 static HELPER: Mutex<Option<Sender<Timeouts>>> = Mutex::new(None);
-static IS_DONE: AtomicBool = AtomicBool::new(false);
+static FLUSHING: Latch = Latch::new(1);
 
 /// Registers the exit handler, and starts the helper thread once per process.
 pub(super) fn install() {
@@ -63,7 +64,7 @@ extern "C" fn run() {
     let helper = lock(&HELPER).take();
     if helper.is_some_and(|helper| helper.send(timeouts).is_ok()) {
         // The helper itself waits for one lock timeout before it skips a blocked shard.
-        watchdog::wait_until(|| IS_DONE.load(Ordering::Acquire), timeouts.lock * 2);
+        FLUSHING.wait(timeouts.lock * 2);
     } else if !is_panicking {
         flush(timeouts);
     }
@@ -73,5 +74,5 @@ fn flush(timeouts: Timeouts) {
     // Disable tracing: the subscriber may be blocked, or may need thread-locals that the exiting
     // thread has destroyed.
     let _ = catch_unwind(|| with_default(NoSubscriber::new(), || close_and_deliver(timeouts)));
-    IS_DONE.store(true, Ordering::Release);
+    FLUSHING.count_down();
 }

@@ -5,10 +5,10 @@
 //! heartbeats, and the exit abandons it when they stop.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-const POLL_INTERVAL_MIN: Duration = Duration::from_micros(50);
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(5);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 static HEARTBEATS: AtomicU64 = AtomicU64::new(0);
 
@@ -17,21 +17,43 @@ pub(super) fn heartbeat() {
     HEARTBEATS.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Waits until `is_done`, or until there has been no heartbeat for `timeout`.
-///
-/// It adds up its own sleeps instead of reading a clock, so that stopping or starving the whole
-/// process does not expire the timeout. It takes no lock and uses no thread-local.
-pub(super) fn wait_until(is_done: impl Fn() -> bool, timeout: Duration) {
-    let (mut seen, mut silence) = (HEARTBEATS.load(Ordering::Relaxed), Duration::ZERO);
-    let mut interval = POLL_INTERVAL_MIN;
-    while !is_done() && silence < timeout {
-        #[expect(clippy::disallowed_methods, reason = "a blocked thread sends no event")]
-        std::thread::sleep(interval);
-        let latest = HEARTBEATS.load(Ordering::Relaxed);
-        silence = match std::mem::replace(&mut seen, latest) == latest {
-            true => silence + interval,
-            false => Duration::ZERO,
-        };
-        interval = (interval * 2).min(POLL_INTERVAL_MAX);
+/// Counts down the threads that have yet to finish. It uses no thread-local.
+#[derive(Debug)]
+pub(super) struct Latch {
+    running: Mutex<usize>,
+    finished: Condvar,
+}
+
+impl Latch {
+    pub(super) const fn new(threads: usize) -> Self {
+        Latch {
+            running: Mutex::new(threads),
+            finished: Condvar::new(),
+        }
+    }
+
+    pub(super) fn count_down(&self) {
+        *self.running.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
+        self.finished.notify_all();
+    }
+
+    /// Waits until all threads have finished, or there has been no heartbeat for `timeout`.
+    ///
+    /// It counts intervals instead of reading a clock, so that stopping or starving the whole
+    /// process does not expire the timeout.
+    pub(super) fn wait(&self, timeout: Duration) {
+        let (mut seen, mut silence) = (HEARTBEATS.load(Ordering::Relaxed), Duration::ZERO);
+        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        while *running > 0 && silence < timeout {
+            let waited = self
+                .finished
+                .wait_timeout_while(running, CHECK_INTERVAL, |it| *it > 0);
+            running = waited.unwrap_or_else(PoisonError::into_inner).0;
+            let latest = HEARTBEATS.load(Ordering::Relaxed);
+            silence = match std::mem::replace(&mut seen, latest) == latest {
+                true => silence + CHECK_INTERVAL,
+                false => Duration::ZERO,
+            };
+        }
     }
 }
