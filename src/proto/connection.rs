@@ -11,8 +11,8 @@
 //! ```
 //!
 //! A driver must keep the contracts of `docs/ARCHITECTURE.md`. In particular, it polls transmits,
-//! events and the timeout after the inputs of each instant (C1), and never lets `now` decrease
-//! (C2). The output then depends only on the configuration, seed and inputs (C3).
+//! events and the timeout after the inputs of each instant, and never lets `now` decrease. The
+//! output then depends only on the configuration, seed and inputs.
 
 mod ack;
 mod application;
@@ -103,87 +103,90 @@ pub use stats::info::Load;
 /// Bytes of the base header: a packet's size without its payload, ACK block and options.
 const HEADER_BYTES: usize = 32;
 
-/// What the third packet of a handshake proves, from which a server makes its connection.
+/// The parameters from which a server creates a connection, once the third packet of the handshake
+/// has returned a valid cookie.
 #[derive(Clone, Debug)]
 pub struct PassiveOpen {
     /// The peer's address.
     pub remote: SocketAddr,
-    /// The local address it wrote to.
+    /// The local address that the peer sent to.
     pub local_ip: Option<IpAddr>,
-    /// This side's connection id (promised in the SYNACK).
+    /// This side's connection ID, as announced in the SYNACK.
     pub local_cid: ConnectionId,
-    /// The peer's.
+    /// The peer's connection ID.
     pub peer_cid: ConnectionId,
-    /// The first packet number that this side will use (promised in the SYNACK).
+    /// This side's first packet number, as announced in the SYNACK.
     pub local_first: PacketNumber,
-    /// The peer's first.
+    /// The peer's first packet number.
     pub peer_first: PacketNumber,
-    /// The window of the peer's SYN.
+    /// The receive window in the peer's SYN.
     pub window: Window,
-    /// The window that the SYNACK promised to the peer.
+    /// The receive window that the SYNACK advertised to the peer.
     pub promised_window: Window,
-    /// The largest datagram that the peer takes.
+    /// The largest UDP payload that the peer accepts, in bytes.
     pub max_datagram: u16,
-    /// Time since the SYNACK was made: a round trip, if nothing was lost.
+    /// The time since the SYNACK was sent, which is one RTT if no packet was lost.
     pub rtt: Option<Duration>,
-    /// The peer's longest acknowledgement delay.
+    /// The peer's maximum ACK delay.
     pub max_ack_delay: Option<Duration>,
     /// The peer's idle timeout.
     pub idle_timeout: Option<Duration>,
-    /// The peer's largest DGRAM payload.
+    /// The largest unreliable datagram that the peer accepts, in bytes.
     pub dgram_max: Option<u16>,
-    /// The peer's features.
+    /// The feature bits that the peer announced.
     pub features: Option<u32>,
-    /// The peer's incarnation.
+    /// The random number that the peer's endpoint chose at startup.
     pub incarnation: Option<u64>,
 }
 
-/// What a client chooses, or its endpoint for it.
+/// The parameters of an outgoing connection, chosen by the client or its endpoint.
 #[derive(Clone, Debug)]
 pub struct ActiveOpen {
-    /// Where to.
+    /// The address to connect to.
     pub remote: SocketAddr,
-    /// This side's connection id, random.
+    /// This side's connection ID, chosen at random.
     pub local_cid: ConnectionId,
-    /// The first packet number, random in 1..2^30.
+    /// The first packet number, chosen at random from 1..2^30.
     pub local_first: PacketNumber,
-    /// 0, or the rendezvous token.
+    /// The token that both peers share in a simultaneous open, or 0 for an ordinary connect.
     pub service: u64,
-    /// This endpoint's incarnation.
+    /// The random number that this endpoint chose at startup.
     pub incarnation: u64,
-    /// A round trip measured earlier to this address.
+    /// The RTT that an earlier connection measured to this address.
     pub cached_rtt: Option<Duration>,
 }
 
 /// An ICMP error about a packet that this side sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IcmpError {
-    /// Port unreachable: the peer's host is there, its socket is not.
+    /// Port unreachable: the peer's host is up, but has no socket on that port.
     PortUnreachable,
     /// Host or network unreachable, or filtered.
     Unreachable,
 }
 
-/// How far the connection is.
+/// The coarse state of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Phase {
-    /// The peer's id is not known yet.
+    /// The handshake is in progress.
     Opening,
-    /// Packets flow.
+    /// The handshake has completed, and data can be exchanged.
     Open,
-    /// Nothing more is sent or taken, but for a last RST.
+    /// The connection is closed. It accepts no packets, and sends at most a final RST.
     Over,
 }
 
-/// One connection. Its driver feeds it packets and time, and drains what it wants to send and to say.
+/// The state machine of one connection. Its driver passes in packets and the current time, and
+/// polls it for packets to send, events and the next timeout.
 ///
-/// It and its parts implement serde's traits for [`Connection::pack`] alone: that form leaves buffers out, and is not stable.
+/// The serde implementations exist only for [`Connection::pack`]. The serialized form omits
+/// buffers, and is not stable.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Connection {
     #[serde(skip)]
     config: Arc<Config>,
     random: Random,
-    /// The latest `now`, for C2.
+    /// The latest `now` passed in, to check that time never decreases.
     latest: Time,
     phase: Phase,
     #[serde(skip)]
@@ -195,12 +198,12 @@ pub struct Connection {
     local_cid: ConnectionId,
     local_first: PacketNumber,
     peer: Option<Peer>,
-    /// As `connect` or `accept` knew it.
+    /// The peer's address at `connect` or `accept`. `path` has its current address.
     #[serde(with = "packed::address")]
     remote: SocketAddr,
     path: Path,
     mtu: Mtu,
-    /// The first number that the last batch could use.
+    /// The next packet number when the last batch was started, in case sending that batch fails.
     batch_from: PacketNumber,
 
     send: SendBuffer,
@@ -215,22 +218,23 @@ pub struct Connection {
     tuner: WindowTuner,
     #[serde(skip)]
     account: Account,
-    /// How far both directions had come when the connection was last found to hold memory.
+    /// Detects that buffered data is neither read nor acknowledged.
     standing: Standing,
-    /// A write was refused because the endpoint's memory is used up.
+    /// A write was refused because the endpoint's memory budget is exhausted.
     lacks_memory: bool,
     fin_order: FinOrder,
     fin_ever_sent: bool,
-    /// The application shut its reading down: what arrives behind this offset is thrown away.
+    /// The value of `rcv_nxt` at `shutdown(Read)`. Data beyond this offset is discarded.
     read_shut_at: Option<Offset>,
     truncation: Option<Truncation>,
-    /// Set only by a failure, and a failed connection is never packed.
+    /// The written data that a failure discarded. Serde skips it, because a failed connection is
+    /// never packed.
     #[serde(skip)]
     undelivered: Undelivered,
     remainder: RemainderRequests,
 
     recovery: Recovery,
-    /// Scratch for what recovery says; empty between calls.
+    /// A reusable buffer for the results of loss detection. It is empty between calls.
     #[serde(skip)]
     outcome: Outcome,
     acks: Acks,
@@ -240,42 +244,44 @@ pub struct Connection {
     limits: Limits,
     silence: Silence,
     wants: Wants,
-    /// The end of what the peer's application has read.
+    /// The stream offset up to which the peer's application has read.
     read_by_peer: Offset,
     unread_at_peer: u32,
-    /// What our last ACK block said to be unread here.
+    /// The count of unread bytes in the last ACK block that this side sent.
     reported_unread: u32,
     unsent_acks: u32,
-    /// Verified port-unreachables since the peer was last heard.
+    /// The number of valid port-unreachable errors since the last packet from the peer.
     unreachables: u8,
-    /// A further one counts only for a packet from here on.
+    /// A further port-unreachable error counts only if it quotes this packet number or a later one.
     unreachable_below: PacketNumber,
-    /// The latest routing error since the peer was last heard. It explains a user timeout.
+    /// The latest routing error since the last packet from the peer. If the user timeout expires,
+    /// this error is reported instead.
     soft_error: Option<Unreachable>,
-    /// Back-off of the zero-window probe.
+    /// The backoff exponent of the zero-window probe.
     window_probes: u32,
     imm: Imm,
-    /// Both sides count ECN marks in their ACK blocks.
+    /// Both sides report ECN counts in their ACK blocks.
     counts_marks: bool,
-    /// The mark of the batch that is being built.
+    /// The ECN codepoint of the batch that is being built.
     mark: Option<Ecn>,
 
-    /// Why the connection failed, until somebody was told.
+    /// Why the connection failed. It is cleared when it is reported to the application.
     #[serde(skip)]
     failure: Option<CloseReason>,
     failed: bool,
     reset_code: Option<ResetCode>,
-    /// The owner is gone.
+    /// The application has dropped the stream.
     released: bool,
-    /// The owner left data unread, or more came: RST when our own data is delivered.
+    /// The dropped stream had unread data, or received more. It sends a RST once its own data is
+    /// acknowledged.
     reset_at_end: bool,
-    /// A writer met a full buffer.
+    /// A writer is waiting for space in the send buffer.
     writer_waits: bool,
-    /// The latest write was not taken whole: its writer has more to say.
+    /// The last write was only partly accepted, so more data will follow and PSH is not set.
     write_is_cut: bool,
-    /// Whether other connections leave room for what this one sends.
+    /// Whether the driver allows new data to be sent. See [`Connection::set_crowd`].
     turn: Turn,
-    /// The send buffer is small because of them.
+    /// The send buffer is kept small, because the driver schedules this connection with others.
     is_crowded: bool,
     #[serde(skip)]
     pending: Pending,
@@ -289,23 +295,24 @@ struct Peer {
     incarnation: Option<u64>,
 }
 
-/// Packets that want to leave, apart from data and acknowledgements.
+/// Requests for packets other than stream data and ACKs.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Wants {
-    /// Ack-eliciting packets of an expired probe timeout.
+    /// The number of ack-eliciting packets still to send after a probe timeout.
     probes: u8,
-    /// A liveness PROBE: keep-alive, zero window, third packet of the handshake, old path.
+    /// A PROBE is due: for example a keep-alive, a zero-window probe, the third packet of the
+    /// handshake, or a check of the old path.
     liveness: bool,
-    /// A segment smaller than the window rule likes, because it waited long enough.
+    /// The silly window avoidance has timed out, so a small segment may be sent.
     small_segment: bool,
-    /// RST, the last packet.
+    /// The code of a RST to send as the last packet.
     reset: Option<ResetCode>,
-    /// When the first of the probe timeouts in a row expired that nobody has answered.
+    /// When the first of the current consecutive probe timeouts expired.
     unanswered_from: Time,
 }
 
 impl Connection {
-    /// A connection that this side opens; its SYN is the first thing that it transmits.
+    /// Creates an outgoing connection. The first packet that it transmits is its SYN.
     pub fn connect(now: Time, open: ActiveOpen, config: Arc<Config>, seed: u64) -> Self {
         let mut connection = Self::new(
             now,
@@ -326,7 +333,8 @@ impl Connection {
         connection
     }
 
-    /// A connection that a third packet opens; hand that packet to [`Connection::handle_packet`] next.
+    /// Creates an incoming connection from the third packet of a handshake. Pass that packet to
+    /// [`Connection::handle_packet`] next.
     pub fn accept(now: Time, open: PassiveOpen, config: Arc<Config>, seed: u64) -> Self {
         let (remote, first) = (open.remote, open.local_first);
         let mut connection = Self::new(
@@ -444,12 +452,12 @@ impl Connection {
         }
     }
 
-    /// What happened since the last call.
+    /// Returns the next pending event, if any.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.pending.take()
     }
 
-    /// When to call [`Connection::handle_timeout`].
+    /// Returns when to call [`Connection::handle_timeout`].
     pub fn poll_timeout(&self) -> Option<Deadline> {
         if self.phase == Phase::Over {
             return None;
@@ -463,7 +471,7 @@ impl Connection {
         Deadline::earlier(timers, self.idle_probe_deadline())
     }
 
-    /// Notes the time of an input (C2).
+    /// Records the time of an input, which must never decrease.
     fn advance(&mut self, now: Time) {
         debug_assert!(
             now >= self.latest,
@@ -473,7 +481,7 @@ impl Connection {
         self.latest = self.latest.max(now);
     }
 
-    /// What an ACK block's `ack_offset` says: the FIN is one virtual byte after the last.
+    /// Returns the cumulative offset for an ACK block. As in TCP, the FIN counts as one byte.
     fn ack_offset(&self) -> Offset {
         match self.recv_half {
             RecvHalf::AllReceived(size) | RecvHalf::AllRead(size) => size.plus(1),
@@ -481,22 +489,24 @@ impl Connection {
         }
     }
 
-    /// The most that a datagram may carry now, as the window rules count it.
+    /// Returns the current maximum datagram size, which the window calculations use as the MSS.
     fn mss(&self) -> u64 {
         u64::from(self.mtu.size())
     }
 
-    /// Whether anything sent waits for its acknowledgement.
+    /// Returns whether any packet is in flight.
     fn is_in_flight(&self) -> bool {
         self.recovery.oldest_in_flight().is_some()
     }
 
-    /// Bytes that may be in flight now: the congestion window, or while it shrinks how far it has come.
+    /// Returns how many bytes may be in flight now. This is the congestion window, or its
+    /// intermediate value while it is being reduced.
     pub fn flight_limit(&self) -> u64 {
         self.recovery.bytes_in_flight() + self.recovery.cwnd_room()
     }
 
-    /// Whether `number` (truncated, as quoted to us) is one of our packets in flight.
+    /// Returns whether a packet number, as quoted in an error report, belongs to a packet in
+    /// flight.
     fn is_outstanding(&self, number: TruncatedNumber) -> bool {
         let number = number.expand(self.recovery.next_number());
         self.recovery.is_outstanding(number)

@@ -1,8 +1,8 @@
-//! What we owe the peer, and how soon (docs/WIRE.md, "When to acknowledge"; RFC 9293 s3.8.6.3,
-//! RFC 9000 s13.2).
+//! Tracks received packet numbers, and decides when to send an ACK (docs/WIRE.md, "When to
+//! acknowledge"; RFC 9293 s3.8.6.3, RFC 9000 s13.2).
 //!
 //! The number before the peer's first counts as received, so the set of received numbers is never
-//! empty. Numbers below the replay floor are forgotten, and never new again.
+//! empty. Numbers below the replay floor are not stored, and always count as duplicates.
 
 mod dialogue;
 pub(super) mod imm;
@@ -19,47 +19,49 @@ use crate::time::Time;
 use crate::wire::{Ecn, EcnCounts, PacketNumber, TruncatedNumber, len_u64};
 use dialogue::Dialogue;
 
-/// More unacknowledged packets than this are acknowledged at once.
+/// An ACK is sent immediately once more than this many packets are unacknowledged.
 const PACKETS_MAX: u32 = 64;
-/// More unacknowledged bytes than this are acknowledged at once: two offload batches, and half of what makes a
-/// sender on this machine wait (`outbound/gather.rs`).
+/// An ACK is sent immediately once more than this many bytes are unacknowledged. It equals two GSO
+/// batches, and half of the flight at which a local sender delays small writes
+/// (`outbound/coalesce.rs`).
 const BYTES_MAX: u64 = 128 << 10;
-/// DATA among so many packets at the start of a connection is acknowledged two by two, for the sender's sake: its
-/// window is small and grows with every acknowledgement.
+/// Among this many initial packets, every second DATA packet is acknowledged immediately, because
+/// the sender's congestion window is still small and grows with each ACK.
 const EAGER_PACKETS: u64 = 16;
-/// Unacknowledged bytes whose acknowledgement may wait for an answer although the sender asked for it: those of a
-/// request, not of a flow that is held back until it hears.
+/// If at most this many bytes are unacknowledged, a requested ACK may wait for the application's
+/// response. More data suggests a bulk sender that is blocked until the ACK arrives.
 const HELD_BYTES_MAX: u64 = 1_200;
-/// No acknowledgement waits for less than this.
+/// The minimum delay of a delayed ACK.
 const DELAY_MIN: Duration = Duration::from_millis(1);
 
-/// What a packet number is to the receiver.
+/// Whether a packet number has been received before.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Standing {
-    /// Never seen.
+    /// The number has not been received.
     New,
-    /// Received before, or too old to tell.
+    /// The number was received before, or is below the replay floor.
     Old,
 }
 
-/// What a newly received packet, or several that follow each other, ask of their acknowledgement.
+/// The properties of a new packet, or a run of consecutive ones, that decide when to acknowledge.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrived {
-    /// The number of the first.
+    /// The number of the first packet.
     pub number: PacketNumber,
-    /// How many they are.
+    /// The number of packets.
     pub count: u32,
-    /// Bytes of the datagrams.
+    /// The total size of the datagrams, in bytes.
     pub size: usize,
-    /// They are DATA.
+    /// Whether they are DATA packets.
     pub(crate) is_data: bool,
-    /// IMM, FIN, PROBE, PATH, a hole made or filled in the stream: acknowledge at once.
+    /// An immediate ACK is needed: for IMM, FIN, PROBE or PATH, or for data that opens or fills a
+    /// gap in the stream.
     pub at_once: bool,
-    /// The ECN mark of each.
+    /// The ECN codepoint that all of the packets carry.
     pub ecn: Option<Ecn>,
 }
 
-/// The received packet numbers and the acknowledgement that is owed for them.
+/// The received packet numbers, and the state of the pending ACK.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Acks {
     received: RangeSet,
@@ -69,9 +71,9 @@ pub(super) struct Acks {
     unacked_packets: u32,
     unacked_data: u32,
     unacked_bytes: u64,
-    /// The last packet had a congestion mark.
+    /// The last packet had a congestion mark (CE).
     marked: bool,
-    /// Marks of the packets received, for the sender.
+    /// The ECN counts to report to the sender.
     ecn: EcnCounts,
     owed: Owed,
     dialogue: Dialogue,
@@ -80,18 +82,19 @@ pub(super) struct Acks {
     dropped: bool,
 }
 
-/// How urgently an acknowledgement is owed.
+/// When the pending ACK must be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Owed {
     Nothing,
     By(Time),
-    /// The sender asked for it, and misses nothing.
+    /// The sender requested an immediate ACK, and no packet is missing. [`Acks::hold`] may delay
+    /// it.
     Asked,
     Now,
 }
 
 impl Acks {
-    /// Nothing received yet; `first` is the peer's first packet number.
+    /// Creates the initial state, given the peer's first packet number.
     pub(super) fn new(first: PacketNumber, max_delay: Duration) -> Self {
         let mut received = RangeSet::new();
         received.insert(first.prev().get()..first.get());
@@ -113,7 +116,7 @@ impl Acks {
         }
     }
 
-    /// The largest number received; the number before the peer's first if there is none.
+    /// Returns the largest number received, which is initially the one before the peer's first.
     pub(super) fn largest(&self) -> PacketNumber {
         let end = self
             .received
@@ -122,12 +125,12 @@ impl Acks {
         PacketNumber::new(end)
     }
 
-    /// The packet number with these low bits, as seen from what was received (RFC 9000 A.3).
+    /// Expands a truncated packet number relative to the largest one received (RFC 9000 A.3).
     pub(super) fn expand(&self, number: TruncatedNumber) -> PacketNumber {
         number.expand(self.largest().next())
     }
 
-    /// Whether a packet of this number was seen before.
+    /// Returns whether this packet number is new or a duplicate.
     pub(super) fn standing(&self, number: PacketNumber) -> Standing {
         let is_old = number <= self.largest()
             && (number < self.floor || self.received.contains(number.get()));
@@ -137,13 +140,15 @@ impl Acks {
         }
     }
 
-    /// Whether DATA is still acknowledged two by two: then packets are to be told one by one.
+    /// Returns whether every second DATA packet is still acknowledged immediately. During that
+    /// phase, packets must be recorded one at a time.
     pub(super) fn is_eager(&self) -> bool {
         self.packets < EAGER_PACKETS
     }
 
-    /// New packets were received and all that they carried was taken. `srtt` shortens how long its
-    /// acknowledgement may wait if nothing asks for more haste; `window` is our receive window in bytes.
+    /// Records new packets whose contents were fully accepted, and schedules their ACK.
+    ///
+    /// A short `srtt` shortens the ACK delay. `window` is this side's receive window in bytes.
     pub(super) fn on_received(
         &mut self,
         now: Time,
@@ -181,23 +186,24 @@ impl Acks {
         }
     }
 
-    /// Data of this side left.
+    /// Records that this side sent data, which may be a response.
     pub(super) fn on_data_sent(&mut self, now: Time) {
         self.dialogue.on_said(now, self.longest_delay());
     }
 
-    /// How long an acknowledgement waits in a dialogue: what the peer was told, less a quarter for a timer that is late.
+    /// Returns the ACK delay for request-response traffic: the announced maximum, less a quarter in
+    /// case the timer fires late.
     fn longest_delay(&self) -> Duration {
         self.max_delay - self.max_delay / 4
     }
 
-    /// How long a lone acknowledgement waits.
+    /// Returns the usual ACK delay: a quarter of the RTT, within the minimum and maximum.
     fn delay(&self, srtt: Option<Duration>) -> Duration {
         let quarter = srtt.map_or(self.max_delay, |srtt| srtt / 4);
         self.max_delay.min(quarter.max(DELAY_MIN))
     }
 
-    /// Whether congestion was experienced, and not by the packet before (RFC 9000 s13.2.1).
+    /// Returns whether this packet has a CE mark and the previous one did not (RFC 9000 s13.2.1).
     fn is_first_mark(&mut self, ecn: Option<Ecn>) -> bool {
         let marked = ecn == Some(Ecn::Ce);
         let first = marked && !self.marked;
@@ -205,7 +211,8 @@ impl Acks {
         first
     }
 
-    /// Keeps the set within its bound; what is forgotten must never count as new.
+    /// Bounds the number of ranges. It raises the floor, so that dropped numbers never count as
+    /// new.
     fn forget_oldest_range(&mut self) {
         while self.received.len() > RECEIVED_RANGES_MAX {
             if let Some(range) = self.received.pop_first() {
@@ -214,7 +221,8 @@ impl Acks {
         }
     }
 
-    /// The sender tracks nothing below `oldest`: neither do we (docs/WIRE.md, DATA `aux`).
+    /// Drops the numbers below `oldest`, which the sender no longer tracks (docs/WIRE.md, DATA
+    /// `aux`).
     pub(super) fn raise_floor(&mut self, oldest: PacketNumber) {
         let floor = oldest.min(self.largest());
         if floor > self.floor {
@@ -223,15 +231,15 @@ impl Acks {
         }
     }
 
-    /// Something could not be taken for lack of room: say so, at once.
+    /// Schedules an immediate ACK that reports that data was dropped for lack of buffer space.
     pub(super) fn on_dropped(&mut self) {
         self.dropped = true;
         self.owe_now();
     }
 
-    /// The sender asks for an acknowledgement at the next opportunity.
+    /// Handles the sender's request for an immediate ACK.
     fn ask(&mut self) {
-        // While there are holes it may be lost data that came, and a repair that is asked about.
+        // While there are gaps, the packet may be a retransmission, whose ACK must not be delayed.
         if self.owed != Owed::Now && self.received.len() == 1 {
             self.owed = Owed::Asked;
         } else {
@@ -239,20 +247,20 @@ impl Acks {
         }
     }
 
-    /// The application is about to answer what has come: an acknowledgement that the sender asked for rides on the
-    /// answer, if there is one soon.
+    /// Briefly delays a requested ACK for a small message, so that the application's response can
+    /// carry it.
     pub(super) fn hold(&mut self, now: Time) {
         if self.owed == Owed::Asked && self.unacked_bytes <= HELD_BYTES_MAX {
             self.owed = Owed::By(now + DELAY_MIN);
         }
     }
 
-    /// An acknowledgement leaves at the next opportunity.
+    /// Schedules an immediate ACK.
     pub(super) fn owe_now(&mut self) {
         self.owed = Owed::Now;
     }
 
-    /// An acknowledgement leaves at `at`, unless one leaves before.
+    /// Schedules an ACK for `at` at the latest.
     pub(super) fn owe_by(&mut self, at: Time) {
         self.owed = match self.owed {
             Owed::Nothing => Owed::By(at),
@@ -261,7 +269,7 @@ impl Acks {
         };
     }
 
-    /// Whether a packet of its own must carry an acknowledgement now.
+    /// Returns whether an ACK must be sent now, even if no other packet can carry it.
     pub(super) fn is_due(&self, now: Time) -> bool {
         match self.owed {
             Owed::Nothing => false,
@@ -270,12 +278,12 @@ impl Acks {
         }
     }
 
-    /// Whether an acknowledgement should ride on a packet that leaves anyway.
+    /// Returns whether an ACK is pending, so that any outgoing packet should carry it.
     pub(super) fn is_owed(&self) -> bool {
         self.owed != Owed::Nothing
     }
 
-    /// When the delayed acknowledgement is due.
+    /// Returns when the delayed ACK is due.
     pub(super) fn deadline(&self) -> Option<Time> {
         match self.owed {
             Owed::By(at) => Some(at),
@@ -283,7 +291,7 @@ impl Acks {
         }
     }
 
-    /// The numbers to report, highest range first.
+    /// Returns the ranges of packet numbers to report, highest first.
     pub(super) fn ranges(&self) -> impl Iterator<Item = RangeInclusive<PacketNumber>> + '_ {
         self.received
             .iter()
@@ -291,7 +299,7 @@ impl Acks {
             .map(|range| PacketNumber::new(range.start)..=PacketNumber::new(range.end - 1))
     }
 
-    /// Time since the largest number was received; zero before the first packet.
+    /// Returns the time since the largest number was received, or zero before the first packet.
     pub(super) fn age_of_largest(&self, now: Time) -> Duration {
         if self.packets == 0 {
             Duration::ZERO
@@ -300,12 +308,12 @@ impl Acks {
         }
     }
 
-    /// Whether something was dropped for lack of room since the last block.
+    /// Returns whether data was dropped for lack of buffer space since the last ACK block.
     pub(super) fn has_dropped(&self) -> bool {
         self.dropped
     }
 
-    /// A block with all this left.
+    /// Clears the pending ACK after an ACK block was sent.
     pub(super) fn on_reported(&mut self) {
         self.owed = Owed::Nothing;
         self.unacked_packets = 0;
@@ -314,19 +322,20 @@ impl Acks {
         self.dropped = false;
     }
 
-    /// The number of the next ACK packet; taking it uses it up.
+    /// Allocates the sequence number for the next ACK packet.
     pub(super) fn take_ack_number(&mut self) -> u64 {
         let number = self.next_ack_number;
         self.next_ack_number += 1;
         number
     }
 
-    /// The marks counted so far; `None` while there are none, which says the same in fewer bytes.
+    /// Returns the ECN counts, or `None` while they are all zero, which saves space in the ACK
+    /// block.
     pub(super) fn ecn_counts(&self) -> Option<EcnCounts> {
         (self.ecn != EcnCounts::default()).then_some(self.ecn)
     }
 
-    /// Packets received that were new.
+    /// Returns the number of packets received, excluding duplicates.
     pub(super) fn packets(&self) -> u64 {
         self.packets
     }

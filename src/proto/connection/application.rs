@@ -1,4 +1,4 @@
-//! The verbs of the application: write, read, shut down. What each answers is docs/SEMANTICS.md.
+//! The application's calls: write, read and shutdown. docs/SEMANTICS.md specifies their results.
 
 use std::time::Duration;
 
@@ -11,26 +11,26 @@ use crate::error::CloseReason;
 use crate::stream::SendBuffer;
 use crate::time::{Time, Timer};
 
-/// An operation cannot write.
+/// The reason why a write failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// The send buffer is full, or the connection still opens; nothing was taken.
+    /// The send buffer is full, or the handshake is still in progress. No data was accepted.
     #[error("the send buffer is full")]
     Blocked,
-    /// This side shut its writing down, or the connection has ended and the reason was reported.
+    /// This side has shut down writing, or the connection has ended and the reason was reported.
     #[error("the stream is closed for writing")]
     Closed,
-    /// The connection failed; reported once.
+    /// The connection failed. This is reported once.
     #[error(transparent)]
     Failed(CloseReason),
 }
 
-/// An operation cannot read.
+/// The reason why a read failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// Nothing has arrived.
+    /// No data is available yet.
     #[error("nothing to read yet")]
     Blocked,
     /// The connection failed, and all data before the failure has been read. It is reported once,
@@ -40,16 +40,17 @@ pub enum ReadError {
 }
 
 impl Connection {
-    /// Takes bytes to send; how many. 0 only for an empty slice.
+    /// Queues data for sending, and returns the number of bytes accepted. That is 0 only for an
+    /// empty slice.
     ///
     /// # Errors
-    /// [`WriteError`]: full, closed, or failed.
+    /// [`WriteError`] if the buffer is full, writing is shut down, or the connection has failed.
     pub fn write(&mut self, data: &[u8]) -> Result<usize, WriteError> {
         self.write_with(data.len(), |send| send.write(data))
     }
 
-    /// As [`Connection::write`], but keeps the bytes instead of a copy of them, until they are acknowledged. Short
-    /// slices are copied.
+    /// Like [`Connection::write`], but keeps a reference to `data` until it is acknowledged,
+    /// instead of copying it. Short slices are still copied.
     ///
     /// # Errors
     /// As [`Connection::write`].
@@ -57,7 +58,7 @@ impl Connection {
         self.write_with(data.len(), |send| send.write_bytes(data))
     }
 
-    /// Has `len` bytes taken by `write`, if there may be more of them.
+    /// Checks that the connection can accept data, then calls `write` to queue up to `len` bytes.
     fn write_with(
         &mut self,
         len: usize,
@@ -86,13 +87,14 @@ impl Connection {
         }
     }
 
-    /// Whether the application may write no more. At exit, threads may still hold released streams.
+    /// Returns whether writes are refused. A released stream counts as closed, because threads may
+    /// still hold it at process exit.
     pub(super) fn is_write_closed(&self) -> bool {
         self.failed || self.released || self.send_half.is_shut()
     }
 
-    /// Whether there is memory for so many bytes more. If not, the writer is to try again in a while: no acknowledgement
-    /// may ever come to wake him.
+    /// Reserves memory for `more` bytes, and returns whether that succeeded. If not, it sets a
+    /// timer to wake the writer, because no ACK may ever arrive to do so.
     fn may_hold(&mut self, more: usize) -> bool {
         let grown = self
             .send
@@ -106,12 +108,13 @@ impl Connection {
         admitted
     }
 
-    /// Whether a write was refused because others hold the memory: its timer says when to try again.
+    /// Returns whether a write was refused because the endpoint's memory budget is exhausted. A
+    /// timer will signal when to retry.
     pub fn lacks_memory(&self) -> bool {
         self.lacks_memory
     }
 
-    /// The failure, if it is still to be reported; otherwise only that writing is over.
+    /// Returns the connection's failure if it is still unreported, and otherwise `Closed`.
     fn write_refusal(&mut self) -> WriteError {
         match self.failure.take() {
             Some(reason) if reason != CloseReason::ReadSideGone => WriteError::Failed(reason),
@@ -119,10 +122,11 @@ impl Connection {
         }
     }
 
-    /// Copies received bytes; `Ok(0)` for an empty slice, and at the end of the stream.
+    /// Copies received data into `buf`. Returns `Ok(0)` for an empty slice, and at the end of the
+    /// stream.
     ///
     /// # Errors
-    /// [`ReadError`]: nothing yet, or failed.
+    /// [`ReadError`] if no data is available yet, or the connection has failed.
     pub fn read(&mut self, buf: &mut [u8]) -> Result<usize, ReadError> {
         if buf.is_empty() {
             return Ok(0);
@@ -177,7 +181,8 @@ impl Connection {
         }
     }
 
-    /// What a read says when there is no byte: the end comes before a failure, as in the kernel.
+    /// Returns the result of a read when no data is buffered. As in Linux TCP, a received FIN takes
+    /// precedence over a later failure.
     fn read_nothing(&mut self) -> Result<usize, ReadError> {
         if let Some(truncation) = self.truncation {
             let reason = truncation.reason();
@@ -204,10 +209,10 @@ impl Connection {
         }
     }
 
-    /// FIN after everything written. Doing it again does nothing.
+    /// Queues a FIN after all written data. Further calls have no effect.
     pub fn shutdown_write(&mut self) {
         if !self.failed && self.send_half.shut() {
-            // From here on RFC 9293 speaks of FIN_WAIT_1, whether or not the FIN has left.
+            // RFC 9293 enters FIN_WAIT_1 at this call, even if the FIN cannot be sent yet.
             if self.fin_order == FinOrder::None {
                 self.fin_order = FinOrder::OursFirst;
             }
@@ -215,7 +220,8 @@ impl Connection {
         }
     }
 
-    /// Reads answer `Ok(0)` once the queue is empty; later data is acknowledged and thrown away.
+    /// Shuts down reading. Reads return the data already buffered and then `Ok(0)`. Later data is
+    /// acknowledged and discarded.
     pub fn shutdown_read(&mut self) {
         if self.read_shut_at.is_none() {
             self.read_shut_at = Some(self.assembler.rcv_nxt());
@@ -223,7 +229,7 @@ impl Connection {
         }
     }
 
-    /// The error that is pending, as `SO_ERROR`: taking it reports it.
+    /// Returns and clears the pending error, like `SO_ERROR`.
     pub fn take_error(&mut self) -> Option<CloseReason> {
         self.failure.take()
     }
@@ -254,34 +260,37 @@ impl Connection {
         self.wants.liveness |= self.phase == Phase::Open;
     }
 
-    /// Whether `read` would not block.
+    /// Returns whether `read` would return without blocking.
     pub fn is_readable(&self) -> bool {
         self.assembler.unread() > 0 || self.is_read_ended()
     }
 
-    /// Bytes that have arrived in order and were not read.
+    /// Returns the number of bytes received in order and not yet read.
     pub fn unread(&self) -> usize {
         self.assembler.unread()
     }
 
-    /// Bytes that have arrived in order since the beginning, read or not.
+    /// Returns the total number of bytes received in order, whether read or not.
     pub fn arrived(&self) -> u64 {
         self.assembler.rcv_nxt().get()
     }
 
-    /// Up to which byte of the stream there is room to write: it moves with acknowledgements, and with the size of the buffer.
+    /// Returns the stream offset up to which writes fit into the send buffer. It changes when data
+    /// is acknowledged or the buffer is resized.
     pub fn write_limit(&self) -> u64 {
         self.send.snd_una().plus_len(self.send.capacity()).get()
     }
 
-    /// The application was told of what has come, and is likely to answer: for a millisecond a lone acknowledgement of
-    /// a small packet waits for that, even if the peer asked for it at once.
+    /// Signals that the application has been woken for new data, and will probably respond.
+    ///
+    /// The ACK of a small packet then waits up to 1 ms for the response, even if the peer requested
+    /// an immediate ACK.
     pub fn await_answer(&mut self, now: Time) {
         self.acks.hold(now);
     }
 
-    /// Whether nothing more will come: the peer has finished, reading was shut down, or the connection failed.
-    /// What has come may still be unread.
+    /// Returns whether no more data will arrive, because the peer sent its FIN, reading was shut
+    /// down, or the connection failed. Buffered data may still be unread.
     pub fn is_read_ended(&self) -> bool {
         self.recv_half.is_complete()
             || self.recv_half == RecvHalf::Reset
@@ -290,19 +299,22 @@ impl Connection {
             || self.truncation.is_some()
     }
 
-    /// Whether both directions have ended, as `EPOLLHUP` says it of a socket.
+    /// Returns whether both directions have ended, like `EPOLLHUP`.
     pub fn is_ended(&self) -> bool {
         self.failed || (self.is_write_closed() && self.is_read_ended())
     }
 
-    /// A writer waits for room without having tried: it is told as one that has.
+    /// Requests an event when the connection becomes writable, as if a write had been blocked.
     #[doc(hidden)]
     pub fn wait_for_room(&mut self) {
         self.writer_waits = true;
     }
 
-    /// Whether a writer should try: room for a third of the buffer, as in the kernel, or an end. In a crowd he is
-    /// woken once for each turn.
+    /// Returns true if a third of the send buffer is free, as in Linux TCP, or if a write would
+    /// fail at once.
+    ///
+    /// While the driver schedules this connection with `set_crowd`, three quarters must be free, so
+    /// that a writer is woken once per send quantum.
     pub fn is_writable(&self) -> bool {
         let open = self.phase == Phase::Open && !self.lacks_memory;
         let wanted = match self.is_crowded {

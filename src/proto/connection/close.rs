@@ -1,5 +1,5 @@
-//! How a connection ends: orderly, by a reset of either side, by proof that the peer is gone, or because
-//! its owner left (docs/WIRE.md, sections 7 to 11).
+//! Closes a connection: after both FINs, by a reset from either side, when the peer no longer knows
+//! the connection, or when the application drops it (docs/WIRE.md, sections 7 to 11).
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,19 +13,20 @@ use crate::limits::{FIN_WAIT_2_LIFE, RST_AHEAD_MAX};
 use crate::time::{Time, Timer};
 use crate::wire::TruncatedNumber;
 
-/// What the owner of a connection wants for the time after him.
+/// What happens to unacknowledged data after the application drops a stream, like `SO_LINGER`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Linger {
-    /// Deliver in the background until acknowledged, or until the user timeout ends it.
+    /// Keep sending in the background until the data is acknowledged or the user timeout expires.
     Background,
-    /// Deliver for at most this long, then reset; zero resets at once.
+    /// Keep sending for at most this long, then reset the connection. Zero resets it at once.
     For(Duration),
 }
 
 impl Connection {
-    // --- the peer ends it ---------------------------------------------------------------------------
+    // --- closed by the peer ---
 
-    /// RST. One that refuses our SYN repeats the SYN's number; any other must be above all received.
+    /// Handles a RST. One that refuses the SYN must echo the SYN's packet number. Any other must
+    /// have a number above all those received, and not too far ahead.
     pub(super) fn on_rst(&mut self, pn: TruncatedNumber, code: ResetCode) {
         if self.phase == Phase::Opening {
             if pn == self.local_first.truncate() {
@@ -44,7 +45,8 @@ impl Connection {
         self.fail(self.reset_reason(CloseReason::Reset(code)));
     }
 
-    /// After the end of the peer's stream a reset only says that it reads no more (EPIPE in the kernel).
+    /// Returns the error for a reset. After the peer's FIN, a reset only means that the peer has
+    /// stopped reading, which Linux reports as `EPIPE`.
     pub(super) fn reset_reason(&self, otherwise: CloseReason) -> CloseReason {
         if self.recv_half.is_complete() {
             CloseReason::ReadSideGone
@@ -53,9 +55,11 @@ impl Connection {
         }
     }
 
-    /// UNKNOWN: believed only for a packet of ours that is in flight, and only from where the peer is known
-    /// to be. Who replays a packet from another address gets a challenge there, and must not end the
-    /// connection by saying that he does not know it.
+    /// Handles UNKNOWN, which is valid only if it quotes a packet in flight and comes from the
+    /// peer's validated address.
+    ///
+    /// An attacker that replays a packet from another address receives a path challenge there, and
+    /// must not be able to close the connection by responding with UNKNOWN.
     pub(super) fn on_unknown(&mut self, from: SocketAddr, pn: TruncatedNumber) {
         let is_peer = from == self.path.current().remote && !self.path.is_changing();
         if self.phase == Phase::Open && is_peer && self.is_outstanding(pn) {
@@ -63,9 +67,9 @@ impl Connection {
         }
     }
 
-    // --- this side ends it --------------------------------------------------------------------------
+    // --- closed by this side ---
 
-    /// The connection has failed: what was received stays readable, then the reason is told once.
+    /// Fails the connection. Received data stays readable, and after it `reason` is reported once.
     pub fn fail(&mut self, reason: CloseReason) {
         if self.failed || self.phase == Phase::Over {
             return;
@@ -91,7 +95,8 @@ impl Connection {
         self.pending.closed = Some(Box::new(Farewell::Spent));
     }
 
-    /// RST now. Codes below [`ResetCode::APPLICATION`] are the protocol's own.
+    /// Resets the connection immediately. Codes below [`ResetCode::APPLICATION`] are reserved for
+    /// the protocol.
     pub fn abort(&mut self, code: ResetCode) {
         if self.phase == Phase::Over {
             return;
@@ -103,8 +108,11 @@ impl Connection {
         self.fail(CloseReason::Aborted(code));
     }
 
-    /// The owner is gone: what was written is delivered as `linger` says, then FIN; or, if received data
-    /// was left unread, then RST(unread) (RFC 2525 s2.17, after our own data instead of before).
+    /// Closes the connection because the application has dropped the stream.
+    ///
+    /// Written data is delivered according to `linger`, and followed by a FIN. If received data was
+    /// left unread, a RST replaces the FIN. Unlike in RFC 2525 s2.17, that RST follows the written
+    /// data.
     pub fn release(&mut self, now: Time, linger: Linger) {
         self.advance(now);
         if std::mem::replace(&mut self.released, true) {
@@ -138,7 +146,7 @@ impl Connection {
         self.settle(now);
     }
 
-    /// The linger time is over.
+    /// Resets the connection when the linger time expires.
     pub(super) fn end_linger(&mut self) {
         self.abort(if self.reset_at_end {
             ResetCode::UNREAD
@@ -147,9 +155,9 @@ impl Connection {
         });
     }
 
-    // --- after every input --------------------------------------------------------------------------
+    // --- after every input ---
 
-    /// Finds out whether the connection is over, or waits only for the peer's FIN.
+    /// Closes the connection if it is finished, or starts the FIN_WAIT_2 timer of a dropped stream.
     pub(super) fn settle(&mut self, now: Time) {
         if self.phase != Phase::Open {
             return;
@@ -169,7 +177,7 @@ impl Connection {
         }
     }
 
-    /// Both directions are done. The last acknowledgement may still be owed: it leaves first.
+    /// Closes the connection after both FINs. If an ACK is still pending, that is sent first.
     fn finish(&mut self) {
         if self.acks.is_owed() {
             self.acks.owe_now();
@@ -190,7 +198,7 @@ impl Connection {
         self.pending.closed = Some(Box::new(farewell));
     }
 
-    /// What the TIME_WAIT entry repeats when the peer's FIN comes again.
+    /// Returns the ACK that the TIME_WAIT entry sends if the peer retransmits its FIN.
     fn last_ack(&mut self) -> LastAck {
         let peer_cid = self.peer.map_or(self.local_cid, |peer| peer.cid);
         LastAck {
@@ -205,7 +213,7 @@ impl Connection {
         }
     }
 
-    /// FIN_WAIT_2 without an owner has lasted long enough.
+    /// Closes a dropped stream whose FIN_WAIT_2 timer has expired.
     pub(super) fn end_fin_wait_2(&mut self) {
         if !self.has_read_up_to_shutdown() {
             self.truncate(Truncation::Released);
@@ -217,7 +225,7 @@ impl Connection {
     }
 }
 
-/// What a RST in answer to a SYN means.
+/// Returns the error for a RST in response to a SYN.
 fn refusal(code: ResetCode) -> CloseReason {
     match code {
         ResetCode::UNSUPPORTED | ResetCode::MODE => CloseReason::Unsupported(code),

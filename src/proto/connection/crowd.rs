@@ -1,8 +1,10 @@
-//! A connection among many to the same peer, which take turns. Its driver knows them, and says whose turn it is.
+//! The deprecated API with which a driver schedules many connections to one peer round-robin.
 //!
-//! What a writer hands over beyond the next turn only waits, in memory that is cold when it is sent: with a thousand streams a
-//! gigabyte. So in a crowd the send buffer holds one turn, unless its size was fixed. But a peer that does not read is no
-//! matter of turns: a program that writes all before it reads has the whole buffer, crowd or not.
+//! Each connection sends one quantum of new data per turn. Data queued beyond the next quantum only
+//! waits, and has left the CPU cache when it is sent. With a thousand streams it takes a gigabyte.
+//! So the send buffer of a scheduled connection holds one quantum, unless its size is fixed. The
+//! full buffer returns while the peer's window is closed, because a program may write everything
+//! before it reads.
 
 #![expect(deprecated, reason = "this module implements the deprecated API")]
 
@@ -14,19 +16,20 @@ use super::Connection;
 #[deprecated(note = "the receiver now shares its socket buffer among senders")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Crowd {
-    /// There is room for all.
+    /// There is no contention, so the connection may send freely.
     None,
-    /// They wait, but this one has a short message at most, which passes them.
+    /// Other connections are waiting, but this one has at most a short message, and may send it.
     Pass,
-    /// They wait, and it is this one's turn.
+    /// Other connections are waiting, and this one may send its quantum.
     Turn,
-    /// The same for one more batch, whose end asks to be acknowledged at once, and tells the peer not to expect more.
+    /// Like `Turn`, for the last batch of the quantum. Its last packet requests an immediate ACK,
+    /// and tells the peer not to expect more data.
     Last,
-    /// It waits. Only what was never sent does: repairs, acknowledgements and the end do not.
+    /// The connection must not send new data. It may still send retransmissions, ACKs and the FIN.
     Wait,
 }
 
-/// What a [`Crowd`] means for new data.
+/// Whether a [`Crowd`] value allows new data: freely, for one last batch, or not at all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Turn {
     Any,
@@ -41,7 +44,8 @@ impl Crowd {
 }
 
 impl Connection {
-    /// Tells whether there is room for new data beside other connections to the same peer.
+    /// Sets whether this connection may send new data, given the other connections to the same
+    /// peer.
     #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn set_crowd(&mut self, crowd: Crowd) {
         self.turn = match crowd {
@@ -49,7 +53,8 @@ impl Connection {
             Crowd::Last => Turn::Last,
             Crowd::Wait => Turn::Wait,
         };
-        // Between two turns it may have nothing left; who never had to wait is left alone.
+        // A connection may run out of data between two quanta, so `Pass` keeps the current buffer
+        // size.
         let is_among_them = crowd.takes_turns() || (crowd == Crowd::Pass && self.is_crowded);
         let is_tuned = self.config.send_buffer() < self.config.send_buffer_max();
         let is_crowded = is_among_them && is_tuned && self.window_probes == 0;
@@ -60,15 +65,19 @@ impl Connection {
         }
     }
 
-    /// Another connection has found the peer to be near ([`Connection::is_near`]). What this one measures beyond that is the
-    /// wait for a processor: no reason to pace, or to keep datagrams small (RFC 9040 s7). It holds only in a crowd, whose turns
-    /// bound what is under way.
+    /// Marks the peer as having a low RTT, as measured by another connection
+    /// ([`Connection::is_near`]).
+    ///
+    /// Any higher RTT on this connection is then CPU scheduling delay, and no reason to pace or to
+    /// keep datagrams small (RFC 9040 s7). This applies only while the connection is scheduled with
+    /// `set_crowd`, whose quanta bound the data in flight.
     #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn set_near(&mut self) {
         self.recovery.set_near(self.latest, self.is_crowded);
     }
 
-    /// Whether its writer waits for others' turns rather than for the peer: then a little room is no reason to wake him.
+    /// Returns whether a blocked writer waits for other connections rather than for the peer. If
+    /// so, a little free buffer space is no reason to wake it.
     #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn is_crowded(&self) -> bool {
         self.is_crowded

@@ -1,11 +1,12 @@
-//! Unreliable datagrams beside the stream: each leaves once, in a packet of its own, or never.
+//! Unreliable datagrams. Each is sent at most once, in a packet of its own.
 //!
-//! They obey the congestion window and the pacer, but no flow control: both queues drop their oldest when they are
-//! full, for of things that are not repeated the newest is worth most. While stream data waits too, each has a turn.
+//! They are subject to congestion control and pacing, but not to flow control. A full queue drops
+//! its oldest datagram, because the newest is usually the most useful. If stream data is queued
+//! too, the two kinds of packet alternate.
 //!
 //! ```text
 //! send_datagram -> [ waiting ] -> DGRAM -> network -> [ arrived ] -> recv_datagram
-//!                  oldest drop              loss      oldest drop
+//!                  drops oldest             loss      drops oldest
 //! ```
 
 #![deny(
@@ -28,53 +29,53 @@ use crate::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAMS_QUEUED_MAX};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DatagramError {
-    /// Nothing has arrived, or the connection still opens.
+    /// No datagram has arrived, or the handshake is still in progress.
     #[error("no datagram yet")]
     Blocked,
-    /// The peer takes no datagrams.
+    /// The peer does not accept datagrams.
     #[error("the peer does not accept datagrams")]
     Unsupported,
-    /// The caller's datagram is longer than a packet has room for now; it was not taken.
+    /// The datagram exceeds the current size limit, and was not queued.
     #[error("the datagram has {len} bytes; the limit is {max}")]
     TooLarge {
-        /// Its length, bytes.
+        /// The datagram's length in bytes.
         len: usize,
-        /// The longest that fits, bytes.
+        /// The current limit in bytes.
         max: usize,
     },
-    /// The direction was shut down, or the connection is over.
+    /// This direction was shut down, or the connection is closed.
     #[error("the connection is closed for datagrams")]
     Closed,
 }
 
-/// Both queues of a connection, and what became of the datagrams.
+/// The send and receive queues for datagrams, and their statistics.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Datagrams {
-    /// The largest that the peer takes; 0: none.
+    /// The largest datagram that the peer accepts, or 0 if it accepts none.
     pub(super) peer_max: u16,
     waiting: Queue,
     arrived: Queue,
-    /// A datagram was the last to leave: stream data that waits is next.
+    /// The last packet sent was a datagram, so queued stream data goes next.
     yields: bool,
     pub(super) counts: Counts,
 }
 
-/// What became of the datagrams.
+/// Datagram statistics.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Counts {
-    /// Sent.
+    /// Datagrams sent.
     pub(super) sent: u64,
-    /// Sent, and declared lost.
+    /// Datagrams sent and declared lost.
     pub(super) lost: u64,
-    /// Never sent.
+    /// Datagrams dropped before they were sent.
     pub(super) unsent: u64,
-    /// Received.
+    /// Datagrams received.
     pub(super) received: u64,
-    /// Received, and dropped before somebody took them.
+    /// Datagrams received, but dropped before the application read them.
     pub(super) unread: u64,
 }
 
-/// A queue that drops its oldest.
+/// A bounded queue that drops its oldest datagrams when it is full.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Queue {
     items: VecDeque<Box<[u8]>>,
@@ -82,7 +83,7 @@ struct Queue {
 }
 
 impl Queue {
-    /// Takes a datagram; how many older ones had to go.
+    /// Appends a datagram, and returns how many older ones were dropped to make space.
     fn push(&mut self, data: &[u8]) -> u64 {
         let mut dropped = 0;
         while self.items.len() >= DATAGRAMS_QUEUED_MAX
@@ -113,27 +114,27 @@ impl Queue {
 }
 
 impl Datagrams {
-    /// Whether none waits, in either direction.
+    /// Returns whether both queues are empty.
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.items.is_empty() && self.arrived.items.is_empty()
     }
 
-    /// Bytes held.
+    /// Returns the bytes held by both queues.
     pub(super) fn memory(&self) -> usize {
         self.waiting.bytes + self.arrived.bytes
     }
 
-    /// Whether a datagram waits to leave.
+    /// Returns whether a datagram is queued for sending.
     pub(super) fn is_waiting(&self) -> bool {
         !self.waiting.items.is_empty()
     }
 
-    /// Length of the next to leave, bytes.
+    /// Returns the length of the next datagram to send, or 0 if there is none.
     pub(super) fn next_len(&self) -> usize {
         self.waiting.items.front().map_or(0, |data| data.len())
     }
 
-    /// The next leaves: what it carries, and how many were sent before it.
+    /// Removes the next datagram to send. Returns its sequence number and payload.
     pub(super) fn take(&mut self) -> Option<(u64, Box<[u8]>)> {
         let data = self.waiting.pop()?;
         let count = self.counts.sent;
@@ -142,12 +143,13 @@ impl Datagrams {
         Some((count, data))
     }
 
-    /// Stream data left.
+    /// Records that stream data was sent, so that a datagram may go next.
     pub(super) fn on_stream_sent(&mut self) {
         self.yields = false;
     }
 
-    /// Whether a datagram is to leave next, if any may; those that fit no more are dropped.
+    /// Returns whether the next packet should be a datagram. It first drops those at the head of
+    /// the queue that exceed `max` bytes.
     fn is_next(&mut self, max: usize, has_stream_data: bool) -> bool {
         while self.is_waiting() && self.next_len() > max {
             self.waiting.pop();
@@ -156,27 +158,29 @@ impl Datagrams {
         self.is_waiting() && !(self.yields && has_stream_data)
     }
 
-    /// No more are sent.
+    /// Drops the datagrams that are queued for sending.
     pub(super) fn stop(&mut self) {
         self.counts.unsent += self.waiting.clear();
     }
 }
 
 impl Connection {
-    /// The longest datagram that fits into one packet now, bytes; `None` if the peer takes none, or is not known yet.
+    /// Returns the largest datagram that currently fits into one packet, in bytes. Returns `None`
+    /// if the peer accepts no datagrams, or the connection is not open.
     ///
-    /// It grows while the search for the path MTU goes on, and is at least 1,168 (1,152 in secure mode) unless the
-    /// peer or the path takes less.
+    /// The limit grows during path MTU discovery. It is at least 1,168 (1,152 in secure mode),
+    /// unless the peer or the path allows less.
     pub fn datagram_len_max(&self) -> Option<usize> {
         let peer = usize::from(self.datagrams.peer_max);
         let packet = usize::from(self.mtu.datagram_limit()).saturating_sub(self.overhead());
         (self.phase == Phase::Open && peer > 0).then(|| peer.min(packet))
     }
 
-    /// Sends a datagram: once, or never. If too many wait already, the oldest is dropped.
+    /// Queues a datagram, which is sent at most once. If the queue is full, its oldest is dropped.
     ///
     /// # Errors
-    /// [`DatagramError`]: the peer takes none, it is too large, the connection opens still or is over.
+    /// [`DatagramError`] if the peer accepts no datagrams, this one is too large, or the connection
+    /// is still opening or already closed.
     pub fn send_datagram(&mut self, data: &[u8]) -> Result<(), DatagramError> {
         if self.phase == Phase::Over || self.is_write_closed() {
             return Err(DatagramError::Closed);
@@ -201,10 +205,11 @@ impl Connection {
         Ok(())
     }
 
-    /// The oldest datagram that has arrived and was not taken.
+    /// Removes and returns the oldest received datagram.
     ///
     /// # Errors
-    /// [`DatagramError`]: none has arrived; or none will, because the peer has finished or the connection is over.
+    /// [`DatagramError::Blocked`] if none is queued, or [`DatagramError::Closed`] if in addition
+    /// the peer has sent its FIN or the connection is closed.
     pub fn recv_datagram(&mut self) -> Result<Box<[u8]>, DatagramError> {
         match self.datagrams.arrived.pop() {
             Some(data) => Ok(data),
@@ -215,7 +220,7 @@ impl Connection {
         }
     }
 
-    /// A DGRAM came in; false if this side takes none, or none of that size.
+    /// Handles a received DGRAM. Returns false if this side accepts no datagrams of that size.
     pub(super) fn take_datagram(&mut self, data: &[u8]) -> bool {
         if data.len() > usize::from(self.config.datagram_max()) || self.config.datagram_max() == 0 {
             return false;
@@ -223,8 +228,9 @@ impl Connection {
         self.datagrams.counts.received += 1;
         self.idle.used_at = self.latest;
         let after = self.memory().saturating_add(data.len());
-        // Nobody is promised a datagram: one that nobody takes, or that there is no memory for, ends here.
-        // Nor do those that lie unread get the last quarter: nobody would be given up for them.
+        // Datagrams are unreliable, so drop this one if the stream is released or memory is short.
+        // Unread datagrams never cause an eviction, so they must not fill the last quarter of the
+        // budget.
         let is_first = self.datagrams.arrived.items.is_empty();
         let has_room = (is_first || !self.account.is_tight()) && self.account.admits(after);
         self.datagrams.counts.unread += if self.released || !has_room {
@@ -236,7 +242,8 @@ impl Connection {
         true
     }
 
-    /// Whether a datagram is to leave next. None does before the peer is heard: it would need room for the cookie.
+    /// Returns whether the next packet should be a datagram. None is sent until the handshake is
+    /// confirmed, because the packet would also need space for the cookie.
     pub(super) fn is_datagram_next(&mut self, has_stream_data: bool) -> bool {
         let max = usize::from(self.mtu.datagram_limit()).saturating_sub(self.overhead());
         matches!(self.handshake, Handshake::Done)
@@ -244,14 +251,15 @@ impl Connection {
             && self.fits_path(self.datagram_packet_max())
     }
 
-    /// Whether a packet of this size may go where packets go: until that address has answered none is larger than every path
-    /// carries, nor more than what came from there allows.
+    /// Returns whether a packet of this size may be sent to the current address. Until that address
+    /// is validated, the base size and the anti-amplification limit apply.
     fn fits_path(&self, size: u16) -> bool {
         let is_small = !self.path.is_unproven() || size <= self.datagram_size();
         is_small && self.path.may_send(size.into())
     }
 
-    /// Bytes of the packet of the next datagram, at most: an acknowledgement joins it if both fit into a full packet.
+    /// Returns the maximum size of the packet for the next datagram. It includes an ACK block only
+    /// if both fit into a full packet.
     pub(super) fn datagram_packet_max(&self) -> u16 {
         let alone = u16::try_from(self.overhead() + self.datagrams.next_len()).unwrap_or(u16::MAX);
         self.datagram_size().max(alone)

@@ -1,4 +1,4 @@
-//! Every place where a connection discards stream data, and what the application sees afterwards.
+//! All cases in which a connection discards stream data, and what the application sees afterwards.
 //!
 //! | Data | When | Afterwards |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! What a connection tells its driver.
+//! The events that a connection reports to its driver.
 
 use std::net::SocketAddr;
 
@@ -6,61 +6,63 @@ use crate::error::CloseReason;
 use crate::time::Time;
 use crate::wire::{ConnectionId, Offset, PacketNumber};
 
-/// Something happened that a waiter or the endpoint should know.
+/// A change that the driver must pass on to the endpoint, or to waiting threads or tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The handshake is done; tell the endpoint the peer's id ([`crate::endpoint::Endpoint::on_opened`]).
+    /// The handshake has completed. Pass the peer's ID to [`crate::endpoint::Endpoint::on_opened`].
     Opened {
-        /// The peer's connection id.
+        /// The peer's connection ID.
         peer_cid: ConnectionId,
     },
-    /// `read` may have something: data, the end of the stream, an error.
+    /// `read` may now return data, the end of the stream, or an error.
     Readable,
-    /// `write` may take something, or says an error.
+    /// `write` may now accept data or return an error.
     Writable,
-    /// Something sent was acknowledged, or read by the peer's application: look at `is_all_acked` again.
+    /// Sent data was acknowledged, or read by the peer's application. Check `is_all_acked` again.
     Delivered,
-    /// The connection failed; every waiter should look.
+    /// The connection failed. Wake all waiting threads and tasks.
     Failed(CloseReason),
-    /// Data that nobody reads, or that the peer does not take, has stood still since then: tell the endpoint
-    /// ([`crate::endpoint::Endpoint::on_stalled`]), which may have it given up when memory is short.
+    /// Buffered data has made too little progress since this time, because it is not read or not
+    /// acknowledged. Call [`crate::endpoint::Endpoint::on_stalled`], so that the endpoint can evict
+    /// the connection when memory is short.
     Stalled(Time),
-    /// Nothing remains to be sent or received: take the connection out of the endpoint
-    /// ([`crate::endpoint::Endpoint::remove`]). What was received stays readable.
+    /// The connection will send and receive no more packets. Remove it with
+    /// [`crate::endpoint::Endpoint::remove`]. Received data stays readable.
     Closed(Farewell),
 }
 
 /// The record that an endpoint keeps of a closed connection, such as its TIME_WAIT state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Farewell {
-    /// This side's FIN went first: answer late packets of the peer for 2 MSL (docs/WIRE.md, TIME_WAIT).
+    /// This side closed first, so the endpoint acknowledges the peer's late packets for 2 MSL
+    /// (docs/WIRE.md, TIME_WAIT).
     TimeWait(LastAck),
-    /// Only that the id must not come alive again for a minute.
+    /// The endpoint only prevents the connection ID from being reused for a minute.
     Spent,
 }
 
 /// The acknowledgement that a TIME_WAIT entry repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastAck {
-    /// The peer's connection id.
+    /// The peer's connection ID.
     pub peer_cid: ConnectionId,
     /// The peer's address.
     pub remote: SocketAddr,
     /// The largest packet number received.
     pub largest: PacketNumber,
-    /// The peer's final size + 1.
+    /// The final size of the peer's stream, plus 1 for the FIN.
     pub ack_offset: Offset,
-    /// Whether the application has read all of it.
+    /// Whether the application has read the whole stream.
     pub all_read: bool,
-    /// The next number this side would use.
+    /// This side's next packet number.
     pub next_number: PacketNumber,
-    /// The next acknowledgement number.
+    /// The sequence number of the next ACK packet.
     pub ack_number: u64,
-    /// Three probe timeouts: the shortest time the entry must live.
+    /// Three probe timeouts, which is the minimum lifetime of the entry.
     pub three_pto: std::time::Duration,
 }
 
-/// The events that wait to be polled: each kind at most once, so that nobody can make them pile up.
+/// The events that have not been polled yet. Each kind is stored at most once, which bounds memory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Pending {
     pub opened: Option<ConnectionId>,
@@ -69,12 +71,12 @@ pub(super) struct Pending {
     pub delivered: bool,
     pub failed: Option<CloseReason>,
     pub stalled: Option<Time>,
-    /// Boxed, as it comes once, and the connection is small while it waits for that.
+    /// Boxed to keep the connection small, because it is set only once.
     pub closed: Option<Box<Farewell>>,
 }
 
 impl Pending {
-    /// The next event, in an order that makes sense to a waiter.
+    /// Removes the next event. `Opened` comes first, and `Closed` last.
     pub(super) fn take(&mut self) -> Option<Event> {
         if let Some(peer_cid) = self.opened.take() {
             return Some(Event::Opened { peer_cid });

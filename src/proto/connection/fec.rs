@@ -12,7 +12,8 @@ use crate::fec::{Decoder, Encoder};
 use crate::time::Time;
 use crate::wire::Offset;
 
-/// On a shorter path, a retransmission is about as fast, and loss is usually congestion.
+/// The minimum RTT for FEC. Below it, a retransmission is about as fast, and loss is usually caused
+/// by congestion.
 const RTT_MIN: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -20,24 +21,24 @@ pub(super) struct Fec {
     pub(super) is_negotiated: bool,
     pub(super) bytes_sent: u64,
     pub(super) recovered: u64,
-    /// Exists only while a lossy path is in use.
+    /// The encoder and decoder, which exist only while a lossy path is in use.
     #[serde(skip)]
     pub(super) active: Option<Box<Active>>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Active {
-    /// The end of the last block, where the FIN counts as a byte.
+    /// The end offset of the last protected block, counting the FIN as one byte.
     pub(super) protected: Offset,
     /// When the next block may start, if there is data for one.
     pub(super) due: Option<Time>,
     pub(super) encoder: Option<Encoder>,
     /// Copies of the FIN that are still to be sent.
     pub(super) fins: u16,
-    /// When the unsent repair packets are no faster than a retransmission.
+    /// After this time, unsent repair packets are dropped, because a retransmission is as fast.
     pub(super) expires: Time,
     pub(super) decoder: Option<Decoder>,
-    /// The clock of the limit on decoding. It runs ahead of the time after a burst.
+    /// The virtual clock that rate-limits decoding. After a burst, it is ahead of the real time.
     pub(super) decode_clock: Time,
 }
 

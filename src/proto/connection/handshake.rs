@@ -1,11 +1,10 @@
-//! The opening of a connection, seen from the side that calls `connect`
-//! (docs/WIRE.md, "Opening a connection"). The passive side keeps nothing before the third packet, so it has no
-//! state here.
+//! The handshake state of the side that calls `connect` (docs/WIRE.md, "Opening a connection"). A
+//! server stores nothing before the third packet, so it has no state here.
 //!
 //! ```text
-//! SynSent --SYNACK--> Proving --anything else from the peer--> Done
+//! SynSent --SYNACK--> Confirming --any other packet from the peer--> Done
 //! ```
-//! `connect` has succeeded from Proving on; until the peer is heard every packet carries the cookie.
+//! `connect` succeeds on entering `Confirming`. In that state, every packet carries the cookie.
 
 pub(super) mod open;
 
@@ -18,49 +17,50 @@ use crate::time::Time;
 /// The wait for a response to the first SYN. It is shorter than the 1 s of RFC 6298 s2.1, because a
 /// needless SYN costs the server no state and the client no window.
 const FIRST_WAIT: Duration = Duration::from_millis(200);
-/// A known RTT lengthens it up to this.
+/// The upper bound of that wait, if a cached RTT lengthens it.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(1);
-/// SYNs whose clocks are remembered, so that an answer to any of them gives a round trip.
+/// The number of SYN timestamps to remember, so that a response to any of them gives an RTT sample.
 const CLOCKS: usize = 8;
-/// The peer must be heard within this after its SYNACK.
+/// After the SYNACK, another packet from the peer must arrive within this time.
 pub(super) const PROVING_MAX: Duration = Duration::from_secs(30);
 
-/// How far the opening has come.
+/// The state of the handshake.
 #[derive(Debug, Default)]
 pub(super) enum Handshake {
     /// A SYN has been sent, and no reply has arrived.
     SynSent(Box<SynSent>),
-    /// The SYNACK is here; its cookie rides on every packet until the peer is heard.
+    /// The SYNACK has arrived. Every packet carries its cookie until the peer sends another packet.
     Proving {
-        /// What the SYNACK gave us to return; empty in a simultaneous open.
+        /// The cookie from the SYNACK. It is empty in a simultaneous open.
         cookie: Box<[u8]>,
     },
-    /// The peer was heard.
+    /// The peer is known to have completed the handshake.
     #[default]
     Done,
 }
 
-/// A SYN under way.
+/// The state of a connect that is waiting for a SYNACK.
 #[derive(Debug)]
 pub(super) struct SynSent {
     /// When `connect` was called.
     pub started: Time,
-    /// SYNs sent.
+    /// The number of SYNs sent.
     pub attempts: u32,
-    /// Whether a SYN must leave now.
+    /// Whether a SYN must be sent now.
     pub due: bool,
-    /// 0, or the rendezvous token.
+    /// The token that both peers share in a simultaneous open, or 0 for an ordinary connect.
     pub service: u64,
-    /// This endpoint's incarnation.
+    /// The random number that this endpoint chose at startup.
     pub incarnation: u64,
-    /// Whether the SYN carries the unknown option. Drawn once, so that all copies agree.
+    /// Whether the SYN carries a deliberately unknown option. It is chosen once, so that
+    /// retransmissions match.
     pub grease: Option<bool>,
     clocks: [Option<u32>; CLOCKS],
     first_wait: Duration,
 }
 
 impl SynSent {
-    /// The first SYN is due at once.
+    /// Creates the state with the first SYN due immediately.
     pub(super) fn new(now: Time, open: &ActiveOpen) -> Self {
         let cached = open.cached_rtt.map(|rtt| rtt.saturating_mul(3));
         SynSent {
@@ -75,7 +75,7 @@ impl SynSent {
         }
     }
 
-    /// A SYN leaves: its clock, and when the next one is due. `jitter` is a random 0..=255.
+    /// Records a SYN. Returns its timestamp, and when to retransmit it. `jitter` is a random byte.
     pub(super) fn on_sent(&mut self, now: Time, jitter: u8) -> (u32, Time) {
         let clock = clock_of(now);
         let slot = usize::try_from(self.attempts)
@@ -83,14 +83,14 @@ impl SynSent {
             .min(CLOCKS - 1);
         self.clocks[slot] = Some(clock);
         let doubled = self.first_wait.saturating_mul(1 << self.attempts.min(10));
-        // Who waits for an hour is not to miss a host that comes back.
+        // Cap the backoff, so that a long connect timeout still notices a host that comes back.
         let wait = doubled.min(BACKOFF_MAX.max(self.first_wait));
         self.attempts += 1;
         self.due = false;
         (clock, now + jittered(wait, jitter))
     }
 
-    /// The round trip, if the SYNACK echoes the clock of a SYN that was sent.
+    /// Returns the RTT, if the SYNACK echoes the timestamp of a SYN that was sent.
     pub(super) fn round_trip(&self, now: Time, echo: u32) -> Option<Duration> {
         let sent = self.clocks.contains(&Some(echo));
         let micros = clock_of(now).wrapping_sub(echo);
@@ -98,12 +98,12 @@ impl SynSent {
     }
 }
 
-/// The microsecond clock of a SYN: the low 32 bits, an hour and more before it wraps.
+/// Returns the timestamp for a SYN: microseconds in 32 bits, which wrap after 71 minutes.
 fn clock_of(now: Time) -> u32 {
     crate::wire::low_u32(now.as_micros())
 }
 
-/// `wait`, 10 % more or less.
+/// Returns `wait`, varied by up to 10% in either direction.
 pub(super) fn jittered(wait: Duration, jitter: u8) -> Duration {
     let tenth = wait / 10;
     wait - tenth + tenth * 2 * u32::from(jitter) / 255

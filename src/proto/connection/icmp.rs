@@ -9,10 +9,12 @@ use crate::wire::TruncatedNumber;
 
 /// Consecutive port-unreachable errors, one per probe, that prove the peer's process is gone.
 const UNREACHABLES_MAX: u8 = 4;
-/// The shortest time between the probes that confirm a port-unreachable error. A reader whose NAT
-/// port changed probes after this much silence, and must be heard before the last error counts.
+/// The minimum time between the probes that confirm a port-unreachable error. A receiver whose NAT
+/// port changed sends its own probe after this much silence, which must arrive before the last
+/// error counts.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(10);
-/// The same in secure mode, where forged errors must not end a connection whose peer is only slow.
+/// The minimum time between those probes in secure mode, where forged errors must not close a
+/// connection whose peer is only slow.
 const SECURE_LIVENESS_INTERVAL: Duration = Duration::from_millis(300);
 
 impl Connection {
@@ -86,14 +88,14 @@ impl Connection {
         (self.phase != Phase::Opening).then(|| self.recovery.next_number().prev().truncate())
     }
 
-    /// Sends the next confirming probe. Only errors about packets from here on count.
+    /// Sends the next confirming probe. Only errors about this or later packets count.
     pub(super) fn fire_liveness(&mut self) {
         self.unreachable_below = self.recovery.next_number();
         self.wants.liveness = true;
     }
 
-    /// Whether the quoted packet is outstanding and was sent after the last confirming probe was
-    /// due. A burst of packets draws a burst of errors, which must count once.
+    /// Returns whether the quoted packet is in flight and was sent after the last confirming probe
+    /// was due. A burst of packets causes a burst of errors, which must count once.
     fn is_next_unreachable(&self, number: TruncatedNumber) -> bool {
         let is_awaited = self.timers.iter().all(|due| due.why != Timer::Liveness);
         let expanded = number.expand(self.recovery.next_number());

@@ -1,7 +1,7 @@
-//! Silence: keep-alive (RFC 1122 s4.2.3.6), the idle timeout, and the user timeout (RFC 5482).
+//! Keep-alive (RFC 1122 s4.2.3.6), the idle timeout, and the user timeout (RFC 5482).
 //!
-//! Packets only note the time; the timers find out when they fire whether they are really due, and are
-//! set again if not. So a packet costs no timer.
+//! Packets only update timestamps, so that no timer is reset per packet. When a timer fires, it
+//! checks those timestamps, and is set again if it is not really due.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use crate::config::Keepalive;
 use crate::error::CloseReason;
 use crate::time::Time;
 
-/// What the silence of a peer means.
+/// The timestamps and settings that decide when an unresponsive peer times out.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Idle {
-    /// When anything valid last came from the peer.
+    /// When the last valid packet arrived from the peer.
     pub heard_at: Time,
-    /// When the peer last acknowledged something new, or something was sent with nothing in flight.
+    /// When the peer last acknowledged a new packet, or a packet was sent with none in flight.
     pub progress_at: Time,
     /// When the peer last acknowledged bytes of the stream.
     pub advanced_at: Time,
@@ -26,30 +26,28 @@ pub(super) struct Idle {
     pub has_unacked_datagram: bool,
     /// Whether data was outstanding at the last poll for transmits.
     pub was_outstanding: bool,
-    /// The agreed idle timeout.
+    /// The idle timeout negotiated in the handshake.
     pub idle_timeout: Option<Duration>,
-    /// The user timeout.
     pub user_timeout: Option<Duration>,
-    /// Keep-alive.
     pub keepalive: Option<Keepalive>,
     probes: u32,
 }
 
-/// What to do now that a timer has fired.
+/// The action to take after a timer has fired.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// Nothing; fire again then.
+    /// Set the timer again for this time.
     Again(Time),
-    /// Send a probe, and fire again then.
+    /// Send a probe, and set the timer again for this time.
     Probe(Time),
-    /// The timer is not needed.
+    /// Leave the timer stopped.
     Stop,
-    /// The connection has ended.
+    /// Fail the connection with this reason.
     End(CloseReason),
 }
 
 impl Idle {
-    /// Nothing was heard before `now`.
+    /// Creates the state with all timestamps at `now`.
     pub(super) fn new(
         now: Time,
         user_timeout: Option<Duration>,
@@ -69,13 +67,13 @@ impl Idle {
         }
     }
 
-    /// A valid packet came from the peer.
+    /// Records a valid packet from the peer.
     pub(super) fn on_heard(&mut self, now: Time) {
         self.heard_at = now;
         self.probes = 0;
     }
 
-    /// The idle timer fired.
+    /// Handles the idle timer.
     pub(super) fn on_idle_timer(&self, now: Time) -> Verdict {
         let Some(after) = self.idle_timeout else {
             return Verdict::Stop;
@@ -88,7 +86,8 @@ impl Idle {
         }
     }
 
-    /// The user timer fired; `waiting`: since when something waits for the peer, if anything does.
+    /// Handles the user timer. `waiting` is the time since which data has awaited an ACK, if any
+    /// does.
     pub(super) fn on_user_timer(&self, now: Time, waiting: Option<Time>) -> Verdict {
         let (Some(after), Some(since)) = (self.user_timeout, waiting) else {
             return Verdict::Stop;
@@ -101,7 +100,8 @@ impl Idle {
         }
     }
 
-    /// The keep-alive timer fired. While bytes of the stream are `unacked` their own timers watch the peer.
+    /// Handles the keep-alive timer. Probing does not start while stream data is `unacked`, because
+    /// retransmissions and the user timeout then monitor the peer.
     pub(super) fn on_keepalive_timer(&mut self, now: Time, unacked: bool) -> Verdict {
         let Some(keepalive) = self.keepalive else {
             return Verdict::Stop;

@@ -1,7 +1,7 @@
 //! Decides when to probe an idle connection.
 //!
-//! The probe refreshes NAT and firewall state, and draws an ICMP error or UNKNOWN from a host whose
-//! process has ended. Unlike keep-alive, it never ends a connection because of silence.
+//! The probe refreshes NAT and firewall state, and triggers an ICMP error or UNKNOWN from a host
+//! whose process has ended. Unlike keep-alive, it never ends a connection because of silence.
 //!
 //! | Situation | Delay before the next probe |
 //! |---|---|
@@ -29,10 +29,10 @@ const GRID_STEPS: u64 = 128;
 pub(super) struct IdleProbe {
     /// The delay from the last packet received or probe sent, including jitter.
     delay: Duration,
-    /// The same for an idle connection.
+    /// The configured interval, including jitter.
     idle_delay: Duration,
     sent_at: Time,
-    /// Probes sent since the peer was last heard.
+    /// The number of probes sent since the last packet from the peer.
     unanswered: u8,
     /// Probes sent since a request, or `None` if no response is expected.
     since_request: Option<u8>,
@@ -52,7 +52,7 @@ impl IdleProbe {
         }
     }
 
-    /// Whether a probe has been sent since the peer was last heard.
+    /// Returns whether a probe has been sent since the last packet from the peer.
     pub(super) fn is_unanswered(&self) -> bool {
         self.unanswered > 0
     }
@@ -91,7 +91,8 @@ impl IdleProbe {
         };
     }
 
-    /// Returns the deadline. Unsent data has zero-window probes, so it needs no early ones.
+    /// Returns the deadline. With unsent data, the full interval applies, because zero-window
+    /// probes already monitor the peer.
     fn due(&self, heard_at: Time, has_unsent_data: bool) -> Time {
         let delay = if has_unsent_data {
             self.idle_delay
@@ -108,10 +109,11 @@ impl Connection {
     /// Returns when the next idle probe is due, if this connection needs one.
     pub(super) fn idle_probe_deadline(&self) -> Option<Deadline> {
         self.config.idle_probe()?;
-        // The probe timeout already watches a peer that owes an acknowledgement of data.
+        // While data is in flight, the probe timeout already monitors the peer.
         let has_data = self.has_data_outstanding();
         let is_idle = !(has_data && self.is_in_flight());
-        // After the peer's FIN or a drop, no reader waits. Responses would defeat an idle timeout.
+        // After the peer's FIN, or once the stream is dropped, no reader is waiting. With an idle
+        // timeout, the responses to probes would prevent it from expiring.
         let is_useful =
             !self.recv_half.is_complete() && !self.released && self.idle.idle_timeout.is_none();
         (is_idle && is_useful && self.is_confirmed()).then(|| Deadline {
@@ -123,7 +125,7 @@ impl Connection {
         })
     }
 
-    /// Whether no timer remains except for the idle probe, which never stops by itself.
+    /// Returns whether no timer remains except for the idle probe, which never stops by itself.
     #[doc(hidden)]
     pub fn is_at_rest(&self) -> bool {
         let awaits_ack = self.is_in_flight() && !self.idle_probe.is_unanswered();

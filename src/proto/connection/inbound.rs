@@ -1,11 +1,11 @@
-//! A packet comes in. One short parent holds the branching; the parts that it calls only compute.
+//! Handles received packets.
 //!
 //! ```text
-//! handle_packet: by kind
-//!   opening kinds -> opening.rs          RST, UNKNOWN -> ending.rs
-//!   ACK, numbered -> ack block -> body -> number received -> silence and path
+//! SYN, SYNACK, VERSIONS  -> handshake/open.rs
+//! RST, UNKNOWN           -> close.rs
+//! ACK, numbered packets  -> ACK block -> body -> record the number -> timers and path
 //! ```
-//! Invariant: a number is acknowledged only if all that its packet carried was taken.
+//! Invariant: a packet is acknowledged only if all of its contents were accepted.
 
 #![deny(
     clippy::unwrap_used,
@@ -36,36 +36,36 @@ use crate::wire::{
     AckBlock, AckFields, Body, Data, Meta, Offset, Packet, PacketNumber, Slab, len_u64,
 };
 
-/// How far above all received numbers the next one may be.
+/// How far a packet number may be ahead of the largest one received.
 const NUMBER_AHEAD_MAX: u64 = 1 << 24;
-/// No packet number reaches this: 2^62, as in QUIC (RFC 9000 s12.3).
+/// The exclusive upper bound of packet numbers, as in QUIC (RFC 9000 s12.3).
 const NUMBER_MAX: u64 = 1 << 62;
 /// Bursts of writes that follow each other within this time reuse the send buffer's memory.
 const BURST_GAP_MAX: Duration = Duration::from_millis(20);
 
-/// The packet broke a rule or cannot be taken: it is dropped whole, and not acknowledged.
+/// The packet is invalid or cannot be buffered. It is dropped, and not acknowledged.
 struct Rejected;
 
-/// What a numbered packet's body did.
+/// The result of accepting the body of a numbered packet.
 #[derive(Default)]
 struct Taken {
-    /// Its acknowledgement must not wait.
+    /// The packet needs an immediate ACK.
     at_once: bool,
 }
 
 impl Connection {
-    /// The packets that are handled from now on, until [`Connection::end_train`], lie in this slab, of which `len`
-    /// bytes were received: their data may stay there.
+    /// Starts a receive (GRO) batch. Until [`Connection::end_train`], all packets must lie within
+    /// the first `len` bytes of `slab`. Their data may then be kept there instead of being copied.
     pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
         self.assembler.begin_train(slab, len);
     }
 
-    /// What comes next lies elsewhere.
+    /// Ends the receive batch that [`Connection::begin_train`] started.
     pub fn end_train(&mut self) {
         self.assembler.end_train();
     }
 
-    /// Handles an unencrypted datagram of `len` bytes whose checksum is right.
+    /// Handles an unencrypted datagram of `len` bytes whose checksum has been verified.
     #[inline]
     pub fn handle_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
         if !(self.is_secure() && self.on_unsealed(now, meta, packet)) {
@@ -73,7 +73,7 @@ impl Connection {
         }
     }
 
-    /// Handles a packet that is as authentic as the connection's mode requires.
+    /// Handles a packet that has passed the checksum or, in secure mode, authentication.
     pub(super) fn take_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
         self.advance(now);
         if self.phase == Phase::Over {
@@ -95,7 +95,8 @@ impl Connection {
         self.note_fate(now, arrival);
     }
 
-    /// An ACK packet. Its number orders them, for the sake of the path alone.
+    /// Handles an ACK-only packet. Its sequence number serves to count lost ACKs, and to ignore
+    /// reordered packets when the peer's address changes.
     fn on_bare_ack(
         &mut self,
         now: Time,
@@ -112,7 +113,7 @@ impl Connection {
         self.note_path(now, meta, len, is_newest);
     }
 
-    /// DATA, DGRAM, PROBE, PATH.
+    /// Handles a numbered packet: DATA, DGRAM, PROBE or PATH.
     fn on_numbered(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
         self.open_by_numbered(now);
         if self.phase != Phase::Open || packet.options.unknown_critical {
@@ -125,7 +126,8 @@ impl Connection {
             return;
         }
         let is_newest = number > self.acks.largest();
-        // No honest sender is so far ahead; and the numbers of a connection never end.
+        // No correct sender skips that far ahead. The limit also keeps the numbers from
+        // overflowing.
         if number.since(self.acks.largest()) > NUMBER_AHEAD_MAX || number.get() >= NUMBER_MAX {
             self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(1);
             return;
@@ -168,7 +170,8 @@ impl Connection {
         Ok(())
     }
 
-    /// What the sender tracks no longer need not be reported to it (docs/WIRE.md, DATA `aux`).
+    /// Stops reporting the packet numbers that the sender no longer tracks (docs/WIRE.md, DATA
+    /// `aux`).
     fn forget_untracked(&mut self, number: PacketNumber, tracked: u16) {
         if tracked < u16::MAX {
             self.acks.raise_floor(number.minus(u64::from(tracked)));
@@ -193,14 +196,14 @@ impl Connection {
                 self.take_repair(now, *id, payload)
             }
             Body::Dgram { payload, .. } if self.take_datagram(payload) => Ok(Taken::default()),
-            // A datagram larger than this side's DGRAM_MAX: no honest peer sends one.
+            // The datagram exceeds the DGRAM_MAX that this side announced.
             _ => Err(Rejected),
         }
     }
 
-    // --- acknowledgements -------------------------------------------------------------------------
+    // --- acknowledgements ---
 
-    /// The packet's ACK block, if it has one, after it was found valid as a whole.
+    /// Validates and applies the packet's ACK block, if it has one.
     fn take_ack(&mut self, now: Time, packet: &Packet<'_>) -> Result<(), Rejected> {
         let Some(block) = &packet.ack else {
             return Ok(());
@@ -247,13 +250,13 @@ impl Connection {
         Ok(())
     }
 
-    /// The end of what was ever sent, the FIN's virtual byte included.
+    /// Returns the end offset of all data sent so far, counting the FIN as one byte.
     pub(super) fn sent_end(&self) -> Offset {
         let fin = u64::from(self.fin_ever_sent);
         self.send.snd_nxt().plus(fin)
     }
 
-    /// An acknowledgement of what was never sent: a stray one is dropped, a habit ends the connection.
+    /// Rejects an ACK of something that was never sent. Too many of those reset the connection.
     fn on_ack_of_unsent(&mut self) -> Result<(), Rejected> {
         self.unsent_acks = self.unsent_acks.saturating_add(1);
         if self.unsent_acks > UNSENT_ACKS_MAX {
@@ -262,18 +265,20 @@ impl Connection {
         Err(Rejected)
     }
 
-    /// What recovery found out: acknowledged contents are done with, lost ones are sent again.
+    /// Applies the results of loss detection: frees acknowledged data, and queues lost data for
+    /// retransmission.
     pub(super) fn repair(&mut self) {
         let mut outcome = std::mem::take(&mut self.outcome);
         let before = self.send.snd_una();
-        // The FIN is settled by the cumulative offset alone: its packet may arrive while data before it is
-        // still missing, and then nothing is over yet.
+        // Only the cumulative offset acknowledges the FIN, because the FIN's packet may arrive
+        // while earlier data is still missing.
         let mut run = Offset::ZERO..Offset::ZERO;
         for contents in outcome.acked.drain(..) {
             if let Some(size) = contents.mtu_probe {
                 self.on_mtu_probe_acked(size);
             } else if contents.data.end == run.start {
-                // The newest comes first, and what was sent together is acknowledged together.
+                // Packets are listed newest first. Merge adjacent ranges, to update the buffer
+                // once.
                 run.start = contents.data.start;
             } else {
                 self.send
@@ -312,7 +317,8 @@ impl Connection {
         self.pending.delivered = true;
     }
 
-    /// The cumulative part of a block repairs every lost one before it.
+    /// Applies the cumulative fields of an ACK block: offset, window and unread count. They make up
+    /// for any earlier ACK that was lost.
     fn take_cumulative(&mut self, block: &AckBlock<'_>) {
         let fields = &block.fields;
         let before = self.send.snd_una();
@@ -339,13 +345,14 @@ impl Connection {
         self.wake_writer(before);
     }
 
-    /// Tells a writer that waits once enough of the buffer is free.
+    /// Wakes a blocked writer once enough of the send buffer is free.
     fn wake_writer(&mut self, snd_una_before: Offset) {
         if self.send.snd_una() == snd_una_before {
             return;
         }
         self.pending.delivered = true;
-        // What was acknowledged made room in the memory, too; if too little, he will hear it.
+        // The acknowledged data also freed memory. If that is not enough, the next write sets this
+        // again.
         self.lacks_memory = false;
         if self.writer_waits && self.is_writable() {
             self.writer_waits = false;
@@ -353,7 +360,7 @@ impl Connection {
         }
     }
 
-    // --- the stream -------------------------------------------------------------------------------
+    // --- stream data ---
 
     fn take_data(&mut self, data: &Data<'_>, fin: bool) -> Result<Taken, Rejected> {
         let end = data.offset.plus_len(data.payload.len());
@@ -365,7 +372,7 @@ impl Connection {
         let news = fin && self.recv_half.on_fin(end);
         let limit = self.recv_credit.edge();
         let Some(inserted) = self.insert(data, limit) else {
-            // The final size holds even if the data behind it must come again.
+            // The final size from the FIN stays recorded, although the data must be retransmitted.
             self.acks.on_dropped();
             return Err(Rejected);
         };
@@ -375,7 +382,7 @@ impl Connection {
         })
     }
 
-    /// Puts the data in its place, if there is memory for it.
+    /// Inserts the data into the reassembly buffer. Returns `None` if there is no space for it.
     fn insert(&mut self, data: &Data<'_>, limit: Offset) -> Option<Inserted> {
         let room = self.assembler.room_for(data.offset, data.payload.len());
         if room > 0 && !self.account.admits(self.memory().saturating_add(room)) {
@@ -406,7 +413,7 @@ impl Connection {
         self.discard_after_shutdown();
     }
 
-    // --- the path ---------------------------------------------------------------------------------
+    // --- path changes ---
 
     fn note_path(&mut self, now: Time, meta: &Meta, len: usize, is_newest: bool) {
         if meta.from == self.path.current().remote && !self.path.is_changing() {
@@ -421,7 +428,7 @@ impl Connection {
         self.follow(now, action);
     }
 
-    /// Does what the path asks.
+    /// Carries out the action that path validation requires.
     pub(super) fn follow(&mut self, now: Time, action: PathAction) {
         match action {
             PathAction::Keep => {}
@@ -444,13 +451,13 @@ impl Connection {
         self.arm_path();
     }
 
-    /// Round trip, window and path MTU start anew.
+    /// Resets the RTT estimate, the congestion window and the path MTU for a new path.
     pub(super) fn leave_path(&mut self) {
         self.mtu.on_new_path();
         self.recovery.on_new_path(self.mtu.size());
     }
 
-    /// The peer broke the protocol.
+    /// Resets the connection because the peer violated the protocol.
     fn reset_for(&mut self, fault: PeerFault) {
         self.wants.reset = Some(ResetCode::PROTOCOL);
         self.fail(CloseReason::Protocol(fault));

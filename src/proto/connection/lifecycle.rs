@@ -1,35 +1,35 @@
-//! The two half machines of a connection, and their view in the words of RFC 9293.
+//! The state machines of the two directions of a connection, and their mapping to TCP's states.
 //!
 //! ```text
 //! send half:     Open -> FinQueued -> FinSent -> FinAcked            any -> Reset
 //! receive half:  Open -> FinKnown  -> AllReceived -> AllRead         any -> Reset
 //! ```
 //!
-//! Each half knows nothing of the other, so there is no state in which a FIN could be forgotten
-//! (RFC 9293 s3.6). The states of RFC 9293 s3.3.2 are computed from both, for people.
+//! The halves are independent, so no combination of states can lose a FIN (RFC 9293 s3.6). The
+//! states of RFC 9293 s3.3.2 are derived from both, for diagnostics only.
 
 use serde::{Deserialize, Serialize};
 
 use crate::error::PeerFault;
 use crate::wire::Offset;
 
-/// What becomes of the bytes that this side sends.
+/// The state of the sending direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum SendHalf {
     /// The application may write.
     Open,
-    /// It has written its last byte; the FIN waits behind the data.
+    /// Writing is shut down, and the FIN is queued after the data.
     FinQueued,
     /// The FIN was sent, perhaps more than once.
     FinSent,
-    /// The peer has everything and the FIN.
+    /// The peer has acknowledged all data and the FIN.
     FinAcked,
     /// Aborted, by either side.
     Reset,
 }
 
 impl SendHalf {
-    /// The application shuts its writing down; true if that changed anything.
+    /// Shuts down writing. Returns false if it was not open.
     pub(super) fn shut(&mut self) -> bool {
         let opens = *self == SendHalf::Open;
         if opens {
@@ -38,41 +38,41 @@ impl SendHalf {
         opens
     }
 
-    /// A packet with the FIN left.
+    /// Records that a packet with the FIN was sent.
     pub(super) fn on_fin_sent(&mut self) {
         if *self == SendHalf::FinQueued {
             *self = SendHalf::FinSent;
         }
     }
 
-    /// The packet with the FIN is lost: it must go again.
+    /// Queues the FIN again, because its packet was declared lost.
     pub(super) fn on_fin_lost(&mut self) {
         if *self == SendHalf::FinSent {
             *self = SendHalf::FinQueued;
         }
     }
 
-    /// The peer has the FIN. A FIN that is queued again because it seemed lost had been sent before.
+    /// Records the ACK of the FIN. This can happen in `FinQueued`, if the FIN's loss was spurious.
     pub(super) fn on_fin_acked(&mut self) {
         if matches!(self, SendHalf::FinQueued | SendHalf::FinSent) {
             *self = SendHalf::FinAcked;
         }
     }
 
-    /// Whether a FIN is due or under way.
+    /// Returns whether writing was shut down or the connection was reset.
     pub(super) fn is_shut(self) -> bool {
         self != SendHalf::Open
     }
 }
 
-/// What becomes of the bytes that the peer sends.
+/// The state of the receiving direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum RecvHalf {
     /// The peer may send.
     Open,
-    /// The final size is known, data is missing.
+    /// The FIN has arrived with this final size, but earlier data is missing.
     FinKnown(Offset),
-    /// Everything has arrived.
+    /// All data and the FIN have arrived.
     AllReceived(Offset),
     /// The application has read the end of the stream.
     AllRead(Offset),
@@ -81,7 +81,7 @@ pub(super) enum RecvHalf {
 }
 
 impl RecvHalf {
-    /// The final size, once known.
+    /// Returns the final size of the stream, if it is known.
     pub(super) fn final_size(self) -> Option<Offset> {
         match self {
             RecvHalf::FinKnown(size) | RecvHalf::AllReceived(size) | RecvHalf::AllRead(size) => {
@@ -91,10 +91,11 @@ impl RecvHalf {
         }
     }
 
-    /// A segment ends at `end` (with the FIN, if `fin`), `highest` being the end of all seen so far.
+    /// Checks a segment that ends at `end` against the final size. `highest` is the end of the
+    /// highest data received so far.
     ///
     /// # Errors
-    /// If that contradicts the final size: RFC 9000 s4.5 calls it a final size error.
+    /// If the segment contradicts the final size, or has a FIN below `highest` (RFC 9000 s4.5).
     pub(super) fn check(self, end: Offset, fin: bool, highest: Offset) -> Result<(), PeerFault> {
         let consistent = match self.final_size() {
             Some(size) => end <= size && (!fin || end == size),
@@ -107,7 +108,7 @@ impl RecvHalf {
         }
     }
 
-    /// The FIN says that the stream ends at `size`; true if that is news.
+    /// Records a FIN at offset `size`. Returns true if it is the first.
     pub(super) fn on_fin(&mut self, size: Offset) -> bool {
         let news = *self == RecvHalf::Open;
         if news {
@@ -116,7 +117,8 @@ impl RecvHalf {
         news
     }
 
-    /// Everything below `rcv_nxt` has arrived; true if that completes the stream.
+    /// Records that all data below `rcv_nxt` has arrived. Returns true if that completes the
+    /// stream.
     pub(super) fn on_received(&mut self, rcv_nxt: Offset) -> bool {
         match *self {
             RecvHalf::FinKnown(size) if rcv_nxt == size => {
@@ -127,32 +129,32 @@ impl RecvHalf {
         }
     }
 
-    /// The application met the end of the stream.
+    /// Records that a read has returned the end of the stream.
     pub(super) fn on_end_read(&mut self) {
         if let RecvHalf::AllReceived(size) = *self {
             *self = RecvHalf::AllRead(size);
         }
     }
 
-    /// Whether every byte and the FIN have arrived.
+    /// Returns whether all data and the FIN have arrived.
     pub(super) fn is_complete(self) -> bool {
         matches!(self, RecvHalf::AllReceived(_) | RecvHalf::AllRead(_))
     }
 }
 
-/// Which FIN came first, as far as this side can tell: the side whose FIN went first keeps TIME_WAIT.
+/// Which side closed first, as seen from this side. The side that closed first enters TIME_WAIT.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) enum FinOrder {
-    /// No FIN yet.
+    /// Neither side has closed.
     #[default]
     None,
-    /// Ours was sent before theirs was complete: active close.
+    /// Active close: this side shut down writing before the peer's stream was complete.
     OursFirst,
-    /// Theirs was complete before ours was sent: passive close.
+    /// Passive close: the peer's stream was complete before this side shut down writing.
     TheirsFirst,
 }
 
-/// The RFC 9293 state that both halves amount to, once the connection is open.
+/// Returns the RFC 9293 state that corresponds to the two halves, after the handshake.
 pub(super) fn tcp_state(send: SendHalf, recv: RecvHalf, order: FinOrder) -> TcpState {
     match (send, recv.is_complete()) {
         (SendHalf::Reset, _) => TcpState::Closed,
@@ -217,7 +219,7 @@ mod tests {
         RecvHalf::Reset,
     ];
 
-    /// Every (state, event) pair of the send half, as a table that a reader can check by eye.
+    /// Checks every pair of state and event of the send half against a table.
     #[test]
     fn send_half_has_exactly_these_transitions() {
         use SendHalf::*;

@@ -1,23 +1,24 @@
-//! How large a datagram may be: packetization-layer path MTU discovery (RFC 8899; docs/WIRE.md, "Sizes").
+//! Packetization-layer path MTU discovery (RFC 8899; docs/WIRE.md, "Sizes").
 //!
-//! ```text
-//!          enough data waits                     all that is left to try was lost three times
-//!  BASE ---------------------> SEARCH ----------------------------------------------> DONE
-//!   1,200     ^  |   probes, one at a time; an acknowledged one is the new size  ^      |
-//!             |  +---------------------------------------------------------------+      |
-//!             +---- 600 s: is the least that was refused possible now? <----------------+
+//! | State | Event | Next state |
+//! |---|---|---|
+//! | Base size | Enough data is queued | Searching |
+//! | Searching | A probe is acknowledged | Searching, with that size in use |
+//! | Searching | The last size to try is lost three times | Done |
+//! | Done | 600 s pass | Searching, from the smallest failed size |
+//! | Any | After a timeout, only the small probe arrives | Suspected: data uses the base size |
+//! | Suspected | A packet of the old size arrives | The old size is used again |
+//! | Suspected | 16 probes of the old size are lost | Black hole: the base size for 60 s |
 //!
-//!  any --- of a timeout's probes only the small one arrives ---> doubt: data goes at BASE, the size is tested
-//!  doubt --- a packet of the size arrives ---> back       doubt --- 16 tests lost ---> black hole: 60 s at BASE
-//! ```
+//! A path is assumed to carry [`BASE`] bytes, until [`narrow`] finds otherwise. One probe is sent
+//! at a time, and only if it is small relative to the queued data and the congestion window, so
+//! short exchanges never probe. Probes carry no data, and their loss is no sign of congestion.
 //!
-//! A path is assumed to carry [`BASE`] bytes, until [`narrow`] finds otherwise. A probe leaves only when so much data waits, and the window is
-//! so wide, that it is a small part of both: short exchanges never probe. A lost probe is no sign of
-//! congestion, and no probe carries data. Nothing but an acknowledgement raises the size, and nothing but
-//! the own host's refusal, or a small packet that arrives where a large one does not, lowers it: loss alone never does, and no
-//! ICMP message.
+//! Only an ACK raises the size. It falls only if the local host refuses a datagram, or if small
+//! packets arrive while large ones do not. Loss alone never lowers it, and neither does ICMP.
 //!
-//! Invariant: `refused` falls strictly and stays above `size`; what fits lies between its last entry and `size`.
+//! Invariant: `refused` is strictly decreasing and stays above `size`. The path MTU is at least
+//! `size`, and less than the last entry of `refused`.
 
 mod local;
 mod narrow;
@@ -34,103 +35,113 @@ use crate::wire::PacketNumber;
 const BASE: u16 = 1_200;
 /// The smallest size (RFC 8899 s5.1.2, MIN_PLPMTU).
 const FLOOR: u16 = 548;
-/// Ethernet's 1,500 bytes less the headers of IP and UDP: the first size to try.
+/// The first size to probe: Ethernet's 1,500 bytes less the IP and UDP headers.
 const ETHERNET_V4: u16 = 1_472;
 const ETHERNET_V6: u16 = 1_452;
-/// What every system's loopback carries, and the first size to try there. Larger ones spare what each packet costs. But a
-/// relay on this machine may pass them on to a network, in pieces: so they are for peers that answer at once.
+/// The first size to probe on loopback, which every system supports. Larger datagrams cost less per
+/// byte, but a local relay may forward them to a network as fragments. So they are used only if the
+/// RTT is very low.
 const LOOPBACK: u16 = 16_336;
-/// Sizes at which paths end: the least of IPv6 and tunnels, WireGuard, PPPoE and IPv6, Ethernet, jumbo
-/// frames. One step of [`PRECISION`] above the two usual ones: when that is lost too, they are the end.
+/// Common path MTUs as UDP payloads: the IPv6 minimum, WireGuard, PPPoE and IPv6, Ethernet, and
+/// jumbo frames. The last two are each followed by a size [`PRECISION`] larger, whose loss ends the
+/// search.
 const LADDER: [u16; 8] = [1_232, 1_392, 1_420, 1_452, 1_472, 1_488, 8_972, 8_988];
-/// From here on a size is not likely, and only tried when the likely one has passed.
+/// The size of a jumbo frame. Few paths carry it, so it is probed only after the first size has
+/// passed.
 const JUMBO: u16 = 8_972;
-/// Bytes by which the size found may be smaller than the path's.
+/// The search ends within this many bytes of the path MTU.
 const PRECISION: u16 = 16;
 /// How often a size is tried before it counts as too large (RFC 8899 s5.1.2, MAX_PROBES).
 const TRIES_MAX: u8 = 3;
-/// Datagrams of the size tried that must wait: then larger ones are worth the probe.
+/// A probe is worthwhile if the queued data fills this many datagrams of the probed size.
 const WORTHWHILE: u64 = 4;
-/// Datagrams of the size tried that the window must hold: a probe then delays little else.
+/// The congestion window must hold this many datagrams of the probed size, so that a probe delays
+/// little data.
 const WINDOW_SHARE: u64 = 8;
-/// When a finished search looks again whether the path has grown (RFC 8899 s5.1.1, PMTU_RAISE_TIMER).
+/// The time after which a finished search probes again for a larger MTU (RFC 8899 s5.1.1,
+/// PMTU_RAISE_TIMER).
 const RAISE: Duration = Duration::from_secs(600);
-/// Probes of the size in doubt that must be lost in a row: where three packets in ten are lost by chance,
-/// that happens once in 200 million doubts. Meanwhile data flows, in datagrams of [`BASE`].
+/// The consecutive lost probes that confirm a black hole. At 30% random loss, one in 200 million
+/// suspicions is confirmed wrongly. Meanwhile, data is sent in datagrams of [`BASE`] bytes.
 const TESTS: u8 = 16;
-/// Large packets that may be lost, and none arrive, before the size in use is asked for.
+/// After this many large packets are lost with none acknowledged, a probe checks the size in use.
 const LOST_LARGE_MAX: u8 = 16;
-/// No search for so long after a black hole.
+/// The time after a black hole during which no search starts.
 const COOL_DOWN: Duration = Duration::from_secs(60);
 
-/// The datagram size in use, and what is known of larger ones.
+/// The datagram size in use, and the state of the search for a larger one.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Mtu {
     size: u16,
     /// The size to fall back to: [`BASE`], or [`FLOOR`] on a path that does not carry it.
     base: u16,
-    /// Packets above [`FLOOR`] and up to [`BASE`] that were lost since one above it arrived.
+    /// The number of packets above [`FLOOR`] and up to [`BASE`] that were lost since a packet above
+    /// [`FLOOR`] was last acknowledged.
     lost_above_floor: u8,
-    /// The first size to try.
+    /// The first size to probe.
     likely: u16,
-    /// The largest that both sides take.
+    /// The largest size that both sides allow.
     ceiling: u16,
-    /// Nothing is lost on loopback: a probe costs nothing.
+    /// Loopback loses no packets, so probes there need no spare congestion window.
     is_loopback: bool,
-    /// Sizes that were lost or refused, the least one last.
+    /// The sizes that were lost or refused by the local host, in decreasing order.
     refused: Vec<Refused>,
-    /// The size of the probe on its way.
+    /// The size of the probe in flight.
     in_flight: Option<u16>,
-    /// No probe before.
+    /// The search sends no probe before this time.
     again_at: Time,
     doubt: Doubt,
-    /// The newest packet larger than [`BASE`], probes aside, until it or a later large one is acknowledged.
+    /// The newest packet larger than [`BASE`], other than a probe. It is cleared when that or a
+    /// later large packet is acknowledged.
     newest_large: Option<PacketNumber>,
-    /// Packets larger than [`BASE`] that were lost since one was acknowledged.
+    /// The number of packets larger than [`BASE`] that were lost since one was last acknowledged.
     lost_large: u8,
     black_holes: u64,
-    /// Somebody has something that fits into no packet of the present size: larger ones are worth any probe.
+    /// The application has a datagram that exceeds the current size, so probes are sent regardless
+    /// of their cost.
     is_wanted: bool,
 }
 
-/// A size that did not arrive.
+/// A size that failed, and how many times it was tried.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Refused {
     size: u16,
     tries: u8,
 }
 
-/// Whether the size in use still passes.
+/// The state of black hole detection for the size in use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Doubt {
     None,
-    /// A probe timeout expired since a packet of the size arrived; the probes of the first one begin with
-    /// this number.
+    /// A probe timeout has expired since a packet of the size in use was last acknowledged. `from`
+    /// is the number of the first packet sent after that timeout.
     Stalled {
         from: PacketNumber,
     },
-    /// Packets came through that are smaller than the size, and larger than [`BASE`]: a probe of the size asks.
+    /// Smaller packets arrive, but the evidence is inconclusive. One probe checks the size in use.
     Asked,
-    /// Only small packets came through. Data goes at [`BASE`] while probes test the size that was in use.
+    /// Only small packets have arrived. Data uses the base size, while probes test the previous
+    /// `size`.
     Tested {
         size: u16,
         lost: u8,
     },
 }
 
-/// What a probe may cost.
+/// The sender's state, from which to decide whether a probe is worth its cost.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Supply {
-    /// Bytes that wait to be sent for the first time.
+    /// The bytes queued and not yet sent.
     pub waiting: u64,
-    /// The congestion window, bytes.
+    /// The congestion window in bytes.
     pub cwnd: u64,
-    /// The peer answers as quickly as one on this machine.
+    /// The peer's RTT is as low as on loopback.
     pub is_near: bool,
 }
 
 impl Mtu {
-    /// The sizes for a peer at `remote` that accepts `peer_max` bytes; this side sends at most `own_max`.
+    /// Creates the state for a peer at `remote` that accepts `peer_max` bytes. This side sends at
+    /// most `own_max`.
     pub(super) fn new(remote: SocketAddr, peer_max: u16, own_max: u16) -> Self {
         let is_loopback = remote.ip().is_loopback();
         let ceiling = peer_max.min(own_max).max(BASE);
@@ -159,19 +170,21 @@ impl Mtu {
         }
     }
 
-    /// The largest datagram that may be sent as data.
+    /// Returns the current maximum size of a data packet.
     pub(super) fn size(&self) -> u16 {
         self.size
     }
 
-    /// How often a size that had been in use was proven not to pass any more.
+    /// Returns the number of confirmed black holes.
     pub(super) fn black_holes(&self) -> u64 {
         self.black_holes
     }
 
-    /// The size of what the `timeouts`th probe timeout in a row sends. The first one sends a large packet and
-    /// then one of the size that passes everywhere: together they show which of both still does. When that
-    /// brought no answer all go at that size: there may be room for one only.
+    /// Returns the size of the next packet after `timeouts` consecutive probe timeouts.
+    ///
+    /// The first timeout sends one full packet and one of the base size, whose ACKs show which
+    /// sizes still pass. Later timeouts use only the base size, because the path may admit just one
+    /// packet.
     pub(super) fn timeout_probe_size(&self, timeouts: u32) -> u16 {
         match self.doubt {
             _ if timeouts > 1 => self.base,
@@ -180,19 +193,20 @@ impl Mtu {
         }
     }
 
-    /// Whether the next probe tests a size that was in use.
+    /// Returns whether the next probe tests for a black hole, rather than for a larger size.
     fn is_in_doubt(&self) -> bool {
         matches!(self.doubt, Doubt::Tested { .. } | Doubt::Asked)
     }
 
-    // --- the search -------------------------------------------------------------------------------
+    // --- the search ---
 
-    /// A datagram was refused that the peer would take: the path is searched for room, until that search is over.
+    /// Makes the search run to its end regardless of cost, because the application has a datagram
+    /// that the peer would accept but that exceeds the current size.
     pub(super) fn want_larger(&mut self) {
         self.is_wanted = true;
     }
 
-    /// The next size to probe, if one is worth its cost now.
+    /// Returns the next size to probe, if a probe is worth its cost now.
     pub(super) fn next_probe(&self, now: Time, supply: Supply) -> Option<u16> {
         if self.in_flight.is_some() {
             return None;
@@ -212,7 +226,8 @@ impl Mtu {
         (size > self.size && self.is_affordable(size, supply)).then_some(size)
     }
 
-    /// The size, or on loopback what every system's carries, unless a larger one is worth its cost, or asked for.
+    /// Caps a probe on loopback at [`LOOPBACK`], unless the RTT is low and the congestion window is
+    /// large enough, or the application needs more.
     fn within_reach(&self, size: u16, supply: Supply) -> u16 {
         let fits = supply.is_near && supply.cwnd >= WORTHWHILE * u64::from(size);
         if self.is_loopback && !fits && !self.is_wanted {
@@ -233,8 +248,8 @@ impl Mtu {
             && supply.cwnd >= WINDOW_SHARE * u64::from(size)
     }
 
-    /// The size that says most about what is not known yet: up from what passes while nothing was refused,
-    /// then between both, and at the end the refused one again, which may have been lost by chance.
+    /// Returns the most informative size to probe. The search goes up until a size fails, and then
+    /// bisects. Finally it retries the smallest failed size, whose loss may have been random.
     fn wanted(&self) -> Option<u16> {
         let Some(refused) = self.refused.last() else {
             let up = [self.likely, JUMBO, self.ceiling];
@@ -256,12 +271,12 @@ impl Mtu {
         self.size < size && size < refused
     }
 
-    /// A probe of this size left.
+    /// Records that a probe of this size was sent.
     pub(super) fn on_probe_sent(&mut self, size: u16) {
         self.in_flight = Some(size);
     }
 
-    /// The probe of this size arrived; true if the size in use changed.
+    /// Handles the ACK of a probe of this size. Returns true if the size in use changed.
     pub(super) fn on_probe_acked(&mut self, size: u16) -> bool {
         self.settle(size);
         if self.doubt == Doubt::Asked && size >= self.size {
@@ -274,7 +289,7 @@ impl Mtu {
         true
     }
 
-    /// The probe of this size was lost; true if the size in use changed.
+    /// Handles the loss of a probe of this size. Returns true if the size in use changed.
     pub(super) fn on_probe_lost(&mut self, now: Time, size: u16) -> bool {
         self.settle(size);
         let is_answer = self.doubt == Doubt::Asked && size == self.size;
@@ -297,8 +312,8 @@ impl Mtu {
         is_answer
     }
 
-    /// The own host refused a datagram of this size: no doubt is left, and nothing was lost. True if the
-    /// size in use changed.
+    /// Handles the local host's refusal to send a datagram of this size, which needs no
+    /// confirmation by probes. Returns true if the size in use changed.
     pub(super) fn on_refused_here(&mut self, now: Time, size: u16) -> bool {
         self.settle(size);
         if size <= FLOOR {
@@ -322,7 +337,7 @@ impl Mtu {
         falls
     }
 
-    /// Another path: what the old one carried says nothing.
+    /// Restarts discovery from the base size, because the path has changed.
     pub(super) fn on_new_path(&mut self) {
         (self.base, self.size) = (BASE, BASE);
         self.lost_above_floor = 0;
@@ -334,7 +349,8 @@ impl Mtu {
         self.lost_large = 0;
     }
 
-    /// The same path has another end: what is under way to the old one is lost, and says nothing of sizes.
+    /// Forgets the packets in flight after the peer's port has changed. They went to the old port,
+    /// so their loss is no evidence about the MTU.
     pub(super) fn on_rebound(&mut self) {
         self.in_flight = None;
         self.newest_large = None;
@@ -364,8 +380,8 @@ impl Mtu {
         }
     }
 
-    /// Counts `tries` more for a size that did not arrive. The search rests once the least such size was
-    /// tried often enough, and little room is left below it.
+    /// Records `tries` failures of a size. The search pauses once the smallest failed size has been
+    /// tried often enough, and is within [`PRECISION`] of the size in use.
     fn refuse(&mut self, now: Time, size: u16, tries: u8) {
         match self.refused.last_mut() {
             Some(least) if least.size == size => least.tries = least.tries.saturating_add(tries),
@@ -383,16 +399,16 @@ impl Mtu {
         }
     }
 
-    // --- black holes ------------------------------------------------------------------------------
+    // --- black holes ---
 
-    /// A packet of `size` bytes left that is no probe of the path MTU.
+    /// Records a sent packet of `size` bytes, other than an MTU probe.
     pub(super) fn on_sent(&mut self, number: PacketNumber, size: u16) {
         if size > self.base {
             self.newest_large = Some(number);
         }
     }
 
-    /// A probe timeout expired and its probes will begin with `next`.
+    /// Records a probe timeout. `next` is the number of the first packet that it will send.
     pub(super) fn on_timeout(&mut self, next: PacketNumber) {
         if self.size <= self.base || self.newest_large.is_none() {
             return;
@@ -402,8 +418,8 @@ impl Mtu {
         }
     }
 
-    /// So many packets larger than [`BASE`] were lost. While small ones go on to be acknowledged no probe timeout expires that
-    /// would ask whether the size still passes.
+    /// Counts lost packets larger than the base size. This detects a black hole even if ACKs of
+    /// small packets keep the probe timeout from expiring.
     pub(super) fn on_lost(&mut self, packets: u32) {
         let packets = u8::try_from(packets).unwrap_or(u8::MAX);
         self.lost_large = self.lost_large.saturating_add(packets);
@@ -413,8 +429,8 @@ impl Mtu {
         }
     }
 
-    /// Packets were acknowledged, the newest one `newest`, the largest of them `largest` bytes; true if the
-    /// size in use changed.
+    /// Handles an ACK whose newest packet is `newest`, and whose largest packet had `largest`
+    /// bytes. Returns true if the size in use changed.
     pub(super) fn on_acked(&mut self, newest: PacketNumber, largest: u16) -> bool {
         if largest > self.base {
             self.lost_large = 0;
@@ -436,7 +452,8 @@ impl Mtu {
             Doubt::Asked => false,
             Doubt::Stalled { from } => {
                 let some_pass = newest >= from && self.newest_large >= Some(from);
-                // What is between both sizes may be the largest that was sent.
+                // A packet between the base size and the size in use may just be the largest that
+                // was sent, so probe before lowering the size.
                 if some_pass && largest > self.base {
                     self.doubt = Doubt::Asked;
                 }

@@ -1,11 +1,11 @@
-//! A packet goes out: candidates in order of priority, each a short function.
+//! Builds outgoing packets. The kinds of packet are tried in this order:
 //!
 //! ```text
-//! alone in their batch:  RST, SYN, SYNACK, PATH, MTU probe
-//! side by side:          probe (timeout), datagram, lost data, new data, FIN, repair, liveness PROBE, bare ACK
+//! one per batch:   SYN, SYNACK, TLS handshake, RST, PATH, MTU probe
+//! share a batch:   timeout probe, datagram, lost data, new data, FIN, FEC, PROBE, ACK
 //! ```
-//! The first candidate that has something to say and may leave is built into the batch; an owed
-//! acknowledgement rides along; recovery hears of each packet once.
+//! The first kind that is pending and allowed is added to the batch, with any pending ACK block.
+//! Each numbered packet is recorded once for loss detection.
 
 mod alone;
 mod coalesce;
@@ -28,11 +28,12 @@ use crate::wire::{
     len_u64,
 };
 
-/// The base header, an ACK block with ECN counters, and a tag.
+/// The size of an encrypted ACK: the base header, an ACK block with ECN counts, and a tag.
 const SEALED_ACK_BYTES: usize = 32 + 28 + 12 + 16;
 
 impl Connection {
-    /// Fills an empty batch with datagrams for one destination; `None` when nothing may leave now.
+    /// Fills an empty batch with datagrams for one destination. Returns `None` if nothing can be
+    /// sent now.
     pub fn poll_transmit(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         self.poll_unsealed(now, batch).filter(|_| self.seal(batch))
     }
@@ -68,8 +69,8 @@ impl Connection {
         transmit
     }
 
-    /// Notes what holds this side back. Once there is nothing to transmit, everything that may leave has
-    /// left, and the driver found room for it in the socket: then recovery hears of it too.
+    /// Records what limits the sender. If there is nothing to transmit, the socket has accepted all
+    /// earlier packets, so the limit is also reported to the congestion controller.
     fn note_limit(&mut self, now: Time, is_busy: bool) {
         let is_done = self.phase == Phase::Over || self.send_half == SendHalf::FinAcked;
         if is_done {
@@ -77,7 +78,8 @@ impl Connection {
             return;
         }
         if !is_busy && self.is_held_by_path() {
-            // An address that has not proved itself leaves its path unused, as an application would.
+            // The anti-amplification limit leaves the path underused, so treat it as
+            // application-limited.
             self.limits.note(now, None);
             return self.recovery.on_drained(now, Limit::Application);
         }
@@ -90,13 +92,13 @@ impl Connection {
         }
     }
 
-    /// What keeps this side from sending more; `None` if it is not free to send, or about to. Decided by what
-    /// waits to be sent, never by how full the window is.
+    /// Returns what prevents further sending, or `None` if the connection is not open or can send
+    /// now. It depends on what is queued, and not on how full the congestion window is.
     fn limit(&self, now: Time) -> Option<Limit> {
         if self.phase != Phase::Open {
             return None;
         }
-        // A datagram that waits is held back as a repair is: by cwnd and pacer alone.
+        // Like a retransmission, a queued datagram is limited only by cwnd and pacing.
         let fin = self.fin_plan().is_some() || self.datagrams.is_waiting();
         let unsent = self.send.end() > self.send.snd_nxt();
         if !self.send.has_lost() && !fin && !unsent {
@@ -116,8 +118,8 @@ impl Connection {
         }
     }
 
-    /// Bytes of a full datagram: to an address that has not proved itself none is larger than every path carries, so
-    /// that what came from there pays for some.
+    /// Returns the size of a full datagram. For an unvalidated address it is at most the base size,
+    /// so that some datagrams fit within the anti-amplification limit.
     pub(super) fn datagram_size(&self) -> u16 {
         let size = self.mtu.size();
         let least = u16::try_from(DATAGRAM_MIN).unwrap_or(u16::MAX);
@@ -128,7 +130,7 @@ impl Connection {
         }
     }
 
-    /// Whether the address must prove itself before another full datagram goes there.
+    /// Returns whether the anti-amplification limit blocks another full datagram.
     fn is_held_by_path(&self) -> bool {
         self.phase == Phase::Open && !self.path.may_send(self.datagram_size().into())
     }
@@ -156,7 +158,7 @@ impl Connection {
         if self.is_secure() {
             packet.reserve_tag();
         }
-        // One bit that receivers must ignore, at random, from the number: it needs no secrecy.
+        // Vary the reserved bit, so that receivers keep ignoring it. It need not be unpredictable.
         packet.reserved_bit(number.get().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 63 == 1);
         packet
     }
@@ -173,7 +175,7 @@ impl Connection {
         self.owe_read_report(now);
         while let Some(plan) = self.next_plan(now, batch) {
             let mark = self.mark_for(plan);
-            // All datagrams of a batch have the same mark.
+            // All datagrams of a batch share one ECN codepoint.
             if mark != self.mark && !batch.is_empty() {
                 break;
             }
@@ -188,8 +190,9 @@ impl Connection {
         (!batch.is_empty()).then(|| self.transmit(self.path.current()))
     }
 
-    /// The ECN mark of a packet. A bare ACK has none, for nobody would answer its congestion (RFC 3168
-    /// s6.1.4); nor has what a probe timeout sends, which must get through a path that drops marked packets.
+    /// Returns the ECN codepoint for a packet. ACK-only packets have none, because they are not
+    /// congestion-controlled (RFC 3168 s6.1.4). Neither do timeout probes, which must get through a
+    /// path that drops ECN-capable packets.
     fn mark_for(&self, plan: Plan) -> Option<Ecn> {
         match plan {
             Plan::TimeoutProbe | Plan::Ack => None,
@@ -212,23 +215,24 @@ impl Connection {
                 || self.receive_limit.wants_update(highest, edge))
     }
 
-    /// Bytes of the stream that were sent at least once.
+    /// Returns the number of stream bytes sent at least once.
     pub fn sent(&self) -> u64 {
         self.send.snd_nxt().get()
     }
 
-    /// Bytes of the stream that were never sent.
+    /// Returns the number of stream bytes written but not yet sent.
     pub fn unsent(&self) -> u64 {
         self.send.end().since(self.send.snd_nxt())
     }
 
-    /// Bytes of packets that are neither acknowledged nor lost.
+    /// Returns the bytes of all packets that are neither acknowledged nor declared lost.
     pub fn bytes_in_flight(&self) -> u64 {
         self.recovery.bytes_in_flight()
     }
 
-    /// Whether nothing of the stream waits to be sent, and what was read is no news to the peer: a connection that was drained
-    /// before a call of the application need not be drained after it then.
+    /// Returns whether no data is queued for sending, and the peer needs no update about data that
+    /// was read. If so, a driver that flushed the connection before an application call need not
+    /// flush it again afterwards.
     pub fn is_quiet(&self) -> bool {
         let is_sending = self.send.snd_nxt() < self.send.end()
             || self.send.has_lost()
@@ -238,9 +242,10 @@ impl Connection {
         !is_sending && !is_news && !self.wants_window_update() && !self.standing.is_told()
     }
 
-    /// The application has read all that the peer was told to be unread: the peer may wait to hear it.
+    /// Schedules an ACK once the application has read all data that was reported as unread, because
+    /// the peer may be waiting for that.
     fn owe_read_report(&mut self, now: Time) {
-        // A peer that waits for its turn learns it from the next grant.
+        // A peer that is blocked by the receive limit learns this from the next window update.
         let is_waiting = self.receive_limit.is_applied() && self.peer_has_more();
         if self.reported_unread > 0 && self.assembler.never_read() == 0 && !is_waiting {
             self.reported_unread = 0;
@@ -262,8 +267,11 @@ impl Connection {
         }
     }
 
-    /// New data if the window has room, else the oldest in flight, else the FIN, else a PROBE (RFC 9002 s6.2.4). The last one of a
-    /// timeout rather takes the oldest: if that was lost, its reader need not wait for the answer.
+    /// Builds a packet after a probe timeout (RFC 9002 s6.2.4). In order of preference, it carries
+    /// new data, the oldest data in flight, the FIN, or nothing (a PROBE).
+    ///
+    /// The last probe of a timeout prefers the oldest data. If that was lost, the reader gets it
+    /// one RTT sooner.
     fn build_timeout_probe(&mut self, now: Time, batch: &mut Batch) -> bool {
         let timeouts = self.recovery.pto_count();
         let floor = self.mtu.floor_probe_size(timeouts);
@@ -292,7 +300,8 @@ impl Connection {
         built
     }
 
-    /// Builds a PROBE, or the empty DATA that replaces it while a remainder is handed over.
+    /// Builds a PROBE, or the empty DATA packet that replaces it while this side asks the peer to
+    /// buffer the rest of the stream (`remainder.rs`).
     fn build_liveness(&mut self, now: Time, size: usize, batch: &mut Batch) -> bool {
         let Some(room) = whole_room(size, batch) else {
             return false;
@@ -347,7 +356,7 @@ impl Connection {
         true
     }
 
-    /// Seals an ACK in advance, because TIME_WAIT keeps no keys.
+    /// Encrypts an ACK in advance, because the TIME_WAIT entry keeps no keys.
     pub(super) fn prepare_sealed_ack(&mut self) {
         let (mut room, number) = ([0; SEALED_ACK_BYTES], self.acks.take_ack_number());
         let mut packet = self.builder(&mut room, Kind::Ack);
@@ -360,7 +369,8 @@ impl Connection {
         }
     }
 
-    /// Writes the ACK block if one is owed or `always`; whether it did. It leaves `reserve` bytes, if it can.
+    /// Writes an ACK block if one is pending or `always` is set, and returns whether it did. If
+    /// possible, it leaves `reserve` bytes free.
     fn put_ack(
         &mut self,
         now: Time,
@@ -378,7 +388,8 @@ impl Connection {
         if was_shut_out && !self.is_peer_shut_out() {
             self.expect_data(now);
         }
-        // The flag stays on throughout a turn, but not for a peer that waits for the application.
+        // The `dropped` flag stays set while a receive limit is in force, unless the peer is really
+        // blocked by an application that does not read.
         let has_window = edge.since(ack_offset) >= self.recv_credit.window() / 2;
         let is_rationed = offered < edge || (self.receive_limit.is_set() && has_window);
         let unread = u32::try_from(self.assembler.never_read()).unwrap_or(u32::MAX);
@@ -399,7 +410,7 @@ impl Connection {
         matches!(self.handshake, Handshake::Proving { .. })
     }
 
-    /// Until the peer is heard every packet carries its cookie.
+    /// Adds the cookie, which every packet carries until the handshake is confirmed.
     fn put_cookie(&self, packet: &mut PacketBuilder<'_>) {
         if let Handshake::Proving { cookie } = &self.handshake {
             if !cookie.is_empty() {
@@ -411,14 +422,17 @@ impl Connection {
         }
     }
 
-    /// Whether what is built now answers an expired probe timeout, be it with old bytes or with new ones.
+    /// Returns whether the next packet is a probe after a probe timeout, whether its data is new or
+    /// old.
     pub(super) fn is_probing_timeout(&self) -> bool {
         self.wants.probes > 0
     }
 
-    /// Every numbered packet that left is told to recovery, to the timers and to the path.
+    /// Records a sent numbered packet for loss detection, the timers and the anti-amplification
+    /// limit.
     fn on_numbered_sent(&mut self, now: Time, len: usize, imm: bool, contents: Contents) {
-        // What was given up with a port is awaited still: a peer that takes turns between two puts no timeout off.
+        // Data abandoned at a port change is still unacknowledged. Otherwise a peer could postpone
+        // the user timeout by alternating between two ports.
         if !self.is_in_flight() && !self.follows_unacknowledged(&contents) {
             self.idle.progress_at = now;
         }
@@ -447,7 +461,8 @@ impl Connection {
         }
     }
 
-    /// Whether bytes of the stream that were sent before these are not acknowledged, in flight or not.
+    /// Returns whether stream data sent before this packet is unacknowledged, whether in flight or
+    /// not.
     fn follows_unacknowledged(&self, contents: &Contents) -> bool {
         let before = match &contents.data {
             data if data.is_empty() => self.send.snd_nxt(),
@@ -457,8 +472,8 @@ impl Connection {
     }
 }
 
-/// Room for any packet of the stream. A batch that began with a small packet has none: what follows could
-/// not even hold its acknowledgement, and goes into the next batch.
+/// Returns space in the batch for a packet of up to `size` bytes. A batch that started with a small
+/// packet has too little for even an ACK block, so the packet must wait for the next batch.
 fn whole_room(size: usize, batch: &mut Batch) -> Option<&mut [u8]> {
     let least = size.min(DATAGRAM_MIN);
     batch.room(size).filter(|room| room.len() >= least)

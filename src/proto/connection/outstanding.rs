@@ -6,11 +6,11 @@
 use super::Connection;
 use crate::time::{Time, Timer};
 
-/// Unanswered probes that are tracked before they are all forgotten.
+/// Once this many unanswered probes are in flight, all of them are dropped from loss detection.
 const PROBES_TRACKED_MAX: u64 = 32;
 
 impl Connection {
-    /// Whether stream data, a FIN or a datagram has yet to be acknowledged.
+    /// Returns whether stream data, a FIN or a datagram has yet to be acknowledged.
     pub(super) fn has_data_outstanding(&self) -> bool {
         !self.is_all_acked() || self.datagrams.is_waiting() || self.idle.has_unacked_datagram
     }

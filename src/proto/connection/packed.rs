@@ -1,10 +1,12 @@
-//! An idle connection in a fraction of its memory.
+//! Compacts an idle connection to a fraction of its memory.
 //!
-//! A connection is some three hundred numbers of eight or sixteen bytes, most of them small or absent. While it holds no
-//! data they can stand as integers of variable length, and its empty buffers need not stand at all.
+//! A connection consists of about 300 fields of 8 or 16 bytes, most of them small or absent. While
+//! it holds no data, they are serialized as variable-length integers, and its empty buffers are
+//! freed.
 //!
-//! Invariant: nothing is lost. A field that serde skips is carried beside the numbers, or [`Connection::idle_since`]
-//! makes sure that it has its default. The peer sees nothing of it.
+//! Invariant: packing loses no state, so the peer cannot observe it. Each field that serde skips is
+//! either stored separately in [`Packed`], or checked by [`Connection::idle_since`] to have its
+//! default value.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -18,10 +20,12 @@ use super::{Connection, Phase};
 use crate::config::Config;
 use crate::time::Time;
 
-/// Bytes into which a connection is packed without a second allocation, whatever its controller.
+/// The size of the stack buffer for serialization. It suffices with every built-in congestion
+/// controller.
 const USUAL_BYTES_MAX: usize = 1_024;
 
-/// A connection that is idle, without its buffers. Its deadline stands: unpack it for that, as for any other input.
+/// An idle connection in compact form. Its timeout still applies: unpack it to handle that or any
+/// other input.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -49,8 +53,10 @@ pub struct Packed {
 }
 
 impl Connection {
-    /// When data last moved, if the connection may be packed: it is open, holds no data, owes and awaits no
-    /// acknowledgement, and has no event. One that is traced, or has a controller of the user's, never may.
+    /// Returns when data was last exchanged, or `None` if the connection cannot be packed.
+    ///
+    /// It can be packed if it is open, and has no buffered data, pending ACK, packet in flight or
+    /// pending event. A connection that is traced or has a custom congestion controller never can.
     pub fn idle_since(&self) -> Option<Time> {
         let is_idle = self.send.snd_una() == self.send.end()
             && !self.acks.is_owed()
@@ -64,10 +70,10 @@ impl Connection {
         is_idle.then_some(self.idle.used_at.max(self.idle.advanced_at))
     }
 
-    /// Packs a connection that is idle.
+    /// Packs an idle connection.
     ///
     /// # Panics
-    /// If [`Connection::idle_since`] says that it is not.
+    /// If [`Connection::idle_since`] returns `None`.
     pub fn pack(mut self) -> Packed {
         self.pack_in_place()
     }
@@ -77,7 +83,8 @@ impl Connection {
     pub fn pack_in_place(&mut self) -> Packed {
         assert!(self.idle_since().is_some(), "only what is idle is packed");
         self.shrink();
-        // An exact copy, because shrinking a vector would leave a hole behind each connection.
+        // Copy into an allocation of the exact size, because shrinking a vector would fragment the
+        // heap.
         let numbers = match postcard::to_slice(&self, &mut [0; USUAL_BYTES_MAX]) {
             Ok(numbers) => Box::from(&*numbers),
             Err(_) => postcard::to_stdvec(&self)
@@ -96,7 +103,7 @@ impl Connection {
 }
 
 impl Packed {
-    /// The connection as it was.
+    /// Restores the connection.
     #[inline]
     pub fn unpack(self) -> Connection {
         let mut connection: Connection =
@@ -111,7 +118,8 @@ impl Packed {
     }
 }
 
-/// A whole socket address: serde's own form forgets the scope, without which an address of a link leads nowhere.
+/// Serializes a socket address with its IPv6 flow label and scope ID. Serde's own format omits
+/// them, and a link-local address is unusable without its scope.
 pub(super) mod address {
     use std::net::SocketAddr;
 

@@ -1,8 +1,9 @@
-//! Where the peer is, and what happens when it seems to have moved (docs/WIRE.md, "Changes of address").
+//! Tracks the peer's address, and validates changes to it (docs/WIRE.md, "Address changes").
 //!
-//! A packet from elsewhere proves only that somebody had seen it. A new port on the same address (a NAT
-//! that rebound) is followed at once, within three times the bytes that came from there; a new address
-//! only once it has answered a challenge **and** the old path has failed to answer a probe.
+//! A packet from a new address may be a replay by an attacker. A new port on the same IP address
+//! (NAT rebinding) is used immediately, but until it is validated, at most three times the bytes
+//! received from it are sent to it. A new IP address is used only once it has responded to a
+//! challenge **and** the old path has failed to respond to a probe.
 
 mod local;
 pub(super) mod silence;
@@ -15,54 +16,58 @@ use serde::{Deserialize, Serialize};
 use crate::time::Time;
 use crate::wire::{Meta, PathMessage};
 
-/// Challenges sent before a candidate is given up.
+/// The number of challenges after which a candidate address is abandoned.
 const CHALLENGES_MAX: u8 = 3;
-/// An answer is waited for twice as long with each candidate that gave none, up to this: a path that has become much longer
-/// than its round trip was measured would be asked again and again, and each time for too short (RFC 9002 s6.2.2 begins
-/// new paths with as much).
+/// The challenge timeout doubles with each candidate that fails to respond, up to this limit.
+/// Otherwise a path whose RTT has grown far beyond the estimate could never be validated. RFC 9002
+/// s6.2.2 starts new paths with the same timeout.
 const PATIENCE_MAX: Duration = Duration::from_secs(1);
-/// The most bytes of a challenge: a base header, and a tag in secure mode.
+/// The maximum size of a challenge: a base header, and a tag in secure mode.
 const CHALLENGE_BYTES: u64 = 32 + 16;
-/// Bytes that may go to an address that has not answered, for each byte that came from it.
+/// The anti-amplification limit: bytes sent to an unvalidated address per byte received from it.
 const AMPLIFICATION_MAX: u64 = 3;
-/// Responses that wait to be sent; a flood of challenges cannot queue more.
+/// The maximum number of queued responses, which bounds the effect of a flood of challenges.
 const RESPONSES_MAX: usize = 2;
-/// Packets about paths that a peer may draw and not acknowledge: each costs the memory of a packet in flight, and no
-/// window holds them back. An honest peer draws a few in a change of path.
+/// The credit of packets that a peer may trigger, such as path challenges and responses, without
+/// acknowledging any. They are exempt from cwnd, and each takes memory while in flight. A normal
+/// path change needs only a few.
 const UNACKED_MAX: u8 = 64;
-/// Of those, what a change of path takes: its challenges and the probe of the old path.
+/// The credit that one path change uses: its challenges and the probe of the old path.
 const CHANGE_COST: u8 = CHALLENGES_MAX + 1;
-/// Without that credit another address is examined as seldom: whoever is heard and hears nothing for minutes can acknowledge
-/// nothing, and must be found when the way to him heals.
+/// The interval between validations of a new IP address once the credit is used up. Validation must
+/// continue, because a peer that receives nothing for minutes cannot acknowledge anything, and must
+/// be found when its path recovers.
 const SELDOM: Duration = Duration::from_secs(120);
-/// And another port of the same host: what is in flight is given up with the one before, so nothing piles up.
+/// The interval between validations of a new port once the credit is used up. It can be shorter,
+/// because a port change abandons the packets in flight, so they do not accumulate.
 const SELDOM_PORT: Duration = Duration::from_secs(5);
 
-/// A remote address and the local one to reach it from.
+/// A remote address, and the local address to send from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Route {
     /// The peer's address.
     #[serde(with = "super::packed::address")]
     pub remote: SocketAddr,
-    /// The local address, on a socket bound to all.
+    /// The local IP address, if the socket is bound to a wildcard address.
     pub local_ip: Option<IpAddr>,
 }
 
-/// The path in use, and the one that may follow it.
+/// The path in use, and any new path that is being validated.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Path {
     current: Route,
     change: Option<Box<Change>>,
     responses: Vec<(Route, u64)>,
-    /// Packets about paths that the peer may still draw before it acknowledges some of what it was sent.
+    /// How many more packets the peer may trigger before it must acknowledge some.
     credit: u8,
-    /// Candidates in a row that gave no answer.
+    /// The number of consecutive candidates that did not respond.
     unanswered: u8,
-    /// Before then no candidate is examined: the last one had not had a probe timeout to answer.
+    /// No new validation starts before this time, so that the last candidate has one PTO to
+    /// respond.
     next_change: Time,
 }
 
-/// A change of path under examination.
+/// A path validation in progress.
 #[derive(Debug, Serialize, Deserialize)]
 struct Change {
     candidate: Route,
@@ -71,10 +76,10 @@ struct Change {
     nonce: u64,
     challenges: u8,
     challenge_due: bool,
-    /// When the path timer must fire. Moves only when a challenge leaves or the kind changes: what the peer sends
-    /// cannot put it off.
+    /// The deadline of the path timer. It moves only when a challenge is sent or the kind changes,
+    /// so the peer's packets cannot postpone it.
     due: Time,
-    /// Until when the old path may answer.
+    /// The time until which the old path may respond.
     old_until: Time,
     received: u64,
     sent: u64,
@@ -82,38 +87,39 @@ struct Change {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum ChangeKind {
-    /// Same address, new port: already in use.
+    /// A new port on the same IP address, which is already in use.
     Rebound,
-    /// Another address: has not answered yet.
+    /// A new IP address that has not responded yet.
     Moving,
-    /// Another address that has answered; the old path may still answer its probe.
+    /// A new IP address that has responded. The old path may still respond to its probe.
     Answered,
 }
 
-/// A valid packet that came.
+/// The properties of a valid received packet that matter for path validation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Came {
-    /// Bytes of the datagram.
+    /// The size of the datagram in bytes.
     pub len: u64,
-    /// It has the highest number so far.
+    /// The packet has the highest number received so far.
     pub is_newest: bool,
 }
 
 /// What the connection must do about its path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum PathAction {
-    /// Nothing.
+    /// No action is needed.
     Keep,
-    /// The peer has another port, which is in use now: nobody is at the old one.
+    /// The port in use has changed, so packets in flight to the previous one will not be
+    /// acknowledged.
     Rebound,
-    /// Send a probe on the old path: another address claims to be the peer's.
+    /// Send a probe on the old path, because a packet has arrived from a new IP address.
     ProbeOld,
-    /// The path has changed: round trip, window and MTU start anew.
+    /// The path has changed. Reset the RTT estimate, the congestion window and the MTU.
     Moved,
 }
 
 impl Path {
-    /// The path of the handshake.
+    /// Creates the state with the addresses of the handshake.
     pub(super) fn new(remote: SocketAddr, local_ip: Option<IpAddr>) -> Self {
         Path {
             current: Route { remote, local_ip },
@@ -125,32 +131,32 @@ impl Path {
         }
     }
 
-    /// How long an answer is waited for where a probe timeout is `pto`.
+    /// Returns how long to wait for a response to a challenge, given the current `pto`.
     fn patience(&self, pto: Duration) -> Duration {
         let doubled = pto.saturating_mul(1 << self.unanswered.min(10));
         doubled.min(PATIENCE_MAX).max(pto)
     }
 
-    /// The peer has acknowledged so many packets for the first time: it may draw as many. Not more, or the
-    /// acknowledgement of the oldest packet, again and again, would fill the memory with younger ones.
+    /// Adds one credit for each newly acknowledged packet. With more, a peer could grow the set of
+    /// tracked packets without bound by acknowledging only the oldest.
     pub(super) fn on_acknowledged(&mut self, packets: u64) {
         let more = u8::try_from(packets).unwrap_or(UNACKED_MAX);
         self.credit = self.credit.saturating_add(more).min(UNACKED_MAX);
     }
 
-    /// The peer draws a packet that no window holds back; false if it has drawn too many.
+    /// Spends one credit on a packet that the peer triggered. Returns false if none is left.
     pub(super) fn draw(&mut self) -> bool {
         let may = self.credit > 0;
         self.credit = self.credit.saturating_sub(1);
         may
     }
 
-    /// Where packets go.
+    /// Returns the route that packets are sent on.
     pub(super) fn current(&self) -> Route {
         self.current
     }
 
-    /// A valid packet came; `pto` is how long an answer may take.
+    /// Handles the source address of a valid packet. `pto` is how long a response may take.
     pub(super) fn on_packet(
         &mut self,
         now: Time,
@@ -179,8 +185,9 @@ impl Path {
         PathAction::Keep
     }
 
-    /// The peer speaks at the proven address after all. A candidate that is in use already has a probe timeout first, so that
-    /// two ports that take turns do not have everything sent again at each turn.
+    /// Handles a packet from the old, validated address, which cancels the change. A new port that
+    /// is already in use is kept for one PTO, so that alternating ports do not cause a
+    /// retransmission of the whole flight each time.
     fn come_back(&mut self, now: Time, is_newest: bool) -> PathAction {
         let in_use = |change: &Change| change.kind == ChangeKind::Rebound;
         let stays = |change: &Change| in_use(change) && !(is_newest && change.old_until <= now);
@@ -193,8 +200,8 @@ impl Path {
         }
     }
 
-    /// Whether another candidate may be examined: one at a time, and one in a probe timeout, so that addresses that take
-    /// turns draw no more challenges than one does.
+    /// Returns whether a new validation may start. At most one starts per PTO, so that alternating
+    /// addresses trigger no more challenges than a single one.
     fn may_begin(&self, now: Time, candidate: SocketAddr) -> bool {
         let wait = match self.credit {
             CHANGE_COST.. => Duration::ZERO,
@@ -204,7 +211,7 @@ impl Path {
         now >= self.next_change + wait
     }
 
-    /// Whether it is the host in use, at another port.
+    /// Returns whether `candidate` has the IP address that is in use.
     fn is_other_port(&self, candidate: SocketAddr) -> bool {
         candidate.ip() == self.current.remote.ip()
     }
@@ -216,7 +223,7 @@ impl Path {
         nonce: u64,
         due: Time,
     ) -> PathAction {
-        // A candidate that has proved nothing yet is no address to fall back to, nor to stay at.
+        // Fall back to the last validated address, never to an unvalidated candidate.
         let proven = self.unproven().map_or(self.current, |change| change.old);
         let (kind, action) = if self.is_other_port(candidate.remote) {
             self.current = candidate;
@@ -242,7 +249,7 @@ impl Path {
         action
     }
 
-    /// A PATH packet came from `meta.from`.
+    /// Handles a PATH packet from `meta.from`.
     pub(super) fn on_message(
         &mut self,
         now: Time,
@@ -289,7 +296,7 @@ impl Path {
         }
     }
 
-    /// The candidate has answered: it is the peer's address once the old one has had its time.
+    /// Switches to the candidate, which has responded, once the old path's time to respond is over.
     fn move_if_old_is_silent(&mut self, now: Time) -> PathAction {
         let Some(change) = self.change.take_if(|change| change.old_until <= now) else {
             return PathAction::Keep;
@@ -299,12 +306,14 @@ impl Path {
         PathAction::Moved
     }
 
-    /// A change that was proved has cost no memory: what was in flight was given up with the old path.
+    /// Returns the credit of a successful change. Its packets take no more memory, because the
+    /// flight on the old path was abandoned.
     fn refund(&mut self) {
         self.credit = self.credit.saturating_add(CHANGE_COST).min(UNACKED_MAX);
     }
 
-    /// The path timer fired; a challenge that leaves for it has `pto` to be answered, or longer where none was before.
+    /// Handles the path timer: repeats the challenge, completes the change, or abandons the
+    /// candidate.
     pub(super) fn on_timer(&mut self, now: Time, pto: Duration) -> PathAction {
         let patience = self.patience(pto);
         let Some(change) = &mut self.change else {
@@ -322,7 +331,7 @@ impl Path {
         self.current = change.old;
         self.unanswered = self.unanswered.saturating_add(1);
         self.change = None;
-        // What went to a candidate in use was taken by no congestion.
+        // The packets sent to the abandoned port were not lost to congestion.
         if in_use {
             PathAction::Rebound
         } else {
@@ -330,17 +339,17 @@ impl Path {
         }
     }
 
-    /// When the path timer must fire.
+    /// Returns the deadline of the path timer.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.change.as_ref().map(|change| change.due)
     }
 
-    /// Whether a change is being examined.
+    /// Returns whether a path validation is in progress.
     pub(super) fn is_changing(&self) -> bool {
         self.change.is_some()
     }
 
-    /// Whether a PATH packet waits.
+    /// Returns whether a PATH packet is queued.
     pub(super) fn has_message(&self) -> bool {
         !self.responses.is_empty()
             || self
@@ -349,7 +358,7 @@ impl Path {
                 .is_some_and(|change| change.challenge_due)
     }
 
-    /// The next PATH packet to send, and where to; a challenge has as long to be answered as in [`Path::on_timer`].
+    /// Takes the next PATH message and its route. Taking a challenge restarts the path timer.
     pub(super) fn take_message(
         &mut self,
         now: Time,
@@ -366,8 +375,9 @@ impl Path {
         Some((change.candidate, PathMessage::Challenge(change.nonce)))
     }
 
-    /// Whether `len` more bytes may go to the current address: until it has answered, three times what
-    /// came from it, less what the challenges to come need.
+    /// Returns whether `len` more bytes may be sent to the current address. Until it is validated,
+    /// the limit is three times the bytes received from it, less a reserve for the remaining
+    /// challenges.
     pub(super) fn may_send(&self, len: u64) -> bool {
         self.unproven().is_none_or(|change| {
             let challenges = u64::from(CHALLENGES_MAX.saturating_sub(change.challenges));
@@ -376,7 +386,7 @@ impl Path {
         })
     }
 
-    /// `len` bytes left for the current address.
+    /// Counts `len` sent bytes toward the anti-amplification limit.
     pub(super) fn on_sent(&mut self, len: u64) {
         if let Some(change) = &mut self.change {
             if change.kind == ChangeKind::Rebound {
@@ -385,7 +395,7 @@ impl Path {
         }
     }
 
-    /// Whether packets go to an address that has not answered its challenge.
+    /// Returns whether the address in use has yet to respond to its challenge.
     pub(super) fn is_unproven(&self) -> bool {
         self.unproven().is_some()
     }

@@ -1,14 +1,15 @@
-//! The connection's own randomness: a keyed hash of a counter, so that no output tells the next one.
+//! The connection's random number generator. It is a keyed hash of a counter, so that its outputs
+//! do not reveal later ones.
 
 use std::hash::Hasher;
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
-/// The second half of the key; the first is the seed.
+/// The second half of the SipHash key. The seed is the first half.
 const KEY: u64 = 0x6171_7565_6475_6374;
 
-/// A sequence of numbers that follows from its seed (C3).
+/// A generator whose output depends only on its seed, which keeps the connection deterministic.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Random {
     seed: u64,
@@ -16,12 +17,11 @@ pub(super) struct Random {
 }
 
 impl Random {
-    /// The sequence of this seed.
     pub(super) fn new(seed: u64) -> Self {
         Random { seed, count: 0 }
     }
 
-    /// The next number.
+    /// Returns the next random number.
     pub(super) fn next(&mut self) -> u64 {
         self.count = self.count.wrapping_add(1);
         let mut hasher = SipHasher13::new_with_keys(self.seed, KEY);

@@ -33,7 +33,7 @@ pub(super) struct ReceiveLimit {
     limit: Option<Offset>,
     /// The right edge in the last ACK block, if it was below the edge of the window.
     offered: Option<Offset>,
-    /// The peer's last ACK block said that it is short of buffer.
+    /// The peer's last ACK block reported that it is short of buffer space.
     pub(super) is_peer_short: bool,
 }
 
@@ -44,7 +44,7 @@ impl ReceiveLimit {
         self.offered_or(edge)
     }
 
-    /// Returns the right edge that the peer was told, if the window's is `edge`.
+    /// Returns the right edge last advertised, or the window's `edge` if no limit applied to it.
     pub(super) fn offered_or(&self, edge: Offset) -> Offset {
         self.offered.unwrap_or(edge)
     }
@@ -57,7 +57,7 @@ impl ReceiveLimit {
         self.offered.is_some()
     }
 
-    /// Whether the peer knows of less than half of the room that it could be offered.
+    /// Returns whether the peer's remaining credit is less than half of what could be offered now.
     pub(super) fn wants_update(&self, received: Offset, edge: Offset) -> bool {
         self.offered.is_some_and(|offered| {
             let possible = self.limit.map_or(edge, |limit| limit.min(edge));
@@ -70,7 +70,8 @@ impl Connection {
     /// Adapts the sending side to whether the peer reports that it is short of buffer.
     pub(super) fn note_peer_short(&mut self, is_short: bool) {
         if std::mem::replace(&mut self.receive_limit.is_peer_short, is_short) != is_short {
-            // The peer's turns bound the bursts, and on a busy machine the RTT is mostly waiting.
+            // The peer's limit already bounds bursts, and on a busy machine the RTT is mostly
+            // scheduling delay.
             let is_near = self
                 .min_rtt_or_loopback()
                 .is_some_and(|rtt| rtt < Inflow::NEAR_RTT);
@@ -87,7 +88,7 @@ impl Connection {
         }
     }
 
-    /// Whether the peer is short of buffer, and so probably serves many senders.
+    /// Returns whether the peer is short of buffer space, and so probably serves many senders.
     #[doc(hidden)]
     pub fn is_peer_overloaded(&self) -> bool {
         self.receive_limit.is_peer_short

@@ -18,15 +18,15 @@ use crate::wire::{self, Batch, Body, Meta, Packet, Succession};
 
 #[derive(Debug, Default)]
 pub(super) struct Secure {
-    /// This endpoint's, as its SYN or SYNACK has said it.
+    /// The random startup number of this endpoint, as announced in its SYN or SYNACK.
     pub(super) incarnation: u64,
-    /// A client keeps it until the server's first packet.
+    /// The state of the TLS handshake. A client keeps it until the server's first encrypted packet.
     handshaking: Option<Box<Handshaking>>,
     protection: Option<Protection>,
     peer_key: Option<PeerKey>,
     /// Why the connection failed, to be reported by every read.
     pub(super) failure: Option<CloseReason>,
-    /// The sealed ACK that TIME_WAIT repeats.
+    /// The encrypted ACK that the TIME_WAIT entry repeats.
     pub(super) last_ack: Option<Box<[u8]>>,
 }
 
@@ -72,7 +72,8 @@ impl Connection {
         false
     }
 
-    /// The second half, for datagrams that the first has accepted.
+    /// The second half of [`Connection::handle_sealed`], for datagrams that
+    /// [`Connection::open_sealed`] has accepted.
     #[doc(hidden)]
     pub fn handle_opened(&mut self, now: Time, meta: &Meta, mut datagrams: &[u8], stride: usize) {
         if let Some(secure) = self.secure.as_mut().filter(|_| !datagrams.is_empty()) {
@@ -94,7 +95,8 @@ impl Connection {
         }
     }
 
-    /// Lets the next key update proceed, if the packet acknowledges one of the current key.
+    /// Allows the next key update, if this packet acknowledges one that was sent with the current
+    /// key.
     fn note_key_acked(&mut self, packet: &Packet<'_>) -> Option<()> {
         let protection = self.secure.as_mut()?.protection.as_mut();
         let protection = protection.filter(|it| it.awaits_ack())?;
@@ -103,12 +105,13 @@ impl Connection {
         (largest <= sent).then(|| protection.on_acked(largest))
     }
 
-    /// Handles a packet that was not sealed. Returns false if the cleartext handshake should see it.
+    /// Handles an unencrypted packet. Returns false if the cleartext handshake should process it.
     pub(super) fn on_unsealed(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>) -> bool {
         self.advance(now);
         match (self.phase, &packet.body) {
             (Phase::Opening, _) => return self.on_handshake_packet(now, packet),
-            // Late packets of the handshake. In one of them, the server may yet refuse this client.
+            // A late fragment of the TLS handshake, which may still carry the server's refusal of
+            // this client.
             (Phase::Open, Body::Dgram { id, payload }) if FragmentId::from_wire(*id).is_some() => {
                 self.counters.packets_duplicate += 1;
                 self.on_fragment(now, *id, payload);
@@ -140,7 +143,7 @@ impl Connection {
             return false;
         };
         let sealed = protection.seal(datagram, self.recovery.next_number());
-        // Nothing acknowledges a side that sends only ACKs, unless it asks.
+        // A side that sends only ACKs gets none back, so it needs a PROBE to confirm the key.
         if protection.is_update_blocked() && self.phase == Phase::Open && !self.is_in_flight() {
             self.wants.liveness = true;
         }
@@ -153,7 +156,7 @@ impl Connection {
         self.secure.as_mut()?.last_ack.take()
     }
 
-    /// Tells a passive connection what its endpoint's SYNACK has said.
+    /// Sets the endpoint's random startup number, which the TLS handshake authenticates.
     pub(crate) fn set_incarnation(&mut self, incarnation: u64) {
         if let Some(secure) = &mut self.secure {
             secure.incarnation = incarnation;

@@ -1,4 +1,4 @@
-//! What can be asked of a connection. Nothing changes by it.
+//! Read-only accessors and statistics of a connection.
 
 pub(super) mod info;
 pub(super) mod limits;
@@ -17,22 +17,24 @@ use crate::time::Time;
 use crate::wire::ConnectionId;
 
 impl Connection {
-    /// Whether the handshake is done and the connection has not failed since.
+    /// Returns whether the handshake has completed and the connection has not failed since.
     pub fn is_open(&self) -> bool {
         self.phase != Phase::Opening && !self.failed
     }
 
-    /// Whether the peer is known to have completed the handshake, and the connection is not over.
+    /// Returns whether the peer is known to have completed the handshake, and the connection is not
+    /// closed.
     pub fn is_confirmed(&self) -> bool {
         self.phase == Phase::Open && matches!(self.handshake, Handshake::Done)
     }
 
-    /// Whether the connection ended by a reset or an error, reported or not.
+    /// Returns whether the connection ended with a reset or an error, even if that was already
+    /// reported.
     pub fn is_failed(&self) -> bool {
         self.failed
     }
 
-    /// Whether everything written, and the FIN if one is due, is acknowledged. After
+    /// Returns whether all written data, and the FIN if one is due, is acknowledged. After
     /// [`Connection::release`], the queued datagrams must have been sent as well.
     pub fn is_all_acked(&self) -> bool {
         let fin_settled = matches!(self.send_half, SendHalf::Open | SendHalf::FinAcked);
@@ -40,42 +42,43 @@ impl Connection {
         self.send.snd_una() == self.send.end() && fin_settled && !has_datagrams
     }
 
-    /// Whether the peer's application has read everything written, as far as its ACK blocks say.
+    /// Returns whether the peer has reported that its application has read all written data.
     pub fn is_all_read_by_peer(&self) -> bool {
         self.read_by_peer >= self.send.end()
     }
 
-    /// Whether nothing more is sent or heard: no question about the peer gets another answer.
+    /// Returns whether the connection is closed, so that it processes no more packets from the
+    /// peer.
     pub fn is_over(&self) -> bool {
         self.phase == Phase::Over
     }
 
-    /// How it behaves.
+    /// Returns the connection's configuration.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The peer's address as `connect` or `accept` knew it.
+    /// Returns the peer's address at the time of `connect` or `accept`.
     pub fn remote(&self) -> SocketAddr {
         self.remote
     }
 
-    /// The address that packets go to now: another one once the peer has moved.
+    /// Returns the address that packets are sent to now, which changes if the peer moves.
     pub fn current_remote(&self) -> SocketAddr {
         self.path.current().remote
     }
 
-    /// This side's connection id.
+    /// Returns this side's connection ID.
     pub fn local_cid(&self) -> ConnectionId {
         self.local_cid
     }
 
-    /// The peer's connection id, once known.
+    /// Returns the peer's connection ID, once it is known.
     pub fn peer_cid(&self) -> Option<ConnectionId> {
         self.peer.map(|peer| peer.cid)
     }
 
-    /// The state in the words of RFC 9293 s3.3.2.
+    /// Returns the equivalent TCP state (RFC 9293 s3.3.2).
     pub fn state(&self) -> TcpState {
         match (self.phase, &self.handshake) {
             (Phase::Opening, _) => TcpState::SynSent,
@@ -87,12 +90,13 @@ impl Connection {
         }
     }
 
-    /// Bytes of memory held for the stream and for datagrams, both directions; bounded by the buffers and queues.
+    /// Returns the bytes of memory held by the stream buffers, the datagram queues and forward
+    /// error correction.
     pub fn memory(&self) -> usize {
         self.send.memory() + self.assembler.memory() + self.datagrams.memory() + self.fec.memory()
     }
 
-    /// What is under way: of [`Connection::info`] the part that can be asked at every packet.
+    /// Returns the part of [`Connection::info`] that is cheap enough to query for every packet.
     #[doc(hidden)]
     pub fn load(&self) -> Load {
         Load {
@@ -102,7 +106,7 @@ impl Connection {
         }
     }
 
-    /// Numbers for people.
+    /// Returns the connection's statistics, like `TCP_INFO`.
     pub fn info(&self, now: Time) -> Info {
         let (recovery, spent) = (self.recovery.snapshot(), self.limits.spent(now));
         Info {

@@ -1,4 +1,4 @@
-//! Two connections and a wire of vectors between them; the simulator does the large tests.
+//! Tests with two connections joined by an in-memory link. Larger tests use the simulator.
 
 use super::*;
 use crate::wire::{Batch, Body, ConnectionId, Ecn, Meta, Packet, decode};
@@ -31,7 +31,7 @@ fn cid(bits: u64) -> ConnectionId {
     ConnectionId::new(bits).expect("not 0")
 }
 
-/// A datagram on its way.
+/// A datagram in flight.
 #[derive(Clone, Debug)]
 struct Flying {
     at: Time,
@@ -39,10 +39,11 @@ struct Flying {
     bytes: Vec<u8>,
 }
 
-/// Whether a datagram arrives: its number, whether it goes to the server, and what it says.
+/// Decides whether a datagram is delivered, given its index, whether it goes to the server, and its
+/// contents.
 pub(super) type Fate = Box<dyn FnMut(usize, bool, &Packet<'_>) -> bool>;
 
-/// Two sides, the time, and what flies between them. `fate` says whether a datagram is lost.
+/// A client, a server, a virtual clock, and the datagrams in flight between them.
 pub(super) struct Pair {
     pub(super) now: Time,
     pub(super) client: Connection,
@@ -51,18 +52,18 @@ pub(super) struct Pair {
     flying: Vec<Flying>,
     pub(super) sent: Vec<(Time, bool, Vec<u8>)>,
     pub(super) fate: Fate,
-    /// The largest datagram that the interfaces of both take.
+    /// The largest datagram that the local interfaces accept. Larger ones fail with `EMSGSIZE`.
     interface: usize,
-    /// The largest datagram that the path carries; nobody is told.
+    /// The largest datagram that the path carries. Larger ones are silently dropped.
     narrow: usize,
     events: [Vec<Event>; 2],
-    /// Whether datagrams that arrive together are received together, with which mark, whether those that continue each
-    /// other are taken together, and how many were.
+    /// Whether datagrams that arrive together are delivered as one GRO batch. The next three fields
+    /// are their ECN codepoint, whether packet runs use the fast path, and how many packets did.
     in_trains: bool,
     mark: Option<Ecn>,
     joins: bool,
     joined: usize,
-    /// Of the client and of the server.
+    /// The addresses of the client and of the server.
     addresses: [SocketAddr; 2],
 }
 
@@ -101,7 +102,7 @@ impl Pair {
         }
     }
 
-    /// A pair whose handshake is done, and quiet.
+    /// Returns an idle pair that has completed its handshake.
     pub(super) fn open(config: Config) -> Self {
         let mut pair = Pair::new(config);
         pair.settle();
@@ -115,7 +116,7 @@ impl Pair {
             .expect("the server's connection exists")
     }
 
-    /// Lets both sides send what they want to send now.
+    /// Polls both sides for packets and events.
     fn transmit(&mut self) {
         let mut batch = Batch::new();
         for to_server in [true, false] {
@@ -163,7 +164,7 @@ impl Pair {
         }
     }
 
-    /// The next thing that happens; `None` if nothing ever will.
+    /// Returns the time of the next arrival or timeout, if there is one.
     fn next(&self) -> Option<Time> {
         let arrival = self.flying.iter().map(|flying| flying.at).min();
         let timers = [Some(&self.client), self.server.as_ref()];
@@ -177,7 +178,7 @@ impl Pair {
             .min()
     }
 
-    /// Moves the time to `now` and lets happen what is due then.
+    /// Advances the clock to `now`, and handles the arrivals and timeouts that are due.
     fn step(&mut self, now: Time) {
         assert!(
             now >= self.now,
@@ -231,7 +232,7 @@ impl Pair {
         }
     }
 
-    /// What an endpoint does: a SYNACK, and nothing kept.
+    /// Responds to a SYN like a listening endpoint: with a SYNACK, and without storing state.
     fn answer_syn(&mut self, packet: &Packet<'_>, opening: &crate::wire::Opening) {
         use crate::wire::{Kind, Opening, Options, PacketBuilder};
         let mut buffer = [0; 256];
@@ -282,7 +283,7 @@ impl Pair {
         }
     }
 
-    /// Lets time pass until `until`, or until nothing happens any more.
+    /// Handles all arrivals and timeouts up to `until`, and advances the clock to that time.
     fn run_until(&mut self, until: Time) {
         self.transmit();
         while let Some(next) = self.next().filter(|next| *next <= until) {
@@ -295,12 +296,12 @@ impl Pair {
         self.run_until(self.now + time);
     }
 
-    /// Long enough for everything but user timeouts.
+    /// Runs for two seconds, which completes any exchange but is shorter than the user timeout.
     fn settle(&mut self) {
         self.run_for(Duration::from_secs(2));
     }
 
-    /// Packets sent since `from` in `sent`, decoded for a look.
+    /// Returns the direction and kind of each packet from index `from` of `sent` on.
     fn kinds_since(&self, from: usize) -> Vec<(bool, &'static str)> {
         self.sent[from..]
             .iter()
@@ -323,7 +324,7 @@ impl Pair {
     }
 }
 
-/// Every byte of a test stream is a function of its stream and offset.
+/// Returns the test data for a stream and offset, so that a misplaced byte is detected.
 fn byte_at(stream: u64, offset: u64) -> u8 {
     let mixed = (offset ^ (stream << 32)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     mixed.to_be_bytes()[2]

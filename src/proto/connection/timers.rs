@@ -1,6 +1,7 @@
-//! One slot for every timer of a connection: set, stop, the next one, the ones that are due.
+//! Stores the deadlines of a connection's timers, in one slot per kind.
 //!
-//! There are about a dozen kinds, so a linear scan is cheaper than any queue, and prints well.
+//! With about a dozen kinds, a linear scan is cheaper than a queue, and easier to read in debug
+//! output.
 
 pub(super) mod expiry;
 
@@ -8,8 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::{Deadline, Time, Timer};
 
-/// The timers that are kept here. Loss, probe and delayed-acknowledgement deadlines are computed by their
-/// owners.
+/// The timers stored here. Other modules compute the loss, probe and delayed-ACK deadlines.
 const KINDS: [Timer; 13] = [
     Timer::Syn,
     Timer::Connect,
@@ -26,7 +26,7 @@ const KINDS: [Timer; 13] = [
     Timer::Rest,
 ];
 
-/// What a slot says whose timer is stopped: an `Option` in each would double the memory of an idle connection's timers.
+/// The value of a stopped timer. An `Option` per slot would double the memory of the timers.
 const STOPPED: Time = Time::MAX;
 
 /// The timers of one connection.
@@ -44,7 +44,7 @@ impl Default for Timers {
 }
 
 impl Timers {
-    /// Sets the timer, whatever it was set to before.
+    /// Sets the timer, replacing any earlier deadline.
     pub(super) fn set(&mut self, timer: Timer, at: Time) {
         if let Some(slot) = self.slot(timer) {
             *slot = at;
@@ -58,7 +58,7 @@ impl Timers {
         }
     }
 
-    /// Whether the timer is set.
+    /// Returns whether the timer is set.
     pub(super) fn is_set(&mut self, timer: Timer) -> bool {
         self.slot(timer).is_some_and(|slot| *slot != STOPPED)
     }
@@ -75,7 +75,7 @@ impl Timers {
         *self = Timers::default();
     }
 
-    /// The earliest deadline.
+    /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<Deadline> {
         let (mut first, mut at) = (0, STOPPED);
         for (index, slot) in self.slots.iter().enumerate() {
@@ -87,7 +87,7 @@ impl Timers {
         (at != STOPPED).then_some(Deadline { at, why })
     }
 
-    /// Every deadline that is set.
+    /// Returns the deadlines of all running timers.
     pub(super) fn iter(&self) -> impl Iterator<Item = Deadline> + '_ {
         let slots = KINDS.into_iter().zip(self.slots);
         let set = slots.filter(|(_, at)| *at != STOPPED);

@@ -1,7 +1,7 @@
-//! What a connection notes for its trace: packets as they stand on the wire, deadlines that came, and whatever is
-//! different after an input from what was told before.
+//! Records trace events: packets sent and received, expired timers, and changes of state and
+//! metrics.
 //!
-//! Nothing of this changes the connection, and without a trace none of it is done.
+//! Tracing never changes the connection's behavior, and is skipped while no trace is active.
 
 mod driver;
 
@@ -12,7 +12,7 @@ use crate::time::{Deadline, Time, Timer};
 use crate::trace::{Acknowledgement, Event, Fate, Metrics, PacketSeen, Parameters, Stage, Told};
 use crate::wire::{self, AckBlock, Batch, Body, Meta, Packet, PacketNumber};
 
-/// What was counted before a packet came: what changes of it says what became of the packet.
+/// The counters before a packet is handled. Their change shows whether it was accepted or dropped.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
     is_numbered: bool,
@@ -22,7 +22,7 @@ pub(super) struct Arrival {
 }
 
 impl Connection {
-    /// A packet has come, of which nothing is known yet.
+    /// Traces a received packet before it is handled. Returns `None` if tracing is off.
     pub(super) fn note_arrival(
         &mut self,
         now: Time,
@@ -34,7 +34,7 @@ impl Connection {
             return None;
         }
         let number = is_numbered(&packet.body).then(|| self.acks.expand(packet.pn));
-        // A block that names what was never sent has no ranges to tell.
+        // An ACK block that covers unsent packets is traced without its ranges.
         let largest = self.recovery.next_number().prev();
         let mut packet = seen(packet, number, len, largest, self.local_first);
         packet.mark = meta.ecn;
@@ -50,7 +50,7 @@ impl Connection {
         })
     }
 
-    /// The packet was dealt with.
+    /// Completes the event of a received packet with its outcome: accepted, duplicate or dropped.
     pub(super) fn note_fate(&mut self, now: Time, arrival: Option<Arrival>) {
         let Some(before) = arrival else {
             return;
@@ -68,7 +68,8 @@ impl Connection {
         self.note_changes(now);
     }
 
-    /// Packets have been built, if there was something to send; the first `timeout_probes` for an expired timeout.
+    /// Traces the packets of a batch, if one was built. The first `timeout_probes` of them follow a
+    /// probe timeout.
     pub(super) fn note_departure(
         &mut self,
         now: Time,
@@ -96,26 +97,26 @@ impl Connection {
         self.note_changes(now);
     }
 
-    /// A deadline has come, if it has.
+    /// Traces a timer, if it has expired.
     pub(super) fn note_timer(&mut self, now: Time, due: Option<Deadline>) {
         let Some(due) = due.filter(|due| due.at <= now) else {
             return;
         };
-        // These come with every batch and acknowledgement, or mean nothing to the path.
+        // Skip the timers that fire for every batch or ACK, or that are unrelated to the network.
         let is_told = !matches!(due.why, Timer::Pacing | Timer::AckDelay | Timer::Rest);
         if is_told {
             self.recovery.log().note(now, || Event::TimerFired(due.why));
         }
     }
 
-    /// The connection fails.
+    /// Traces the failure of the connection.
     pub(super) fn note_failure(&mut self, reason: &CloseReason) {
         self.recovery
             .log()
             .note(self.latest, || Event::Closed(Some(reason.clone())));
     }
 
-    /// Whatever is different now from what was told before.
+    /// Traces the state and metrics that have changed since they were last traced.
     pub(super) fn note_changes(&mut self, now: Time) {
         if !self.recovery.log().is_on() {
             return;
@@ -154,7 +155,7 @@ impl Connection {
         self.recovery.log().note_metrics(now, &metrics);
     }
 
-    /// What both sides told of themselves: this side, and the peer.
+    /// Returns the handshake parameters of this side and of the peer, in that order.
     fn terms(&self) -> [Parameters; 2] {
         let own = Parameters {
             is_own: true,
@@ -174,7 +175,7 @@ impl Connection {
     }
 }
 
-/// Whether packets of this type have a number of their own. A SYN and a RST only name one.
+/// Returns whether this kind of packet consumes a packet number. SYN and RST only quote one.
 fn is_numbered(body: &Body<'_>) -> bool {
     match body {
         Body::Data(_) | Body::Dgram { .. } | Body::Probe(_) | Body::Path(_) => true,
@@ -187,7 +188,8 @@ fn is_numbered(body: &Body<'_>) -> bool {
     }
 }
 
-/// The packet as an event tells it. Its ACK block is read as by somebody who has sent `largest`, and `first` first.
+/// Converts a packet for a trace event. Its ACK block is expanded for a sender whose packet numbers
+/// range from `first` to `largest`.
 fn seen(
     packet: &Packet<'_>,
     number: Option<PacketNumber>,
@@ -261,7 +263,7 @@ fn limit_name(limit: Limit) -> &'static str {
     }
 }
 
-/// The state in the words of qlog (`ECNState`), where it has one.
+/// Returns qlog's `ECNState` name for the state, or an empty string if it has none.
 fn ecn_name(state: EcnState) -> &'static str {
     match state {
         EcnState::Off => "",

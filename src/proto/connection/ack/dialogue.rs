@@ -1,7 +1,8 @@
-//! Do the two sides speak in turn? Then an acknowledgement waits for the next word nearly as long as the peer was told it may.
+//! Detects request-response traffic, and delays ACKs so that responses carry them.
 //!
-//! It nearly always rides on that word. A timer of one millisecond for it would wake the loop a thousand times a second for
-//! nothing, or send a packet just before the one that would have carried it. (Linux calls this "pingpong".)
+//! In such traffic an ACK waits for nearly the maximum ACK delay, and almost always leaves with the
+//! response. A 1 ms timer would instead wake the event loop a thousand times a second, or send a
+//! separate ACK just before the response. Linux calls this "pingpong" mode.
 
 use std::time::Duration;
 
@@ -9,21 +10,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
 
-/// Answers in a row that make a dialogue. So many that who waits for an acknowledgement now and then loses little by it.
+/// The consecutive timely responses that enable the longer ACK delay. The number is high, so that a
+/// peer that sometimes waits for an ACK is rarely delayed.
 const ANSWERS: u8 = 16;
 
-/// What is known of the turns.
+/// The state of the request-response detection.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Dialogue {
-    /// When data came last, unless this side has answered it.
+    /// When data last arrived, or `None` if this side has sent data since.
     heard_at: Option<Time>,
-    /// Answers in time, in a row. It wraps, so that a dialogue has to prove itself again: a peer that waits for each acknowledgement, and
-    /// gets it with words that answer nothing, looks the same until it is acknowledged sooner.
+    /// The count of consecutive timely responses. It wraps, so that the detection restarts
+    /// periodically: a peer that waits for each ACK, and gets it with unrelated data, looks like a
+    /// requester until it is acknowledged sooner.
     answers: u8,
 }
 
 impl Dialogue {
-    /// Data came. Whether an answer is to be expected: not once the peer speaks twice in a row.
+    /// Records received data, and returns whether a response is expected. Receiving twice without a
+    /// response in between resets the detection.
     pub(super) fn on_heard(&mut self, now: Time) -> bool {
         if self.heard_at.replace(now).is_some() {
             self.answers = 0;
@@ -31,7 +35,7 @@ impl Dialogue {
         self.answers >= ANSWERS
     }
 
-    /// Data left; it is an answer if that took less than `patience`.
+    /// Records sent data, which counts as a response if it follows received data within `timeout`.
     pub(super) fn on_said(&mut self, now: Time, patience: Duration) {
         match self.heard_at.take() {
             Some(at) if now - at < patience => self.answers = self.answers.wrapping_add(1),

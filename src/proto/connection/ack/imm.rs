@@ -1,70 +1,73 @@
-//! Which packets ask to be acknowledged at once (docs/WIRE.md, IMM; RFC 9000 s13.2.2).
+//! Decides which packets set the IMM flag, which requests an immediate ACK (docs/WIRE.md, IMM; RFC
+//! 9000 s13.2.2).
 //!
-//! A receiver that is not asked acknowledges rarely: that is cheap, and it is enough while much is under
-//! way. The sender knows when it is not: when it must stop until it hears something, and when acknowledgements
-//! get lost. Those that come alone carry numbers of their own, so their losses can be counted.
+//! Without the flag a receiver acknowledges rarely, which is cheap and sufficient while much data
+//! is in flight. The sender sets it when it is blocked until an ACK arrives, and when ACKs get
+//! lost. ACK-only packets have their own sequence numbers, so the sender can count their losses.
 
 use serde::{Deserialize, Serialize};
 
-/// Packets at the start of a connection that ask: slow start's first two rounds.
+/// This many initial packets set IMM, which covers the first two rounds of slow start.
 const EAGER_PACKETS: u64 = 40;
-/// Packets in a flight whose last one asks. A lone request does not, so that the answer carries the
-/// acknowledgement.
+/// The last packet of a flight sets IMM if the flight has at least this many packets. A single
+/// request does not, so that the response can carry the ACK.
 const FLIGHT: u32 = 4;
-/// In a window of so few packets each second one that is held back asks, as TCP's receivers acknowledge (RFC 5681
-/// s4.2): while four are waited for, a small window leaves its path idle.
+/// With a congestion window of at most this many packets, a blocked sender sets IMM on every second
+/// packet, as in TCP (RFC 5681 s4.2). Waiting for four would leave the path idle.
 const SMALL_WINDOW: u64 = 64;
 const SMALL_FLIGHT: u32 = 2;
-/// Where packets are paced few are held back by the window, and an acknowledgement that waits for the receiver's timer
-/// is a longer round trip: every window is slower for it, and in slow start every doubling later. As many ask in a
-/// window as keep that below a thirtieth of a round trip, but never more than each second one (RFC 5681 s4.2): only in
-/// a tiny window does each, where a packet that waits for its second is a tenth of all that is under way.
+/// The number of ACKs to request per congestion window when pacing.
+///
+/// A paced sender is rarely blocked by its window, so its ACKs would wait for the receiver's timer.
+/// That lengthens the RTT, which slows every window and each doubling in slow start. This many ACKs
+/// keep the added delay below a thirtieth of the RTT. At most every second packet sets IMM (RFC
+/// 5681 s4.2), except within [`TINY_WINDOW`], where one packet is about a tenth of the flight.
 const PER_PACED_WINDOW: u64 = 32;
 const TINY_WINDOW: u64 = 16;
-/// Nor more than one in this time: what an acknowledgement costs is bounded, however fast the path is.
+/// The most periodic ACKs to request per second, which bounds their cost on fast paths.
 const TICKS_PER_SECOND: u64 = 4_000;
-/// Acknowledgements in a window that are enough where none is lost (draft-ietf-ccwg-bbr: four in a round trip
-/// keep samples good). The receiver's timer of a quarter of a round trip sends so many unasked, from 4 ms on.
+/// The ACKs per window that suffice if none is lost (draft-ietf-ccwg-bbr: four per RTT give good
+/// samples). At RTTs from 4 ms, the receiver's timer of a quarter RTT sends that many without IMM.
 const PER_WINDOW: u64 = 4;
-/// Further ones for each that is lost beside one that arrives. Of `n` that are sent with the share `p` lost, all
-/// are lost with the chance `p^n`; 14 / (1 - p) make it a millionth.
+/// The additional ACKs to request per window, for each ACK lost per ACK received. At loss rate `p`,
+/// all of `n` ACKs are lost with probability `p^n`, which is a millionth for `n` = 14 / (1 - p).
 const PER_LOST: u64 = 14;
-/// Acknowledgements that the count of lost ones looks back on, about.
+/// The approximate number of recent ACKs that the loss estimate covers.
 const MEMORY: u64 = 128;
-/// An estimate of so many lost ones beside one that arrives asks for every packet already.
+/// The most losses counted for one gap in the ACK numbers. At this ratio every packet sets IMM.
 const LOST_MAX: u64 = 1_000;
 
-/// What is sent, as far as the decision cares.
+/// The properties of an outgoing packet that decide whether it sets IMM.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::connection) struct Leaving {
-    /// FIN, the end of a turn, or the probe of a timeout.
+    /// IMM is mandatory: the packet has a FIN, ends a send quantum, or follows a probe timeout.
     pub must: bool,
-    /// Packets sent since the connection began, this one aside.
+    /// The number of packets that the connection sent before this one.
     pub sent: u64,
-    /// Nothing is in flight before it.
+    /// No other packet is in flight.
     pub is_first: bool,
-    /// More data waits behind it.
+    /// More data is queued after this packet.
     pub has_more: bool,
-    /// Window, cwnd, or that others or more data are waited for, hold back the packet behind it; the pacer does not
-    /// count, it lets go by itself.
+    /// The next packet is blocked by the receive window, cwnd, the driver or write coalescing.
+    /// Pacing does not count, because it ends without an ACK.
     pub is_held_back: bool,
-    /// Bytes that the congestion window holds.
+    /// The congestion window in bytes.
     pub cwnd: u64,
-    /// Bytes that the pacer lets go in a second; 0 where nothing is paced.
+    /// The pacing rate in bytes per second, or 0 without pacing.
     pub rate: u64,
-    /// Bytes of a full packet.
+    /// The size of a full packet in bytes.
     pub mtu: u64,
 }
 
-/// Decides for each packet, and counts lost acknowledgements.
+/// Decides which packets set IMM, and counts lost ACKs.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(in crate::connection) struct Imm {
-    /// Packets since the last one that asked.
+    /// The number of packets since the last one with IMM.
     since: u32,
     acks: AckLoss,
 }
 
-/// How many acknowledgements the path loses, from the numbers of those that arrive.
+/// Estimates the loss rate of ACK packets from the gaps in their sequence numbers.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct AckLoss {
     newest: u64,
@@ -73,9 +76,9 @@ struct AckLoss {
 }
 
 impl Imm {
-    /// Whether the packet asks for an acknowledgement at once.
+    /// Counts an outgoing packet, and returns whether it sets IMM.
     pub(in crate::connection) fn wants(&mut self, packet: Leaving) -> bool {
-        // A packet with nothing before it in flight begins a flight.
+        // A packet starts a new flight if nothing else is in flight.
         self.since = match packet.is_first {
             true => 1,
             false => self.since.saturating_add(1),
@@ -92,7 +95,7 @@ impl Imm {
         imm
     }
 
-    /// How many packets may follow that do not ask, each like this one, in the midst of a flight.
+    /// Returns how many more packets like this one can be sent in mid-flight before one needs IMM.
     pub(in crate::connection) fn silent(&self, packet: &Leaving) -> u64 {
         if packet.sent < EAGER_PACKETS {
             return 0;
@@ -101,51 +104,52 @@ impl Imm {
         self.interval(packet).saturating_sub(since)
     }
 
-    /// So many of them have left.
+    /// Counts packets that were sent without IMM and without a call to [`Imm::wants`].
     pub(in crate::connection) fn on_silent(&mut self, packets: u64) {
         let packets = u32::try_from(packets).unwrap_or(u32::MAX);
         self.since = self.since.saturating_add(packets);
     }
 
-    /// Every how many packets one asks, if not only those do that end a flight.
+    /// Returns the interval, in packets, at which IMM is set in the middle of a flight.
     fn interval(&self, packet: &Leaving) -> u64 {
         let paced = packet
             .paced_interval()
             .map(|interval| self.acks.share(interval));
         let repeated = self.repeated_interval(packet);
         let interval = paced.into_iter().chain(repeated).min();
-        // However many are lost: perhaps they are because they are so many.
+        // The rate limit holds even under heavy ACK loss, because too many ACKs may be its cause.
         interval.map_or(u64::MAX, |interval| interval.max(packet.tick()))
     }
 
-    /// Every how many packets one asks on a path that loses acknowledgements.
+    /// Returns the IMM interval, in packets, that compensates for lost ACKs, if many are lost.
     fn repeated_interval(&self, packet: &Leaving) -> Option<u64> {
         let lost = self.acks.lost_for_each();
         let wanted = PER_WINDOW + PER_LOST * lost;
         (lost > 0).then(|| (packet.window() / wanted).max(1))
     }
 
-    /// An ACK packet arrived with this number; whether it is the newest.
+    /// Records the sequence number of a received ACK packet. Returns whether it is the highest so
+    /// far.
     pub(in crate::connection) fn on_ack_number(&mut self, number: u64) -> bool {
         self.acks.on_arrived(number)
     }
 }
 
-// Each of these divides: they are asked where the answer matters, which for most packets of a fast path is nowhere.
+// These methods divide, so they are called only when needed. Most packets on a fast path need none.
 impl Leaving {
-    /// Packets that the congestion window holds.
+    /// Returns the congestion window in packets.
     fn window(&self) -> u64 {
         self.cwnd / self.mtu
     }
 
-    /// Packets in a flight whose last one asks.
+    /// Returns the minimum length of a flight whose last packet sets IMM.
     fn flight(&self) -> u32 {
         let is_small = self.has_more && self.window() <= SMALL_WINDOW;
         if is_small { SMALL_FLIGHT } else { FLIGHT }
     }
 
-    /// Every how many packets one asks on a path that is paced, while more waits: what ends there is acknowledged by the
-    /// rule of flights.
+    /// Returns the IMM interval, in packets, for a paced sender with more data queued. The end of
+    /// the data is handled as the end of a flight.
     fn paced_interval(&self) -> Option<u64> {
         let pace = self.rate / self.mtu;
         if pace == 0 || !self.has_more {
@@ -156,7 +160,7 @@ impl Leaving {
         Some((window / PER_PACED_WINDOW).max(self.tick()).max(least))
     }
 
-    /// Packets that leave in the shortest time between two acknowledgements.
+    /// Returns how many packets the pacer sends during the minimum time between two requested ACKs.
     fn tick(&self) -> u64 {
         (self.rate / self.mtu).div_ceil(TICKS_PER_SECOND)
     }
@@ -178,17 +182,17 @@ impl AckLoss {
         true
     }
 
-    /// What is left of an interval when so many acknowledgements are to arrive as without a loss; at least 1.
+    /// Shortens an IMM interval, to at least 1, so that as many ACKs arrive as would without loss.
     fn share(&self, interval: u64) -> u64 {
         if self.lost == 0 {
-            // Asked for each packet, and nearly always so: a division less.
+            // This runs for every packet, so avoid the division in the common case.
             return interval.max(1);
         }
         let sent = (self.lost + self.arrived).max(1);
         (interval * self.arrived.max(1) / sent).max(1)
     }
 
-    /// How many are lost for each that arrives, rounded: 0 below a loss of a third.
+    /// Returns the rounded number of ACKs lost per ACK received. It is 0 below a loss rate of 1/3.
     fn lost_for_each(&self) -> u64 {
         if self.lost == 0 {
             return 0;
@@ -203,7 +207,7 @@ impl AckLoss {
 mod tests {
     use super::*;
 
-    /// A packet in the midst of a long transfer.
+    /// A packet in the middle of a long transfer.
     const MIDST: Leaving = Leaving {
         must: false,
         sent: 1_000,
@@ -212,11 +216,11 @@ mod tests {
         is_held_back: false,
         cwnd: 100,
         rate: 0,
-        // A byte is a packet here.
+        // With an MTU of 1, `cwnd` and `rate` count packets.
         mtu: 1,
     };
 
-    /// The places of those that ask among a hundred packets.
+    /// Sends 100 such packets, and returns the positions of those that set IMM.
     fn asking(imm: &mut Imm, packet: Leaving) -> Vec<usize> {
         (1..=100).filter(|_| imm.wants(packet)).collect()
     }
@@ -286,7 +290,7 @@ mod tests {
 
     #[test]
     fn what_is_paced_asks_as_often_as_delays_no_window_and_costs_little() {
-        // Packets in the window, packets a second, every how many one asks.
+        // Columns: cwnd in packets, packets per second, expected IMM interval.
         let table = [
             (12, 300, 1),
             (17, 420, 2),
@@ -355,7 +359,7 @@ mod tests {
             rate: 10_000,
             ..MIDST
         };
-        // One of `step` arrives; every how many packets one asks.
+        // One in `step` ACKs arrives, and IMM is expected on one in `interval` packets.
         for (step, interval) in [(1, 20), (2, 10), (5, 4)] {
             let mut imm = Imm::default();
             (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * step));

@@ -1,10 +1,11 @@
-//! Whether a packet asks for its acknowledgement at once: what is known of it here, for `imm.rs` to decide.
+//! Collects the connection state from which `imm.rs` decides whether a packet sets IMM.
 
 use crate::connection::ack::imm::Leaving;
 use crate::connection::{Connection, Turn};
 
 impl Connection {
-    /// Whether the packet asks for an acknowledgement at once. `ends`: the stream, or a turn.
+    /// Returns whether the next packet sets IMM. `ends` is true if it ends the stream or a send
+    /// quantum.
     pub(in crate::connection) fn wants_imm(&mut self, ends: bool, is_last_of_batch: bool) -> bool {
         let is_gathering = is_last_of_batch && self.gathers();
         let leaving = Leaving {
@@ -17,7 +18,7 @@ impl Connection {
         self.imm.wants(leaving)
     }
 
-    /// A packet in the midst of many.
+    /// Describes a packet in the middle of a flight, with more data queued after it.
     pub(in crate::connection) fn midst(&self) -> Leaving {
         Leaving {
             must: false,
@@ -31,7 +32,8 @@ impl Connection {
         }
     }
 
-    /// Whether cwnd or window will hold back the packet after this one.
+    /// Returns whether cwnd, the receive window or the anti-amplification limit will block the
+    /// packet after this one.
     pub(in crate::connection) fn is_last_admitted(&self) -> bool {
         let window = self.send_credit.limit().since(self.send.snd_nxt());
         let cwnd = self.recovery.burst_room();

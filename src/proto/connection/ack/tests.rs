@@ -18,7 +18,7 @@ fn packet(number: u64) -> Arrived {
     }
 }
 
-/// Receives and acknowledges enough packets to leave the eager start behind.
+/// Returns a state that is past the initial phase in which every second packet is acknowledged.
 fn warm() -> Acks {
     let mut acks = acks();
     for number in 0..EAGER_PACKETS {
@@ -72,12 +72,12 @@ fn what_a_sender_asks_for_may_ride_on_an_answer_but_not_wait_long() {
     assert!(!acks.is_due(now) && acks.is_owed());
     assert_eq!(acks.deadline(), Some(now + DELAY_MIN));
     assert!(acks.is_due(now + DELAY_MIN));
-    // A flow that asks is held back until it hears.
+    // A full packet with IMM suggests a blocked bulk sender, so its ACK is not delayed.
     acks.on_received(now, asked(EAGER_PACKETS + 1, 1_200), None, WINDOW);
     acks.hold(now);
     assert!(acks.is_due(now));
     acks.on_reported();
-    // So is one that misses something.
+    // The ACK is not delayed either if a packet is missing.
     acks.on_received(now, asked(EAGER_PACKETS + 3, 100), None, WINDOW);
     acks.hold(now);
     assert!(acks.is_due(now));
@@ -163,7 +163,8 @@ fn a_forgotten_range_never_counts_as_new() {
     let lowest = acks.ranges().last().expect("not empty").start().get();
     for number in 0..lowest - FIRST {
         let number = PacketNumber::new(FIRST + number);
-        // The hole directly below the lowest range may still be new: nothing was forgotten there.
+        // Skip the gap directly below the lowest range: it is above the floor, so it still counts
+        // as new.
         if number.next().get() != lowest {
             assert_eq!(acks.standing(number), Standing::Old, "{number:?}");
         }
@@ -217,7 +218,8 @@ fn only_the_first_of_several_marks_asks_for_haste() {
     }
 }
 
-/// On a short path a packet comes every 10 ms, and is answered after so many milliseconds, or not: how many its acknowledgement may wait.
+/// Receives one packet every 10 ms on a low-RTT path, and responds after the given milliseconds, or
+/// not at all. Returns the ACK delay of each packet in milliseconds.
 fn delays(answers: &[Option<u64>]) -> Vec<u128> {
     let mut acks = warm();
     acks.on_data_sent(Time::from_millis(100));

@@ -1,4 +1,5 @@
-//! How a connection opens: what SYNACK, SYN and VERSIONS do to it (docs/WIRE.md, "Opening a connection").
+//! Handles SYNACK, SYN and VERSIONS packets, and establishes the connection (docs/WIRE.md, "Opening
+//! a connection").
 
 use std::time::Duration;
 
@@ -12,27 +13,27 @@ use crate::stream::SendCredit;
 use crate::time::{Time, Timer};
 use crate::wire::{ConnectionId, Opening, Options, Packet, PacketNumber, VERSION, Window};
 
-/// Probe timeouts in a row that are no chance.
+/// This many consecutive probe timeouts indicate an outage rather than random loss.
 const TIMEOUTS_OF_AN_OUTAGE: u32 = 2;
-/// MAX_ACK_DELAY where a SYN or SYNACK has none.
+/// The default for a SYN or SYNACK without the MAX_ACK_DELAY option.
 pub(in crate::connection) const USUAL_ACK_DELAY: Duration = Duration::from_millis(8);
 
-/// No peer may delay our timers for longer than this, whatever it says.
+/// The cap on the peer's MAX_ACK_DELAY, so that a peer cannot stretch this side's timers.
 const ACK_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// A simultaneous open: both sides call, none listens.
+/// The state of a simultaneous open, in which both sides connect and neither listens.
 #[derive(Debug)]
 pub(in crate::connection) struct Rendezvous {
     pub token: u64,
     pub incarnation: u64,
-    /// The clock of a SYN of the peer that our SYNACK must echo.
+    /// The timestamp of the peer's SYN, while a SYNACK that echoes it has yet to be sent.
     pub answer_due: Option<u32>,
-    /// What the peer's SYN said.
+    /// The parameters in the peer's SYN.
     pub terms: Option<PeerTerms>,
 }
 
 impl Rendezvous {
-    /// The rendezvous of an opening that has a token.
+    /// Returns the state for a simultaneous open, if `open` has a token.
     pub(in crate::connection) fn of(open: &ActiveOpen) -> Option<Box<Self>> {
         (open.service != 0).then(|| {
             Box::new(Rendezvous {
@@ -45,7 +46,7 @@ impl Rendezvous {
     }
 }
 
-/// What a side has learnt of the other once the handshake is done.
+/// The peer's parameters, as learned in the handshake.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::connection) struct PeerTerms {
     pub cid: ConnectionId,
@@ -62,7 +63,7 @@ pub(in crate::connection) struct PeerTerms {
 
 impl PeerTerms {
     fn new(packet: &Packet<'_>, opening: &Opening, rtt: Option<Duration>) -> Self {
-        // A first number is below 2^30, its high half zero.
+        // A first packet number is below 2^30, so it needs no expansion.
         let first = PacketNumber::new(u64::from(packet.pn.get()));
         PeerTerms::of(first, opening, &packet.options, rtt)
     }
@@ -89,7 +90,7 @@ impl PeerTerms {
 }
 
 impl Connection {
-    /// The SYN being sent, while nothing was heard.
+    /// Returns the SYN state, if no SYNACK has arrived yet.
     pub(in crate::connection) fn syn_sent(&mut self) -> Option<&mut SynSent> {
         match &mut self.handshake {
             Handshake::SynSent(syn) => Some(syn),
@@ -97,8 +98,8 @@ impl Connection {
         }
     }
 
-    /// A SYNACK: the first that echoes a SYN of ours opens the connection; later ones of the same peer
-    /// are answered by an acknowledgement, any other by nothing.
+    /// Handles a SYNACK. The first one that echoes one of this side's SYNs opens the connection.
+    /// Duplicates from the same peer are acknowledged, and all others are ignored.
     pub(in crate::connection) fn on_syn_ack(
         &mut self,
         now: Time,
@@ -131,13 +132,13 @@ impl Connection {
         self.establish(now, terms);
     }
 
-    /// Waits for the peer's first packet.
+    /// Starts waiting for the peer's first packet after its SYNACK, which confirms the handshake.
     pub(in crate::connection) fn start_proving(&mut self, now: Time, cookie: Box<[u8]>) {
         self.handshake = Handshake::Proving { cookie };
         self.timers.set(Timer::Connect, now + PROVING_MAX);
     }
 
-    /// The peer has sent a packet that only it could address to this connection.
+    /// Opens the connection, or starts TLS, after the peer has proved that it received the SYNACK.
     pub(in crate::connection) fn on_terms(&mut self, now: Time, terms: PeerTerms) {
         self.handshake = Handshake::Done;
         if self.is_secure() {
@@ -147,7 +148,8 @@ impl Connection {
         self.establish(now, terms);
     }
 
-    /// A SYN: only a rendezvous answers one, while it opens and ever after, for its SYNACK may be lost.
+    /// Handles a SYN. Only a simultaneous open responds, and does so even after it is established,
+    /// because its SYNACK may have been lost.
     pub(in crate::connection) fn on_syn(&mut self, packet: &Packet<'_>, opening: &Opening) {
         let small = usize::from(opening.max_datagram) < DATAGRAM_MIN;
         let strange = self.peer.is_some_and(|peer| peer.cid != opening.cid);
@@ -158,7 +160,8 @@ impl Connection {
             return;
         }
         if strange {
-            // The peer calls again: if it has restarted, a PROBE draws UNKNOWN, and the token is free (RFC 9293 s3.5.1).
+            // The peer is connecting with a new ID. If it has restarted, it responds to a PROBE
+            // with UNKNOWN, which closes this connection and frees the token (RFC 9293 s3.5.1).
             let asks = self.phase == Phase::Open && !self.wants.liveness && self.path.draw();
             self.wants.liveness |= asks;
             return;
@@ -167,7 +170,8 @@ impl Connection {
         rendezvous.terms = Some(PeerTerms::new(packet, opening, None));
     }
 
-    /// A numbered packet opens a rendezvous whose peer is known from its SYN: it has our SYNACK.
+    /// Completes a simultaneous open when a numbered packet follows the peer's SYN. Such a packet
+    /// proves that the peer has received this side's SYNACK.
     pub(in crate::connection) fn open_by_numbered(&mut self, now: Time) {
         let terms = self
             .rendezvous
@@ -178,7 +182,7 @@ impl Connection {
         }
     }
 
-    /// VERSIONS: the peer speaks none of ours. Believed only for the SYN that was sent.
+    /// Handles VERSIONS. The connect fails if it quotes this side's SYN and lacks this version.
     pub(in crate::connection) fn on_versions(&mut self, packet: &Packet<'_>, versions: &[u8]) {
         let about_our_syn = packet.pn == self.local_first.truncate();
         if self.syn_sent().is_some() && about_our_syn && !versions.contains(&VERSION) {
@@ -186,7 +190,7 @@ impl Connection {
         }
     }
 
-    /// The peer is known: packets may flow.
+    /// Applies the peer's parameters, and opens the connection.
     pub(in crate::connection) fn establish(&mut self, now: Time, terms: PeerTerms) {
         self.phase = Phase::Open;
         self.peer = Some(Peer {
@@ -225,11 +229,13 @@ impl Connection {
         self.arm_silence(now);
         self.pending.opened = Some(terms.cid);
         self.pending.writable = true;
-        // The third packet: data, if some waits by the time it leaves, else this probe.
+        // This PROBE is the third packet of the handshake, unless data is written before it is
+        // sent.
         self.wants.liveness = matches!(self.handshake, Handshake::Proving { .. });
     }
 
-    /// Anything but a SYNACK came from the peer: it knows us, the cookie has done its work.
+    /// Records a valid packet other than a SYNACK. It confirms the handshake, so the cookie is no
+    /// longer needed.
     pub(in crate::connection) fn on_peer_heard(&mut self, now: Time) {
         if matches!(self.handshake, Handshake::Proving { .. }) {
             self.handshake = Handshake::Done;
@@ -243,9 +249,11 @@ impl Connection {
         self.timers.stop(Timer::Liveness);
     }
 
-    /// The peer is heard for the first time since probe timeouts began to expire: the path is back, and what is in flight
-    /// need not wait for the next one, which may be a minute away. A peer that was heard all the time does not hear us, and
-    /// more questions would not change that.
+    /// Probes immediately when the first packet arrives after repeated probe timeouts. The path
+    /// works again, and the next timeout may be a minute away.
+    ///
+    /// If the peer's packets kept arriving during the timeouts, only the outgoing direction is
+    /// broken, and more probes would not help.
     fn ask_after_silence(&mut self) {
         let is_back = self.recovery.pto_count() >= TIMEOUTS_OF_AN_OUTAGE
             && self.idle.heard_at < self.wants.unanswered_from;
@@ -254,7 +262,7 @@ impl Connection {
         }
     }
 
-    /// The options of our SYN or SYNACK.
+    /// Returns the options for this side's SYN or SYNACK.
     pub(in crate::connection) fn opening_options(&self, incarnation: u64) -> Options<'static> {
         let delay = self.config.max_ack_delay();
         Options {
@@ -267,7 +275,7 @@ impl Connection {
         }
     }
 
-    /// The fixed part of our SYN or SYNACK.
+    /// Returns the fixed fields for this side's SYN or SYNACK.
     pub(in crate::connection) fn opening(&self, clock: u32, service: u64) -> Opening {
         Opening {
             cid: self.local_cid,
@@ -279,7 +287,7 @@ impl Connection {
     }
 }
 
-/// The shorter of two optional times; an absent one is endless.
+/// Returns the shorter of two timeouts, where `None` means no timeout.
 fn shorter(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),

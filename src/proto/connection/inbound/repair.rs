@@ -10,7 +10,7 @@ use crate::time::Time;
 use crate::trace::Event;
 use crate::wire::{Data, Flags};
 
-/// The allowance of decoding that a connection can save up.
+/// The burst allowance of the rate limit on decoding, as a span of time at the full rate.
 const DECODE_BURST: Duration = Duration::from_millis(100);
 
 impl Connection {
@@ -42,7 +42,7 @@ impl Connection {
             tracked: u16::MAX,
         };
         self.take_data(&data, false)?;
-        // A block ends where its sender had nothing more to send.
+        // The sender ends a block where it has no more data, which is what PSH signals.
         let flags = Flags {
             push: true,
             ..Flags::default()

@@ -1,5 +1,5 @@
-//! Packets in a row that say nothing but what they carry are taken as one (`wire/succession.rs`): what must be asked
-//! before data is taken is asked once for all of them, and so is what it leaves to do.
+//! The receive fast path for a run of consecutive DATA packets that carry only payload (see
+//! [`Succession`]). The checks and the bookkeeping are done once for the whole run.
 
 #![deny(
     clippy::unwrap_used,
@@ -17,7 +17,8 @@ use crate::time::Time;
 use crate::wire::{self, Meta, PacketNumber, Succession, len_u64};
 
 impl Connection {
-    /// Packets that continue the one handled last: what follows is the same as if each had been handled by itself.
+    /// Handles a run of DATA packets that directly follow the last packet handled. The result is
+    /// the same as if each were handled separately.
     pub fn handle_succession(&mut self, now: Time, meta: &Meta, packets: &Succession<'_>) {
         if self.is_secure() {
             let count = len_u64(packets.datagrams().len());
@@ -70,8 +71,8 @@ impl Connection {
         }
     }
 
-    /// The number of the first packet, if all of them are what comes next, with room for all, and nothing else is to be
-    /// found out by them.
+    /// Returns the first packet's number if the run qualifies for the fast path: it is in order,
+    /// fits the window and the memory budget, and needs no per-packet handling.
     fn expect_succession(&mut self, meta: &Meta, packets: &Succession<'_>) -> Option<PacketNumber> {
         let (first, last) = (packets.first(), packets.last());
         let number = self.acks.expand(first.pn);

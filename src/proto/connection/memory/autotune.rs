@@ -1,17 +1,18 @@
-//! How wide the two windows of a connection are: as wide as path and application need, no wider.
+//! Auto-tunes the receive window and the send buffer to what the path and the application need.
 //!
-//! **Receiving** (dynamic right-sizing). In each round trip the application drains some bytes. A sender that
-//! is not held back by the window will have at most that much in flight, and twice that much a round trip later
-//! if it is in slow start; and while a lost packet is sent again, as much comes once more. So the window is three times
-//! what the next round is expected to drain. It grows by what was
-//! *read in order* alone: a peer that never fills its first hole, and an application that does not read, get
-//! no more. The edge never moves back, whatever the window does (RFC 9293 s3.8.6): see [`RecvCredit`].
+//! **Receive window** (dynamic right-sizing). The tuner measures how much the application reads per
+//! RTT. A sender that is not window-limited has at most that much in flight, and in slow start
+//! twice as much one RTT later. While a lost packet is retransmitted, the same amount arrives
+//! again. So the window is three times what the next round is expected to read. Only data that was
+//! read counts, so the window does not grow for a peer that never fills a gap, or for an
+//! application that does not read. The right edge never moves back (RFC 9293 s3.8.6): see
+//! [`RecvCredit`].
 //!
-//! **Round trips of a receiver.** One that only receives gets no acknowledgements, so it has no samples but that
-//! of the handshake. Once in a while, if much has come, it asks with a PROBE.
+//! **RTT at a receiver.** A side that only receives gets no ACKs, and so no RTT samples after the
+//! handshake. While much data arrives, it occasionally sends a PROBE to get one.
 //!
-//! **Sending.** The send buffer is twice the congestion window: one for what is in flight, one for the writer. On a local path
-//! it stays small.
+//! **Send buffer.** Its size is twice the congestion window: half for the data in flight, and half
+//! for the writer to fill. On a local path it stays small.
 //!
 //! [`RecvCredit`]: crate::stream::RecvCredit
 
@@ -24,87 +25,90 @@ use crate::connection::Connection;
 use crate::time::Time;
 use crate::wire::Offset;
 
-/// The window, in rounds of what is drained: one in flight, one in the queues of the path, one while a lost packet is
-/// sent again. With two a sender that has filled a queue stands still until the first hole is filled (20 MB over
-/// 100 Mbit/s and 40 ms: 1.90 s, with three 1.88, simulated).
+/// The window as a multiple of the bytes read per RTT: one in flight, one in the path's queues, and
+/// one for the time of a retransmission. With 2, a sender that has filled a queue stalls until the
+/// first gap is filled (simulated, 20 MB at 100 Mbit/s and 40 ms: 1.90 s, against 1.88 s with 3).
 const ROUNDS: u64 = 3;
-/// What is added to the window, in packets: the first rounds of slow start drain little (RFC 6928 s2 and some).
+/// Packets added to the window, because little is read in the first rounds of slow start. It is
+/// somewhat more than the initial window of RFC 6928 s2.
 const EXTRA_PACKETS: u64 = 16;
-/// Below this round trip all data in flight lies in the receiver's socket buffer.
+/// Below this RTT, all data in flight is in the receiver's socket buffer.
 const SHORT_RTT: Duration = Duration::from_millis(1);
-/// Below this round trip, and on loopback however long a busy machine takes, the path is local: what is in flight
-/// lies in the receiver's socket buffer, and is there as soon as it was sent.
+/// Below this RTT a path counts as local, as loopback always does. On a local path, data reaches
+/// the receiver's socket buffer as soon as it is sent.
 const LOCAL_RTT: Duration = Duration::from_micros(250);
-/// The widest window on a local path. Less, and the two sides put each other to sleep, as waking takes as long as
-/// 100 KiB (loopback: 256 KiB 1.1 GB/s, 512 KiB 1.6, 1 MiB 2.0, 2 MiB no more, measured).
+/// The largest window on a local path. With less, the two sides keep blocking each other, because a
+/// wakeup takes as long as sending 100 KiB. Measured on loopback: 1.1 GB/s with 256 KiB, 1.6 with
+/// 512 KiB, 2.0 with 1 MiB, and no more with 2 MiB.
 const LOCAL_WINDOW_MAX: u64 = 1 << 20;
-/// The largest send buffer on a local path: a bulk writer keeps it full, and what has left the processor's caches before
-/// it is sent costs more than a writer who waits (loopback, processor seconds for 1 GiB: 1.69 without a limit, 1.45 with
-/// 1 MiB, measured).
+/// The largest send buffer on a local path. A bulk writer keeps the buffer full, and data that
+/// leaves the CPU cache before it is sent costs more than blocking the writer. Measured on
+/// loopback, 1 GiB takes 1.69 CPU seconds without a limit, and 1.45 with 1 MiB.
 const LOCAL_SEND_MAX: usize = 1 << 20;
-/// The send buffer while senders take turns: what leaves in one of them, and a rest that is more than a message.
-/// A buffer that runs empty gives its memory back, and has to ask for it again.
+/// The send buffer size while senders are scheduled round-robin: one quantum, plus a margin larger
+/// than a short message. Without the margin, the buffer would empty and be reallocated each time.
 const CROWDED_SEND_MAX: usize = (256 + 8) << 10;
-/// A round on a local path, at the least: the round trip of a handshake says nothing of one whose ends are busy.
+/// The minimum length of a round on a local path, where the handshake's RTT underestimates the RTT
+/// under load.
 const LOCAL_ROUND: Duration = Duration::from_millis(1);
-/// Rounds in a row in which large packets came, until the window grows on a local path. A wide window makes small
-/// writes leave one by one, where they would have been sent together while it was closed (loopback, 1 KiB each:
-/// 1.1 GB/s became 0.15, measured).
+/// The consecutive rounds of large packets after which the window may grow on a local path. With a
+/// large window, small writes are sent one by one, instead of accumulating while the window is
+/// closed. Measured on loopback, that slows 1 KiB writes from 1.1 to 0.15 GB/s.
 const LARGE_ROUNDS: u8 = 8;
-/// Bytes of a large packet, on average: on loopback many times what small writes have, elsewhere most of a full one.
+/// The average payload from which packets count as large, in bytes. On loopback it is several small
+/// writes, and elsewhere most of a full packet.
 const LARGE_ON_LOOPBACK: u64 = 4_096;
 const LARGE: u64 = 1_000;
-/// The age at which a round trip is measured again, if nothing else brings a sample.
+/// The age of the last RTT sample at which a receiver probes for a new one.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(1);
-/// The receive window while memory is short, bytes: some packets, so that a stream still flows.
+/// The receive window under memory pressure, in bytes. A few packets keep the stream moving.
 pub(crate) const SMALL_WINDOW: u32 = 16 << 10;
-/// The send buffer while memory is short, bytes.
+/// The send buffer size under memory pressure, in bytes.
 const SMALL_SEND_BUFFER: usize = 64 << 10;
 
-/// The receive window of one connection.
+/// Tunes the receive window of one connection, in rounds of about one RTT.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::connection) struct WindowTuner {
     initial: u64,
     max: u64,
-    /// The window's bound on a short path, where the socket's buffer holds all that is in flight.
+    /// The largest window on a low-RTT path, where the socket buffer must hold all data in flight.
     short_max: u64,
-    /// When the round began, when it may end, and what was read before it.
+    /// The start of the current round, its earliest end, and the read offset at its start.
     round_at: Time,
     due_at: Time,
     read_at: Offset,
-    /// What the round before drained, if it ended when this one began.
+    /// The bytes read during the previous round.
     drained_before: u64,
-    /// When a round trip was last measured, and what had been received by then.
+    /// The time of the last RTT sample, and `rcv_nxt` at that time.
     sampled_at: Option<Time>,
     received_at: Offset,
-    /// What had been received when the round began.
+    /// `rcv_nxt` at the start of the round.
     received_before: Offset,
-    /// Packets that had been received when the round began.
+    /// The count of received packets at the start of the round.
     packets_before: u64,
-    /// Rounds in a row in which large packets came, at most [`LARGE_ROUNDS`].
+    /// The number of consecutive rounds of large packets, up to [`LARGE_ROUNDS`].
     large_rounds: u8,
 }
 
-/// What a round's end is judged by.
+/// The state of the connection at the end of a tuning round.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::connection) struct Round {
-    /// The time.
     pub now: Time,
-    /// The round trip, if it is known.
+    /// The RTT, if it is known.
     pub rtt: Option<Duration>,
-    /// The shortest round trip: how long the path is when nobody is late.
+    /// The minimum RTT, which excludes queueing and scheduling delays.
     pub min_rtt: Option<Duration>,
-    /// The peer is on this machine.
+    /// The peer has a loopback address.
     pub is_loopback: bool,
-    /// The end of what the application has read.
+    /// The stream offset up to which the application has read.
     pub read: Offset,
-    /// The end of what was received in order.
+    /// The stream offset up to which data was received in order.
     pub received: Offset,
-    /// Packets received so far.
+    /// The total number of packets received.
     pub packets: u64,
-    /// The most that a packet carries.
+    /// The maximum packet size in bytes.
     pub mss: u64,
-    /// The window until now.
+    /// The current receive window in bytes.
     pub window: u64,
     /// The endpoint is short of memory.
     pub is_tight: bool,
@@ -116,17 +120,17 @@ impl Round {
     }
 }
 
-/// What a round's end leads to.
+/// The result of a tuning round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::connection) struct Tuned {
-    /// The window from now on.
+    /// The new receive window in bytes.
     pub window: u64,
-    /// The round trip is to be measured.
+    /// A PROBE should be sent to get an RTT sample.
     pub wants_sample: bool,
 }
 
 impl WindowTuner {
-    /// Windows as the configuration has them.
+    /// Creates a tuner with the configured initial and maximum windows.
     pub(in crate::connection) fn new(now: Time, config: &Config) -> Self {
         WindowTuner {
             initial: u64::from(config.receive_window()),
@@ -144,24 +148,24 @@ impl WindowTuner {
         }
     }
 
-    /// The socket's receive buffer has this many bytes. Half of them count, as the kernel charges for more than
-    /// the payload, and other connections may share the socket.
+    /// Sets the size of the socket's receive buffer. Only half of it is used, because the kernel
+    /// also counts its overhead against it, and other connections may share the socket.
     pub(in crate::connection) fn set_socket_buffer(&mut self, bytes: u64) {
         self.short_max = bytes / 2;
     }
 
-    /// A round trip was measured, with so much received.
+    /// Records an RTT sample, taken when `received` bytes had arrived.
     pub(in crate::connection) fn on_sample(&mut self, now: Time, received: Offset) {
         self.sampled_at = Some(now);
         self.received_at = received;
     }
 
-    /// Whether a round is over: the only question that is asked for every packet.
+    /// Returns whether the current round is over. This is the only per-packet cost of tuning.
     pub(in crate::connection) fn is_due(&self, now: Time) -> bool {
         now >= self.due_at
     }
 
-    /// A round is over.
+    /// Ends a round, and computes the new window.
     pub(in crate::connection) fn on_round(&mut self, round: Round) -> Tuned {
         let least = if round.is_local() {
             LOCAL_ROUND
@@ -172,7 +176,7 @@ impl WindowTuner {
         let drained = round.read.since(self.read_at);
         self.note_sizes(&round, drained);
         let is_alone = round.now - self.round_at >= rtt * 2;
-        // In a round that stands alone no growth is seen.
+        // After a pause, the previous round is no basis for predicting growth.
         let before = if is_alone || self.drained_before == 0 {
             drained
         } else {
@@ -189,7 +193,8 @@ impl WindowTuner {
         }
     }
 
-    /// The window, when the next round is expected to drain `expected` bytes.
+    /// Returns the window for a round in which the application is expected to read `expected`
+    /// bytes.
     fn window(&self, round: &Round, expected: u64) -> u64 {
         if round.is_tight {
             return self.initial.min(SMALL_WINDOW.into());
@@ -204,7 +209,7 @@ impl WindowTuner {
         round.window.min(most).max(self.initial).max(grown)
     }
 
-    /// Counts rounds in which large packets came.
+    /// Counts consecutive rounds of large packets.
     fn note_sizes(&mut self, round: &Round, drained: u64) {
         let packets = round.packets - self.packets_before;
         self.packets_before = round.packets;
@@ -219,7 +224,7 @@ impl WindowTuner {
         }
     }
 
-    /// The widest window for a path of this length.
+    /// Returns the largest window allowed on this path.
     fn most(&self, round: &Round) -> u64 {
         let short = self.max.min(self.short_max.max(self.initial));
         match round.min_rtt {
@@ -230,7 +235,8 @@ impl WindowTuner {
         }
     }
 
-    /// Whether much has come since the last sample, and that is old: only then does it matter.
+    /// Returns whether to probe for an RTT sample: the last one is old, and much data has arrived
+    /// since.
     fn wants_sample(&mut self, round: &Round) -> bool {
         let is_old = self
             .sampled_at
@@ -239,26 +245,26 @@ impl WindowTuner {
         let flows = round.received > std::mem::replace(&mut self.received_before, round.received);
         let wants = is_old && has_flowed && flows && self.max > self.initial;
         if wants {
-            // The next one is due when this one is old, answered or not.
+            // Count the request as a sample, so that an unanswered probe is not repeated sooner.
             self.on_sample(round.now, round.received);
         }
         wants
     }
 
-    /// The window that a connection falls back to when it rests.
+    /// Returns the initial window, to which an idle connection returns.
     pub(in crate::connection) fn initial(&self) -> u64 {
         self.initial
     }
 }
 
 impl Connection {
-    /// Whether the peer is on this machine, or as near as that.
+    /// Returns whether the peer is on loopback, or has a similarly low RTT.
     pub(in crate::connection) fn is_local(&self) -> bool {
         self.is_loopback() || self.is_near()
     }
 
-    /// Whether it answers as quickly as one on this machine does: within 250 µs, once at least, or as
-    /// [`Connection::set_near`] has told.
+    /// Returns whether the peer's RTT is as low as on loopback: the minimum RTT is below 250 µs, or
+    /// [`Connection::set_near`] has marked it so.
     pub fn is_near(&self) -> bool {
         let min_rtt = self.recovery.rtt().min_rtt();
         self.recovery.is_near() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)
@@ -268,15 +274,16 @@ impl Connection {
         self.path.current().remote.ip().is_loopback()
     }
 
-    /// Bytes of the receive buffer of the socket that this connection is served by, as the system grants them. While
-    /// the shortest round trip is below 1 ms the window does not grow beyond half of it: there is no other
-    /// place for what is in flight.
+    /// Sets the size of the receive buffer of this connection's socket, as granted by the system.
+    ///
+    /// While the minimum RTT is below 1 ms, the window grows to at most half of this size, because
+    /// all data in flight must fit into that buffer.
     pub fn set_socket_buffer(&mut self, bytes: usize) {
         self.tuner
             .set_socket_buffer(u64::try_from(bytes).unwrap_or(u64::MAX));
     }
 
-    /// Looks at the receive window, once a round trip.
+    /// Tunes the receive window, at most once per RTT.
     pub(in crate::connection) fn tune_receive(&mut self, now: Time) {
         if !self.tuner.is_due(now) {
             return;
@@ -298,7 +305,7 @@ impl Connection {
         self.wants.liveness |= tuned.wants_sample && self.recv_half.final_size().is_none();
     }
 
-    /// Looks at the send buffer: the congestion window may have changed.
+    /// Resizes the send buffer after the congestion window may have changed.
     pub(in crate::connection) fn tune_send(&mut self) {
         if self.account.is_tight() {
             return self.narrow_send();
@@ -320,13 +327,14 @@ impl Connection {
         }
     }
 
-    /// Memory is short: the send buffer takes little more.
+    /// Reduces the send buffer's capacity under memory pressure.
     pub(in crate::connection) fn narrow_send(&mut self) {
         let small = self.config.send_buffer().min(SMALL_SEND_BUFFER);
         self.send.set_capacity(small);
     }
 
-    /// Quiet for long enough: the next burst begins as the first one did. What was promised stays promised.
+    /// Returns the window and the send buffer of an idle connection to their initial sizes. Credit
+    /// that was already advertised stays valid.
     pub(in crate::connection) fn rest_windows(&mut self) {
         self.recv_credit.set_window(self.tuner.initial());
         if self.send.snd_una() == self.send.end() {

@@ -1,13 +1,15 @@
-//! The memory that all connections of one endpoint share.
+//! The memory budget that all connections of one endpoint share.
 //!
-//! ```text
-//! 0                                   3/4            15/16    1
-//! |  windows grow                     |  small       |  strangers wait, what stood still for longest is reset
-//! |                                   |  windows     |        |  data is not taken
-//! ```
+//! | Budget in use | Effect |
+//! |---|---|
+//! | Below 3/4 | Windows and buffers are tuned normally |
+//! | From 3/4 | Windows and send buffers are small |
+//! | From 15/16 | SYNs are ignored, and the longest-stalled connections are reset |
+//! | All | Incoming data is dropped |
 //!
-//! What was acknowledged is never dropped. A window may promise more than there is: memory is taken when data
-//! arrives, and data for which there is none counts as lost on the way.
+//! Windows may promise more memory than there is. Memory is reserved when data arrives, and data
+//! that does not fit is dropped as if the network had lost it. Only an eviction discards
+//! acknowledged data to free memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,12 +19,12 @@ use bytes::Bytes;
 use crate::limits::SLAB_BYTES;
 use crate::wire::Slab;
 
-/// The step in which a connection takes memory from the budget, so that few packets touch the shared count.
+/// Connections reserve memory in steps of this size, so that few packets touch the shared counter.
 const STEP: usize = 16 << 10;
-/// A connection gives back what it does not need once it is more than this.
+/// A connection returns its unused reservation once that exceeds this size.
 const SLACK_MAX: usize = 2 * STEP;
 
-/// The memory of one endpoint, bytes: how much there is, and how much its connections hold.
+/// The memory budget of one endpoint: its limit, and how much its connections have reserved.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -39,7 +41,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// A budget of `limit` bytes, none of them held.
+    /// Creates an unused budget of `limit` bytes.
     pub fn new(limit: usize) -> Self {
         Budget {
             limit,
@@ -47,32 +49,33 @@ impl Budget {
         }
     }
 
-    /// How much there is, bytes.
+    /// Returns the limit in bytes.
     pub fn limit(&self) -> usize {
         self.limit
     }
 
-    /// How much is held, bytes, rounded up for each connection.
+    /// Returns the bytes in use, rounded up for each connection.
     pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Whether three quarters are held: windows grow no more, and new ones are small.
+    /// Returns whether 3/4 of the budget is in use. Windows and send buffers are then kept small.
     pub fn is_tight(&self) -> bool {
         self.held() >= self.limit - self.limit / 4
     }
 
-    /// Whether 15 of 16 parts are held: strangers wait, and what stood still for longest is given up.
+    /// Returns whether 15/16 of the budget is in use. New connections are then ignored, and the
+    /// longest-stalled ones are evicted.
     pub fn is_exhausted(&self) -> bool {
         self.held() >= self.limit - self.limit / 16
     }
 
-    /// Whether an eighth is free again: enough was given up.
+    /// Returns whether at least 1/8 of the budget is free, so that eviction can stop.
     pub fn is_relieved(&self) -> bool {
         self.held() <= self.limit - self.limit / 8
     }
 
-    /// Takes `bytes` if there are as many.
+    /// Reserves `bytes` if they fit within the limit, and returns whether they did.
     fn try_take(&self, bytes: usize) -> bool {
         let take = |held: usize| held.checked_add(bytes).filter(|sum| *sum <= self.limit);
         self.held
@@ -90,16 +93,17 @@ impl Budget {
     }
 }
 
-/// What one connection holds of its endpoint's budget: never less than its memory, after [`Account::settle`].
+/// One connection's reservation from the budget. After [`Account::settle`], it covers all of the
+/// connection's memory.
 #[derive(Debug, Default)]
 pub(in crate::connection) struct Account {
-    /// `None`: a connection without an endpoint, which takes what it likes.
+    /// `None` for a connection without an endpoint, which has no limit.
     budget: Option<Arc<Budget>>,
     held: usize,
 }
 
 impl Account {
-    /// An empty account with this budget.
+    /// Creates an empty account that reserves from `budget`.
     pub(in crate::connection) fn with(budget: Arc<Budget>) -> Self {
         Account {
             budget: Some(budget),
@@ -107,18 +111,19 @@ impl Account {
         }
     }
 
-    /// Whether windows are to stay small.
+    /// Returns whether the endpoint is under memory pressure, so that windows must stay small.
     pub(in crate::connection) fn is_tight(&self) -> bool {
         self.budget.as_ref().is_some_and(|budget| budget.is_tight())
     }
 
-    /// Whether at least half of the budget is free, which leaves a margin before it is tight.
+    /// Returns whether at least half of the budget is free, which leaves a margin before memory
+    /// pressure.
     pub(in crate::connection) fn is_half_free(&self) -> bool {
         let is_half_free = |budget: &Arc<Budget>| budget.held() <= budget.limit / 2;
         self.budget.as_ref().is_none_or(is_half_free)
     }
 
-    /// Whether the connection may hold `memory` bytes. If so, they are taken.
+    /// Tries to extend the reservation to `memory` bytes, and returns whether it now covers them.
     pub(in crate::connection) fn admits(&mut self, memory: usize) -> bool {
         let Some(budget) = &self.budget else {
             return true;
@@ -134,19 +139,21 @@ impl Account {
         admitted
     }
 
-    /// The connection holds `memory` bytes now: takes what is missing, gives back what is much too much.
+    /// Adjusts the reservation to the `memory` bytes in use, even beyond the limit. A small excess
+    /// is kept.
     pub(in crate::connection) fn settle(&mut self, memory: usize) {
         if memory > self.held || self.held - memory > SLACK_MAX {
             self.set(memory.next_multiple_of(STEP));
         }
     }
 
-    /// As [`Account::settle`], but gives back all that is not needed: the connection rests.
+    /// Like [`Account::settle`], but keeps no excess. It is meant for idle connections.
     pub(in crate::connection) fn rest(&mut self, memory: usize) {
         self.set(memory);
     }
 
-    /// A slab whose slices the application may keep: it counts until the last of them is gone.
+    /// Wraps a receive buffer for the application. It counts against the budget until its last
+    /// slice is dropped.
     pub(in crate::connection) fn lend(&self, slab: Arc<Slab>) -> Bytes {
         if let Some(budget) = &self.budget {
             budget.take(SLAB_BYTES);
@@ -176,7 +183,7 @@ impl Drop for Account {
     }
 }
 
-/// A slab in the hands of the application.
+/// A receive buffer of which the application holds slices.
 struct Lent {
     slab: Arc<Slab>,
     budget: Option<Arc<Budget>>,

@@ -22,10 +22,11 @@ use crate::connection::memory::budget::Account;
 /// The period over which progress is measured. It outlasts a brief pause of a reader or of the
 /// network, and covers several datagrams at 10 kbit/s.
 const WINDOW: Duration = Duration::from_secs(8);
-/// Bytes in a [`WINDOW`] that are enough for a connection that holds little: 512 a second. Less would let one
-/// peer hold many windows for next to nothing.
+/// The minimum progress per [`WINDOW`] in bytes, which is 512 per second. With less, one peer could
+/// tie up many receive windows at almost no cost.
 const STEP_MIN: u64 = 4 << 10;
-/// The windows of 8 s in ten minutes: what is held shall not take longer at its pace.
+/// A connection must progress fast enough to clear its data within this many periods of [`WINDOW`],
+/// which is ten minutes.
 const WINDOWS_MAX: u64 = 75;
 
 /// What an eviction may discard.
@@ -33,54 +34,55 @@ const WINDOWS_MAX: u64 = 75;
 pub enum Eviction {
     /// Anything but a stream whose FIN was acknowledged, which its sender regards as delivered.
     Unconfirmed,
-    /// Everything.
+    /// Any buffered data, including a stream whose FIN was acknowledged.
     LastResort,
 }
 
-/// Bytes of the stream, both directions together.
+/// Byte counts of the stream, summed over both directions.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
-    /// Received and not read, or written and not acknowledged.
+    /// Bytes received and not read, or written and not acknowledged.
     held: u64,
-    /// Ever read, or acknowledged.
+    /// The total bytes read or acknowledged.
     done: u64,
 }
 
-/// Whether a connection that holds memory moves.
+/// Tracks whether a connection's buffered data makes progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(in crate::connection) enum Standing {
-    /// It holds nothing, or nobody has looked.
+    /// The connection held no data at the last check, or has not been checked.
     Moves,
-    /// It held memory when it was looked at.
+    /// The connection held data at the last check.
     Watched(Watch),
 }
 
-/// How far a connection had come, and how far it must come to count as moving.
+/// The progress that a connection had made, and how much more it needs to not count as stalled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(in crate::connection) struct Watch {
-    /// No step was made since.
+    /// When the connection last made enough progress.
     since: Time,
-    /// The present window began then, with so much done.
+    /// The start of the current period. `done` is the progress at that time.
     from: Time,
     done: u64,
-    /// Bytes to do in a window.
+    /// The progress required within one period, in bytes.
     step: u64,
-    /// The endpoint was told that it stands still.
+    /// The stall has been reported to the endpoint.
     is_told: bool,
 }
 
 impl Standing {
-    /// Whether somebody is to look again, even if nothing happens.
+    /// Returns whether a timer must check again, even if the connection has no activity.
     pub(in crate::connection) fn is_watched(self) -> bool {
         matches!(self, Standing::Watched(watch) if !watch.is_told)
     }
 
-    /// Whether somebody is to look again once something has moved.
+    /// Returns whether a stall has been reported. Only new progress then needs another check.
     pub(in crate::connection) fn is_told(self) -> bool {
         matches!(self, Standing::Watched(watch) if watch.is_told)
     }
 
-    /// Looks how far it has come. Since when it stands still, if that is news.
+    /// Checks the progress. If this finds a new stall, it returns the time at which the stall
+    /// began.
     fn look(&mut self, now: Time, progress: Progress) -> Option<Time> {
         if progress.held == 0 {
             *self = Standing::Moves;
@@ -97,21 +99,21 @@ impl Standing {
         }
     }
 
-    /// Whether it stood still when it was looked at, and has not moved since, with so many bytes done.
+    /// Returns whether a stall was reported, and a total progress of `done` bytes has not ended it.
     fn stands(self, done: u64) -> bool {
         matches!(self, Standing::Watched(watch) if watch.is_told && !watch.has_moved(done))
     }
 }
 
 impl Watch {
-    /// A new window, of a connection that made no step since.
+    /// Starts a period at `now`, for a connection that last made enough progress at `since`.
     fn new(since: Time, now: Time, progress: Progress) -> Self {
         let Progress { held, done } = progress;
         Watch {
             since,
             from: now,
             done,
-            // A dialogue that is seen between two short messages moves by them.
+            // Short messages never reach the minimum, so clearing all held data is always enough.
             step: (held / WINDOWS_MAX).max(STEP_MIN).min(held),
             is_told: false,
         }
@@ -121,7 +123,8 @@ impl Watch {
         done.saturating_sub(self.done) >= self.step
     }
 
-    /// It has not made a step: whether for too long.
+    /// Handles a check that found too little progress. Returns the start of the stall, the first
+    /// time that a whole period has passed.
     fn look(&mut self, now: Time, progress: Progress) -> Option<Time> {
         if now - self.from < WINDOW {
             return None;
@@ -134,7 +137,7 @@ impl Watch {
 }
 
 impl Connection {
-    /// Has the connection take its memory from this budget, as all of its endpoint do; for one that is new.
+    /// Attaches a new connection to its endpoint's memory budget.
     pub(crate) fn share(&mut self, budget: Arc<Budget>) {
         self.account = Account::with(budget);
         if self.account.is_tight() && self.syn_sent().is_some() {
@@ -143,7 +146,7 @@ impl Connection {
         }
     }
 
-    /// Looks whether data stands still: if so, the endpoint is told.
+    /// Checks whether the connection has stalled, and if so queues an event for the endpoint.
     pub(in crate::connection) fn look_at_progress(&mut self, now: Time) {
         let progress = self.progress();
         if let Some(since) = self.standing.look(now, progress) {
@@ -151,7 +154,7 @@ impl Connection {
         }
     }
 
-    /// Something was taken: whether it is enough, a look in a second tells.
+    /// Schedules another check of a stalled connection, after some data was read or acknowledged.
     pub(in crate::connection) fn look_again(&mut self, now: Time) {
         if self.standing.is_told() {
             self.arm_rest(now);

@@ -1,9 +1,9 @@
-//! What the search for the path MTU does to its connection: probes leave, sizes change, and the own host
-//! refuses what is larger than its interface takes.
+//! Connects path MTU discovery to the connection: when to probe, how results change the packet
+//! size, and what happens when the local host refuses a datagram as too large.
 //!
-//! The host's refusal is the one word about sizes that is believed: it comes from the call that sends, not
-//! from the network. The datagrams have not left, so that nothing was lost and nothing is congested: their
-//! contents are sent again at once, in datagrams of another size.
+//! Unlike ICMP, such a refusal is trusted, because it comes from the send call and not from the
+//! network. The datagrams were never sent, so they count neither as loss nor as congestion. Their
+//! contents are resent immediately in smaller datagrams.
 
 use super::{FLOOR, Supply};
 use crate::connection::Connection;
@@ -11,11 +11,11 @@ use crate::time::Time;
 use crate::wire::{Batch, PacketNumber};
 
 impl Connection {
-    /// The host refused the batch of the last [`Connection::poll_transmit`] because its datagrams are larger
-    /// than the interface takes (`EMSGSIZE`); `sent` of them had left before. The driver goes on polling.
+    /// Handles `EMSGSIZE` for the batch of the last [`Connection::poll_transmit`], of which the
+    /// first `sent` datagrams were sent. The driver should continue polling.
     ///
-    /// Those that have not left are unsaid: they count neither as sent nor as lost, and data is sent again
-    /// in smaller datagrams. A refused datagram of at most 548 bytes counts as lost.
+    /// The remaining datagrams count neither as sent nor as lost, and their data is resent in
+    /// smaller ones. A refused datagram of at most 548 bytes counts as lost.
     pub fn handle_refused(&mut self, now: Time, batch: &Batch, sent: usize) {
         self.advance(now);
         let Ok(size) = u16::try_from(batch.segment_size()) else {
@@ -31,29 +31,31 @@ impl Connection {
         self.settle(now);
     }
 
-    /// Of the batch of the last poll only the first `sent` datagrams have left: the others count as never sent,
-    /// and what they carried is sent again.
+    /// Undoes the sending of all but the first `sent` datagrams of the last batch, and queues their
+    /// contents again.
     pub(in crate::connection) fn take_back(&mut self, sent: usize) {
         let sent = u64::try_from(sent).unwrap_or(u64::MAX);
         let from = self.batch_from.plus(sent);
         if from < self.recovery.next_number() {
-            // One of them may have carried what was owed.
+            // One of the unsent packets may have carried the pending ACK.
             self.acks.owe_now();
         }
         let mut outcome = std::mem::take(&mut self.outcome);
         self.recovery.unsend(from, &mut outcome);
-        // A probe of the MTU that never left is no news about the path: `repair` would take it as lost.
+        // An MTU probe that was never sent is no evidence about the path, so it must not count as
+        // lost.
         outcome.lost.retain(|contents| contents.mtu_probe.is_none());
         self.outcome = outcome;
         self.repair();
     }
 
-    /// The size of a probe that is worth sending now, if any: data waits to profit from it, and nothing is
-    /// being repaired.
+    /// Returns the size of an MTU probe to send now, if enough data is queued to benefit from it
+    /// and no loss recovery is in progress.
     pub(in crate::connection) fn wanted_mtu_probe(&self, now: Time) -> Option<u16> {
         let is_near = self.is_near();
-        // A receive window holds whole datagrams, and cwnd grows no further than is sent: between near hosts
-        // it would stop less than one datagram below what the next size asks for.
+        // The receive window limits the flight to whole datagrams, and cwnd grows only as far as it
+        // is used. On a low-RTT path, cwnd would therefore stop just short of what the next probe
+        // requires.
         let spare = if is_near { self.mtu.size() } else { 0 };
         let supply = Supply {
             waiting: self.send.end().since(self.send.snd_nxt()),
@@ -62,33 +64,35 @@ impl Connection {
         };
         let size = self.mtu.next_probe(now, supply)?;
         let repairing = self.send.has_lost() || self.recovery.is_repairing();
-        // A test of the size in use is part of the repair.
+        // A test for a black hole is needed for loss recovery, so it must not wait for the
+        // recovery's end.
         let may = self.mtu.is_in_doubt() || !repairing;
         (may && !self.path.is_changing()).then_some(size)
     }
 
-    /// Something was acknowledged: the newest packet of it `newest`, the largest `largest` bytes.
+    /// Updates the MTU after an ACK whose newest packet is `newest`, and whose largest packet had
+    /// `largest` bytes.
     pub(in crate::connection) fn follow_acked_sizes(&mut self, newest: PacketNumber, largest: u16) {
         if self.mtu.on_acked(newest, largest) {
             self.recovery.set_mtu(self.mtu.size());
         }
     }
 
-    /// A probe of `size` bytes was lost.
+    /// Handles the loss of an MTU probe of `size` bytes.
     pub(in crate::connection) fn on_mtu_probe_lost(&mut self, size: u16) {
         if self.mtu.on_probe_lost(self.latest, size) {
             self.recovery.set_mtu(self.mtu.size());
         }
     }
 
-    /// A probe of `size` bytes was acknowledged.
+    /// Handles the ACK of an MTU probe of `size` bytes.
     pub(in crate::connection) fn on_mtu_probe_acked(&mut self, size: u16) {
         if self.mtu.on_probe_acked(size) {
             self.recovery.set_mtu(self.mtu.size());
         }
     }
 
-    /// A probe timeout expired.
+    /// Reports a probe timeout to black hole detection.
     pub(in crate::connection) fn note_stall(&mut self) {
         self.mtu.on_timeout(self.recovery.next_number());
     }

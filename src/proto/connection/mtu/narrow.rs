@@ -1,26 +1,29 @@
 //! Paths that do not carry the base size of 1,200 bytes.
 //!
 //! Such a path is suspected when small packets arrive while larger ones keep getting lost. Data
-//! then uses [`FLOOR`], and probes test the base size like any other size in doubt.
+//! then uses [`FLOOR`], and probes test the base size as they would any suspected black hole.
 
 use super::{BASE, Doubt, FLOOR, Mtu};
 
-/// The probe timeout from which the last probe of each timeout has the size [`FLOOR`].
+/// From this many consecutive probe timeouts on, the last probe of each has [`FLOOR`] bytes.
 const FLOOR_PROBES_FROM: u32 = 3;
-/// Losses that suggest a narrow path if the acknowledgement ended that many probe timeouts.
+/// The losses that make the base size suspect, if the ACK ended [`FLOOR_PROBES_FROM`] or more probe
+/// timeouts.
 const LOST_AFTER_TIMEOUTS: u8 = 3;
-/// The same if small packets are acknowledged often enough to prevent timeouts.
+/// The losses that make the base size suspect, if ACKs of small packets prevent such timeouts.
 const LOST_MAX: u8 = 16;
 
 impl Mtu {
-    /// Whether the last probe of the `timeouts`th consecutive probe timeout is small.
+    /// Returns [`FLOOR`] if the last probe of the `timeouts`th consecutive probe timeout must be
+    /// that small.
     pub(in crate::connection) fn floor_probe_size(&self, timeouts: u32) -> Option<u16> {
         (timeouts >= FLOOR_PROBES_FROM).then_some(FLOOR)
     }
 
     /// Returns the largest packet that an unreliable datagram may use.
     ///
-    /// A mere suspicion does not lower it, so that loss never makes a valid length invalid.
+    /// An unconfirmed black hole at the base size does not lower it, so that random loss never
+    /// makes a valid length invalid.
     pub(in crate::connection) fn datagram_limit(&self) -> u16 {
         if self.is_testing_base() {
             BASE

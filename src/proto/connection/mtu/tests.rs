@@ -1,4 +1,4 @@
-//! The machine alone, as a value: paths that carry so much and lose so many.
+//! Tests the MTU state machine alone, against simulated paths with a given MTU and loss rate.
 
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
@@ -16,12 +16,12 @@ const RICH: Supply = Supply {
 const V4: &str = "192.0.2.1:1";
 const V6: &str = "[2001:db8::1]:1";
 const LO: &str = "127.0.0.1:1";
-/// No search takes more probes than this, whatever the path carries: one of Ethernet's size, one of a jumbo
-/// frame, the ceiling, 8,988, and twelve to halve 56,499 bytes down to 16.
+/// The most probes that any search needs: the Ethernet size, the jumbo size, the ceiling, 8,988,
+/// and twelve to bisect 56,499 bytes down to 16.
 const PROBES_MAX: usize = 16;
-/// The same where the path carries no more than Ethernet does.
+/// The most probes that a search needs if the path MTU is at most Ethernet's.
 const PROBES_ETHERNET: usize = 8;
-/// No more sizes are remembered, whatever happens.
+/// The bound on the number of failed sizes that are remembered.
 const REFUSED_MAX: usize = 20;
 
 fn mtu_to(remote: &str, ceiling: u16) -> Mtu {
@@ -32,23 +32,23 @@ fn at(secs: u64) -> Time {
     Time::from_millis(1_000 * secs)
 }
 
-/// What the network does to a probe.
+/// A simulated path, which drops probes that are too large and loses others at random.
 struct Path {
     carries: u16,
-    /// What the own interface takes.
+    /// The largest datagram that the local interface accepts.
     local: u16,
     loss: u64,
     chance: Random,
 }
 
-/// What a search did.
+/// The record of one search.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Search {
-    /// Probes that left, in order.
+    /// The sizes of the probes sent, in order.
     sent: Vec<u16>,
-    /// Sizes that the own host refused.
+    /// The number of probes that the local host refused.
     refused_here: usize,
-    /// Probes that had left when the size found last was acknowledged.
+    /// The number of probes sent up to the last one that was acknowledged.
     until_found: usize,
 }
 
@@ -62,7 +62,7 @@ impl Path {
         }
     }
 
-    /// Searches at `now` until the machine wants no more.
+    /// Runs the search at `now` until it requests no more probes.
     fn search(&mut self, mtu: &mut Mtu, now: Time) -> Search {
         let mut search = Search::default();
         while let Some(size) = mtu.next_probe(now, RICH) {
@@ -102,7 +102,7 @@ fn the_base_is_what_every_peer_must_accept() {
 
 #[test]
 fn the_usual_paths_are_found_with_few_probes() {
-    // what the path carries, what is found, probes until then, probes in all
+    // Columns: path MTU, size found, probes until it is found, total probes.
     let table = [
         (1_472, 1_472, 1, 5),
         (1_464, 1_462, 4, 6),
@@ -174,8 +174,8 @@ proptest! {
         prop_assert!(search.sent.iter().all(|size| *size <= ceiling));
     }
 
-    /// Whatever a peer acknowledges or not, and the host refuses: the size stays between the base and the
-    /// ceiling, and memory within its bound.
+    /// Under any ACKs, losses and local refusals, the size stays between the base and the ceiling,
+    /// and memory stays bounded.
     #[test]
     fn no_peer_moves_the_size_out_of_its_bounds(
         ceiling in 1_200_u16..=65_487,
@@ -214,7 +214,7 @@ proptest! {
         }
     }
 
-    /// Random loss may hide a size for a while. The next looks find it.
+    /// Random loss may end a search too early, but one of the later searches finds the MTU.
     #[test]
     fn random_loss_only_delays_the_search(
         carries in 1_200_u16..=65_487,
@@ -283,7 +283,8 @@ fn a_probe_is_a_small_part_of_what_waits_and_of_the_window() {
     );
 }
 
-/// A relay on this machine that passes datagrams on to a network cuts large ones to pieces, and one lost piece loses all.
+/// A local relay that forwards large datagrams to a network fragments them, and one lost fragment
+/// loses the whole datagram.
 #[test]
 fn behind_a_relay_on_loopback_no_datagram_is_larger_than_before() {
     let mut mtu = mtu_to(LO, 65_487);

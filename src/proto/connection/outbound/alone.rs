@@ -1,4 +1,5 @@
-//! The packets that have a batch to themselves: they differ from all others in size or destination.
+//! Builds the packets whose size or destination differs from those of the stream: RST, SYN, SYNACK,
+//! PATH, MTU probes and DGRAM. All but DGRAM are sent in a batch of their own.
 
 use crate::connection::handshake::Handshake;
 use crate::connection::{Connection, Phase};
@@ -7,7 +8,7 @@ use crate::recovery::Contents;
 use crate::time::{Time, Timer};
 use crate::wire::{Batch, Flags, Kind, Options, PacketBuilder, PathMessage, Transmit};
 
-/// Bytes of an ACK block with ECN counters and without further ranges.
+/// The size of an ACK block with ECN counts and a single range.
 const ACK_BLOCK_BYTES: usize = 28 + 12;
 
 impl Connection {
@@ -28,7 +29,8 @@ impl Connection {
         let syn = self.syn_sent()?;
         let (service, incarnation) = (syn.service, syn.incarnation);
         let (clock, next) = syn.on_sent(now, jitter[0]);
-        // One connection in sixteen sends an unknown option, so that peers keep skipping those.
+        // One connection in sixteen sends an unknown option, so that peers keep ignoring unknown
+        // options.
         let grease = *syn.grease.get_or_insert(jitter[1] < 16);
         self.timers.set(Timer::Syn, next);
         let options = Options {
@@ -46,7 +48,7 @@ impl Connection {
         Some(self.transmit(self.path.current()))
     }
 
-    /// The answer to the peer's SYN in a simultaneous open.
+    /// Builds the response to the peer's SYN in a simultaneous open.
     pub(super) fn poll_syn_ack(&mut self, _now: Time, batch: &mut Batch) -> Option<Transmit> {
         if self.phase == Phase::Over {
             return None;
@@ -69,8 +71,9 @@ impl Connection {
     }
 
     pub(super) fn poll_path(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
-        // The window does not hold PATH packets back: it may be full of what goes to an address where nobody
-        // is any more. But a flood of challenges must not fill the memory of what was sent.
+        // PATH packets are exempt from cwnd, which may be filled by packets to an address that the
+        // peer has left. `Path` limits their number instead, so that a flood of challenges cannot
+        // exhaust memory.
         if self.phase != Phase::Open || !self.path.has_message() {
             return None;
         }
@@ -94,7 +97,7 @@ impl Connection {
         Some(self.transmit(route))
     }
 
-    /// One DGRAM; false if the batch has no room for it. Side by side with others, but for its size much as they are.
+    /// Adds one DGRAM packet to the batch. Returns false if it does not fit.
     pub(super) fn build_datagram(&mut self, now: Time, batch: &mut Batch) -> bool {
         let len = self.datagrams.next_len();
         let room = batch.room(usize::from(self.datagram_packet_max()));
@@ -102,7 +105,7 @@ impl Connection {
             return false;
         };
         let mut packet = self.builder(room, Kind::Dgram);
-        // The datagram goes before the acknowledgement, which can leave alone.
+        // The datagram has priority over the ACK block, which can be sent separately.
         let has_room = packet.room() >= len + ACK_BLOCK_BYTES;
         let with_ack = has_room && self.put_ack(now, &mut packet, len, false);
         let Some((count, data)) = self.datagrams.take() else {
@@ -125,7 +128,7 @@ impl Connection {
         true
     }
 
-    /// A larger datagram is tried when enough data waits to profit from it, and never while repairing.
+    /// Builds an MTU probe, if one is wanted and the handshake is confirmed.
     pub(super) fn poll_mtu_probe(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         let opened = self.phase == Phase::Open && matches!(self.handshake, Handshake::Done);
         let size = self.wanted_mtu_probe(now).filter(|_| opened)?;

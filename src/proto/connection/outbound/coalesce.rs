@@ -1,25 +1,27 @@
-//! Small writes leave together where much is under way already.
+//! Coalesces small writes on a local path while much data is in flight.
 //!
-//! On a local path a datagram is with the peer as soon as it was sent, and acknowledged soon after. While
-//! a window's worth of data waits there, one datagram more helps nobody, but costs a system call of its
-//! own: a batch takes 44 in one. So from [`CROWD`] on new data waits until it fills a batch, or until enough
-//! was acknowledged. Its acknowledgement is never far: a receiver acknowledges half of [`CROWD`] at once.
+//! On a local path, a datagram reaches the peer as soon as it is sent. While a backlog is queued
+//! there, one more datagram does not arrive at the application any sooner, but costs a system call
+//! that could have sent 44. So once [`CROWD`] bytes are in flight, new data waits until it fills a
+//! batch or enough is acknowledged. That wait is short, because a receiver acknowledges half of
+//! that amount immediately.
 
 use crate::connection::Connection;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DATAGRAMS_MAX};
 use crate::wire::len_u64;
 
-/// Bytes in flight from which on a local path only whole batches leave: what keeps the peer busy for longer
-/// than it takes to wake this side (loopback, writes of 1 KiB: 1.1 GB/s; with room for all of them and without
-/// this 0.15, measured).
+/// The bytes in flight from which only full batches are sent on a local path. They keep the peer
+/// busy for longer than it takes to wake this side. Measured on loopback with a large window, 1 KiB
+/// writes reach 1.1 GB/s with coalescing and 0.15 without.
 const CROWD: u64 = 256 << 10;
 
 impl Connection {
-    /// Whether new data waits for more of it.
+    /// Returns whether new data must wait for more writes to fill a batch.
     pub(in crate::connection) fn gathers(&self) -> bool {
         let snd_nxt = self.send.snd_nxt();
         let unsent = self.send.end().since(snd_nxt);
-        // Most packets have more than a batch behind them: they need not know how much exactly that is.
+        // The first check is cheap, and spares most packets the computation of the exact batch
+        // size.
         (1..len_u64(BATCH_BYTES_MAX)).contains(&unsent)
             && snd_nxt.since(self.send.snd_una()) >= CROWD
             && unsent < self.batch_payload()
@@ -27,7 +29,7 @@ impl Connection {
             && self.is_local()
     }
 
-    /// Bytes of the stream that a full batch carries.
+    /// Returns the number of stream bytes that a full batch carries.
     fn batch_payload(&self) -> u64 {
         let size = usize::from(self.mtu.size()).max(1);
         let datagrams = (BATCH_BYTES_MAX / size).clamp(1, BATCH_DATAGRAMS_MAX);

@@ -11,15 +11,17 @@ use crate::time::Time;
 use crate::wire::{Batch, Flags, Kind, Offset, len_u64, range_len};
 
 impl Connection {
-    /// The bytes that are missing in a hollow datagram ([`Batch::hollow`]), slice by slice.
+    /// Returns the payload of a scatter-gather datagram ([`Batch::hollow`]) as slices of the send
+    /// buffer.
     ///
     /// # Panics
-    /// If they are gone: ask before the next input.
+    /// If the range is no longer buffered. Call this before the next input to the connection.
     pub fn payload(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
         self.send.pieces(range)
     }
 
-    /// One DATA packet of at most `size` bytes; false if the batch is full.
+    /// Adds one DATA packet of at most `size` bytes to the batch. Returns false if the batch is
+    /// full.
     pub(super) fn build_data(
         &mut self,
         now: Time,
@@ -36,7 +38,8 @@ impl Connection {
         let tracked = number.since(self.recovery.oldest_tracked());
         let mut packet = self.builder(room, Kind::Data);
         packet.aux(u16::try_from(tracked).unwrap_or(u16::MAX));
-        // Who receives a FIN may let the connection go: it says what was received, lost blocks or not.
+        // The peer may close the connection on receiving the FIN, so always include an ACK block,
+        // in case earlier ones were lost.
         let ending = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
         // Data keeps at least half of the datagram.
         let with_ack = self.put_ack(
@@ -82,7 +85,7 @@ impl Connection {
         true
     }
 
-    /// The bytes that the packet carries; empty for a FIN alone.
+    /// Takes the range of stream bytes for the packet. It is empty for a FIN without data.
     fn take_range(&mut self, plan: Plan, max: usize) -> Option<Range<Offset>> {
         match plan {
             Plan::Lost => self.send.take_lost(max),
@@ -93,7 +96,7 @@ impl Connection {
         }
     }
 
-    /// Whether a FIN is due and these are the last bytes.
+    /// Returns whether a FIN is due and `range` ends the stream.
     fn fin_rides_on(&self, range: &Range<Offset>) -> bool {
         let due = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
         due && range.end == self.send.end() && !self.datagrams.is_waiting()

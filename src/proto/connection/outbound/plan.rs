@@ -9,7 +9,8 @@ use crate::wire::{Batch, len_u64};
 /// The longest ACK block, with 32 further ranges and ECN counters.
 const ACK_BLOCK_MAX: u64 = 28 + 8 * 32 + 12;
 
-/// So many bytes are worth a packet that could carry more: on loopback one carries 64 KiB, which is all of many a window.
+/// A packet with this much payload is worth sending even if it is not full. On loopback a full
+/// packet has 64 KiB, which is often the whole window.
 const WORTH_SENDING: u64 = 16 << 10;
 
 /// The purpose of the next packet.
@@ -29,7 +30,7 @@ pub(super) enum Plan {
     Repair,
     /// The FIN again, in case it is lost.
     FinCopy,
-    /// A PROBE.
+    /// A PROBE packet, which carries no data and elicits an ACK.
     Liveness,
     /// An ACK without data.
     Ack,
@@ -58,7 +59,7 @@ impl Connection {
             return data.or(repair);
         }
         if self.wants.liveness {
-            // A packet of this very batch asks the same question.
+            // A packet already in this batch elicits an ACK too, which makes the PROBE unnecessary.
             self.wants.liveness = batch.is_empty();
         }
         if self.wants.liveness {
@@ -71,7 +72,8 @@ impl Connection {
         self.send.has_lost().then_some(Plan::Lost)
     }
 
-    /// New data, within the peer's window and its silly-window rule (RFC 9293 s3.8.6.2.1).
+    /// Plans new data, if the peer's window and silly window avoidance allow it (RFC 9293
+    /// s3.8.6.2.1).
     pub(super) fn new_plan(&mut self, now: Time, batch: &Batch) -> Option<Plan> {
         let has_none = self.send.snd_nxt() == self.send.end();
         if has_none || self.turn == Turn::Wait || (batch.is_empty() && self.gathers()) {
@@ -83,18 +85,18 @@ impl Connection {
         if !self.is_in_flight() {
             self.arm_zero_window(now);
         }
-        // Nothing else looks after data that cannot leave (`stall.rs`).
+        // Only this timer detects that blocked data has stalled (`memory/stall.rs`).
         self.arm_rest(now);
         None
     }
 
-    /// Whether the window lets some of the bytes never sent leave.
+    /// Returns whether the peer's window allows new data to be sent.
     pub(in crate::connection) fn may_send_new(&self) -> bool {
         let snd_nxt = self.send.snd_nxt();
         let unsent = self.send.end().since(snd_nxt);
         let room = self.send_credit.limit().since(snd_nxt);
         let small = self.wants.small_segment && room > 0;
-        // The window counts payload: a packet's worth is what is left of a datagram after its header.
+        // The window counts only payload, so exclude the header from the size of a full packet.
         let payload = self
             .mss()
             .saturating_sub(len_u64(self.overhead()))
@@ -102,14 +104,15 @@ impl Connection {
         unsent > 0 && (small || self.send_credit.is_worth_sending(snd_nxt, unsent, payload))
     }
 
-    /// The FIN needs no window. It follows the last byte and the last datagram, because a receiver
-    /// stops waiting for datagrams at the FIN.
+    /// Plans the FIN, which needs no window. It follows the last byte and the last datagram,
+    /// because a receiver stops waiting for datagrams at the FIN.
     pub(super) fn fin_plan(&self) -> Option<Plan> {
         let sent_all = self.send.snd_nxt() == self.send.end() && !self.datagrams.is_waiting();
         (self.send_half == SendHalf::FinQueued && sent_all).then_some(Plan::Fin)
     }
 
-    /// When a packet of `size` bytes may leave, with what waits behind it.
+    /// Returns when cwnd and the pacer allow a packet of `size` bytes, given how much data is
+    /// queued.
     pub(super) fn admission(&self, now: Time, size: u16) -> Admission {
         let waiting = if self.send.has_lost() {
             u64::MAX
@@ -123,8 +126,8 @@ impl Connection {
         self.recovery.admission(now, size, class)
     }
 
-    /// Whether cwnd and the pacer admit the packet; otherwise sets the pacing timer. A
-    /// retransmission may be small, but new data waits until there is room for a full packet.
+    /// Returns whether cwnd and the pacer allow the packet now, and sets the pacing timer if
+    /// needed. A retransmission may be small, but new data waits until a full packet is allowed.
     pub(super) fn is_admitted(&mut self, now: Time, plan: Plan) -> bool {
         let full = self.datagram_size();
         let size = match plan {

@@ -12,13 +12,14 @@ use crate::time::{Time, Timer};
 use crate::trace::Event;
 use crate::wire::{Batch, Kind, Offset, len_u64};
 
-/// Data waits for this part of the RTT before it is protected. Small writes then share a block, and a
+/// Repair packets are delayed by the RTT divided by this. Small writes then share a block, and a
 /// short burst of loss does not also take their repair packets.
 const DELAY_PARTS: u32 = 8;
 const DELAY_MAX: Duration = Duration::from_millis(10);
 
 impl Connection {
-    /// Plans a repair packet or a copy of the FIN, if `is_drained`: no other data waits.
+    /// Plans a repair packet or a copy of the FIN. Both are sent only if `is_drained`, which means
+    /// that no other data is queued.
     pub(super) fn repair_plan(&mut self, now: Time, is_drained: bool) -> Option<Plan> {
         let loss = self.recovery.loss_rate().filter(|_| self.is_fec_useful())?;
         let (rtt, sent_end) = (self.recovery.rtt().expected(), self.sent_end());
@@ -57,7 +58,7 @@ impl Connection {
         None
     }
 
-    /// Returns whether repair packets would neither delay the application's data nor add to a queue.
+    /// Returns whether repair packets would neither delay application data nor add to a queue.
     fn has_spare_capacity(&self) -> bool {
         let protected = self
             .fec

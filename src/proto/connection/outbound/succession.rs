@@ -1,7 +1,7 @@
-//! The rest of a batch: full packets of new data behind one like them (`wire/succession.rs`).
+//! The send fast path, which fills a batch with a run of full DATA packets of new data.
 //!
-//! Whatever is decided for each packet was decided for that one, and as long as no limit is near the answer stays
-//! the same: so it is asked once how many packets that are. The last ones before a limit are built one by one.
+//! The decisions for the first packet also hold for those that follow, until a limit is near. So
+//! the length of the run is computed once. The last packets before a limit take the normal path.
 
 use crate::connection::Connection;
 use crate::recovery::{Contents, SentPacket};
@@ -10,12 +10,12 @@ use crate::wire::{Batch, Kind, PlainData, len_u64};
 
 #[cfg(test)]
 thread_local! {
-    /// Every packet is decided for by itself: what must come to the same.
+    /// Disables the fast path, so that tests can compare it with the normal path.
     pub(in crate::connection) static ONE_BY_ONE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
 impl Connection {
-    /// Builds what continues the latest packet of the batch, if that said nothing but what it carried.
+    /// Appends a run of DATA packets, if the last packet of the batch carries only payload.
     pub(super) fn build_succession(&mut self, now: Time, batch: &mut Batch) {
         let read = match self.is_secure() {
             true => PlainData::read_unsealed,
@@ -66,7 +66,7 @@ impl Connection {
         self.recovery.on_more_sent(now, &packet, count);
     }
 
-    /// How many packets may continue this one before anything must be decided anew.
+    /// Returns how many packets can follow `before` until one needs the normal path.
     fn succession_max(&self, now: Time, before: &PlainData, batch: &Batch) -> u64 {
         #[cfg(test)]
         if ONE_BY_ONE.get() {
@@ -80,11 +80,11 @@ impl Connection {
             return 0;
         }
         let snd_nxt = self.send.snd_nxt();
-        // The end of what was written says that it is.
+        // Leave the last written byte to the normal path, because its packet may need PSH or FIN.
         let unsent = self.send.end().since(snd_nxt).saturating_sub(1);
         let window = self.send_credit.limit().since(snd_nxt);
         let bytes = unsent.min(window.saturating_sub(self.mss()));
-        // The last of a batch may have to ask for its acknowledgement.
+        // Leave the last packet of the batch to the normal path, because it may need IMM.
         let room = len_u64(batch.room_for_more(size.into()).saturating_sub(1)).min(bytes / payload);
         if room == 0 {
             return 0;

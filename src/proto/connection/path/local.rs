@@ -1,19 +1,22 @@
-//! The own host has moved: another network, another address.
+//! Handles a change of the local address, such as a move to another network.
 
 use crate::connection::{Connection, Phase};
 use crate::time::Time;
 
 impl Connection {
-    /// Probe timeouts since the peer last acknowledged anything.
+    /// Returns the number of probe timeouts since the peer last acknowledged a packet.
     pub fn pto_count(&self) -> u32 {
         self.recovery.pto_count()
     }
 
-    /// This side's address has changed, and with it the path. Of the batch of the last
-    /// [`Connection::poll_transmit`] only the first `sent` datagrams left before; the others (none for
-    /// `usize::MAX`) are unsaid, and their data is sent again. The driver goes on polling: a PROBE shows the peer
-    /// the new address, if nothing else does (docs/WIRE.md, "Changes of address"). While the connection opens,
-    /// its own timers repeat what is needed.
+    /// Handles a change of this side's address, and with it the path (docs/WIRE.md, "Address
+    /// changes").
+    ///
+    /// `sent` is how many datagrams of the last [`Connection::poll_transmit`] were sent, or
+    /// `usize::MAX` for all. The others count as never sent, and their data is queued again. The
+    /// driver should continue polling: if no data is queued, a PROBE shows the peer the new
+    /// address. During the handshake, this does nothing, because its timers retransmit what is
+    /// needed.
     pub fn handle_moved(&mut self, now: Time, sent: usize) {
         self.advance(now);
         if self.phase != Phase::Open {

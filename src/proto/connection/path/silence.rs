@@ -1,16 +1,16 @@
-//! Has data stopped in its midst? A receiver that owes nothing says nothing, and so nobody learns that a NAT has
-//! given it another port, or that its address has gone (docs/WIRE.md, "Changes of address").
+//! Probes the peer when incoming data stops unexpectedly (docs/WIRE.md, "Address changes").
 //!
-//! ```text
-//!   data, data, data,  ...a round trip without...  PROBE, padded --> the peer sees where we are, and may answer
-//!                                                                    with three times as much
-//! ```
-//! The peer is known to have more while the newest of its bytes does not end what its application wrote, or its turn (PSH),
-//! while a byte before it is missing, and while our window has room. So an idle stream, one whose writer pauses
-//! and one whose reader does not read are never asked about, and nothing wakes up for them.
+//! A receiver with nothing to acknowledge sends nothing, so the peer would never learn that the
+//! receiver's NAT port or address has changed. After one RTT without expected data, the receiver
+//! therefore sends a PROBE. It is padded, because the peer may send only three times its size to a
+//! new address.
 //!
-//! Invariant: each silence is asked about once, in at most one of [`PACKETS_MIN`] packets of data or after
-//! [`SILENCE_LONG`]; whether the question itself is lost, the probe timeout finds out.
+//! Data is expected if the stream has a gap, or if the highest data received lacks PSH and the
+//! window is open. So an idle stream, a paused writer or a reader that does not read cause neither
+//! probes nor wakeups.
+//!
+//! Invariant: each interruption causes one probe, and only after [`PACKETS_MIN`] data packets or
+//! [`SILENCE_LONG`]. If the probe is lost, the probe timeout repeats it.
 
 use std::time::Duration;
 
@@ -22,33 +22,33 @@ use crate::time::{Time, Timer};
 use crate::wire::{Data, Flags};
 use crate::wire::{Offset, len_u64};
 
-/// The shortest silence that means something: a shorter one is the pause of a busy machine.
+/// The minimum time without data before a probe. Shorter pauses are normal on a busy machine.
 const SILENCE_MIN: Duration = Duration::from_millis(10);
-/// Packets of data before the first question, and from one to the next: fewer are no flow, and a sender with a window of
-/// two packets pauses in every round trip.
+/// The data packets required before the first probe, and between two probes. A sender with a window
+/// of two packets pauses in every round trip, and must not be probed each time.
 const PACKETS_MIN: u32 = 16;
-/// The silence after which fewer are asked about, too, if three probe timeouts are not longer: by then a peer that could
-/// reach us would have probed several times.
+/// The time without data after which a probe is sent even if fewer packets have arrived, or three
+/// PTOs if that is longer. By then the peer would have sent several probes of its own.
 const SILENCE_LONG: Duration = Duration::from_millis(1_500);
-/// Bytes of the question: three times as many hold a datagram for an address that has not proved itself, and each
-/// byte more makes the gap longer on a slow line.
+/// The padded size of the probe. Three times this size allows the peer one full datagram to an
+/// unvalidated address, and more padding would lengthen the interruption on a slow link.
 pub(in crate::connection) const QUESTION_BYTES: usize = DATAGRAM_FLOOR;
 
-/// What is known of the flow of data towards this side.
+/// The state for detecting an interruption of the incoming data.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(in crate::connection) struct Silence {
-    /// Data came, or the window opened for it.
+    /// When data last arrived, or the window reopened.
     since: Time,
-    /// The furthest end of what the peer's application wrote, or of a turn.
+    /// The end of the highest data that had the PSH or FIN flag.
     pushed: Offset,
-    /// Packets of data since the last question.
+    /// The number of data packets since the last probe.
     packets: u32,
-    /// A question is on its way, and no data has come since.
+    /// A probe was requested, and no data has arrived since.
     is_asking: bool,
 }
 
 impl Silence {
-    /// Before the first byte.
+    /// Creates the state of a connection that has received no data.
     pub(in crate::connection) fn new(now: Time) -> Self {
         Silence {
             since: now,
@@ -58,14 +58,14 @@ impl Silence {
         }
     }
 
-    /// Whether a PROBE that leaves now is to be padded, so that the answer may carry data.
+    /// Returns whether the next PROBE must be padded, so that the response may carry data.
     pub(in crate::connection) fn is_asking(&self) -> bool {
         self.is_asking
     }
 }
 
 impl Connection {
-    /// Data that was not received before has come.
+    /// Records a new DATA packet, and whether it ends the data that the peer had queued.
     pub(in crate::connection) fn note_flow(&mut self, now: Time, data: &Data<'_>, flags: Flags) {
         if flags.push || flags.fin {
             let end = data.offset.plus(len_u64(data.payload.len()));
@@ -74,7 +74,7 @@ impl Connection {
         self.note_packets(now, 1);
     }
 
-    /// So many packets of data that was not received before have come.
+    /// Records the arrival of `count` new DATA packets.
     pub(in crate::connection) fn note_packets(&mut self, now: Time, count: u32) {
         self.idle.used_at = now;
         self.idle_probe.on_data_received();
@@ -82,13 +82,13 @@ impl Connection {
         self.silence.packets = before.saturating_add(count);
         self.silence.is_asking = false;
         if before < PACKETS_MIN && self.silence.packets >= PACKETS_MIN {
-            // It may be set for the long silence.
+            // The timer may still be set for `SILENCE_LONG`.
             self.timers.stop(Timer::Silence);
         }
         self.expect_data(now);
     }
 
-    /// From now on more data should come within a round trip, if the peer has any.
+    /// Restarts the wait for more data, or stops it if the peer has none that it may send.
     pub(in crate::connection) fn expect_data(&mut self, now: Time) {
         self.silence.since = now;
         if !self.is_data_due() {
@@ -98,7 +98,8 @@ impl Connection {
         }
     }
 
-    /// The peer has been silent since the timer was set, or has it?
+    /// Handles the timer. Requests a probe if no data has arrived for long enough, and otherwise
+    /// sets the timer again.
     pub(in crate::connection) fn fire_silence(&mut self, now: Time) {
         if !self.is_data_due() {
             return;
@@ -120,26 +121,28 @@ impl Connection {
         }
     }
 
-    /// How long nothing may come in the midst of a flow: what is sent for our last acknowledgement takes a round trip.
+    /// Returns the longest normal pause in a transfer. It is one RTT, which the data released by
+    /// the last ACK needs to arrive.
     fn silence_max(&self) -> Duration {
         let rtt = self.recovery.rtt().srtt();
         rtt.unwrap_or(self.recovery.pto()).max(SILENCE_MIN)
     }
 
-    /// Whether the peer has data that it may send.
+    /// Returns whether the peer has data that it may send.
     fn is_data_due(&self) -> bool {
         let (highest, next) = (self.assembler.highest(), self.assembler.rcv_nxt());
         let has_more = self.peer_has_more() && !self.is_peer_shut_out();
         !self.recv_half.is_complete() && (next < highest || has_more)
     }
 
-    /// Whether the highest data received was not the end of what the peer had queued.
+    /// Returns whether the peer had more data queued after the highest data received.
     pub(in crate::connection) fn peer_has_more(&self) -> bool {
         self.assembler.highest() > self.silence.pushed
     }
 
-    /// Whether our window may keep the peer from sending more: below a quarter it is told anew as soon as the application
-    /// reads, and a sender does not use crumbs (RFC 9293 s3.8.6.2).
+    /// Returns whether the receive window may be blocking the peer, because less than a quarter of
+    /// it is open. A sender avoids small windows (RFC 9293 s3.8.6.2), and gets an update when the
+    /// application reads.
     pub(in crate::connection) fn is_peer_shut_out(&self) -> bool {
         let edge = self.receive_limit.offered_or(self.recv_credit.edge());
         let room = edge.since(self.assembler.highest());

@@ -81,7 +81,7 @@ fn a_rebound_port_is_followed_at_once_within_three_times_its_bytes() {
 fn three_unanswered_challenges_bring_the_old_port_back() {
     let mut path = path();
     newest(&mut path, "192.0.2.1:2000", 1_000);
-    // What has gone to the port where nobody was is not waited for.
+    // The last timer returns `Rebound`, which abandons the packets sent to the unresponsive port.
     for action in [PathAction::Keep, PathAction::Keep, PathAction::Rebound] {
         assert!(take(&mut path).is_some());
         assert!(take(&mut path).is_none(), "one challenge a timer");
@@ -91,7 +91,7 @@ fn three_unanswered_challenges_bring_the_old_port_back() {
     assert!(!path.is_changing());
 }
 
-/// A path whose round trip has grown from milliseconds to more than a second, in the moment of the rebinding.
+/// The RTT grows from milliseconds to more than a second at the moment of the NAT rebinding.
 #[test]
 fn a_path_that_answers_late_is_waited_for_longer_each_time_and_proved_in_the_end() {
     let mut path = path();
@@ -120,14 +120,15 @@ fn a_path_that_answers_late_is_waited_for_longer_each_time_and_proved_in_the_end
     waits.dedup();
     let expected = [30, 60, 120, 240, 480, 960].map(Duration::from_millis);
     assert_eq!(waits, expected, "three challenges each");
-    // A path that was proved is asked in its own time again.
+    // A successful validation resets the challenge timeout to one PTO.
     now += PTO;
     newest_at(&mut path, now, "192.0.2.1:3000", 1_000);
     path.take_message(now, PTO).expect("a challenge");
     assert_eq!(path.deadline(), Some(now + PTO));
 }
 
-/// Packets from two addresses that take turns: each was answered with a challenge and a probe of the old path.
+/// Packets from alternating addresses must not each trigger a challenge and a probe of the old
+/// path.
 #[test]
 fn addresses_that_take_turns_draw_one_challenge_in_a_probe_timeout() {
     let mut path = path();
@@ -147,7 +148,7 @@ fn addresses_that_take_turns_draw_one_challenge_in_a_probe_timeout() {
     );
 }
 
-/// And none for two minutes to a peer that acknowledges nothing, once some have gone.
+/// Once its credit is used up, a peer that acknowledges nothing gets no challenge for two minutes.
 #[test]
 fn changes_of_path_end_while_nothing_is_acknowledged() {
     let mut path = path();
@@ -182,7 +183,7 @@ fn what_a_peer_draws_is_bounded_by_what_it_acknowledges() {
     assert!(path.draw() && !path.draw());
 }
 
-/// A NAT that forgets between two keep-alives gives a new port with each of them, for months.
+/// A NAT whose mapping expires between keep-alives assigns a new port for each one, indefinitely.
 #[test]
 fn changes_that_are_proved_leave_room_for_the_next() {
     let mut path = path();
@@ -204,7 +205,8 @@ fn changes_that_are_proved_leave_room_for_the_next() {
     assert_eq!(moved, PathAction::ProbeOld);
 }
 
-/// A new port that has not answered yet, and then another address: the new port was sent to without limit from then on.
+/// If another address appears while a new port is unvalidated, that port must not stay in use
+/// without the anti-amplification limit.
 #[test]
 fn another_address_ends_the_use_of_a_port_that_has_not_answered() {
     let mut path = path();
@@ -217,7 +219,7 @@ fn another_address_ends_the_use_of_a_port_that_has_not_answered() {
         "192.0.2.1:1000",
         "the last one that was proved is asked"
     );
-    // If the one that was proved speaks, it stays.
+    // A packet from the validated address cancels the change.
     newest_at(&mut path, Time::ZERO + PTO, "192.0.2.1:1000", 100);
     assert!(!path.is_changing());
     assert_eq!(remote(&path), "192.0.2.1:1000");
@@ -282,7 +284,7 @@ fn an_answer_later_than_the_old_path_could_give_moves_at_once() {
     assert_eq!(action, PathAction::Moved);
 }
 
-/// What the peer sends may not put off the timer: PATH packets more often than once a probe timeout did.
+/// PATH packets that arrive more often than once per PTO must not postpone the path timer.
 #[test]
 fn a_stream_of_messages_does_not_postpone_the_timer() {
     for from in ["192.0.2.1:2000", "198.51.100.9:5"] {

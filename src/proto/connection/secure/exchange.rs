@@ -10,13 +10,13 @@ use std::fmt;
 use crate::crypto::{KeyChange, Keys, PeerKey, Session, Side, TAG_BYTES};
 use crate::error::SecureError;
 
-/// With its headers and a cookie, a fragment fits the smallest supported path.
+/// The payload of a fragment. With its headers and a cookie, it fits the smallest supported MTU.
 const FRAGMENT_BYTES: usize = 400;
 /// Fragments per level and direction, which allows 25 KB of certificates.
 const FRAGMENTS_MAX: u8 = 64;
-/// The index of the fragment that has an alert instead of handshake bytes.
+/// The fragment index that marks a TLS alert instead of handshake bytes.
 const ALERT: u8 = 255;
-/// The flights that a server sends in response to repeated fragments.
+/// The most times that a server retransmits its flight in response to repeated fragments.
 const RESPONSES_MAX: u8 = 32;
 
 const CLEAR: u8 = 0;
@@ -45,20 +45,20 @@ pub(super) struct Completed {
     pub(super) peer_key: Option<PeerKey>,
 }
 
-/// A failure, and the alert to send unless the peer has reported it.
+/// A handshake error, and the alert to send. There is none if the peer reported the error.
 pub(super) type Failure = (SecureError, Option<u8>);
 
 pub(super) struct Exchange {
     side: Side,
-    /// `None` once it has completed or failed.
+    /// The TLS session, or `None` once the handshake has completed or failed.
     session: Option<Box<dyn Session>>,
     keys: Option<Keys>,
     application_keys: Option<Keys>,
     outgoing: Vec<(FragmentId, Box<[u8]>)>,
-    /// The fragments that have left since the last retransmission began.
+    /// The number of fragments sent since the last retransmission began.
     sent: usize,
     responses: u8,
-    /// Fragments that arrived early.
+    /// Fragments that arrived out of order.
     incoming: BTreeMap<FragmentId, Box<[u8]>>,
     expected: FragmentId,
 }
@@ -94,7 +94,7 @@ impl Exchange {
         self.sent = 0;
     }
 
-    /// Ends the handshake. From now on it sends only this alert.
+    /// Aborts the handshake. From now on only this alert is sent.
     pub(super) fn fail(&mut self, alert: Option<u8>) {
         if self.session.take().is_some() {
             (self.outgoing, self.incoming, self.sent) = Default::default();
@@ -110,7 +110,8 @@ impl Exchange {
     ) -> Result<Option<Completed>, Failure> {
         let FragmentId([level, index]) = id;
         if index == ALERT {
-            // Once there are keys, a peer that has them too would have used them.
+            // Once handshake keys exist, ignore cleartext alerts: the real peer would have
+            // encrypted them.
             return match self
                 .open(id, bytes)
                 .filter(|_| level == self.level())
@@ -158,7 +159,7 @@ impl Exchange {
         })
     }
 
-    /// Accepts the handshake. A client goes on retransmitting its last flight.
+    /// Completes the handshake. A client keeps its last flight for retransmission.
     pub(super) fn finish(&mut self) {
         self.session = None;
         self.incoming.clear();
@@ -174,9 +175,9 @@ impl Exchange {
         }
     }
 
-    /// Queues what the session has to say, and takes its keys.
+    /// Queues the session's output as fragments, and takes any new keys from it.
     fn write(&mut self) -> Result<(), SecureError> {
-        // What follows the application keys is session tickets, which are not used.
+        // After the application keys, the session writes only session tickets, which are not used.
         while let Some(session) = self
             .session
             .as_mut()

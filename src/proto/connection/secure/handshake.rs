@@ -1,7 +1,7 @@
 //! The TLS handshake between the SYNACK and the first packet of the transport.
 //!
-//! The connection stays in `Phase::Opening` until the peer is authenticated and has confirmed what
-//! its SYN or SYNACK said. Only then does any state of the transport depend on the peer.
+//! The connection stays in `Phase::Opening` until the peer is authenticated and has confirmed the
+//! parameters of its SYN or SYNACK. Only then does any state of the transport depend on the peer.
 
 use std::time::Duration;
 
@@ -16,26 +16,29 @@ use crate::limits::{DATAGRAM_FLOOR, TLS_HANDSHAKE_LIFE};
 use crate::time::{Time, Timer};
 use crate::wire::{Batch, Body, Kind, Options, Packet, PacketBuilder, Transmit, VERSION};
 
-/// The first retransmission timeout is three RTTs, but leaves time for signatures and a delayed ACK.
+/// The minimum of the first retransmission timeout, which is otherwise three RTTs. It leaves time
+/// for signatures and a delayed ACK.
 const RETRANSMIT_MIN: Duration = Duration::from_millis(50);
-/// The backoff stops here, unless the RTT needs more.
+/// The cap on the retransmission backoff, unless the first timeout is already longer.
 const RETRANSMIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Handshaking {
-    /// `None` until the first fragment at a server, whose endpoint has yet to set its incarnation.
+    /// The TLS exchange. A server creates it at the first fragment, because its endpoint sets the
+    /// incarnation number only after `accept`.
     exchange: Option<Exchange>,
-    /// What the peer seems to have said in the clear.
+    /// The parameters of the peer's cleartext SYN or SYNACK, which are not yet authenticated.
     terms: PeerTerms,
     cookie: Box<[u8]>,
     retransmissions: u32,
     has_sent: bool,
-    /// Why a server has refused its client. It stays to repeat its alert.
+    /// Why this server refused the client. The connection stays until its timeout, to repeat the
+    /// alert.
     refusal: Option<SecureError>,
 }
 
 impl Connection {
-    /// Starts the handshake, now that the cleartext terms are known.
+    /// Starts the TLS handshake, now that the peer's cleartext parameters are known.
     ///
     /// A client passes the cookie of the SYNACK.
     pub(in crate::connection) fn start_tls(
@@ -97,7 +100,7 @@ impl Connection {
         Some(())
     }
 
-    /// Returns one side's cleartext terms in a canonical form.
+    /// Returns one side's cleartext parameters in a canonical form.
     fn encode_terms(&self, terms: &PeerTerms) -> Vec<u8> {
         let wide = |number: u128| u64::try_from(number).unwrap_or(u64::MAX);
         let fields = [
@@ -125,7 +128,7 @@ impl Connection {
                 self.open_by_numbered(now);
                 self.on_fragment(now, id, payload);
             }
-            // The listener has gone since its SYNACK.
+            // The listener was closed after it sent its SYNACK.
             Body::Rst {
                 code: ResetCode::REFUSED,
                 ..
@@ -162,7 +165,7 @@ impl Connection {
     fn complete_tls(&mut self, now: Time, completed: Completed) -> Result<(), Failure> {
         let altered = || (SecureError::Tampered, Some(SecureError::TAMPERED_ALERT));
         let terms = self.handshaking().ok_or_else(altered)?.terms;
-        // Later versions may append more.
+        // Later protocol versions may append further parameters.
         let rest = completed
             .peer_parameters
             .strip_prefix(&self.encode_terms(&terms)[..]);
@@ -214,7 +217,8 @@ impl Connection {
         Some(())
     }
 
-    /// Returns why a handshake that has run out of time has failed, if one is in progress.
+    /// Returns the error to report when the connect timer expires, if a TLS handshake is in
+    /// progress.
     pub(in crate::connection) fn tls_timeout(&mut self) -> Option<CloseReason> {
         let is_opening = self.phase == Phase::Opening;
         let refusal = self.handshaking().filter(|_| is_opening)?.refusal.take();
@@ -264,5 +268,5 @@ impl Connection {
     }
 }
 
-/// The room for a cookie and a fragment, beside the base header and the option's own bytes.
+/// The space for a cookie and a fragment, after the base header and the option's own header.
 const COOKIE_ROOM: usize = DATAGRAM_FLOOR - 32 - 4;

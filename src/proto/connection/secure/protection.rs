@@ -13,13 +13,13 @@ use crate::crypto::{Key, Keys};
 use crate::error::SecureError;
 use crate::wire::{PacketNumber, sealed};
 
-/// How many datagrams may overtake one that is still accepted. Older ones count as lost.
+/// How far a datagram may be reordered and still be accepted. Older ones count as lost.
 const REPLAY_WINDOW: u64 = 4_096;
 const WORD_BITS: u64 = 64;
 const WORDS: usize = 65;
 /// Keys that are derived ahead, in case all packets of several keys were lost.
 const KEYS_AHEAD_MAX: u64 = 8;
-/// The spans and lifetimes that are valid, as logarithms.
+/// The valid key spans and lifetimes, as base-2 logarithms.
 const LIFE_LOG2: std::ops::RangeInclusive<u8> = 6..=30;
 /// The shortest span that this side announces. The peer then recovers from 2^23 losses in a row,
 /// and every cipher of RFC 9001 s6.6 allows that many packets per key.
@@ -28,11 +28,12 @@ const SPAN_LOG2_MIN: u8 = 20;
 #[derive(Debug)]
 pub(super) struct Protection {
     local: Box<dyn Key>,
-    /// An update is due after this many datagrams.
+    /// A key update is due after 2 to the power of this many datagrams.
     local_life_log2: u8,
     /// The counter of the next datagram.
     sealed: u64,
-    /// Packets from this number on have the current key. `None` once one is acknowledged.
+    /// The first packet number sent with the current key, or `None` once such a packet is
+    /// acknowledged.
     unacked_from: Option<PacketNumber>,
     /// The keys from generation `oldest` on: the previous, the current, and any derived ahead.
     remote: VecDeque<Box<dyn Key>>,
@@ -48,7 +49,7 @@ pub(super) struct Protection {
 pub(super) enum Refusal {
     Replayed,
     Forged,
-    /// So many were forged that another attempt might succeed.
+    /// The cipher's integrity limit is reached: a further forgery might succeed.
     TooManyForged,
 }
 
@@ -58,7 +59,8 @@ pub(super) fn span_log2(life_log2: u8) -> u8 {
 }
 
 impl Protection {
-    /// Takes this side's key lifetime, and the span that the peer has announced.
+    /// Creates the state from this side's key lifetime and the peer's announced span, both as
+    /// base-2 logarithms.
     pub(super) fn new(keys: Keys, [local, remote]: [u8; 2]) -> Result<Self, SecureError> {
         let is_safe =
             |log2| LIFE_LOG2.contains(&log2) && (1 << log2) <= keys.local.confidentiality_limit();
@@ -84,7 +86,8 @@ impl Protection {
         })
     }
 
-    /// Returns `None` if the datagram could not be encrypted, and must not be sent.
+    /// Encrypts a datagram in place. Returns `None` if that failed, and the datagram must not be
+    /// sent.
     ///
     /// No packet from `next_number` on has been sealed yet.
     pub(super) fn seal(&mut self, datagram: &mut [u8], next_number: PacketNumber) -> Option<()> {
@@ -107,7 +110,8 @@ impl Protection {
         self.unacked_from.is_some()
     }
 
-    /// Returns whether the last datagram has ended another lifetime without an acknowledgement.
+    /// Returns whether the last datagram completed a key lifetime, while the update still waits for
+    /// an ACK.
     pub(super) fn is_update_blocked(&self) -> bool {
         self.awaits_ack() && self.used() > 0 && self.used() & (self.life() - 1) == 0
     }
@@ -186,7 +190,7 @@ impl Protection {
 /// The counters that were accepted recently (RFC 6479).
 #[derive(Clone, Debug)]
 struct ReplayWindow {
-    /// One more than the highest.
+    /// One more than the highest counter accepted.
     next: u64,
     words: [u64; WORDS],
 }
@@ -249,7 +253,7 @@ mod tests {
 
     const SPAN: u64 = 1 << SPAN_LOG2_MIN;
 
-    /// Its tag is its generation.
+    /// A fake key that uses its generation number as the authentication tag.
     #[derive(Debug)]
     struct Numbered(u8);
 
@@ -281,7 +285,7 @@ mod tests {
         Protection::new(Keys { local, remote }, logarithms)
     }
 
-    /// Seals the packet with this number. Its last byte shows its generation.
+    /// Encrypts the packet with this number. Its last byte then shows the key generation.
     fn seal(sender: &mut Protection, number: u64) -> [u8; 48] {
         let (mut datagram, next_number) = ([0; 48], PacketNumber::new(number + 1));
         sender.seal(&mut datagram, next_number).unwrap();

@@ -1,4 +1,4 @@
-//! Numbers for people, like `TCP_INFO`.
+//! Connection statistics, like `TCP_INFO`.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,7 +15,7 @@ impl fmt::Display for TcpState {
 }
 
 impl TcpState {
-    /// The name in RFC 9293.
+    /// Returns the state's name in RFC 9293.
     pub(in crate::connection) fn name(self) -> &'static str {
         match self {
             TcpState::SynSent => "SYN-SENT",

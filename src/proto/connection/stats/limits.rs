@@ -1,13 +1,13 @@
-//! Why is this transfer not faster? Where the time of a sender goes.
+//! Measures how long each limit blocks the sender, to explain why a transfer is not faster.
 //!
-//! The life of the sending side is cut into pieces, each with what held it back then:
+//! The sender's lifetime is divided into intervals, each with the limit that applied:
 //!
 //! ```text
-//!   opened                                                     the FIN is acknowledged, or it is over
+//!   opened                                              FIN acknowledged, or closed
 //!   |--busy--|--application--|--cwnd--|--window--|--cwnd--|--application--|
 //! ```
 //!
-//! Invariant: every nanosecond of that life belongs to exactly one of them.
+//! Invariant: every nanosecond of that lifetime belongs to exactly one interval.
 
 use std::time::Duration;
 
@@ -16,34 +16,35 @@ use serde::{Deserialize, Serialize};
 use crate::recovery::Limit;
 use crate::time::Time;
 
-/// How long each limit held the sender back.
+/// How long each limit has blocked the sender.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(in crate::connection) struct Spent {
-    /// All of the sender's life: the rest beyond the following was spent sending, or waiting for the socket
-    /// or for the proof of a new address.
+    /// The sender's whole lifetime. The part that the other fields do not cover was spent sending,
+    /// or waiting for the socket or for path validation.
     pub total: Duration,
-    /// It had nothing to send.
+    /// Time with no data to send.
     pub application: Duration,
-    /// The peer's window was closed.
+    /// Time blocked by the peer's receive window.
     pub window: Duration,
-    /// The congestion window was full.
+    /// Time blocked by the congestion window.
     pub cwnd: Duration,
-    /// The next packet had its time.
+    /// Time blocked by the pacer.
     pub pacing: Duration,
 }
 
-/// The account of one sender.
+/// Accumulates the time that one sender spends under each limit.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(in crate::connection) struct Limits {
-    /// From when on the present limit holds; `None` before the beginning and after the end.
+    /// When the current limit began. It is `None` before the connection opens and after sending
+    /// ends.
     since: Option<Time>,
-    /// `None` while nothing holds the sender back.
+    /// The current limit, or `None` while the sender is not blocked.
     limit: Option<Limit>,
     spent: Spent,
 }
 
 impl Limits {
-    /// From now on `limit` holds the sender back; the first call begins its life.
+    /// Records that `limit` applies from `now` on. The first call starts the measurement.
     pub(in crate::connection) fn note(&mut self, now: Time, limit: Option<Limit>) {
         if self.since.is_some() && self.limit == limit {
             return;
@@ -53,18 +54,18 @@ impl Limits {
         self.limit = limit;
     }
 
-    /// The sender has done all that it had to do.
+    /// Stops the measurement, because the sender has finished.
     pub(in crate::connection) fn end(&mut self, now: Time) {
         self.spent = self.spent(now);
         self.since = None;
     }
 
-    /// What holds the sender back at present.
+    /// Returns what currently limits the sender.
     pub(in crate::connection) fn current(&self) -> Option<Limit> {
         self.limit.filter(|_| self.since.is_some())
     }
 
-    /// Where the time went until now.
+    /// Returns the totals up to `now`.
     pub(in crate::connection) fn spent(&self, now: Time) -> Spent {
         let mut spent = self.spent;
         let Some(since) = self.since else {
@@ -132,7 +133,7 @@ mod tests {
         limits.note(now, None);
         let mut kind = 0;
         for step in 0..10_000_u64 {
-            // An odd walk over all pairs of limits, with steps of a few nanoseconds, some of none.
+            // Walk irregularly through the limits, in steps of 0 to 12 nanoseconds.
             let nanos = step * step % 13;
             expected[kind] += nanos;
             now += Duration::from_nanos(nanos);

@@ -161,7 +161,7 @@ fn an_unanswered_flight_ends_the_connection_at_the_user_timeout() {
     assert_eq!(pair.next(), None);
 }
 
-/// The number of the packet that was sent last.
+/// Returns the number of the last packet sent.
 fn last_sent(pair: &Pair) -> TruncatedNumber {
     let (_, _, bytes) = pair.sent.last().expect("a packet");
     decode(bytes).expect("a packet").pn
@@ -192,7 +192,8 @@ fn port_unreachables_end_a_connection_only_when_every_probe_draws_one() {
     assert!(pair.now - start < Duration::from_secs(1));
 }
 
-/// A NAT forgets the peer, and a host behind it says of each packet that the old port is closed.
+/// After a NAT drops the peer's mapping, every packet causes a port-unreachable error. Only one
+/// error per probe interval may count.
 #[test]
 fn a_flow_that_goes_on_draws_no_more_errors_that_count_than_the_probes_do() {
     let mut pair = Pair::open(Config::default());
@@ -255,7 +256,8 @@ fn a_reset_with_an_implausible_number_is_dropped() {
     }
 }
 
-/// noq #748: a connection whose end was heard of twice was reported twice, and its place given away twice.
+/// Duplicate packets must not produce a second `Closed` event, which would free the connection's
+/// slot twice (noq #748).
 #[test]
 fn the_end_is_told_once_whatever_comes_afterwards() {
     let ends: [fn(&mut Pair); 4] = [

@@ -11,7 +11,7 @@ fn retransmitted_syns_differ_only_in_their_clock() {
         pair.client.random = Random::new(seed);
         pair.fate = Box::new(|_, _, _| false);
         pair.run_for(Duration::from_secs(19));
-        // Bytes 4 to 8 are the checksum, and 36 to 40 the clock.
+        // Bytes 4 to 8 are the checksum, and 36 to 40 the timestamp.
         let rest = |bytes: &[u8]| [&bytes[..4], &bytes[8..36], &bytes[40..]].concat();
         let first = rest(&pair.sent[0].2);
         assert!(pair.sent.len() > 3);

@@ -1,4 +1,4 @@
-//! A connection that takes turns with others.
+//! Tests the deprecated API with which a driver schedules connections round-robin.
 
 use super::*;
 
@@ -51,7 +51,7 @@ fn a_buffer_of_a_fixed_size_keeps_it() {
     assert_eq!(client.write(&bytes_of(1, 0, BUFFER)), Ok(BUFFER));
 }
 
-/// A pair past its slow start, whose client waits for its turn with a full buffer.
+/// Returns a pair past slow start, whose client has a full send buffer and is told to wait.
 fn waiting() -> Pair {
     let mut pair = Pair::open(Config::new().with_receive_window(4 << 20));
     assert_eq!(pair.client.write(&bytes_of(1, 0, BUFFER)), Ok(BUFFER));

@@ -1,8 +1,9 @@
-//! Unreliable datagrams beside the stream.
+//! Tests unreliable datagrams.
 use super::*;
 use crate::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAMS_QUEUED_MAX};
 
-/// A datagram in which every misplacement shows: its number, then bytes that follow from it.
+/// Returns a datagram that holds its number and then bytes derived from it, so that corruption is
+/// detected.
 fn numbered(number: u64, len: usize) -> Vec<u8> {
     let mut data = number.to_be_bytes().to_vec();
     data.extend(
@@ -28,7 +29,7 @@ fn receive_all(connection: &mut Connection) -> Vec<u64> {
 
 #[test]
 fn datagrams_go_both_ways_whole_and_need_no_window() {
-    // A window that is shut: the server reads nothing.
+    // The server does not read, so its receive window closes.
     let mut pair = Pair::open(Config::default().with_receive_window(2_400));
     pair.client.write(&[7; 10_000]).expect("room in the buffer");
     pair.settle();
@@ -100,7 +101,7 @@ fn what_does_not_fit_into_a_packet_is_refused() {
     assert_eq!(receive_all(pair.server()), [3]);
 }
 
-/// Who sends nothing but datagrams has no stream data that would make the search worthwhile.
+/// An application that sends only datagrams has no queued stream data to trigger the MTU search.
 #[test]
 fn a_datagram_that_was_refused_has_the_path_searched_for_room() {
     let mut pair = Pair::open(Config::default());
@@ -170,7 +171,7 @@ fn datagrams_and_stream_share_the_path() {
         if written < total {
             written += pair.client.write(&block).unwrap_or(0);
         }
-        // Far more than the path carries: the stream must get on all the same.
+        // Offer far more datagrams than the path carries. The stream must still progress.
         for _ in 0..64 {
             pair.client
                 .send_datagram(&numbered(number, 1_000))
@@ -232,7 +233,8 @@ fn an_acknowledgement_rides_where_there_is_room() {
     let mut pair = Pair::open(Config::default());
     let mut carried = 0;
     for number in 0..20 {
-        // A datagram asks for no acknowledgement at once, as the first byte in flight does.
+        // Datagrams do not request an immediate ACK, so the client's ACK is still pending when it
+        // sends.
         pair.server()
             .send_datagram(&numbered(number, 9))
             .expect("open");
@@ -253,7 +255,8 @@ fn an_acknowledgement_rides_where_there_is_room() {
     assert!(carried > 10, "{carried} of 20");
 }
 
-/// A datagram larger than three times what came from a port that has not answered waits until it has.
+/// A datagram that exceeds the anti-amplification limit of a new port waits until that port is
+/// validated.
 #[test]
 fn a_datagram_waits_for_a_port_that_has_not_proved_itself() {
     let mut pair = Pair::open(Config::default());
@@ -270,7 +273,8 @@ fn a_datagram_waits_for_a_port_that_has_not_proved_itself() {
     pair.server()
         .send_datagram(&numbered(1, 1_400))
         .expect("open");
-    // The new port was heard after 10 ms, and answers its challenge after 30.
+    // The first packet from the new port arrives at 10 ms, and the response to the challenge at 30
+    // ms.
     pair.run_for(Duration::from_millis(11));
     let sent = &pair.sent[since..];
     let bytes = |up: bool| {

@@ -1,12 +1,12 @@
 use super::*;
 
 const HERE: [&str; 2] = ["127.0.0.1:1000", "127.0.0.1:2000"];
-/// What four datagrams of 16,336 bytes carry, and how many of those make more than 256 KiB.
+/// The payload of a batch of four 16,336-byte datagrams. `BATCHES` of them exceed 256 KiB.
 const BATCH: usize = 4 * 16_304;
 const BATCHES: usize = 6;
 const SMALL: usize = 1_000;
 
-/// A pair on one machine whose client has a wide window, and more in flight than small writes join; and the
+/// Returns a pair whose client has a large window and enough data in flight for coalescing, and the
 /// number of stream bytes written.
 fn crowded(addresses: [&str; 2]) -> (Pair, usize) {
     let config = Config::default()
@@ -27,14 +27,14 @@ fn crowded(addresses: [&str; 2]) -> (Pair, usize) {
     }
     pair.run_for(4 * ONE_WAY);
     read_all(pair.server());
-    // Whole batches, so that nothing of them waits; the pacer takes a moment.
+    // Write whole batches, so that coalescing holds nothing back. Then wait for the pacer.
     let data = bytes_of(7, written as u64, BATCHES * BATCH);
     assert_eq!(pair.client.write(&data), Ok(data.len()));
     pair.run_for(ONE_WAY / 2);
     (pair, written + data.len())
 }
 
-/// Datagrams that left the client so far.
+/// Returns the number of datagrams that the client has sent.
 fn sent(pair: &Pair) -> usize {
     pair.sent
         .iter()
@@ -63,7 +63,7 @@ fn small_writes_on_one_machine_leave_together_while_much_is_under_way() {
     }
     assert!(sent(&pair) > before, "a hundred do");
     assert!(sent(&pair) - before <= 5, "and leave in large datagrams");
-    // What is left waits for no more data: acknowledgements let it go.
+    // The remaining data needs no further write, because ACKs release it.
     pair.settle();
     let read = read_all(pair.server());
     assert!(pair.client.is_all_acked());

@@ -1,10 +1,11 @@
-//! Datagrams whose payload stays in the send buffer, beside a twin that copies it.
+//! Compares scatter-gather datagrams, whose payload stays in the send buffer, with copied ones.
 
 use bytes::Bytes;
 
 use super::*;
 
-/// What leaves at once in datagrams of 65,487 bytes, of writes that are copied and linked in turns; and how many were hollow.
+/// Alternates `write` and `write_bytes` with an MTU of 65,487 bytes. Returns the first flight of
+/// datagrams, and how many of them used scatter-gather.
 fn flight(mut batch: Batch, write: usize) -> (Vec<Vec<u8>>, usize) {
     let mut pair = Pair::between(["127.0.0.1:1000", "127.0.0.1:2000"], Config::new());
     pair.settle();

@@ -1,4 +1,4 @@
-//! What a hostile or unlucky peer must not achieve.
+//! Tests the limits that protect a connection from a hostile or faulty peer.
 use super::*;
 use crate::wire::{AckFields, Kind, PacketBuilder};
 
@@ -11,7 +11,8 @@ fn to_server(pair: &mut Pair, build: impl FnOnce(&mut PacketBuilder<'_>), kind: 
     pair.deliver(true, &buffer[..len]);
 }
 
-/// A peer that sends PATH challenges and acknowledges only the oldest response grows `SentPackets`; however often.
+/// A peer that floods PATH challenges and acknowledges only the oldest response, at any rate, must
+/// not grow the set of tracked packets without bound.
 #[test]
 fn path_challenges_do_not_grow_what_is_tracked() {
     for every in [10_000, 16, 2] {
@@ -85,7 +86,7 @@ fn path_challenges_with_an_acknowledgement(every: u64) {
     );
 }
 
-/// Numbers that jump as far as the wire allows would reach the end of all numbers after 2^33 packets.
+/// If numbers could jump as far as the wire format allows, 2^33 packets would exhaust them.
 #[test]
 fn a_number_far_ahead_is_not_taken() {
     let mut pair = Pair::open(Config::default());
@@ -100,7 +101,7 @@ fn a_number_far_ahead_is_not_taken() {
     }
 }
 
-/// The acknowledgement of a probe that went over the old path says nothing of the new one.
+/// The ACK of an MTU probe that was sent on the old path is no evidence about the new path.
 #[test]
 fn a_probe_of_the_old_path_does_not_raise_the_size_on_the_new_one() {
     let mut pair = Pair::open(Config::default());
@@ -130,7 +131,8 @@ fn a_probe_of_the_old_path_does_not_raise_the_size_on_the_new_one() {
     );
 }
 
-/// docs/SEMANTICS.md: what a dropped stream left is flushed until acknowledged or the user timeout.
+/// A dropped stream keeps sending only until its data is acknowledged or the user timeout expires
+/// (docs/SEMANTICS.md).
 #[test]
 fn a_dropped_stream_whose_peer_never_reads_ends_with_the_user_timeout() {
     let mut pair = Pair::open(Config::default());
@@ -146,7 +148,8 @@ fn a_dropped_stream_whose_peer_never_reads_ends_with_the_user_timeout() {
     );
 }
 
-/// docs/WIRE.md: a port-unreachable starts three probes; each must draw another before the peer is gone.
+/// A port-unreachable error starts three probes, and each must cause another error before the
+/// connection fails (docs/WIRE.md, "ICMP").
 #[test]
 fn one_packet_quoted_four_times_at_once_does_not_end_the_connection() {
     let mut pair = Pair::open(Config::default());
@@ -165,7 +168,8 @@ fn one_packet_quoted_four_times_at_once_does_not_end_the_connection() {
     );
 }
 
-/// A peer's MAX_ACK_DELAY may be over an hour on the wire; our timers do not wait for that.
+/// The wire format allows a MAX_ACK_DELAY of over an hour, which must not stretch the probe
+/// timeout.
 #[test]
 fn a_peer_cannot_stretch_our_timers_by_its_acknowledgement_delay() {
     let mut pair = Pair::open(Config::default());

@@ -1,4 +1,4 @@
-//! Connections that are packed whenever they may be, beside twins that never are.
+//! Compares connections that are packed whenever possible with ones that never are.
 
 use super::*;
 use crate::congestion::{Congestion, NewReno};
@@ -11,7 +11,7 @@ const ALGORITHMS: [Congestion; 4] = [
 ];
 const OF_A_LINK: [&str; 2] = ["[fe80::1%7]:1000", "[fe80::2%7]:2000"];
 
-/// The connection after it was packed and unpacked, if it is idle; each of its fields is as it was.
+/// Packs and unpacks the connection if it is idle, and checks that all its fields are unchanged.
 fn repacked(mut connection: Connection, count: &mut usize) -> Connection {
     if connection.idle_since().is_none() {
         return connection;
@@ -24,7 +24,8 @@ fn repacked(mut connection: Connection, count: &mut usize) -> Connection {
     after
 }
 
-/// Messages both ways with pauses between them, of which a packet in eleven is lost; all datagrams.
+/// Exchanges messages in both directions, with pauses, while one packet in eleven is lost. Returns
+/// all datagrams sent.
 fn dialogue(
     mut pair: Pair,
     mut between: impl FnMut(Connection) -> Connection,

@@ -1,4 +1,4 @@
-//! A receiver that offers less than its window.
+//! Tests a receiver that advertises less than its receive window.
 
 use super::*;
 use crate::stream::SendCredit;
@@ -21,7 +21,7 @@ fn a_limit_withdraws_the_initial_window_until_it_is_raised_or_lifted() {
     // The sender's window probes have backed off, so only an update can explain progress.
     pair.server().limit_inflow(Some(120_000));
     pair.run_for(Duration::from_millis(200));
-    // The sender keeps back what would not fill a packet.
+    // The sender holds back a remainder that would not fill a packet.
     assert_eq!((120_000 - pair.client.sent()) / pair.client.mss(), 0);
     pair.server().limit_inflow(None);
     pair.run_for(Duration::from_millis(200));

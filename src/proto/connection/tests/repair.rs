@@ -1,4 +1,4 @@
-//! Forward error correction. `tests/laws/repair.rs` measures its effect.
+//! Tests forward error correction. The integration tests measure its effect.
 
 use super::*;
 use crate::fec::Encoder;

@@ -1,13 +1,13 @@
-//! The size of datagrams: what the search means for a connection and its data.
+//! Tests how path MTU discovery and local address changes affect a connection and its data.
 use super::*;
 
-/// The longest datagram that the client sent since `from`.
+/// Returns the length of the client's longest datagram, from index `from` of `pair.sent` on.
 fn longest_since(pair: &Pair, from: usize) -> usize {
     let sent = pair.sent[from..].iter().filter(|(_, up, _)| *up);
     sent.map(|(_, _, bytes)| bytes.len()).max().unwrap_or(0)
 }
 
-/// Reads at the server until `len` bytes have come; all of them.
+/// Reads at the server until at least `len` bytes have arrived, and returns them.
 fn receive(pair: &mut Pair, len: usize) -> Vec<u8> {
     let mut received = Vec::new();
     let limit = pair.now + Duration::from_secs(60);
@@ -30,13 +30,13 @@ fn a_short_exchange_sends_no_probe_of_a_size() {
         pair.run_for(Duration::from_millis(50));
         assert_eq!(read_all(pair.server()).len(), 4_000);
     }
-    // The receiver may ask for a round trip; the sender, who would search, asks nothing.
+    // The receiver may probe for an RTT sample, but the sender must send no MTU probe.
     let is_probe = |(up, kind): &(bool, &str)| *up && *kind == "PROBE";
     assert!(!pair.kinds_since(from).iter().any(is_probe));
     assert_eq!(longest_since(&pair, from), 1_200);
 }
 
-/// A window of the peer's memory that is short: a datagram of 64 KiB would never fit into it.
+/// Under memory pressure, the peer's window may never have space for a 64 KiB datagram.
 #[test]
 fn a_datagram_larger_than_the_window_does_not_wait_for_one() {
     let mut pair = Pair::open(Config::default().with_receive_window(64 << 10));
@@ -47,17 +47,18 @@ fn a_datagram_larger_than_the_window_does_not_wait_for_one() {
     let sent = pair.client.sent();
     assert!((60_000..=64 << 10).contains(&sent), "{sent}");
     assert!(!pair.client.may_send_new());
-    // So much was read that the window opens by a quarter of that datagram.
+    // The peer reads enough to open the window by a quarter of a full datagram.
     let (una, window) = (Offset::ZERO.plus(sent), Window::new(17 << 10));
     assert!(pair.client.send_credit.update(una, window));
     assert!(pair.client.may_send_new());
 }
 
-/// L14, on the own host: the interface gets smaller under a flow. Nothing was lost, nothing is congested,
-/// and the same bytes leave at once in smaller datagrams.
+/// The local interface's MTU shrinks during a transfer. That is neither loss nor congestion, and
+/// the same bytes are resent immediately in smaller datagrams.
 #[test]
 fn data_that_the_interface_refuses_leaves_at_once_in_smaller_datagrams() {
-    // The search sends a probe in each round trip, and has to end before the data does: a narrow window gives it time.
+    // The search sends one probe per RTT. A small window slows the transfer, so that the search
+    // ends first.
     let mut pair = Pair::open(Config::default().with_receive_window(64 << 10));
     let data = bytes_of(3, 0, 1_000_000);
     pair.client.write(&data).expect("room");
@@ -123,7 +124,7 @@ fn the_first_datagrams_of_a_batch_that_left_stay_sent() {
     assert_eq!(pair.client.info(pair.now).packets_sent, sent - unsent);
 }
 
-/// The loss of probes alone: the size stays, the window is not reduced, no data is sent again (G09).
+/// If only MTU probes are lost, the size and cwnd stay unchanged, and no data is retransmitted.
 #[test]
 fn lost_probes_are_neither_congestion_nor_a_reason_to_send_data_again() {
     let mut pair = Pair::open(Config::default());
@@ -138,7 +139,7 @@ fn lost_probes_are_neither_congestion_nor_a_reason_to_send_data_again() {
     assert_eq!((info.path_mtu, info.black_holes), (1_200, 0));
 }
 
-/// The path gets narrow under a flow, and nobody says so.
+/// The path MTU shrinks during a transfer, without any ICMP error.
 #[test]
 fn a_black_hole_is_left_within_three_probe_timeouts() {
     for most in [1_200, 1_280, 1_400] {
@@ -170,8 +171,8 @@ fn a_black_hole_is_left_within_three_probe_timeouts() {
     }
 }
 
-/// The own host has another address. What could not leave from the old one is neither sent nor lost, leaves again
-/// at once, and what the old path was like is forgotten.
+/// After the local address changes, an unsent batch counts neither as sent nor as lost, and is
+/// resent immediately. The estimates for the old path are reset.
 #[test]
 fn a_host_that_has_moved_sends_at_once_what_could_not_leave() {
     let mut pair = Pair::open(Config::default());
@@ -200,7 +201,7 @@ fn a_host_that_has_moved_sends_at_once_what_could_not_leave() {
     assert!(received == data, "every byte, once and in order");
 }
 
-/// Nothing is in flight: the peer learns the new address all the same.
+/// The peer must learn the new address even if no data is in flight.
 #[test]
 fn a_host_that_has_moved_shows_itself() {
     let mut pair = Pair::open(Config::default());

@@ -1,5 +1,5 @@
-//! Packets that continue each other are built and taken together, and nobody can tell: two pairs of connections, one
-//! of which does everything packet by packet.
+//! Checks that the fast paths for runs of consecutive packets do not change behavior, by comparing
+//! them with a pair that handles each packet separately.
 
 use aqueduct_testkit::tier;
 use proptest::prelude::*;
@@ -15,9 +15,9 @@ enum Op {
     Write(usize),
     Read(usize),
     Pass(Duration),
-    /// Half of the datagrams that leave until the next one are lost, or none.
+    /// Starts or stops the loss of every seventh datagram.
     Lose(bool),
-    /// What arrives from then on has this mark.
+    /// Sets the ECN codepoint of the datagrams that arrive from now on.
     Mark(Option<Ecn>),
     Datagram,
     Shutdown,
@@ -44,8 +44,8 @@ fn congestion() -> impl Strategy<Value = Congestion> {
 }
 
 impl Pair {
-    /// Delivers datagrams as a socket with receive offload hands them out: those of one side in a row, in a slab. Those
-    /// that continue each other are handed over together, if `self.joins`.
+    /// Delivers datagrams as GRO does: consecutive ones of the same direction and size share a
+    /// buffer. If `self.joins` is set, packet runs use the fast path.
     pub(super) fn deliver_trains(&mut self, due: &[Flying]) {
         let mut rest = due;
         while let Some(first) = rest.first() {
@@ -95,7 +95,8 @@ impl Pair {
     }
 }
 
-/// One pair, told `ops`; what it has sent and what it is after each.
+/// Runs `ops` on one pair. Returns the packets sent and the state after each operation, and how
+/// many packets were received by the fast path.
 fn play(config: &Config, ops: &[Op], is_apart: bool) -> (Vec<String>, usize) {
     ONE_BY_ONE.set(is_apart);
     let mut pair = Pair::open(config.clone());

@@ -165,7 +165,8 @@ fn linked_bytes_arrive_in_order_with_copied_ones_and_are_let_go() {
         let data = bytes::Bytes::from(bytes_of(7, 0, 150_000));
         let (mut written, mut received) = (0, Vec::new());
         while received.len() < data.len() {
-            // Slices that are linked and slices that are too short for it.
+            // Alternate slices that are kept by reference with slices so short that they are
+            // copied.
             let end = data
                 .len()
                 .min(written + if written % 2 == 0 { 9_001 } else { 501 });
@@ -200,7 +201,8 @@ fn what_is_linked_counts_as_memory_until_it_is_acknowledged() {
     assert!(data.is_unique());
 }
 
-/// quiche #2493: while a socket took nothing, each timeout queued its probes beside those of the last.
+/// While the socket is blocked, the probes of successive timeouts must not accumulate (quiche
+/// #2493).
 #[test]
 fn timeouts_that_pass_while_nothing_can_leave_are_one_question() {
     let mut pair = Pair::open(Config::default());
@@ -221,7 +223,7 @@ fn timeouts_that_pass_while_nothing_can_leave_are_one_question() {
         };
         (*to_server, data.offset)
     });
-    // Two, in case that one is lost, both with what the reader waits for.
+    // There are two probes in case one is lost, and both carry the oldest data.
     let oldest = (true, Offset::ZERO);
     assert_eq!(offsets.collect::<Vec<_>>(), [oldest; 2]);
 }
@@ -236,9 +238,9 @@ fn who_is_heard_again_after_an_outage_gets_data_at_once() {
     pair.run_for(Duration::from_secs(26));
     pair.fate = Box::new(|_, _, _| true);
     let before = pair.server().arrived();
-    // The next probe timeout is some twenty seconds away.
+    // The next probe timeout is about twenty seconds away.
     pair.server().write(b"are you there?").expect("room");
-    // There, back with the news of what is missing, and that.
+    // Allow for the server's packet, the client's probe, its ACK and the retransmission.
     pair.run_for(4 * ONE_WAY);
     assert!(pair.server().arrived() > before);
     pair.run_for(Duration::from_secs(1));

@@ -1,4 +1,4 @@
-//! What happens when a deadline comes: one short function for each timer.
+//! Sets the connection's timers, and handles their expiry.
 
 use std::time::Duration;
 
@@ -10,14 +10,15 @@ use crate::limits::BACKOFF_MAX;
 use crate::recovery::Outcome;
 use crate::time::{Time, Timer};
 
-/// Silence after which buffers are given back: long against any round trip in use.
+/// The idle time after which buffers are freed. It is long compared with any usual RTT.
 const REST: Duration = Duration::from_secs(1);
-/// The shortest wait before a window probe to a peer that is short of buffer. Such a peer serves
-/// many senders in turn, and their probes would add to its load.
+/// The minimum wait before a window probe to a peer that is short of buffer space. Such a peer
+/// serves many senders round-robin, and their probes would add to its load.
 const OVERLOADED_PROBE_MIN: Duration = Duration::from_millis(200);
 
 impl Connection {
-    /// The deadline of [`Connection::poll_timeout`] has come.
+    /// Handles the timers that have expired. Call it at the deadline from
+    /// [`Connection::poll_timeout`].
     pub fn handle_timeout(&mut self, now: Time) {
         self.advance(now);
         self.note_timer(now, self.recovery.deadline());
@@ -35,8 +36,8 @@ impl Connection {
         self.note_changes(now);
     }
 
-    /// Whether a deadline has come that something from the peer could have made void. A driver that finds so
-    /// reads what its socket holds before it calls [`Connection::handle_timeout`].
+    /// Returns whether a timer has expired that a packet from the peer could have cancelled. If so,
+    /// the driver should read its socket before it calls [`Connection::handle_timeout`].
     pub fn is_overdue(&self, now: Time) -> bool {
         let has_come = |at: Time, why: Timer| at <= now && why.awaits_peer();
         let recovery = self.recovery.deadline();
@@ -114,7 +115,8 @@ impl Connection {
         self.fail(CloseReason::ConnectTimedOut { attempts, after });
     }
 
-    /// The window has been closed, or too small to use, for long enough to ask.
+    /// Handles the zero-window timer: sends a small segment if the window allows one, or else a
+    /// PROBE.
     fn fire_zero_window(&mut self) {
         self.window_probes = self.window_probes.saturating_add(1);
         if self.send_credit.limit() > self.send.snd_nxt() {
@@ -125,8 +127,9 @@ impl Connection {
     }
 
     fn fire_keepalive(&mut self, now: Time) {
-        // What the transport asks on its own account, a probe of the path's MTU for one, is in flight, too: who set keep-alive must
-        // not wait for the user timeout because of it. Nor for datagrams, which nobody repeats.
+        // Only unacknowledged stream data suspends keep-alive. MTU probes and datagrams in flight
+        // do not, because they are not retransmitted, and must not delay the detection of a dead
+        // peer.
         let verdict = self.idle.on_keepalive_timer(now, !self.is_all_acked());
         self.follow_verdict(Timer::KeepAlive, verdict);
     }
@@ -139,8 +142,9 @@ impl Connection {
         }
     }
 
-    /// Since when this side waits for the peer, as the user timeout counts. An owner may wait for a closed
-    /// window as long as he likes; a stream without one waits only while its bytes are taken.
+    /// Returns the time from which the user timeout counts, if it applies. While the application
+    /// holds the stream, it may wait indefinitely for a closed window. A dropped stream times out
+    /// unless its data keeps being acknowledged.
     fn waiting_since(&self) -> Option<Time> {
         if self.released {
             return (!self.is_all_acked()).then_some(self.idle.advanced_at);
@@ -149,12 +153,13 @@ impl Connection {
         is_waiting.then_some(self.idle.progress_at)
     }
 
-    /// Whether the user timer is needed.
+    /// Returns whether the user timer is needed.
     pub(in crate::connection) fn is_awaiting_delivery(&self) -> bool {
         self.waiting_since().is_some()
     }
 
-    /// Quiet for long enough: an idle connection holds no buffers.
+    /// Handles the housekeeping timer. It checks for a stall, wakes a writer that lacked memory,
+    /// and frees the buffers of an idle connection.
     fn fire_rest(&mut self, now: Time) {
         self.look_at_progress(now);
         if std::mem::take(&mut self.lacks_memory) {
@@ -172,7 +177,7 @@ impl Connection {
         }
     }
 
-    /// Gives back the memory that holds nothing.
+    /// Frees unused buffer capacity.
     pub(in crate::connection) fn shrink(&mut self) {
         self.send.shrink();
         self.assembler.shrink();
@@ -194,8 +199,8 @@ impl Connection {
         }
     }
 
-    /// The peer was silent for too long. One that lives after all learns of it by a RST; of the idle
-    /// timeout it knows itself.
+    /// Fails the connection after a timeout, and sends a RST in case the peer is still alive. The
+    /// idle timeout needs no RST, because the peer applies it too.
     fn end_by_silence(&mut self, reason: CloseReason) {
         let agreed = matches!(reason, CloseReason::Idle { .. });
         if self.phase == Phase::Open && !agreed {
@@ -204,9 +209,9 @@ impl Connection {
         self.fail(reason);
     }
 
-    // --- setting them -------------------------------------------------------------------------------
+    // --- setting timers ---
 
-    /// Sets the timers that watch for silence, unless they run.
+    /// Starts the idle and keep-alive timers, unless they are running.
     pub(in crate::connection) fn arm_silence(&mut self, now: Time) {
         if let Some(after) = self.idle.idle_timeout {
             self.timers.set_if_stopped(Timer::Idle, now + after);
@@ -217,19 +222,20 @@ impl Connection {
         }
     }
 
-    /// Sets the timer that gives memory back, unless it runs.
+    /// Starts the housekeeping timer, unless it is running.
     pub(in crate::connection) fn arm_rest(&mut self, now: Time) {
         self.timers.set_if_stopped(Timer::Rest, now + REST);
     }
 
-    /// Sets the user timer, unless it runs, for what waits for the peer since then.
+    /// Starts the user timer, counting from `since`, unless it is running.
     pub(in crate::connection) fn arm_user_timer(&mut self, since: Time) {
         if let Some(after) = self.idle.user_timeout {
             self.timers.set_if_stopped(Timer::User, since + after);
         }
     }
 
-    /// Sets the zero-window timer, unless it runs: probe timeouts that double (RFC 9293 s3.8.6.1).
+    /// Starts the zero-window timer, unless it is running. It begins at one PTO, and doubles with
+    /// each probe (RFC 9293 s3.8.6.1).
     pub(in crate::connection) fn arm_zero_window(&mut self, now: Time) {
         let first = match self.receive_limit.is_peer_short {
             true => self.recovery.pto().max(OVERLOADED_PROBE_MIN),
@@ -240,7 +246,7 @@ impl Connection {
             .set_if_stopped(Timer::ZeroWindow, now + wait.min(BACKOFF_MAX));
     }
 
-    /// Sets the path timer as the path has it, or stops it.
+    /// Sets the path timer to the deadline of the current validation, or stops it if there is none.
     pub(in crate::connection) fn arm_path(&mut self) {
         match self.path.deadline() {
             Some(at) => self.timers.set(Timer::Path, at),

@@ -1,4 +1,4 @@
-//! The trace as a driver sees it: begun, taken, written, ended.
+//! The calls with which a driver starts, reads, writes and stops a trace.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::connection::Connection;
 use crate::time::Time;
 use crate::trace::Tracer;
 
-/// Without the feature there is nothing to write.
+/// Without the `trace` feature, these calls do nothing.
 #[cfg(not(feature = "trace"))]
 impl Connection {
     #[inline(always)]
@@ -24,8 +24,10 @@ impl Connection {
 
 #[cfg(feature = "trace")]
 impl Connection {
-    /// From now on this connection notes its events. A driver takes them after every drain (C1), and not between
-    /// [`Connection::poll_transmit`] and what it says of that batch.
+    /// Starts recording trace events.
+    ///
+    /// A driver takes them each time that it has polled all transmits. It must not do so between
+    /// [`Connection::poll_transmit`] and reporting a failure to send that batch.
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;
@@ -58,19 +60,22 @@ impl Connection {
         self.note_changes(now);
     }
 
-    /// From now on nothing is noted; what was is forgotten.
+    /// Stops recording, and discards the events that were not taken.
     pub fn stop_trace(&mut self) {
         self.recovery.log().stop();
     }
 
-    /// Takes what happened since the last call, in order of time. Nothing before [`Connection::start_trace`].
+    /// Takes the events recorded since the last call, in order of time. There are none before
+    /// [`Connection::start_trace`].
     pub fn take_trace(&mut self) -> impl Iterator<Item = crate::trace::Record> + '_ {
         self.recovery.log().drain()
     }
 
-    /// Opens the trace that the configuration asks for ([`Config::with_traces`](crate::config::Config::with_traces)), and
-    /// begins it. A driver calls this before it feeds anything in; `local` is this side's address, and `wall` reads the
-    /// time since the Unix epoch, if there is such a thing where the driver lives.
+    /// Opens and starts the trace that [`Config::with_traces`](crate::config::Config::with_traces)
+    /// has configured, if any.
+    ///
+    /// A driver calls this before the first input. `local` is this side's address, and `wall`
+    /// returns the time since the Unix epoch, if the driver has a wall clock.
     pub fn open_trace(&mut self, local: SocketAddr, wall: fn() -> Option<Duration>) -> Tracer {
         use crate::connection::handshake::Handshake;
         use crate::trace::{About, Role};
@@ -98,7 +103,8 @@ impl Connection {
         tracer
     }
 
-    /// Writes what happened since the last call, if anybody wants to know; called after every drain (C1).
+    /// Writes the events recorded since the last call, if `tracer` is active. A driver calls this
+    /// each time that it has polled all transmits.
     #[inline]
     pub fn write_trace(&mut self, tracer: &mut Tracer) {
         if !tracer.is_on() {

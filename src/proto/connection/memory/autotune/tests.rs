@@ -15,11 +15,11 @@ const MSS: u64 = 1_452;
 const INITIAL: u64 = 256 << 10;
 const RTT: Duration = Duration::from_millis(40);
 
-/// A tuner, and a reader whose rounds it sees.
+/// A tuner with a simulated reader.
 struct Reader {
     tuner: WindowTuner,
     round: Round,
-    /// Bytes that each packet carries.
+    /// The payload of each packet in bytes.
     packet: u64,
 }
 
@@ -45,7 +45,8 @@ impl Reader {
         }
     }
 
-    /// A round of this length in which the application reads so much; the window after it.
+    /// Runs a round of length `time` in which the application reads `drained` bytes. Returns the
+    /// new window.
     fn round(&mut self, time: Duration, drained: u64) -> u64 {
         self.round.now += time;
         self.round.read = self.round.read.plus(drained);
@@ -83,7 +84,7 @@ fn a_sender_in_slow_start_finds_room_for_the_round_after_next() {
     for _ in 0..9 {
         drained *= 2;
         let window = reader.round(RTT, drained);
-        // What is in flight while the next round is drained doubles during it.
+        // The next round reads twice as much, and the flight doubles again during that round.
         assert!(window >= 4 * drained.min(8 << 20), "{window} for {drained}");
     }
 }
@@ -175,7 +176,7 @@ fn on_this_machine_no_window_grows_for_small_packets() {
     reader.tuner.set_socket_buffer(8 << 20);
     reader.round.is_loopback = true;
     for round in 0..50 {
-        // Every now and then, but never for long, they come in full packets.
+        // Every eighth round has small packets, which restarts the count of large rounds.
         reader.packet = if round % 8 == 0 { 1_000 } else { 16_304 };
         assert_eq!(reader.round(RTT, 1 << 20), INITIAL);
     }
@@ -250,15 +251,15 @@ fn without_a_round_trip_nothing_grows_but_one_is_asked_for() {
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// So much comes, as far as the window lets it.
+    /// This many bytes arrive, as far as the window allows.
     Receive(u64),
-    /// The application reads so much.
+    /// The application reads this many bytes.
     Read(u64),
-    /// Time passes, and the window is looked at.
+    /// Time passes, and the window is tuned.
     Round { millis: u64, is_tight: bool },
-    /// An ACK block leaves.
+    /// An ACK block advertises the window.
     Tell,
-    /// A second without anything.
+    /// The connection is idle for a second.
     Rest,
 }
 
@@ -276,8 +277,8 @@ fn op() -> impl Strategy<Value = Op> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(64, 512)))]
 
-    /// W11: whatever application and memory do, no ACK block takes back what an earlier one promised, and what is
-    /// promised beyond the read bytes is never more than the widest window so far.
+    /// Under any reads and memory pressure, the advertised right edge never moves back, and is
+    /// never further ahead of the read offset than the largest window so far.
     #[test]
     fn the_edge_never_moves_back(
         ops in prop::collection::vec(op(), 1..200),

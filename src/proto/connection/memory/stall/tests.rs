@@ -1,6 +1,7 @@
 use super::*;
 
-/// Looks at a connection each second; `done` says how much it has done by then, of `held` ahead of it.
+/// Checks a connection that holds `held` bytes once a second, where `done` gives its progress by
+/// then. Returns each reported stall as the second of the report and the stall's start.
 fn told(held: u64, seconds: u64, done: impl Fn(u64) -> u64) -> Vec<(u64, Time)> {
     let mut standing = Standing::Moves;
     (0..seconds)
@@ -23,13 +24,13 @@ fn eight_seconds_without_progress_are_reported_once() {
 #[test]
 fn a_byte_a_second_stands_still() {
     assert_eq!(told(64 << 10, 100, |second| second), [(8, Time::ZERO)]);
-    // So do half a kilobyte a second, less a byte.
+    // 511 bytes per second is also a stall.
     assert_eq!(told(64 << 10, 100, |s| s * 511), [(8, Time::ZERO)]);
 }
 
 #[test]
 fn ten_kilobits_a_second_move_what_they_can_move_in_ten_minutes() {
-    // A datagram each second, in one direction or the other.
+    // One datagram per second clears 512 KiB within ten minutes, but not 4 MiB.
     assert_eq!(told(512 << 10, 3_600, |second| second * 1_100), []);
     assert_eq!(told(4 << 20, 3_600, |second| second * 1_100).len(), 1);
 }
@@ -79,7 +80,7 @@ fn who_stood_still_and_takes_a_byte_still_stands_until_it_makes_a_step() {
     assert_eq!(standing.look(at(8), progress(0)), Some(at(0)));
     assert!(standing.stands(0) && standing.stands(1));
     assert!(standing.stands(STEP_MIN - 1) && !standing.stands(STEP_MIN));
-    // A byte a second, an hour long: no news, and no rehabilitation.
+    // One byte per second for an hour neither ends the stall nor reports it again.
     for second in 9..3_600 {
         assert_eq!(standing.look(at(second), progress(second)), None);
         assert!(standing.stands(second) && standing.is_told());

@@ -1,4 +1,5 @@
-//! Black holes: on positive proof only. Each rule is a bug that another stack had.
+//! Tests that a black hole is declared only on positive evidence. The cases come from bugs in other
+//! implementations.
 
 use super::*;
 
@@ -8,7 +9,7 @@ fn number(number: u64) -> PacketNumber {
     PacketNumber::new(number)
 }
 
-/// A machine whose search ended at `SIZE`.
+/// Returns a state whose search has ended at `SIZE`.
 fn found() -> Mtu {
     let mut mtu = mtu_to(V4, 65_487);
     Path::of(SIZE).search(&mut mtu, Time::ZERO);
@@ -16,7 +17,7 @@ fn found() -> Mtu {
     mtu
 }
 
-/// A timeout, its probes numbered from 20.
+/// Returns a state after one probe timeout, whose probes are numbered from 20.
 fn stalled() -> Mtu {
     let mut mtu = found();
     mtu.on_sent(number(5), SIZE);
@@ -27,7 +28,7 @@ fn stalled() -> Mtu {
     mtu
 }
 
-/// A machine that tests whether `SIZE` still passes.
+/// Returns a state that suspects a black hole, and tests whether `SIZE` still passes.
 fn doubting() -> Mtu {
     let mut mtu = stalled();
     assert!(mtu.on_acked(number(21), BASE));
@@ -35,7 +36,8 @@ fn doubting() -> Mtu {
     mtu
 }
 
-/// A path that gives room to one packet only, because its address is not proven, is not stuck for ever.
+/// The anti-amplification limit may allow only one packet per timeout. That packet must be small
+/// enough to pass, or the connection would stall forever.
 #[test]
 fn timeouts_without_an_answer_ask_with_the_base() {
     let mut mtu = found();
@@ -74,7 +76,7 @@ fn an_answer_to_what_was_sent_before_the_timeouts_is_no_evidence() {
     assert_eq!(mtu.size(), SIZE);
 }
 
-/// quinn #2791: with `>` instead of `>=` a packet of exactly the size in use did not count.
+/// A packet of exactly the size in use must count as evidence (quinn #2791 compared with `>`).
 #[test]
 fn an_acknowledged_packet_of_the_very_size_clears_all_suspicion() {
     for size in [SIZE, SIZE + 1, 9_000] {
@@ -86,8 +88,8 @@ fn an_acknowledged_packet_of_the_very_size_clears_all_suspicion() {
     }
 }
 
-/// An application whose packets are all a little larger than the base: that they arrive does not say that larger ones do not. A
-/// probe of the size asks.
+/// Returns a state in which only packets slightly above the base size were sent and acknowledged.
+/// That is no evidence against larger ones, so a probe checks `SIZE`.
 fn asked() -> Mtu {
     let mut mtu = stalled();
     for n in 22..40 {
@@ -134,7 +136,7 @@ fn timeouts_of_small_packets_are_no_evidence() {
     assert_eq!((mtu.size(), mtu.doubt), (SIZE, Doubt::None));
 }
 
-/// quinn #1855, #2212: bursts of loss, in which some small packets arrived, were taken for black holes.
+/// A burst of loss in which some small packets arrive is no black hole (quinn #1855, #2212).
 #[test]
 fn losses_without_timeouts_are_no_evidence() {
     let mut mtu = found();
@@ -203,7 +205,7 @@ fn at_the_base_there_is_nothing_to_doubt() {
     assert_eq!(mtu.timeout_probe_size(1), BASE);
 }
 
-/// A sender with a window of some packets on a path that loses packets and acknowledgements by chance.
+/// A sender with a window of a few packets, on a path that loses packets and ACKs at random.
 struct Flow {
     mtu: Mtu,
     chance: Random,
@@ -231,14 +233,15 @@ impl Flow {
         size <= self.carries && self.chance.next() % 100 >= self.loss
     }
 
-    /// Sends packets of these sizes; what is acknowledged of them: the newest number, the largest size.
+    /// Sends packets of these sizes. Returns the newest number and the largest size that were
+    /// acknowledged.
     fn flight(&mut self, sizes: &[u16]) -> Option<(u64, u16)> {
         let mut acked: Option<(u64, u16)> = None;
         for size in sizes {
             let sent = self.next;
             self.next += 1;
             self.mtu.on_sent(number(sent), *size);
-            // An acknowledgement names all that came before it.
+            // An ACK also covers the packets that arrived before.
             if self.arrives(*size) && self.arrives(60) {
                 let largest = acked.map_or(0, |(_, largest)| largest).max(*size);
                 acked = Some((sent, largest));
@@ -257,7 +260,8 @@ impl Flow {
         true
     }
 
-    /// One flight, and timeouts until something of it is acknowledged. Then a test, if one is wanted.
+    /// Sends one flight, and runs probe timeouts until a packet is acknowledged. Then sends an MTU
+    /// probe, if one is wanted.
     fn round(&mut self, packets: u64) {
         let sizes = vec![self.mtu.size(); usize::try_from(packets).expect("few")];
         let mut acked = self.flight(&sizes);

@@ -6,13 +6,13 @@ use crate::wire::{Body, decode};
 
 const LIMIT: u32 = 256 << 10;
 
-/// A pair whose windows stay as they are, so that nobody asks for round trips.
+/// Returns a pair with fixed windows, so that window tuning sends no PROBEs for RTT samples.
 fn pair() -> Pair {
     let config = Config::default().with_idle_probe(None);
     Pair::open(config.with_receive_window(LIMIT))
 }
 
-/// The PROBEs that the server has sent since, their lengths.
+/// Returns the lengths of the server's PROBEs, from index `since` of `pair.sent` on.
 fn probes(pair: &Pair, since: usize) -> Vec<usize> {
     let sent = &pair.sent[since..];
     let probes = sent.iter().filter(|(_, to_server, bytes)| {
@@ -22,9 +22,10 @@ fn probes(pair: &Pair, since: usize) -> Vec<usize> {
     probes.map(|(_, _, bytes)| bytes.len()).collect()
 }
 
-/// The client has so much to send, and nothing of it arrives from packet `cut` of it on.
+/// Makes the client write `bytes`, and drops its packets from the `cut`th DATA packet on. Returns
+/// the index in `pair.sent` at which that upload starts.
 fn cut_upload(pair: &mut Pair, bytes: usize, cut: usize) -> usize {
-    // Fewer packets than sixteen are no flow.
+    // First transfer the sixteen packets that are required before a probe.
     pair.client.write(&[7; 30_000]).expect("room");
     pair.run_for(Duration::from_millis(500));
     crate::connection::tests::read_all(pair.server());
@@ -44,9 +45,9 @@ fn a_flow_that_stops_in_its_midst_is_asked_about_once_a_round_trip_later() {
     let mut pair = pair();
     let since = cut_upload(&mut pair, 40_000, 5);
     let begin = pair.now;
-    // Ten there, and what the pacer spreads them over.
+    // The one-way delay is 10 ms, and pacing spreads the packets over up to 4 ms.
     pair.run_for(Duration::from_millis(10 + 4));
-    // A round trip after the last one came.
+    // The probe is due one RTT after the last packet arrived.
     let data = pair.sent[since..].iter().filter(|(_, to_server, bytes)| {
         *to_server && matches!(decode(bytes).expect("a packet").body, Body::Data(_))
     });
@@ -57,7 +58,7 @@ fn a_flow_that_stops_in_its_midst_is_asked_about_once_a_round_trip_later() {
     pair.run_for(Duration::from_micros(20));
     let asked = probes(&pair, since);
     assert_eq!(asked, [548], "padded, so that the answer may carry data");
-    // Until the question is answered the probe timeout repeats it, less and less often.
+    // The probe timeout repeats the unanswered probe, with backoff.
     pair.run_for(Duration::from_secs(20));
     let asked = probes(&pair, since);
     assert!(asked.len() <= 1 + 2 * 10, "{asked:?}");
@@ -65,8 +66,8 @@ fn a_flow_that_stops_in_its_midst_is_asked_about_once_a_round_trip_later() {
     assert!(pair.now > begin);
 }
 
-/// The peer's first window is fewer packets than make a flow. If they are followed by silence for ever, nobody else asks:
-/// this side owes nothing, and what the peer sends goes to a port that its NAT has forgotten.
+/// The peer's initial window has fewer than `PACKETS_MIN` packets. The receiver must still probe
+/// eventually, because the peer may be sending to a port that the NAT has dropped.
 #[test]
 fn a_download_that_stops_after_its_first_packets_is_asked_about_in_the_end() {
     let mut pair = pair();
@@ -102,7 +103,7 @@ fn what_ends_a_write_is_not_waited_for() {
     assert_eq!(probes(&pair, since), [0_usize; 0]);
 }
 
-/// Who does not read knows why nothing comes.
+/// A receiver whose own window is closed expects no data, so it does not probe.
 #[test]
 fn a_closed_window_is_not_waited_for() {
     let mut pair = pair();
@@ -111,14 +112,14 @@ fn a_closed_window_is_not_waited_for() {
     pair.client.write(&vec![7; bytes]).expect("room");
     pair.run_for(Duration::from_secs(30));
     assert_eq!(probes(&pair, since), [0_usize; 0]);
-    // When the window opens, data is due, and it comes.
+    // When the window opens and data arrives, no probe is needed either.
     let all = u64::try_from(bytes).expect("small");
     while pair.server().assembler.rcv_nxt().get() < all {
         crate::connection::tests::read_all(pair.server());
         pair.run_for(Duration::from_millis(100));
     }
     assert_eq!(probes(&pair, since), [0_usize; 0]);
-    // When it opens and nothing comes, the silence is noted.
+    // When the window opens and no data arrives, the receiver probes.
     crate::connection::tests::read_all(pair.server());
     pair.client.write(&vec![7; bytes]).expect("room");
     pair.run_for(Duration::from_secs(3));
@@ -129,12 +130,13 @@ fn a_closed_window_is_not_waited_for() {
     assert_eq!(probes(&pair, since), [548]);
 }
 
-/// A sender with a window of a packet or two pauses in each round trip: most of these pauses pass unasked.
+/// A sender with a window of one or two packets pauses in every round trip. Most of these pauses
+/// must not cause a probe.
 #[test]
 fn questions_are_few_beside_the_data() {
     let mut pair = pair();
     let since = pair.sent.len();
-    // One packet in a round trip and a half, and always more to come.
+    // Losing two packets in three keeps the window tiny, while more data is always queued.
     let mut number = 0_usize;
     pair.client.write(&vec![7; 200_000]).expect("room");
     pair.fate = Box::new(move |_, to_server, packet| {
