@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn syns_back_off_from_200_ms_with_a_tenth_of_jitter() {
+    fn syn_retransmissions_back_off_with_jitter() {
         for jitter in 0..=u8::MAX {
             let mut syn = SynSent::new(Time::ZERO, &open("192.0.2.1:1"));
             let mut now = Time::ZERO;
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_known_round_trip_lengthens_the_first_wait() {
+    fn cached_rtt_lengthens_first_syn_timeout() {
         let wait = |open: &ActiveOpen| SynSent::new(Time::ZERO, open).first_wait;
         assert_eq!(wait(&open("192.0.2.1:1")), FIRST_WAIT);
         let known = |millis| ActiveOpen {
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn an_echo_of_any_syn_gives_a_round_trip_and_no_other_does() {
+    fn only_echoes_of_sent_syns_give_rtt_samples() {
         let mut syn = SynSent::new(Time::ZERO, &open("192.0.2.1:1"));
         let (first, _) = syn.on_sent(Time::from_millis(1), 0);
         let (second, _) = syn.on_sent(Time::from_millis(1_001), 0);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_may_wrap_between_syn_and_answer() {
+    fn rtt_sample_survives_timestamp_wraparound() {
         let mut syn = SynSent::new(Time::ZERO, &open("192.0.2.1:1"));
         let before_wrap = Time::from_micros(u64::from(u32::MAX) - 5);
         let (clock, _) = syn.on_sent(before_wrap, 0);

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn keepalive_probes_after_silence_and_gives_up_after_the_count() {
+    fn keepalive_fails_after_configured_unanswered_probes() {
         let mut idle = idle();
         idle.on_heard(at(5));
         assert_eq!(
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_starts_keepalive_anew() {
+    fn received_packet_restarts_keepalive() {
         let mut idle = idle();
         assert_eq!(
             idle.on_keepalive_timer(at(10), false),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn keepalive_leaves_the_watch_to_data_in_flight() {
+    fn keepalive_does_not_probe_while_data_is_unacked() {
         let mut idle = idle();
         assert_eq!(
             idle.on_keepalive_timer(at(10), true),

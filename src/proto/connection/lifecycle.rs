@@ -221,7 +221,7 @@ mod tests {
 
     /// Checks every pair of state and event of the send half against a table.
     #[test]
-    fn send_half_has_exactly_these_transitions() {
+    fn send_half_transitions_match_table() {
         use SendHalf::*;
         type Step = fn(&mut SendHalf);
         let steps: [(&str, Step, [SendHalf; 5]); 4] = [
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn receive_half_has_exactly_these_transitions() {
+    fn receive_half_transitions_match_table() {
         use RecvHalf::*;
         type Step = fn(&mut RecvHalf);
         let steps: [(&str, Step, [RecvHalf; 5]); 4] = [
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn final_size_never_changes_and_nothing_lies_beyond_it() {
+    fn segments_that_contradict_final_size_are_rejected() {
         let (below, above) = (Offset::new(9), Offset::new(11));
         for known in &RECVS[1..4] {
             assert!(known.check(SIZE, true, SIZE).is_ok());
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn rfc_9293_names_follow_from_the_halves() {
+    fn halves_map_to_rfc_9293_states() {
         use TcpState::*;
         let expected = [
             (

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_deadline_is_the_earliest_and_says_why() {
+    fn next_returns_earliest_deadline_and_its_timer() {
         let mut timers = Timers::default();
         assert_eq!(timers.next(), None);
         timers.set(Timer::Idle, Time::from_millis(30));

@@ -226,12 +226,12 @@ mod tests {
     }
 
     #[test]
-    fn what_may_go_on_does_not_ask() {
+    fn unblocked_sender_does_not_set_imm() {
         assert_eq!(asking(&mut Imm::default(), MIDST), [0; 0]);
     }
 
     #[test]
-    fn what_is_held_back_asks_behind_a_flight_of_four() {
+    fn blocked_sender_sets_imm_every_fourth_packet() {
         let mut imm = Imm::default();
         let held = Leaving {
             is_held_back: true,
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_small_window_holds_back_asks_behind_a_flight_of_two() {
+    fn small_window_sets_imm_every_second_packet() {
         let mut imm = Imm::default();
         let held = Leaving {
             is_held_back: true,
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_a_flight_asks_but_not_a_lone_request() {
+    fn flight_of_four_packets_ends_with_imm() {
         let last = Leaving {
             has_more: false,
             ..MIDST
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_two_rounds_ask_with_every_packet() {
+    fn first_forty_packets_set_imm() {
         let mut imm = Imm::default();
         let asked = (0..50).filter(|&sent| imm.wants(Leaving { sent, ..MIDST }));
         assert_eq!(asked.filter(|&sent| sent < 40).count(), 40);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_paced_asks_as_often_as_delays_no_window_and_costs_little() {
+    fn paced_imm_interval_follows_window_and_rate() {
         // Columns: cwnd in packets, packets per second, expected IMM interval.
         let table = [
             (12, 300, 1),
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_paced_flight_that_ends_asks_by_the_rule_of_flights() {
+    fn paced_final_flight_sets_imm_after_four_packets() {
         let short = Leaving {
             has_more: false,
             cwnd: 12,
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fin_and_a_probe_always_ask() {
+    fn fin_and_timeout_probe_always_set_imm() {
         let lone = Leaving {
             must: true,
             is_first: true,
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn the_more_acknowledgements_are_lost_the_more_packets_ask() {
+    fn ack_loss_shortens_the_imm_interval() {
         for (step, interval) in [(1, None), (2, Some(5)), (4, Some(2)), (10, Some(1))] {
             let mut imm = Imm::default();
             (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * step));
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_acknowledgements_arrive_from_a_paced_window_whatever_is_lost() {
+    fn paced_imm_interval_compensates_for_ack_loss() {
         let paced = Leaving {
             cwnd: 640,
             rate: 10_000,
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_recovers_is_believed_soon() {
+    fn ack_loss_estimate_decays_after_loss_ends() {
         let mut imm = Imm::default();
         (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * 10));
         (2_001..2_400_u64).for_each(|n| _ = imm.on_ack_number(n));
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_a_peer_makes_up_are_bounded_and_old_ones_say_nothing() {
+    fn ack_loss_estimate_bounds_jumps_and_ignores_duplicates() {
         let mut imm = Imm::default();
         assert!(imm.on_ack_number(u64::MAX));
         assert!(!imm.on_ack_number(u64::MAX));

@@ -35,7 +35,7 @@ fn ranges(acks: &Acks) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn the_number_before_the_first_counts_as_received() {
+fn number_before_first_packet_counts_as_received() {
     let acks = acks();
     assert_eq!(acks.largest(), PacketNumber::new(FIRST - 1));
     assert_eq!(ranges(&acks), [(0, 0)]);
@@ -46,7 +46,7 @@ fn the_number_before_the_first_counts_as_received() {
 }
 
 #[test]
-fn the_first_sixteen_packets_are_acknowledged_two_by_two() {
+fn first_sixteen_packets_are_acked_in_pairs() {
     let mut acks = acks();
     for number in 0..EAGER_PACKETS {
         acks.on_received(Time::ZERO, packet(number), None, WINDOW);
@@ -58,7 +58,7 @@ fn the_first_sixteen_packets_are_acknowledged_two_by_two() {
 }
 
 #[test]
-fn what_a_sender_asks_for_may_ride_on_an_answer_but_not_wait_long() {
+fn requested_ack_waits_briefly_only_for_small_messages() {
     let now = Time::from_millis(50);
     let asked = |number, size| Arrived {
         size,
@@ -84,7 +84,7 @@ fn what_a_sender_asks_for_may_ride_on_an_answer_but_not_wait_long() {
 }
 
 #[test]
-fn a_lone_packet_waits_no_longer_than_the_delay_and_a_quarter_round_trip() {
+fn ack_delay_is_a_clamped_quarter_rtt() {
     let table = [
         (None, Duration::from_millis(8)),
         (Some(Duration::from_millis(400)), Duration::from_millis(8)),
@@ -101,7 +101,7 @@ fn a_lone_packet_waits_no_longer_than_the_delay_and_a_quarter_round_trip() {
 }
 
 #[test]
-fn haste_is_asked_for_by_gaps_filled_gaps_marks_and_flags() {
+fn gaps_ce_imm_and_volume_trigger_immediate_ack() {
     let cases: [(&str, Arrived); 4] = [
         ("gap", packet(EAGER_PACKETS + 1)),
         (
@@ -139,7 +139,7 @@ fn haste_is_asked_for_by_gaps_filled_gaps_marks_and_flags() {
 }
 
 #[test]
-fn sixty_five_packets_are_acknowledged_at_once() {
+fn sixty_five_packets_trigger_immediate_ack() {
     let mut acks = warm();
     for number in 0..=u64::from(PACKETS_MAX) {
         assert!(!acks.is_due(Time::ZERO), "packet {number}");
@@ -153,7 +153,7 @@ fn sixty_five_packets_are_acknowledged_at_once() {
 }
 
 #[test]
-fn a_forgotten_range_never_counts_as_new() {
+fn numbers_in_dropped_ranges_count_as_duplicates() {
     let mut acks = acks();
     let every_other = 2 * (RECEIVED_RANGES_MAX as u64 + 50);
     for number in (1..every_other).step_by(2) {
@@ -172,7 +172,7 @@ fn a_forgotten_range_never_counts_as_new() {
 }
 
 #[test]
-fn the_floor_rises_with_what_the_sender_tracks_but_never_passes_the_largest() {
+fn replay_floor_only_rises_up_to_largest_received() {
     let mut acks = warm();
     acks.raise_floor(PacketNumber::new(FIRST + 10));
     assert_eq!(ranges(&acks), [(11, EAGER_PACKETS)]);
@@ -192,7 +192,7 @@ fn the_floor_rises_with_what_the_sender_tracks_but_never_passes_the_largest() {
 }
 
 #[test]
-fn every_ack_packet_has_a_higher_number() {
+fn ack_packet_numbers_increase() {
     let mut acks = acks();
     assert_eq!(
         [
@@ -205,7 +205,7 @@ fn every_ack_packet_has_a_higher_number() {
 }
 
 #[test]
-fn only_the_first_of_several_marks_asks_for_haste() {
+fn only_first_consecutive_ce_mark_triggers_immediate_ack() {
     let mut acks = warm();
     for (number, haste) in (EAGER_PACKETS..).zip([true, false, false]) {
         let marked = Arrived {
@@ -237,7 +237,7 @@ fn delays(answers: &[Option<u64>]) -> Vec<u128> {
 }
 
 #[test]
-fn in_a_dialogue_an_acknowledgement_waits_longer_until_an_answer_is_late_or_missing() {
+fn ping_pong_delays_acks_until_a_response_is_late() {
     for lapse in [Some(6), None] {
         let mut answers = [Some(2); 22];
         answers[18] = lapse;
@@ -247,7 +247,7 @@ fn in_a_dialogue_an_acknowledgement_waits_longer_until_an_answer_is_late_or_miss
 }
 
 #[test]
-fn a_dialogue_has_to_prove_itself_again() {
+fn ping_pong_detection_restarts_periodically() {
     let cycle = [&[1; 16][..], &[6; 240]].concat();
     assert_eq!(delays(&[Some(2); 512]), cycle.repeat(2));
 }

@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_account_holds_covers_its_memory_and_is_counted_once() {
+    fn account_reserves_in_steps_and_releases_on_drop() {
         let budget = Arc::new(Budget::new(10 * STEP));
         let mut one = Account::with(Arc::clone(&budget));
         let mut two = Account::with(Arc::clone(&budget));
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_admitted_beyond_the_limit_and_a_refusal_takes_nothing() {
+    fn reservation_beyond_limit_fails_and_reserves_nothing() {
         let budget = Arc::new(Budget::new(4 * STEP));
         let mut account = Account::with(Arc::clone(&budget));
         assert!(!account.is_tight());
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_application_keeps_counts_until_the_last_slice_is_gone() {
+    fn lent_buffer_counts_until_last_slice_is_dropped() {
         let budget = Arc::new(Budget::new(10 * SLAB_BYTES));
         let account = Account::with(Arc::clone(&budget));
         let slab = Arc::new(Slab::new());
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_without_a_budget_admits_everything() {
+    fn account_without_budget_has_no_limit() {
         let mut account = Account::default();
         assert!(account.admits(usize::MAX) && !account.is_tight());
         account.settle(usize::MAX - STEP);

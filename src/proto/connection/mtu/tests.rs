@@ -94,14 +94,14 @@ impl Path {
 }
 
 #[test]
-fn the_base_is_what_every_peer_must_accept() {
+fn base_and_floor_match_protocol_limits() {
     assert_eq!(usize::from(BASE), crate::limits::DATAGRAM_MIN);
     assert_eq!(usize::from(FLOOR), crate::limits::DATAGRAM_FLOOR);
     assert!(LADDER.is_sorted() && LADDER[0] > BASE);
 }
 
 #[test]
-fn the_usual_paths_are_found_with_few_probes() {
+fn common_mtus_are_found_with_few_probes() {
     // Columns: path MTU, size found, probes until it is found, total probes.
     let table = [
         (1_472, 1_472, 1, 5),
@@ -127,7 +127,7 @@ fn the_usual_paths_are_found_with_few_probes() {
 }
 
 #[test]
-fn an_interface_of_ethernet_ends_the_search_after_one_packet() {
+fn ethernet_interface_needs_only_one_probe() {
     let mut mtu = mtu_to(V4, 65_487);
     let mut path = Path::of(65_487);
     path.local = 1_472;
@@ -143,7 +143,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(500, 20_000)))]
 
     #[test]
-    fn any_path_mtu_is_found_to_sixteen_bytes(
+    fn any_mtu_is_found_within_sixteen_bytes(
         carries in prop_oneof![1_200_u16..=1_600, 1_200_u16..=9_100, 1_200_u16..=65_487],
         v6: bool,
         loopback: bool,
@@ -157,7 +157,7 @@ proptest! {
     }
 
     #[test]
-    fn what_the_interface_refuses_costs_no_packet(local in 1_200_u16..=65_487, v6: bool) {
+    fn interface_limit_is_found_without_lost_probes(local in 1_200_u16..=65_487, v6: bool) {
         let mut mtu = mtu_to(if v6 { V6 } else { V4 }, 65_487);
         let mut path = Path::of(u16::MAX);
         path.local = local;
@@ -167,7 +167,7 @@ proptest! {
     }
 
     #[test]
-    fn the_limits_of_both_sides_are_never_passed(ceiling in 1_200_u16..=65_487, loopback: bool) {
+    fn probes_never_exceed_negotiated_maximum(ceiling in 1_200_u16..=65_487, loopback: bool) {
         let mut mtu = mtu_to(if loopback { LO } else { V4 }, ceiling);
         let search = Path::of(u16::MAX).search(&mut mtu, Time::ZERO);
         prop_assert_eq!(mtu.size(), ceiling);
@@ -177,7 +177,7 @@ proptest! {
     /// Under any ACKs, losses and local refusals, the size stays between the base and the ceiling,
     /// and memory stays bounded.
     #[test]
-    fn no_peer_moves_the_size_out_of_its_bounds(
+    fn size_stays_within_bounds_for_any_input(
         ceiling in 1_200_u16..=65_487,
         ops in prop::collection::vec((0_u8..8, any::<u16>()), 1..600),
     ) {
@@ -234,7 +234,7 @@ proptest! {
 }
 
 #[test]
-fn the_least_size_that_was_lost_is_tried_three_times_and_then_once_in_ten_minutes() {
+fn smallest_failed_size_is_retried_every_ten_minutes() {
     let mut mtu = mtu_to(V4, 65_487);
     let mut path = Path::of(1_420);
     let search = path.search(&mut mtu, at(1));
@@ -251,7 +251,7 @@ fn the_least_size_that_was_lost_is_tried_three_times_and_then_once_in_ten_minute
 }
 
 #[test]
-fn a_probe_is_a_small_part_of_what_waits_and_of_the_window() {
+fn probe_needs_enough_queued_data_and_cwnd() {
     let mut mtu = mtu_to(V4, 65_487);
     let wants = |mtu: &Mtu, waiting, cwnd| {
         let supply = Supply {
@@ -286,7 +286,7 @@ fn a_probe_is_a_small_part_of_what_waits_and_of_the_window() {
 /// A local relay that forwards large datagrams to a network fragments them, and one lost fragment
 /// loses the whole datagram.
 #[test]
-fn behind_a_relay_on_loopback_no_datagram_is_larger_than_before() {
+fn largest_loopback_size_needs_low_rtt_and_large_cwnd() {
     let mut mtu = mtu_to(LO, 65_487);
     mtu.on_probe_sent(LOOPBACK);
     mtu.on_probe_acked(LOOPBACK);
@@ -303,7 +303,7 @@ fn behind_a_relay_on_loopback_no_datagram_is_larger_than_before() {
 }
 
 #[test]
-fn another_path_starts_anew() {
+fn new_path_restarts_the_search() {
     let mut mtu = mtu_to(V4, 65_487);
     let mut path = Path::of(1_300);
     path.search(&mut mtu, at(1));
@@ -322,7 +322,7 @@ fn another_path_starts_anew() {
 }
 
 #[test]
-fn a_probe_that_was_given_up_and_arrives_late_counts() {
+fn late_ack_of_lost_probe_raises_size() {
     let mut mtu = mtu_to(V4, 1_472);
     mtu.on_probe_sent(1_472);
     mtu.on_probe_lost(at(1), 1_472);
@@ -335,7 +335,7 @@ fn a_probe_that_was_given_up_and_arrives_late_counts() {
 }
 
 #[test]
-fn data_that_the_own_host_refuses_goes_at_the_base_and_the_search_begins_below() {
+fn local_refusal_restarts_search_from_base_size() {
     let mut mtu = mtu_to(V4, 65_487);
     Path::of(9_000).search(&mut mtu, at(1));
     let size = mtu.size();

@@ -36,7 +36,7 @@ fn remote(path: &Path) -> String {
 }
 
 #[test]
-fn an_old_packet_from_elsewhere_changes_nothing() {
+fn reordered_packet_from_new_address_is_ignored() {
     let mut path = path();
     let came = Came {
         len: 100,
@@ -48,7 +48,7 @@ fn an_old_packet_from_elsewhere_changes_nothing() {
 }
 
 #[test]
-fn a_rebound_port_is_followed_at_once_within_three_times_its_bytes() {
+fn new_port_is_used_within_amplification_limit() {
     let mut path = path();
     let action = newest(&mut path, "192.0.2.1:2000", 100);
     assert_eq!(action, PathAction::Rebound);
@@ -78,7 +78,7 @@ fn a_rebound_port_is_followed_at_once_within_three_times_its_bytes() {
 }
 
 #[test]
-fn three_unanswered_challenges_bring_the_old_port_back() {
+fn three_unanswered_challenges_restore_old_port() {
     let mut path = path();
     newest(&mut path, "192.0.2.1:2000", 1_000);
     // The last timer returns `Rebound`, which abandons the packets sent to the unresponsive port.
@@ -93,7 +93,7 @@ fn three_unanswered_challenges_bring_the_old_port_back() {
 
 /// The RTT grows from milliseconds to more than a second at the moment of the NAT rebinding.
 #[test]
-fn a_path_that_answers_late_is_waited_for_longer_each_time_and_proved_in_the_end() {
+fn challenge_timeout_doubles_until_slow_path_validates() {
     let mut path = path();
     let (mut now, mut asked, mut waits) = (Time::ZERO, None, Vec::new());
     for _ in 0..60 {
@@ -130,7 +130,7 @@ fn a_path_that_answers_late_is_waited_for_longer_each_time_and_proved_in_the_end
 /// Packets from alternating addresses must not each trigger a challenge and a probe of the old
 /// path.
 #[test]
-fn addresses_that_take_turns_draw_one_challenge_in_a_probe_timeout() {
+fn alternating_addresses_trigger_one_challenge_per_pto() {
     let mut path = path();
     let (mut challenges, step) = (0_u32, PTO / 10);
     for n in 0..1_000_u32 {
@@ -150,7 +150,7 @@ fn addresses_that_take_turns_draw_one_challenge_in_a_probe_timeout() {
 
 /// Once its credit is used up, a peer that acknowledges nothing gets no challenge for two minutes.
 #[test]
-fn changes_of_path_end_while_nothing_is_acknowledged() {
+fn path_validations_pause_without_acks() {
     let mut path = path();
     let ask = |path: &mut Path, numbers: std::ops::Range<u32>| {
         let mut challenges = 0;
@@ -175,7 +175,7 @@ fn changes_of_path_end_while_nothing_is_acknowledged() {
 }
 
 #[test]
-fn what_a_peer_draws_is_bounded_by_what_it_acknowledges() {
+fn peer_triggered_packets_are_bounded_by_acks() {
     let mut path = path();
     let drawn = (0..1_000).filter(|_| path.draw()).count();
     assert_eq!(drawn, usize::from(UNACKED_MAX));
@@ -185,7 +185,7 @@ fn what_a_peer_draws_is_bounded_by_what_it_acknowledges() {
 
 /// A NAT whose mapping expires between keep-alives assigns a new port for each one, indefinitely.
 #[test]
-fn changes_that_are_proved_leave_room_for_the_next() {
+fn successful_validation_refunds_its_credit() {
     let mut path = path();
     for n in 1..=200 {
         let now = Time::ZERO + PTO * 2 * n;
@@ -208,7 +208,7 @@ fn changes_that_are_proved_leave_room_for_the_next() {
 /// If another address appears while a new port is unvalidated, that port must not stay in use
 /// without the anti-amplification limit.
 #[test]
-fn another_address_ends_the_use_of_a_port_that_has_not_answered() {
+fn new_address_ends_use_of_unvalidated_port() {
     let mut path = path();
     newest(&mut path, "192.0.2.1:2000", 100);
     assert_eq!(remote(&path), "192.0.2.1:2000");
@@ -226,7 +226,7 @@ fn another_address_ends_the_use_of_a_port_that_has_not_answered() {
 }
 
 #[test]
-fn the_port_that_was_proved_is_taken_back_once_the_new_one_has_had_its_time() {
+fn validated_port_is_restored_after_one_pto() {
     let mut path = path();
     newest(&mut path, "192.0.2.1:2000", 100);
     let early = newest_at(&mut path, Time::ZERO + PTO / 2, "192.0.2.1:1000", 100);
@@ -245,7 +245,7 @@ fn the_port_that_was_proved_is_taken_back_once_the_new_one_has_had_its_time() {
 }
 
 #[test]
-fn another_address_must_answer_while_the_old_one_does_not() {
+fn migration_needs_response_and_silent_old_path() {
     let mut path = path();
     let action = newest(&mut path, "198.51.100.9:5", 100);
     assert_eq!(action, PathAction::ProbeOld, "both are asked at once");
@@ -275,7 +275,7 @@ fn another_address_must_answer_while_the_old_one_does_not() {
 }
 
 #[test]
-fn an_answer_later_than_the_old_path_could_give_moves_at_once() {
+fn response_after_old_path_deadline_migrates_immediately() {
     let mut path = path();
     newest(&mut path, "198.51.100.9:5", 100);
     take(&mut path).expect("a challenge");
@@ -286,7 +286,7 @@ fn an_answer_later_than_the_old_path_could_give_moves_at_once() {
 
 /// PATH packets that arrive more often than once per PTO must not postpone the path timer.
 #[test]
-fn a_stream_of_messages_does_not_postpone_the_timer() {
+fn path_messages_do_not_postpone_the_timer() {
     for from in ["192.0.2.1:2000", "198.51.100.9:5"] {
         let mut path = path();
         newest(&mut path, from, 1_000);
@@ -307,7 +307,7 @@ fn a_stream_of_messages_does_not_postpone_the_timer() {
 }
 
 #[test]
-fn an_answer_on_the_old_path_ends_the_change() {
+fn packet_on_old_path_cancels_migration() {
     let mut path = path();
     newest(&mut path, "198.51.100.9:5", 100);
     take(&mut path).expect("a challenge");
@@ -322,7 +322,7 @@ fn an_answer_on_the_old_path_ends_the_change() {
 }
 
 #[test]
-fn a_flood_of_challenges_queues_two_responses() {
+fn challenge_flood_queues_only_two_responses() {
     let mut path = path();
     for nonce in 0..1_000 {
         path.on_message(

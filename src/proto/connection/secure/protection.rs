@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_replay_window_agrees_with_a_set_of_all_counters() {
+    fn replay_window_matches_reference_set() {
         let mut random = Random::new(1);
         let (mut window, mut seen) = (
             ReplayWindow {
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn an_early_update_waits_for_an_acknowledgement() {
+    fn early_key_update_waits_for_an_ack() {
         let mut sender = protection([6, 6]).unwrap();
         assert!((0..200).all(|number| seal(&mut sender, number)[47] == 0));
         sender.on_acked(PacketNumber::new(10));
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_reordered_across_an_update_open_once() {
+    fn packets_reordered_across_key_update_are_accepted_once() {
         let [mut sender, mut receiver] = [(); 2].map(|()| protection([6, SPAN_LOG2_MIN]).unwrap());
         let acked = |number| {
             sender.on_acked(PacketNumber::new(number));
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_may_announce_a_short_span() {
+    fn peer_may_announce_a_short_key_span() {
         let mut receiver = protection([6, 6]).unwrap();
         let mut datagrams = vec![[0; 48]; 2_000];
         for (counter, datagram) in (0..).zip(&mut datagrams) {

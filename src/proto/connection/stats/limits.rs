@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn each_piece_of_time_goes_to_what_held_the_sender_back_then() {
+    fn time_is_attributed_to_the_current_limit() {
         let mut limits = Limits::default();
         assert_eq!(limits.spent(at(500)), Spent::default(), "it has not begun");
         limits.note(at(1_000), None);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn no_nanosecond_is_counted_twice_or_never() {
+    fn intervals_sum_to_total_time() {
         let kinds = [
             None,
             Some(Limit::Application),

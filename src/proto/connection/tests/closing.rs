@@ -8,7 +8,7 @@ fn closed(events: &[Event]) -> Option<Farewell> {
 }
 
 #[test]
-fn the_side_that_finishes_first_keeps_time_wait_and_the_other_is_gone() {
+fn only_the_active_closer_enters_time_wait() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(b"last words").expect("room");
     pair.client.shutdown_write();
@@ -37,7 +37,7 @@ fn the_side_that_finishes_first_keeps_time_wait_and_the_other_is_gone() {
 }
 
 #[test]
-fn simultaneous_close_delivers_everything_and_both_keep_time_wait() {
+fn simultaneous_close_delivers_data_and_enters_time_wait() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(b"from client").expect("room");
     pair.client.shutdown_write();
@@ -55,7 +55,7 @@ fn simultaneous_close_delivers_everything_and_both_keep_time_wait() {
 }
 
 #[test]
-fn a_fin_that_is_lost_is_sent_again_alone_and_with_data() {
+fn lost_fin_is_retransmitted() {
     for data in [&b""[..], b"with data"] {
         let mut pair = Pair::open(Config::default());
         let mut fins = 0;
@@ -75,7 +75,7 @@ fn a_fin_that_is_lost_is_sent_again_alone_and_with_data() {
 }
 
 #[test]
-fn a_reset_leaves_received_bytes_readable_and_is_told_once() {
+fn reset_is_reported_once_after_buffered_data() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(b"before").expect("room");
     pair.run_for(ONE_WAY * 3);
@@ -92,7 +92,7 @@ fn a_reset_leaves_received_bytes_readable_and_is_told_once() {
 }
 
 #[test]
-fn a_connection_released_with_unread_data_delivers_its_own_before_the_reset() {
+fn drop_with_unread_data_flushes_before_reset() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(b"never read").expect("room");
     pair.run_for(ONE_WAY * 3);
@@ -111,7 +111,7 @@ fn a_connection_released_with_unread_data_delivers_its_own_before_the_reset() {
 }
 
 #[test]
-fn writing_to_a_peer_that_has_closed_succeeds_once_and_then_is_a_broken_pipe() {
+fn second_write_to_closed_peer_fails() {
     let mut pair = Pair::open(Config::default());
     let now = pair.now;
     pair.server().release(now, Linger::Background);
@@ -124,7 +124,7 @@ fn writing_to_a_peer_that_has_closed_succeeds_once_and_then_is_a_broken_pipe() {
 }
 
 #[test]
-fn fin_wait_2_without_an_owner_ends_after_a_minute() {
+fn orphaned_fin_wait_2_expires_after_a_minute() {
     let mut pair = Pair::open(Config::default());
     pair.client.release(pair.now, Linger::Background);
     pair.run_for(Duration::from_secs(50));
@@ -134,7 +134,7 @@ fn fin_wait_2_without_an_owner_ends_after_a_minute() {
 }
 
 #[test]
-fn a_fin_passes_a_closed_window() {
+fn fin_is_sent_despite_closed_window() {
     let mut pair = Pair::open(Config::default().with_receive_window(10_000));
     assert_eq!(pair.client.write(&bytes_of(1, 0, 10_000)), Ok(10_000));
     pair.client.shutdown_write();
@@ -144,7 +144,7 @@ fn a_fin_passes_a_closed_window() {
 }
 
 #[test]
-fn an_unanswered_flight_ends_the_connection_at_the_user_timeout() {
+fn unacked_data_fails_at_user_timeout() {
     let mut pair = Pair::open(Config::default().with_idle_probe(None));
     pair.fate = Box::new(|_, _, _| false);
     pair.client.write(b"anybody?").expect("room");
@@ -168,7 +168,7 @@ fn last_sent(pair: &Pair) -> TruncatedNumber {
 }
 
 #[test]
-fn port_unreachables_end_a_connection_only_when_every_probe_draws_one() {
+fn four_verified_port_unreachables_fail_the_connection() {
     let mut pair = Pair::open(Config::default());
     pair.fate = Box::new(|_, _, _| false);
     pair.client.write(b"x").expect("room");
@@ -195,7 +195,7 @@ fn port_unreachables_end_a_connection_only_when_every_probe_draws_one() {
 /// After a NAT drops the peer's mapping, every packet causes a port-unreachable error. Only one
 /// error per probe interval may count.
 #[test]
-fn a_flow_that_goes_on_draws_no_more_errors_that_count_than_the_probes_do() {
+fn port_unreachables_count_once_per_probe_interval() {
     let mut pair = Pair::open(Config::default());
     pair.fate = Box::new(|_, _, _| false);
     let begin = pair.now;
@@ -216,7 +216,7 @@ fn a_flow_that_goes_on_draws_no_more_errors_that_count_than_the_probes_do() {
 }
 
 #[test]
-fn unknown_is_believed_only_for_a_packet_in_flight() {
+fn unknown_reply_must_quote_a_packet_in_flight() {
     use crate::wire::{Kind, PacketBuilder};
     let mut pair = Pair::open(Config::default());
     pair.fate = Box::new(|_, _, _| false);
@@ -240,7 +240,7 @@ fn unknown_is_believed_only_for_a_packet_in_flight() {
 }
 
 #[test]
-fn a_reset_with_an_implausible_number_is_dropped() {
+fn reset_with_implausible_packet_number_is_dropped() {
     use crate::wire::{Kind, PacketBuilder};
     let mut pair = Pair::open(Config::default());
     for (number, believed) in [
@@ -259,7 +259,7 @@ fn a_reset_with_an_implausible_number_is_dropped() {
 /// Duplicate packets must not produce a second `Closed` event, which would free the connection's
 /// slot twice (noq #748).
 #[test]
-fn the_end_is_told_once_whatever_comes_afterwards() {
+fn closed_event_is_reported_once() {
     let ends: [fn(&mut Pair); 4] = [
         |pair| {
             pair.client.shutdown_write();
@@ -328,7 +328,7 @@ fn a_released_stream_accepts_no_writes() {
 }
 
 #[test]
-fn a_failure_acknowledges_nothing() {
+fn failure_does_not_count_discarded_data_as_acked() {
     let mut pair = Pair::open(Config::default().with_receive_window(4_096));
     pair.client.write(&[7; 50_000]).expect("open");
     pair.settle();

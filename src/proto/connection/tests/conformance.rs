@@ -4,7 +4,7 @@ use super::*;
 use crate::error::Unreachable;
 
 #[test]
-fn retransmitted_syns_differ_only_in_their_clock() {
+fn retransmitted_syns_differ_only_in_timestamp() {
     let mut greased = 0;
     for seed in 0..200 {
         let mut pair = Pair::new(Config::default());
@@ -37,7 +37,7 @@ fn an_idle_timeout_of_zero_means_none() {
 }
 
 #[test]
-fn the_fin_does_not_count_as_a_byte_that_was_read() {
+fn unread_count_excludes_the_fin() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(b"ab").expect("room");
     pair.client.shutdown_write();
@@ -63,7 +63,7 @@ fn a_routing_error_fails_a_connect_at_once() {
 }
 
 #[test]
-fn a_routing_error_on_an_open_connection_only_explains_the_user_timeout() {
+fn routing_error_is_reported_at_user_timeout() {
     for heals in [false, true] {
         let timeout = Duration::from_secs(30);
         let mut pair = Pair::open(Config::default().with_user_timeout(Some(timeout)));
@@ -88,7 +88,7 @@ fn a_routing_error_on_an_open_connection_only_explains_the_user_timeout() {
 }
 
 #[test]
-fn a_reset_code_is_spelled_out_in_both_forms() {
+fn display_and_debug_explain_the_reset_code() {
     let reason = CloseReason::Reset(ResetCode::UNREAD);
     for text in [format!("{reason}"), format!("{reason:?}")] {
         assert!(text.contains("code 2: closed with unread data"), "{text}");
@@ -96,7 +96,7 @@ fn a_reset_code_is_spelled_out_in_both_forms() {
 }
 
 #[test]
-fn a_small_probe_is_not_sent_in_a_batch_with_a_large_one() {
+fn small_probe_is_not_batched_with_large_one() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(&[7; 2_000]).expect("room");
     let (mut now, mut batch, mut segments) = (pair.now, Batch::new(), Vec::new());

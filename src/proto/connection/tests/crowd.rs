@@ -10,7 +10,7 @@ fn is_told_to_write(connection: &mut Connection) -> bool {
 }
 
 #[test]
-fn a_crowd_leaves_a_writer_one_turn_and_its_end_the_rest() {
+fn contention_limits_send_buffer_to_one_quantum() {
     let mut client = Pair::open(Config::new()).client;
     let data = bytes_of(1, 0, 2 * BUFFER);
     client.set_crowd(Crowd::Pass);
@@ -33,7 +33,7 @@ fn a_crowd_leaves_a_writer_one_turn_and_its_end_the_rest() {
 }
 
 #[test]
-fn a_peer_that_does_not_read_leaves_the_whole_buffer_in_a_crowd_too() {
+fn closed_peer_window_restores_full_send_buffer() {
     let mut pair = Pair::open(Config::new());
     let (data, mut written) = (bytes_of(1, 0, BUFFER), 0);
     for _ in 0..4 {
@@ -45,7 +45,7 @@ fn a_peer_that_does_not_read_leaves_the_whole_buffer_in_a_crowd_too() {
 }
 
 #[test]
-fn a_buffer_of_a_fixed_size_keeps_it() {
+fn contention_does_not_shrink_fixed_send_buffer() {
     let mut client = Pair::open(Config::new().with_send_buffer(BUFFER)).client;
     client.set_crowd(Crowd::Wait);
     assert_eq!(client.write(&bytes_of(1, 0, BUFFER)), Ok(BUFFER));
@@ -64,7 +64,7 @@ fn waiting() -> Pair {
 }
 
 #[test]
-fn the_end_of_a_turn_alone_asks_for_its_acknowledgement_and_promises_no_more() {
+fn only_last_packet_of_quantum_sets_imm_and_psh() {
     let mut pair = waiting();
     pair.client.set_near();
     let mut flags = Vec::new();
@@ -81,7 +81,7 @@ fn the_end_of_a_turn_alone_asks_for_its_acknowledgement_and_promises_no_more() {
 }
 
 #[test]
-fn what_others_know_to_be_near_is_not_paced_however_late_it_answers() {
+fn low_rtt_hint_disables_pacing_under_contention() {
     let mut pair = waiting();
     assert!(!pair.client.is_near() && pair.client.info(pair.now).pacing_rate > 0);
     pair.client.set_near();

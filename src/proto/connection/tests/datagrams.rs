@@ -28,7 +28,7 @@ fn receive_all(connection: &mut Connection) -> Vec<u64> {
 }
 
 #[test]
-fn datagrams_go_both_ways_whole_and_need_no_window() {
+fn datagrams_flow_both_ways_despite_closed_window() {
     // The server does not read, so its receive window closes.
     let mut pair = Pair::open(Config::default().with_receive_window(2_400));
     pair.client.write(&[7; 10_000]).expect("room in the buffer");
@@ -58,7 +58,7 @@ fn datagrams_go_both_ways_whole_and_need_no_window() {
 }
 
 #[test]
-fn an_empty_datagram_arrives_as_one() {
+fn empty_datagram_is_delivered() {
     let mut pair = Pair::open(Config::default());
     pair.client.send_datagram(&[]).expect("open");
     pair.run_for(Duration::from_millis(50));
@@ -66,7 +66,7 @@ fn an_empty_datagram_arrives_as_one() {
 }
 
 #[test]
-fn a_lost_datagram_is_counted_and_never_repeated() {
+fn lost_datagram_is_counted_and_not_retransmitted() {
     let mut pair = Pair::open(Config::default());
     pair.fate = Box::new(|_, _, packet| {
         let Body::Dgram { payload, .. } = &packet.body else {
@@ -88,7 +88,7 @@ fn a_lost_datagram_is_counted_and_never_repeated() {
 }
 
 #[test]
-fn what_does_not_fit_into_a_packet_is_refused() {
+fn oversized_datagram_is_refused() {
     let mut pair = Pair::open(Config::default());
     let max = pair.client.datagram_len_max().expect("open");
     assert_eq!(max, usize::from(pair.client.info(pair.now).path_mtu) - 32);
@@ -103,7 +103,7 @@ fn what_does_not_fit_into_a_packet_is_refused() {
 
 /// An application that sends only datagrams has no queued stream data to trigger the MTU search.
 #[test]
-fn a_datagram_that_was_refused_has_the_path_searched_for_room() {
+fn oversized_datagram_triggers_mtu_search() {
     let mut pair = Pair::open(Config::default());
     let before = pair.client.datagram_len_max().expect("open");
     let large = numbered(3, 1_430);
@@ -116,7 +116,7 @@ fn a_datagram_that_was_refused_has_the_path_searched_for_room() {
 }
 
 #[test]
-fn a_peer_that_takes_none_gets_none() {
+fn datagram_size_respects_peer_limit() {
     let mut pair = Pair::open(Config::default().with_datagram_max(0));
     assert_eq!(pair.client.datagram_len_max(), None);
     assert_eq!(
@@ -129,7 +129,7 @@ fn a_peer_that_takes_none_gets_none() {
 }
 
 #[test]
-fn both_queues_drop_their_oldest() {
+fn full_datagram_queues_drop_their_oldest() {
     let mut pair = Pair::open(Config::default());
     let most = u64::try_from(DATAGRAMS_QUEUED_MAX).expect("small");
     for number in 0..most + 20 {
@@ -192,7 +192,7 @@ fn datagrams_and_stream_share_the_path() {
 }
 
 #[test]
-fn no_datagram_after_the_end() {
+fn datagrams_are_refused_after_shutdown() {
     let mut pair = Pair::open(Config::default());
     pair.client.send_datagram(&numbered(1, 8)).expect("open");
     pair.client.shutdown_write();
@@ -207,7 +207,7 @@ fn no_datagram_after_the_end() {
 }
 
 #[test]
-fn a_datagram_that_a_narrowed_path_has_no_room_for_is_dropped_and_counted() {
+fn datagram_exceeding_reduced_mtu_is_dropped_and_counted() {
     let mut pair = Pair::open(Config::default());
     let big = vec![1; 1_440];
     pair.client.write(&vec![5; 400_000]).expect("room");
@@ -229,7 +229,7 @@ fn a_datagram_that_a_narrowed_path_has_no_room_for_is_dropped_and_counted() {
 }
 
 #[test]
-fn an_acknowledgement_rides_where_there_is_room() {
+fn datagram_packets_carry_pending_acks() {
     let mut pair = Pair::open(Config::default());
     let mut carried = 0;
     for number in 0..20 {
@@ -258,7 +258,7 @@ fn an_acknowledgement_rides_where_there_is_room() {
 /// A datagram that exceeds the anti-amplification limit of a new port waits until that port is
 /// validated.
 #[test]
-fn a_datagram_waits_for_a_port_that_has_not_proved_itself() {
+fn large_datagram_waits_for_port_validation() {
     let mut pair = Pair::open(Config::default());
     pair.server().write(&vec![7; 200_000]).expect("room");
     pair.settle();

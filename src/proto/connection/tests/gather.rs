@@ -43,7 +43,7 @@ fn sent(pair: &Pair) -> usize {
 }
 
 #[test]
-fn small_writes_on_one_machine_leave_together_while_much_is_under_way() {
+fn local_small_writes_coalesce_behind_large_flight() {
     let (mut pair, mut written) = crowded(HERE);
     let before = sent(&pair);
     for _ in 0..20 {
@@ -71,7 +71,7 @@ fn small_writes_on_one_machine_leave_together_while_much_is_under_way() {
 }
 
 #[test]
-fn a_fast_flow_is_acknowledged_every_one_to_three_batches_and_four_times_a_round_trip_at_least() {
+fn bulk_flow_is_acked_every_few_batches() {
     const ROUNDS: u32 = 4;
     let (mut pair, mut written) = crowded([CLIENT, SERVER]);
     let (from, mut arrived) = (pair.sent.len(), 0);
@@ -91,7 +91,7 @@ fn a_fast_flow_is_acknowledged_every_one_to_three_batches_and_four_times_a_round
 }
 
 #[test]
-fn what_was_written_before_the_end_waits_for_nothing() {
+fn shutdown_flushes_coalesced_writes() {
     let (mut pair, written) = crowded(HERE);
     let before = sent(&pair);
     pair.client
@@ -105,7 +105,7 @@ fn what_was_written_before_the_end_waits_for_nothing() {
 }
 
 #[test]
-fn on_a_longer_path_every_write_leaves_at_once() {
+fn remote_path_does_not_coalesce_writes() {
     let (mut pair, written) = crowded([CLIENT, SERVER]);
     let before = sent(&pair);
     pair.client

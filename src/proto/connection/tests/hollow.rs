@@ -31,7 +31,7 @@ fn flight(mut batch: Batch, write: usize) -> (Vec<Vec<u8>>, usize) {
 }
 
 #[test]
-fn a_hollow_datagram_and_its_payload_are_the_datagram_of_the_twin() {
+fn scatter_gather_datagrams_equal_copied_ones() {
     for write in [2_048, 9_999, 65_455, 120_000] {
         let (gathered, hollow) = flight(Batch::gathered(), write);
         assert!(hollow > 0, "writes of {write}");

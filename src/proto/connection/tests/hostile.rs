@@ -14,7 +14,7 @@ fn to_server(pair: &mut Pair, build: impl FnOnce(&mut PacketBuilder<'_>), kind: 
 /// A peer that floods PATH challenges and acknowledges only the oldest response, at any rate, must
 /// not grow the set of tracked packets without bound.
 #[test]
-fn path_challenges_do_not_grow_what_is_tracked() {
+fn challenge_flood_keeps_tracked_packets_bounded() {
     for every in [10_000, 16, 2] {
         path_challenges_with_an_acknowledgement(every);
     }
@@ -88,7 +88,7 @@ fn path_challenges_with_an_acknowledgement(every: u64) {
 
 /// If numbers could jump as far as the wire format allows, 2^33 packets would exhaust them.
 #[test]
-fn a_number_far_ahead_is_not_taken() {
+fn packet_number_far_ahead_is_rejected() {
     let mut pair = Pair::open(Config::default());
     let largest = pair.server().acks.largest().get();
     for (ahead, taken) in [(1 << 31, false), ((1 << 24) + 1, false), (1 << 24, true)] {
@@ -103,7 +103,7 @@ fn a_number_far_ahead_is_not_taken() {
 
 /// The ACK of an MTU probe that was sent on the old path is no evidence about the new path.
 #[test]
-fn a_probe_of_the_old_path_does_not_raise_the_size_on_the_new_one() {
+fn old_path_probe_does_not_raise_new_path_mtu() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(&vec![1; 100_000]).expect("room");
     pair.transmit();
@@ -134,7 +134,7 @@ fn a_probe_of_the_old_path_does_not_raise_the_size_on_the_new_one() {
 /// A dropped stream keeps sending only until its data is acknowledged or the user timeout expires
 /// (docs/SEMANTICS.md).
 #[test]
-fn a_dropped_stream_whose_peer_never_reads_ends_with_the_user_timeout() {
+fn dropped_stream_times_out_if_peer_never_reads() {
     let mut pair = Pair::open(Config::default());
     pair.server().write(&vec![1; 1 << 20]).expect("room");
     let now = pair.now;
@@ -151,7 +151,7 @@ fn a_dropped_stream_whose_peer_never_reads_ends_with_the_user_timeout() {
 /// A port-unreachable error starts three probes, and each must cause another error before the
 /// connection fails (docs/WIRE.md, "ICMP").
 #[test]
-fn one_packet_quoted_four_times_at_once_does_not_end_the_connection() {
+fn duplicate_icmp_errors_count_once() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(b"x").expect("room");
     pair.transmit();
@@ -171,7 +171,7 @@ fn one_packet_quoted_four_times_at_once_does_not_end_the_connection() {
 /// The wire format allows a MAX_ACK_DELAY of over an hour, which must not stretch the probe
 /// timeout.
 #[test]
-fn a_peer_cannot_stretch_our_timers_by_its_acknowledgement_delay() {
+fn peer_ack_delay_is_capped() {
     let mut pair = Pair::open(Config::default());
     let terms = crate::connection::handshake::open::PeerTerms {
         cid: cid(22),

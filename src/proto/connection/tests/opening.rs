@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn three_packets_open_a_connection_and_the_client_proves_itself_with_the_cookie() {
+fn handshake_takes_three_packets_and_returns_cookie() {
     let mut pair = Pair::open(Config::default().with_idle_probe(None));
     assert_eq!(
         pair.kinds_since(0),
@@ -20,7 +20,7 @@ fn three_packets_open_a_connection_and_the_client_proves_itself_with_the_cookie(
 }
 
 #[test]
-fn data_written_at_once_is_the_third_packet_and_the_cookie_goes_until_the_server_is_heard() {
+fn client_repeats_cookie_until_server_responds() {
     let mut pair = Pair::new(Config::default());
     pair.run_for(2 * ONE_WAY - Duration::from_nanos(1));
     let mut lost = 0;
@@ -45,7 +45,7 @@ fn data_written_at_once_is_the_third_packet_and_the_cookie_goes_until_the_server
 }
 
 #[test]
-fn a_lost_syn_is_repeated_and_connect_ends_at_its_deadline_and_never_before() {
+fn syn_is_retransmitted_until_connect_timeout() {
     let mut pair = Pair::new(Config::default());
     pair.fate = Box::new(|_, _, _| false);
     pair.run_for(Duration::from_millis(19_999));
@@ -70,7 +70,7 @@ fn a_lost_syn_is_repeated_and_connect_ends_at_its_deadline_and_never_before() {
 }
 
 #[test]
-fn a_syn_ack_that_echoes_no_syn_of_ours_is_ignored() {
+fn syn_ack_with_wrong_echo_is_ignored() {
     use crate::wire::{Kind, Opening, Options, PacketBuilder};
     let mut pair = Pair::new(Config::default());
     pair.transmit();

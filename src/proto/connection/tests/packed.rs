@@ -52,7 +52,7 @@ fn dialogue(
 }
 
 #[test]
-fn a_connection_that_was_packed_sends_what_its_twin_does() {
+fn packing_does_not_change_sent_packets() {
     for congestion in ALGORITHMS {
         for addresses in [[CLIENT, SERVER], OF_A_LINK] {
             let pair =
@@ -66,7 +66,7 @@ fn a_connection_that_was_packed_sends_what_its_twin_does() {
 }
 
 #[test]
-fn who_holds_data_is_not_idle() {
+fn connection_with_buffered_data_cannot_be_packed() {
     let mut pair = Pair::open(Config::new());
     assert!(pair.client.idle_since().is_some());
     pair.client.write(b"unsent, then unread").unwrap();
@@ -79,7 +79,7 @@ fn who_holds_data_is_not_idle() {
 }
 
 #[test]
-fn what_is_more_than_numbers_is_never_idle() {
+fn opening_failed_or_custom_connection_cannot_be_packed() {
     assert_eq!(Pair::new(Config::new()).client.idle_since(), None);
 
     let own = Congestion::custom(|setup| Box::new(NewReno::new(setup.mtu)));

@@ -15,7 +15,7 @@ fn uploading(limit: u64) -> Pair {
 }
 
 #[test]
-fn a_limit_withdraws_the_initial_window_until_it_is_raised_or_lifted() {
+fn receive_limit_blocks_sender_until_raised_or_lifted() {
     let mut pair = uploading(60_000);
     assert_eq!(pair.client.sent(), 60_000);
     // The sender's window probes have backed off, so only an update can explain progress.
@@ -38,7 +38,7 @@ fn data_beyond_the_limit_is_accepted() {
 }
 
 #[test]
-fn an_overtaken_block_withdraws_nothing() {
+fn reordered_ack_does_not_withdraw_credit() {
     let mut credit = SendCredit::new(Window::new(0));
     credit.update(Offset::new(500), Window::new(1_000));
     for stale in [400, 500] {

@@ -30,7 +30,7 @@ fn lose_data(pair: &mut Pair, mut count: u32) {
 }
 
 #[test]
-fn the_end_of_a_stream_arrives_within_the_round_trip_although_it_was_lost() {
+fn fec_recovers_lost_tail_within_one_rtt() {
     let mut pair = lossy_pair();
     lose_data(&mut pair, 1);
     pair.client.write(b"the end").unwrap();
@@ -45,7 +45,7 @@ fn the_end_of_a_stream_arrives_within_the_round_trip_although_it_was_lost() {
 }
 
 #[test]
-fn a_flood_of_repair_packets_costs_bounded_memory_and_decoding() {
+fn repair_flood_costs_bounded_memory_and_decoding() {
     let mut pair = lossy_pair();
     let mut number = pair.client.recovery.next_number();
     for _ in 0..2_000 {

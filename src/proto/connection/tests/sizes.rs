@@ -22,7 +22,7 @@ fn receive(pair: &mut Pair, len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_short_exchange_sends_no_probe_of_a_size() {
+fn short_exchanges_send_no_mtu_probe() {
     let mut pair = Pair::open(Config::default());
     let from = pair.sent.len();
     for _ in 0..100 {
@@ -38,7 +38,7 @@ fn a_short_exchange_sends_no_probe_of_a_size() {
 
 /// Under memory pressure, the peer's window may never have space for a 64 KiB datagram.
 #[test]
-fn a_datagram_larger_than_the_window_does_not_wait_for_one() {
+fn window_smaller_than_mtu_does_not_block_sending() {
     let mut pair = Pair::open(Config::default().with_receive_window(64 << 10));
     pair.client.mtu.on_probe_acked(65_487);
     pair.client.recovery.set_mtu(65_487);
@@ -56,7 +56,7 @@ fn a_datagram_larger_than_the_window_does_not_wait_for_one() {
 /// The local interface's MTU shrinks during a transfer. That is neither loss nor congestion, and
 /// the same bytes are resent immediately in smaller datagrams.
 #[test]
-fn data_that_the_interface_refuses_leaves_at_once_in_smaller_datagrams() {
+fn emsgsize_resends_data_in_smaller_datagrams() {
     // The search sends one probe per RTT. A small window slows the transfer, so that the search
     // ends first.
     let mut pair = Pair::open(Config::default().with_receive_window(64 << 10));
@@ -92,7 +92,7 @@ fn data_that_the_interface_refuses_leaves_at_once_in_smaller_datagrams() {
 }
 
 #[test]
-fn an_interface_below_the_base_loses_datagrams_and_does_not_loop() {
+fn interface_below_base_size_does_not_loop() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(&[1; 100_000]).expect("room");
     pair.run_for(Duration::from_millis(200));
@@ -110,7 +110,7 @@ fn an_interface_below_the_base_loses_datagrams_and_does_not_loop() {
 }
 
 #[test]
-fn the_first_datagrams_of_a_batch_that_left_stay_sent() {
+fn partly_refused_batch_keeps_its_sent_datagrams() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(&[1; 300_000]).expect("room");
     receive(&mut pair, 250_000);
@@ -126,7 +126,7 @@ fn the_first_datagrams_of_a_batch_that_left_stay_sent() {
 
 /// If only MTU probes are lost, the size and cwnd stay unchanged, and no data is retransmitted.
 #[test]
-fn lost_probes_are_neither_congestion_nor_a_reason_to_send_data_again() {
+fn lost_mtu_probes_cause_no_backoff_or_retransmission() {
     let mut pair = Pair::open(Config::default());
     pair.interface = usize::MAX;
     pair.fate = Box::new(|_, up, packet| !(up && matches!(packet.body, Body::Probe(_))));
@@ -141,7 +141,7 @@ fn lost_probes_are_neither_congestion_nor_a_reason_to_send_data_again() {
 
 /// The path MTU shrinks during a transfer, without any ICMP error.
 #[test]
-fn a_black_hole_is_left_within_three_probe_timeouts() {
+fn black_hole_stalls_at_most_three_ptos() {
     for most in [1_200, 1_280, 1_400] {
         let mut pair = Pair::open(Config::default());
         let data = bytes_of(5, 0, 800_000);
@@ -174,7 +174,7 @@ fn a_black_hole_is_left_within_three_probe_timeouts() {
 /// After the local address changes, an unsent batch counts neither as sent nor as lost, and is
 /// resent immediately. The estimates for the old path are reset.
 #[test]
-fn a_host_that_has_moved_sends_at_once_what_could_not_leave() {
+fn local_address_change_resends_unsent_batch() {
     let mut pair = Pair::open(Config::default());
     let data = bytes_of(3, 0, 400_000);
     pair.client.write(&data[..300_000]).expect("room");
@@ -203,7 +203,7 @@ fn a_host_that_has_moved_sends_at_once_what_could_not_leave() {
 
 /// The peer must learn the new address even if no data is in flight.
 #[test]
-fn a_host_that_has_moved_shows_itself() {
+fn local_address_change_sends_a_probe() {
     let mut pair = Pair::open(Config::default());
     let from = pair.sent.len();
     pair.client.handle_moved(pair.now, usize::MAX);

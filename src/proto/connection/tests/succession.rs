@@ -137,7 +137,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(6, 48)))]
 
     #[test]
-    fn nobody_can_tell_packets_that_were_taken_together_from_single_ones(
+    fn fast_paths_match_per_packet_handling(
         ops in proptest::collection::vec(op(), 1..60),
         congestion in congestion(),
     ) {
@@ -151,7 +151,7 @@ proptest! {
 }
 
 #[test]
-fn most_packets_of_a_bulk_transfer_are_taken_together() {
+fn bulk_transfer_uses_the_receive_fast_path() {
     let ops: Vec<Op> = (0..60)
         .flat_map(|_| {
             let pass = Op::Pass(Duration::from_millis(20));

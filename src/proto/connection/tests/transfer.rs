@@ -47,7 +47,7 @@ fn a_megabyte_arrives_in_order_and_unchanged() {
 }
 
 #[test]
-fn every_byte_arrives_whatever_share_of_the_packets_is_lost() {
+fn all_data_arrives_under_random_loss() {
     for (percent, seed) in [(1, 5), (5, 2), (20, 3), (40, 4)] {
         let mut pair = Pair::open(Config::default().with_user_timeout(None));
         let mut random = Random::new(seed);
@@ -59,7 +59,7 @@ fn every_byte_arrives_whatever_share_of_the_packets_is_lost() {
 }
 
 #[test]
-fn the_sender_never_passes_the_window_and_a_closed_window_is_probed_and_opens() {
+fn closed_window_is_respected_probed_and_reopened() {
     let mut pair = Pair::open(Config::default().with_receive_window(10_000));
     let data = bytes_of(1, 0, 30_000);
     assert_eq!(pair.client.write(&data), Ok(30_000));
@@ -87,7 +87,7 @@ fn the_sender_never_passes_the_window_and_a_closed_window_is_probed_and_opens() 
 }
 
 #[test]
-fn a_closed_window_that_stays_closed_for_an_hour_does_not_end_the_connection() {
+fn connection_survives_window_closed_for_an_hour() {
     let mut pair = Pair::open(Config::default().with_receive_window(10_000));
     pair.client.write(&bytes_of(1, 0, 30_000)).expect("room");
     pair.run_for(Duration::from_secs(3_600));
@@ -106,7 +106,7 @@ fn a_closed_window_that_stays_closed_for_an_hour_does_not_end_the_connection() {
 }
 
 #[test]
-fn a_lone_request_is_acknowledged_by_its_answer() {
+fn response_carries_ack_of_single_request() {
     let mut pair = Pair::open(Config::default());
     let from = pair.sent.len();
     pair.client.write(b"question").expect("room");
@@ -126,7 +126,7 @@ fn a_lone_request_is_acknowledged_by_its_answer() {
 }
 
 #[test]
-fn acknowledgements_of_packets_never_sent_end_the_connection_after_a_few() {
+fn repeated_acks_of_unsent_packets_reset_connection() {
     use crate::wire::{AckFields, Kind, PacketBuilder};
     let mut pair = Pair::open(Config::default());
     for strays in 1..=9u64 {
@@ -156,7 +156,7 @@ fn acknowledgements_of_packets_never_sent_end_the_connection_after_a_few() {
 }
 
 #[test]
-fn linked_bytes_arrive_in_order_with_copied_ones_and_are_let_go() {
+fn zero_copy_writes_arrive_in_order_and_are_released() {
     for seed in 1..=8 {
         println!("seed {seed}");
         let mut pair = Pair::open(Config::default());
@@ -187,7 +187,7 @@ fn linked_bytes_arrive_in_order_with_copied_ones_and_are_let_go() {
 }
 
 #[test]
-fn what_is_linked_counts_as_memory_until_it_is_acknowledged() {
+fn zero_copy_writes_count_as_memory_until_acked() {
     let mut pair = Pair::open(Config::default());
     let before = pair.client.memory();
     let data = bytes::Bytes::from(bytes_of(7, 0, 100_000));
@@ -204,7 +204,7 @@ fn what_is_linked_counts_as_memory_until_it_is_acknowledged() {
 /// While the socket is blocked, the probes of successive timeouts must not accumulate (quiche
 /// #2493).
 #[test]
-fn timeouts_that_pass_while_nothing_can_leave_are_one_question() {
+fn probes_do_not_accumulate_while_socket_is_blocked() {
     let mut pair = Pair::open(Config::default());
     pair.fate = Box::new(|_, _, _| false);
     pair.client
@@ -229,7 +229,7 @@ fn timeouts_that_pass_while_nothing_can_leave_are_one_question() {
 }
 
 #[test]
-fn who_is_heard_again_after_an_outage_gets_data_at_once() {
+fn peer_packet_after_outage_triggers_immediate_retransmission() {
     let mut pair = Pair::open(Config::default());
     let data = bytes_of(1, 0, 900_000);
     assert_eq!(pair.client.write(&data), Ok(data.len()));
@@ -253,7 +253,7 @@ fn who_is_heard_again_after_an_outage_gets_data_at_once() {
 }
 
 #[test]
-fn the_send_buffer_is_kept_only_between_bursts_that_follow_closely() {
+fn send_buffer_is_kept_only_between_close_bursts() {
     let mut pair = Pair::open(Config::default());
     let mut memory_after_burst = |pause| {
         pair.run_for(pause);

@@ -59,7 +59,7 @@ impl Reader {
 }
 
 #[test]
-fn a_steady_reader_gets_three_times_what_it_drains_in_a_round_trip() {
+fn window_is_three_times_bytes_read_per_rtt() {
     let mut reader = Reader::new(&Config::default());
     reader.round(RTT, 500_000);
     for _ in 0..3 {
@@ -69,7 +69,7 @@ fn a_steady_reader_gets_three_times_what_it_drains_in_a_round_trip() {
 }
 
 #[test]
-fn a_reader_of_little_keeps_the_window_that_it_began_with() {
+fn slow_reader_keeps_initial_window() {
     let mut reader = Reader::new(&Config::default());
     for _ in 0..100 {
         assert_eq!(reader.round(RTT, 75_000), INITIAL);
@@ -78,7 +78,7 @@ fn a_reader_of_little_keeps_the_window_that_it_began_with() {
 }
 
 #[test]
-fn a_sender_in_slow_start_finds_room_for_the_round_after_next() {
+fn window_stays_ahead_of_slow_start() {
     let mut reader = Reader::new(&Config::default());
     let mut drained = 15_000;
     for _ in 0..9 {
@@ -90,7 +90,7 @@ fn a_sender_in_slow_start_finds_room_for_the_round_after_next() {
 }
 
 #[test]
-fn the_window_grows_to_its_most_and_never_narrows_while_data_flows() {
+fn window_grows_to_maximum_and_stays_there() {
     let mut reader = Reader::new(&Config::default().with_receive_window_max(1 << 20));
     for drained in [600_000, 600_000, 1, 0, 2_000_000, 5] {
         assert!(reader.round(RTT, drained) <= 1 << 20);
@@ -99,7 +99,7 @@ fn the_window_grows_to_its_most_and_never_narrows_while_data_flows() {
 }
 
 #[test]
-fn a_window_that_was_set_stays_as_it_was_set() {
+fn fixed_window_is_not_tuned() {
     let mut reader = Reader::new(&Config::default().with_receive_window(10_000));
     for _ in 0..9 {
         assert_eq!(reader.round(RTT, 1 << 20), 10_000);
@@ -107,7 +107,7 @@ fn a_window_that_was_set_stays_as_it_was_set() {
 }
 
 #[test]
-fn a_burst_after_a_pause_counts_as_itself_alone() {
+fn burst_after_pause_predicts_no_growth() {
     let mut reader = Reader::new(&Config::default());
     reader.round(RTT, 10);
     let window = reader.round(Duration::from_secs(60), 250_000);
@@ -119,7 +119,7 @@ fn a_burst_after_a_pause_counts_as_itself_alone() {
 }
 
 #[test]
-fn a_short_path_gets_half_of_the_socket_buffer() {
+fn low_rtt_window_is_half_the_socket_buffer() {
     let mut reader = Reader::new(&Config::default());
     reader.tuner.set_socket_buffer(800_000);
     reader.round.min_rtt = Some(Duration::from_micros(300));
@@ -141,7 +141,7 @@ fn a_short_path_gets_half_of_the_socket_buffer() {
 }
 
 #[test]
-fn on_this_machine_the_window_grows_to_what_keeps_both_sides_awake() {
+fn local_window_grows_to_cap_with_large_packets() {
     let mut reader = Reader::new(&Config::default());
     reader.tuner.set_socket_buffer(8 << 20);
     reader.round.min_rtt = Some(Duration::from_micros(249));
@@ -171,7 +171,7 @@ fn on_this_machine_the_window_grows_to_what_keeps_both_sides_awake() {
 }
 
 #[test]
-fn on_this_machine_no_window_grows_for_small_packets() {
+fn local_window_does_not_grow_with_small_packets() {
     let mut reader = Reader::new(&Config::default());
     reader.tuner.set_socket_buffer(8 << 20);
     reader.round.is_loopback = true;
@@ -183,7 +183,7 @@ fn on_this_machine_no_window_grows_for_small_packets() {
 }
 
 #[test]
-fn a_round_on_this_machine_is_no_shorter_than_a_millisecond() {
+fn local_tuning_round_lasts_at_least_a_millisecond() {
     let mut reader = Reader::new(&Config::default());
     reader.round.is_loopback = true;
     reader.round.rtt = Some(Duration::from_micros(40));
@@ -201,7 +201,7 @@ fn a_round_on_this_machine_is_no_shorter_than_a_millisecond() {
 }
 
 #[test]
-fn while_memory_is_short_the_window_is_small_and_then_as_at_first() {
+fn memory_pressure_shrinks_window_temporarily() {
     let mut reader = Reader::new(&Config::default());
     reader.round(RTT, 1 << 20);
     reader.round.is_tight = true;
@@ -211,7 +211,7 @@ fn while_memory_is_short_the_window_is_small_and_then_as_at_first() {
 }
 
 #[test]
-fn a_receiver_measures_its_round_trip_once_a_second_while_much_comes() {
+fn busy_receiver_samples_rtt_once_a_second() {
     let mut reader = Reader::new(&Config::default());
     let mut asked = 0;
     for _ in 0..250 {
@@ -232,7 +232,7 @@ fn a_receiver_measures_its_round_trip_once_a_second_while_much_comes() {
 }
 
 #[test]
-fn without_a_round_trip_nothing_grows_but_one_is_asked_for() {
+fn unknown_rtt_prevents_growth_and_requests_a_sample() {
     let mut tuner = WindowTuner::new(Time::ZERO, &Config::default());
     let tuned = tuner.on_round(Round {
         now: Time::from_millis(2_000),
@@ -280,7 +280,7 @@ proptest! {
     /// Under any reads and memory pressure, the advertised right edge never moves back, and is
     /// never further ahead of the read offset than the largest window so far.
     #[test]
-    fn the_edge_never_moves_back(
+    fn advertised_right_edge_never_moves_back(
         ops in prop::collection::vec(op(), 1..200),
         rtt_micros in prop_oneof![1..1_000_u64, 1_000..500_000_u64],
         socket_buffer in 1_000..10_000_000_u64,

@@ -17,38 +17,38 @@ fn told(held: u64, seconds: u64, done: impl Fn(u64) -> u64) -> Vec<(u64, Time)> 
 }
 
 #[test]
-fn eight_seconds_without_progress_are_reported_once() {
+fn stall_is_reported_once_after_eight_seconds() {
     assert_eq!(told(1, 100, |_| 7), [(8, Time::ZERO)]);
 }
 
 #[test]
-fn a_byte_a_second_stands_still() {
+fn progress_below_minimum_rate_is_a_stall() {
     assert_eq!(told(64 << 10, 100, |second| second), [(8, Time::ZERO)]);
     // 511 bytes per second is also a stall.
     assert_eq!(told(64 << 10, 100, |s| s * 511), [(8, Time::ZERO)]);
 }
 
 #[test]
-fn ten_kilobits_a_second_move_what_they_can_move_in_ten_minutes() {
+fn slow_link_stalls_only_with_large_backlog() {
     // One datagram per second clears 512 KiB within ten minutes, but not 4 MiB.
     assert_eq!(told(512 << 10, 3_600, |second| second * 1_100), []);
     assert_eq!(told(4 << 20, 3_600, |second| second * 1_100).len(), 1);
 }
 
 #[test]
-fn what_is_held_is_to_be_gone_in_ten_minutes() {
+fn backlog_must_clear_within_ten_minutes() {
     const HELD: u64 = 16 << 20;
     assert_eq!(told(HELD, 3_600, |second| second * HELD / 599), []);
     assert_eq!(told(HELD, 3_600, |second| second * HELD / 602).len(), 1);
 }
 
 #[test]
-fn a_dialogue_of_short_messages_moves_by_each_of_them() {
+fn steady_short_messages_are_not_a_stall() {
     assert_eq!(told(10, 3_600, |second| second * 10), []);
 }
 
 #[test]
-fn what_holds_nothing_is_not_watched() {
+fn connection_without_buffered_data_is_not_watched() {
     let mut standing = Standing::Moves;
     let at = |second: u64| Time::from_millis(second * 1_000);
     standing.look(at(0), Progress { held: 1, done: 0 });
@@ -69,7 +69,7 @@ fn a_brief_pause_is_not_a_stall() {
 }
 
 #[test]
-fn who_stood_still_and_takes_a_byte_still_stands_until_it_makes_a_step() {
+fn stall_ends_only_after_enough_progress() {
     let mut standing = Standing::Moves;
     let progress = |done| Progress {
         held: 64 << 10,

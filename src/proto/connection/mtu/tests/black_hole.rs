@@ -39,7 +39,7 @@ fn doubting() -> Mtu {
 /// The anti-amplification limit may allow only one packet per timeout. That packet must be small
 /// enough to pass, or the connection would stall forever.
 #[test]
-fn timeouts_without_an_answer_ask_with_the_base() {
+fn repeated_timeouts_probe_with_base_size() {
     let mut mtu = found();
     mtu.on_sent(number(5), SIZE);
     mtu.on_timeout(number(10));
@@ -54,7 +54,7 @@ fn timeouts_without_an_answer_ask_with_the_base() {
 }
 
 #[test]
-fn timeouts_without_an_answer_are_no_evidence() {
+fn unanswered_timeouts_do_not_lower_size() {
     let mut mtu = stalled();
     for from in (30..500).step_by(10) {
         mtu.on_timeout(number(from));
@@ -70,7 +70,7 @@ fn timeouts_without_an_answer_are_no_evidence() {
 }
 
 #[test]
-fn an_answer_to_what_was_sent_before_the_timeouts_is_no_evidence() {
+fn ack_of_packet_before_timeout_keeps_size() {
     let mut mtu = stalled();
     assert!(!mtu.on_acked(number(19), BASE));
     assert_eq!(mtu.size(), SIZE);
@@ -78,7 +78,7 @@ fn an_answer_to_what_was_sent_before_the_timeouts_is_no_evidence() {
 
 /// A packet of exactly the size in use must count as evidence (quinn #2791 compared with `>`).
 #[test]
-fn an_acknowledged_packet_of_the_very_size_clears_all_suspicion() {
+fn ack_of_full_size_packet_clears_suspicion() {
     for size in [SIZE, SIZE + 1, 9_000] {
         let mut mtu = stalled();
         assert!(!mtu.on_acked(number(20), size));
@@ -109,7 +109,7 @@ fn asked() -> Mtu {
 }
 
 #[test]
-fn an_acknowledged_packet_between_both_sizes_asks() {
+fn ack_of_intermediate_size_triggers_one_probe() {
     let mut mtu = asked();
     assert!(!mtu.on_probe_acked(SIZE));
     assert_eq!((mtu.size(), mtu.doubt), (SIZE, Doubt::None));
@@ -124,7 +124,7 @@ fn an_acknowledged_packet_between_both_sizes_asks() {
 }
 
 #[test]
-fn timeouts_of_small_packets_are_no_evidence() {
+fn timeouts_of_small_packets_keep_size() {
     let mut mtu = found();
     mtu.on_sent(number(5), 100);
     assert_eq!(mtu.newest_large, None);
@@ -138,7 +138,7 @@ fn timeouts_of_small_packets_are_no_evidence() {
 
 /// A burst of loss in which some small packets arrive is no black hole (quinn #1855, #2212).
 #[test]
-fn losses_without_timeouts_are_no_evidence() {
+fn acks_of_only_small_packets_keep_size() {
     let mut mtu = found();
     for n in 0..10_000 {
         mtu.on_sent(number(2 * n), SIZE);
@@ -152,7 +152,7 @@ fn losses_without_timeouts_are_no_evidence() {
 }
 
 #[test]
-fn a_doubt_costs_only_size_and_ends_with_the_first_large_packet_that_arrives() {
+fn one_large_ack_ends_black_hole_suspicion() {
     let mut mtu = doubting();
     for _ in 0..TESTS - 1 {
         assert_eq!(mtu.next_probe(Time::ZERO, RICH), Some(SIZE));
@@ -172,7 +172,7 @@ fn a_doubt_costs_only_size_and_ends_with_the_first_large_packet_that_arrives() {
 }
 
 #[test]
-fn a_proven_black_hole_rests_for_a_minute_and_is_searched_below() {
+fn search_resumes_a_minute_after_black_hole() {
     let mut mtu = doubting();
     for _ in 0..TESTS {
         mtu.on_probe_sent(SIZE);
@@ -186,7 +186,7 @@ fn a_proven_black_hole_rests_for_a_minute_and_is_searched_below() {
 }
 
 #[test]
-fn a_size_in_doubt_that_the_own_host_refuses_is_no_black_hole_and_no_doubt() {
+fn local_refusal_is_not_a_black_hole() {
     let mut mtu = doubting();
     mtu.on_probe_sent(SIZE);
     assert!(!mtu.on_refused_here(at(1), SIZE));
@@ -198,7 +198,7 @@ fn a_size_in_doubt_that_the_own_host_refuses_is_no_black_hole_and_no_doubt() {
 }
 
 #[test]
-fn at_the_base_there_is_nothing_to_doubt() {
+fn base_size_packets_raise_no_suspicion() {
     let mut mtu = mtu_to(V4, 65_487);
     mtu.on_sent(number(1), BASE);
     assert_eq!(mtu.newest_large, None);
@@ -292,7 +292,7 @@ impl Flow {
 }
 
 #[test]
-fn random_loss_up_to_thirty_percent_is_never_a_black_hole() {
+fn random_loss_is_never_a_black_hole() {
     let (mut doubts, mut timeouts) = (0, 0);
     for seed in 0..10_000 {
         let mut flow = Flow::new(seed, seed % 31);
@@ -309,7 +309,7 @@ fn random_loss_up_to_thirty_percent_is_never_a_black_hole() {
 }
 
 #[test]
-fn a_real_black_hole_is_doubted_after_one_timeout_and_proven() {
+fn real_black_hole_is_suspected_then_confirmed() {
     for seed in 0..1_000 {
         let mut flow = Flow::new(seed, 0);
         flow.round(5);

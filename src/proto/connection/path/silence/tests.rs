@@ -41,7 +41,7 @@ fn cut_upload(pair: &mut Pair, bytes: usize, cut: usize) -> usize {
 }
 
 #[test]
-fn a_flow_that_stops_in_its_midst_is_asked_about_once_a_round_trip_later() {
+fn interrupted_transfer_is_probed_after_one_rtt() {
     let mut pair = pair();
     let since = cut_upload(&mut pair, 40_000, 5);
     let begin = pair.now;
@@ -69,7 +69,7 @@ fn a_flow_that_stops_in_its_midst_is_asked_about_once_a_round_trip_later() {
 /// The peer's initial window has fewer than `PACKETS_MIN` packets. The receiver must still probe
 /// eventually, because the peer may be sending to a port that the NAT has dropped.
 #[test]
-fn a_download_that_stops_after_its_first_packets_is_asked_about_in_the_end() {
+fn transfer_interrupted_early_is_probed_eventually() {
     let mut pair = pair();
     let since = pair.sent.len();
     let mut left = 6;
@@ -90,7 +90,7 @@ fn a_download_that_stops_after_its_first_packets_is_asked_about_in_the_end() {
 }
 
 #[test]
-fn what_ends_a_write_is_not_waited_for() {
+fn completed_write_causes_no_probe() {
     let mut pair = pair();
     let since = pair.sent.len();
     for _ in 0..50 {
@@ -105,7 +105,7 @@ fn what_ends_a_write_is_not_waited_for() {
 
 /// A receiver whose own window is closed expects no data, so it does not probe.
 #[test]
-fn a_closed_window_is_not_waited_for() {
+fn closed_window_causes_no_probe() {
     let mut pair = pair();
     let since = pair.sent.len();
     let bytes = usize::try_from(LIMIT).expect("small") * 2;
@@ -133,7 +133,7 @@ fn a_closed_window_is_not_waited_for() {
 /// A sender with a window of one or two packets pauses in every round trip. Most of these pauses
 /// must not cause a probe.
 #[test]
-fn questions_are_few_beside_the_data() {
+fn probes_are_rare_relative_to_data_packets() {
     let mut pair = pair();
     let since = pair.sent.len();
     // Losing two packets in three keeps the window tiny, while more data is always queued.
