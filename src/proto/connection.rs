@@ -59,7 +59,7 @@ use crate::wire::{ConnectionId, Ecn, Offset, PacketNumber, TruncatedNumber, Wind
 
 use ack::Acks;
 use ack::imm::Imm;
-use crowd::Turn;
+use crowd::SendGrant;
 use datagrams::Datagrams;
 use discard::{Truncation, Undelivered};
 use event::Pending;
@@ -71,7 +71,7 @@ use idle_probe::IdleProbe;
 use lifecycle::{FinOrder, RecvHalf, SendHalf};
 use memory::autotune::WindowTuner;
 use memory::budget::Account;
-use memory::stall::Standing;
+use memory::stall::StallState;
 use mtu::Mtu;
 use path::Path;
 use path::silence::Silence;
@@ -86,7 +86,7 @@ use timers::Timers;
 pub use self::lifecycle::TcpState;
 pub use application::{ReadError, WriteError};
 pub use close::Linger;
-#[expect(deprecated, reason = "it is a released path")]
+#[expect(deprecated, reason = "the deprecated API stays exported")]
 pub use crowd::Crowd;
 pub use datagrams::DatagramError;
 pub use event::{Event, Farewell, LastAck};
@@ -173,7 +173,7 @@ enum Phase {
     /// The handshake has completed, and data can be exchanged.
     Open,
     /// The connection is closed. It accepts no packets, and sends at most a final RST.
-    Over,
+    Closed,
 }
 
 /// The state machine of one connection. Its driver passes in packets and the current time, and
@@ -219,7 +219,7 @@ pub struct Connection {
     #[serde(skip)]
     account: Account,
     /// Detects that buffered data is neither read nor acknowledged.
-    standing: Standing,
+    stall: StallState,
     /// A write was refused because the endpoint's memory budget is exhausted.
     lacks_memory: bool,
     fin_order: FinOrder,
@@ -278,9 +278,9 @@ pub struct Connection {
     /// A writer is waiting for space in the send buffer.
     writer_waits: bool,
     /// The last write was only partly accepted, so more data will follow and PSH is not set.
-    write_is_cut: bool,
+    write_was_partial: bool,
     /// Whether the driver allows new data to be sent. See [`Connection::set_crowd`].
-    turn: Turn,
+    send_grant: SendGrant,
     /// The send buffer is kept small, because the driver schedules this connection with others.
     is_crowded: bool,
     #[serde(skip)]
@@ -347,9 +347,9 @@ impl Connection {
             seed,
         );
         connection.recv_credit = RecvCredit::new(open.promised_window.get());
-        connection.on_terms(
+        connection.complete_handshake(
             now,
-            handshake::open::PeerTerms {
+            handshake::open::PeerParameters {
                 cid: open.peer_cid,
                 first: open.peer_first,
                 window: open.window,
@@ -398,7 +398,7 @@ impl Connection {
             fec: Fec::default(),
             tuner: WindowTuner::new(now, &config),
             account: Account::default(),
-            standing: Standing::Moves,
+            stall: StallState::Unwatched,
             lacks_memory: false,
             fin_order: FinOrder::None,
             fin_ever_sent: false,
@@ -443,8 +443,8 @@ impl Connection {
             released: false,
             reset_at_end: false,
             writer_waits: false,
-            write_is_cut: false,
-            turn: Turn::Any,
+            write_was_partial: false,
+            send_grant: SendGrant::Any,
             is_crowded: false,
             pending: Pending::default(),
             counters: Counters::default(),
@@ -459,7 +459,7 @@ impl Connection {
 
     /// Returns when to call [`Connection::handle_timeout`].
     pub fn poll_timeout(&self) -> Option<Deadline> {
-        if self.phase == Phase::Over {
+        if self.phase == Phase::Closed {
             return None;
         }
         let delayed_ack = self.acks.deadline().map(|at| Deadline {

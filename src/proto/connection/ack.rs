@@ -4,8 +4,8 @@
 //! The number before the peer's first counts as received, so the set of received numbers is never
 //! empty. Numbers below the replay floor are not stored, and always count as duplicates.
 
-mod dialogue;
 pub(super) mod imm;
+mod ping_pong;
 pub(super) mod request;
 
 use std::ops::RangeInclusive;
@@ -17,7 +17,7 @@ use crate::limits::RECEIVED_RANGES_MAX;
 use crate::range_set::RangeSet;
 use crate::time::Time;
 use crate::wire::{Ecn, EcnCounts, PacketNumber, TruncatedNumber, len_u64};
-use dialogue::Dialogue;
+use ping_pong::PingPong;
 
 /// An ACK is sent immediately once more than this many packets are unacknowledged.
 const PACKETS_MAX: u32 = 64;
@@ -36,16 +36,16 @@ const DELAY_MIN: Duration = Duration::from_millis(1);
 
 /// Whether a packet number has been received before.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Standing {
+pub(super) enum PacketStatus {
     /// The number has not been received.
     New,
     /// The number was received before, or is below the replay floor.
-    Old,
+    Duplicate,
 }
 
 /// The properties of a new packet, or a run of consecutive ones, that decide when to acknowledge.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Arrived {
+pub(super) struct ReceivedPackets {
     /// The number of the first packet.
     pub number: PacketNumber,
     /// The number of packets.
@@ -56,7 +56,7 @@ pub(super) struct Arrived {
     pub(crate) is_data: bool,
     /// An immediate ACK is needed: for IMM, FIN, PROBE or PATH, or for data that opens or fills a
     /// gap in the stream.
-    pub at_once: bool,
+    pub ack_immediately: bool,
     /// The ECN codepoint that all of the packets carry.
     pub ecn: Option<Ecn>,
 }
@@ -75,8 +75,8 @@ pub(super) struct Acks {
     marked: bool,
     /// The ECN counts to report to the sender.
     ecn: EcnCounts,
-    owed: Owed,
-    dialogue: Dialogue,
+    pending: PendingAck,
+    ping_pong: PingPong,
     max_delay: Duration,
     next_ack_number: u64,
     dropped: bool,
@@ -84,12 +84,12 @@ pub(super) struct Acks {
 
 /// When the pending ACK must be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum Owed {
+enum PendingAck {
     Nothing,
     By(Time),
     /// The sender requested an immediate ACK, and no packet is missing. [`Acks::hold`] may delay
     /// it.
-    Asked,
+    Requested,
     Now,
 }
 
@@ -108,8 +108,8 @@ impl Acks {
             unacked_bytes: 0,
             marked: false,
             ecn: EcnCounts::default(),
-            owed: Owed::Nothing,
-            dialogue: Dialogue::default(),
+            pending: PendingAck::Nothing,
+            ping_pong: PingPong::default(),
             max_delay,
             next_ack_number: 1,
             dropped: false,
@@ -131,12 +131,12 @@ impl Acks {
     }
 
     /// Returns whether this packet number is new or a duplicate.
-    pub(super) fn standing(&self, number: PacketNumber) -> Standing {
+    pub(super) fn status(&self, number: PacketNumber) -> PacketStatus {
         let is_old = number <= self.largest()
             && (number < self.floor || self.received.contains(number.get()));
         match is_old {
-            true => Standing::Old,
-            false => Standing::New,
+            true => PacketStatus::Duplicate,
+            false => PacketStatus::New,
         }
     }
 
@@ -152,43 +152,43 @@ impl Acks {
     pub(super) fn on_received(
         &mut self,
         now: Time,
-        arrived: Arrived,
+        received: ReceivedPackets,
         srtt: Option<Duration>,
         window: u64,
     ) {
         let largest = self.largest();
-        let in_order = arrived.number == largest.next();
-        if arrived.number > largest {
+        let in_order = received.number == largest.next();
+        if received.number > largest {
             self.largest_at = now;
         }
-        let count = u64::from(arrived.count);
+        let count = u64::from(received.count);
         self.received
-            .insert(arrived.number.get()..arrived.number.get() + count);
+            .insert(received.number.get()..received.number.get() + count);
         self.forget_oldest_range();
         self.packets += count;
-        self.unacked_packets += arrived.count;
-        self.unacked_data += if arrived.is_data { arrived.count } else { 0 };
-        self.unacked_bytes += len_u64(arrived.size);
-        self.ecn.add(arrived.ecn, arrived.count);
-        let first_ce = self.is_first_mark(arrived.ecn);
+        self.unacked_packets += received.count;
+        self.unacked_data += if received.is_data { received.count } else { 0 };
+        self.unacked_bytes += len_u64(received.size);
+        self.ecn.add(received.ecn, received.count);
+        let first_ce = self.is_first_mark(received.ecn);
         let many = self.unacked_packets > PACKETS_MAX
             || self.unacked_bytes > BYTES_MAX.min(window / 4)
             || (self.packets <= EAGER_PACKETS && self.unacked_data >= 2);
-        let is_question = arrived.is_data && self.dialogue.on_heard(now);
+        let expects_response = received.is_data && self.ping_pong.on_received(now);
         if !in_order || first_ce || many {
-            self.owe_now();
-        } else if arrived.at_once {
-            self.ask();
-        } else if is_question && self.unacked_bytes <= HELD_BYTES_MAX {
-            self.owe_by(now + self.longest_delay().max(self.delay(srtt)));
+            self.schedule_now();
+        } else if received.ack_immediately {
+            self.on_ack_requested();
+        } else if expects_response && self.unacked_bytes <= HELD_BYTES_MAX {
+            self.schedule_by(now + self.longest_delay().max(self.delay(srtt)));
         } else {
-            self.owe_by(now + self.delay(srtt));
+            self.schedule_by(now + self.delay(srtt));
         }
     }
 
     /// Records that this side sent data, which may be a response.
     pub(super) fn on_data_sent(&mut self, now: Time) {
-        self.dialogue.on_said(now, self.longest_delay());
+        self.ping_pong.on_sent(now, self.longest_delay());
     }
 
     /// Returns the ACK delay for request-response traffic: the announced maximum, less a quarter in
@@ -234,60 +234,60 @@ impl Acks {
     /// Schedules an immediate ACK that reports that data was dropped for lack of buffer space.
     pub(super) fn on_dropped(&mut self) {
         self.dropped = true;
-        self.owe_now();
+        self.schedule_now();
     }
 
     /// Handles the sender's request for an immediate ACK.
-    fn ask(&mut self) {
+    fn on_ack_requested(&mut self) {
         // While there are gaps, the packet may be a retransmission, whose ACK must not be delayed.
-        if self.owed != Owed::Now && self.received.len() == 1 {
-            self.owed = Owed::Asked;
+        if self.pending != PendingAck::Now && self.received.len() == 1 {
+            self.pending = PendingAck::Requested;
         } else {
-            self.owe_now();
+            self.schedule_now();
         }
     }
 
     /// Briefly delays a requested ACK for a small message, so that the application's response can
     /// carry it.
     pub(super) fn hold(&mut self, now: Time) {
-        if self.owed == Owed::Asked && self.unacked_bytes <= HELD_BYTES_MAX {
-            self.owed = Owed::By(now + DELAY_MIN);
+        if self.pending == PendingAck::Requested && self.unacked_bytes <= HELD_BYTES_MAX {
+            self.pending = PendingAck::By(now + DELAY_MIN);
         }
     }
 
     /// Schedules an immediate ACK.
-    pub(super) fn owe_now(&mut self) {
-        self.owed = Owed::Now;
+    pub(super) fn schedule_now(&mut self) {
+        self.pending = PendingAck::Now;
     }
 
     /// Schedules an ACK for `at` at the latest.
-    pub(super) fn owe_by(&mut self, at: Time) {
-        self.owed = match self.owed {
-            Owed::Nothing => Owed::By(at),
-            Owed::By(earlier) => Owed::By(earlier.min(at)),
-            Owed::Asked | Owed::Now => self.owed,
+    pub(super) fn schedule_by(&mut self, at: Time) {
+        self.pending = match self.pending {
+            PendingAck::Nothing => PendingAck::By(at),
+            PendingAck::By(earlier) => PendingAck::By(earlier.min(at)),
+            PendingAck::Requested | PendingAck::Now => self.pending,
         };
     }
 
     /// Returns whether an ACK must be sent now, even if no other packet can carry it.
     pub(super) fn is_due(&self, now: Time) -> bool {
-        match self.owed {
-            Owed::Nothing => false,
-            Owed::By(at) => at <= now,
-            Owed::Asked | Owed::Now => true,
+        match self.pending {
+            PendingAck::Nothing => false,
+            PendingAck::By(at) => at <= now,
+            PendingAck::Requested | PendingAck::Now => true,
         }
     }
 
     /// Returns whether an ACK is pending, so that any outgoing packet should carry it.
-    pub(super) fn is_owed(&self) -> bool {
-        self.owed != Owed::Nothing
+    pub(super) fn is_pending(&self) -> bool {
+        self.pending != PendingAck::Nothing
     }
 
     /// Returns when the delayed ACK is due.
     pub(super) fn deadline(&self) -> Option<Time> {
-        match self.owed {
-            Owed::By(at) => Some(at),
-            Owed::Nothing | Owed::Asked | Owed::Now => None,
+        match self.pending {
+            PendingAck::By(at) => Some(at),
+            PendingAck::Nothing | PendingAck::Requested | PendingAck::Now => None,
         }
     }
 
@@ -315,7 +315,7 @@ impl Acks {
 
     /// Clears the pending ACK after an ACK block was sent.
     pub(super) fn on_reported(&mut self) {
-        self.owed = Owed::Nothing;
+        self.pending = PendingAck::Nothing;
         self.unacked_packets = 0;
         self.unacked_data = 0;
         self.unacked_bytes = 0;

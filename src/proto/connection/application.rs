@@ -71,15 +71,15 @@ impl Connection {
             return Ok(0);
         }
         if self.account.is_tight() {
-            self.narrow_send();
+            self.reduce_send_capacity();
         }
         let taken = if self.phase == Phase::Open && self.may_hold(len) {
             write(&mut self.send)
         } else {
             0
         };
-        self.write_is_cut = taken < len;
-        self.writer_waits |= self.write_is_cut;
+        self.write_was_partial = taken < len;
+        self.writer_waits |= self.write_was_partial;
         if taken == 0 {
             Err(WriteError::Blocked)
         } else {
@@ -103,7 +103,7 @@ impl Connection {
         let admitted = self.account.admits(grown);
         if !admitted {
             self.lacks_memory = true;
-            self.arm_rest(self.latest);
+            self.arm_housekeeping(self.latest);
         }
         admitted
     }
@@ -135,7 +135,7 @@ impl Connection {
         if read == 0 {
             return self.read_nothing();
         }
-        self.look_again(self.latest);
+        self.recheck_stall(self.latest);
         self.discard_after_shutdown();
         Ok(read)
     }
@@ -160,7 +160,7 @@ impl Connection {
         if read.is_empty() {
             return self.read_nothing().map(|_| read);
         }
-        self.look_again(self.latest);
+        self.recheck_stall(self.latest);
         self.discard_after_shutdown();
         Ok(read)
     }
@@ -238,7 +238,7 @@ impl Connection {
     pub fn set_keepalive(&mut self, now: Time, keepalive: Option<Keepalive>) {
         self.idle.keepalive = keepalive;
         self.timers.stop(Timer::KeepAlive);
-        self.arm_silence(now);
+        self.arm_idle_timers(now);
     }
 
     /// Sets the user timeout, or turns it off.

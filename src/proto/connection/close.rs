@@ -71,14 +71,14 @@ impl Connection {
 
     /// Fails the connection. Received data stays readable, and after it `reason` is reported once.
     pub fn fail(&mut self, reason: CloseReason) {
-        if self.failed || self.phase == Phase::Over {
+        if self.failed || self.phase == Phase::Closed {
             return;
         }
         self.failed = true;
-        self.note_failure(&reason);
+        self.trace_failure(&reason);
         self.on_secure_failure(&reason);
         self.failure = Some(reason.clone());
-        self.phase = Phase::Over;
+        self.phase = Phase::Closed;
         self.handshake = Handshake::Done;
         self.send_half = SendHalf::Reset;
         if !self.recv_half.is_complete() {
@@ -98,7 +98,7 @@ impl Connection {
     /// Resets the connection immediately. Codes below [`ResetCode::APPLICATION`] are reserved for
     /// the protocol.
     pub fn abort(&mut self, code: ResetCode) {
-        if self.phase == Phase::Over {
+        if self.phase == Phase::Closed {
             return;
         }
         if self.phase == Phase::Open {
@@ -124,7 +124,7 @@ impl Connection {
             self.pending.writable = true;
         }
         match (self.phase, linger) {
-            (Phase::Over, _) => return,
+            (Phase::Closed, _) => return,
             (Phase::Opening, _) => self.abort(ResetCode::ABORTED),
             (Phase::Open, Linger::For(Duration::ZERO)) => self.abort(ResetCode::ABORTED),
             (Phase::Open, _) if unread && self.config.abort_on_unread() => {
@@ -143,7 +143,7 @@ impl Connection {
                 }
             }
         }
-        self.settle(now);
+        self.close_if_finished(now);
     }
 
     /// Resets the connection when the linger time expires.
@@ -158,7 +158,7 @@ impl Connection {
     // --- after every input ---
 
     /// Closes the connection if it is finished, or starts the FIN_WAIT_2 timer of a dropped stream.
-    pub(super) fn settle(&mut self, now: Time) {
+    pub(super) fn close_if_finished(&mut self, now: Time) {
         if self.phase != Phase::Open {
             return;
         }
@@ -179,11 +179,11 @@ impl Connection {
 
     /// Closes the connection after both FINs. If an ACK is still pending, that is sent first.
     fn finish(&mut self) {
-        if self.acks.is_owed() {
-            self.acks.owe_now();
+        if self.acks.is_pending() {
+            self.acks.schedule_now();
             return;
         }
-        self.phase = Phase::Over;
+        self.phase = Phase::Closed;
         self.timers.stop_all();
         self.datagrams.stop();
         self.recovery.clear();
@@ -218,7 +218,7 @@ impl Connection {
         if !self.has_read_up_to_shutdown() {
             self.truncate(Truncation::Released);
         }
-        self.phase = Phase::Over;
+        self.phase = Phase::Closed;
         self.timers.stop_all();
         self.recovery.clear();
         self.pending.closed = Some(Box::new(Farewell::Spent));

@@ -31,14 +31,14 @@ pub enum Crowd {
 
 /// Whether a [`Crowd`] value allows new data: freely, for one last batch, or not at all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) enum Turn {
+pub(super) enum SendGrant {
     Any,
     Last,
     Wait,
 }
 
 impl Crowd {
-    fn takes_turns(self) -> bool {
+    fn is_scheduled(self) -> bool {
         matches!(self, Crowd::Turn | Crowd::Last | Crowd::Wait)
     }
 }
@@ -48,16 +48,16 @@ impl Connection {
     /// peer.
     #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn set_crowd(&mut self, crowd: Crowd) {
-        self.turn = match crowd {
-            Crowd::None | Crowd::Pass | Crowd::Turn => Turn::Any,
-            Crowd::Last => Turn::Last,
-            Crowd::Wait => Turn::Wait,
+        self.send_grant = match crowd {
+            Crowd::None | Crowd::Pass | Crowd::Turn => SendGrant::Any,
+            Crowd::Last => SendGrant::Last,
+            Crowd::Wait => SendGrant::Wait,
         };
         // A connection may run out of data between two quanta, so `Pass` keeps the current buffer
         // size.
-        let is_among_them = crowd.takes_turns() || (crowd == Crowd::Pass && self.is_crowded);
+        let is_contended = crowd.is_scheduled() || (crowd == Crowd::Pass && self.is_crowded);
         let is_tuned = self.config.send_buffer() < self.config.send_buffer_max();
-        let is_crowded = is_among_them && is_tuned && self.window_probes == 0;
+        let is_crowded = is_contended && is_tuned && self.window_probes == 0;
         if std::mem::replace(&mut self.is_crowded, is_crowded) != is_crowded {
             self.recovery.set_near(self.latest, false);
             self.tune_send();

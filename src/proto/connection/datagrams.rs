@@ -182,7 +182,7 @@ impl Connection {
     /// [`DatagramError`] if the peer accepts no datagrams, this one is too large, or the connection
     /// is still opening or already closed.
     pub fn send_datagram(&mut self, data: &[u8]) -> Result<(), DatagramError> {
-        if self.phase == Phase::Over || self.is_write_closed() {
+        if self.phase == Phase::Closed || self.is_write_closed() {
             return Err(DatagramError::Closed);
         }
         if self.phase == Phase::Opening {
@@ -213,7 +213,7 @@ impl Connection {
     pub fn recv_datagram(&mut self) -> Result<Box<[u8]>, DatagramError> {
         match self.datagrams.arrived.pop() {
             Some(data) => Ok(data),
-            None if self.phase == Phase::Over || self.recv_half.is_complete() => {
+            None if self.phase == Phase::Closed || self.recv_half.is_complete() => {
                 Err(DatagramError::Closed)
             }
             None => Err(DatagramError::Blocked),
@@ -221,7 +221,7 @@ impl Connection {
     }
 
     /// Handles a received DGRAM. Returns false if this side accepts no datagrams of that size.
-    pub(super) fn take_datagram(&mut self, data: &[u8]) -> bool {
+    pub(super) fn process_datagram(&mut self, data: &[u8]) -> bool {
         if data.len() > usize::from(self.config.datagram_max()) || self.config.datagram_max() == 0 {
             return false;
         }
@@ -254,7 +254,7 @@ impl Connection {
     /// Returns whether a packet of this size may be sent to the current address. Until that address
     /// is validated, the base size and the anti-amplification limit apply.
     fn fits_path(&self, size: u16) -> bool {
-        let is_small = !self.path.is_unproven() || size <= self.datagram_size();
+        let is_small = !self.path.is_unvalidated() || size <= self.datagram_size();
         is_small && self.path.may_send(size.into())
     }
 

@@ -20,9 +20,9 @@ const FIRST_WAIT: Duration = Duration::from_millis(200);
 /// The upper bound of that wait, if a cached RTT lengthens it.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The number of SYN timestamps to remember, so that a response to any of them gives an RTT sample.
-const CLOCKS: usize = 8;
+const SYN_TIMESTAMPS: usize = 8;
 /// After the SYNACK, another packet from the peer must arrive within this time.
-pub(super) const PROVING_MAX: Duration = Duration::from_secs(30);
+pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of the handshake.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub(super) enum Handshake {
     /// A SYN has been sent, and no reply has arrived.
     SynSent(Box<SynSent>),
     /// The SYNACK has arrived. Every packet carries its cookie until the peer sends another packet.
-    Proving {
+    Confirming {
         /// The cookie from the SYNACK. It is empty in a simultaneous open.
         cookie: Box<[u8]>,
     },
@@ -55,7 +55,7 @@ pub(super) struct SynSent {
     /// Whether the SYN carries a deliberately unknown option. It is chosen once, so that
     /// retransmissions match.
     pub grease: Option<bool>,
-    clocks: [Option<u32>; CLOCKS],
+    timestamps: [Option<u32>; SYN_TIMESTAMPS],
     first_wait: Duration,
 }
 
@@ -70,18 +70,18 @@ impl SynSent {
             service: open.service,
             incarnation: open.incarnation,
             grease: None,
-            clocks: [None; CLOCKS],
+            timestamps: [None; SYN_TIMESTAMPS],
             first_wait: cached.map_or(FIRST_WAIT, |it| it.clamp(FIRST_WAIT, FIRST_WAIT_MAX)),
         }
     }
 
     /// Records a SYN. Returns its timestamp, and when to retransmit it. `jitter` is a random byte.
     pub(super) fn on_sent(&mut self, now: Time, jitter: u8) -> (u32, Time) {
-        let clock = clock_of(now);
+        let clock = timestamp_of(now);
         let slot = usize::try_from(self.attempts)
             .unwrap_or(usize::MAX)
-            .min(CLOCKS - 1);
-        self.clocks[slot] = Some(clock);
+            .min(SYN_TIMESTAMPS - 1);
+        self.timestamps[slot] = Some(clock);
         let doubled = self.first_wait.saturating_mul(1 << self.attempts.min(10));
         // Cap the backoff, so that a long connect timeout still notices a host that comes back.
         let wait = doubled.min(BACKOFF_MAX.max(self.first_wait));
@@ -92,14 +92,14 @@ impl SynSent {
 
     /// Returns the RTT, if the SYNACK echoes the timestamp of a SYN that was sent.
     pub(super) fn round_trip(&self, now: Time, echo: u32) -> Option<Duration> {
-        let sent = self.clocks.contains(&Some(echo));
-        let micros = clock_of(now).wrapping_sub(echo);
+        let sent = self.timestamps.contains(&Some(echo));
+        let micros = timestamp_of(now).wrapping_sub(echo);
         sent.then(|| Duration::from_micros(u64::from(micros)))
     }
 }
 
 /// Returns the timestamp for a SYN: microseconds in 32 bits, which wrap after 71 minutes.
-fn clock_of(now: Time) -> u32 {
+fn timestamp_of(now: Time) -> u32 {
     crate::wire::low_u32(now.as_micros())
 }
 
@@ -132,7 +132,7 @@ mod tests {
             let mut now = Time::ZERO;
             for wait in [1u64, 2, 4, 8, 16] {
                 let (_, next) = syn.on_sent(now, jitter);
-                let millis = u64::try_from((next - now).as_millis()).expect("small");
+                let millis = u64::try_from((next - now).as_millis()).expect("a small number");
                 assert!(
                     (wait * 180..=wait * 220).contains(&millis),
                     "{wait} x 200 ms: {millis} ms"

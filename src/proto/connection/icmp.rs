@@ -32,7 +32,7 @@ impl Connection {
             (Phase::Open, Some(number)) => self.on_absence_reported(now, number, CloseReason::Gone),
             _ => {}
         }
-        self.settle(now);
+        self.close_if_finished(now);
     }
 
     /// Counts an unauthenticated report that a packet found no connection, and probes again.

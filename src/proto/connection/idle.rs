@@ -15,7 +15,7 @@ use crate::time::Time;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Idle {
     /// When the last valid packet arrived from the peer.
-    pub heard_at: Time,
+    pub last_received_at: Time,
     /// When the peer last acknowledged a new packet, or a packet was sent with none in flight.
     pub progress_at: Time,
     /// When the peer last acknowledged bytes of the stream.
@@ -35,15 +35,15 @@ pub(super) struct Idle {
 
 /// The action to take after a timer has fired.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum TimerAction {
     /// Set the timer again for this time.
-    Again(Time),
+    Rearm(Time),
     /// Send a probe, and set the timer again for this time.
     Probe(Time),
     /// Leave the timer stopped.
     Stop,
     /// Fail the connection with this reason.
-    End(CloseReason),
+    Fail(CloseReason),
 }
 
 impl Idle {
@@ -54,7 +54,7 @@ impl Idle {
         keepalive: Option<Keepalive>,
     ) -> Self {
         Idle {
-            heard_at: now,
+            last_received_at: now,
             progress_at: now,
             advanced_at: now,
             used_at: now,
@@ -68,58 +68,58 @@ impl Idle {
     }
 
     /// Records a valid packet from the peer.
-    pub(super) fn on_heard(&mut self, now: Time) {
-        self.heard_at = now;
+    pub(super) fn on_received(&mut self, now: Time) {
+        self.last_received_at = now;
         self.probes = 0;
     }
 
     /// Handles the idle timer.
-    pub(super) fn on_idle_timer(&self, now: Time) -> Verdict {
+    pub(super) fn on_idle_timer(&self, now: Time) -> TimerAction {
         let Some(after) = self.idle_timeout else {
-            return Verdict::Stop;
+            return TimerAction::Stop;
         };
-        let due = self.heard_at + after;
+        let due = self.last_received_at + after;
         if now < due {
-            Verdict::Again(due)
+            TimerAction::Rearm(due)
         } else {
-            Verdict::End(CloseReason::Idle { after })
+            TimerAction::Fail(CloseReason::Idle { after })
         }
     }
 
     /// Handles the user timer. `waiting` is the time since which data has awaited an ACK, if any
     /// does.
-    pub(super) fn on_user_timer(&self, now: Time, waiting: Option<Time>) -> Verdict {
+    pub(super) fn on_user_timer(&self, now: Time, waiting: Option<Time>) -> TimerAction {
         let (Some(after), Some(since)) = (self.user_timeout, waiting) else {
-            return Verdict::Stop;
+            return TimerAction::Stop;
         };
         let due = since + after;
         if now < due {
-            Verdict::Again(due)
+            TimerAction::Rearm(due)
         } else {
-            Verdict::End(CloseReason::TimedOut { after })
+            TimerAction::Fail(CloseReason::TimedOut { after })
         }
     }
 
     /// Handles the keep-alive timer. Probing does not start while stream data is `unacked`, because
     /// retransmissions and the user timeout then monitor the peer.
-    pub(super) fn on_keepalive_timer(&mut self, now: Time, unacked: bool) -> Verdict {
+    pub(super) fn on_keepalive_timer(&mut self, now: Time, unacked: bool) -> TimerAction {
         let Some(keepalive) = self.keepalive else {
-            return Verdict::Stop;
+            return TimerAction::Stop;
         };
-        let due = self.heard_at + keepalive.idle;
+        let due = self.last_received_at + keepalive.idle;
         if now < due {
-            return Verdict::Again(due);
+            return TimerAction::Rearm(due);
         }
         if self.probes >= keepalive.count {
-            return Verdict::End(CloseReason::KeepAlive {
+            return TimerAction::Fail(CloseReason::KeepAlive {
                 probes: self.probes,
             });
         }
         if unacked && self.probes == 0 {
-            return Verdict::Again(now + keepalive.interval);
+            return TimerAction::Rearm(now + keepalive.interval);
         }
         self.probes += 1;
-        Verdict::Probe(now + keepalive.interval)
+        TimerAction::Probe(now + keepalive.interval)
     }
 }
 
@@ -147,19 +147,22 @@ mod tests {
     #[test]
     fn keepalive_fails_after_configured_unanswered_probes() {
         let mut idle = idle();
-        idle.on_heard(at(5));
+        idle.on_received(at(5));
         assert_eq!(
             idle.on_keepalive_timer(at(10), false),
-            Verdict::Again(at(15))
+            TimerAction::Rearm(at(15))
         );
         for (now, next) in [(15, 17), (17, 19), (19, 21)] {
             assert_eq!(
                 idle.on_keepalive_timer(at(now), false),
-                Verdict::Probe(at(next))
+                TimerAction::Probe(at(next))
             );
         }
         let end = CloseReason::KeepAlive { probes: 3 };
-        assert_eq!(idle.on_keepalive_timer(at(21), false), Verdict::End(end));
+        assert_eq!(
+            idle.on_keepalive_timer(at(21), false),
+            TimerAction::Fail(end)
+        );
     }
 
     #[test]
@@ -167,16 +170,16 @@ mod tests {
         let mut idle = idle();
         assert_eq!(
             idle.on_keepalive_timer(at(10), false),
-            Verdict::Probe(at(12))
+            TimerAction::Probe(at(12))
         );
-        idle.on_heard(at(11));
+        idle.on_received(at(11));
         assert_eq!(
             idle.on_keepalive_timer(at(12), false),
-            Verdict::Again(at(21))
+            TimerAction::Rearm(at(21))
         );
         assert_eq!(
             idle.on_keepalive_timer(at(21), false),
-            Verdict::Probe(at(23))
+            TimerAction::Probe(at(23))
         );
     }
 
@@ -185,10 +188,10 @@ mod tests {
         let mut idle = idle();
         assert_eq!(
             idle.on_keepalive_timer(at(10), true),
-            Verdict::Again(at(12))
+            TimerAction::Rearm(at(12))
         );
         idle.keepalive = None;
-        assert_eq!(idle.on_keepalive_timer(at(12), false), Verdict::Stop);
+        assert_eq!(idle.on_keepalive_timer(at(12), false), TimerAction::Stop);
     }
 
     #[test]
@@ -197,26 +200,26 @@ mod tests {
         idle.progress_at = at(7);
         assert_eq!(
             idle.on_user_timer(at(60), Some(idle.progress_at)),
-            Verdict::Again(at(67))
+            TimerAction::Rearm(at(67))
         );
-        assert_eq!(idle.on_user_timer(at(60), None), Verdict::Stop);
+        assert_eq!(idle.on_user_timer(at(60), None), TimerAction::Stop);
         let end = CloseReason::TimedOut { after: secs(60) };
         assert_eq!(
             idle.on_user_timer(at(67), Some(idle.progress_at)),
-            Verdict::End(end)
+            TimerAction::Fail(end)
         );
     }
 
     #[test]
     fn idle_timeout_counts_from_the_last_packet() {
         let mut idle = idle();
-        idle.on_heard(at(3));
-        assert_eq!(idle.on_idle_timer(at(30)), Verdict::Again(at(33)));
+        idle.on_received(at(3));
+        assert_eq!(idle.on_idle_timer(at(30)), TimerAction::Rearm(at(33)));
         assert_eq!(
             idle.on_idle_timer(at(33)),
-            Verdict::End(CloseReason::Idle { after: secs(30) })
+            TimerAction::Fail(CloseReason::Idle { after: secs(30) })
         );
         idle.idle_timeout = None;
-        assert_eq!(idle.on_idle_timer(at(99)), Verdict::Stop);
+        assert_eq!(idle.on_idle_timer(at(99)), TimerAction::Stop);
     }
 }

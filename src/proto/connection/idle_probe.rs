@@ -58,12 +58,12 @@ impl IdleProbe {
     }
 
     /// Adds up to 10% to `interval`. RFC 8085 s3.5 makes the default of 15 s a minimum.
-    pub(super) fn draw_delay(&mut self, interval: Duration, random: u64) {
+    pub(super) fn randomize_delay(&mut self, interval: Duration, random: u64) {
         self.idle_delay = interval + interval / 10 * u32::from(random.to_be_bytes()[0]) / 255;
         self.update_delay();
     }
 
-    pub(super) fn on_heard(&mut self) {
+    pub(super) fn on_received(&mut self) {
         if std::mem::take(&mut self.unanswered) > 0 {
             self.update_delay();
         }
@@ -93,13 +93,13 @@ impl IdleProbe {
 
     /// Returns the deadline. With unsent data, the full interval applies, because zero-window
     /// probes already monitor the peer.
-    fn due(&self, heard_at: Time, has_unsent_data: bool) -> Time {
+    fn due(&self, last_received_at: Time, has_unsent_data: bool) -> Time {
         let delay = if has_unsent_data {
             self.idle_delay
         } else {
             self.delay
         };
-        let due = (heard_at.max(self.sent_at) + delay).as_nanos();
+        let due = (last_received_at.max(self.sent_at) + delay).as_nanos();
         let step = ((Time::ZERO + delay).as_nanos() / GRID_STEPS).next_power_of_two();
         Time::from_nanos(due.saturating_add(step - 1) & !(step - 1))
     }
@@ -119,7 +119,7 @@ impl Connection {
         (is_idle && is_useful && self.is_confirmed()).then(|| Deadline {
             at: self
                 .idle_probe
-                .due(self.idle.heard_at, has_data)
+                .due(self.idle.last_received_at, has_data)
                 .max(self.latest),
             why: Timer::KeepAlive,
         })
@@ -129,8 +129,8 @@ impl Connection {
     #[doc(hidden)]
     pub fn is_at_rest(&self) -> bool {
         let awaits_ack = self.is_in_flight() && !self.idle_probe.is_unanswered();
-        let is_busy = awaits_ack || self.has_data_outstanding() || self.acks.is_owed();
-        self.phase == Phase::Over || (!is_busy && self.timers.next().is_none())
+        let is_busy = awaits_ack || self.has_data_outstanding() || self.acks.is_pending();
+        self.phase == Phase::Closed || (!is_busy && self.timers.next().is_none())
     }
 
     /// Requests an idle probe if one is due.
@@ -142,13 +142,14 @@ impl Connection {
         probe.sent_at = now;
         probe.unanswered = probe.unanswered.saturating_add(1);
         probe.since_request = probe.since_request.map(|probes| probes.saturating_add(1));
-        self.draw_idle_probe_delay();
+        self.randomize_idle_probe_delay();
         self.wants.liveness = true;
     }
 
-    pub(super) fn draw_idle_probe_delay(&mut self) {
+    pub(super) fn randomize_idle_probe_delay(&mut self) {
         if let Some(interval) = self.config.idle_probe() {
-            self.idle_probe.draw_delay(interval, self.random.next());
+            self.idle_probe
+                .randomize_delay(interval, self.random.next());
         }
     }
 }

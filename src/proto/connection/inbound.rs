@@ -16,15 +16,15 @@
     clippy::as_conversions
 )]
 
+mod packet_run;
 mod repair;
-mod succession;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ack::{Arrived, Standing};
+use super::ack::{PacketStatus, ReceivedPackets};
 use super::discard::Truncation;
-use super::path::{Came, PathAction};
+use super::path::{PacketInfo, PathAction};
 use super::{Connection, Phase};
 use crate::connection::lifecycle::FinOrder;
 use crate::error::{CloseReason, PeerFault, ResetCode};
@@ -48,9 +48,9 @@ struct Rejected;
 
 /// The result of accepting the body of a numbered packet.
 #[derive(Default)]
-struct Taken {
+struct Accepted {
     /// The packet needs an immediate ACK.
-    at_once: bool,
+    ack_immediately: bool,
 }
 
 impl Connection {
@@ -69,17 +69,23 @@ impl Connection {
     #[inline]
     pub fn handle_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
         if !(self.is_secure() && self.on_unsealed(now, meta, packet)) {
-            self.take_packet(now, meta, packet, len);
+            self.process_packet(now, meta, packet, len);
         }
     }
 
     /// Handles a packet that has passed the checksum or, in secure mode, authentication.
-    pub(super) fn take_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
+    pub(super) fn process_packet(
+        &mut self,
+        now: Time,
+        meta: &Meta,
+        packet: &Packet<'_>,
+        len: usize,
+    ) {
         self.advance(now);
-        if self.phase == Phase::Over {
+        if self.phase == Phase::Closed {
             return;
         }
-        let arrival = self.note_arrival(now, meta, packet, len);
+        let arrival = self.trace_received(now, meta, packet, len);
         match &packet.body {
             Body::Syn(opening) => self.on_syn(packet, opening),
             Body::SynAck(opening) => self.on_syn_ack(now, packet, opening),
@@ -91,8 +97,8 @@ impl Connection {
                 self.on_numbered(now, meta, packet, len);
             }
         }
-        self.settle(now);
-        self.note_fate(now, arrival);
+        self.close_if_finished(now);
+        self.trace_outcome(now, arrival);
     }
 
     /// Handles an ACK-only packet. Its sequence number serves to count lost ACKs, and to ignore
@@ -105,12 +111,12 @@ impl Connection {
         number: u64,
         len: usize,
     ) {
-        if self.phase != Phase::Open || self.take_ack(now, packet).is_err() {
+        if self.phase != Phase::Open || self.process_ack(now, packet).is_err() {
             return;
         }
         let is_newest = self.imm.on_ack_number(number);
-        self.on_peer_heard(now);
-        self.note_path(now, meta, len, is_newest);
+        self.on_peer_packet(now);
+        self.check_path(now, meta, len, is_newest);
     }
 
     /// Handles a numbered packet: DATA, DGRAM, PROBE or PATH.
@@ -120,9 +126,9 @@ impl Connection {
             return;
         }
         let number = self.acks.expand(packet.pn);
-        if self.acks.standing(number) == Standing::Old {
+        if self.acks.status(number) == PacketStatus::Duplicate {
             self.counters.packets_duplicate = self.counters.packets_duplicate.saturating_add(1);
-            self.acks.owe_now();
+            self.acks.schedule_now();
             return;
         }
         let is_newest = number > self.acks.largest();
@@ -132,15 +138,18 @@ impl Connection {
             self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(1);
             return;
         }
-        if self.take_numbered(now, meta, packet, number, len).is_err() {
+        if self
+            .process_numbered(now, meta, packet, number, len)
+            .is_err()
+        {
             self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(1);
             return;
         }
-        self.on_peer_heard(now);
-        self.note_path(now, meta, len, is_newest);
+        self.on_peer_packet(now);
+        self.check_path(now, meta, len, is_newest);
     }
 
-    fn take_numbered(
+    fn process_numbered(
         &mut self,
         now: Time,
         meta: &Meta,
@@ -148,23 +157,23 @@ impl Connection {
         number: PacketNumber,
         len: usize,
     ) -> Result<(), Rejected> {
-        self.take_ack(now, packet)?;
-        let mut taken = self.take_body(now, meta, packet)?;
-        taken.at_once |= packet.flags.imm || packet.options.cookie.is_some();
-        let arrived = Arrived {
+        self.process_ack(now, packet)?;
+        let mut accepted = self.process_body(now, meta, packet)?;
+        accepted.ack_immediately |= packet.flags.imm || packet.options.cookie.is_some();
+        let received = ReceivedPackets {
             number,
             count: 1,
             size: len,
             is_data: matches!(packet.body, Body::Data(_)),
-            at_once: taken.at_once,
+            ack_immediately: accepted.ack_immediately,
             ecn: meta.ecn,
         };
         let srtt = self.recovery.rtt().srtt();
         self.acks
-            .on_received(now, arrived, srtt, self.recv_credit.window());
+            .on_received(now, received, srtt, self.recv_credit.window());
         if let Body::Data(data) = &packet.body {
-            self.arm_rest(now);
-            self.note_flow(now, data, packet.flags);
+            self.arm_housekeeping(now);
+            self.on_data_packet(now, data, packet.flags);
             self.forget_untracked(number, data.tracked);
         }
         Ok(())
@@ -178,24 +187,30 @@ impl Connection {
         }
     }
 
-    fn take_body(
+    fn process_body(
         &mut self,
         now: Time,
         meta: &Meta,
         packet: &Packet<'_>,
-    ) -> Result<Taken, Rejected> {
+    ) -> Result<Accepted, Rejected> {
         match &packet.body {
-            Body::Data(data) => self.take_data(data, packet.flags.fin),
-            Body::Probe(_) => Ok(Taken { at_once: true }),
+            Body::Data(data) => self.process_data(data, packet.flags.fin),
+            Body::Probe(_) => Ok(Accepted {
+                ack_immediately: true,
+            }),
             Body::Path(message) => {
                 let action = self.path.on_message(now, meta, *message);
-                self.follow(now, action);
-                Ok(Taken { at_once: true })
+                self.apply_path_action(now, action);
+                Ok(Accepted {
+                    ack_immediately: true,
+                })
             }
             Body::Dgram { id, payload } if self.fec.is_negotiated && Repair::is_marked(*id) => {
-                self.take_repair(now, *id, payload)
+                self.process_repair(now, *id, payload)
             }
-            Body::Dgram { payload, .. } if self.take_datagram(payload) => Ok(Taken::default()),
+            Body::Dgram { payload, .. } if self.process_datagram(payload) => {
+                Ok(Accepted::default())
+            }
             // The datagram exceeds the DGRAM_MAX that this side announced.
             _ => Err(Rejected),
         }
@@ -204,7 +219,7 @@ impl Connection {
     // --- acknowledgements ---
 
     /// Validates and applies the packet's ACK block, if it has one.
-    fn take_ack(&mut self, now: Time, packet: &Packet<'_>) -> Result<(), Rejected> {
+    fn process_ack(&mut self, now: Time, packet: &Packet<'_>) -> Result<(), Rejected> {
         let Some(block) = &packet.ack else {
             return Ok(());
         };
@@ -235,17 +250,20 @@ impl Connection {
         let snd_una = self.send.snd_una();
         let largest_size = self.outcome.largest_size;
         let gap_max = BURST_GAP_MAX.saturating_add(self.recovery.rtt().expected());
-        #[expect(clippy::arithmetic_side_effects, reason = "it saturates")]
+        #[expect(
+            clippy::arithmetic_side_effects,
+            reason = "arithmetic on `Time` saturates"
+        )]
         let is_recent = now - self.idle.advanced_at < gap_max;
         self.send.before_ack(is_recent && !self.account.is_tight());
-        self.repair();
+        self.apply_recovery_outcome();
         if self.mtu.check_base(largest_size, timeouts) {
             self.recovery.set_mtu(self.mtu.size());
         }
-        self.take_cumulative(block);
+        self.process_cumulative(block);
         if self.send.snd_una() > snd_una {
             self.idle.advanced_at = now;
-            self.look_again(now);
+            self.recheck_stall(now);
         }
         Ok(())
     }
@@ -267,7 +285,7 @@ impl Connection {
 
     /// Applies the results of loss detection: frees acknowledged data, and queues lost data for
     /// retransmission.
-    pub(super) fn repair(&mut self) {
+    pub(super) fn apply_recovery_outcome(&mut self) {
         let mut outcome = std::mem::take(&mut self.outcome);
         let before = self.send.snd_una();
         // Only the cumulative offset acknowledges the FIN, because the FIN's packet may arrive
@@ -302,7 +320,7 @@ impl Connection {
             .on_lost_above_floor(self.recovery.take_lost_above_floor());
         if let Some(newest) = outcome.largest_newly_acked.take() {
             self.wants.probes = 0;
-            self.follow_acked_sizes(newest, outcome.largest_size);
+            self.on_acked_sizes(newest, outcome.largest_size);
         }
         if !self.is_awaiting_delivery() {
             self.timers.stop(Timer::User);
@@ -319,7 +337,7 @@ impl Connection {
 
     /// Applies the cumulative fields of an ACK block: offset, window and unread count. They make up
     /// for any earlier ACK that was lost.
-    fn take_cumulative(&mut self, block: &AckBlock<'_>) {
+    fn process_cumulative(&mut self, block: &AckBlock<'_>) {
         let fields = &block.fields;
         let before = self.send.snd_una();
         self.send
@@ -327,7 +345,7 @@ impl Connection {
         if self.fin_ever_sent && fields.ack_offset == self.send.end().plus(1) {
             self.on_fin_acked();
         }
-        self.note_peer_short(fields.dropped);
+        self.set_peer_short(fields.dropped);
         if fields.dropped {
             self.send_credit.withdraw(fields.ack_offset, fields.window);
         }
@@ -362,14 +380,14 @@ impl Connection {
 
     // --- stream data ---
 
-    fn take_data(&mut self, data: &Data<'_>, fin: bool) -> Result<Taken, Rejected> {
+    fn process_data(&mut self, data: &Data<'_>, fin: bool) -> Result<Accepted, Rejected> {
         let end = data.offset.plus_len(data.payload.len());
         if let Err(fault) = self.recv_half.check(end, fin, self.assembler.highest()) {
             self.reset_for(fault);
             return Err(Rejected);
         }
-        self.note_remainder_request(data, fin);
-        let news = fin && self.recv_half.on_fin(end);
+        self.record_remainder_request(data, fin);
+        let is_first_fin = fin && self.recv_half.on_fin(end);
         let limit = self.recv_credit.edge();
         let Some(inserted) = self.insert(data, limit) else {
             // The final size from the FIN stays recorded, although the data must be retransmitted.
@@ -377,8 +395,8 @@ impl Connection {
             return Err(Rejected);
         };
         self.on_inserted(&inserted);
-        Ok(Taken {
-            at_once: news || inserted.out_of_order || inserted.filled_gap,
+        Ok(Accepted {
+            ack_immediately: is_first_fin || inserted.out_of_order || inserted.filled_gap,
         })
     }
 
@@ -415,21 +433,21 @@ impl Connection {
 
     // --- path changes ---
 
-    fn note_path(&mut self, now: Time, meta: &Meta, len: usize, is_newest: bool) {
+    fn check_path(&mut self, now: Time, meta: &Meta, len: usize, is_newest: bool) {
         if meta.from == self.path.current().remote && !self.path.is_changing() {
             return;
         }
         let (random, pto) = (&mut self.random, self.recovery.pto());
-        let came = Came {
+        let info = PacketInfo {
             len: len_u64(len),
             is_newest,
         };
-        let action = self.path.on_packet(now, meta, came, pto, || random.next());
-        self.follow(now, action);
+        let action = self.path.on_packet(now, meta, info, pto, || random.next());
+        self.apply_path_action(now, action);
     }
 
     /// Carries out the action that path validation requires.
-    pub(super) fn follow(&mut self, now: Time, action: PathAction) {
+    pub(super) fn apply_path_action(&mut self, now: Time, action: PathAction) {
         match action {
             PathAction::Keep => {}
             PathAction::Rebound => {
@@ -437,22 +455,22 @@ impl Connection {
                 let mut outcome = std::mem::take(&mut self.outcome);
                 self.recovery.on_rebound(now, &mut outcome);
                 self.outcome = outcome;
-                self.repair();
+                self.apply_recovery_outcome();
             }
             PathAction::ProbeOld => self.wants.liveness = true,
             PathAction::Moved => {
                 let mut outcome = std::mem::take(&mut self.outcome);
                 self.recovery.abandon_flight(now, &mut outcome);
                 self.outcome = outcome;
-                self.repair();
-                self.leave_path();
+                self.apply_recovery_outcome();
+                self.reset_path_state();
             }
         }
         self.arm_path();
     }
 
     /// Resets the RTT estimate, the congestion window and the path MTU for a new path.
-    pub(super) fn leave_path(&mut self) {
+    pub(super) fn reset_path_state(&mut self) {
         self.mtu.on_new_path();
         self.recovery.on_new_path(self.mtu.size());
     }

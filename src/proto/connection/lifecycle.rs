@@ -110,11 +110,11 @@ impl RecvHalf {
 
     /// Records a FIN at offset `size`. Returns true if it is the first.
     pub(super) fn on_fin(&mut self, size: Offset) -> bool {
-        let news = *self == RecvHalf::Open;
-        if news {
+        let is_first_fin = *self == RecvHalf::Open;
+        if is_first_fin {
             *self = RecvHalf::FinKnown(size);
         }
-        news
+        is_first_fin
     }
 
     /// Records that all data below `rcv_nxt` has arrived. Returns true if that completes the

@@ -10,9 +10,9 @@
 //! | Suspected | A packet of the old size arrives | The old size is used again |
 //! | Suspected | 16 probes of the old size are lost | Black hole: the base size for 60 s |
 //!
-//! A path is assumed to carry [`BASE`] bytes, until [`narrow`] finds otherwise. One probe is sent
-//! at a time, and only if it is small relative to the queued data and the congestion window, so
-//! short exchanges never probe. Probes carry no data, and their loss is no sign of congestion.
+//! A path is assumed to carry [`BASE`] bytes, until [`below_base`] finds otherwise. One probe is
+//! sent at a time, and only if it is small relative to the queued data and the congestion window,
+//! so short exchanges never probe. Probes carry no data, and their loss is no sign of congestion.
 //!
 //! Only an ACK raises the size. It falls only if the local host refuses a datagram, or if small
 //! packets arrive while large ones do not. Loss alone never lowers it, and neither does ICMP.
@@ -20,8 +20,8 @@
 //! Invariant: `refused` is strictly decreasing and stays above `size`. The path MTU is at least
 //! `size`, and less than the last entry of `refused`.
 
+mod below_base;
 mod local;
-mod narrow;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -45,7 +45,7 @@ const LOOPBACK: u16 = 16_336;
 /// Common path MTUs as UDP payloads: the IPv6 minimum, WireGuard, PPPoE and IPv6, Ethernet, and
 /// jumbo frames. The last two are each followed by a size [`PRECISION`] larger, whose loss ends the
 /// search.
-const LADDER: [u16; 8] = [1_232, 1_392, 1_420, 1_452, 1_472, 1_488, 8_972, 8_988];
+const COMMON_SIZES: [u16; 8] = [1_232, 1_392, 1_420, 1_452, 1_472, 1_488, 8_972, 8_988];
 /// The size of a jumbo frame. Few paths carry it, so it is probed only after the first size has
 /// passed.
 const JUMBO: u16 = 8_972;
@@ -60,10 +60,10 @@ const WORTHWHILE: u64 = 4;
 const WINDOW_SHARE: u64 = 8;
 /// The time after which a finished search probes again for a larger MTU (RFC 8899 s5.1.1,
 /// PMTU_RAISE_TIMER).
-const RAISE: Duration = Duration::from_secs(600);
+const RAISE_INTERVAL: Duration = Duration::from_secs(600);
 /// The consecutive lost probes that confirm a black hole. At 30% random loss, one in 200 million
 /// suspicions is confirmed wrongly. Meanwhile, data is sent in datagrams of [`BASE`] bytes.
-const TESTS: u8 = 16;
+const BLACK_HOLE_PROBES: u8 = 16;
 /// After this many large packets are lost with none acknowledged, a probe checks the size in use.
 const LOST_LARGE_MAX: u8 = 16;
 /// The time after a black hole during which no search starts.
@@ -89,8 +89,8 @@ pub(super) struct Mtu {
     /// The size of the probe in flight.
     in_flight: Option<u16>,
     /// The search sends no probe before this time.
-    again_at: Time,
-    doubt: Doubt,
+    next_search_at: Time,
+    suspicion: Suspicion,
     /// The newest packet larger than [`BASE`], other than a probe. It is cleared when that or a
     /// later large packet is acknowledged.
     newest_large: Option<PacketNumber>,
@@ -111,7 +111,7 @@ struct Refused {
 
 /// The state of black hole detection for the size in use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum Doubt {
+enum Suspicion {
     None,
     /// A probe timeout has expired since a packet of the size in use was last acknowledged. `from`
     /// is the number of the first packet sent after that timeout.
@@ -119,10 +119,10 @@ enum Doubt {
         from: PacketNumber,
     },
     /// Smaller packets arrive, but the evidence is inconclusive. One probe checks the size in use.
-    Asked,
+    Checking,
     /// Only small packets have arrived. Data uses the base size, while probes test the previous
     /// `size`.
-    Tested {
+    Testing {
         size: u16,
         lost: u8,
     },
@@ -130,7 +130,7 @@ enum Doubt {
 
 /// The sender's state, from which to decide whether a probe is worth its cost.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Supply {
+pub(super) struct SenderState {
     /// The bytes queued and not yet sent.
     pub waiting: u64,
     /// The congestion window in bytes.
@@ -161,8 +161,8 @@ impl Mtu {
             is_loopback,
             refused: Vec::new(),
             in_flight: None,
-            again_at: Time::ZERO,
-            doubt: Doubt::None,
+            next_search_at: Time::ZERO,
+            suspicion: Suspicion::None,
             newest_large: None,
             lost_large: 0,
             black_holes: 0,
@@ -186,16 +186,19 @@ impl Mtu {
     /// sizes still pass. Later timeouts use only the base size, because the path may admit just one
     /// packet.
     pub(super) fn timeout_probe_size(&self, timeouts: u32) -> u16 {
-        match self.doubt {
+        match self.suspicion {
             _ if timeouts > 1 => self.base,
-            Doubt::Stalled { from } if self.newest_large >= Some(from) => self.base,
+            Suspicion::Stalled { from } if self.newest_large >= Some(from) => self.base,
             _ => self.size,
         }
     }
 
     /// Returns whether the next probe tests for a black hole, rather than for a larger size.
-    fn is_in_doubt(&self) -> bool {
-        matches!(self.doubt, Doubt::Tested { .. } | Doubt::Asked)
+    fn is_size_suspect(&self) -> bool {
+        matches!(
+            self.suspicion,
+            Suspicion::Testing { .. } | Suspicion::Checking
+        )
     }
 
     // --- the search ---
@@ -207,29 +210,29 @@ impl Mtu {
     }
 
     /// Returns the next size to probe, if a probe is worth its cost now.
-    pub(super) fn next_probe(&self, now: Time, supply: Supply) -> Option<u16> {
+    pub(super) fn next_probe(&self, now: Time, sender: SenderState) -> Option<u16> {
         if self.in_flight.is_some() {
             return None;
         }
-        if let Doubt::Tested { size, .. } = self.doubt {
-            let is_worthwhile = supply.waiting >= WORTHWHILE * u64::from(self.base);
+        if let Suspicion::Testing { size, .. } = self.suspicion {
+            let is_worthwhile = sender.waiting >= WORTHWHILE * u64::from(self.base);
             return (self.is_wanted || is_worthwhile || self.is_testing_base()).then_some(size);
         }
-        if self.doubt == Doubt::Asked {
+        if self.suspicion == Suspicion::Checking {
             return Some(self.size);
         }
-        let is_little = supply.waiting < WORTHWHILE * u64::from(self.size) && !self.is_wanted;
-        if is_little || now < self.again_at {
+        let is_little = sender.waiting < WORTHWHILE * u64::from(self.size) && !self.is_wanted;
+        if is_little || now < self.next_search_at {
             return None;
         }
-        let size = self.within_reach(self.wanted()?, supply);
-        (size > self.size && self.is_affordable(size, supply)).then_some(size)
+        let size = self.cap_on_loopback(self.wanted()?, sender);
+        (size > self.size && self.is_affordable(size, sender)).then_some(size)
     }
 
     /// Caps a probe on loopback at [`LOOPBACK`], unless the RTT is low and the congestion window is
     /// large enough, or the application needs more.
-    fn within_reach(&self, size: u16, supply: Supply) -> u16 {
-        let fits = supply.is_near && supply.cwnd >= WORTHWHILE * u64::from(size);
+    fn cap_on_loopback(&self, size: u16, sender: SenderState) -> u16 {
+        let fits = sender.is_near && sender.cwnd >= WORTHWHILE * u64::from(size);
         if self.is_loopback && !fits && !self.is_wanted {
             size.min(LOOPBACK)
         } else {
@@ -237,15 +240,15 @@ impl Mtu {
         }
     }
 
-    fn is_affordable(&self, size: u16, supply: Supply) -> bool {
+    fn is_affordable(&self, size: u16, sender: SenderState) -> bool {
         if self.is_wanted {
             return true;
         }
         if self.is_loopback {
-            return supply.waiting >= WORTHWHILE * u64::from(self.size);
+            return sender.waiting >= WORTHWHILE * u64::from(self.size);
         }
-        supply.waiting >= WORTHWHILE * u64::from(size)
-            && supply.cwnd >= WINDOW_SHARE * u64::from(size)
+        sender.waiting >= WORTHWHILE * u64::from(size)
+            && sender.cwnd >= WINDOW_SHARE * u64::from(size)
     }
 
     /// Returns the most informative size to probe. The search goes up until a size fails, and then
@@ -259,12 +262,12 @@ impl Mtu {
         if refused.size - self.size <= PRECISION {
             return Some(refused.size);
         }
-        let rungs = LADDER
+        let candidates = COMMON_SIZES
             .into_iter()
-            .filter(|rung| self.is_between(*rung, refused.size));
-        let middle = rungs.clone().count() / 2;
+            .filter(|common| self.is_between(*common, refused.size));
+        let middle = candidates.clone().count() / 2;
         let halfway = self.size + (refused.size - self.size) / 2;
-        Some(rungs.clone().nth(middle).unwrap_or(halfway))
+        Some(candidates.clone().nth(middle).unwrap_or(halfway))
     }
 
     fn is_between(&self, size: u16, refused: u16) -> bool {
@@ -278,11 +281,11 @@ impl Mtu {
 
     /// Handles the ACK of a probe of this size. Returns true if the size in use changed.
     pub(super) fn on_probe_acked(&mut self, size: u16) -> bool {
-        self.settle(size);
-        if self.doubt == Doubt::Asked && size >= self.size {
-            self.doubt = Doubt::None;
+        self.clear_in_flight(size);
+        if self.suspicion == Suspicion::Checking && size >= self.size {
+            self.suspicion = Suspicion::None;
         }
-        if size <= self.size || self.is_tested_above(size) {
+        if size <= self.size || self.is_testing_above(size) {
             return false;
         }
         self.use_size(size);
@@ -291,31 +294,31 @@ impl Mtu {
 
     /// Handles the loss of a probe of this size. Returns true if the size in use changed.
     pub(super) fn on_probe_lost(&mut self, now: Time, size: u16) -> bool {
-        self.settle(size);
-        let is_answer = self.doubt == Doubt::Asked && size == self.size;
-        match self.doubt {
-            _ if is_answer => {
-                self.doubt = Doubt::Tested { size, lost: 1 };
+        self.clear_in_flight(size);
+        let is_check = self.suspicion == Suspicion::Checking && size == self.size;
+        match self.suspicion {
+            _ if is_check => {
+                self.suspicion = Suspicion::Testing { size, lost: 1 };
                 self.size = self.base;
             }
-            Doubt::Tested { size: tested, lost } if tested == size => {
-                self.doubt = Doubt::Tested {
+            Suspicion::Testing { size: tested, lost } if tested == size => {
+                self.suspicion = Suspicion::Testing {
                     size,
                     lost: lost + 1,
                 };
-                if lost + 1 >= TESTS {
+                if lost + 1 >= BLACK_HOLE_PROBES {
                     self.confirm_black_hole(now, size);
                 }
             }
             _ => self.refuse(now, size, 1),
         }
-        is_answer
+        is_check
     }
 
     /// Handles the local host's refusal to send a datagram of this size, which needs no
     /// confirmation by probes. Returns true if the size in use changed.
-    pub(super) fn on_refused_here(&mut self, now: Time, size: u16) -> bool {
-        self.settle(size);
+    pub(super) fn on_local_refusal(&mut self, now: Time, size: u16) -> bool {
+        self.clear_in_flight(size);
         if size <= FLOOR {
             return false;
         }
@@ -326,10 +329,11 @@ impl Mtu {
         if falls {
             self.size = self.base;
         }
-        let settles = matches!(self.doubt, Doubt::Tested { size: tested, .. } if tested == size);
+        let settles =
+            matches!(self.suspicion, Suspicion::Testing { size: tested, .. } if tested == size);
         if falls || settles {
-            self.doubt = Doubt::None;
-            self.again_at = Time::ZERO;
+            self.suspicion = Suspicion::None;
+            self.next_search_at = Time::ZERO;
             self.refused.clear();
         }
         self.newest_large = None;
@@ -343,8 +347,8 @@ impl Mtu {
         self.lost_above_floor = 0;
         self.refused.clear();
         self.in_flight = None;
-        self.again_at = Time::ZERO;
-        self.doubt = Doubt::None;
+        self.next_search_at = Time::ZERO;
+        self.suspicion = Suspicion::None;
         self.newest_large = None;
         self.lost_large = 0;
     }
@@ -355,12 +359,15 @@ impl Mtu {
         self.in_flight = None;
         self.newest_large = None;
         self.lost_large = 0;
-        if matches!(self.doubt, Doubt::Stalled { .. } | Doubt::Asked) {
-            self.doubt = Doubt::None;
+        if matches!(
+            self.suspicion,
+            Suspicion::Stalled { .. } | Suspicion::Checking
+        ) {
+            self.suspicion = Suspicion::None;
         }
     }
 
-    fn settle(&mut self, size: u16) {
+    fn clear_in_flight(&mut self, size: u16) {
         self.in_flight = self.in_flight.filter(|probed| *probed != size);
     }
 
@@ -369,8 +376,8 @@ impl Mtu {
             self.base = BASE;
         }
         self.size = size;
-        self.doubt = Doubt::None;
-        self.again_at = Time::ZERO;
+        self.suspicion = Suspicion::None;
+        self.next_search_at = Time::ZERO;
         while self
             .refused
             .last()
@@ -394,7 +401,7 @@ impl Mtu {
             .last()
             .is_some_and(|least| least.tries >= TRIES_MAX && least.size - self.size <= PRECISION);
         if is_over {
-            self.again_at = now + RAISE;
+            self.next_search_at = now + RAISE_INTERVAL;
             self.is_wanted = false;
         }
     }
@@ -413,8 +420,8 @@ impl Mtu {
         if self.size <= self.base || self.newest_large.is_none() {
             return;
         }
-        if self.doubt == Doubt::None {
-            self.doubt = Doubt::Stalled { from: next };
+        if self.suspicion == Suspicion::None {
+            self.suspicion = Suspicion::Stalled { from: next };
         }
     }
 
@@ -423,9 +430,9 @@ impl Mtu {
     pub(super) fn on_lost(&mut self, packets: u32) {
         let packets = u8::try_from(packets).unwrap_or(u8::MAX);
         self.lost_large = self.lost_large.saturating_add(packets);
-        let is_in_use = self.size > self.base && self.doubt == Doubt::None;
+        let is_in_use = self.size > self.base && self.suspicion == Suspicion::None;
         if is_in_use && self.lost_large >= LOST_LARGE_MAX {
-            self.doubt = Doubt::Asked;
+            self.suspicion = Suspicion::Checking;
         }
     }
 
@@ -438,28 +445,28 @@ impl Mtu {
                 self.newest_large = None;
             }
         }
-        match self.doubt {
-            Doubt::None => false,
-            Doubt::Tested { size, .. } if largest >= size => {
+        match self.suspicion {
+            Suspicion::None => false,
+            Suspicion::Testing { size, .. } if largest >= size => {
                 self.use_size(size);
                 true
             }
-            Doubt::Tested { .. } => false,
-            Doubt::Stalled { .. } | Doubt::Asked if largest >= self.size => {
-                self.doubt = Doubt::None;
+            Suspicion::Testing { .. } => false,
+            Suspicion::Stalled { .. } | Suspicion::Checking if largest >= self.size => {
+                self.suspicion = Suspicion::None;
                 false
             }
-            Doubt::Asked => false,
-            Doubt::Stalled { from } => {
+            Suspicion::Checking => false,
+            Suspicion::Stalled { from } => {
                 let some_pass = newest >= from && self.newest_large >= Some(from);
                 // A packet between the base size and the size in use may just be the largest that
                 // was sent, so probe before lowering the size.
                 if some_pass && largest > self.base {
-                    self.doubt = Doubt::Asked;
+                    self.suspicion = Suspicion::Checking;
                 }
                 let small_ones_pass = some_pass && largest <= self.base;
                 if small_ones_pass {
-                    self.doubt = Doubt::Tested {
+                    self.suspicion = Suspicion::Testing {
                         size: self.size,
                         lost: 0,
                     };
@@ -470,16 +477,16 @@ impl Mtu {
         }
     }
 
-    fn is_tested_above(&self, size: u16) -> bool {
-        matches!(self.doubt, Doubt::Tested { size: tested, .. } if size < tested)
+    fn is_testing_above(&self, size: u16) -> bool {
+        matches!(self.suspicion, Suspicion::Testing { size: tested, .. } if size < tested)
     }
 
     fn confirm_black_hole(&mut self, now: Time, size: u16) {
-        self.doubt = Doubt::None;
+        self.suspicion = Suspicion::None;
         self.black_holes = self.black_holes.saturating_add(1);
         self.refused.clear();
         self.refuse(now, size, TRIES_MAX);
-        self.again_at = now + COOL_DOWN;
+        self.next_search_at = now + COOL_DOWN;
     }
 }
 

@@ -7,17 +7,17 @@
 //! The first kind that is pending and allowed is added to the batch, with any pending ACK block.
 //! Each numbered packet is recorded once for loss detection.
 
-mod alone;
 mod coalesce;
 mod data;
+pub(super) mod packet_run;
 mod plan;
 mod repair;
-pub(super) mod succession;
+mod unbatched;
 
 use super::handshake::Handshake;
 use super::lifecycle::SendHalf;
 use super::path::Route;
-use super::{Connection, Phase, Turn};
+use super::{Connection, Phase, SendGrant};
 use plan::Plan;
 
 use crate::limits::DATAGRAM_MIN;
@@ -46,7 +46,7 @@ impl Connection {
             "the driver sends or clears a batch before the next"
         );
         self.advance(now);
-        self.note_outstanding(now);
+        self.restart_timeouts_for_data(now);
         self.mark = None;
         self.batch_from = self.recovery.next_number();
         let probes = self.wants.probes;
@@ -61,31 +61,31 @@ impl Connection {
             .or_else(|| self.poll_mtu_probe(now, batch))
             .or_else(|| self.poll_stream(now, batch));
         batch.set_wants_seal(self.is_secure() && clear.is_none());
-        self.note_limit(now, transmit.is_some());
-        self.settle(now);
+        self.record_limit(now, transmit.is_some());
+        self.close_if_finished(now);
         let timeout_probes = usize::from(probes.saturating_sub(self.wants.probes));
-        self.note_departure(now, transmit.is_some(), batch, timeout_probes);
+        self.trace_sent(now, transmit.is_some(), batch, timeout_probes);
         self.account.settle(self.memory());
         transmit
     }
 
     /// Records what limits the sender. If there is nothing to transmit, the socket has accepted all
     /// earlier packets, so the limit is also reported to the congestion controller.
-    fn note_limit(&mut self, now: Time, is_busy: bool) {
-        let is_done = self.phase == Phase::Over || self.send_half == SendHalf::FinAcked;
+    fn record_limit(&mut self, now: Time, is_busy: bool) {
+        let is_done = self.phase == Phase::Closed || self.send_half == SendHalf::FinAcked;
         if is_done {
             self.limits.end(now);
             return;
         }
-        if !is_busy && self.is_held_by_path() {
+        if !is_busy && self.is_amplification_limited() {
             // The anti-amplification limit leaves the path underused, so treat it as
             // application-limited.
-            self.limits.note(now, None);
+            self.limits.record(now, None);
             return self.recovery.on_drained(now, Limit::Application);
         }
         let limit = if is_busy { None } else { self.limit(now) };
         if self.phase == Phase::Open {
-            self.limits.note(now, limit);
+            self.limits.record(now, limit);
         }
         if let Some(limit) = limit {
             self.recovery.on_drained(now, limit);
@@ -107,7 +107,7 @@ impl Connection {
         if !self.send.has_lost() && !fin && !self.may_send_new() {
             return Some(Limit::Window);
         }
-        let waits = self.turn == Turn::Wait || self.gathers();
+        let waits = self.send_grant == SendGrant::Wait || self.is_coalescing();
         if !self.send.has_lost() && !fin && waits {
             return Some(Limit::Application);
         }
@@ -123,7 +123,7 @@ impl Connection {
     pub(super) fn datagram_size(&self) -> u16 {
         let size = self.mtu.size();
         let least = u16::try_from(DATAGRAM_MIN).unwrap_or(u16::MAX);
-        if self.path.is_unproven() {
+        if self.path.is_unvalidated() {
             size.min(least)
         } else {
             size
@@ -131,7 +131,7 @@ impl Connection {
     }
 
     /// Returns whether the anti-amplification limit blocks another full datagram.
-    fn is_held_by_path(&self) -> bool {
+    fn is_amplification_limited(&self) -> bool {
         self.phase == Phase::Open && !self.path.may_send(self.datagram_size().into())
     }
 
@@ -170,9 +170,9 @@ impl Connection {
         self.timers.stop(Timer::Pacing);
         self.tune_receive(now);
         if self.wants_window_update() {
-            self.acks.owe_now();
+            self.acks.schedule_now();
         }
-        self.owe_read_report(now);
+        self.schedule_read_report(now);
         while let Some(plan) = self.next_plan(now, batch) {
             let mark = self.mark_for(plan);
             // All datagrams of a batch share one ECN codepoint.
@@ -184,7 +184,7 @@ impl Connection {
                 break;
             }
             if plan == Plan::New {
-                self.build_succession(now, batch);
+                self.build_packet_run(now, batch);
             }
         }
         (!batch.is_empty()).then(|| self.transmit(self.path.current()))
@@ -238,18 +238,18 @@ impl Connection {
             || self.send.has_lost()
             || self.fin_plan().is_some()
             || self.datagrams.is_waiting();
-        let is_news = self.reported_unread > 0 && self.assembler.never_read() == 0;
-        !is_sending && !is_news && !self.wants_window_update() && !self.standing.is_told()
+        let has_read_report = self.reported_unread > 0 && self.assembler.never_read() == 0;
+        !is_sending && !has_read_report && !self.wants_window_update() && !self.stall.is_reported()
     }
 
     /// Schedules an ACK once the application has read all data that was reported as unread, because
     /// the peer may be waiting for that.
-    fn owe_read_report(&mut self, now: Time) {
+    fn schedule_read_report(&mut self, now: Time) {
         // A peer that is blocked by the receive limit learns this from the next window update.
         let is_waiting = self.receive_limit.is_applied() && self.peer_has_more();
         if self.reported_unread > 0 && self.assembler.never_read() == 0 && !is_waiting {
             self.reported_unread = 0;
-            self.acks.owe_by(now + self.config.max_ack_delay());
+            self.acks.schedule_by(now + self.config.max_ack_delay());
         }
     }
 
@@ -303,7 +303,7 @@ impl Connection {
     /// Builds a PROBE, or the empty DATA packet that replaces it while this side asks the peer to
     /// buffer the rest of the stream (`remainder.rs`).
     fn build_liveness(&mut self, now: Time, size: usize, batch: &mut Batch) -> bool {
-        let Some(room) = whole_room(size, batch) else {
+        let Some(room) = packet_space(size, batch) else {
             return false;
         };
         let mut packet = match self.remainder_end() {
@@ -321,8 +321,8 @@ impl Connection {
         });
         let with_ack = self.put_ack(now, &mut packet, ack_reserve(size), true);
         self.put_cookie(&mut packet);
-        if self.silence.is_asking() {
-            packet.pad_to(super::path::silence::QUESTION_BYTES);
+        if self.silence.is_probing() {
+            packet.pad_to(super::path::silence::PADDED_PROBE_BYTES);
         }
         let len = packet.finish();
         batch.push(len);
@@ -342,7 +342,7 @@ impl Connection {
 
     fn build_ack(&mut self, now: Time, batch: &mut Batch) -> bool {
         let size = usize::from(self.datagram_size());
-        let Some(room) = whole_room(size, batch) else {
+        let Some(room) = packet_space(size, batch) else {
             return false;
         };
         let number = self.acks.take_ack_number();
@@ -378,24 +378,24 @@ impl Connection {
         reserve: usize,
         always: bool,
     ) -> bool {
-        if !always && !self.acks.is_owed() && !self.is_proving() {
+        if !always && !self.acks.is_pending() && !self.is_confirming() {
             return false;
         }
         let ack_offset = self.ack_offset();
-        let was_shut_out = self.is_peer_shut_out();
+        let was_blocked = self.is_peer_window_blocked();
         let edge = self.recv_credit.advertise(self.window_start(), self.mss());
         let offered = self.receive_limit.offer(edge);
-        if was_shut_out && !self.is_peer_shut_out() {
+        if was_blocked && !self.is_peer_window_blocked() {
             self.expect_data(now);
         }
         // The `dropped` flag stays set while a receive limit is in force, unless the peer is really
         // blocked by an application that does not read.
         let has_window = edge.since(ack_offset) >= self.recv_credit.window() / 2;
-        let is_rationed = offered < edge || (self.receive_limit.is_set() && has_window);
+        let is_limited = offered < edge || (self.receive_limit.is_set() && has_window);
         let unread = u32::try_from(self.assembler.never_read()).unwrap_or(u32::MAX);
         let fields = AckFields {
             delay: self.acks.age_of_largest(now),
-            dropped: self.acks.has_dropped() || is_rationed,
+            dropped: self.acks.has_dropped() || is_limited,
             ack_offset,
             window: Window::saturating(offered.since(ack_offset)),
             unread,
@@ -406,13 +406,13 @@ impl Connection {
         true
     }
 
-    fn is_proving(&self) -> bool {
-        matches!(self.handshake, Handshake::Proving { .. })
+    fn is_confirming(&self) -> bool {
+        matches!(self.handshake, Handshake::Confirming { .. })
     }
 
     /// Adds the cookie, which every packet carries until the handshake is confirmed.
     fn put_cookie(&self, packet: &mut PacketBuilder<'_>) {
-        if let Handshake::Proving { cookie } = &self.handshake {
+        if let Handshake::Confirming { cookie } = &self.handshake {
             if !cookie.is_empty() {
                 packet.options(&Options {
                     cookie: Some(cookie),
@@ -474,7 +474,7 @@ impl Connection {
 
 /// Returns space in the batch for a packet of up to `size` bytes. A batch that started with a small
 /// packet has too little for even an ACK block, so the packet must wait for the next batch.
-fn whole_room(size: usize, batch: &mut Batch) -> Option<&mut [u8]> {
+fn packet_space(size: usize, batch: &mut Batch) -> Option<&mut [u8]> {
     let least = size.min(DATAGRAM_MIN);
     batch.room(size).filter(|room| room.len() >= least)
 }

@@ -16,7 +16,7 @@ impl Connection {
     }
 
     /// Starts the user timeout and the backoff afresh when data follows unanswered probes.
-    pub(super) fn note_outstanding(&mut self, now: Time) {
+    pub(super) fn restart_timeouts_for_data(&mut self, now: Time) {
         let is_outstanding = self.has_data_outstanding();
         let was_outstanding = std::mem::replace(&mut self.idle.was_outstanding, is_outstanding);
         if was_outstanding || !is_outstanding || !self.is_in_flight() {
@@ -45,6 +45,6 @@ impl Connection {
     fn forget_probes(&mut self, now: Time) {
         self.recovery.forget_probes(now, &mut self.outcome);
         self.mtu.on_rebound();
-        self.repair();
+        self.apply_recovery_outcome();
     }
 }

@@ -45,7 +45,7 @@ const USUAL_BYTES_MAX: usize = 1_024;
 /// ```
 #[derive(Debug)]
 pub struct Packed {
-    numbers: Box<[u8]>,
+    serialized: Box<[u8]>,
     config: Arc<Config>,
     account: Account,
     rendezvous: Option<Box<Rendezvous>>,
@@ -59,7 +59,7 @@ impl Connection {
     /// pending event. A connection that is traced or has a custom congestion controller never can.
     pub fn idle_since(&self) -> Option<Time> {
         let is_idle = self.send.snd_una() == self.send.end()
-            && !self.acks.is_owed()
+            && !self.acks.is_pending()
             && self.assembler.read_offset() == self.assembler.highest()
             && self.datagrams.is_empty()
             && !self.is_in_flight()
@@ -81,19 +81,22 @@ impl Connection {
     /// Like [`Connection::pack`]. Afterwards `self` may only be dropped or overwritten.
     #[doc(hidden)]
     pub fn pack_in_place(&mut self) -> Packed {
-        assert!(self.idle_since().is_some(), "only what is idle is packed");
+        assert!(
+            self.idle_since().is_some(),
+            "only an idle connection can be packed"
+        );
         self.shrink();
         // Copy into an allocation of the exact size, because shrinking a vector would fragment the
         // heap.
-        let numbers = match postcard::to_slice(&self, &mut [0; USUAL_BYTES_MAX]) {
-            Ok(numbers) => Box::from(&*numbers),
+        let serialized = match postcard::to_slice(&self, &mut [0; USUAL_BYTES_MAX]) {
+            Ok(serialized) => Box::from(&*serialized),
             Err(_) => postcard::to_stdvec(&self)
-                .expect("an idle connection is nothing but numbers")
+                .expect("an idle connection is serializable")
                 .as_slice()
                 .into(),
         };
         Packed {
-            numbers,
+            serialized,
             config: self.config.clone(),
             account: std::mem::take(&mut self.account),
             rendezvous: self.rendezvous.take(),
@@ -107,7 +110,7 @@ impl Packed {
     #[inline]
     pub fn unpack(self) -> Connection {
         let mut connection: Connection =
-            postcard::from_bytes(&self.numbers).expect("nobody but `pack` has written them");
+            postcard::from_bytes(&self.serialized).expect("`pack` wrote these bytes");
         let choice = self.config.congestion().clone();
         connection.recovery.on_unpacked(choice);
         connection.config = self.config;

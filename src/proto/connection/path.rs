@@ -5,7 +5,7 @@
 //! received from it are sent to it. A new IP address is used only once it has responded to a
 //! challenge **and** the old path has failed to respond to a probe.
 
-mod local;
+mod local_address;
 pub(super) mod silence;
 
 use std::net::{IpAddr, SocketAddr};
@@ -21,7 +21,7 @@ const CHALLENGES_MAX: u8 = 3;
 /// The challenge timeout doubles with each candidate that fails to respond, up to this limit.
 /// Otherwise a path whose RTT has grown far beyond the estimate could never be validated. RFC 9002
 /// s6.2.2 starts new paths with the same timeout.
-const PATIENCE_MAX: Duration = Duration::from_secs(1);
+const CHALLENGE_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// The maximum size of a challenge: a base header, and a tag in secure mode.
 const CHALLENGE_BYTES: u64 = 32 + 16;
 /// The anti-amplification limit: bytes sent to an unvalidated address per byte received from it.
@@ -37,10 +37,10 @@ const CHANGE_COST: u8 = CHALLENGES_MAX + 1;
 /// The interval between validations of a new IP address once the credit is used up. Validation must
 /// continue, because a peer that receives nothing for minutes cannot acknowledge anything, and must
 /// be found when its path recovers.
-const SELDOM: Duration = Duration::from_secs(120);
+const THROTTLED_ADDRESS_INTERVAL: Duration = Duration::from_secs(120);
 /// The interval between validations of a new port once the credit is used up. It can be shorter,
 /// because a port change abandons the packets in flight, so they do not accumulate.
-const SELDOM_PORT: Duration = Duration::from_secs(5);
+const THROTTLED_PORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A remote address, and the local address to send from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -92,12 +92,12 @@ enum ChangeKind {
     /// A new IP address that has not responded yet.
     Moving,
     /// A new IP address that has responded. The old path may still respond to its probe.
-    Answered,
+    Responded,
 }
 
 /// The properties of a valid received packet that matter for path validation.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Came {
+pub(super) struct PacketInfo {
     /// The size of the datagram in bytes.
     pub len: u64,
     /// The packet has the highest number received so far.
@@ -132,9 +132,9 @@ impl Path {
     }
 
     /// Returns how long to wait for a response to a challenge, given the current `pto`.
-    fn patience(&self, pto: Duration) -> Duration {
+    fn challenge_timeout(&self, pto: Duration) -> Duration {
         let doubled = pto.saturating_mul(1 << self.unanswered.min(10));
-        doubled.min(PATIENCE_MAX).max(pto)
+        doubled.min(CHALLENGE_TIMEOUT_MAX).max(pto)
     }
 
     /// Adds one credit for each newly acknowledged packet. With more, a peer could grow the set of
@@ -145,7 +145,7 @@ impl Path {
     }
 
     /// Spends one credit on a packet that the peer triggered. Returns false if none is left.
-    pub(super) fn draw(&mut self) -> bool {
+    pub(super) fn spend_credit(&mut self) -> bool {
         let may = self.credit > 0;
         self.credit = self.credit.saturating_sub(1);
         may
@@ -161,7 +161,7 @@ impl Path {
         &mut self,
         now: Time,
         meta: &Meta,
-        came: Came,
+        info: PacketInfo,
         pto: Duration,
         nonce: impl FnOnce() -> u64,
     ) -> PathAction {
@@ -171,16 +171,16 @@ impl Path {
         };
         if let Some(change) = &mut self.change {
             if from.remote == change.candidate.remote {
-                change.received = change.received.saturating_add(came.len);
+                change.received = change.received.saturating_add(info.len);
                 return PathAction::Keep;
             }
             if from.remote == change.old.remote {
-                return self.come_back(now, came.is_newest);
+                return self.on_old_path_packet(now, info.is_newest);
             }
         }
-        if came.is_newest && from.remote != self.current.remote && self.may_begin(now, from.remote)
+        if info.is_newest && from.remote != self.current.remote && self.may_begin(now, from.remote)
         {
-            return self.begin_change(from, came.len, nonce(), now + pto);
+            return self.begin_change(from, info.len, nonce(), now + pto);
         }
         PathAction::Keep
     }
@@ -188,7 +188,7 @@ impl Path {
     /// Handles a packet from the old, validated address, which cancels the change. A new port that
     /// is already in use is kept for one PTO, so that alternating ports do not cause a
     /// retransmission of the whole flight each time.
-    fn come_back(&mut self, now: Time, is_newest: bool) -> PathAction {
+    fn on_old_path_packet(&mut self, now: Time, is_newest: bool) -> PathAction {
         let in_use = |change: &Change| change.kind == ChangeKind::Rebound;
         let stays = |change: &Change| in_use(change) && !(is_newest && change.old_until <= now);
         match self.change.take_if(|change| !stays(change)) {
@@ -205,8 +205,8 @@ impl Path {
     fn may_begin(&self, now: Time, candidate: SocketAddr) -> bool {
         let wait = match self.credit {
             CHANGE_COST.. => Duration::ZERO,
-            _ if self.is_other_port(candidate) => SELDOM_PORT,
-            _ => SELDOM,
+            _ if self.is_other_port(candidate) => THROTTLED_PORT_INTERVAL,
+            _ => THROTTLED_ADDRESS_INTERVAL,
         };
         now >= self.next_change + wait
     }
@@ -224,19 +224,19 @@ impl Path {
         due: Time,
     ) -> PathAction {
         // Fall back to the last validated address, never to an unvalidated candidate.
-        let proven = self.unproven().map_or(self.current, |change| change.old);
+        let validated = self.unvalidated().map_or(self.current, |change| change.old);
         let (kind, action) = if self.is_other_port(candidate.remote) {
             self.current = candidate;
             (ChangeKind::Rebound, PathAction::Rebound)
         } else {
-            self.current = proven;
+            self.current = validated;
             (ChangeKind::Moving, PathAction::ProbeOld)
         };
         self.credit = self.credit.saturating_sub(CHANGE_COST);
         self.next_change = due;
         self.change = Some(Box::new(Change {
             candidate,
-            old: proven,
+            old: validated,
             kind,
             nonce,
             challenges: 0,
@@ -262,7 +262,7 @@ impl Path {
                     remote: meta.from,
                     local_ip: meta.to_ip,
                 };
-                if self.responses.len() < RESPONSES_MAX && self.draw() {
+                if self.responses.len() < RESPONSES_MAX && self.spend_credit() {
                     self.responses.push((back, nonce));
                 }
                 PathAction::Keep
@@ -275,19 +275,19 @@ impl Path {
         let Some(change) = &mut self.change else {
             return PathAction::Keep;
         };
-        let proves =
+        let is_valid =
             nonce == change.nonce && from == change.candidate.remote && change.challenges > 0;
-        if proves {
+        if is_valid {
             self.unanswered = 0;
         }
         match change.kind {
-            ChangeKind::Rebound if proves => {
+            ChangeKind::Rebound if is_valid => {
                 self.change = None;
                 self.refund();
                 PathAction::Keep
             }
-            ChangeKind::Moving if proves => {
-                change.kind = ChangeKind::Answered;
+            ChangeKind::Moving if is_valid => {
+                change.kind = ChangeKind::Responded;
                 change.challenge_due = false;
                 change.due = change.old_until;
                 self.move_if_old_is_silent(now)
@@ -315,16 +315,16 @@ impl Path {
     /// Handles the path timer: repeats the challenge, completes the change, or abandons the
     /// candidate.
     pub(super) fn on_timer(&mut self, now: Time, pto: Duration) -> PathAction {
-        let patience = self.patience(pto);
+        let challenge_timeout = self.challenge_timeout(pto);
         let Some(change) = &mut self.change else {
             return PathAction::Keep;
         };
-        if change.kind == ChangeKind::Answered {
+        if change.kind == ChangeKind::Responded {
             return self.move_if_old_is_silent(now);
         }
         if change.challenges < CHALLENGES_MAX {
             change.challenge_due = true;
-            change.due = now + patience;
+            change.due = now + challenge_timeout;
             return PathAction::Keep;
         }
         let in_use = change.kind == ChangeKind::Rebound;
@@ -367,11 +367,11 @@ impl Path {
         if let Some((route, nonce)) = self.responses.pop() {
             return Some((route, PathMessage::Response(nonce)));
         }
-        let patience = self.patience(pto);
+        let challenge_timeout = self.challenge_timeout(pto);
         let change = self.change.as_mut().filter(|change| change.challenge_due)?;
         change.challenge_due = false;
         change.challenges += 1;
-        change.due = now + patience;
+        change.due = now + challenge_timeout;
         Some((change.candidate, PathMessage::Challenge(change.nonce)))
     }
 
@@ -379,7 +379,7 @@ impl Path {
     /// the limit is three times the bytes received from it, less a reserve for the remaining
     /// challenges.
     pub(super) fn may_send(&self, len: u64) -> bool {
-        self.unproven().is_none_or(|change| {
+        self.unvalidated().is_none_or(|change| {
             let challenges = u64::from(CHALLENGES_MAX.saturating_sub(change.challenges));
             let wanted = len.saturating_add(challenges * CHALLENGE_BYTES);
             change.sent.saturating_add(wanted) <= change.received.saturating_mul(AMPLIFICATION_MAX)
@@ -396,11 +396,11 @@ impl Path {
     }
 
     /// Returns whether the address in use has yet to respond to its challenge.
-    pub(super) fn is_unproven(&self) -> bool {
-        self.unproven().is_some()
+    pub(super) fn is_unvalidated(&self) -> bool {
+        self.unvalidated().is_some()
     }
 
-    fn unproven(&self) -> Option<&Change> {
+    fn unvalidated(&self) -> Option<&Change> {
         self.change
             .as_deref()
             .filter(|change| change.kind == ChangeKind::Rebound)

@@ -68,7 +68,7 @@ impl ReceiveLimit {
 
 impl Connection {
     /// Adapts the sending side to whether the peer reports that it is short of buffer.
-    pub(super) fn note_peer_short(&mut self, is_short: bool) {
+    pub(super) fn set_peer_short(&mut self, is_short: bool) {
         if std::mem::replace(&mut self.receive_limit.is_peer_short, is_short) != is_short {
             // The peer's limit already bounds bursts, and on a busy machine the RTT is mostly
             // scheduling delay.

@@ -34,7 +34,7 @@ impl Connection {
     }
 
     /// Records the request if this DATA packet is one.
-    pub(super) fn note_remainder_request(&mut self, data: &Data<'_>, fin: bool) {
+    pub(super) fn record_remainder_request(&mut self, data: &Data<'_>, fin: bool) {
         self.remainder.by_peer |=
             data.payload.is_empty() && !fin && data.offset > self.assembler.highest();
     }

@@ -85,11 +85,11 @@ impl Connection {
             let (first, rest) = datagrams.split_at(stride.clamp(1, datagrams.len()));
             datagrams = rest;
             if let Ok(packet) = wire::decode(first) {
-                self.note_key_acked(&packet);
-                self.take_packet(now, meta, &packet, first.len());
+                self.check_key_acked(&packet);
+                self.process_packet(now, meta, &packet, first.len());
             }
             if let Some(packets) = Succession::after_opened(first, rest) {
-                self.take_succession(now, meta, &packets);
+                self.process_packet_run(now, meta, &packets);
                 datagrams = &rest[packets.bytes().len()..];
             }
         }
@@ -97,7 +97,7 @@ impl Connection {
 
     /// Allows the next key update, if this packet acknowledges one that was sent with the current
     /// key.
-    fn note_key_acked(&mut self, packet: &Packet<'_>) -> Option<()> {
+    fn check_key_acked(&mut self, packet: &Packet<'_>) -> Option<()> {
         let protection = self.secure.as_mut()?.protection.as_mut();
         let protection = protection.filter(|it| it.awaits_ack())?;
         let (block, sent) = (packet.ack.as_ref()?, self.recovery.next_number().prev());

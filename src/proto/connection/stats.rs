@@ -50,7 +50,7 @@ impl Connection {
     /// Returns whether the connection is closed, so that it processes no more packets from the
     /// peer.
     pub fn is_over(&self) -> bool {
-        self.phase == Phase::Over
+        self.phase == Phase::Closed
     }
 
     /// Returns the connection's configuration.
@@ -82,8 +82,8 @@ impl Connection {
     pub fn state(&self) -> TcpState {
         match (self.phase, &self.handshake) {
             (Phase::Opening, _) => TcpState::SynSent,
-            (Phase::Over, _) if self.failed => TcpState::Closed,
-            (Phase::Open, Handshake::Proving { .. }) if self.send_half == SendHalf::Open => {
+            (Phase::Closed, _) if self.failed => TcpState::Closed,
+            (Phase::Open, Handshake::Confirming { .. }) if self.send_half == SendHalf::Open => {
                 TcpState::SynReceived
             }
             _ => lifecycle::tcp_state(self.send_half, self.recv_half, self.fin_order),
@@ -158,7 +158,7 @@ impl Connection {
             pto_count: recovery.pto_count,
             unread_at_peer: self.unread_at_peer,
             window: self.send_credit.limit().since(self.send.snd_una()),
-            since_heard: now - self.idle.heard_at,
+            since_heard: now - self.idle.last_received_at,
             oldest_unacked: self.recovery.oldest_in_flight().map(|sent| now - sent),
             peer_incarnation: self.peer.and_then(|peer| peer.incarnation),
             reset_code: self.reset_code.map(ResetCode::get),

@@ -3,20 +3,20 @@
 use super::*;
 use crate::wire::{Batch, Body, ConnectionId, Ecn, Meta, Packet, decode};
 
-mod closing;
+mod coalesce;
 mod conformance;
+mod connect;
 #[expect(deprecated, reason = "the deprecated API must keep working")]
 mod crowd;
 mod datagrams;
-mod gather;
-mod hollow;
 mod hostile;
-mod opening;
 mod packed;
+mod packet_run;
+mod path_mtu;
 mod receive_limit;
 mod repair;
-mod sizes;
-mod succession;
+mod scatter_gather;
+mod shutdown;
 mod transfer;
 
 const CLIENT: &str = "192.0.2.1:1000";
@@ -33,7 +33,7 @@ fn cid(bits: u64) -> ConnectionId {
 
 /// A datagram in flight.
 #[derive(Clone, Debug)]
-struct Flying {
+struct InFlight {
     at: Time,
     to_server: bool,
     bytes: Vec<u8>,
@@ -41,7 +41,7 @@ struct Flying {
 
 /// Decides whether a datagram is delivered, given its index, whether it goes to the server, and its
 /// contents.
-pub(super) type Fate = Box<dyn FnMut(usize, bool, &Packet<'_>) -> bool>;
+pub(super) type Filter = Box<dyn FnMut(usize, bool, &Packet<'_>) -> bool>;
 
 /// A client, a server, a virtual clock, and the datagrams in flight between them.
 pub(super) struct Pair {
@@ -49,20 +49,20 @@ pub(super) struct Pair {
     pub(super) client: Connection,
     server: Option<Connection>,
     config: Arc<Config>,
-    flying: Vec<Flying>,
+    in_flight: Vec<InFlight>,
     pub(super) sent: Vec<(Time, bool, Vec<u8>)>,
-    pub(super) fate: Fate,
+    pub(super) filter: Filter,
     /// The largest datagram that the local interfaces accept. Larger ones fail with `EMSGSIZE`.
     interface: usize,
     /// The largest datagram that the path carries. Larger ones are silently dropped.
-    narrow: usize,
+    path_max: usize,
     events: [Vec<Event>; 2],
     /// Whether datagrams that arrive together are delivered as one GRO batch. The next three fields
     /// are their ECN codepoint, whether packet runs use the fast path, and how many packets did.
-    in_trains: bool,
+    uses_gro: bool,
     mark: Option<Ecn>,
-    joins: bool,
-    joined: usize,
+    uses_fast_path: bool,
+    fast_path_packets: usize,
     /// The addresses of the client and of the server.
     addresses: [SocketAddr; 2],
 }
@@ -88,16 +88,16 @@ impl Pair {
             client: Connection::connect(Time::from_millis(1), open, config.clone(), 1),
             server: None,
             config,
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             sent: Vec::new(),
-            fate: Box::new(|_, _, _| true),
+            filter: Box::new(|_, _, _| true),
             interface: 1_472,
-            narrow: usize::MAX,
+            path_max: usize::MAX,
             events: Default::default(),
-            in_trains: false,
+            uses_gro: false,
             mark: None,
-            joins: false,
-            joined: 0,
+            uses_fast_path: false,
+            fast_path_packets: 0,
             addresses,
         }
     }
@@ -135,15 +135,15 @@ impl Pair {
                     side.handle_refused(self.now, &batch, 0);
                     continue;
                 }
-                assert!(!batch.is_empty(), "a transmit carries something");
+                assert!(!batch.is_empty(), "a transmit has at least one datagram");
                 for bytes in batch.datagrams() {
-                    let packet = decode(bytes).expect("what is sent can be read");
+                    let packet = decode(bytes).expect("a valid packet");
                     let number = self.sent.len();
                     self.sent.push((self.now, to_server, bytes.to_vec()));
-                    let passes = bytes.len() <= self.narrow;
-                    if (self.fate)(number, to_server, &packet) && passes {
+                    let passes = bytes.len() <= self.path_max;
+                    if (self.filter)(number, to_server, &packet) && passes {
                         let at = self.now + ONE_WAY;
-                        self.flying.push(Flying {
+                        self.in_flight.push(InFlight {
                             at,
                             to_server,
                             bytes: bytes.to_vec(),
@@ -166,7 +166,7 @@ impl Pair {
 
     /// Returns the time of the next arrival or timeout, if there is one.
     fn next(&self) -> Option<Time> {
-        let arrival = self.flying.iter().map(|flying| flying.at).min();
+        let arrival = self.in_flight.iter().map(|in_flight| in_flight.at).min();
         let timers = [Some(&self.client), self.server.as_ref()];
         let timer = timers
             .into_iter()
@@ -186,14 +186,17 @@ impl Pair {
             self.now
         );
         self.now = now;
-        let (due, later) = self.flying.drain(..).partition(|flying| flying.at <= now);
-        self.flying = later;
-        let due: Vec<Flying> = due;
-        if self.in_trains {
-            self.deliver_trains(&due);
+        let (due, later) = self
+            .in_flight
+            .drain(..)
+            .partition(|in_flight| in_flight.at <= now);
+        self.in_flight = later;
+        let due: Vec<InFlight> = due;
+        if self.uses_gro {
+            self.deliver_gro_batches(&due);
         } else {
-            for flying in due {
-                self.deliver(flying.to_server, &flying.bytes);
+            for in_flight in due {
+                self.deliver(in_flight.to_server, &in_flight.bytes);
             }
         }
         for side in [Some(&mut self.client), self.server.as_mut()]
@@ -224,7 +227,7 @@ impl Pair {
         } else if let Some(server) = &mut self.server {
             server.handle_packet(now, &meta, &packet, bytes.len());
         } else if let Body::Syn(opening) = &packet.body {
-            self.answer_syn(&packet, opening);
+            self.respond_to_syn(&packet, opening);
         } else if packet.options.cookie.is_some() {
             let mut server = self.accept(now);
             server.handle_packet(now, &meta, &packet, bytes.len());
@@ -233,26 +236,26 @@ impl Pair {
     }
 
     /// Responds to a SYN like a listening endpoint: with a SYNACK, and without storing state.
-    fn answer_syn(&mut self, packet: &Packet<'_>, opening: &crate::wire::Opening) {
+    fn respond_to_syn(&mut self, packet: &Packet<'_>, opening: &crate::wire::Opening) {
         use crate::wire::{Kind, Opening, Options, PacketBuilder};
         let mut buffer = [0; 256];
         let first = PacketNumber::new(9_000);
-        let mut answer = PacketBuilder::new(&mut buffer, Kind::SynAck, Some(opening.cid), first);
-        answer.opening(&Opening {
+        let mut response = PacketBuilder::new(&mut buffer, Kind::SynAck, Some(opening.cid), first);
+        response.opening(&Opening {
             cid: cid(22),
             max_datagram: 65_487,
             window: Window::new(self.config.receive_window()),
             clock: opening.clock,
             service: 0,
         });
-        answer.options(&Options {
+        response.options(&Options {
             cookie: Some(b"proof"),
             dgram_max: Some(self.config.datagram_max()),
             ..Options::default()
         });
-        let len = answer.finish();
+        let len = response.finish();
         assert!(packet.dcid.is_none());
-        self.flying.push(Flying {
+        self.in_flight.push(InFlight {
             at: self.now + ONE_WAY,
             to_server: false,
             bytes: buffer[..len].to_vec(),

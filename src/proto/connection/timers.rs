@@ -96,7 +96,7 @@ impl Timers {
 
     fn slot(&mut self, timer: Timer) -> Option<&mut Time> {
         let index = KINDS.iter().position(|kind| *kind == timer);
-        debug_assert!(index.is_some(), "{timer:?} is computed, not kept");
+        debug_assert!(index.is_some(), "{timer:?} has no slot here");
         self.slots.get_mut(index?)
     }
 }

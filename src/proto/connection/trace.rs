@@ -14,7 +14,7 @@ use crate::wire::{self, AckBlock, Batch, Body, Meta, Packet, PacketNumber};
 
 /// The counters before a packet is handled. Their change shows whether it was accepted or dropped.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Arrival {
+pub(super) struct CountersBefore {
     is_numbered: bool,
     taken: u64,
     duplicate: u64,
@@ -23,13 +23,13 @@ pub(super) struct Arrival {
 
 impl Connection {
     /// Traces a received packet before it is handled. Returns `None` if tracing is off.
-    pub(super) fn note_arrival(
+    pub(super) fn trace_received(
         &mut self,
         now: Time,
         meta: &Meta,
         packet: &Packet<'_>,
         len: usize,
-    ) -> Option<Arrival> {
+    ) -> Option<CountersBefore> {
         if !self.recovery.log().is_on() {
             return None;
         }
@@ -42,7 +42,7 @@ impl Connection {
         self.recovery
             .log()
             .note(now, || Event::Received { packet, fate });
-        Some(Arrival {
+        Some(CountersBefore {
             is_numbered: number.is_some(),
             taken: self.acks.packets(),
             duplicate: self.counters.packets_duplicate,
@@ -51,7 +51,7 @@ impl Connection {
     }
 
     /// Completes the event of a received packet with its outcome: accepted, duplicate or dropped.
-    pub(super) fn note_fate(&mut self, now: Time, arrival: Option<Arrival>) {
+    pub(super) fn trace_outcome(&mut self, now: Time, arrival: Option<CountersBefore>) {
         let Some(before) = arrival else {
             return;
         };
@@ -65,22 +65,22 @@ impl Connection {
             Fate::Taken
         };
         self.recovery.log().settle_arrival(fate);
-        self.note_changes(now);
+        self.trace_changes(now);
     }
 
     /// Traces the packets of a batch, if one was built. The first `timeout_probes` of them follow a
     /// probe timeout.
-    pub(super) fn note_departure(
+    pub(super) fn trace_sent(
         &mut self,
         now: Time,
-        is_something: bool,
+        has_packets: bool,
         batch: &Batch,
         timeout_probes: usize,
     ) {
         if !self.recovery.log().is_on() {
             return;
         }
-        for (at, datagram) in batch.datagrams().enumerate().filter(|_| is_something) {
+        for (at, datagram) in batch.datagrams().enumerate().filter(|_| has_packets) {
             let Ok(packet) = wire::decode(datagram) else {
                 continue;
             };
@@ -94,30 +94,30 @@ impl Connection {
                 is_timeout_probe: at < timeout_probes,
             });
         }
-        self.note_changes(now);
+        self.trace_changes(now);
     }
 
     /// Traces a timer, if it has expired.
-    pub(super) fn note_timer(&mut self, now: Time, due: Option<Deadline>) {
+    pub(super) fn trace_timer(&mut self, now: Time, due: Option<Deadline>) {
         let Some(due) = due.filter(|due| due.at <= now) else {
             return;
         };
         // Skip the timers that fire for every batch or ACK, or that are unrelated to the network.
-        let is_told = !matches!(due.why, Timer::Pacing | Timer::AckDelay | Timer::Rest);
-        if is_told {
+        let is_traced = !matches!(due.why, Timer::Pacing | Timer::AckDelay | Timer::Rest);
+        if is_traced {
             self.recovery.log().note(now, || Event::TimerFired(due.why));
         }
     }
 
     /// Traces the failure of the connection.
-    pub(super) fn note_failure(&mut self, reason: &CloseReason) {
+    pub(super) fn trace_failure(&mut self, reason: &CloseReason) {
         self.recovery
             .log()
             .note(self.latest, || Event::Closed(Some(reason.clone())));
     }
 
     /// Traces the state and metrics that have changed since they were last traced.
-    pub(super) fn note_changes(&mut self, now: Time) {
+    pub(super) fn trace_changes(&mut self, now: Time) {
         if !self.recovery.log().is_on() {
             return;
         }
@@ -132,7 +132,7 @@ impl Connection {
             ecn: ecn_name(snapshot.ecn),
             limit: self.limits.current().map_or("", limit_name),
             remote: self.path.current().remote,
-            is_finished: self.phase == Phase::Over && !self.failed,
+            is_finished: self.phase == Phase::Closed && !self.failed,
         };
         let metrics = Metrics {
             min_rtt: snapshot.min_rtt,
@@ -149,14 +149,14 @@ impl Connection {
         };
         self.recovery.log().note_changes(now, told);
         if self.phase == Phase::Open && self.recovery.log().lacks_terms() {
-            let terms = self.terms();
-            self.recovery.log().note_terms(now, terms);
+            let params = self.params();
+            self.recovery.log().note_terms(now, params);
         }
         self.recovery.log().note_metrics(now, &metrics);
     }
 
     /// Returns the handshake parameters of this side and of the peer, in that order.
-    fn terms(&self) -> [Parameters; 2] {
+    fn params(&self) -> [Parameters; 2] {
         let own = Parameters {
             is_own: true,
             window: self.recv_credit.window(),

@@ -25,7 +25,7 @@ const SMALL_FLIGHT: u32 = 2;
 const PER_PACED_WINDOW: u64 = 32;
 const TINY_WINDOW: u64 = 16;
 /// The most periodic ACKs to request per second, which bounds their cost on fast paths.
-const TICKS_PER_SECOND: u64 = 4_000;
+const ACKS_PER_SECOND_MAX: u64 = 4_000;
 /// The ACKs per window that suffice if none is lost (draft-ietf-ccwg-bbr: four per RTT give good
 /// samples). At RTTs from 4 ms, the receiver's timer of a quarter RTT sends that many without IMM.
 const PER_WINDOW: u64 = 4;
@@ -33,15 +33,15 @@ const PER_WINDOW: u64 = 4;
 /// all of `n` ACKs are lost with probability `p^n`, which is a millionth for `n` = 14 / (1 - p).
 const PER_LOST: u64 = 14;
 /// The approximate number of recent ACKs that the loss estimate covers.
-const MEMORY: u64 = 128;
+const HISTORY_ACKS: u64 = 128;
 /// The most losses counted for one gap in the ACK numbers. At this ratio every packet sets IMM.
 const LOST_MAX: u64 = 1_000;
 
 /// The properties of an outgoing packet that decide whether it sets IMM.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::connection) struct Leaving {
+pub(in crate::connection) struct OutgoingPacket {
     /// IMM is mandatory: the packet has a FIN, ends a send quantum, or follows a probe timeout.
-    pub must: bool,
+    pub is_forced: bool,
     /// The number of packets that the connection sent before this one.
     pub sent: u64,
     /// No other packet is in flight.
@@ -50,7 +50,7 @@ pub(in crate::connection) struct Leaving {
     pub has_more: bool,
     /// The next packet is blocked by the receive window, cwnd, the driver or write coalescing.
     /// Pacing does not count, because it ends without an ACK.
-    pub is_held_back: bool,
+    pub is_blocked: bool,
     /// The congestion window in bytes.
     pub cwnd: u64,
     /// The pacing rate in bytes per second, or 0 without pacing.
@@ -77,15 +77,15 @@ struct AckLoss {
 
 impl Imm {
     /// Counts an outgoing packet, and returns whether it sets IMM.
-    pub(in crate::connection) fn wants(&mut self, packet: Leaving) -> bool {
+    pub(in crate::connection) fn wants(&mut self, packet: OutgoingPacket) -> bool {
         // A packet starts a new flight if nothing else is in flight.
         self.since = match packet.is_first {
             true => 1,
             false => self.since.saturating_add(1),
         };
         let starting = packet.sent < EAGER_PACKETS && (packet.has_more || !packet.is_first);
-        let ends_flight = !packet.has_more || packet.is_held_back;
-        let imm = packet.must
+        let ends_flight = !packet.has_more || packet.is_blocked;
+        let imm = packet.is_forced
             || starting
             || (ends_flight && self.since >= packet.flight())
             || (!packet.is_first && self.interval(&packet) <= u64::from(self.since));
@@ -96,7 +96,7 @@ impl Imm {
     }
 
     /// Returns how many more packets like this one can be sent in mid-flight before one needs IMM.
-    pub(in crate::connection) fn silent(&self, packet: &Leaving) -> u64 {
+    pub(in crate::connection) fn packets_until_imm(&self, packet: &OutgoingPacket) -> u64 {
         if packet.sent < EAGER_PACKETS {
             return 0;
         }
@@ -105,25 +105,25 @@ impl Imm {
     }
 
     /// Counts packets that were sent without IMM and without a call to [`Imm::wants`].
-    pub(in crate::connection) fn on_silent(&mut self, packets: u64) {
+    pub(in crate::connection) fn on_sent_without_imm(&mut self, packets: u64) {
         let packets = u32::try_from(packets).unwrap_or(u32::MAX);
         self.since = self.since.saturating_add(packets);
     }
 
     /// Returns the interval, in packets, at which IMM is set in the middle of a flight.
-    fn interval(&self, packet: &Leaving) -> u64 {
+    fn interval(&self, packet: &OutgoingPacket) -> u64 {
         let paced = packet
             .paced_interval()
-            .map(|interval| self.acks.share(interval));
-        let repeated = self.repeated_interval(packet);
-        let interval = paced.into_iter().chain(repeated).min();
+            .map(|interval| self.acks.scale_interval(interval));
+        let lossy = self.lossy_interval(packet);
+        let interval = paced.into_iter().chain(lossy).min();
         // The rate limit holds even under heavy ACK loss, because too many ACKs may be its cause.
-        interval.map_or(u64::MAX, |interval| interval.max(packet.tick()))
+        interval.map_or(u64::MAX, |interval| interval.max(packet.min_interval()))
     }
 
     /// Returns the IMM interval, in packets, that compensates for lost ACKs, if many are lost.
-    fn repeated_interval(&self, packet: &Leaving) -> Option<u64> {
-        let lost = self.acks.lost_for_each();
+    fn lossy_interval(&self, packet: &OutgoingPacket) -> Option<u64> {
+        let lost = self.acks.lost_per_received();
         let wanted = PER_WINDOW + PER_LOST * lost;
         (lost > 0).then(|| (packet.window() / wanted).max(1))
     }
@@ -136,7 +136,7 @@ impl Imm {
 }
 
 // These methods divide, so they are called only when needed. Most packets on a fast path need none.
-impl Leaving {
+impl OutgoingPacket {
     /// Returns the congestion window in packets.
     fn window(&self) -> u64 {
         self.cwnd / self.mtu
@@ -157,12 +157,16 @@ impl Leaving {
         }
         let window = self.window();
         let least = if window <= TINY_WINDOW { 1 } else { 2 };
-        Some((window / PER_PACED_WINDOW).max(self.tick()).max(least))
+        Some(
+            (window / PER_PACED_WINDOW)
+                .max(self.min_interval())
+                .max(least),
+        )
     }
 
     /// Returns how many packets the pacer sends during the minimum time between two requested ACKs.
-    fn tick(&self) -> u64 {
-        (self.rate / self.mtu).div_ceil(TICKS_PER_SECOND)
+    fn min_interval(&self) -> u64 {
+        (self.rate / self.mtu).div_ceil(ACKS_PER_SECOND_MAX)
     }
 }
 
@@ -175,7 +179,7 @@ impl AckLoss {
         self.newest = number;
         self.lost += skipped;
         self.arrived += 1;
-        if self.lost + self.arrived > MEMORY {
+        if self.lost + self.arrived > HISTORY_ACKS {
             self.lost /= 2;
             self.arrived = (self.arrived / 2).max(1);
         }
@@ -183,7 +187,7 @@ impl AckLoss {
     }
 
     /// Shortens an IMM interval, to at least 1, so that as many ACKs arrive as would without loss.
-    fn share(&self, interval: u64) -> u64 {
+    fn scale_interval(&self, interval: u64) -> u64 {
         if self.lost == 0 {
             // This runs for every packet, so avoid the division in the common case.
             return interval.max(1);
@@ -193,7 +197,7 @@ impl AckLoss {
     }
 
     /// Returns the rounded number of ACKs lost per ACK received. It is 0 below a loss rate of 1/3.
-    fn lost_for_each(&self) -> u64 {
+    fn lost_per_received(&self) -> u64 {
         if self.lost == 0 {
             return 0;
         }
@@ -208,12 +212,12 @@ mod tests {
     use super::*;
 
     /// A packet in the middle of a long transfer.
-    const MIDST: Leaving = Leaving {
-        must: false,
+    const MID_FLIGHT: OutgoingPacket = OutgoingPacket {
+        is_forced: false,
         sent: 1_000,
         is_first: false,
         has_more: true,
-        is_held_back: false,
+        is_blocked: false,
         cwnd: 100,
         rate: 0,
         // With an MTU of 1, `cwnd` and `rate` count packets.
@@ -221,25 +225,25 @@ mod tests {
     };
 
     /// Sends 100 such packets, and returns the positions of those that set IMM.
-    fn asking(imm: &mut Imm, packet: Leaving) -> Vec<usize> {
+    fn imm_positions(imm: &mut Imm, packet: OutgoingPacket) -> Vec<usize> {
         (1..=100).filter(|_| imm.wants(packet)).collect()
     }
 
     #[test]
     fn unblocked_sender_does_not_set_imm() {
-        assert_eq!(asking(&mut Imm::default(), MIDST), [0; 0]);
+        assert_eq!(imm_positions(&mut Imm::default(), MID_FLIGHT), [0; 0]);
     }
 
     #[test]
     fn blocked_sender_sets_imm_every_fourth_packet() {
         let mut imm = Imm::default();
-        let held = Leaving {
-            is_held_back: true,
-            ..MIDST
+        let held = OutgoingPacket {
+            is_blocked: true,
+            ..MID_FLIGHT
         };
-        let asked: Vec<bool> = (0..8).map(|_| imm.wants(held)).collect();
+        let with_imm: Vec<bool> = (0..8).map(|_| imm.wants(held)).collect();
         assert_eq!(
-            asked,
+            with_imm,
             [false, false, false, true, false, false, false, true]
         );
     }
@@ -247,45 +251,45 @@ mod tests {
     #[test]
     fn small_window_sets_imm_every_second_packet() {
         let mut imm = Imm::default();
-        let held = Leaving {
-            is_held_back: true,
+        let held = OutgoingPacket {
+            is_blocked: true,
             cwnd: SMALL_WINDOW,
-            ..MIDST
+            ..MID_FLIGHT
         };
-        let asked: Vec<bool> = (0..4).map(|_| imm.wants(held)).collect();
-        assert_eq!(asked, [false, true, false, true]);
+        let with_imm: Vec<bool> = (0..4).map(|_| imm.wants(held)).collect();
+        assert_eq!(with_imm, [false, true, false, true]);
     }
 
     #[test]
     fn flight_of_four_packets_ends_with_imm() {
-        let last = Leaving {
+        let last = OutgoingPacket {
             has_more: false,
-            ..MIDST
+            ..MID_FLIGHT
         };
         for flight in 1..=6 {
             let mut imm = Imm::default();
-            let asked = (1..=flight).filter(|&n| {
-                imm.wants(Leaving {
+            let with_imm = (1..=flight).filter(|&n| {
+                imm.wants(OutgoingPacket {
                     is_first: n == 1,
-                    ..if n == flight { last } else { MIDST }
+                    ..if n == flight { last } else { MID_FLIGHT }
                 })
             });
-            assert_eq!(asked.count(), usize::from(flight >= 4), "of {flight}");
+            assert_eq!(with_imm.count(), usize::from(flight >= 4), "of {flight}");
         }
     }
 
     #[test]
     fn first_forty_packets_set_imm() {
         let mut imm = Imm::default();
-        let asked = (0..50).filter(|&sent| imm.wants(Leaving { sent, ..MIDST }));
-        assert_eq!(asked.filter(|&sent| sent < 40).count(), 40);
-        let lone = Leaving {
+        let with_imm = (0..50).filter(|&sent| imm.wants(OutgoingPacket { sent, ..MID_FLIGHT }));
+        assert_eq!(with_imm.filter(|&sent| sent < 40).count(), 40);
+        let lone = OutgoingPacket {
             sent: 0,
             is_first: true,
             has_more: false,
-            ..MIDST
+            ..MID_FLIGHT
         };
-        assert!(!imm.wants(lone), "but not a lone request");
+        assert!(!imm.wants(lone), "a single request does not set IMM");
     }
 
     #[test]
@@ -300,38 +304,38 @@ mod tests {
             (6_400, 32_000, 200),
         ];
         for (window, pace, interval) in table {
-            let paced = Leaving {
+            let paced = OutgoingPacket {
                 cwnd: window,
                 rate: pace,
-                ..MIDST
+                ..MID_FLIGHT
             };
             let mut imm = Imm::default();
-            let asking: Vec<_> = (1..=400).filter(|_| imm.wants(paced)).collect();
+            let positions: Vec<_> = (1..=400).filter(|_| imm.wants(paced)).collect();
             let expected: Vec<_> = (interval..=400).step_by(interval).collect();
-            assert_eq!(asking, expected, "{window} packets, {pace} a second");
+            assert_eq!(positions, expected, "{window} packets, {pace} a second");
         }
     }
 
     #[test]
     fn paced_final_flight_sets_imm_after_four_packets() {
-        let short = Leaving {
+        let short = OutgoingPacket {
             has_more: false,
             cwnd: 12,
             rate: 300,
-            ..MIDST
+            ..MID_FLIGHT
         };
         let mut imm = Imm::default();
-        let asked: Vec<bool> = (0..4).map(|_| imm.wants(short)).collect();
-        assert_eq!(asked, [false, false, false, true]);
+        let with_imm: Vec<bool> = (0..4).map(|_| imm.wants(short)).collect();
+        assert_eq!(with_imm, [false, false, false, true]);
     }
 
     #[test]
     fn fin_and_timeout_probe_always_set_imm() {
-        let lone = Leaving {
-            must: true,
+        let lone = OutgoingPacket {
+            is_forced: true,
             is_first: true,
             has_more: false,
-            ..MIDST
+            ..MID_FLIGHT
         };
         assert!(Imm::default().wants(lone));
     }
@@ -342,30 +346,30 @@ mod tests {
             let mut imm = Imm::default();
             (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * step));
             assert_eq!(
-                imm.repeated_interval(&MIDST),
+                imm.lossy_interval(&MID_FLIGHT),
                 interval,
                 "one of {step} arrives"
             );
         }
         let mut imm = Imm::default();
         (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * 2));
-        assert_eq!(asking(&mut imm, MIDST).len(), 20);
+        assert_eq!(imm_positions(&mut imm, MID_FLIGHT).len(), 20);
     }
 
     #[test]
     fn paced_imm_interval_compensates_for_ack_loss() {
-        let paced = Leaving {
+        let paced = OutgoingPacket {
             cwnd: 640,
             rate: 10_000,
-            ..MIDST
+            ..MID_FLIGHT
         };
         // One in `step` ACKs arrives, and IMM is expected on one in `interval` packets.
         for (step, interval) in [(1, 20), (2, 10), (5, 4)] {
             let mut imm = Imm::default();
             (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * step));
-            let asking: Vec<_> = (1..=100).filter(|_| imm.wants(paced)).collect();
+            let positions: Vec<_> = (1..=100).filter(|_| imm.wants(paced)).collect();
             let expected: Vec<_> = (interval..=100).step_by(interval).collect();
-            assert_eq!(asking, expected, "one of {step} arrives");
+            assert_eq!(positions, expected, "one of {step} arrives");
         }
     }
 
@@ -374,7 +378,7 @@ mod tests {
         let mut imm = Imm::default();
         (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * 10));
         (2_001..2_400_u64).for_each(|n| _ = imm.on_ack_number(n));
-        assert_eq!(imm.repeated_interval(&MIDST), None);
+        assert_eq!(imm.lossy_interval(&MID_FLIGHT), None);
     }
 
     #[test]
@@ -383,7 +387,7 @@ mod tests {
         assert!(imm.on_ack_number(u64::MAX));
         assert!(!imm.on_ack_number(u64::MAX));
         assert!(!imm.on_ack_number(3));
-        assert_eq!(imm.repeated_interval(&MIDST), Some(1));
+        assert_eq!(imm.lossy_interval(&MID_FLIGHT), Some(1));
         assert!(imm.acks.lost <= LOST_MAX);
     }
 }

@@ -7,13 +7,13 @@ fn acks() -> Acks {
     Acks::new(PacketNumber::new(FIRST), Duration::from_millis(8))
 }
 
-fn packet(number: u64) -> Arrived {
-    Arrived {
+fn packet(number: u64) -> ReceivedPackets {
+    ReceivedPackets {
         number: PacketNumber::new(FIRST + number),
         count: 1,
         size: 1_200,
         is_data: true,
-        at_once: false,
+        ack_immediately: false,
         ecn: None,
     }
 }
@@ -39,10 +39,16 @@ fn number_before_first_packet_counts_as_received() {
     let acks = acks();
     assert_eq!(acks.largest(), PacketNumber::new(FIRST - 1));
     assert_eq!(ranges(&acks), [(0, 0)]);
-    assert_eq!(acks.standing(PacketNumber::new(FIRST - 1)), Standing::Old);
-    assert_eq!(acks.standing(PacketNumber::new(FIRST - 2)), Standing::Old);
-    assert_eq!(acks.standing(PacketNumber::new(FIRST)), Standing::New);
-    assert!(!acks.is_owed());
+    assert_eq!(
+        acks.status(PacketNumber::new(FIRST - 1)),
+        PacketStatus::Duplicate
+    );
+    assert_eq!(
+        acks.status(PacketNumber::new(FIRST - 2)),
+        PacketStatus::Duplicate
+    );
+    assert_eq!(acks.status(PacketNumber::new(FIRST)), PacketStatus::New);
+    assert!(!acks.is_pending());
 }
 
 #[test]
@@ -60,25 +66,25 @@ fn first_sixteen_packets_are_acked_in_pairs() {
 #[test]
 fn requested_ack_waits_briefly_only_for_small_messages() {
     let now = Time::from_millis(50);
-    let asked = |number, size| Arrived {
+    let with_imm = |number, size| ReceivedPackets {
         size,
-        at_once: true,
+        ack_immediately: true,
         ..packet(number)
     };
     let mut acks = warm();
-    acks.on_received(now, asked(EAGER_PACKETS, 100), None, WINDOW);
+    acks.on_received(now, with_imm(EAGER_PACKETS, 100), None, WINDOW);
     assert!(acks.is_due(now));
     acks.hold(now);
-    assert!(!acks.is_due(now) && acks.is_owed());
+    assert!(!acks.is_due(now) && acks.is_pending());
     assert_eq!(acks.deadline(), Some(now + DELAY_MIN));
     assert!(acks.is_due(now + DELAY_MIN));
     // A full packet with IMM suggests a blocked bulk sender, so its ACK is not delayed.
-    acks.on_received(now, asked(EAGER_PACKETS + 1, 1_200), None, WINDOW);
+    acks.on_received(now, with_imm(EAGER_PACKETS + 1, 1_200), None, WINDOW);
     acks.hold(now);
     assert!(acks.is_due(now));
     acks.on_reported();
     // The ACK is not delayed either if a packet is missing.
-    acks.on_received(now, asked(EAGER_PACKETS + 3, 100), None, WINDOW);
+    acks.on_received(now, with_imm(EAGER_PACKETS + 3, 100), None, WINDOW);
     acks.hold(now);
     assert!(acks.is_due(now));
 }
@@ -102,33 +108,33 @@ fn ack_delay_is_a_clamped_quarter_rtt() {
 
 #[test]
 fn gaps_ce_imm_and_volume_trigger_immediate_ack() {
-    let cases: [(&str, Arrived); 4] = [
+    let cases: [(&str, ReceivedPackets); 4] = [
         ("gap", packet(EAGER_PACKETS + 1)),
         (
             "flag",
-            Arrived {
-                at_once: true,
+            ReceivedPackets {
+                ack_immediately: true,
                 ..packet(EAGER_PACKETS)
             },
         ),
         (
             "congestion experienced",
-            Arrived {
+            ReceivedPackets {
                 ecn: Some(Ecn::Ce),
                 ..packet(EAGER_PACKETS)
             },
         ),
         (
             "more than a quarter window",
-            Arrived {
+            ReceivedPackets {
                 size: 65_537,
                 ..packet(EAGER_PACKETS)
             },
         ),
     ];
-    for (name, arrived) in cases {
+    for (name, received) in cases {
         let mut acks = warm();
-        acks.on_received(Time::ZERO, arrived, None, WINDOW);
+        acks.on_received(Time::ZERO, received, None, WINDOW);
         assert!(acks.is_due(Time::ZERO), "{name}");
     }
     let mut acks = warm();
@@ -143,11 +149,11 @@ fn sixty_five_packets_trigger_immediate_ack() {
     let mut acks = warm();
     for number in 0..=u64::from(PACKETS_MAX) {
         assert!(!acks.is_due(Time::ZERO), "packet {number}");
-        let arrived = Arrived {
+        let received = ReceivedPackets {
             size: 100,
             ..packet(EAGER_PACKETS + number)
         };
-        acks.on_received(Time::ZERO, arrived, None, WINDOW);
+        acks.on_received(Time::ZERO, received, None, WINDOW);
     }
     assert!(acks.is_due(Time::ZERO));
 }
@@ -166,7 +172,7 @@ fn numbers_in_dropped_ranges_count_as_duplicates() {
         // Skip the gap directly below the lowest range: it is above the floor, so it still counts
         // as new.
         if number.next().get() != lowest {
-            assert_eq!(acks.standing(number), Standing::Old, "{number:?}");
+            assert_eq!(acks.status(number), PacketStatus::Duplicate, "{number:?}");
         }
     }
 }
@@ -176,18 +182,21 @@ fn replay_floor_only_rises_up_to_largest_received() {
     let mut acks = warm();
     acks.raise_floor(PacketNumber::new(FIRST + 10));
     assert_eq!(ranges(&acks), [(11, EAGER_PACKETS)]);
-    assert_eq!(acks.standing(PacketNumber::new(FIRST + 9)), Standing::Old);
+    assert_eq!(
+        acks.status(PacketNumber::new(FIRST + 9)),
+        PacketStatus::Duplicate
+    );
     acks.raise_floor(PacketNumber::new(FIRST + 1_000));
     assert_eq!(ranges(&acks), [(EAGER_PACKETS, EAGER_PACKETS)]);
     assert_eq!(
-        acks.standing(PacketNumber::new(FIRST + EAGER_PACKETS)),
-        Standing::New
+        acks.status(PacketNumber::new(FIRST + EAGER_PACKETS)),
+        PacketStatus::New
     );
     acks.raise_floor(PacketNumber::new(0));
     assert_eq!(
-        acks.standing(PacketNumber::new(FIRST)),
-        Standing::Old,
-        "it never sinks"
+        acks.status(PacketNumber::new(FIRST)),
+        PacketStatus::Duplicate,
+        "the floor never falls"
     );
 }
 
@@ -207,41 +216,44 @@ fn ack_packet_numbers_increase() {
 #[test]
 fn only_first_consecutive_ce_mark_triggers_immediate_ack() {
     let mut acks = warm();
-    for (number, haste) in (EAGER_PACKETS..).zip([true, false, false]) {
-        let marked = Arrived {
+    for (number, is_immediate) in (EAGER_PACKETS..).zip([true, false, false]) {
+        let marked = ReceivedPackets {
             ecn: Some(Ecn::Ce),
             ..packet(number)
         };
         acks.on_received(Time::ZERO, marked, None, WINDOW);
-        assert_eq!(acks.is_due(Time::ZERO), haste, "packet {number}");
+        assert_eq!(acks.is_due(Time::ZERO), is_immediate, "packet {number}");
         acks.on_reported();
     }
 }
 
 /// Receives one packet every 10 ms on a low-RTT path, and responds after the given milliseconds, or
 /// not at all. Returns the ACK delay of each packet in milliseconds.
-fn delays(answers: &[Option<u64>]) -> Vec<u128> {
+fn delays(responses: &[Option<u64>]) -> Vec<u128> {
     let mut acks = warm();
     acks.on_data_sent(Time::from_millis(100));
-    let exchange = |(number, answer): (u64, &Option<u64>)| {
+    let exchange = |(number, response): (u64, &Option<u64>)| {
         let now = Time::from_millis(10 * number);
         acks.on_received(now, packet(number), Some(Duration::from_micros(50)), WINDOW);
-        let delay = acks.deadline().expect("it is owed") - now;
-        if let Some(after) = answer {
+        let delay = acks.deadline().expect("an ACK is pending") - now;
+        if let Some(after) = response {
             acks.on_data_sent(now + Duration::from_millis(*after));
         }
         acks.on_reported();
         delay.as_millis()
     };
-    (EAGER_PACKETS..).zip(answers).map(exchange).collect()
+    (EAGER_PACKETS..).zip(responses).map(exchange).collect()
 }
 
 #[test]
 fn ping_pong_delays_acks_until_a_response_is_late() {
     for lapse in [Some(6), None] {
-        let mut answers = [Some(2); 22];
-        answers[18] = lapse;
-        assert_eq!(delays(&answers), [&[1; 16][..], &[6; 3], &[1; 3]].concat());
+        let mut responses = [Some(2); 22];
+        responses[18] = lapse;
+        assert_eq!(
+            delays(&responses),
+            [&[1; 16][..], &[6; 3], &[1; 3]].concat()
+        );
     }
     assert_eq!(delays(&[None; 20]), [1; 20]);
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::connection::ack::Acks;
-use crate::connection::handshake::{Handshake, PROVING_MAX, SynSent};
+use crate::connection::handshake::{CONFIRM_TIMEOUT, Handshake, SynSent};
 use crate::connection::mtu::Mtu;
 use crate::connection::{ActiveOpen, Connection, Peer, Phase};
 use crate::error::{CloseReason, ResetCode};
@@ -14,9 +14,9 @@ use crate::time::{Time, Timer};
 use crate::wire::{ConnectionId, Opening, Options, Packet, PacketNumber, VERSION, Window};
 
 /// This many consecutive probe timeouts indicate an outage rather than random loss.
-const TIMEOUTS_OF_AN_OUTAGE: u32 = 2;
+const OUTAGE_PTO_COUNT: u32 = 2;
 /// The default for a SYN or SYNACK without the MAX_ACK_DELAY option.
-pub(in crate::connection) const USUAL_ACK_DELAY: Duration = Duration::from_millis(8);
+pub(in crate::connection) const DEFAULT_ACK_DELAY: Duration = Duration::from_millis(8);
 
 /// The cap on the peer's MAX_ACK_DELAY, so that a peer cannot stretch this side's timers.
 const ACK_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -27,9 +27,9 @@ pub(in crate::connection) struct Rendezvous {
     pub token: u64,
     pub incarnation: u64,
     /// The timestamp of the peer's SYN, while a SYNACK that echoes it has yet to be sent.
-    pub answer_due: Option<u32>,
+    pub syn_ack_due: Option<u32>,
     /// The parameters in the peer's SYN.
-    pub terms: Option<PeerTerms>,
+    pub params: Option<PeerParameters>,
 }
 
 impl Rendezvous {
@@ -39,8 +39,8 @@ impl Rendezvous {
             Box::new(Rendezvous {
                 token: open.service,
                 incarnation: open.incarnation,
-                answer_due: None,
-                terms: None,
+                syn_ack_due: None,
+                params: None,
             })
         })
     }
@@ -48,7 +48,7 @@ impl Rendezvous {
 
 /// The peer's parameters, as learned in the handshake.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::connection) struct PeerTerms {
+pub(in crate::connection) struct PeerParameters {
     pub cid: ConnectionId,
     pub first: PacketNumber,
     pub window: Window,
@@ -61,11 +61,11 @@ pub(in crate::connection) struct PeerTerms {
     pub rtt: Option<Duration>,
 }
 
-impl PeerTerms {
+impl PeerParameters {
     fn new(packet: &Packet<'_>, opening: &Opening, rtt: Option<Duration>) -> Self {
         // A first packet number is below 2^30, so it needs no expansion.
         let first = PacketNumber::new(u64::from(packet.pn.get()));
-        PeerTerms::of(first, opening, &packet.options, rtt)
+        PeerParameters::of(first, opening, &packet.options, rtt)
     }
 
     pub(in crate::connection) fn of(
@@ -74,7 +74,7 @@ impl PeerTerms {
         options: &Options<'_>,
         rtt: Option<Duration>,
     ) -> Self {
-        PeerTerms {
+        PeerParameters {
             cid: opening.cid,
             first,
             window: opening.window,
@@ -94,7 +94,7 @@ impl Connection {
     pub(in crate::connection) fn syn_sent(&mut self) -> Option<&mut SynSent> {
         match &mut self.handshake {
             Handshake::SynSent(syn) => Some(syn),
-            Handshake::Proving { .. } | Handshake::Done => None,
+            Handshake::Confirming { .. } | Handshake::Done => None,
         }
     }
 
@@ -108,7 +108,7 @@ impl Connection {
     ) {
         let Some(syn) = self.syn_sent() else {
             if self.peer_cid() == Some(opening.cid) {
-                self.acks.owe_now();
+                self.acks.schedule_now();
             }
             return;
         };
@@ -124,61 +124,62 @@ impl Connection {
         let Some(cookie) = packet.options.cookie.or(rendezvous.then_some(&[])) else {
             return;
         };
-        let terms = PeerTerms::new(packet, opening, rtt);
+        let params = PeerParameters::new(packet, opening, rtt);
         if self.is_secure() {
-            return self.start_tls(now, terms, Some(cookie.into()));
+            return self.start_tls(now, params, Some(cookie.into()));
         }
-        self.start_proving(now, cookie.into());
-        self.establish(now, terms);
+        self.start_confirming(now, cookie.into());
+        self.establish(now, params);
     }
 
     /// Starts waiting for the peer's first packet after its SYNACK, which confirms the handshake.
-    pub(in crate::connection) fn start_proving(&mut self, now: Time, cookie: Box<[u8]>) {
-        self.handshake = Handshake::Proving { cookie };
-        self.timers.set(Timer::Connect, now + PROVING_MAX);
+    pub(in crate::connection) fn start_confirming(&mut self, now: Time, cookie: Box<[u8]>) {
+        self.handshake = Handshake::Confirming { cookie };
+        self.timers.set(Timer::Connect, now + CONFIRM_TIMEOUT);
     }
 
     /// Opens the connection, or starts TLS, after the peer has proved that it received the SYNACK.
-    pub(in crate::connection) fn on_terms(&mut self, now: Time, terms: PeerTerms) {
+    pub(in crate::connection) fn complete_handshake(&mut self, now: Time, params: PeerParameters) {
         self.handshake = Handshake::Done;
         if self.is_secure() {
-            return self.start_tls(now, terms, None);
+            return self.start_tls(now, params, None);
         }
         self.timers.stop(Timer::Connect);
-        self.establish(now, terms);
+        self.establish(now, params);
     }
 
     /// Handles a SYN. Only a simultaneous open responds, and does so even after it is established,
     /// because its SYNACK may have been lost.
     pub(in crate::connection) fn on_syn(&mut self, packet: &Packet<'_>, opening: &Opening) {
         let small = usize::from(opening.max_datagram) < DATAGRAM_MIN;
-        let strange = self.peer.is_some_and(|peer| peer.cid != opening.cid);
+        let is_other_connection = self.peer.is_some_and(|peer| peer.cid != opening.cid);
         let Some(rendezvous) = &mut self.rendezvous else {
             return;
         };
         if rendezvous.token != opening.service || packet.options.unknown_critical || small {
             return;
         }
-        if strange {
+        if is_other_connection {
             // The peer is connecting with a new ID. If it has restarted, it responds to a PROBE
             // with UNKNOWN, which closes this connection and frees the token (RFC 9293 s3.5.1).
-            let asks = self.phase == Phase::Open && !self.wants.liveness && self.path.draw();
-            self.wants.liveness |= asks;
+            let may_probe =
+                self.phase == Phase::Open && !self.wants.liveness && self.path.spend_credit();
+            self.wants.liveness |= may_probe;
             return;
         }
-        rendezvous.answer_due = Some(opening.clock);
-        rendezvous.terms = Some(PeerTerms::new(packet, opening, None));
+        rendezvous.syn_ack_due = Some(opening.clock);
+        rendezvous.params = Some(PeerParameters::new(packet, opening, None));
     }
 
     /// Completes a simultaneous open when a numbered packet follows the peer's SYN. Such a packet
     /// proves that the peer has received this side's SYNACK.
     pub(in crate::connection) fn open_by_numbered(&mut self, now: Time) {
-        let terms = self
+        let params = self
             .rendezvous
             .as_ref()
-            .and_then(|rendezvous| rendezvous.terms);
-        if let (Handshake::SynSent(_), Some(terms)) = (&self.handshake, terms) {
-            self.on_terms(now, terms);
+            .and_then(|rendezvous| rendezvous.params);
+        if let (Handshake::SynSent(_), Some(params)) = (&self.handshake, params) {
+            self.complete_handshake(now, params);
         }
     }
 
@@ -191,59 +192,59 @@ impl Connection {
     }
 
     /// Applies the peer's parameters, and opens the connection.
-    pub(in crate::connection) fn establish(&mut self, now: Time, terms: PeerTerms) {
+    pub(in crate::connection) fn establish(&mut self, now: Time, params: PeerParameters) {
         self.phase = Phase::Open;
         self.peer = Some(Peer {
-            cid: terms.cid,
-            incarnation: terms.incarnation,
+            cid: params.cid,
+            incarnation: params.incarnation,
         });
-        self.acks = Acks::new(terms.first, self.config.max_ack_delay());
-        self.send_credit = SendCredit::new(terms.window);
+        self.acks = Acks::new(params.first, self.config.max_ack_delay());
+        self.send_credit = SendCredit::new(params.window);
         self.mtu = Mtu::new(
             self.remote,
-            terms.max_datagram,
+            params.max_datagram,
             self.config.udp_payload_max(),
         );
-        self.datagrams.peer_max = terms.dgram_max.unwrap_or(0);
+        self.datagrams.peer_max = params.dgram_max.unwrap_or(0);
         self.timers.stop(Timer::Syn);
-        if let Some(rtt) = terms.rtt {
+        if let Some(rtt) = params.rtt {
             self.recovery.on_handshake_rtt(rtt);
         }
         self.recovery.set_max_ack_delay(
-            terms
+            params
                 .max_ack_delay
-                .unwrap_or(USUAL_ACK_DELAY)
+                .unwrap_or(DEFAULT_ACK_DELAY)
                 .min(ACK_DELAY_MAX),
         );
-        if terms.features.unwrap_or(0) & Options::ECN_FEEDBACK != 0 {
+        if params.features.unwrap_or(0) & Options::ECN_FEEDBACK != 0 {
             self.counts_marks = true;
             self.recovery.start_ecn();
         }
         self.fec.is_negotiated =
-            self.config.fec() && terms.features.unwrap_or(0) & Options::REPAIR != 0;
-        self.idle.on_heard(now);
+            self.config.fec() && params.features.unwrap_or(0) & Options::REPAIR != 0;
+        self.idle.on_received(now);
         self.idle.used_at = now;
-        let peer_idle_timeout = terms.idle_timeout.filter(|timeout| !timeout.is_zero());
+        let peer_idle_timeout = params.idle_timeout.filter(|timeout| !timeout.is_zero());
         self.idle.idle_timeout = shorter(self.config.idle_timeout(), peer_idle_timeout);
-        self.draw_idle_probe_delay();
-        self.arm_silence(now);
-        self.pending.opened = Some(terms.cid);
+        self.randomize_idle_probe_delay();
+        self.arm_idle_timers(now);
+        self.pending.opened = Some(params.cid);
         self.pending.writable = true;
         // This PROBE is the third packet of the handshake, unless data is written before it is
         // sent.
-        self.wants.liveness = matches!(self.handshake, Handshake::Proving { .. });
+        self.wants.liveness = matches!(self.handshake, Handshake::Confirming { .. });
     }
 
     /// Records a valid packet other than a SYNACK. It confirms the handshake, so the cookie is no
     /// longer needed.
-    pub(in crate::connection) fn on_peer_heard(&mut self, now: Time) {
-        if matches!(self.handshake, Handshake::Proving { .. }) {
+    pub(in crate::connection) fn on_peer_packet(&mut self, now: Time) {
+        if matches!(self.handshake, Handshake::Confirming { .. }) {
             self.handshake = Handshake::Done;
             self.timers.stop(Timer::Connect);
         }
-        self.ask_after_silence();
-        self.idle.on_heard(now);
-        self.idle_probe.on_heard();
+        self.probe_after_outage();
+        self.idle.on_received(now);
+        self.idle_probe.on_received();
         self.unreachables = 0;
         self.soft_error = None;
         self.timers.stop(Timer::Liveness);
@@ -254,9 +255,9 @@ impl Connection {
     ///
     /// If the peer's packets kept arriving during the timeouts, only the outgoing direction is
     /// broken, and more probes would not help.
-    fn ask_after_silence(&mut self) {
-        let is_back = self.recovery.pto_count() >= TIMEOUTS_OF_AN_OUTAGE
-            && self.idle.heard_at < self.wants.unanswered_from;
+    fn probe_after_outage(&mut self) {
+        let is_back = self.recovery.pto_count() >= OUTAGE_PTO_COUNT
+            && self.idle.last_received_at < self.wants.unanswered_from;
         if is_back && self.is_in_flight() {
             self.wants.probes = self.wants.probes.max(1);
         }
@@ -266,7 +267,7 @@ impl Connection {
     pub(in crate::connection) fn opening_options(&self, incarnation: u64) -> Options<'static> {
         let delay = self.config.max_ack_delay();
         Options {
-            max_ack_delay: (delay != USUAL_ACK_DELAY).then_some(delay),
+            max_ack_delay: (delay != DEFAULT_ACK_DELAY).then_some(delay),
             idle_timeout: self.config.idle_timeout(),
             dgram_max: Some(self.config.datagram_max()).filter(|max| *max > 0),
             features: Some(Options::features(self.is_secure(), self.config.fec())),

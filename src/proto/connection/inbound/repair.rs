@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Rejected, Taken};
+use super::{Accepted, Rejected};
 use crate::connection::Connection;
 use crate::fec::{Decoder, Repair};
 use crate::limits::REPAIR_DECODES_PER_SECOND;
@@ -14,19 +14,19 @@ use crate::wire::{Data, Flags};
 const DECODE_BURST: Duration = Duration::from_millis(100);
 
 impl Connection {
-    pub(super) fn take_repair(
+    pub(super) fn process_repair(
         &mut self,
         now: Time,
         id: u64,
         payload: &[u8],
-    ) -> Result<Taken, Rejected> {
+    ) -> Result<Accepted, Rejected> {
         let repair = Repair::parse(id, payload).ok_or(Rejected)?;
         let block = repair.block();
         let range = block.start()..block.end();
         self.assembler.keep_history(!self.account.is_tight());
-        self.arm_rest(now);
+        self.arm_housekeeping(now);
         if self.assembler.has_received(range.clone()) || range.end > self.recv_credit.edge() {
-            return Ok(Taken::default());
+            return Ok(Accepted::default());
         }
         let decoded = repair
             .copy()
@@ -34,23 +34,25 @@ impl Connection {
             .then(|| self.decode(now, &repair))
             .flatten();
         let Some(payload) = repair.copy().or(decoded.as_deref()) else {
-            return Ok(Taken::default());
+            return Ok(Accepted::default());
         };
         let data = Data {
             offset: range.start,
             payload,
             tracked: u16::MAX,
         };
-        self.take_data(&data, false)?;
+        self.process_data(&data, false)?;
         // The sender ends a block where it has no more data, which is what PSH signals.
         let flags = Flags {
             push: true,
             ..Flags::default()
         };
-        self.note_flow(now, &data, flags);
+        self.on_data_packet(now, &data, flags);
         self.fec.recovered = self.fec.recovered.saturating_add(1);
         self.recovery.log().note(now, || Event::Recovered(range));
-        Ok(Taken { at_once: true })
+        Ok(Accepted {
+            ack_immediately: true,
+        })
     }
 
     /// Adds the symbols to those of their block, and returns its bytes once there are enough.

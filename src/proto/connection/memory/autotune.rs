@@ -47,7 +47,7 @@ const LOCAL_WINDOW_MAX: u64 = 1 << 20;
 const LOCAL_SEND_MAX: usize = 1 << 20;
 /// The send buffer size while senders are scheduled round-robin: one quantum, plus a margin larger
 /// than a short message. Without the margin, the buffer would empty and be reallocated each time.
-const CROWDED_SEND_MAX: usize = (256 + 8) << 10;
+const SCHEDULED_SEND_MAX: usize = (256 + 8) << 10;
 /// The minimum length of a round on a local path, where the handshake's RTT underestimates the RTT
 /// under load.
 const LOCAL_ROUND: Duration = Duration::from_millis(1);
@@ -174,10 +174,10 @@ impl WindowTuner {
         };
         let rtt = round.rtt.unwrap_or(SAMPLE_AGE_MAX).max(least);
         let drained = round.read.since(self.read_at);
-        self.note_sizes(&round, drained);
-        let is_alone = round.now - self.round_at >= rtt * 2;
+        self.count_large_rounds(&round, drained);
+        let follows_pause = round.now - self.round_at >= rtt * 2;
         // After a pause, the previous round is no basis for predicting growth.
-        let before = if is_alone || self.drained_before == 0 {
+        let before = if follows_pause || self.drained_before == 0 {
             drained
         } else {
             self.drained_before
@@ -200,17 +200,17 @@ impl WindowTuner {
             return self.initial.min(SMALL_WINDOW.into());
         }
         let wanted = (ROUNDS * expected).saturating_add(EXTRA_PACKETS * round.mss);
-        let most = self.most(round);
+        let window_max = self.window_max(round);
         let grown = if expected > 0 && round.rtt.is_some() {
-            wanted.min(most)
+            wanted.min(window_max)
         } else {
             0
         };
-        round.window.min(most).max(self.initial).max(grown)
+        round.window.min(window_max).max(self.initial).max(grown)
     }
 
     /// Counts consecutive rounds of large packets.
-    fn note_sizes(&mut self, round: &Round, drained: u64) {
+    fn count_large_rounds(&mut self, round: &Round, drained: u64) {
         let packets = round.packets - self.packets_before;
         self.packets_before = round.packets;
         let large = match round.is_loopback {
@@ -225,7 +225,7 @@ impl WindowTuner {
     }
 
     /// Returns the largest window allowed on this path.
-    fn most(&self, round: &Round) -> u64 {
+    fn window_max(&self, round: &Round) -> u64 {
         let short = self.max.min(self.short_max.max(self.initial));
         match round.min_rtt {
             _ if round.is_local() && self.large_rounds < LARGE_ROUNDS => self.initial,
@@ -308,13 +308,13 @@ impl Connection {
     /// Resizes the send buffer after the congestion window may have changed.
     pub(in crate::connection) fn tune_send(&mut self) {
         if self.account.is_tight() {
-            return self.narrow_send();
+            return self.reduce_send_capacity();
         }
         let is_tuned = self.config.send_buffer() < self.config.send_buffer_max();
         if self.is_crowded || (self.receive_limit.is_peer_short && is_tuned) {
             return self
                 .send
-                .set_capacity(self.config.send_buffer().min(CROWDED_SEND_MAX));
+                .set_capacity(self.config.send_buffer().min(SCHEDULED_SEND_MAX));
         }
         let (least, mut most) = (self.config.send_buffer(), self.config.send_buffer_max());
         if self.is_local() {
@@ -328,14 +328,14 @@ impl Connection {
     }
 
     /// Reduces the send buffer's capacity under memory pressure.
-    pub(in crate::connection) fn narrow_send(&mut self) {
+    pub(in crate::connection) fn reduce_send_capacity(&mut self) {
         let small = self.config.send_buffer().min(SMALL_SEND_BUFFER);
         self.send.set_capacity(small);
     }
 
     /// Returns the window and the send buffer of an idle connection to their initial sizes. Credit
     /// that was already advertised stays valid.
-    pub(in crate::connection) fn rest_windows(&mut self) {
+    pub(in crate::connection) fn reset_windows(&mut self) {
         self.recv_credit.set_window(self.tuner.initial());
         if self.send.snd_una() == self.send.end() {
             self.send.set_capacity(self.config.send_buffer());

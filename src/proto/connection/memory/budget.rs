@@ -76,20 +76,20 @@ impl Budget {
     }
 
     /// Reserves `bytes` if they fit within the limit, and returns whether they did.
-    fn try_take(&self, bytes: usize) -> bool {
-        let take = |held: usize| held.checked_add(bytes).filter(|sum| *sum <= self.limit);
+    fn try_reserve(&self, bytes: usize) -> bool {
+        let reserve = |held: usize| held.checked_add(bytes).filter(|sum| *sum <= self.limit);
         self.held
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve)
             .is_ok()
     }
 
-    fn take(&self, bytes: usize) {
+    fn reserve(&self, bytes: usize) {
         self.held.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    fn give(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         let before = self.held.fetch_sub(bytes, Ordering::Relaxed);
-        debug_assert!(before >= bytes, "more memory given back than was taken");
+        debug_assert!(before >= bytes, "more memory was released than reserved");
     }
 }
 
@@ -132,7 +132,7 @@ impl Account {
             return true;
         }
         let more = memory.next_multiple_of(STEP) - self.held;
-        let admitted = budget.try_take(more);
+        let admitted = budget.try_reserve(more);
         if admitted {
             self.held += more;
         }
@@ -148,7 +148,7 @@ impl Account {
     }
 
     /// Like [`Account::settle`], but keeps no excess. It is meant for idle connections.
-    pub(in crate::connection) fn rest(&mut self, memory: usize) {
+    pub(in crate::connection) fn trim(&mut self, memory: usize) {
         self.set(memory);
     }
 
@@ -156,7 +156,7 @@ impl Account {
     /// slice is dropped.
     pub(in crate::connection) fn lend(&self, slab: Arc<Slab>) -> Bytes {
         if let Some(budget) = &self.budget {
-            budget.take(SLAB_BYTES);
+            budget.reserve(SLAB_BYTES);
         }
         Bytes::from_owner(Lent {
             slab,
@@ -169,9 +169,9 @@ impl Account {
             return;
         };
         if held > self.held {
-            budget.take(held - self.held);
+            budget.reserve(held - self.held);
         } else {
-            budget.give(self.held - held);
+            budget.release(self.held - held);
         }
         self.held = held;
     }
@@ -198,7 +198,7 @@ impl AsRef<[u8]> for Lent {
 impl Drop for Lent {
     fn drop(&mut self) {
         if let Some(budget) = &self.budget {
-            budget.give(SLAB_BYTES);
+            budget.release(SLAB_BYTES);
         }
     }
 }
@@ -214,15 +214,15 @@ mod tests {
         let mut two = Account::with(Arc::clone(&budget));
         assert!(one.admits(1) && two.admits(STEP + 1));
         assert_eq!(budget.held(), 3 * STEP);
-        assert!(one.admits(STEP), "it holds as much already");
+        assert!(one.admits(STEP), "the reservation already covers this");
         assert_eq!(budget.held(), 3 * STEP);
         one.settle(4 * STEP);
         assert_eq!(budget.held(), 6 * STEP);
         one.settle(2 * STEP);
-        assert_eq!(budget.held(), 6 * STEP, "a little slack stays");
+        assert_eq!(budget.held(), 6 * STEP, "a small excess stays reserved");
         one.settle(STEP);
         assert_eq!(budget.held(), 3 * STEP);
-        two.rest(7);
+        two.trim(7);
         assert_eq!(budget.held(), STEP + 7);
         drop((one, two));
         assert_eq!(budget.held(), 0);
@@ -240,7 +240,7 @@ mod tests {
         assert!(account.admits(4 * STEP));
         assert!(budget.is_exhausted() && !budget.is_relieved());
         assert!(!account.admits(usize::MAX - STEP));
-        account.rest(3 * STEP);
+        account.trim(3 * STEP);
         assert!(budget.is_relieved());
     }
 

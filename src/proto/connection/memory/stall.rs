@@ -1,7 +1,7 @@
 //! Detects stalled connections, and evicts them when the endpoint's memory is exhausted.
 //!
 //! A connection is stalled if it holds data, and too little of it was read or acknowledged during
-//! one [`WINDOW`]. It is checked once a second, so packets cost nothing. See `docs/LIMITS.md`,
+//! one [`PERIOD`]. It is checked once a second, so packets cost nothing. See `docs/LIMITS.md`,
 //! "Memory pressure".
 
 use crate::connection::discard::Truncation;
@@ -21,13 +21,13 @@ use crate::connection::memory::budget::Account;
 
 /// The period over which progress is measured. It outlasts a brief pause of a reader or of the
 /// network, and covers several datagrams at 10 kbit/s.
-const WINDOW: Duration = Duration::from_secs(8);
-/// The minimum progress per [`WINDOW`] in bytes, which is 512 per second. With less, one peer could
+const PERIOD: Duration = Duration::from_secs(8);
+/// The minimum progress per [`PERIOD`] in bytes, which is 512 per second. With less, one peer could
 /// tie up many receive windows at almost no cost.
-const STEP_MIN: u64 = 4 << 10;
-/// A connection must progress fast enough to clear its data within this many periods of [`WINDOW`],
+const PROGRESS_MIN: u64 = 4 << 10;
+/// A connection must progress fast enough to clear its data within this many periods of [`PERIOD`],
 /// which is ten minutes.
-const WINDOWS_MAX: u64 = 75;
+const PERIODS_MAX: u64 = 75;
 
 /// What an eviction may discard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,9 +49,9 @@ struct Progress {
 
 /// Tracks whether a connection's buffered data makes progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(in crate::connection) enum Standing {
+pub(in crate::connection) enum StallState {
     /// The connection held no data at the last check, or has not been checked.
-    Moves,
+    Unwatched,
     /// The connection held data at the last check.
     Watched(Watch),
 }
@@ -65,43 +65,43 @@ pub(in crate::connection) struct Watch {
     from: Time,
     done: u64,
     /// The progress required within one period, in bytes.
-    step: u64,
+    required: u64,
     /// The stall has been reported to the endpoint.
-    is_told: bool,
+    is_reported: bool,
 }
 
-impl Standing {
+impl StallState {
     /// Returns whether a timer must check again, even if the connection has no activity.
     pub(in crate::connection) fn is_watched(self) -> bool {
-        matches!(self, Standing::Watched(watch) if !watch.is_told)
+        matches!(self, StallState::Watched(watch) if !watch.is_reported)
     }
 
     /// Returns whether a stall has been reported. Only new progress then needs another check.
-    pub(in crate::connection) fn is_told(self) -> bool {
-        matches!(self, Standing::Watched(watch) if watch.is_told)
+    pub(in crate::connection) fn is_reported(self) -> bool {
+        matches!(self, StallState::Watched(watch) if watch.is_reported)
     }
 
     /// Checks the progress. If this finds a new stall, it returns the time at which the stall
     /// began.
-    fn look(&mut self, now: Time, progress: Progress) -> Option<Time> {
+    fn check(&mut self, now: Time, progress: Progress) -> Option<Time> {
         if progress.held == 0 {
-            *self = Standing::Moves;
+            *self = StallState::Unwatched;
             return None;
         }
         match self {
-            Standing::Watched(watch) if !watch.has_moved(progress.done) => {
-                watch.look(now, progress)
+            StallState::Watched(watch) if !watch.has_progressed(progress.done) => {
+                watch.check(now, progress)
             }
-            Standing::Watched(_) | Standing::Moves => {
-                *self = Standing::Watched(Watch::new(now, now, progress));
+            StallState::Watched(_) | StallState::Unwatched => {
+                *self = StallState::Watched(Watch::new(now, now, progress));
                 None
             }
         }
     }
 
     /// Returns whether a stall was reported, and a total progress of `done` bytes has not ended it.
-    fn stands(self, done: u64) -> bool {
-        matches!(self, Standing::Watched(watch) if watch.is_told && !watch.has_moved(done))
+    fn is_stalled(self, done: u64) -> bool {
+        matches!(self, Self::Watched(watch) if watch.is_reported && !watch.has_progressed(done))
     }
 }
 
@@ -114,25 +114,25 @@ impl Watch {
             from: now,
             done,
             // Short messages never reach the minimum, so clearing all held data is always enough.
-            step: (held / WINDOWS_MAX).max(STEP_MIN).min(held),
-            is_told: false,
+            required: (held / PERIODS_MAX).max(PROGRESS_MIN).min(held),
+            is_reported: false,
         }
     }
 
-    fn has_moved(&self, done: u64) -> bool {
-        done.saturating_sub(self.done) >= self.step
+    fn has_progressed(&self, done: u64) -> bool {
+        done.saturating_sub(self.done) >= self.required
     }
 
     /// Handles a check that found too little progress. Returns the start of the stall, the first
     /// time that a whole period has passed.
-    fn look(&mut self, now: Time, progress: Progress) -> Option<Time> {
-        if now - self.from < WINDOW {
+    fn check(&mut self, now: Time, progress: Progress) -> Option<Time> {
+        if now - self.from < PERIOD {
             return None;
         }
-        let was_told = self.is_told;
+        let was_reported = self.is_reported;
         *self = Watch::new(self.since, now, progress);
-        self.is_told = true;
-        (!was_told).then_some(self.since)
+        self.is_reported = true;
+        (!was_reported).then_some(self.since)
     }
 }
 
@@ -147,17 +147,17 @@ impl Connection {
     }
 
     /// Checks whether the connection has stalled, and if so queues an event for the endpoint.
-    pub(in crate::connection) fn look_at_progress(&mut self, now: Time) {
+    pub(in crate::connection) fn check_stall(&mut self, now: Time) {
         let progress = self.progress();
-        if let Some(since) = self.standing.look(now, progress) {
+        if let Some(since) = self.stall.check(now, progress) {
             self.pending.stalled = Some(since);
         }
     }
 
     /// Schedules another check of a stalled connection, after some data was read or acknowledged.
-    pub(in crate::connection) fn look_again(&mut self, now: Time) {
-        if self.standing.is_told() {
-            self.arm_rest(now);
+    pub(in crate::connection) fn recheck_stall(&mut self, now: Time) {
+        if self.stall.is_reported() {
+            self.arm_housekeeping(now);
         }
     }
 
@@ -170,8 +170,8 @@ impl Connection {
     ///
     /// Unless the whole incoming stream has been read or is kept, every later read fails.
     pub fn evict_with(&mut self, eviction: Eviction) -> bool {
-        let stands = self.standing.stands(self.progress().done);
-        if !stands || self.phase != Phase::Open {
+        let is_stalled = self.stall.is_stalled(self.progress().done);
+        if !is_stalled || self.phase != Phase::Open {
             return false;
         }
         let unread = len_u64(self.assembler.unread());
@@ -187,7 +187,7 @@ impl Connection {
         if !keeps_received {
             self.truncate(Truncation::Evicted);
         }
-        self.account.rest(self.memory());
+        self.account.trim(self.memory());
         true
     }
 

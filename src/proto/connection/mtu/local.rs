@@ -5,7 +5,7 @@
 //! network. The datagrams were never sent, so they count neither as loss nor as congestion. Their
 //! contents are resent immediately in smaller datagrams.
 
-use super::{FLOOR, Supply};
+use super::{FLOOR, SenderState};
 use crate::connection::Connection;
 use crate::time::Time;
 use crate::wire::{Batch, PacketNumber};
@@ -24,21 +24,21 @@ impl Connection {
         if size <= FLOOR {
             return;
         }
-        self.take_back(sent);
-        if self.mtu.on_refused_here(now, size) {
+        self.unsend_batch(sent);
+        if self.mtu.on_local_refusal(now, size) {
             self.recovery.set_mtu(self.mtu.size());
         }
-        self.settle(now);
+        self.close_if_finished(now);
     }
 
     /// Undoes the sending of all but the first `sent` datagrams of the last batch, and queues their
     /// contents again.
-    pub(in crate::connection) fn take_back(&mut self, sent: usize) {
+    pub(in crate::connection) fn unsend_batch(&mut self, sent: usize) {
         let sent = u64::try_from(sent).unwrap_or(u64::MAX);
         let from = self.batch_from.plus(sent);
         if from < self.recovery.next_number() {
             // One of the unsent packets may have carried the pending ACK.
-            self.acks.owe_now();
+            self.acks.schedule_now();
         }
         let mut outcome = std::mem::take(&mut self.outcome);
         self.recovery.unsend(from, &mut outcome);
@@ -46,7 +46,7 @@ impl Connection {
         // lost.
         outcome.lost.retain(|contents| contents.mtu_probe.is_none());
         self.outcome = outcome;
-        self.repair();
+        self.apply_recovery_outcome();
     }
 
     /// Returns the size of an MTU probe to send now, if enough data is queued to benefit from it
@@ -57,22 +57,22 @@ impl Connection {
         // is used. On a low-RTT path, cwnd would therefore stop just short of what the next probe
         // requires.
         let spare = if is_near { self.mtu.size() } else { 0 };
-        let supply = Supply {
+        let sender = SenderState {
             waiting: self.send.end().since(self.send.snd_nxt()),
             cwnd: self.recovery.cwnd().saturating_add(spare.into()),
             is_near,
         };
-        let size = self.mtu.next_probe(now, supply)?;
-        let repairing = self.send.has_lost() || self.recovery.is_repairing();
+        let size = self.mtu.next_probe(now, sender)?;
+        let in_recovery = self.send.has_lost() || self.recovery.is_repairing();
         // A test for a black hole is needed for loss recovery, so it must not wait for the
         // recovery's end.
-        let may = self.mtu.is_in_doubt() || !repairing;
+        let may = self.mtu.is_size_suspect() || !in_recovery;
         (may && !self.path.is_changing()).then_some(size)
     }
 
     /// Updates the MTU after an ACK whose newest packet is `newest`, and whose largest packet had
     /// `largest` bytes.
-    pub(in crate::connection) fn follow_acked_sizes(&mut self, newest: PacketNumber, largest: u16) {
+    pub(in crate::connection) fn on_acked_sizes(&mut self, newest: PacketNumber, largest: u16) {
         if self.mtu.on_acked(newest, largest) {
             self.recovery.set_mtu(self.mtu.size());
         }
@@ -93,7 +93,7 @@ impl Connection {
     }
 
     /// Reports a probe timeout to black hole detection.
-    pub(in crate::connection) fn note_stall(&mut self) {
+    pub(in crate::connection) fn on_probe_timeout(&mut self) {
         self.mtu.on_timeout(self.recovery.next_number());
     }
 }

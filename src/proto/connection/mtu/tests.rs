@@ -8,7 +8,7 @@ use super::*;
 
 mod black_hole;
 
-const RICH: Supply = Supply {
+const BULK_SENDER: SenderState = SenderState {
     waiting: u64::MAX,
     cwnd: u64::MAX,
     is_near: true,
@@ -38,7 +38,7 @@ struct Path {
     /// The largest datagram that the local interface accepts.
     local: u16,
     loss: u64,
-    chance: Random,
+    random: Random,
 }
 
 /// The record of one search.
@@ -47,7 +47,7 @@ struct Search {
     /// The sizes of the probes sent, in order.
     sent: Vec<u16>,
     /// The number of probes that the local host refused.
-    refused_here: usize,
+    local_refusals: usize,
     /// The number of probes sent up to the last one that was acknowledged.
     until_found: usize,
 }
@@ -58,23 +58,23 @@ impl Path {
             carries,
             local: u16::MAX,
             loss: 0,
-            chance: Random::quiet(1),
+            random: Random::quiet(1),
         }
     }
 
     /// Runs the search at `now` until it requests no more probes.
     fn search(&mut self, mtu: &mut Mtu, now: Time) -> Search {
         let mut search = Search::default();
-        while let Some(size) = mtu.next_probe(now, RICH) {
+        while let Some(size) = mtu.next_probe(now, BULK_SENDER) {
             let before = mtu.size();
             mtu.on_probe_sent(size);
-            assert_eq!(mtu.next_probe(now, RICH), None, "one at a time");
+            assert_eq!(mtu.next_probe(now, BULK_SENDER), None, "one at a time");
             if size > self.local {
-                search.refused_here += 1;
-                assert!(!mtu.on_refused_here(now, size));
+                search.local_refusals += 1;
+                assert!(!mtu.on_local_refusal(now, size));
             } else {
                 search.sent.push(size);
-                if size > self.carries || self.chance.next() % 100 < self.loss {
+                if size > self.carries || self.random.next() % 100 < self.loss {
                     mtu.on_probe_lost(now, size);
                 } else {
                     assert!(mtu.on_probe_acked(size));
@@ -85,8 +85,8 @@ impl Path {
             assert!(mtu.refused.is_sorted_by(|a, b| a.size > b.size));
             assert!(mtu.refused.len() <= REFUSED_MAX, "{:?}", mtu.refused);
             assert!(
-                search.sent.len() + search.refused_here < 1_000,
-                "no end: {search:?}"
+                search.sent.len() + search.local_refusals < 1_000,
+                "the search does not end: {search:?}"
             );
         }
         search
@@ -97,7 +97,7 @@ impl Path {
 fn base_and_floor_match_protocol_limits() {
     assert_eq!(usize::from(BASE), crate::limits::DATAGRAM_MIN);
     assert_eq!(usize::from(FLOOR), crate::limits::DATAGRAM_FLOOR);
-    assert!(LADDER.is_sorted() && LADDER[0] > BASE);
+    assert!(COMMON_SIZES.is_sorted() && COMMON_SIZES[0] > BASE);
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn ethernet_interface_needs_only_one_probe() {
         (mtu.size(), search.sent.as_slice()),
         (1_472, [1_472].as_slice())
     );
-    assert_eq!(search.refused_here, 2, "8,972 and 1,488");
+    assert_eq!(search.local_refusals, 2, "8,972 and 1,488");
 }
 
 proptest! {
@@ -163,7 +163,7 @@ proptest! {
         path.local = local;
         let search = path.search(&mut mtu, Time::ZERO);
         prop_assert!(mtu.size() <= local && local - mtu.size() < PRECISION);
-        prop_assert_eq!(search.until_found, search.sent.len(), "each probe that left arrived");
+        prop_assert_eq!(search.until_found, search.sent.len(), "every probe sent was acknowledged");
     }
 
     #[test]
@@ -185,7 +185,7 @@ proptest! {
         let mut has_refused_base = false;
         for (step, (op, word)) in (0_u64..).zip(ops) {
             let (now, next) = (at(step * 100), PacketNumber::new(step));
-            let probe = mtu.next_probe(now, RICH);
+            let probe = mtu.next_probe(now, BULK_SENDER);
             if let Some(size) = probe {
                 mtu.on_probe_sent(size);
             }
@@ -196,7 +196,7 @@ proptest! {
                 3 => {
                     let refused = if word % 2 == 0 { size } else { mtu.size() };
                     has_refused_base |= refused <= BASE;
-                    mtu.on_refused_here(now, refused);
+                    mtu.on_local_refusal(now, refused);
                 }
                 4 => drop(mtu.on_acked(next, word.min(ceiling))),
                 5 => mtu.on_sent(next, mtu.size()),
@@ -223,12 +223,12 @@ proptest! {
     ) {
         let mut mtu = mtu_to(V4, 65_487);
         let mut path = Path::of(carries);
-        (path.loss, path.chance) = (loss, Random::quiet(seed));
-        let mut looks = 0;
+        (path.loss, path.random) = (loss, Random::quiet(seed));
+        let mut searches = 0;
         while carries - mtu.size() >= PRECISION {
-            path.search(&mut mtu, at(looks * 600));
-            looks += 1;
-            prop_assert!(looks < 40, "{} of {carries}", mtu.size());
+            path.search(&mut mtu, at(searches * 600));
+            searches += 1;
+            prop_assert!(searches < 40, "{} of {carries}", mtu.size());
         }
     }
 }
@@ -254,12 +254,12 @@ fn smallest_failed_size_is_retried_every_ten_minutes() {
 fn probe_needs_enough_queued_data_and_cwnd() {
     let mut mtu = mtu_to(V4, 65_487);
     let wants = |mtu: &Mtu, waiting, cwnd| {
-        let supply = Supply {
+        let sender = SenderState {
             waiting,
             cwnd,
-            ..RICH
+            ..BULK_SENDER
         };
-        mtu.next_probe(Time::ZERO, supply)
+        mtu.next_probe(Time::ZERO, sender)
     };
     assert_eq!(
         wants(&mtu, 4 * 1_472 - 1, u64::MAX),
@@ -279,7 +279,7 @@ fn probe_needs_enough_queued_data_and_cwnd() {
     assert_eq!(
         wants(&loopback, 4 * 1_200, 0),
         Some(LOOPBACK),
-        "certain to arrive"
+        "loopback needs no spare cwnd"
     );
 }
 
@@ -290,15 +290,15 @@ fn largest_loopback_size_needs_low_rtt_and_large_cwnd() {
     let mut mtu = mtu_to(LO, 65_487);
     mtu.on_probe_sent(LOOPBACK);
     mtu.on_probe_acked(LOOPBACK);
-    let far = Supply {
+    let far = SenderState {
         is_near: false,
-        ..RICH
+        ..BULK_SENDER
     };
-    let narrow = Supply {
+    let narrow = SenderState {
         cwnd: 4 * 65_487 - 1,
-        ..RICH
+        ..BULK_SENDER
     };
-    let probes = [far, narrow, RICH].map(|supply| mtu.next_probe(Time::ZERO, supply));
+    let probes = [far, narrow, BULK_SENDER].map(|sender| mtu.next_probe(Time::ZERO, sender));
     assert_eq!(probes, [None, None, Some(65_487)]);
 }
 
@@ -309,13 +309,13 @@ fn new_path_restarts_the_search() {
     path.search(&mut mtu, at(1));
     mtu.on_new_path();
     assert_eq!(
-        (mtu.size(), mtu.next_probe(at(1), RICH)),
+        (mtu.size(), mtu.next_probe(at(1), BULK_SENDER)),
         (BASE, Some(1_472))
     );
     mtu.on_probe_sent(1_472);
     mtu.on_new_path();
     assert_eq!(
-        mtu.next_probe(at(1), RICH),
+        mtu.next_probe(at(1), BULK_SENDER),
         Some(1_472),
         "the probe of the old path is forgotten"
     );
@@ -331,7 +331,10 @@ fn late_ack_of_lost_probe_raises_size() {
     assert_eq!((mtu.size(), mtu.refused.len()), (1_472, 0));
     assert!(!mtu.on_probe_acked(1_420), "a smaller one changes nothing");
     mtu.on_probe_lost(at(2), 1_420);
-    assert_eq!((mtu.size(), mtu.next_probe(at(2), RICH)), (1_472, None));
+    assert_eq!(
+        (mtu.size(), mtu.next_probe(at(2), BULK_SENDER)),
+        (1_472, None)
+    );
 }
 
 #[test]
@@ -339,10 +342,10 @@ fn local_refusal_restarts_search_from_base_size() {
     let mut mtu = mtu_to(V4, 65_487);
     Path::of(9_000).search(&mut mtu, at(1));
     let size = mtu.size();
-    assert!(mtu.on_refused_here(at(2), size));
+    assert!(mtu.on_local_refusal(at(2), size));
     assert_eq!((mtu.size(), mtu.black_holes()), (BASE, 0));
     assert!(
-        !mtu.on_refused_here(at(2), FLOOR),
+        !mtu.on_local_refusal(at(2), FLOOR),
         "below the floor nothing helps"
     );
     let mut path = Path::of(9_000);

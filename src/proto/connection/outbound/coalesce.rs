@@ -2,9 +2,9 @@
 //!
 //! On a local path, a datagram reaches the peer as soon as it is sent. While a backlog is queued
 //! there, one more datagram does not arrive at the application any sooner, but costs a system call
-//! that could have sent 44. So once [`CROWD`] bytes are in flight, new data waits until it fills a
-//! batch or enough is acknowledged. That wait is short, because a receiver acknowledges half of
-//! that amount immediately.
+//! that could have sent 44. So once [`COALESCE_FLIGHT_MIN`] bytes are in flight, new data waits
+//! until it fills a batch or enough is acknowledged. That wait is short, because a receiver
+//! acknowledges half of that amount immediately.
 
 use crate::connection::Connection;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DATAGRAMS_MAX};
@@ -13,17 +13,17 @@ use crate::wire::len_u64;
 /// The bytes in flight from which only full batches are sent on a local path. They keep the peer
 /// busy for longer than it takes to wake this side. Measured on loopback with a large window, 1 KiB
 /// writes reach 1.1 GB/s with coalescing and 0.15 without.
-const CROWD: u64 = 256 << 10;
+const COALESCE_FLIGHT_MIN: u64 = 256 << 10;
 
 impl Connection {
     /// Returns whether new data must wait for more writes to fill a batch.
-    pub(in crate::connection) fn gathers(&self) -> bool {
+    pub(in crate::connection) fn is_coalescing(&self) -> bool {
         let snd_nxt = self.send.snd_nxt();
         let unsent = self.send.end().since(snd_nxt);
         // The first check is cheap, and spares most packets the computation of the exact batch
         // size.
         (1..len_u64(BATCH_BYTES_MAX)).contains(&unsent)
-            && snd_nxt.since(self.send.snd_una()) >= CROWD
+            && snd_nxt.since(self.send.snd_una()) >= COALESCE_FLIGHT_MIN
             && unsent < self.batch_payload()
             && !self.send_half.is_shut()
             && self.is_local()

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use super::plan::Plan;
-use super::{ack_reserve, whole_room};
+use super::{ack_reserve, packet_space};
 use crate::connection::lifecycle::SendHalf;
-use crate::connection::{Connection, Turn};
+use crate::connection::{Connection, SendGrant};
 use crate::recovery::Contents;
 use crate::time::Time;
 use crate::wire::{Batch, Flags, Kind, Offset, len_u64, range_len};
@@ -31,7 +31,7 @@ impl Connection {
     ) -> bool {
         let is_last_of_batch = batch.room_for_more(size) <= 1;
         let hollow_above = batch.hollow_above().filter(|_| !self.is_secure());
-        let Some(room) = whole_room(size, batch) else {
+        let Some(room) = packet_space(size, batch) else {
             return false;
         };
         let number = self.recovery.next_number();
@@ -53,17 +53,17 @@ impl Connection {
             return false;
         };
         packet.offset(range.start.get());
-        let fin = self.fin_rides_on(&range);
-        let is_repeated = plan != Plan::New && range.start < range.end;
-        let ends_turn = self.turn == Turn::Last
+        let fin = self.carries_fin(&range);
+        let is_retransmission = plan != Plan::New && range.start < range.end;
+        let ends_quantum = self.send_grant == SendGrant::Last
             && plan == Plan::New
             && (is_last_of_batch || self.is_last_admitted());
-        let imm = self.wants_imm(fin || ends_turn, is_last_of_batch);
+        let imm = self.wants_imm(fin || ends_quantum, is_last_of_batch);
         let flags = Flags {
             fin,
             imm,
-            push: ends_turn || (range.end == self.send.end() && !self.write_is_cut),
-            retransmitted: is_repeated,
+            push: ends_quantum || (range.end == self.send.end() && !self.write_was_partial),
+            retransmitted: is_retransmission,
         };
         packet.flags(flags);
         let (payload, pieces) = (range_len(&range), self.send.pieces(range.clone()));
@@ -97,7 +97,7 @@ impl Connection {
     }
 
     /// Returns whether a FIN is due and `range` ends the stream.
-    fn fin_rides_on(&self, range: &Range<Offset>) -> bool {
+    fn carries_fin(&self, range: &Range<Offset>) -> bool {
         let due = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
         due && range.end == self.send.end() && !self.datagrams.is_waiting()
     }
@@ -115,7 +115,7 @@ impl Connection {
         self.wants.small_segment = false;
         self.datagrams.on_stream_sent();
         self.idle_probe.on_data_sent(self.arrived() > 0);
-        self.arm_rest(now);
+        self.arm_housekeeping(now);
         let contents = Contents {
             data,
             fin: flags.fin,

@@ -1,7 +1,7 @@
 //! Chooses what the next packet carries. Retransmissions go before new data.
 
 use crate::connection::lifecycle::SendHalf;
-use crate::connection::{Connection, Turn};
+use crate::connection::{Connection, SendGrant};
 use crate::recovery::{Admission, SendClass};
 use crate::time::{Time, Timer};
 use crate::wire::{Batch, len_u64};
@@ -39,7 +39,7 @@ pub(super) enum Plan {
 impl Connection {
     /// Returns the first candidate that has something to send and may send it now.
     pub(super) fn next_plan(&mut self, now: Time, batch: &Batch) -> Option<Plan> {
-        if self.is_held_by_path() {
+        if self.is_amplification_limited() {
             return None;
         }
         if self.wants.probes > 0 {
@@ -76,7 +76,10 @@ impl Connection {
     /// s3.8.6.2.1).
     pub(super) fn new_plan(&mut self, now: Time, batch: &Batch) -> Option<Plan> {
         let has_none = self.send.snd_nxt() == self.send.end();
-        if has_none || self.turn == Turn::Wait || (batch.is_empty() && self.gathers()) {
+        if has_none
+            || self.send_grant == SendGrant::Wait
+            || (batch.is_empty() && self.is_coalescing())
+        {
             return None;
         }
         if self.may_send_new() {
@@ -86,7 +89,7 @@ impl Connection {
             self.arm_zero_window(now);
         }
         // Only this timer detects that blocked data has stalled (`memory/stall.rs`).
-        self.arm_rest(now);
+        self.arm_housekeeping(now);
         None
     }
 

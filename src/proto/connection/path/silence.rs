@@ -32,7 +32,7 @@ const PACKETS_MIN: u32 = 16;
 const SILENCE_LONG: Duration = Duration::from_millis(1_500);
 /// The padded size of the probe. Three times this size allows the peer one full datagram to an
 /// unvalidated address, and more padding would lengthen the interruption on a slow link.
-pub(in crate::connection) const QUESTION_BYTES: usize = DATAGRAM_FLOOR;
+pub(in crate::connection) const PADDED_PROBE_BYTES: usize = DATAGRAM_FLOOR;
 
 /// The state for detecting an interruption of the incoming data.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub(in crate::connection) struct Silence {
     /// The number of data packets since the last probe.
     packets: u32,
     /// A probe was requested, and no data has arrived since.
-    is_asking: bool,
+    is_probing: bool,
 }
 
 impl Silence {
@@ -54,33 +54,38 @@ impl Silence {
             since: now,
             pushed: Offset::ZERO,
             packets: 0,
-            is_asking: false,
+            is_probing: false,
         }
     }
 
     /// Returns whether the next PROBE must be padded, so that the response may carry data.
-    pub(in crate::connection) fn is_asking(&self) -> bool {
-        self.is_asking
+    pub(in crate::connection) fn is_probing(&self) -> bool {
+        self.is_probing
     }
 }
 
 impl Connection {
     /// Records a new DATA packet, and whether it ends the data that the peer had queued.
-    pub(in crate::connection) fn note_flow(&mut self, now: Time, data: &Data<'_>, flags: Flags) {
+    pub(in crate::connection) fn on_data_packet(
+        &mut self,
+        now: Time,
+        data: &Data<'_>,
+        flags: Flags,
+    ) {
         if flags.push || flags.fin {
             let end = data.offset.plus(len_u64(data.payload.len()));
             self.silence.pushed = self.silence.pushed.max(end);
         }
-        self.note_packets(now, 1);
+        self.on_data_packets(now, 1);
     }
 
     /// Records the arrival of `count` new DATA packets.
-    pub(in crate::connection) fn note_packets(&mut self, now: Time, count: u32) {
+    pub(in crate::connection) fn on_data_packets(&mut self, now: Time, count: u32) {
         self.idle.used_at = now;
         self.idle_probe.on_data_received();
         let before = self.silence.packets;
         self.silence.packets = before.saturating_add(count);
-        self.silence.is_asking = false;
+        self.silence.is_probing = false;
         if before < PACKETS_MIN && self.silence.packets >= PACKETS_MIN {
             // The timer may still be set for `SILENCE_LONG`.
             self.timers.stop(Timer::Silence);
@@ -116,7 +121,7 @@ impl Connection {
         }
         if self.silence.packets > 0 {
             self.silence.packets = 0;
-            self.silence.is_asking = true;
+            self.silence.is_probing = true;
             self.wants.liveness = true;
         }
     }
@@ -131,7 +136,7 @@ impl Connection {
     /// Returns whether the peer has data that it may send.
     fn is_data_due(&self) -> bool {
         let (highest, next) = (self.assembler.highest(), self.assembler.rcv_nxt());
-        let has_more = self.peer_has_more() && !self.is_peer_shut_out();
+        let has_more = self.peer_has_more() && !self.is_peer_window_blocked();
         !self.recv_half.is_complete() && (next < highest || has_more)
     }
 
@@ -143,7 +148,7 @@ impl Connection {
     /// Returns whether the receive window may be blocking the peer, because less than a quarter of
     /// it is open. A sender avoids small windows (RFC 9293 s3.8.6.2), and gets an update when the
     /// application reads.
-    pub(in crate::connection) fn is_peer_shut_out(&self) -> bool {
+    pub(in crate::connection) fn is_peer_window_blocked(&self) -> bool {
         let edge = self.receive_limit.offered_or(self.recv_credit.edge());
         let room = edge.since(self.assembler.highest());
         room < self.recv_credit.window() / 4

@@ -20,11 +20,11 @@ fn newest(path: &mut Path, from: &str, len: u64) -> PathAction {
 }
 
 fn newest_at(path: &mut Path, now: Time, from: &str, len: u64) -> PathAction {
-    let came = Came {
+    let info = PacketInfo {
         len,
         is_newest: true,
     };
-    path.on_packet(now, &meta(from), came, PTO, || NONCE)
+    path.on_packet(now, &meta(from), info, PTO, || NONCE)
 }
 
 fn take(path: &mut Path) -> Option<(Route, PathMessage)> {
@@ -38,11 +38,11 @@ fn remote(path: &Path) -> String {
 #[test]
 fn reordered_packet_from_new_address_is_ignored() {
     let mut path = path();
-    let came = Came {
+    let info = PacketInfo {
         len: 100,
         is_newest: false,
     };
-    path.on_packet(Time::ZERO, &meta("198.51.100.9:5"), came, PTO, || NONCE);
+    path.on_packet(Time::ZERO, &meta("198.51.100.9:5"), info, PTO, || NONCE);
     assert!(!path.is_changing() && !path.has_message());
     assert_eq!(remote(&path), "192.0.2.1:1000");
 }
@@ -84,7 +84,7 @@ fn three_unanswered_challenges_restore_old_port() {
     // The last timer returns `Rebound`, which abandons the packets sent to the unresponsive port.
     for action in [PathAction::Keep, PathAction::Keep, PathAction::Rebound] {
         assert!(take(&mut path).is_some());
-        assert!(take(&mut path).is_none(), "one challenge a timer");
+        assert!(take(&mut path).is_none(), "one challenge per timeout");
         assert_eq!(path.on_timer(Time::ZERO, PTO), action);
     }
     assert_eq!(remote(&path), "192.0.2.1:1000");
@@ -115,7 +115,7 @@ fn challenge_timeout_doubles_until_slow_path_validates() {
         now = due;
         path.on_timer(now, PTO);
     }
-    assert!(!path.is_changing() && !path.is_unproven(), "proved");
+    assert!(!path.is_changing() && !path.is_unvalidated(), "validated");
     assert_eq!(remote(&path), "192.0.2.1:2000");
     waits.dedup();
     let expected = [30, 60, 120, 240, 480, 960].map(Duration::from_millis);
@@ -162,13 +162,16 @@ fn path_validations_pause_without_acks() {
         }
         challenges
     };
-    let drawn = ask(&mut path, 0..1_000);
-    assert!(drawn <= u32::from(UNACKED_MAX / CHANGE_COST), "{drawn}");
+    let triggered = ask(&mut path, 0..1_000);
+    assert!(
+        triggered <= u32::from(UNACKED_MAX / CHANGE_COST),
+        "{triggered}"
+    );
     path.on_acknowledged(1);
     assert_eq!(
         ask(&mut path, 1_000..2_000),
         0,
-        "one packet pays for no change"
+        "one credit is too little for a path change"
     );
     path.on_acknowledged(u64::MAX);
     assert!(ask(&mut path, 2_000..2_010) > 0);
@@ -177,10 +180,10 @@ fn path_validations_pause_without_acks() {
 #[test]
 fn peer_triggered_packets_are_bounded_by_acks() {
     let mut path = path();
-    let drawn = (0..1_000).filter(|_| path.draw()).count();
-    assert_eq!(drawn, usize::from(UNACKED_MAX));
+    let triggered = (0..1_000).filter(|_| path.spend_credit()).count();
+    assert_eq!(triggered, usize::from(UNACKED_MAX));
     path.on_acknowledged(1);
-    assert!(path.draw() && !path.draw());
+    assert!(path.spend_credit() && !path.spend_credit());
 }
 
 /// A NAT whose mapping expires between keep-alives assigns a new port for each one, indefinitely.
@@ -217,7 +220,7 @@ fn new_address_ends_use_of_unvalidated_port() {
     assert_eq!(
         remote(&path),
         "192.0.2.1:1000",
-        "the last one that was proved is asked"
+        "the last validated address is probed"
     );
     // A packet from the validated address cancels the change.
     newest_at(&mut path, Time::ZERO + PTO, "192.0.2.1:1000", 100);
@@ -231,13 +234,13 @@ fn validated_port_is_restored_after_one_pto() {
     newest(&mut path, "192.0.2.1:2000", 100);
     let early = newest_at(&mut path, Time::ZERO + PTO / 2, "192.0.2.1:1000", 100);
     assert_eq!((early, path.is_changing()), (PathAction::Keep, true));
-    let came = Came {
+    let info = PacketInfo {
         len: 100,
         is_newest: false,
     };
     let late = Time::ZERO + PTO;
-    let old = path.on_packet(late, &meta("192.0.2.1:1000"), came, PTO, || NONCE);
-    assert_eq!(old, PathAction::Keep, "what was overtaken says nothing");
+    let old = path.on_packet(late, &meta("192.0.2.1:1000"), info, PTO, || NONCE);
+    assert_eq!(old, PathAction::Keep, "a reordered packet is ignored");
     let back = newest_at(&mut path, late, "192.0.2.1:1000", 100);
     assert_eq!((back, path.is_changing()), (PathAction::Rebound, false));
     assert_eq!(remote(&path), "192.0.2.1:1000");
@@ -248,14 +251,18 @@ fn validated_port_is_restored_after_one_pto() {
 fn migration_needs_response_and_silent_old_path() {
     let mut path = path();
     let action = newest(&mut path, "198.51.100.9:5", 100);
-    assert_eq!(action, PathAction::ProbeOld, "both are asked at once");
+    assert_eq!(
+        action,
+        PathAction::ProbeOld,
+        "both paths are probed at once"
+    );
     assert_eq!(remote(&path), "192.0.2.1:1000", "not yet");
     assert!(path.may_send(u64::MAX), "the old path has no new limit");
     let answer = |path: &mut Path, at, from: &str, nonce| {
         path.on_message(at, &meta(from), PathMessage::Response(nonce))
     };
     let early = answer(&mut path, Time::ZERO, "198.51.100.9:5", NONCE);
-    assert_eq!(early, PathAction::Keep, "an unasked answer");
+    assert_eq!(early, PathAction::Keep, "a response before any challenge");
     take(&mut path).expect("a challenge");
     let end = Time::ZERO + PTO;
     for (from, nonce) in [("198.51.100.9:5", NONCE + 1), ("198.51.100.9:6", NONCE)] {
@@ -301,7 +308,7 @@ fn path_messages_do_not_postpone_the_timer() {
             path.on_message(now, &meta(from), PathMessage::Response(NONCE + 1));
             while path.take_message(now, PTO).is_some() {}
         }
-        assert_eq!(timers, 3, "three challenges, and each had its time");
+        assert_eq!(timers, 3, "each of three challenges timed out");
         assert!(!path.is_changing());
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::exchange::{Completed, Exchange, Failure, FragmentId};
 use super::protection::{Protection, span_log2};
 use crate::connection::handshake::Handshake;
-use crate::connection::handshake::open::{PeerTerms, USUAL_ACK_DELAY};
+use crate::connection::handshake::open::{DEFAULT_ACK_DELAY, PeerParameters};
 use crate::connection::{Connection, Phase};
 use crate::crypto::Side;
 use crate::error::{CloseReason, ResetCode, SecureError};
@@ -28,7 +28,7 @@ pub(super) struct Handshaking {
     /// incarnation number only after `accept`.
     exchange: Option<Exchange>,
     /// The parameters of the peer's cleartext SYN or SYNACK, which are not yet authenticated.
-    terms: PeerTerms,
+    params: PeerParameters,
     cookie: Box<[u8]>,
     retransmissions: u32,
     has_sent: bool,
@@ -44,15 +44,15 @@ impl Connection {
     pub(in crate::connection) fn start_tls(
         &mut self,
         now: Time,
-        terms: PeerTerms,
+        params: PeerParameters,
         cookie: Option<Box<[u8]>>,
     ) {
         let is_client = match self.rendezvous {
-            Some(_) => self.local_cid < terms.cid,
+            Some(_) => self.local_cid < params.cid,
             None => cookie.is_some(),
         };
         self.handshake = Handshake::Done;
-        if terms.features.unwrap_or(0) & Options::SECURE == 0 {
+        if params.features.unwrap_or(0) & Options::SECURE == 0 {
             return self.fail(CloseReason::Secure(SecureError::PlaintextPeer));
         }
         self.timers.stop(Timer::Syn);
@@ -63,7 +63,7 @@ impl Connection {
         if let Some(secure) = &mut self.secure {
             secure.handshaking = Some(Box::new(Handshaking {
                 exchange: None,
-                terms,
+                params,
                 cookie: cookie.unwrap_or_default(),
                 retransmissions: 0,
                 has_sent: false,
@@ -87,8 +87,8 @@ impl Connection {
     fn start_exchange(&mut self, side: Side) -> Option<()> {
         let provider = self.config.security.as_ref()?;
         let options = self.opening_options(self.secure.as_ref()?.incarnation);
-        let own = PeerTerms::of(self.local_first, &self.opening(0, 0), &options, None);
-        let mut parameters = self.encode_terms(&own);
+        let own = PeerParameters::of(self.local_first, &self.opening(0, 0), &options, None);
+        let mut parameters = self.encode_params(&own);
         parameters.push(span_log2(provider.key_life_log2()));
         match provider
             .start(side, parameters)
@@ -101,20 +101,25 @@ impl Connection {
     }
 
     /// Returns one side's cleartext parameters in a canonical form.
-    fn encode_terms(&self, terms: &PeerTerms) -> Vec<u8> {
+    fn encode_params(&self, params: &PeerParameters) -> Vec<u8> {
         let wide = |number: u128| u64::try_from(number).unwrap_or(u64::MAX);
         let fields = [
             VERSION.into(),
             self.rendezvous.as_ref().map_or(0, |it| it.token),
-            terms.cid.get(),
-            terms.first.get(),
-            terms.window.get().into(),
-            terms.max_datagram.into(),
-            wide(terms.max_ack_delay.unwrap_or(USUAL_ACK_DELAY).as_micros()),
-            wide(terms.idle_timeout.unwrap_or_default().as_millis()),
-            terms.dgram_max.unwrap_or(0).into(),
-            terms.features.unwrap_or(0).into(),
-            terms.incarnation.unwrap_or(0),
+            params.cid.get(),
+            params.first.get(),
+            params.window.get().into(),
+            params.max_datagram.into(),
+            wide(
+                params
+                    .max_ack_delay
+                    .unwrap_or(DEFAULT_ACK_DELAY)
+                    .as_micros(),
+            ),
+            wide(params.idle_timeout.unwrap_or_default().as_millis()),
+            params.dgram_max.unwrap_or(0).into(),
+            params.features.unwrap_or(0).into(),
+            params.incarnation.unwrap_or(0),
         ];
         fields.into_iter().flat_map(u64::to_be_bytes).collect()
     }
@@ -122,7 +127,7 @@ impl Connection {
     /// Handles an unencrypted packet before the peer is authenticated. Returns false if the
     /// cleartext handshake should see it.
     pub(super) fn on_handshake_packet(&mut self, now: Time, packet: &Packet<'_>) -> bool {
-        let first = self.handshaking().map(|it| it.terms.first.truncate());
+        let first = self.handshaking().map(|it| it.params.first.truncate());
         match packet.body {
             Body::Dgram { id, payload } => {
                 self.open_by_numbered(now);
@@ -164,11 +169,11 @@ impl Connection {
 
     fn complete_tls(&mut self, now: Time, completed: Completed) -> Result<(), Failure> {
         let altered = || (SecureError::Tampered, Some(SecureError::TAMPERED_ALERT));
-        let terms = self.handshaking().ok_or_else(altered)?.terms;
+        let params = self.handshaking().ok_or_else(altered)?.params;
         // Later protocol versions may append further parameters.
         let rest = completed
             .peer_parameters
-            .strip_prefix(&self.encode_terms(&terms)[..]);
+            .strip_prefix(&self.encode_params(&params)[..]);
         let remote_span = *rest.and_then(<[u8]>::first).ok_or_else(altered)?;
         let local_life = self
             .config
@@ -185,11 +190,11 @@ impl Connection {
             secure.handshaking.take_if(|_| !is_client);
         }
         if is_client {
-            self.start_proving(now, Box::default());
+            self.start_confirming(now, Box::default());
         } else {
             self.timers.stop(Timer::Connect);
         }
-        self.establish(now, terms);
+        self.establish(now, params);
         if let Some(handshaking) = self.handshaking() {
             handshaking.retransmissions = 0;
             self.arm_retransmission(now);
@@ -200,7 +205,7 @@ impl Connection {
     fn arm_retransmission(&mut self, now: Time) {
         if let Some(handshaking) = self.handshaking() {
             let first = handshaking
-                .terms
+                .params
                 .rtt
                 .map_or(RETRANSMIT_MAX, |rtt| rtt * 3)
                 .max(RETRANSMIT_MIN);
@@ -237,7 +242,7 @@ impl Connection {
     pub(in crate::connection) fn poll_tls(&mut self, batch: &mut Batch) -> Option<Transmit> {
         let Handshaking {
             exchange,
-            terms,
+            params,
             cookie,
             has_sent,
             ..
@@ -248,7 +253,7 @@ impl Connection {
             .local_first
             .plus(std::mem::replace(has_sent, true).into());
         let room = batch.room(DATAGRAM_FLOOR)?;
-        let mut packet = PacketBuilder::new(room, Kind::Dgram, Some(terms.cid), number);
+        let mut packet = PacketBuilder::new(room, Kind::Dgram, Some(params.cid), number);
         packet.offset(id.to_wire());
         let cookie =
             Some(&cookie[..]).filter(|it| !it.is_empty() && it.len() + bytes.len() <= COOKIE_ROOM);

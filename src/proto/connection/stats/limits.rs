@@ -45,7 +45,7 @@ pub(in crate::connection) struct Limits {
 
 impl Limits {
     /// Records that `limit` applies from `now` on. The first call starts the measurement.
-    pub(in crate::connection) fn note(&mut self, now: Time, limit: Option<Limit>) {
+    pub(in crate::connection) fn record(&mut self, now: Time, limit: Option<Limit>) {
         if self.since.is_some() && self.limit == limit {
             return;
         }
@@ -99,13 +99,17 @@ mod tests {
     #[test]
     fn time_is_attributed_to_the_current_limit() {
         let mut limits = Limits::default();
-        assert_eq!(limits.spent(at(500)), Spent::default(), "it has not begun");
-        limits.note(at(1_000), None);
-        limits.note(at(1_001), Some(Limit::Application));
-        limits.note(at(1_011), Some(Limit::Cwnd));
-        limits.note(at(1_111), Some(Limit::Application));
-        limits.note(at(1_113), Some(Limit::Window));
-        limits.note(at(2_113), Some(Limit::Pacing));
+        assert_eq!(
+            limits.spent(at(500)),
+            Spent::default(),
+            "the measurement has not started"
+        );
+        limits.record(at(1_000), None);
+        limits.record(at(1_001), Some(Limit::Application));
+        limits.record(at(1_011), Some(Limit::Cwnd));
+        limits.record(at(1_111), Some(Limit::Application));
+        limits.record(at(1_113), Some(Limit::Window));
+        limits.record(at(2_113), Some(Limit::Pacing));
         let expected = Spent {
             total: ms(1_120),
             application: ms(12),
@@ -116,7 +120,11 @@ mod tests {
         assert_eq!(limits.spent(at(2_120)), expected);
         limits.end(at(2_120));
         limits.end(at(9_000));
-        assert_eq!(limits.spent(at(9_000)), expected, "life is over");
+        assert_eq!(
+            limits.spent(at(9_000)),
+            expected,
+            "the measurement has ended"
+        );
     }
 
     #[test]
@@ -130,7 +138,7 @@ mod tests {
         ];
         let mut limits = Limits::default();
         let (mut now, mut expected) = (Time::from_nanos(77), [0_u64; 5]);
-        limits.note(now, None);
+        limits.record(now, None);
         let mut kind = 0;
         for step in 0..10_000_u64 {
             // Walk irregularly through the limits, in steps of 0 to 12 nanoseconds.
@@ -138,7 +146,7 @@ mod tests {
             expected[kind] += nanos;
             now += Duration::from_nanos(nanos);
             kind = usize::try_from(step * 7 % 31 % 5).unwrap();
-            limits.note(now, kinds[kind]);
+            limits.record(now, kinds[kind]);
         }
         let spent = limits.spent(now);
         let parts = [spent.application, spent.window, spent.cwnd, spent.pacing];

@@ -9,7 +9,7 @@ fn retransmitted_syns_differ_only_in_timestamp() {
     for seed in 0..200 {
         let mut pair = Pair::new(Config::default());
         pair.client.random = Random::new(seed);
-        pair.fate = Box::new(|_, _, _| false);
+        pair.filter = Box::new(|_, _, _| false);
         pair.run_for(Duration::from_secs(19));
         // Bytes 4 to 8 are the checksum, and 36 to 40 the timestamp.
         let rest = |bytes: &[u8]| [&bytes[..4], &bytes[8..36], &bytes[40..]].concat();
@@ -39,7 +39,7 @@ fn an_idle_timeout_of_zero_means_none() {
 #[test]
 fn unread_count_excludes_the_fin() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"ab").expect("room");
+    pair.client.write(b"ab").expect("buffer space");
     pair.client.shutdown_write();
     pair.settle();
     assert_eq!(pair.server().read(&mut [0; 1]), Ok(1));
@@ -67,8 +67,8 @@ fn routing_error_is_reported_at_user_timeout() {
     for heals in [false, true] {
         let timeout = Duration::from_secs(30);
         let mut pair = Pair::open(Config::default().with_user_timeout(Some(timeout)));
-        pair.fate = Box::new(|_, _, _| false);
-        pair.client.write(b"lost").expect("room");
+        pair.filter = Box::new(|_, _, _| false);
+        pair.client.write(b"lost").expect("buffer space");
         pair.transmit();
         let quoted = pair.client.last_sent();
         pair.client
@@ -76,10 +76,10 @@ fn routing_error_is_reported_at_user_timeout() {
         assert!(pair.client.is_open());
         let mut expected = CloseReason::Unreachable(Unreachable::Network);
         if heals {
-            pair.fate = Box::new(|_, _, _| true);
+            pair.filter = Box::new(|_, _, _| true);
             pair.settle();
-            pair.fate = Box::new(|_, _, _| false);
-            pair.client.write(b"lost again").expect("room");
+            pair.filter = Box::new(|_, _, _| false);
+            pair.client.write(b"lost again").expect("buffer space");
             expected = CloseReason::TimedOut { after: timeout };
         }
         pair.run_for(2 * timeout);
@@ -98,7 +98,7 @@ fn display_and_debug_explain_the_reset_code() {
 #[test]
 fn small_probe_is_not_batched_with_large_one() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(&[7; 2_000]).expect("room");
+    pair.client.write(&[7; 2_000]).expect("buffer space");
     let (mut now, mut batch, mut segments) = (pair.now, Batch::new(), Vec::new());
     for _ in 0..6 {
         while pair.client.poll_transmit(now, &mut batch).is_some() {

@@ -2,10 +2,10 @@
 
 use super::*;
 
-const TURN: usize = (256 + 8) << 10;
+const QUANTUM: usize = (256 + 8) << 10;
 const BUFFER: usize = 1 << 20;
 
-fn is_told_to_write(connection: &mut Connection) -> bool {
+fn has_writable_event(connection: &mut Connection) -> bool {
     std::iter::from_fn(|| connection.poll_event()).any(|event| event == Event::Writable)
 }
 
@@ -14,22 +14,22 @@ fn contention_limits_send_buffer_to_one_quantum() {
     let mut client = Pair::open(Config::new()).client;
     let data = bytes_of(1, 0, 2 * BUFFER);
     client.set_crowd(Crowd::Pass);
-    assert!(!client.is_crowded(), "it never had to wait");
+    assert!(!client.is_crowded(), "the connection never had to wait");
     client.set_crowd(Crowd::Wait);
-    assert_eq!(client.write(&data), Ok(TURN));
+    assert_eq!(client.write(&data), Ok(QUANTUM));
     for crowd in [Crowd::Turn, Crowd::Last, Crowd::Pass, Crowd::Wait] {
         client.set_crowd(crowd);
-        assert_eq!(client.write(&data[TURN..]), Err(WriteError::Blocked));
-        assert!(!is_told_to_write(&mut client));
+        assert_eq!(client.write(&data[QUANTUM..]), Err(WriteError::Blocked));
+        assert!(!has_writable_event(&mut client));
     }
     let limit = client.write_limit();
     client.set_crowd(Crowd::None);
     assert!(
         client.write_limit() > limit,
-        "a task tries again only if it has moved"
+        "a task retries only if the write limit has moved"
     );
-    assert!(is_told_to_write(&mut client));
-    assert_eq!(client.write(&data[TURN..]), Ok(BUFFER - TURN));
+    assert!(has_writable_event(&mut client));
+    assert_eq!(client.write(&data[QUANTUM..]), Ok(BUFFER - QUANTUM));
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn waiting() -> Pair {
     assert_eq!(read_all(pair.server()), bytes_of(1, 0, BUFFER));
     pair.client.set_crowd(Crowd::Wait);
     let more = bytes_of(1, BUFFER as u64, BUFFER);
-    assert_eq!(pair.client.write(&more), Ok(TURN));
+    assert_eq!(pair.client.write(&more), Ok(QUANTUM));
     pair
 }
 
@@ -87,9 +87,12 @@ fn low_rtt_hint_disables_pacing_under_contention() {
     pair.client.set_near();
     pair.client.set_crowd(Crowd::Turn);
     pair.run_for(Duration::from_millis(200));
-    assert_eq!(read_all(pair.server()), bytes_of(1, BUFFER as u64, TURN));
+    assert_eq!(read_all(pair.server()), bytes_of(1, BUFFER as u64, QUANTUM));
     assert!(pair.client.is_near() && pair.client.info(pair.now).pacing_rate == 0);
     pair.client.set_crowd(Crowd::None);
     pair.client.set_near();
-    assert!(pair.client.info(pair.now).pacing_rate > 0, "alone again");
+    assert!(
+        pair.client.info(pair.now).pacing_rate > 0,
+        "pacing resumes without contention"
+    );
 }

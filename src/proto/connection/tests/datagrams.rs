@@ -17,7 +17,11 @@ fn numbered(number: u64, len: usize) -> Vec<u8> {
 
 fn number_of(data: &[u8]) -> u64 {
     let number = u64::from_be_bytes(data[..8].try_into().expect("eight bytes"));
-    assert_eq!(data, numbered(number, data.len()), "as it was sent");
+    assert_eq!(
+        data,
+        numbered(number, data.len()),
+        "the payload is unchanged"
+    );
     number
 }
 
@@ -31,7 +35,7 @@ fn receive_all(connection: &mut Connection) -> Vec<u64> {
 fn datagrams_flow_both_ways_despite_closed_window() {
     // The server does not read, so its receive window closes.
     let mut pair = Pair::open(Config::default().with_receive_window(2_400));
-    pair.client.write(&[7; 10_000]).expect("room in the buffer");
+    pair.client.write(&[7; 10_000]).expect("buffer space");
     pair.settle();
     assert!(pair.client.info(pair.now).window < 2_400 && !pair.client.is_all_acked());
     for number in 0..5 {
@@ -68,7 +72,7 @@ fn empty_datagram_is_delivered() {
 #[test]
 fn lost_datagram_is_counted_and_not_retransmitted() {
     let mut pair = Pair::open(Config::default());
-    pair.fate = Box::new(|_, _, packet| {
+    pair.filter = Box::new(|_, _, packet| {
         let Body::Dgram { payload, .. } = &packet.body else {
             return true;
         };
@@ -84,7 +88,10 @@ fn lost_datagram_is_counted_and_not_retransmitted() {
     assert_eq!(receive_all(pair.server()), [0, 2, 3, 5, 6, 8]);
     let info = pair.client.info(pair.now);
     assert_eq!((info.datagrams_sent, info.datagrams_lost), (9, 3));
-    assert!(pair.client.is_open(), "a lost datagram is no reason to end");
+    assert!(
+        pair.client.is_open(),
+        "a lost datagram does not close the connection"
+    );
 }
 
 #[test]
@@ -110,7 +117,7 @@ fn oversized_datagram_triggers_mtu_search() {
     assert!(before < large.len(), "{before}");
     pair.client.send_datagram(&large).expect_err("too large");
     pair.settle();
-    pair.client.send_datagram(&large).expect("there is room");
+    pair.client.send_datagram(&large).expect("buffer space");
     pair.settle();
     assert_eq!(receive_all(pair.server()), [3]);
 }
@@ -131,7 +138,7 @@ fn datagram_size_respects_peer_limit() {
 #[test]
 fn full_datagram_queues_drop_their_oldest() {
     let mut pair = Pair::open(Config::default());
-    let most = u64::try_from(DATAGRAMS_QUEUED_MAX).expect("small");
+    let most = u64::try_from(DATAGRAMS_QUEUED_MAX).expect("a small number");
     for number in 0..most + 20 {
         pair.client
             .send_datagram(&numbered(number, 8))
@@ -210,7 +217,7 @@ fn datagrams_are_refused_after_shutdown() {
 fn datagram_exceeding_reduced_mtu_is_dropped_and_counted() {
     let mut pair = Pair::open(Config::default());
     let big = vec![1; 1_440];
-    pair.client.write(&vec![5; 400_000]).expect("room");
+    pair.client.write(&vec![5; 400_000]).expect("buffer space");
     pair.settle();
     read_all(pair.server());
     pair.settle();
@@ -260,14 +267,16 @@ fn datagram_packets_carry_pending_acks() {
 #[test]
 fn large_datagram_waits_for_port_validation() {
     let mut pair = Pair::open(Config::default());
-    pair.server().write(&vec![7; 200_000]).expect("room");
+    pair.server()
+        .write(&vec![7; 200_000])
+        .expect("buffer space");
     pair.settle();
     assert_eq!(pair.server().mtu.size(), 1_472, "the search is over");
     super::read_all(&mut pair.client);
     pair.settle();
     pair.addresses[0] = address("192.0.2.1:999");
     let since = pair.sent.len();
-    pair.client.write(&[7; 1_000]).expect("room");
+    pair.client.write(&[7; 1_000]).expect("buffer space");
     pair.server().send_datagram(&numbered(0, 8)).expect("open");
     pair.run_for(Duration::from_millis(11));
     pair.server()

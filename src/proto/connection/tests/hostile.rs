@@ -105,19 +105,19 @@ fn packet_number_far_ahead_is_rejected() {
 #[test]
 fn old_path_probe_does_not_raise_new_path_mtu() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(&vec![1; 100_000]).expect("room");
+    pair.client.write(&vec![1; 100_000]).expect("buffer space");
     pair.transmit();
     assert!(
         pair.sent
             .iter()
             .any(|(_, up, bytes)| *up && bytes.len() == 1_472),
-        "a probe left"
+        "an MTU probe was sent"
     );
     let now = pair.now;
-    pair.client.follow(now, path::PathAction::Moved);
+    pair.client.apply_path_action(now, path::PathAction::Moved);
     assert_eq!(pair.client.mtu.size(), 1_200);
     let probed_again = pair.sent.len();
-    pair.fate = Box::new(|_, up, packet| !(up && matches!(packet.body, Body::Probe(_))));
+    pair.filter = Box::new(|_, up, packet| !(up && matches!(packet.body, Body::Probe(_))));
     pair.run_for(Duration::from_millis(25));
     let sizes: Vec<usize> = pair.sent[probed_again..]
         .iter()
@@ -136,7 +136,9 @@ fn old_path_probe_does_not_raise_new_path_mtu() {
 #[test]
 fn dropped_stream_times_out_if_peer_never_reads() {
     let mut pair = Pair::open(Config::default());
-    pair.server().write(&vec![1; 1 << 20]).expect("room");
+    pair.server()
+        .write(&vec![1; 1 << 20])
+        .expect("buffer space");
     let now = pair.now;
     pair.server().release(now, Linger::Background);
     pair.run_for(Duration::from_secs(24 * 3600));
@@ -153,7 +155,7 @@ fn dropped_stream_times_out_if_peer_never_reads() {
 #[test]
 fn duplicate_icmp_errors_count_once() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"x").expect("room");
+    pair.client.write(b"x").expect("buffer space");
     pair.transmit();
     let number = pair.client.recovery.next_number().prev().truncate();
     let (now, from) = (pair.now, pair.sent.len());
@@ -173,7 +175,7 @@ fn duplicate_icmp_errors_count_once() {
 #[test]
 fn peer_ack_delay_is_capped() {
     let mut pair = Pair::open(Config::default());
-    let terms = crate::connection::handshake::open::PeerTerms {
+    let params = crate::connection::handshake::open::PeerParameters {
         cid: cid(22),
         first: PacketNumber::new(9_000),
         window: Window::new(1),
@@ -186,6 +188,6 @@ fn peer_ack_delay_is_capped() {
         rtt: None,
     };
     let now = pair.now;
-    pair.client.establish(now, terms);
+    pair.client.establish(now, params);
     assert!(pair.client.recovery.pto() < Duration::from_secs(2));
 }

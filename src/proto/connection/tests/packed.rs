@@ -9,7 +9,7 @@ const ALGORITHMS: [Congestion; 4] = [
     Congestion::Cubic,
     Congestion::NewReno,
 ];
-const OF_A_LINK: [&str; 2] = ["[fe80::1%7]:1000", "[fe80::2%7]:2000"];
+const LINK_LOCAL: [&str; 2] = ["[fe80::1%7]:1000", "[fe80::2%7]:2000"];
 
 /// Packs and unpacks the connection if it is idle, and checks that all its fields are unchanged.
 fn repacked(mut connection: Connection, count: &mut usize) -> Connection {
@@ -26,26 +26,26 @@ fn repacked(mut connection: Connection, count: &mut usize) -> Connection {
 
 /// Exchanges messages in both directions, with pauses, while one packet in eleven is lost. Returns
 /// all datagrams sent.
-fn dialogue(
+fn exchange(
     mut pair: Pair,
     mut between: impl FnMut(Connection) -> Connection,
 ) -> Vec<(Time, bool, Vec<u8>)> {
     pair.settle();
-    pair.fate = Box::new(|number, _, _| number % 11 != 3);
+    pair.filter = Box::new(|number, _, _| number % 11 != 3);
     let mut offset = 0;
     for len in [1, 3_000, 100_000, 7, 40_000] {
         let (there, back) = (bytes_of(1, offset, len), bytes_of(2, offset, len));
         assert_eq!(pair.client.write(&there), Ok(len));
         assert_eq!(pair.server().write(&back), Ok(len));
-        let (mut asked, mut answered) = (Vec::new(), Vec::new());
+        let (mut requests, mut responses) = (Vec::new(), Vec::new());
         for _ in 0..500 {
             pair.run_for(ONE_WAY);
-            asked.extend(read_all(pair.server()));
-            answered.extend(read_all(&mut pair.client));
+            requests.extend(read_all(pair.server()));
+            responses.extend(read_all(&mut pair.client));
             pair.client = between(pair.client);
             pair.server = pair.server.map(&mut between);
         }
-        assert!(asked == there && answered == back, "{len} bytes");
+        assert!(requests == there && responses == back, "{len} bytes");
         offset += crate::wire::len_u64(len);
     }
     pair.sent
@@ -54,13 +54,16 @@ fn dialogue(
 #[test]
 fn packing_does_not_change_sent_packets() {
     for congestion in ALGORITHMS {
-        for addresses in [[CLIENT, SERVER], OF_A_LINK] {
+        for addresses in [[CLIENT, SERVER], LINK_LOCAL] {
             let pair =
                 || Pair::between(addresses, Config::new().with_congestion(congestion.clone()));
             let mut count = 0;
-            let sent = dialogue(pair(), |connection| repacked(connection, &mut count));
+            let sent = exchange(pair(), |connection| repacked(connection, &mut count));
             assert!(count > 100, "{congestion:?} was packed {count} times");
-            assert!(sent == dialogue(pair(), |twin| twin), "{congestion:?}");
+            assert!(
+                sent == exchange(pair(), |unchanged| unchanged),
+                "{congestion:?}"
+            );
         }
     }
 }

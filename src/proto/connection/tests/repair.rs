@@ -22,7 +22,7 @@ fn lossy_pair() -> Pair {
 }
 
 fn lose_data(pair: &mut Pair, mut count: u32) {
-    pair.fate = Box::new(move |_, to_server, packet| {
+    pair.filter = Box::new(move |_, to_server, packet| {
         let is_lost = to_server && packet.kind() == Kind::Data && count > 0;
         count -= u32::from(is_lost);
         !is_lost

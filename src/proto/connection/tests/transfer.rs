@@ -51,7 +51,7 @@ fn all_data_arrives_under_random_loss() {
     for (percent, seed) in [(1, 5), (5, 2), (20, 3), (40, 4)] {
         let mut pair = Pair::open(Config::default().with_user_timeout(None));
         let mut random = Random::new(seed);
-        pair.fate = Box::new(move |_, _, _| random.next() % 100 >= percent);
+        pair.filter = Box::new(move |_, _, _| random.next() % 100 >= percent);
         transfer(&mut pair, 600_000);
         let info = pair.client.info(pair.now);
         assert!(info.packets_lost > 0, "{percent} %: {info:?}");
@@ -89,7 +89,9 @@ fn closed_window_is_respected_probed_and_reopened() {
 #[test]
 fn connection_survives_window_closed_for_an_hour() {
     let mut pair = Pair::open(Config::default().with_receive_window(10_000));
-    pair.client.write(&bytes_of(1, 0, 30_000)).expect("room");
+    pair.client
+        .write(&bytes_of(1, 0, 30_000))
+        .expect("buffer space");
     pair.run_for(Duration::from_secs(3_600));
     assert!(!pair.client.is_failed());
     assert_eq!(read_all(pair.server()).len(), 10_000);
@@ -109,18 +111,15 @@ fn connection_survives_window_closed_for_an_hour() {
 fn response_carries_ack_of_single_request() {
     let mut pair = Pair::open(Config::default());
     let from = pair.sent.len();
-    pair.client.write(b"question").expect("room");
+    pair.client.write(b"question").expect("buffer space");
     pair.run_for(ONE_WAY);
     assert_eq!(read_all(pair.server()), b"question");
-    pair.server().write(b"answer").expect("room");
+    pair.server().write(b"answer").expect("buffer space");
     pair.run_for(ONE_WAY);
     assert_eq!(read_all(&mut pair.client), b"answer");
     assert_eq!(pair.kinds_since(from), [(true, "DATA"), (false, "DATA")]);
-    let answer = decode(&pair.sent[from + 1].2).expect("a packet");
-    assert!(
-        answer.ack.is_some(),
-        "the answer carries the acknowledgement"
-    );
+    let response = decode(&pair.sent[from + 1].2).expect("a packet");
+    assert!(response.ack.is_some(), "the response carries the ACK");
     pair.settle();
     assert!(pair.server().is_all_acked());
 }
@@ -161,7 +160,7 @@ fn zero_copy_writes_arrive_in_order_and_are_released() {
         println!("seed {seed}");
         let mut pair = Pair::open(Config::default());
         let mut random = Random::new(seed);
-        pair.fate = Box::new(move |_, _, _| !random.next().is_multiple_of(10));
+        pair.filter = Box::new(move |_, _, _| !random.next().is_multiple_of(10));
         let data = bytes::Bytes::from(bytes_of(7, 0, 150_000));
         let (mut written, mut received) = (0, Vec::new());
         while received.len() < data.len() {
@@ -182,7 +181,7 @@ fn zero_copy_writes_arrive_in_order_and_are_released() {
         assert!(received == data, "in order and unchanged");
         pair.settle();
         assert!(pair.client.is_all_acked());
-        assert!(data.is_unique(), "nothing is kept of what was acknowledged");
+        assert!(data.is_unique(), "acknowledged data is released");
     }
 }
 
@@ -206,10 +205,10 @@ fn zero_copy_writes_count_as_memory_until_acked() {
 #[test]
 fn probes_do_not_accumulate_while_socket_is_blocked() {
     let mut pair = Pair::open(Config::default());
-    pair.fate = Box::new(|_, _, _| false);
+    pair.filter = Box::new(|_, _, _| false);
     pair.client
         .write(&bytes_of(7, 0, 5_000))
-        .expect("there is room");
+        .expect("buffer space");
     pair.transmit();
     for _ in 0..5 {
         pair.now = pair.client.poll_timeout().expect("data is in flight").at;
@@ -219,7 +218,7 @@ fn probes_do_not_accumulate_while_socket_is_blocked() {
     pair.transmit();
     let offsets = pair.sent[from..].iter().map(|(_, to_server, bytes)| {
         let Body::Data(data) = decode(bytes).expect("a packet").body else {
-            panic!("neither side has anything else to say");
+            panic!("only DATA packets are expected");
         };
         (*to_server, data.offset)
     });
@@ -234,12 +233,14 @@ fn peer_packet_after_outage_triggers_immediate_retransmission() {
     let data = bytes_of(1, 0, 900_000);
     assert_eq!(pair.client.write(&data), Ok(data.len()));
     pair.run_for(4 * ONE_WAY);
-    pair.fate = Box::new(|_, _, _| false);
+    pair.filter = Box::new(|_, _, _| false);
     pair.run_for(Duration::from_secs(26));
-    pair.fate = Box::new(|_, _, _| true);
+    pair.filter = Box::new(|_, _, _| true);
     let before = pair.server().arrived();
     // The next probe timeout is about twenty seconds away.
-    pair.server().write(b"are you there?").expect("room");
+    pair.server()
+        .write(b"are you there?")
+        .expect("buffer space");
     // Allow for the server's packet, the client's probe, its ACK and the retransmission.
     pair.run_for(4 * ONE_WAY);
     assert!(pair.server().arrived() > before);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::connection::handshake::Handshake;
-use crate::connection::idle::Verdict;
+use crate::connection::idle::TimerAction;
 use crate::connection::{Connection, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::limits::BACKOFF_MAX;
@@ -11,7 +11,7 @@ use crate::recovery::Outcome;
 use crate::time::{Time, Timer};
 
 /// The idle time after which buffers are freed. It is long compared with any usual RTT.
-const REST: Duration = Duration::from_secs(1);
+const HOUSEKEEPING_DELAY: Duration = Duration::from_secs(1);
 /// The minimum wait before a window probe to a peer that is short of buffer space. Such a peer
 /// serves many senders round-robin, and their probes would add to its load.
 const OVERLOADED_PROBE_MIN: Duration = Duration::from_millis(200);
@@ -21,19 +21,19 @@ impl Connection {
     /// [`Connection::poll_timeout`].
     pub fn handle_timeout(&mut self, now: Time) {
         self.advance(now);
-        self.note_timer(now, self.recovery.deadline());
+        self.trace_timer(now, self.recovery.deadline());
         self.fire_recovery(now);
         if self.acks.deadline().is_some_and(|at| at <= now) {
-            self.acks.owe_now();
+            self.acks.schedule_now();
         }
         while let Some(due) = self.timers.next().filter(|deadline| deadline.at <= now) {
             self.timers.stop(due.why);
-            self.note_timer(now, Some(due));
+            self.trace_timer(now, Some(due));
             self.fire(now, due.why);
         }
         self.fire_idle_probe(now);
-        self.settle(now);
-        self.note_changes(now);
+        self.close_if_finished(now);
+        self.trace_changes(now);
     }
 
     /// Returns whether a timer has expired that a packet from the peer could have cancelled. If so,
@@ -41,7 +41,7 @@ impl Connection {
     pub fn is_overdue(&self, now: Time) -> bool {
         let has_come = |at: Time, why: Timer| at <= now && why.awaits_peer();
         let recovery = self.recovery.deadline();
-        self.phase != Phase::Over
+        self.phase != Phase::Closed
             && (recovery.is_some_and(|due| has_come(due.at, due.why))
                 || self.timers.iter().any(|due| has_come(due.at, due.why)))
     }
@@ -52,17 +52,17 @@ impl Connection {
             Timer::Connect => self.fire_connect(now),
             Timer::ZeroWindow => self.fire_zero_window(),
             Timer::KeepAlive => self.fire_keepalive(now),
-            Timer::Idle => self.follow_verdict(Timer::Idle, self.idle.on_idle_timer(now)),
+            Timer::Idle => self.apply_timer_action(Timer::Idle, self.idle.on_idle_timer(now)),
             Timer::User => self.fire_user(now),
             Timer::Path => {
                 let action = self.path.on_timer(now, self.recovery.pto());
-                self.follow(now, action);
+                self.apply_path_action(now, action);
             }
             Timer::Liveness => self.fire_liveness(),
             Timer::Linger => self.end_linger(),
             Timer::FinWait2 => self.end_fin_wait_2(),
             Timer::Silence => self.fire_silence(now),
-            Timer::Rest => self.fire_rest(now),
+            Timer::Rest => self.fire_housekeeping(now),
             // These only wake the driver, which then polls transmits.
             Timer::Pacing | Timer::Loss | Timer::Probe | Timer::AckDelay => {}
         }
@@ -80,9 +80,9 @@ impl Connection {
         self.recovery.on_timeout(now, &mut outcome);
         let probes = outcome.probes;
         self.outcome = outcome;
-        self.repair();
+        self.apply_recovery_outcome();
         if probes > 0 {
-            self.note_stall();
+            self.on_probe_timeout();
             if self.recovery.pto_count() == 1 {
                 self.wants.unanswered_from = now;
             }
@@ -105,9 +105,9 @@ impl Connection {
         }
         let (attempts, after) = match &self.handshake {
             Handshake::SynSent(syn) => (syn.attempts, now - syn.started),
-            Handshake::Proving { .. } => {
+            Handshake::Confirming { .. } => {
                 return self.fail(CloseReason::TimedOut {
-                    after: crate::connection::handshake::PROVING_MAX,
+                    after: crate::connection::handshake::CONFIRM_TIMEOUT,
                 });
             }
             Handshake::Done => return,
@@ -130,15 +130,17 @@ impl Connection {
         // Only unacknowledged stream data suspends keep-alive. MTU probes and datagrams in flight
         // do not, because they are not retransmitted, and must not delay the detection of a dead
         // peer.
-        let verdict = self.idle.on_keepalive_timer(now, !self.is_all_acked());
-        self.follow_verdict(Timer::KeepAlive, verdict);
+        let action = self.idle.on_keepalive_timer(now, !self.is_all_acked());
+        self.apply_timer_action(Timer::KeepAlive, action);
     }
 
     fn fire_user(&mut self, now: Time) {
-        let verdict = self.idle.on_user_timer(now, self.waiting_since());
-        match (verdict, self.soft_error) {
-            (Verdict::End(_), Some(error)) => self.end_by_silence(CloseReason::Unreachable(error)),
-            (verdict, _) => self.follow_verdict(Timer::User, verdict),
+        let action = self.idle.on_user_timer(now, self.waiting_since());
+        match (action, self.soft_error) {
+            (TimerAction::Fail(_), Some(error)) => {
+                self.fail_on_timeout(CloseReason::Unreachable(error))
+            }
+            (action, _) => self.apply_timer_action(Timer::User, action),
         }
     }
 
@@ -160,20 +162,20 @@ impl Connection {
 
     /// Handles the housekeeping timer. It checks for a stall, wakes a writer that lacked memory,
     /// and frees the buffers of an idle connection.
-    fn fire_rest(&mut self, now: Time) {
-        self.look_at_progress(now);
+    fn fire_housekeeping(&mut self, now: Time) {
+        self.check_stall(now);
         if std::mem::take(&mut self.lacks_memory) {
             self.pending.writable = true;
         }
-        let due = self.idle.heard_at + REST;
+        let due = self.idle.last_received_at + HOUSEKEEPING_DELAY;
         if now < due {
             self.timers.set(Timer::Rest, due);
             return;
         }
         self.shrink();
-        self.rest_windows();
-        if self.standing.is_watched() {
-            self.timers.set(Timer::Rest, now + REST);
+        self.reset_windows();
+        if self.stall.is_watched() {
+            self.timers.set(Timer::Rest, now + HOUSEKEEPING_DELAY);
         }
     }
 
@@ -184,24 +186,24 @@ impl Connection {
         self.fec.active = None;
         self.recovery.rest();
         self.outcome = Outcome::default();
-        self.account.rest(self.memory());
+        self.account.trim(self.memory());
     }
 
-    fn follow_verdict(&mut self, timer: Timer, verdict: Verdict) {
-        match verdict {
-            Verdict::Again(at) => self.timers.set(timer, at),
-            Verdict::Probe(at) => {
+    fn apply_timer_action(&mut self, timer: Timer, action: TimerAction) {
+        match action {
+            TimerAction::Rearm(at) => self.timers.set(timer, at),
+            TimerAction::Probe(at) => {
                 self.wants.liveness = true;
                 self.timers.set(timer, at);
             }
-            Verdict::Stop => {}
-            Verdict::End(reason) => self.end_by_silence(reason),
+            TimerAction::Stop => {}
+            TimerAction::Fail(reason) => self.fail_on_timeout(reason),
         }
     }
 
     /// Fails the connection after a timeout, and sends a RST in case the peer is still alive. The
     /// idle timeout needs no RST, because the peer applies it too.
-    fn end_by_silence(&mut self, reason: CloseReason) {
+    fn fail_on_timeout(&mut self, reason: CloseReason) {
         let agreed = matches!(reason, CloseReason::Idle { .. });
         if self.phase == Phase::Open && !agreed {
             self.wants.reset = Some(ResetCode::TIMED_OUT);
@@ -212,19 +214,20 @@ impl Connection {
     // --- setting timers ---
 
     /// Starts the idle and keep-alive timers, unless they are running.
-    pub(in crate::connection) fn arm_silence(&mut self, now: Time) {
+    pub(in crate::connection) fn arm_idle_timers(&mut self, now: Time) {
         if let Some(after) = self.idle.idle_timeout {
             self.timers.set_if_stopped(Timer::Idle, now + after);
         }
         if let Some(keepalive) = self.idle.keepalive {
-            let due = self.idle.heard_at + keepalive.idle;
+            let due = self.idle.last_received_at + keepalive.idle;
             self.timers.set_if_stopped(Timer::KeepAlive, due.max(now));
         }
     }
 
     /// Starts the housekeeping timer, unless it is running.
-    pub(in crate::connection) fn arm_rest(&mut self, now: Time) {
-        self.timers.set_if_stopped(Timer::Rest, now + REST);
+    pub(in crate::connection) fn arm_housekeeping(&mut self, now: Time) {
+        self.timers
+            .set_if_stopped(Timer::Rest, now + HOUSEKEEPING_DELAY);
     }
 
     /// Starts the user timer, counting from `since`, unless it is running.

@@ -57,7 +57,7 @@ impl Connection {
     /// ```
     pub fn start_trace(&mut self, now: Time) {
         self.recovery.log().start();
-        self.note_changes(now);
+        self.trace_changes(now);
     }
 
     /// Stops recording, and discards the events that were not taken.

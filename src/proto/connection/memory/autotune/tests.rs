@@ -74,7 +74,11 @@ fn slow_reader_keeps_initial_window() {
     for _ in 0..100 {
         assert_eq!(reader.round(RTT, 75_000), INITIAL);
     }
-    assert_eq!(reader.round(RTT, 0), INITIAL, "nor does a pause change it");
+    assert_eq!(
+        reader.round(RTT, 0),
+        INITIAL,
+        "a pause does not change the window"
+    );
 }
 
 #[test]
@@ -114,7 +118,7 @@ fn burst_after_pause_predicts_no_growth() {
     assert_eq!(
         window,
         ROUNDS * 250_000 + EXTRA_PACKETS * MSS,
-        "no growth is expected of it"
+        "no growth is predicted after a pause"
     );
 }
 
@@ -130,7 +134,7 @@ fn low_rtt_window_is_half_the_socket_buffer() {
     reader.round.min_rtt = Some(Duration::from_millis(1));
     assert!(
         reader.round(RTT, 1 << 20) > 1 << 20,
-        "a longer path has room of its own"
+        "a longer path is not limited by the socket buffer"
     );
     reader.round.min_rtt = Some(Duration::from_micros(999));
     assert_eq!(
@@ -152,7 +156,7 @@ fn local_window_grows_to_cap_with_large_packets() {
     assert_eq!(
         reader.round(RTT, 1_000),
         LOCAL_WINDOW_MAX,
-        "little, in full packets"
+        "a small read in full packets keeps the window"
     );
     reader.round.min_rtt = Some(Duration::from_millis(3));
     reader.round.is_loopback = true;
@@ -213,20 +217,20 @@ fn memory_pressure_shrinks_window_temporarily() {
 #[test]
 fn busy_receiver_samples_rtt_once_a_second() {
     let mut reader = Reader::new(&Config::default());
-    let mut asked = 0;
+    let mut samples = 0;
     for _ in 0..250 {
         reader.round(RTT, 100_000);
         let seen = reader.tuner.sampled_at == Some(reader.round.now);
-        asked += u32::from(seen);
+        samples += u32::from(seen);
     }
-    assert_eq!(asked, 10, "in ten seconds");
+    assert_eq!(samples, 10, "in ten seconds");
     let mut idle = Reader::new(&Config::default());
     for _ in 0..250 {
         idle.round(RTT, 200);
         assert_eq!(
             idle.tuner.sampled_at,
             Some(Time::ZERO),
-            "little came: it does not matter"
+            "a nearly idle receiver needs no RTT sample"
         );
     }
 }
@@ -258,9 +262,9 @@ enum Op {
     /// Time passes, and the window is tuned.
     Round { millis: u64, is_tight: bool },
     /// An ACK block advertises the window.
-    Tell,
+    Advertise,
     /// The connection is idle for a second.
-    Rest,
+    Idle,
 }
 
 fn op() -> impl Strategy<Value = Op> {
@@ -269,8 +273,8 @@ fn op() -> impl Strategy<Value = Op> {
         6 => (1..2_000_000_u64).prop_map(Op::Read),
         6 => (1..200_u64, prop::bool::weighted(0.2))
             .prop_map(|(millis, is_tight)| Op::Round { millis, is_tight }),
-        6 => Just(Op::Tell),
-        1 => Just(Op::Rest),
+        6 => Just(Op::Advertise),
+        1 => Just(Op::Idle),
     ]
 }
 
@@ -290,10 +294,10 @@ proptest! {
         tuner.set_socket_buffer(socket_buffer);
         let mut credit = RecvCredit::new(config.receive_window());
         let (mut now, mut received, mut read) = (Time::ZERO, Offset::ZERO, Offset::ZERO);
-        let (mut told, mut widest) = (credit.edge(), INITIAL);
+        let (mut advertised, mut widest) = (credit.edge(), INITIAL);
         for op in ops {
             match op {
-                Op::Receive(bytes) => received = received.plus(bytes).min(told),
+                Op::Receive(bytes) => received = received.plus(bytes).min(advertised),
                 Op::Read(bytes) => read = read.plus(bytes).min(received),
                 Op::Round { millis, is_tight } => {
                     now += Duration::from_millis(millis);
@@ -313,16 +317,16 @@ proptest! {
                         credit.set_window(tuned.window);
                     }
                 }
-                Op::Rest => credit.set_window(tuner.initial()),
-                Op::Tell => {
+                Op::Idle => credit.set_window(tuner.initial()),
+                Op::Advertise => {
                     let edge = credit.advertise(read, MSS);
-                    prop_assert!(edge >= told, "{edge:?} after {told:?}");
-                    told = edge;
+                    prop_assert!(edge >= advertised, "{edge:?} after {advertised:?}");
+                    advertised = edge;
                 }
             }
             widest = widest.max(credit.window());
             prop_assert!(widest <= u64::from(config.receive_window_max()));
-            prop_assert!(told.since(read) <= widest, "{told:?} with {read:?} read");
+            prop_assert!(advertised.since(read) <= widest, "{advertised:?} with {read:?} read");
         }
     }
 }

@@ -29,7 +29,7 @@ fn stalled() -> Mtu {
 }
 
 /// Returns a state that suspects a black hole, and tests whether `SIZE` still passes.
-fn doubting() -> Mtu {
+fn suspecting() -> Mtu {
     let mut mtu = stalled();
     assert!(mtu.on_acked(number(21), BASE));
     assert_eq!((mtu.size(), mtu.black_holes()), (BASE, 0));
@@ -49,7 +49,7 @@ fn repeated_timeouts_probe_with_base_size() {
     assert_eq!(mtu.timeout_probe_size(2), BASE);
     assert!(
         mtu.on_acked(number(11), BASE),
-        "and the answer is proof enough to doubt"
+        "the ACK of the small probe raises the suspicion"
     );
 }
 
@@ -62,9 +62,12 @@ fn unanswered_timeouts_do_not_lower_size() {
     assert_eq!(
         (mtu.size(), mtu.black_holes()),
         (SIZE, 0),
-        "the path is dead, not narrow"
+        "an outage is not a black hole"
     );
-    assert!(!mtu.on_acked(number(500), SIZE), "and back, with all sizes");
+    assert!(
+        !mtu.on_acked(number(500), SIZE),
+        "the path recovers for all sizes"
+    );
     assert!(!mtu.on_acked(number(501), BASE));
     assert_eq!(mtu.size(), SIZE);
 }
@@ -83,20 +86,20 @@ fn ack_of_full_size_packet_clears_suspicion() {
         let mut mtu = stalled();
         assert!(!mtu.on_acked(number(20), size));
         assert!(!mtu.on_acked(number(21), BASE));
-        assert_eq!(mtu.doubt, Doubt::None, "{size}");
+        assert_eq!(mtu.suspicion, Suspicion::None, "{size}");
         assert_eq!(mtu.size(), SIZE);
     }
 }
 
 /// Returns a state in which only packets slightly above the base size were sent and acknowledged.
 /// That is no evidence against larger ones, so a probe checks `SIZE`.
-fn asked() -> Mtu {
+fn checking() -> Mtu {
     let mut mtu = stalled();
     for n in 22..40 {
         mtu.on_sent(number(n), BASE + 32);
         assert!(!mtu.on_acked(number(n - 1), BASE + 32));
     }
-    let nothing = Supply {
+    let nothing = SenderState {
         is_near: true,
         waiting: 0,
         cwnd: 0,
@@ -110,17 +113,20 @@ fn asked() -> Mtu {
 
 #[test]
 fn ack_of_intermediate_size_triggers_one_probe() {
-    let mut mtu = asked();
+    let mut mtu = checking();
     assert!(!mtu.on_probe_acked(SIZE));
-    assert_eq!((mtu.size(), mtu.doubt), (SIZE, Doubt::None));
+    assert_eq!((mtu.size(), mtu.suspicion), (SIZE, Suspicion::None));
 
-    let mut mtu = asked();
-    assert!(mtu.on_probe_lost(Time::ZERO, SIZE), "data goes at the base");
-    let tested = Doubt::Tested {
+    let mut mtu = checking();
+    assert!(
+        mtu.on_probe_lost(Time::ZERO, SIZE),
+        "data uses the base size"
+    );
+    let tested = Suspicion::Testing {
         size: SIZE,
         lost: 1,
     };
-    assert_eq!((mtu.size(), mtu.doubt), (BASE, tested));
+    assert_eq!((mtu.size(), mtu.suspicion), (BASE, tested));
 }
 
 #[test]
@@ -133,7 +139,7 @@ fn timeouts_of_small_packets_keep_size() {
         mtu.on_sent(number(from), 100);
         assert!(!mtu.on_acked(number(from), 100));
     }
-    assert_eq!((mtu.size(), mtu.doubt), (SIZE, Doubt::None));
+    assert_eq!((mtu.size(), mtu.suspicion), (SIZE, Suspicion::None));
 }
 
 /// A burst of loss in which some small packets arrive is no black hole (quinn #1855, #2212).
@@ -153,33 +159,33 @@ fn acks_of_only_small_packets_keep_size() {
 
 #[test]
 fn one_large_ack_ends_black_hole_suspicion() {
-    let mut mtu = doubting();
-    for _ in 0..TESTS - 1 {
-        assert_eq!(mtu.next_probe(Time::ZERO, RICH), Some(SIZE));
+    let mut mtu = suspecting();
+    for _ in 0..BLACK_HOLE_PROBES - 1 {
+        assert_eq!(mtu.next_probe(Time::ZERO, BULK_SENDER), Some(SIZE));
         mtu.on_probe_sent(SIZE);
         mtu.on_probe_lost(at(1), SIZE);
         assert_eq!((mtu.size(), mtu.black_holes()), (BASE, 0));
     }
     assert!(
         mtu.on_acked(number(5), SIZE),
-        "an old one, very late, will do"
+        "a late ACK of an old packet suffices"
     );
-    assert_eq!((mtu.size(), mtu.doubt), (SIZE, Doubt::None));
-    let mut mtu = doubting();
+    assert_eq!((mtu.size(), mtu.suspicion), (SIZE, Suspicion::None));
+    let mut mtu = suspecting();
     mtu.on_probe_sent(SIZE);
     assert!(mtu.on_probe_acked(SIZE));
-    assert_eq!((mtu.size(), mtu.doubt), (SIZE, Doubt::None));
+    assert_eq!((mtu.size(), mtu.suspicion), (SIZE, Suspicion::None));
 }
 
 #[test]
 fn search_resumes_a_minute_after_black_hole() {
-    let mut mtu = doubting();
-    for _ in 0..TESTS {
+    let mut mtu = suspecting();
+    for _ in 0..BLACK_HOLE_PROBES {
         mtu.on_probe_sent(SIZE);
         mtu.on_probe_lost(at(10), SIZE);
     }
     assert_eq!((mtu.size(), mtu.black_holes()), (BASE, 1));
-    assert_eq!(mtu.next_probe(at(69), RICH), None);
+    assert_eq!(mtu.next_probe(at(69), BULK_SENDER), None);
     let search = Path::of(1_280).search(&mut mtu, at(70));
     assert!((1_265..=1_280).contains(&mtu.size()), "{search:?}");
     assert!(search.sent.iter().all(|size| *size < SIZE));
@@ -187,14 +193,17 @@ fn search_resumes_a_minute_after_black_hole() {
 
 #[test]
 fn local_refusal_is_not_a_black_hole() {
-    let mut mtu = doubting();
+    let mut mtu = suspecting();
     mtu.on_probe_sent(SIZE);
-    assert!(!mtu.on_refused_here(at(1), SIZE));
+    assert!(!mtu.on_local_refusal(at(1), SIZE));
     assert_eq!(
-        (mtu.size(), mtu.black_holes(), mtu.doubt),
-        (BASE, 0, Doubt::None)
+        (mtu.size(), mtu.black_holes(), mtu.suspicion),
+        (BASE, 0, Suspicion::None)
     );
-    assert!(mtu.next_probe(at(1), RICH).is_some_and(|size| size < SIZE));
+    assert!(
+        mtu.next_probe(at(1), BULK_SENDER)
+            .is_some_and(|size| size < SIZE)
+    );
 }
 
 #[test]
@@ -208,11 +217,11 @@ fn base_size_packets_raise_no_suspicion() {
 /// A sender with a window of a few packets, on a path that loses packets and ACKs at random.
 struct Flow {
     mtu: Mtu,
-    chance: Random,
+    random: Random,
     loss: u64,
     carries: u16,
     next: u64,
-    doubts: u64,
+    suspicions: u64,
     timeouts: u64,
 }
 
@@ -220,17 +229,17 @@ impl Flow {
     fn new(seed: u64, loss: u64) -> Self {
         Flow {
             mtu: found(),
-            chance: Random::quiet(seed),
+            random: Random::quiet(seed),
             loss,
             carries: SIZE,
             next: 0,
-            doubts: 0,
+            suspicions: 0,
             timeouts: 0,
         }
     }
 
     fn arrives(&mut self, size: u16) -> bool {
-        size <= self.carries && self.chance.next() % 100 >= self.loss
+        size <= self.carries && self.random.next() % 100 >= self.loss
     }
 
     /// Sends packets of these sizes. Returns the newest number and the largest size that were
@@ -256,14 +265,14 @@ impl Flow {
         };
         let before = self.mtu.size();
         self.mtu.on_acked(number(newest), largest);
-        self.doubts += u64::from(self.mtu.size() < before);
+        self.suspicions += u64::from(self.mtu.size() < before);
         true
     }
 
     /// Sends one flight, and runs probe timeouts until a packet is acknowledged. Then sends an MTU
     /// probe, if one is wanted.
     fn round(&mut self, packets: u64) {
-        let sizes = vec![self.mtu.size(); usize::try_from(packets).expect("few")];
+        let sizes = vec![self.mtu.size(); usize::try_from(packets).expect("a small number")];
         let mut acked = self.flight(&sizes);
         let mut in_a_row = 0;
         while !self.take(acked) {
@@ -280,7 +289,7 @@ impl Flow {
                 ))
             });
         }
-        if let Some(size) = self.mtu.next_probe(at(1), RICH) {
+        if let Some(size) = self.mtu.next_probe(at(1), BULK_SENDER) {
             self.mtu.on_probe_sent(size);
             if self.arrives(size) {
                 self.mtu.on_probe_acked(size);
@@ -293,19 +302,22 @@ impl Flow {
 
 #[test]
 fn random_loss_is_never_a_black_hole() {
-    let (mut doubts, mut timeouts) = (0, 0);
+    let (mut suspicions, mut timeouts) = (0, 0);
     for seed in 0..10_000 {
         let mut flow = Flow::new(seed, seed % 31);
         for _ in 0..200 {
-            let packets = 1 + flow.chance.next() % 8;
+            let packets = 1 + flow.random.next() % 8;
             flow.round(packets);
         }
         assert_eq!(flow.mtu.black_holes(), 0, "seed {seed}");
-        doubts += flow.doubts;
+        suspicions += flow.suspicions;
         timeouts += flow.timeouts;
     }
-    println!("10,000 runs of 200 flights: {timeouts} timeouts, {doubts} doubts, no black hole");
-    assert!(doubts > 100, "the test tests nothing: {doubts} doubts");
+    println!("10,000 runs: {timeouts} timeouts, {suspicions} suspicions, no black hole");
+    assert!(
+        suspicions > 100,
+        "too few suspicions for a valid test: {suspicions}"
+    );
 }
 
 #[test]
@@ -317,7 +329,7 @@ fn real_black_hole_is_suspected_then_confirmed() {
         assert_eq!(flow.mtu.size(), SIZE);
         flow.round(5);
         assert_eq!((flow.mtu.size(), flow.timeouts), (BASE, 1));
-        for _ in 0..TESTS {
+        for _ in 0..BLACK_HOLE_PROBES {
             flow.round(5);
         }
         assert_eq!((flow.mtu.size(), flow.mtu.black_holes()), (BASE, 1));

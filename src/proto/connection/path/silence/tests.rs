@@ -16,7 +16,7 @@ fn pair() -> Pair {
 fn probes(pair: &Pair, since: usize) -> Vec<usize> {
     let sent = &pair.sent[since..];
     let probes = sent.iter().filter(|(_, to_server, bytes)| {
-        let packet = decode(bytes).expect("what is sent can be read");
+        let packet = decode(bytes).expect("a valid packet");
         !to_server && matches!(packet.body, Body::Probe(_))
     });
     probes.map(|(_, _, bytes)| bytes.len()).collect()
@@ -26,17 +26,17 @@ fn probes(pair: &Pair, since: usize) -> Vec<usize> {
 /// the index in `pair.sent` at which that upload starts.
 fn cut_upload(pair: &mut Pair, bytes: usize, cut: usize) -> usize {
     // First transfer the sixteen packets that are required before a probe.
-    pair.client.write(&[7; 30_000]).expect("room");
+    pair.client.write(&[7; 30_000]).expect("buffer space");
     pair.run_for(Duration::from_millis(500));
     crate::connection::tests::read_all(pair.server());
     let since = pair.sent.len();
     let mut left = cut;
-    pair.fate = Box::new(move |_, to_server, packet| {
+    pair.filter = Box::new(move |_, to_server, packet| {
         let is_data = to_server && matches!(packet.body, Body::Data(_));
         left = left.saturating_sub(usize::from(is_data));
         !to_server || left > 0
     });
-    pair.client.write(&vec![7; bytes]).expect("room");
+    pair.client.write(&vec![7; bytes]).expect("buffer space");
     since
 }
 
@@ -56,13 +56,17 @@ fn interrupted_transfer_is_probed_after_one_rtt() {
     pair.run_for(due - pair.now - Duration::from_micros(10));
     assert_eq!(probes(&pair, since), [0_usize; 0]);
     pair.run_for(Duration::from_micros(20));
-    let asked = probes(&pair, since);
-    assert_eq!(asked, [548], "padded, so that the answer may carry data");
+    let lengths = probes(&pair, since);
+    assert_eq!(
+        lengths,
+        [548],
+        "padded, so that the response may carry data"
+    );
     // The probe timeout repeats the unanswered probe, with backoff.
     pair.run_for(Duration::from_secs(20));
-    let asked = probes(&pair, since);
-    assert!(asked.len() <= 1 + 2 * 10, "{asked:?}");
-    assert!(asked.iter().all(|len| *len == 548), "{asked:?}");
+    let lengths = probes(&pair, since);
+    assert!(lengths.len() <= 1 + 2 * 10, "{lengths:?}");
+    assert!(lengths.iter().all(|len| *len == 548), "{lengths:?}");
     assert!(pair.now > begin);
 }
 
@@ -73,17 +77,17 @@ fn transfer_interrupted_early_is_probed_eventually() {
     let mut pair = pair();
     let since = pair.sent.len();
     let mut left = 6;
-    pair.fate = Box::new(move |_, to_server, packet| {
+    pair.filter = Box::new(move |_, to_server, packet| {
         let is_data = to_server && matches!(packet.body, Body::Data(_));
         left -= i32::from(is_data && left > 0);
         !to_server || left > 0
     });
-    pair.client.write(&[7; 100_000]).expect("room");
+    pair.client.write(&[7; 100_000]).expect("buffer space");
     pair.run_for(SILENCE_LONG);
     assert_eq!(
         probes(&pair, since),
         [0_usize; 0],
-        "the peer is to probe first"
+        "the peer gets time to probe first"
     );
     pair.run_for(Duration::from_millis(20));
     assert_eq!(probes(&pair, since), [548]);
@@ -94,7 +98,7 @@ fn completed_write_causes_no_probe() {
     let mut pair = pair();
     let since = pair.sent.len();
     for _ in 0..50 {
-        pair.client.write(&[7; 5_000]).expect("room");
+        pair.client.write(&[7; 5_000]).expect("buffer space");
         pair.run_for(Duration::from_millis(100));
         let timers: Vec<_> = pair.server().timers.iter().map(|due| due.why).collect();
         assert!(!timers.contains(&Timer::Silence), "{timers:?}");
@@ -108,12 +112,12 @@ fn completed_write_causes_no_probe() {
 fn closed_window_causes_no_probe() {
     let mut pair = pair();
     let since = pair.sent.len();
-    let bytes = usize::try_from(LIMIT).expect("small") * 2;
-    pair.client.write(&vec![7; bytes]).expect("room");
+    let bytes = usize::try_from(LIMIT).expect("a small number") * 2;
+    pair.client.write(&vec![7; bytes]).expect("buffer space");
     pair.run_for(Duration::from_secs(30));
     assert_eq!(probes(&pair, since), [0_usize; 0]);
     // When the window opens and data arrives, no probe is needed either.
-    let all = u64::try_from(bytes).expect("small");
+    let all = u64::try_from(bytes).expect("a small number");
     while pair.server().assembler.rcv_nxt().get() < all {
         crate::connection::tests::read_all(pair.server());
         pair.run_for(Duration::from_millis(100));
@@ -121,9 +125,9 @@ fn closed_window_causes_no_probe() {
     assert_eq!(probes(&pair, since), [0_usize; 0]);
     // When the window opens and no data arrives, the receiver probes.
     crate::connection::tests::read_all(pair.server());
-    pair.client.write(&vec![7; bytes]).expect("room");
+    pair.client.write(&vec![7; bytes]).expect("buffer space");
     pair.run_for(Duration::from_secs(3));
-    pair.fate = Box::new(|_, to_server, _| !to_server);
+    pair.filter = Box::new(|_, to_server, _| !to_server);
     let since = pair.sent.len();
     crate::connection::tests::read_all(pair.server());
     pair.run_for(Duration::from_millis(30));
@@ -138,8 +142,8 @@ fn probes_are_rare_relative_to_data_packets() {
     let since = pair.sent.len();
     // Losing two packets in three keeps the window tiny, while more data is always queued.
     let mut number = 0_usize;
-    pair.client.write(&vec![7; 200_000]).expect("room");
-    pair.fate = Box::new(move |_, to_server, packet| {
+    pair.client.write(&vec![7; 200_000]).expect("buffer space");
+    pair.filter = Box::new(move |_, to_server, packet| {
         if !to_server || !matches!(packet.body, Body::Data(_)) {
             return true;
         }
@@ -148,7 +152,7 @@ fn probes_are_rare_relative_to_data_packets() {
     });
     pair.run_for(Duration::from_secs(60));
     let data = pair.server().acks.packets();
-    let asked = probes(&pair, since).len();
-    println!("{asked} questions, {data} packets");
-    assert!(u64::try_from(asked).expect("few") <= 2 + data / 16 * 2);
+    let count = probes(&pair, since).len();
+    println!("{count} probes, {data} packets");
+    assert!(u64::try_from(count).expect("a small number") <= 2 + data / 16 * 2);
 }

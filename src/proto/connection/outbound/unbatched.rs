@@ -50,13 +50,13 @@ impl Connection {
 
     /// Builds the response to the peer's SYN in a simultaneous open.
     pub(super) fn poll_syn_ack(&mut self, _now: Time, batch: &mut Batch) -> Option<Transmit> {
-        if self.phase == Phase::Over {
+        if self.phase == Phase::Closed {
             return None;
         }
         let rendezvous = self.rendezvous.as_deref_mut()?;
-        let clock = rendezvous.answer_due.take()?;
+        let clock = rendezvous.syn_ack_due.take()?;
         let (token, incarnation) = (rendezvous.token, rendezvous.incarnation);
-        let peer_cid = rendezvous.terms.map(|terms| terms.cid)?;
+        let peer_cid = rendezvous.params.map(|params| params.cid)?;
         let (opening, options) = (
             self.opening(clock, token),
             self.opening_options(incarnation),

@@ -24,7 +24,7 @@ fn client_repeats_cookie_until_server_responds() {
     let mut pair = Pair::new(Config::default());
     pair.run_for(2 * ONE_WAY - Duration::from_nanos(1));
     let mut lost = 0;
-    pair.fate = Box::new(move |_, to_server, packet| {
+    pair.filter = Box::new(move |_, to_server, packet| {
         lost += usize::from(to_server && packet.options.cookie.is_some());
         lost == 0 || lost > 2
     });
@@ -47,7 +47,7 @@ fn client_repeats_cookie_until_server_responds() {
 #[test]
 fn syn_is_retransmitted_until_connect_timeout() {
     let mut pair = Pair::new(Config::default());
-    pair.fate = Box::new(|_, _, _| false);
+    pair.filter = Box::new(|_, _, _| false);
     pair.run_for(Duration::from_millis(19_999));
     assert!(!pair.client.is_failed());
     let times: Vec<u64> = pair
@@ -96,7 +96,7 @@ fn syn_ack_with_wrong_echo_is_ignored() {
     assert_eq!(
         pair.client.peer_cid(),
         Some(cid(22)),
-        "the right one is taken"
+        "the real SYNACK is accepted"
     );
 }
 

@@ -14,7 +14,10 @@ fn receive(pair: &mut Pair, len: usize) -> Vec<u8> {
     while received.len() < len {
         assert!(pair.now < limit, "stalled at {} of {len}", received.len());
         pair.transmit();
-        let next = pair.next().expect("something happens").max(pair.now);
+        let next = pair
+            .next()
+            .expect("a pending arrival or timeout")
+            .max(pair.now);
         pair.step(next);
         received.extend(read_all(pair.server()));
     }
@@ -26,7 +29,7 @@ fn short_exchanges_send_no_mtu_probe() {
     let mut pair = Pair::open(Config::default());
     let from = pair.sent.len();
     for _ in 0..100 {
-        pair.client.write(&[7; 4_000]).expect("room");
+        pair.client.write(&[7; 4_000]).expect("buffer space");
         pair.run_for(Duration::from_millis(50));
         assert_eq!(read_all(pair.server()).len(), 4_000);
     }
@@ -42,7 +45,7 @@ fn window_smaller_than_mtu_does_not_block_sending() {
     let mut pair = Pair::open(Config::default().with_receive_window(64 << 10));
     pair.client.mtu.on_probe_acked(65_487);
     pair.client.recovery.set_mtu(65_487);
-    pair.client.write(&[1; 200_000]).expect("room");
+    pair.client.write(&[1; 200_000]).expect("buffer space");
     pair.transmit();
     let sent = pair.client.sent();
     assert!((60_000..=64 << 10).contains(&sent), "{sent}");
@@ -61,7 +64,7 @@ fn emsgsize_resends_data_in_smaller_datagrams() {
     // ends first.
     let mut pair = Pair::open(Config::default().with_receive_window(64 << 10));
     let data = bytes_of(3, 0, 1_000_000);
-    pair.client.write(&data).expect("room");
+    pair.client.write(&data).expect("buffer space");
     let mut received = receive(&mut pair, 100_000);
     assert_eq!(pair.client.info(pair.now).path_mtu, 1_472);
     pair.interface = 1_300;
@@ -82,7 +85,7 @@ fn emsgsize_resends_data_in_smaller_datagrams() {
     let numbered = info.packets_acked + info.packets_lost;
     assert!(
         info.packets_sent >= numbered,
-        "what never left counts nowhere"
+        "unsent packets are not counted"
     );
     assert!(
         pair.now - now < Duration::from_secs(2),
@@ -94,7 +97,7 @@ fn emsgsize_resends_data_in_smaller_datagrams() {
 #[test]
 fn interface_below_base_size_does_not_loop() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(&[1; 100_000]).expect("room");
+    pair.client.write(&[1; 100_000]).expect("buffer space");
     pair.run_for(Duration::from_millis(200));
     pair.interface = 1_100;
     let mut batch = Batch::new();
@@ -105,21 +108,21 @@ fn interface_below_base_size_does_not_loop() {
             refused += 1;
         }
         batch.clear();
-        assert!(refused < 100, "the same is tried for ever");
+        assert!(refused < 100, "the same size is retried forever");
     }
 }
 
 #[test]
 fn partly_refused_batch_keeps_its_sent_datagrams() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(&[1; 300_000]).expect("room");
+    pair.client.write(&[1; 300_000]).expect("buffer space");
     receive(&mut pair, 250_000);
-    pair.client.write(&[1; 300_000]).expect("room");
+    pair.client.write(&[1; 300_000]).expect("buffer space");
     let mut batch = Batch::new();
     let left = pair.client.poll_transmit(pair.now, &mut batch);
-    assert!(left.is_some() && batch.len() > 1, "the window has room");
+    assert!(left.is_some() && batch.len() > 1, "the window is open");
     let sent = pair.client.info(pair.now).packets_sent;
-    let unsent = u64::try_from(batch.len()).expect("few") - 1;
+    let unsent = u64::try_from(batch.len()).expect("a small number") - 1;
     pair.client.handle_refused(pair.now, &batch, 1);
     assert_eq!(pair.client.info(pair.now).packets_sent, sent - unsent);
 }
@@ -129,8 +132,10 @@ fn partly_refused_batch_keeps_its_sent_datagrams() {
 fn lost_mtu_probes_cause_no_backoff_or_retransmission() {
     let mut pair = Pair::open(Config::default());
     pair.interface = usize::MAX;
-    pair.fate = Box::new(|_, up, packet| !(up && matches!(packet.body, Body::Probe(_))));
-    pair.client.write(&bytes_of(4, 0, 800_000)).expect("room");
+    pair.filter = Box::new(|_, up, packet| !(up && matches!(packet.body, Body::Probe(_))));
+    pair.client
+        .write(&bytes_of(4, 0, 800_000))
+        .expect("buffer space");
     let received = receive(&mut pair, 800_000);
     assert!(received == bytes_of(4, 0, 800_000));
     let info = pair.client.info(pair.now);
@@ -145,14 +150,17 @@ fn black_hole_stalls_at_most_three_ptos() {
     for most in [1_200, 1_280, 1_400] {
         let mut pair = Pair::open(Config::default());
         let data = bytes_of(5, 0, 800_000);
-        pair.client.write(&data).expect("room");
+        pair.client.write(&data).expect("buffer space");
         let mut received = receive(&mut pair, 200_000);
         let timeout = pair.client.recovery.pto();
-        pair.narrow = most;
+        pair.path_max = most;
         let (fell, mut stalled, mut last) = (pair.now, Duration::ZERO, pair.now);
         while received.len() < data.len() {
             pair.transmit();
-            let next = pair.next().expect("something happens").max(pair.now);
+            let next = pair
+                .next()
+                .expect("a pending arrival or timeout")
+                .max(pair.now);
             pair.step(next);
             let more = read_all(pair.server());
             if !more.is_empty() {
@@ -177,15 +185,15 @@ fn black_hole_stalls_at_most_three_ptos() {
 fn local_address_change_resends_unsent_batch() {
     let mut pair = Pair::open(Config::default());
     let data = bytes_of(3, 0, 400_000);
-    pair.client.write(&data[..300_000]).expect("room");
+    pair.client.write(&data[..300_000]).expect("buffer space");
     let mut received = receive(&mut pair, 300_000);
-    pair.client.write(&data[300_000..]).expect("room");
+    pair.client.write(&data[300_000..]).expect("buffer space");
     let before = pair.client.info(pair.now);
     assert_eq!(before.path_mtu, 1_472);
 
     let mut batch = Batch::new();
     let to = pair.client.poll_transmit(pair.now, &mut batch);
-    assert!(to.is_some() && batch.len() > 1, "the window has room");
+    assert!(to.is_some() && batch.len() > 1, "the window is open");
     pair.client.handle_moved(pair.now, 0);
     let info = pair.client.info(pair.now);
     assert_eq!((info.path_mtu, info.srtt), (1_200, None));

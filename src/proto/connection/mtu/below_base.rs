@@ -3,7 +3,7 @@
 //! Such a path is suspected when small packets arrive while larger ones keep getting lost. Data
 //! then uses [`FLOOR`], and probes test the base size as they would any suspected black hole.
 
-use super::{BASE, Doubt, FLOOR, Mtu};
+use super::{BASE, FLOOR, Mtu, Suspicion};
 
 /// From this many consecutive probe timeouts on, the last probe of each has [`FLOOR`] bytes.
 const FLOOR_PROBES_FROM: u32 = 3;
@@ -33,7 +33,7 @@ impl Mtu {
     }
 
     pub(super) fn is_testing_base(&self) -> bool {
-        matches!(self.doubt, Doubt::Tested { size: BASE, .. })
+        matches!(self.suspicion, Suspicion::Testing { size: BASE, .. })
     }
 
     /// Counts lost packets above [`FLOOR`] and up to [`BASE`].
@@ -60,7 +60,7 @@ impl Mtu {
         }
         self.lost_above_floor = 0;
         (self.base, self.size) = (FLOOR, FLOOR);
-        self.doubt = Doubt::Tested {
+        self.suspicion = Suspicion::Testing {
             size: BASE,
             lost: 0,
         };

@@ -22,9 +22,9 @@ impl Connection {
         if self.phase != Phase::Open {
             return;
         }
-        self.take_back(sent);
-        self.leave_path();
+        self.unsend_batch(sent);
+        self.reset_path_state();
         self.wants.liveness = true;
-        self.settle(now);
+        self.close_if_finished(now);
     }
 }

@@ -11,7 +11,7 @@
 )]
 
 use super::NUMBER_MAX;
-use crate::connection::ack::Arrived;
+use crate::connection::ack::ReceivedPackets;
 use crate::connection::{Connection, Phase};
 use crate::time::Time;
 use crate::wire::{self, Meta, PacketNumber, Succession, len_u64};
@@ -24,56 +24,56 @@ impl Connection {
             let count = len_u64(packets.datagrams().len());
             self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(count);
         } else {
-            self.take_succession(now, meta, packets);
+            self.process_packet_run(now, meta, packets);
         }
     }
 
-    pub(in crate::connection) fn take_succession(
+    pub(in crate::connection) fn process_packet_run(
         &mut self,
         now: Time,
         meta: &Meta,
         packets: &Succession<'_>,
     ) {
-        let Some(number) = self.expect_succession(meta, packets) else {
+        let Some(number) = self.fast_path_number(meta, packets) else {
             return self.handle_each(now, meta, packets);
         };
         self.advance(now);
         let edge = self.recv_credit.edge();
         for (at, payload) in packets.payloads() {
             let inserted = self.assembler.insert(at, payload, edge);
-            debug_assert!(inserted.is_ok(), "there is room for all of them");
+            debug_assert!(inserted.is_ok(), "the run was checked to fit");
         }
         self.pending.readable = true;
         let count = u32::try_from(packets.datagrams().len()).unwrap_or(u32::MAX);
-        let arrived = Arrived {
+        let received = ReceivedPackets {
             number,
             count,
             size: packets.bytes().len(),
             is_data: true,
-            at_once: false,
+            ack_immediately: false,
             ecn: meta.ecn,
         };
         let srtt = self.recovery.rtt().srtt();
         self.acks
-            .on_received(now, arrived, srtt, self.recv_credit.window());
-        self.arm_rest(now);
-        self.note_packets(now, count);
+            .on_received(now, received, srtt, self.recv_credit.window());
+        self.arm_housekeeping(now);
+        self.on_data_packets(now, count);
         self.forget_untracked(self.acks.largest(), packets.last().tracked);
-        self.on_peer_heard(now);
-        self.settle(now);
+        self.on_peer_packet(now);
+        self.close_if_finished(now);
     }
 
     fn handle_each(&mut self, now: Time, meta: &Meta, packets: &Succession<'_>) {
         for datagram in packets.datagrams() {
             if let Ok(packet) = wire::decode(datagram) {
-                self.take_packet(now, meta, &packet, datagram.len());
+                self.process_packet(now, meta, &packet, datagram.len());
             }
         }
     }
 
     /// Returns the first packet's number if the run qualifies for the fast path: it is in order,
     /// fits the window and the memory budget, and needs no per-packet handling.
-    fn expect_succession(&mut self, meta: &Meta, packets: &Succession<'_>) -> Option<PacketNumber> {
+    fn fast_path_number(&mut self, meta: &Meta, packets: &Succession<'_>) -> Option<PacketNumber> {
         let (first, last) = (packets.first(), packets.last());
         let number = self.acks.expand(first.pn);
         let is_next = number == self.acks.largest().next()

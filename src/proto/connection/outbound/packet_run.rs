@@ -16,7 +16,7 @@ thread_local! {
 
 impl Connection {
     /// Appends a run of DATA packets, if the last packet of the batch carries only payload.
-    pub(super) fn build_succession(&mut self, now: Time, batch: &mut Batch) {
+    pub(super) fn build_packet_run(&mut self, now: Time, batch: &mut Batch) {
         let read = match self.is_secure() {
             true => PlainData::read_unsealed,
             false => PlainData::read,
@@ -24,7 +24,7 @@ impl Connection {
         let Some(before) = batch.last().and_then(read) else {
             return;
         };
-        let count = self.succession_max(now, &before, batch);
+        let count = self.packet_run_max(now, &before, batch);
         if count == 0 {
             return;
         }
@@ -38,7 +38,7 @@ impl Connection {
             let (Some(room), Some(range)) =
                 (batch.room(size.into()), self.send.take_new(payload, limit))
             else {
-                unreachable!("there is room for all of them, and data");
+                unreachable!("the run was checked to have space and data");
             };
             let mut packet = self.numbered_builder(number, room, Kind::Data);
             packet.aux(plain.tracked);
@@ -50,7 +50,7 @@ impl Connection {
             batch.push(len);
             number = number.next();
         }
-        self.imm.on_silent(count);
+        self.imm.on_sent_without_imm(count);
         self.mtu.on_sent(number.prev(), size);
         let contents = Contents {
             data: start..start.plus_len(payload),
@@ -67,16 +67,16 @@ impl Connection {
     }
 
     /// Returns how many packets can follow `before` until one needs the normal path.
-    fn succession_max(&self, now: Time, before: &PlainData, batch: &Batch) -> u64 {
+    fn packet_run_max(&self, now: Time, before: &PlainData, batch: &Batch) -> u64 {
         #[cfg(test)]
         if ONE_BY_ONE.get() {
             return 0;
         }
         let (payload, size) = (u64::from(before.payload_len), self.datagram_size());
-        let is_alike = payload + len_u64(self.overhead()) == u64::from(size)
+        let is_uniform = payload + len_u64(self.overhead()) == u64::from(size)
             && !self.datagrams.is_waiting()
-            && !self.path.is_unproven();
-        if !is_alike {
+            && !self.path.is_unvalidated();
+        if !is_uniform {
             return 0;
         }
         let snd_nxt = self.send.snd_nxt();
@@ -89,7 +89,7 @@ impl Connection {
         if room == 0 {
             return 0;
         }
-        room.min(self.imm.silent(&self.midst()))
+        room.min(self.imm.packets_until_imm(&self.mid_flight_packet()))
             .min(self.recovery.room_for_more(now, size))
     }
 }

@@ -10,7 +10,7 @@ fn closed(events: &[Event]) -> Option<Farewell> {
 #[test]
 fn only_the_active_closer_enters_time_wait() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"last words").expect("room");
+    pair.client.write(b"last words").expect("buffer space");
     pair.client.shutdown_write();
     pair.settle();
     assert_eq!(pair.client.state(), TcpState::FinWait2);
@@ -22,7 +22,7 @@ fn only_the_active_closer_enters_time_wait() {
         Ok(0),
         "the end, after every byte"
     );
-    pair.server().write(b"answer").expect("room");
+    pair.server().write(b"answer").expect("buffer space");
     pair.server().shutdown_write();
     pair.settle();
     assert_eq!(read_all(&mut pair.client), b"answer");
@@ -39,9 +39,9 @@ fn only_the_active_closer_enters_time_wait() {
 #[test]
 fn simultaneous_close_delivers_data_and_enters_time_wait() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"from client").expect("room");
+    pair.client.write(b"from client").expect("buffer space");
     pair.client.shutdown_write();
-    pair.server().write(b"from server").expect("room");
+    pair.server().write(b"from server").expect("buffer space");
     pair.server().shutdown_write();
     pair.settle();
     assert_eq!(read_all(&mut pair.client), b"from server");
@@ -59,12 +59,12 @@ fn lost_fin_is_retransmitted() {
     for data in [&b""[..], b"with data"] {
         let mut pair = Pair::open(Config::default());
         let mut fins = 0;
-        pair.fate = Box::new(move |_, _, packet| {
+        pair.filter = Box::new(move |_, _, packet| {
             fins += usize::from(packet.flags.fin);
             !(packet.flags.fin && fins <= 2)
         });
         if !data.is_empty() {
-            pair.client.write(data).expect("room");
+            pair.client.write(data).expect("buffer space");
         }
         pair.client.shutdown_write();
         pair.settle();
@@ -77,7 +77,7 @@ fn lost_fin_is_retransmitted() {
 #[test]
 fn reset_is_reported_once_after_buffered_data() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"before").expect("room");
+    pair.client.write(b"before").expect("buffer space");
     pair.run_for(ONE_WAY * 3);
     pair.client.abort(ResetCode::from_application(300));
     pair.settle();
@@ -94,9 +94,9 @@ fn reset_is_reported_once_after_buffered_data() {
 #[test]
 fn drop_with_unread_data_flushes_before_reset() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"never read").expect("room");
+    pair.client.write(b"never read").expect("buffer space");
     pair.run_for(ONE_WAY * 3);
-    pair.server().write(b"my last words").expect("room");
+    pair.server().write(b"my last words").expect("buffer space");
     let now = pair.now;
     pair.server().release(now, Linger::Background);
     pair.settle();
@@ -146,8 +146,8 @@ fn fin_is_sent_despite_closed_window() {
 #[test]
 fn unacked_data_fails_at_user_timeout() {
     let mut pair = Pair::open(Config::default().with_idle_probe(None));
-    pair.fate = Box::new(|_, _, _| false);
-    pair.client.write(b"anybody?").expect("room");
+    pair.filter = Box::new(|_, _, _| false);
+    pair.client.write(b"anybody?").expect("buffer space");
     pair.run_for(Duration::from_millis(899_999));
     assert!(!pair.client.is_failed());
     pair.run_for(Duration::from_millis(2));
@@ -170,8 +170,8 @@ fn last_sent(pair: &Pair) -> TruncatedNumber {
 #[test]
 fn four_verified_port_unreachables_fail_the_connection() {
     let mut pair = Pair::open(Config::default());
-    pair.fate = Box::new(|_, _, _| false);
-    pair.client.write(b"x").expect("room");
+    pair.filter = Box::new(|_, _, _| false);
+    pair.client.write(b"x").expect("buffer space");
     pair.transmit();
     let start = pair.now;
     let interval = pair.client.recovery.pto().max(Duration::from_millis(10));
@@ -197,12 +197,12 @@ fn four_verified_port_unreachables_fail_the_connection() {
 #[test]
 fn port_unreachables_count_once_per_probe_interval() {
     let mut pair = Pair::open(Config::default());
-    pair.fate = Box::new(|_, _, _| false);
+    pair.filter = Box::new(|_, _, _| false);
     let begin = pair.now;
     let interval = pair.client.recovery.pto().max(Duration::from_millis(10));
     let mut errors = 0;
     while !pair.client.is_failed() {
-        pair.client.write(&[7; 100]).expect("room");
+        pair.client.write(&[7; 100]).expect("buffer space");
         pair.run_for(Duration::from_millis(1));
         let pn = last_sent(&pair);
         pair.client
@@ -219,13 +219,13 @@ fn port_unreachables_count_once_per_probe_interval() {
 fn unknown_reply_must_quote_a_packet_in_flight() {
     use crate::wire::{Kind, PacketBuilder};
     let mut pair = Pair::open(Config::default());
-    pair.fate = Box::new(|_, _, _| false);
-    pair.client.write(b"x").expect("room");
+    pair.filter = Box::new(|_, _, _| false);
+    pair.client.write(b"x").expect("buffer space");
     pair.transmit();
     let pn = decode(&pair.sent.last().expect("a packet").2)
         .expect("a packet")
         .pn;
-    for (number, believed) in [
+    for (number, accepted) in [
         (pn.get() - 1, false),
         (pn.get() + 1, false),
         (pn.get(), true),
@@ -234,7 +234,7 @@ fn unknown_reply_must_quote_a_packet_in_flight() {
         let echoed = TruncatedNumber::new(number);
         let len = PacketBuilder::new(&mut buffer, Kind::Unknown, Some(cid(22)), echoed).finish();
         pair.deliver(false, &buffer[..len]);
-        assert_eq!(pair.client.is_failed(), believed, "{number}");
+        assert_eq!(pair.client.is_failed(), accepted, "{number}");
     }
     assert_eq!(pair.client.take_error(), Some(CloseReason::Forgotten));
 }
@@ -243,7 +243,7 @@ fn unknown_reply_must_quote_a_packet_in_flight() {
 fn reset_with_implausible_packet_number_is_dropped() {
     use crate::wire::{Kind, PacketBuilder};
     let mut pair = Pair::open(Config::default());
-    for (number, believed) in [
+    for (number, accepted) in [
         (8_999, false),
         (9_000 + (1 << 24) + 1, false),
         (9_000, true),
@@ -252,7 +252,7 @@ fn reset_with_implausible_packet_number_is_dropped() {
         let number = PacketNumber::new(number);
         let len = PacketBuilder::new(&mut buffer, Kind::Rst, Some(cid(11)), number).finish();
         pair.deliver(false, &buffer[..len]);
-        assert_eq!(pair.client.is_failed(), believed, "{number:?}");
+        assert_eq!(pair.client.is_failed(), accepted, "{number:?}");
     }
 }
 
@@ -271,8 +271,8 @@ fn closed_event_is_reported_once() {
             pair.server().shutdown_write();
         },
         |pair| {
-            pair.client.write(b"nobody answers").expect("room");
-            pair.fate = Box::new(|_, _, _| false);
+            pair.client.write(b"nobody answers").expect("buffer space");
+            pair.filter = Box::new(|_, _, _| false);
         },
     ];
     for end in ends {
@@ -284,14 +284,14 @@ fn closed_event_is_reported_once() {
             pair.deliver(to_server, &bytes);
         }
         pair.run_for(Duration::from_secs(120));
-        let told = |events: &[Event]| {
+        let count_closed = |events: &[Event]| {
             let ends = events
                 .iter()
                 .filter(|event| matches!(event, Event::Closed(_)));
             ends.count()
         };
-        assert_eq!(told(&pair.events[0]), 1, "{:?}", pair.events);
-        assert!(told(&pair.events[1]) <= 1, "{:?}", pair.events);
+        assert_eq!(count_closed(&pair.events[0]), 1, "{:?}", pair.events);
+        assert!(count_closed(&pair.events[1]) <= 1, "{:?}", pair.events);
     }
 }
 

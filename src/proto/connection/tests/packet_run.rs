@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::congestion::Congestion;
-use crate::connection::outbound::succession::ONE_BY_ONE;
+use crate::connection::outbound::packet_run::ONE_BY_ONE;
 use crate::limits::SLAB_BYTES;
 use crate::wire::{Slab, Succession};
 
@@ -45,37 +45,38 @@ fn congestion() -> impl Strategy<Value = Congestion> {
 
 impl Pair {
     /// Delivers datagrams as GRO does: consecutive ones of the same direction and size share a
-    /// buffer. If `self.joins` is set, packet runs use the fast path.
-    pub(super) fn deliver_trains(&mut self, due: &[Flying]) {
+    /// buffer. If `self.uses_fast_path` is set, packet runs use the fast path.
+    pub(super) fn deliver_gro_batches(&mut self, due: &[InFlight]) {
         let mut rest = due;
         while let Some(first) = rest.first() {
             let len = first.bytes.len();
-            let alike =
-                |flying: &&Flying| flying.to_server == first.to_server && flying.bytes.len() == len;
+            let alike = |in_flight: &&InFlight| {
+                in_flight.to_server == first.to_server && in_flight.bytes.len() == len
+            };
             let count = rest.iter().take_while(alike).count().min(SLAB_BYTES / len);
-            let (train, behind) = rest.split_at(count);
+            let (batch, behind) = rest.split_at(count);
             let mut slab = Slab::new();
-            for (room, flying) in slab.space().chunks_mut(len).zip(train) {
-                room.copy_from_slice(&flying.bytes);
+            for (room, in_flight) in slab.space().chunks_mut(len).zip(batch) {
+                room.copy_from_slice(&in_flight.bytes);
             }
-            self.deliver_train(first.to_server, &Arc::new(slab), count * len, len);
+            self.deliver_gro_batch(first.to_server, &Arc::new(slab), count * len, len);
             rest = behind;
         }
     }
 
-    fn deliver_train(&mut self, to_server: bool, slab: &Arc<Slab>, len: usize, stride: usize) {
+    fn deliver_gro_batch(&mut self, to_server: bool, slab: &Arc<Slab>, len: usize, stride: usize) {
         let meta = Meta {
             from: self.addresses[usize::from(!to_server)],
             to_ip: None,
             ecn: self.mark,
         };
-        let (now, joins) = (self.now, self.joins);
+        let (now, uses_fast_path) = (self.now, self.uses_fast_path);
         let side = if to_server {
             self.server()
         } else {
             &mut self.client
         };
-        let mut joined = 0;
+        let mut fast_path_packets = 0;
         side.begin_train(slab, len);
         let mut rest = &(**slab).as_ref()[..len];
         while !rest.is_empty() {
@@ -83,24 +84,24 @@ impl Pair {
             rest = behind;
             let packet = decode(datagram).expect("a packet");
             side.handle_packet(now, &meta, &packet, stride);
-            let packets = Succession::after(datagram, rest).filter(|_| joins);
+            let packets = Succession::after(datagram, rest).filter(|_| uses_fast_path);
             if let Some(packets) = packets {
                 rest = &rest[packets.bytes().len()..];
-                joined += packets.datagrams().len();
+                fast_path_packets += packets.datagrams().len();
                 side.handle_succession(now, &meta, &packets);
             }
         }
         side.end_train();
-        self.joined += joined;
+        self.fast_path_packets += fast_path_packets;
     }
 }
 
 /// Runs `ops` on one pair. Returns the packets sent and the state after each operation, and how
 /// many packets were received by the fast path.
-fn play(config: &Config, ops: &[Op], is_apart: bool) -> (Vec<String>, usize) {
-    ONE_BY_ONE.set(is_apart);
+fn run_ops(config: &Config, ops: &[Op], is_per_packet: bool) -> (Vec<String>, usize) {
+    ONE_BY_ONE.set(is_per_packet);
     let mut pair = Pair::open(config.clone());
-    (pair.in_trains, pair.joins) = (true, !is_apart);
+    (pair.uses_gro, pair.uses_fast_path) = (true, !is_per_packet);
     let (mut written, mut read) = (0, 0);
     let mut seen = Vec::new();
     for op in ops {
@@ -112,12 +113,12 @@ fn play(config: &Config, ops: &[Op], is_apart: bool) -> (Vec<String>, usize) {
             Op::Read(len) => {
                 let mut buf = vec![0; *len];
                 let len = pair.server().read(&mut buf).unwrap_or(0);
-                assert!(buf[..len] == bytes_of(3, read, len), "other bytes");
+                assert!(buf[..len] == bytes_of(3, read, len), "the data is corrupt");
                 read += len as u64;
             }
             Op::Pass(time) => pair.run_for(*time),
-            Op::Lose(true) => pair.fate = Box::new(|number, _, _| number % 7 != 0),
-            Op::Lose(false) => pair.fate = Box::new(|_, _, _| true),
+            Op::Lose(true) => pair.filter = Box::new(|number, _, _| number % 7 != 0),
+            Op::Lose(false) => pair.filter = Box::new(|_, _, _| true),
             Op::Mark(mark) => pair.mark = *mark,
             Op::Datagram => {
                 _ = pair.client.send_datagram(b"aside");
@@ -130,7 +131,7 @@ fn play(config: &Config, ops: &[Op], is_apart: bool) -> (Vec<String>, usize) {
         seen.push(format!("{sent:?} {:?} {:?}", pair.client, pair.server));
     }
     ONE_BY_ONE.set(false);
-    (seen, pair.joined)
+    (seen, pair.fast_path_packets)
 }
 
 proptest! {
@@ -142,8 +143,8 @@ proptest! {
         congestion in congestion(),
     ) {
         let config = Config::default().with_congestion(congestion).with_datagram_max(1_200);
-        let (together, _) = play(&config, &ops, false);
-        let (apart, _) = play(&config, &ops, true);
+        let (together, _) = run_ops(&config, &ops, false);
+        let (apart, _) = run_ops(&config, &ops, true);
         for (at, (together, apart)) in together.iter().zip(&apart).enumerate() {
             assert!(together == apart, "after {:?}, number {at}", ops[at]);
         }
@@ -159,6 +160,6 @@ fn bulk_transfer_uses_the_receive_fast_path() {
         })
         .collect();
     let config = Config::default().with_congestion(Congestion::NewReno);
-    let (_, joined) = play(&config, &ops, false);
-    assert!(joined > 1_000, "only {joined}");
+    let (_, fast_path_packets) = run_ops(&config, &ops, false);
+    assert!(fast_path_packets > 1_000, "only {fast_path_packets}");
 }

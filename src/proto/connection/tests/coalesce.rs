@@ -1,6 +1,6 @@
 use super::*;
 
-const HERE: [&str; 2] = ["127.0.0.1:1000", "127.0.0.1:2000"];
+const LOOPBACK: [&str; 2] = ["127.0.0.1:1000", "127.0.0.1:2000"];
 /// The payload of a batch of four 16,336-byte datagrams. `BATCHES` of them exceed 256 KiB.
 const BATCH: usize = 4 * 16_304;
 const BATCHES: usize = 6;
@@ -8,7 +8,7 @@ const SMALL: usize = 1_000;
 
 /// Returns a pair whose client has a large window and enough data in flight for coalescing, and the
 /// number of stream bytes written.
-fn crowded(addresses: [&str; 2]) -> (Pair, usize) {
+fn with_large_flight(addresses: [&str; 2]) -> (Pair, usize) {
     let config = Config::default()
         .with_receive_window(8 << 20)
         .with_send_buffer(8 << 20);
@@ -44,25 +44,28 @@ fn sent(pair: &Pair) -> usize {
 
 #[test]
 fn local_small_writes_coalesce_behind_large_flight() {
-    let (mut pair, mut written) = crowded(HERE);
+    let (mut pair, mut written) = with_large_flight(LOOPBACK);
     let before = sent(&pair);
     for _ in 0..20 {
         written += pair
             .client
             .write(&bytes_of(7, written as u64, SMALL))
-            .expect("room");
+            .expect("buffer space");
         pair.transmit();
     }
-    assert_eq!(sent(&pair), before, "twenty do not fill a batch");
+    assert_eq!(sent(&pair), before, "twenty writes do not fill a batch");
     for _ in 0..80 {
         written += pair
             .client
             .write(&bytes_of(7, written as u64, SMALL))
-            .expect("room");
+            .expect("buffer space");
         pair.transmit();
     }
-    assert!(sent(&pair) > before, "a hundred do");
-    assert!(sent(&pair) - before <= 5, "and leave in large datagrams");
+    assert!(sent(&pair) > before, "a hundred writes fill a batch");
+    assert!(
+        sent(&pair) - before <= 5,
+        "the writes are sent in large datagrams"
+    );
     // The remaining data needs no further write, because ACKs release it.
     pair.settle();
     let read = read_all(pair.server());
@@ -73,7 +76,7 @@ fn local_small_writes_coalesce_behind_large_flight() {
 #[test]
 fn bulk_flow_is_acked_every_few_batches() {
     const ROUNDS: u32 = 4;
-    let (mut pair, mut written) = crowded([CLIENT, SERVER]);
+    let (mut pair, mut written) = with_large_flight([CLIENT, SERVER]);
     let (from, mut arrived) = (pair.sent.len(), 0);
     for _ in 0..2 * ROUNDS {
         let data = bytes_of(7, written as u64, 4 << 20);
@@ -92,25 +95,25 @@ fn bulk_flow_is_acked_every_few_batches() {
 
 #[test]
 fn shutdown_flushes_coalesced_writes() {
-    let (mut pair, written) = crowded(HERE);
+    let (mut pair, written) = with_large_flight(LOOPBACK);
     let before = sent(&pair);
     pair.client
         .write(&bytes_of(7, written as u64, SMALL))
-        .expect("room");
+        .expect("buffer space");
     pair.transmit();
-    assert_eq!(sent(&pair), before, "it waits for more");
+    assert_eq!(sent(&pair), before, "the write is held for coalescing");
     pair.client.shutdown_write();
     pair.transmit();
-    assert!(sent(&pair) > before, "and for nothing now");
+    assert!(sent(&pair) > before, "the shutdown flushes the write");
 }
 
 #[test]
 fn remote_path_does_not_coalesce_writes() {
-    let (mut pair, written) = crowded([CLIENT, SERVER]);
+    let (mut pair, written) = with_large_flight([CLIENT, SERVER]);
     let before = sent(&pair);
     pair.client
         .write(&bytes_of(7, written as u64, SMALL))
-        .expect("room");
+        .expect("buffer space");
     pair.transmit();
     assert_eq!(sent(&pair), before + 1);
 }
