@@ -1,7 +1,7 @@
 //! Decides when to probe an idle connection.
 //!
-//! The probe refreshes NAT and firewall state, and draws an ICMP error or UNKNOWN from a host whose
-//! process has ended. Unlike keep-alive, it never ends a connection because of silence.
+//! The probe refreshes NAT and firewall state, and triggers an ICMP error or UNKNOWN from a host
+//! whose process has ended. Unlike keep-alive, it never ends a connection because of silence.
 //!
 //! | Situation | Delay before the next probe |
 //! |---|---|
@@ -29,10 +29,10 @@ const GRID_STEPS: u64 = 128;
 pub(super) struct IdleProbe {
     /// The delay from the last packet received or probe sent, including jitter.
     delay: Duration,
-    /// The same for an idle connection.
+    /// The configured interval, including jitter.
     idle_delay: Duration,
     sent_at: Time,
-    /// Probes sent since the peer was last heard.
+    /// The number of probes sent since the last packet from the peer.
     unanswered: u8,
     /// Probes sent since a request, or `None` if no response is expected.
     since_request: Option<u8>,
@@ -52,18 +52,18 @@ impl IdleProbe {
         }
     }
 
-    /// Whether a probe has been sent since the peer was last heard.
+    /// Returns whether a probe has been sent since the last packet from the peer.
     pub(super) fn is_unanswered(&self) -> bool {
         self.unanswered > 0
     }
 
     /// Adds up to 10% to `interval`. RFC 8085 s3.5 makes the default of 15 s a minimum.
-    pub(super) fn draw_delay(&mut self, interval: Duration, random: u64) {
+    pub(super) fn randomize_delay(&mut self, interval: Duration, random: u64) {
         self.idle_delay = interval + interval / 10 * u32::from(random.to_be_bytes()[0]) / 255;
         self.update_delay();
     }
 
-    pub(super) fn on_heard(&mut self) {
+    pub(super) fn on_received(&mut self) {
         if std::mem::take(&mut self.unanswered) > 0 {
             self.update_delay();
         }
@@ -91,14 +91,15 @@ impl IdleProbe {
         };
     }
 
-    /// Returns the deadline. Unsent data has zero-window probes, so it needs no early ones.
-    fn due(&self, heard_at: Time, has_unsent_data: bool) -> Time {
+    /// Returns the deadline. With unsent data, the full interval applies, because zero-window
+    /// probes already monitor the peer.
+    fn due(&self, last_received_at: Time, has_unsent_data: bool) -> Time {
         let delay = if has_unsent_data {
             self.idle_delay
         } else {
             self.delay
         };
-        let due = (heard_at.max(self.sent_at) + delay).as_nanos();
+        let due = (last_received_at.max(self.sent_at) + delay).as_nanos();
         let step = ((Time::ZERO + delay).as_nanos() / GRID_STEPS).next_power_of_two();
         Time::from_nanos(due.saturating_add(step - 1) & !(step - 1))
     }
@@ -108,27 +109,28 @@ impl Connection {
     /// Returns when the next idle probe is due, if this connection needs one.
     pub(super) fn idle_probe_deadline(&self) -> Option<Deadline> {
         self.config.idle_probe()?;
-        // The probe timeout already watches a peer that owes an acknowledgement of data.
+        // While data is in flight, the probe timeout already monitors the peer.
         let has_data = self.has_data_outstanding();
         let is_idle = !(has_data && self.is_in_flight());
-        // After the peer's FIN or a drop, no reader waits. Responses would defeat an idle timeout.
+        // After the peer's FIN, or once the stream is dropped, no reader is waiting. With an idle
+        // timeout, the responses to probes would prevent it from expiring.
         let is_useful =
             !self.recv_half.is_complete() && !self.released && self.idle.idle_timeout.is_none();
         (is_idle && is_useful && self.is_confirmed()).then(|| Deadline {
             at: self
                 .idle_probe
-                .due(self.idle.heard_at, has_data)
+                .due(self.idle.last_received_at, has_data)
                 .max(self.latest),
             why: Timer::KeepAlive,
         })
     }
 
-    /// Whether no timer remains except for the idle probe, which never stops by itself.
+    /// Returns whether no timer remains except for the idle probe, which never stops by itself.
     #[doc(hidden)]
     pub fn is_at_rest(&self) -> bool {
         let awaits_ack = self.is_in_flight() && !self.idle_probe.is_unanswered();
-        let is_busy = awaits_ack || self.has_data_outstanding() || self.acks.is_owed();
-        self.phase == Phase::Over || (!is_busy && self.timers.next().is_none())
+        let is_busy = awaits_ack || self.has_data_outstanding() || self.acks.is_pending();
+        self.phase == Phase::Closed || (!is_busy && self.timers.next().is_none())
     }
 
     /// Requests an idle probe if one is due.
@@ -140,13 +142,14 @@ impl Connection {
         probe.sent_at = now;
         probe.unanswered = probe.unanswered.saturating_add(1);
         probe.since_request = probe.since_request.map(|probes| probes.saturating_add(1));
-        self.draw_idle_probe_delay();
+        self.randomize_idle_probe_delay();
         self.wants.liveness = true;
     }
 
-    pub(super) fn draw_idle_probe_delay(&mut self) {
+    pub(super) fn randomize_idle_probe_delay(&mut self) {
         if let Some(interval) = self.config.idle_probe() {
-            self.idle_probe.draw_delay(interval, self.random.next());
+            self.idle_probe
+                .randomize_delay(interval, self.random.next());
         }
     }
 }

@@ -1,11 +1,11 @@
-//! A packet comes in. One short parent holds the branching; the parts that it calls only compute.
+//! Handles received packets.
 //!
 //! ```text
-//! handle_packet: by kind
-//!   opening kinds -> opening.rs          RST, UNKNOWN -> ending.rs
-//!   ACK, numbered -> ack block -> body -> number received -> silence and path
+//! SYN, SYNACK, VERSIONS  -> handshake/open.rs
+//! RST, UNKNOWN           -> close.rs
+//! ACK, numbered packets  -> ACK block -> body -> record the number -> timers and path
 //! ```
-//! Invariant: a number is acknowledged only if all that its packet carried was taken.
+//! Invariant: a packet is acknowledged only if all of its contents were accepted.
 
 #![deny(
     clippy::unwrap_used,
@@ -16,15 +16,15 @@
     clippy::as_conversions
 )]
 
+mod packet_run;
 mod repair;
-mod succession;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ack::{Arrived, Standing};
+use super::ack::{PacketStatus, ReceivedPackets};
 use super::discard::Truncation;
-use super::path::{Came, PathAction};
+use super::path::{PacketInfo, PathAction};
 use super::{Connection, Phase};
 use crate::connection::lifecycle::FinOrder;
 use crate::error::{CloseReason, PeerFault, ResetCode};
@@ -36,50 +36,56 @@ use crate::wire::{
     AckBlock, AckFields, Body, Data, Meta, Offset, Packet, PacketNumber, Slab, len_u64,
 };
 
-/// How far above all received numbers the next one may be.
+/// How far a packet number may be ahead of the largest one received.
 const NUMBER_AHEAD_MAX: u64 = 1 << 24;
-/// No packet number reaches this: 2^62, as in QUIC (RFC 9000 s12.3).
+/// The exclusive upper bound of packet numbers, as in QUIC (RFC 9000 s12.3).
 const NUMBER_MAX: u64 = 1 << 62;
 /// Bursts of writes that follow each other within this time reuse the send buffer's memory.
 const BURST_GAP_MAX: Duration = Duration::from_millis(20);
 
-/// The packet broke a rule or cannot be taken: it is dropped whole, and not acknowledged.
+/// The packet is invalid or cannot be buffered. It is dropped, and not acknowledged.
 struct Rejected;
 
-/// What a numbered packet's body did.
+/// The result of accepting the body of a numbered packet.
 #[derive(Default)]
-struct Taken {
-    /// Its acknowledgement must not wait.
-    at_once: bool,
+struct Accepted {
+    /// The packet needs an immediate ACK.
+    ack_immediately: bool,
 }
 
 impl Connection {
-    /// The packets that are handled from now on, until [`Connection::end_train`], lie in this slab, of which `len`
-    /// bytes were received: their data may stay there.
+    /// Starts a receive (GRO) batch. Until [`Connection::end_train`], all packets must lie within
+    /// the first `len` bytes of `slab`. Their data may then be kept there instead of being copied.
     pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
         self.assembler.begin_train(slab, len);
     }
 
-    /// What comes next lies elsewhere.
+    /// Ends the receive batch that [`Connection::begin_train`] started.
     pub fn end_train(&mut self) {
         self.assembler.end_train();
     }
 
-    /// Handles an unencrypted datagram of `len` bytes whose checksum is right.
+    /// Handles an unencrypted datagram of `len` bytes whose checksum has been verified.
     #[inline]
     pub fn handle_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
         if !(self.is_secure() && self.on_unsealed(now, meta, packet)) {
-            self.take_packet(now, meta, packet, len);
+            self.process_packet(now, meta, packet, len);
         }
     }
 
-    /// Handles a packet that is as authentic as the connection's mode requires.
-    pub(super) fn take_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
+    /// Handles a packet that has passed the checksum or, in secure mode, authentication.
+    pub(super) fn process_packet(
+        &mut self,
+        now: Time,
+        meta: &Meta,
+        packet: &Packet<'_>,
+        len: usize,
+    ) {
         self.advance(now);
-        if self.phase == Phase::Over {
+        if self.phase == Phase::Closed {
             return;
         }
-        let arrival = self.note_arrival(now, meta, packet, len);
+        let arrival = self.trace_received(now, meta, packet, len);
         match &packet.body {
             Body::Syn(opening) => self.on_syn(packet, opening),
             Body::SynAck(opening) => self.on_syn_ack(now, packet, opening),
@@ -91,11 +97,12 @@ impl Connection {
                 self.on_numbered(now, meta, packet, len);
             }
         }
-        self.settle(now);
-        self.note_fate(now, arrival);
+        self.close_if_finished(now);
+        self.trace_outcome(now, arrival);
     }
 
-    /// An ACK packet. Its number orders them, for the sake of the path alone.
+    /// Handles an ACK-only packet. Its sequence number serves to count lost ACKs, and to ignore
+    /// reordered packets when the peer's address changes.
     fn on_bare_ack(
         &mut self,
         now: Time,
@@ -104,41 +111,45 @@ impl Connection {
         number: u64,
         len: usize,
     ) {
-        if self.phase != Phase::Open || self.take_ack(now, packet).is_err() {
+        if self.phase != Phase::Open || self.process_ack(now, packet).is_err() {
             return;
         }
         let is_newest = self.imm.on_ack_number(number);
-        self.on_peer_heard(now);
-        self.note_path(now, meta, len, is_newest);
+        self.on_peer_packet(now);
+        self.check_path(now, meta, len, is_newest);
     }
 
-    /// DATA, DGRAM, PROBE, PATH.
+    /// Handles a numbered packet: DATA, DGRAM, PROBE or PATH.
     fn on_numbered(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
         self.open_by_numbered(now);
         if self.phase != Phase::Open || packet.options.unknown_critical {
             return;
         }
         let number = self.acks.expand(packet.pn);
-        if self.acks.standing(number) == Standing::Old {
+        if self.acks.status(number) == PacketStatus::Duplicate {
             self.counters.packets_duplicate = self.counters.packets_duplicate.saturating_add(1);
-            self.acks.owe_now();
+            self.acks.schedule_now();
             return;
         }
         let is_newest = number > self.acks.largest();
-        // No honest sender is so far ahead; and the numbers of a connection never end.
+        // No correct sender skips that far ahead. The limit also keeps the numbers from
+        // overflowing.
         if number.since(self.acks.largest()) > NUMBER_AHEAD_MAX || number.get() >= NUMBER_MAX {
             self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(1);
             return;
         }
-        if self.take_numbered(now, meta, packet, number, len).is_err() {
+        if self
+            .process_numbered(now, meta, packet, number, len)
+            .is_err()
+        {
             self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(1);
             return;
         }
-        self.on_peer_heard(now);
-        self.note_path(now, meta, len, is_newest);
+        self.on_peer_packet(now);
+        self.check_path(now, meta, len, is_newest);
     }
 
-    fn take_numbered(
+    fn process_numbered(
         &mut self,
         now: Time,
         meta: &Meta,
@@ -146,62 +157,69 @@ impl Connection {
         number: PacketNumber,
         len: usize,
     ) -> Result<(), Rejected> {
-        self.take_ack(now, packet)?;
-        let mut taken = self.take_body(now, meta, packet)?;
-        taken.at_once |= packet.flags.imm || packet.options.cookie.is_some();
-        let arrived = Arrived {
+        self.process_ack(now, packet)?;
+        let mut accepted = self.process_body(now, meta, packet)?;
+        accepted.ack_immediately |= packet.flags.imm || packet.options.cookie.is_some();
+        let received = ReceivedPackets {
             number,
             count: 1,
             size: len,
             is_data: matches!(packet.body, Body::Data(_)),
-            at_once: taken.at_once,
+            ack_immediately: accepted.ack_immediately,
             ecn: meta.ecn,
         };
         let srtt = self.recovery.rtt().srtt();
         self.acks
-            .on_received(now, arrived, srtt, self.recv_credit.window());
+            .on_received(now, received, srtt, self.recv_credit.window());
         if let Body::Data(data) = &packet.body {
-            self.arm_rest(now);
-            self.note_flow(now, data, packet.flags);
+            self.arm_housekeeping(now);
+            self.on_data_packet(now, data, packet.flags);
             self.forget_untracked(number, data.tracked);
         }
         Ok(())
     }
 
-    /// What the sender tracks no longer need not be reported to it (docs/WIRE.md, DATA `aux`).
+    /// Stops reporting the packet numbers that the sender no longer tracks (docs/WIRE.md, DATA
+    /// `aux`).
     fn forget_untracked(&mut self, number: PacketNumber, tracked: u16) {
         if tracked < u16::MAX {
             self.acks.raise_floor(number.minus(u64::from(tracked)));
         }
     }
 
-    fn take_body(
+    fn process_body(
         &mut self,
         now: Time,
         meta: &Meta,
         packet: &Packet<'_>,
-    ) -> Result<Taken, Rejected> {
+    ) -> Result<Accepted, Rejected> {
         match &packet.body {
-            Body::Data(data) => self.take_data(data, packet.flags.fin),
-            Body::Probe(_) => Ok(Taken { at_once: true }),
+            Body::Data(data) => self.process_data(data, packet.flags.fin),
+            Body::Probe(_) => Ok(Accepted {
+                ack_immediately: true,
+            }),
             Body::Path(message) => {
                 let action = self.path.on_message(now, meta, *message);
-                self.follow(now, action);
-                Ok(Taken { at_once: true })
+                self.apply_path_action(now, action);
+                Ok(Accepted {
+                    ack_immediately: true,
+                })
             }
             Body::Dgram { id, payload } if self.fec.is_negotiated && Repair::is_marked(*id) => {
-                self.take_repair(now, *id, payload)
+                self.process_repair(now, *id, payload)
             }
-            Body::Dgram { payload, .. } if self.take_datagram(payload) => Ok(Taken::default()),
-            // A datagram larger than this side's DGRAM_MAX: no honest peer sends one.
+            Body::Dgram { payload, .. } if self.process_datagram(payload) => {
+                Ok(Accepted::default())
+            }
+            // The datagram exceeds the DGRAM_MAX that this side announced.
             _ => Err(Rejected),
         }
     }
 
-    // --- acknowledgements -------------------------------------------------------------------------
+    // --- acknowledgements ---
 
-    /// The packet's ACK block, if it has one, after it was found valid as a whole.
-    fn take_ack(&mut self, now: Time, packet: &Packet<'_>) -> Result<(), Rejected> {
+    /// Validates and applies the packet's ACK block, if it has one.
+    fn process_ack(&mut self, now: Time, packet: &Packet<'_>) -> Result<(), Rejected> {
         let Some(block) = &packet.ack else {
             return Ok(());
         };
@@ -232,28 +250,31 @@ impl Connection {
         let snd_una = self.send.snd_una();
         let largest_size = self.outcome.largest_size;
         let gap_max = BURST_GAP_MAX.saturating_add(self.recovery.rtt().expected());
-        #[expect(clippy::arithmetic_side_effects, reason = "it saturates")]
+        #[expect(
+            clippy::arithmetic_side_effects,
+            reason = "arithmetic on `Time` saturates"
+        )]
         let is_recent = now - self.idle.advanced_at < gap_max;
         self.send.before_ack(is_recent && !self.account.is_tight());
-        self.repair();
+        self.apply_recovery_outcome();
         if self.mtu.check_base(largest_size, timeouts) {
             self.recovery.set_mtu(self.mtu.size());
         }
-        self.take_cumulative(block);
+        self.process_cumulative(block);
         if self.send.snd_una() > snd_una {
             self.idle.advanced_at = now;
-            self.look_again(now);
+            self.recheck_stall(now);
         }
         Ok(())
     }
 
-    /// The end of what was ever sent, the FIN's virtual byte included.
+    /// Returns the end offset of all data sent so far, counting the FIN as one byte.
     pub(super) fn sent_end(&self) -> Offset {
         let fin = u64::from(self.fin_ever_sent);
         self.send.snd_nxt().plus(fin)
     }
 
-    /// An acknowledgement of what was never sent: a stray one is dropped, a habit ends the connection.
+    /// Rejects an ACK of something that was never sent. Too many of those reset the connection.
     fn on_ack_of_unsent(&mut self) -> Result<(), Rejected> {
         self.unsent_acks = self.unsent_acks.saturating_add(1);
         if self.unsent_acks > UNSENT_ACKS_MAX {
@@ -262,18 +283,20 @@ impl Connection {
         Err(Rejected)
     }
 
-    /// What recovery found out: acknowledged contents are done with, lost ones are sent again.
-    pub(super) fn repair(&mut self) {
+    /// Applies the results of loss detection: frees acknowledged data, and queues lost data for
+    /// retransmission.
+    pub(super) fn apply_recovery_outcome(&mut self) {
         let mut outcome = std::mem::take(&mut self.outcome);
         let before = self.send.snd_una();
-        // The FIN is settled by the cumulative offset alone: its packet may arrive while data before it is
-        // still missing, and then nothing is over yet.
+        // Only the cumulative offset acknowledges the FIN, because the FIN's packet may arrive
+        // while earlier data is still missing.
         let mut run = Offset::ZERO..Offset::ZERO;
         for contents in outcome.acked.drain(..) {
             if let Some(size) = contents.mtu_probe {
                 self.on_mtu_probe_acked(size);
             } else if contents.data.end == run.start {
-                // The newest comes first, and what was sent together is acknowledged together.
+                // Packets are listed newest first. Merge adjacent ranges, to update the buffer
+                // once.
                 run.start = contents.data.start;
             } else {
                 self.send
@@ -297,7 +320,7 @@ impl Connection {
             .on_lost_above_floor(self.recovery.take_lost_above_floor());
         if let Some(newest) = outcome.largest_newly_acked.take() {
             self.wants.probes = 0;
-            self.follow_acked_sizes(newest, outcome.largest_size);
+            self.on_acked_sizes(newest, outcome.largest_size);
         }
         if !self.is_awaiting_delivery() {
             self.timers.stop(Timer::User);
@@ -312,8 +335,9 @@ impl Connection {
         self.pending.delivered = true;
     }
 
-    /// The cumulative part of a block repairs every lost one before it.
-    fn take_cumulative(&mut self, block: &AckBlock<'_>) {
+    /// Applies the cumulative fields of an ACK block: offset, window and unread count. They make up
+    /// for any earlier ACK that was lost.
+    fn process_cumulative(&mut self, block: &AckBlock<'_>) {
         let fields = &block.fields;
         let before = self.send.snd_una();
         self.send
@@ -321,7 +345,7 @@ impl Connection {
         if self.fin_ever_sent && fields.ack_offset == self.send.end().plus(1) {
             self.on_fin_acked();
         }
-        self.note_peer_short(fields.dropped);
+        self.set_peer_short(fields.dropped);
         if fields.dropped {
             self.send_credit.withdraw(fields.ack_offset, fields.window);
         }
@@ -339,13 +363,14 @@ impl Connection {
         self.wake_writer(before);
     }
 
-    /// Tells a writer that waits once enough of the buffer is free.
+    /// Wakes a blocked writer once enough of the send buffer is free.
     fn wake_writer(&mut self, snd_una_before: Offset) {
         if self.send.snd_una() == snd_una_before {
             return;
         }
         self.pending.delivered = true;
-        // What was acknowledged made room in the memory, too; if too little, he will hear it.
+        // The acknowledged data also freed memory. If that is not enough, the next write sets this
+        // again.
         self.lacks_memory = false;
         if self.writer_waits && self.is_writable() {
             self.writer_waits = false;
@@ -353,29 +378,29 @@ impl Connection {
         }
     }
 
-    // --- the stream -------------------------------------------------------------------------------
+    // --- stream data ---
 
-    fn take_data(&mut self, data: &Data<'_>, fin: bool) -> Result<Taken, Rejected> {
+    fn process_data(&mut self, data: &Data<'_>, fin: bool) -> Result<Accepted, Rejected> {
         let end = data.offset.plus_len(data.payload.len());
         if let Err(fault) = self.recv_half.check(end, fin, self.assembler.highest()) {
             self.reset_for(fault);
             return Err(Rejected);
         }
-        self.note_remainder_request(data, fin);
-        let news = fin && self.recv_half.on_fin(end);
+        self.record_remainder_request(data, fin);
+        let is_first_fin = fin && self.recv_half.on_fin(end);
         let limit = self.recv_credit.edge();
         let Some(inserted) = self.insert(data, limit) else {
-            // The final size holds even if the data behind it must come again.
+            // The final size from the FIN stays recorded, although the data must be retransmitted.
             self.acks.on_dropped();
             return Err(Rejected);
         };
         self.on_inserted(&inserted);
-        Ok(Taken {
-            at_once: news || inserted.out_of_order || inserted.filled_gap,
+        Ok(Accepted {
+            ack_immediately: is_first_fin || inserted.out_of_order || inserted.filled_gap,
         })
     }
 
-    /// Puts the data in its place, if there is memory for it.
+    /// Inserts the data into the reassembly buffer. Returns `None` if there is no space for it.
     fn insert(&mut self, data: &Data<'_>, limit: Offset) -> Option<Inserted> {
         let room = self.assembler.room_for(data.offset, data.payload.len());
         if room > 0 && !self.account.admits(self.memory().saturating_add(room)) {
@@ -406,23 +431,23 @@ impl Connection {
         self.discard_after_shutdown();
     }
 
-    // --- the path ---------------------------------------------------------------------------------
+    // --- path changes ---
 
-    fn note_path(&mut self, now: Time, meta: &Meta, len: usize, is_newest: bool) {
+    fn check_path(&mut self, now: Time, meta: &Meta, len: usize, is_newest: bool) {
         if meta.from == self.path.current().remote && !self.path.is_changing() {
             return;
         }
         let (random, pto) = (&mut self.random, self.recovery.pto());
-        let came = Came {
+        let info = PacketInfo {
             len: len_u64(len),
             is_newest,
         };
-        let action = self.path.on_packet(now, meta, came, pto, || random.next());
-        self.follow(now, action);
+        let action = self.path.on_packet(now, meta, info, pto, || random.next());
+        self.apply_path_action(now, action);
     }
 
-    /// Does what the path asks.
-    pub(super) fn follow(&mut self, now: Time, action: PathAction) {
+    /// Carries out the action that path validation requires.
+    pub(super) fn apply_path_action(&mut self, now: Time, action: PathAction) {
         match action {
             PathAction::Keep => {}
             PathAction::Rebound => {
@@ -430,27 +455,27 @@ impl Connection {
                 let mut outcome = std::mem::take(&mut self.outcome);
                 self.recovery.on_rebound(now, &mut outcome);
                 self.outcome = outcome;
-                self.repair();
+                self.apply_recovery_outcome();
             }
             PathAction::ProbeOld => self.wants.liveness = true,
             PathAction::Moved => {
                 let mut outcome = std::mem::take(&mut self.outcome);
                 self.recovery.abandon_flight(now, &mut outcome);
                 self.outcome = outcome;
-                self.repair();
-                self.leave_path();
+                self.apply_recovery_outcome();
+                self.reset_path_state();
             }
         }
         self.arm_path();
     }
 
-    /// Round trip, window and path MTU start anew.
-    pub(super) fn leave_path(&mut self) {
+    /// Resets the RTT estimate, the congestion window and the path MTU for a new path.
+    pub(super) fn reset_path_state(&mut self) {
         self.mtu.on_new_path();
         self.recovery.on_new_path(self.mtu.size());
     }
 
-    /// The peer broke the protocol.
+    /// Resets the connection because the peer violated the protocol.
     fn reset_for(&mut self, fault: PeerFault) {
         self.wants.reset = Some(ResetCode::PROTOCOL);
         self.fail(CloseReason::Protocol(fault));

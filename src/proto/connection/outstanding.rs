@@ -6,17 +6,17 @@
 use super::Connection;
 use crate::time::{Time, Timer};
 
-/// Unanswered probes that are tracked before they are all forgotten.
+/// Once this many unanswered probes are in flight, all of them are dropped from loss detection.
 const PROBES_TRACKED_MAX: u64 = 32;
 
 impl Connection {
-    /// Whether stream data, a FIN or a datagram has yet to be acknowledged.
+    /// Returns whether stream data, a FIN or a datagram has yet to be acknowledged.
     pub(super) fn has_data_outstanding(&self) -> bool {
         !self.is_all_acked() || self.datagrams.is_waiting() || self.idle.has_unacked_datagram
     }
 
     /// Starts the user timeout and the backoff afresh when data follows unanswered probes.
-    pub(super) fn note_outstanding(&mut self, now: Time) {
+    pub(super) fn restart_timeouts_for_data(&mut self, now: Time) {
         let is_outstanding = self.has_data_outstanding();
         let was_outstanding = std::mem::replace(&mut self.idle.was_outstanding, is_outstanding);
         if was_outstanding || !is_outstanding || !self.is_in_flight() {
@@ -45,6 +45,6 @@ impl Connection {
     fn forget_probes(&mut self, now: Time) {
         self.recovery.forget_probes(now, &mut self.outcome);
         self.mtu.on_rebound();
-        self.repair();
+        self.apply_recovery_outcome();
     }
 }

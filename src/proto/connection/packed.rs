@@ -1,10 +1,12 @@
-//! An idle connection in a fraction of its memory.
+//! Compacts an idle connection to a fraction of its memory.
 //!
-//! A connection is some three hundred numbers of eight or sixteen bytes, most of them small or absent. While it holds no
-//! data they can stand as integers of variable length, and its empty buffers need not stand at all.
+//! A connection consists of about 300 fields of 8 or 16 bytes, most of them small or absent. While
+//! it holds no data, they are serialized as variable-length integers, and its empty buffers are
+//! freed.
 //!
-//! Invariant: nothing is lost. A field that serde skips is carried beside the numbers, or [`Connection::idle_since`]
-//! makes sure that it has its default. The peer sees nothing of it.
+//! Invariant: packing loses no state, so the peer cannot observe it. Each field that serde skips is
+//! either stored separately in [`Packed`], or checked by [`Connection::idle_since`] to have its
+//! default value.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -18,10 +20,12 @@ use super::{Connection, Phase};
 use crate::config::Config;
 use crate::time::Time;
 
-/// Bytes into which a connection is packed without a second allocation, whatever its controller.
+/// The size of the stack buffer for serialization. It suffices with every built-in congestion
+/// controller.
 const USUAL_BYTES_MAX: usize = 1_024;
 
-/// A connection that is idle, without its buffers. Its deadline stands: unpack it for that, as for any other input.
+/// An idle connection in compact form. Its timeout still applies: unpack it to handle that or any
+/// other input.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -41,7 +45,7 @@ const USUAL_BYTES_MAX: usize = 1_024;
 /// ```
 #[derive(Debug)]
 pub struct Packed {
-    numbers: Box<[u8]>,
+    serialized: Box<[u8]>,
     config: Arc<Config>,
     account: Account,
     rendezvous: Option<Box<Rendezvous>>,
@@ -49,11 +53,13 @@ pub struct Packed {
 }
 
 impl Connection {
-    /// When data last moved, if the connection may be packed: it is open, holds no data, owes and awaits no
-    /// acknowledgement, and has no event. One that is traced, or has a controller of the user's, never may.
+    /// Returns when data was last exchanged, or `None` if the connection cannot be packed.
+    ///
+    /// It can be packed if it is open, and has no buffered data, pending ACK, packet in flight or
+    /// pending event. A connection that is traced or has a custom congestion controller never can.
     pub fn idle_since(&self) -> Option<Time> {
         let is_idle = self.send.snd_una() == self.send.end()
-            && !self.acks.is_owed()
+            && !self.acks.is_pending()
             && self.assembler.read_offset() == self.assembler.highest()
             && self.datagrams.is_empty()
             && !self.is_in_flight()
@@ -64,10 +70,10 @@ impl Connection {
         is_idle.then_some(self.idle.used_at.max(self.idle.advanced_at))
     }
 
-    /// Packs a connection that is idle.
+    /// Packs an idle connection.
     ///
     /// # Panics
-    /// If [`Connection::idle_since`] says that it is not.
+    /// If [`Connection::idle_since`] returns `None`.
     pub fn pack(mut self) -> Packed {
         self.pack_in_place()
     }
@@ -75,18 +81,22 @@ impl Connection {
     /// Like [`Connection::pack`]. Afterwards `self` may only be dropped or overwritten.
     #[doc(hidden)]
     pub fn pack_in_place(&mut self) -> Packed {
-        assert!(self.idle_since().is_some(), "only what is idle is packed");
+        assert!(
+            self.idle_since().is_some(),
+            "only an idle connection can be packed"
+        );
         self.shrink();
-        // An exact copy, because shrinking a vector would leave a hole behind each connection.
-        let numbers = match postcard::to_slice(&self, &mut [0; USUAL_BYTES_MAX]) {
-            Ok(numbers) => Box::from(&*numbers),
+        // Copy into an allocation of the exact size, because shrinking a vector would fragment the
+        // heap.
+        let serialized = match postcard::to_slice(&self, &mut [0; USUAL_BYTES_MAX]) {
+            Ok(serialized) => Box::from(&*serialized),
             Err(_) => postcard::to_stdvec(&self)
-                .expect("an idle connection is nothing but numbers")
+                .expect("an idle connection is serializable")
                 .as_slice()
                 .into(),
         };
         Packed {
-            numbers,
+            serialized,
             config: self.config.clone(),
             account: std::mem::take(&mut self.account),
             rendezvous: self.rendezvous.take(),
@@ -96,11 +106,11 @@ impl Connection {
 }
 
 impl Packed {
-    /// The connection as it was.
+    /// Restores the connection.
     #[inline]
     pub fn unpack(self) -> Connection {
         let mut connection: Connection =
-            postcard::from_bytes(&self.numbers).expect("nobody but `pack` has written them");
+            postcard::from_bytes(&self.serialized).expect("`pack` wrote these bytes");
         let choice = self.config.congestion().clone();
         connection.recovery.on_unpacked(choice);
         connection.config = self.config;
@@ -111,7 +121,8 @@ impl Packed {
     }
 }
 
-/// A whole socket address: serde's own form forgets the scope, without which an address of a link leads nowhere.
+/// Serializes a socket address with its IPv6 flow label and scope ID. Serde's own format omits
+/// them, and a link-local address is unusable without its scope.
 pub(super) mod address {
     use std::net::SocketAddr;
 

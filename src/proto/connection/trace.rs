@@ -1,7 +1,7 @@
-//! What a connection notes for its trace: packets as they stand on the wire, deadlines that came, and whatever is
-//! different after an input from what was told before.
+//! Records trace events: packets sent and received, expired timers, and changes of state and
+//! metrics.
 //!
-//! Nothing of this changes the connection, and without a trace none of it is done.
+//! Tracing never changes the connection's behavior, and is skipped while no trace is active.
 
 mod driver;
 
@@ -12,9 +12,9 @@ use crate::time::{Deadline, Time, Timer};
 use crate::trace::{Acknowledgement, Event, Fate, Metrics, PacketSeen, Parameters, Stage, Told};
 use crate::wire::{self, AckBlock, Batch, Body, Meta, Packet, PacketNumber};
 
-/// What was counted before a packet came: what changes of it says what became of the packet.
+/// The counters before a packet is handled. Their change shows whether it was accepted or dropped.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Arrival {
+pub(super) struct CountersBefore {
     is_numbered: bool,
     taken: u64,
     duplicate: u64,
@@ -22,19 +22,19 @@ pub(super) struct Arrival {
 }
 
 impl Connection {
-    /// A packet has come, of which nothing is known yet.
-    pub(super) fn note_arrival(
+    /// Traces a received packet before it is handled. Returns `None` if tracing is off.
+    pub(super) fn trace_received(
         &mut self,
         now: Time,
         meta: &Meta,
         packet: &Packet<'_>,
         len: usize,
-    ) -> Option<Arrival> {
+    ) -> Option<CountersBefore> {
         if !self.recovery.log().is_on() {
             return None;
         }
         let number = is_numbered(&packet.body).then(|| self.acks.expand(packet.pn));
-        // A block that names what was never sent has no ranges to tell.
+        // An ACK block that covers unsent packets is traced without its ranges.
         let largest = self.recovery.next_number().prev();
         let mut packet = seen(packet, number, len, largest, self.local_first);
         packet.mark = meta.ecn;
@@ -42,7 +42,7 @@ impl Connection {
         self.recovery
             .log()
             .note(now, || Event::Received { packet, fate });
-        Some(Arrival {
+        Some(CountersBefore {
             is_numbered: number.is_some(),
             taken: self.acks.packets(),
             duplicate: self.counters.packets_duplicate,
@@ -50,8 +50,8 @@ impl Connection {
         })
     }
 
-    /// The packet was dealt with.
-    pub(super) fn note_fate(&mut self, now: Time, arrival: Option<Arrival>) {
+    /// Completes the event of a received packet with its outcome: accepted, duplicate or dropped.
+    pub(super) fn trace_outcome(&mut self, now: Time, arrival: Option<CountersBefore>) {
         let Some(before) = arrival else {
             return;
         };
@@ -65,21 +65,22 @@ impl Connection {
             Fate::Taken
         };
         self.recovery.log().settle_arrival(fate);
-        self.note_changes(now);
+        self.trace_changes(now);
     }
 
-    /// Packets have been built, if there was something to send; the first `timeout_probes` for an expired timeout.
-    pub(super) fn note_departure(
+    /// Traces the packets of a batch, if one was built. The first `timeout_probes` of them follow a
+    /// probe timeout.
+    pub(super) fn trace_sent(
         &mut self,
         now: Time,
-        is_something: bool,
+        has_packets: bool,
         batch: &Batch,
         timeout_probes: usize,
     ) {
         if !self.recovery.log().is_on() {
             return;
         }
-        for (at, datagram) in batch.datagrams().enumerate().filter(|_| is_something) {
+        for (at, datagram) in batch.datagrams().enumerate().filter(|_| has_packets) {
             let Ok(packet) = wire::decode(datagram) else {
                 continue;
             };
@@ -93,30 +94,30 @@ impl Connection {
                 is_timeout_probe: at < timeout_probes,
             });
         }
-        self.note_changes(now);
+        self.trace_changes(now);
     }
 
-    /// A deadline has come, if it has.
-    pub(super) fn note_timer(&mut self, now: Time, due: Option<Deadline>) {
+    /// Traces a timer, if it has expired.
+    pub(super) fn trace_timer(&mut self, now: Time, due: Option<Deadline>) {
         let Some(due) = due.filter(|due| due.at <= now) else {
             return;
         };
-        // These come with every batch and acknowledgement, or mean nothing to the path.
-        let is_told = !matches!(due.why, Timer::Pacing | Timer::AckDelay | Timer::Rest);
-        if is_told {
+        // Skip the timers that fire for every batch or ACK, or that are unrelated to the network.
+        let is_traced = !matches!(due.why, Timer::Pacing | Timer::AckDelay | Timer::Rest);
+        if is_traced {
             self.recovery.log().note(now, || Event::TimerFired(due.why));
         }
     }
 
-    /// The connection fails.
-    pub(super) fn note_failure(&mut self, reason: &CloseReason) {
+    /// Traces the failure of the connection.
+    pub(super) fn trace_failure(&mut self, reason: &CloseReason) {
         self.recovery
             .log()
             .note(self.latest, || Event::Closed(Some(reason.clone())));
     }
 
-    /// Whatever is different now from what was told before.
-    pub(super) fn note_changes(&mut self, now: Time) {
+    /// Traces the state and metrics that have changed since they were last traced.
+    pub(super) fn trace_changes(&mut self, now: Time) {
         if !self.recovery.log().is_on() {
             return;
         }
@@ -131,7 +132,7 @@ impl Connection {
             ecn: ecn_name(snapshot.ecn),
             limit: self.limits.current().map_or("", limit_name),
             remote: self.path.current().remote,
-            is_finished: self.phase == Phase::Over && !self.failed,
+            is_finished: self.phase == Phase::Closed && !self.failed,
         };
         let metrics = Metrics {
             min_rtt: snapshot.min_rtt,
@@ -148,14 +149,14 @@ impl Connection {
         };
         self.recovery.log().note_changes(now, told);
         if self.phase == Phase::Open && self.recovery.log().lacks_terms() {
-            let terms = self.terms();
-            self.recovery.log().note_terms(now, terms);
+            let params = self.params();
+            self.recovery.log().note_terms(now, params);
         }
         self.recovery.log().note_metrics(now, &metrics);
     }
 
-    /// What both sides told of themselves: this side, and the peer.
-    fn terms(&self) -> [Parameters; 2] {
+    /// Returns the handshake parameters of this side and of the peer, in that order.
+    fn params(&self) -> [Parameters; 2] {
         let own = Parameters {
             is_own: true,
             window: self.recv_credit.window(),
@@ -174,7 +175,7 @@ impl Connection {
     }
 }
 
-/// Whether packets of this type have a number of their own. A SYN and a RST only name one.
+/// Returns whether this kind of packet consumes a packet number. SYN and RST only quote one.
 fn is_numbered(body: &Body<'_>) -> bool {
     match body {
         Body::Data(_) | Body::Dgram { .. } | Body::Probe(_) | Body::Path(_) => true,
@@ -187,7 +188,8 @@ fn is_numbered(body: &Body<'_>) -> bool {
     }
 }
 
-/// The packet as an event tells it. Its ACK block is read as by somebody who has sent `largest`, and `first` first.
+/// Converts a packet for a trace event. Its ACK block is expanded for a sender whose packet numbers
+/// range from `first` to `largest`.
 fn seen(
     packet: &Packet<'_>,
     number: Option<PacketNumber>,
@@ -261,7 +263,7 @@ fn limit_name(limit: Limit) -> &'static str {
     }
 }
 
-/// The state in the words of qlog (`ECNState`), where it has one.
+/// Returns qlog's `ECNState` name for the state, or an empty string if it has none.
 fn ecn_name(state: EcnState) -> &'static str {
     match state {
         EcnState::Off => "",

@@ -1,70 +1,73 @@
-//! Which packets ask to be acknowledged at once (docs/WIRE.md, IMM; RFC 9000 s13.2.2).
+//! Decides which packets set the IMM flag, which requests an immediate ACK (docs/WIRE.md, IMM; RFC
+//! 9000 s13.2.2).
 //!
-//! A receiver that is not asked acknowledges rarely: that is cheap, and it is enough while much is under
-//! way. The sender knows when it is not: when it must stop until it hears something, and when acknowledgements
-//! get lost. Those that come alone carry numbers of their own, so their losses can be counted.
+//! Without the flag a receiver acknowledges rarely, which is cheap and sufficient while much data
+//! is in flight. The sender sets it when it is blocked until an ACK arrives, and when ACKs get
+//! lost. ACK-only packets have their own sequence numbers, so the sender can count their losses.
 
 use serde::{Deserialize, Serialize};
 
-/// Packets at the start of a connection that ask: slow start's first two rounds.
+/// This many initial packets set IMM, which covers the first two rounds of slow start.
 const EAGER_PACKETS: u64 = 40;
-/// Packets in a flight whose last one asks. A lone request does not, so that the answer carries the
-/// acknowledgement.
+/// The last packet of a flight sets IMM if the flight has at least this many packets. A single
+/// request does not, so that the response can carry the ACK.
 const FLIGHT: u32 = 4;
-/// In a window of so few packets each second one that is held back asks, as TCP's receivers acknowledge (RFC 5681
-/// s4.2): while four are waited for, a small window leaves its path idle.
+/// With a congestion window of at most this many packets, a blocked sender sets IMM on every second
+/// packet, as in TCP (RFC 5681 s4.2). Waiting for four would leave the path idle.
 const SMALL_WINDOW: u64 = 64;
 const SMALL_FLIGHT: u32 = 2;
-/// Where packets are paced few are held back by the window, and an acknowledgement that waits for the receiver's timer
-/// is a longer round trip: every window is slower for it, and in slow start every doubling later. As many ask in a
-/// window as keep that below a thirtieth of a round trip, but never more than each second one (RFC 5681 s4.2): only in
-/// a tiny window does each, where a packet that waits for its second is a tenth of all that is under way.
+/// The number of ACKs to request per congestion window when pacing.
+///
+/// A paced sender is rarely blocked by its window, so its ACKs would wait for the receiver's timer.
+/// That lengthens the RTT, which slows every window and each doubling in slow start. This many ACKs
+/// keep the added delay below a thirtieth of the RTT. At most every second packet sets IMM (RFC
+/// 5681 s4.2), except within [`TINY_WINDOW`], where one packet is about a tenth of the flight.
 const PER_PACED_WINDOW: u64 = 32;
 const TINY_WINDOW: u64 = 16;
-/// Nor more than one in this time: what an acknowledgement costs is bounded, however fast the path is.
-const TICKS_PER_SECOND: u64 = 4_000;
-/// Acknowledgements in a window that are enough where none is lost (draft-ietf-ccwg-bbr: four in a round trip
-/// keep samples good). The receiver's timer of a quarter of a round trip sends so many unasked, from 4 ms on.
+/// The most periodic ACKs to request per second, which bounds their cost on fast paths.
+const ACKS_PER_SECOND_MAX: u64 = 4_000;
+/// The ACKs per window that suffice if none is lost (draft-ietf-ccwg-bbr: four per RTT give good
+/// samples). At RTTs from 4 ms, the receiver's timer of a quarter RTT sends that many without IMM.
 const PER_WINDOW: u64 = 4;
-/// Further ones for each that is lost beside one that arrives. Of `n` that are sent with the share `p` lost, all
-/// are lost with the chance `p^n`; 14 / (1 - p) make it a millionth.
+/// The additional ACKs to request per window, for each ACK lost per ACK received. At loss rate `p`,
+/// all of `n` ACKs are lost with probability `p^n`, which is a millionth for `n` = 14 / (1 - p).
 const PER_LOST: u64 = 14;
-/// Acknowledgements that the count of lost ones looks back on, about.
-const MEMORY: u64 = 128;
-/// An estimate of so many lost ones beside one that arrives asks for every packet already.
+/// The approximate number of recent ACKs that the loss estimate covers.
+const HISTORY_ACKS: u64 = 128;
+/// The most losses counted for one gap in the ACK numbers. At this ratio every packet sets IMM.
 const LOST_MAX: u64 = 1_000;
 
-/// What is sent, as far as the decision cares.
+/// The properties of an outgoing packet that decide whether it sets IMM.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::connection) struct Leaving {
-    /// FIN, the end of a turn, or the probe of a timeout.
-    pub must: bool,
-    /// Packets sent since the connection began, this one aside.
+pub(in crate::connection) struct OutgoingPacket {
+    /// IMM is mandatory: the packet has a FIN, ends a send quantum, or follows a probe timeout.
+    pub is_forced: bool,
+    /// The number of packets that the connection sent before this one.
     pub sent: u64,
-    /// Nothing is in flight before it.
+    /// No other packet is in flight.
     pub is_first: bool,
-    /// More data waits behind it.
+    /// More data is queued after this packet.
     pub has_more: bool,
-    /// Window, cwnd, or that others or more data are waited for, hold back the packet behind it; the pacer does not
-    /// count, it lets go by itself.
-    pub is_held_back: bool,
-    /// Bytes that the congestion window holds.
+    /// The next packet is blocked by the receive window, cwnd, the driver or write coalescing.
+    /// Pacing does not count, because it ends without an ACK.
+    pub is_blocked: bool,
+    /// The congestion window in bytes.
     pub cwnd: u64,
-    /// Bytes that the pacer lets go in a second; 0 where nothing is paced.
+    /// The pacing rate in bytes per second, or 0 without pacing.
     pub rate: u64,
-    /// Bytes of a full packet.
+    /// The size of a full packet in bytes.
     pub mtu: u64,
 }
 
-/// Decides for each packet, and counts lost acknowledgements.
+/// Decides which packets set IMM, and counts lost ACKs.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(in crate::connection) struct Imm {
-    /// Packets since the last one that asked.
+    /// The number of packets since the last one with IMM.
     since: u32,
     acks: AckLoss,
 }
 
-/// How many acknowledgements the path loses, from the numbers of those that arrive.
+/// Estimates the loss rate of ACK packets from the gaps in their sequence numbers.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct AckLoss {
     newest: u64,
@@ -73,16 +76,16 @@ struct AckLoss {
 }
 
 impl Imm {
-    /// Whether the packet asks for an acknowledgement at once.
-    pub(in crate::connection) fn wants(&mut self, packet: Leaving) -> bool {
-        // A packet with nothing before it in flight begins a flight.
+    /// Counts an outgoing packet, and returns whether it sets IMM.
+    pub(in crate::connection) fn wants(&mut self, packet: OutgoingPacket) -> bool {
+        // A packet starts a new flight if nothing else is in flight.
         self.since = match packet.is_first {
             true => 1,
             false => self.since.saturating_add(1),
         };
         let starting = packet.sent < EAGER_PACKETS && (packet.has_more || !packet.is_first);
-        let ends_flight = !packet.has_more || packet.is_held_back;
-        let imm = packet.must
+        let ends_flight = !packet.has_more || packet.is_blocked;
+        let imm = packet.is_forced
             || starting
             || (ends_flight && self.since >= packet.flight())
             || (!packet.is_first && self.interval(&packet) <= u64::from(self.since));
@@ -92,8 +95,8 @@ impl Imm {
         imm
     }
 
-    /// How many packets may follow that do not ask, each like this one, in the midst of a flight.
-    pub(in crate::connection) fn silent(&self, packet: &Leaving) -> u64 {
+    /// Returns how many more packets like this one can be sent in mid-flight before one needs IMM.
+    pub(in crate::connection) fn packets_until_imm(&self, packet: &OutgoingPacket) -> u64 {
         if packet.sent < EAGER_PACKETS {
             return 0;
         }
@@ -101,51 +104,52 @@ impl Imm {
         self.interval(packet).saturating_sub(since)
     }
 
-    /// So many of them have left.
-    pub(in crate::connection) fn on_silent(&mut self, packets: u64) {
+    /// Counts packets that were sent without IMM and without a call to [`Imm::wants`].
+    pub(in crate::connection) fn on_sent_without_imm(&mut self, packets: u64) {
         let packets = u32::try_from(packets).unwrap_or(u32::MAX);
         self.since = self.since.saturating_add(packets);
     }
 
-    /// Every how many packets one asks, if not only those do that end a flight.
-    fn interval(&self, packet: &Leaving) -> u64 {
+    /// Returns the interval, in packets, at which IMM is set in the middle of a flight.
+    fn interval(&self, packet: &OutgoingPacket) -> u64 {
         let paced = packet
             .paced_interval()
-            .map(|interval| self.acks.share(interval));
-        let repeated = self.repeated_interval(packet);
-        let interval = paced.into_iter().chain(repeated).min();
-        // However many are lost: perhaps they are because they are so many.
-        interval.map_or(u64::MAX, |interval| interval.max(packet.tick()))
+            .map(|interval| self.acks.scale_interval(interval));
+        let lossy = self.lossy_interval(packet);
+        let interval = paced.into_iter().chain(lossy).min();
+        // The rate limit holds even under heavy ACK loss, because too many ACKs may be its cause.
+        interval.map_or(u64::MAX, |interval| interval.max(packet.min_interval()))
     }
 
-    /// Every how many packets one asks on a path that loses acknowledgements.
-    fn repeated_interval(&self, packet: &Leaving) -> Option<u64> {
-        let lost = self.acks.lost_for_each();
+    /// Returns the IMM interval, in packets, that compensates for lost ACKs, if many are lost.
+    fn lossy_interval(&self, packet: &OutgoingPacket) -> Option<u64> {
+        let lost = self.acks.lost_per_received();
         let wanted = PER_WINDOW + PER_LOST * lost;
         (lost > 0).then(|| (packet.window() / wanted).max(1))
     }
 
-    /// An ACK packet arrived with this number; whether it is the newest.
+    /// Records the sequence number of a received ACK packet. Returns whether it is the highest so
+    /// far.
     pub(in crate::connection) fn on_ack_number(&mut self, number: u64) -> bool {
         self.acks.on_arrived(number)
     }
 }
 
-// Each of these divides: they are asked where the answer matters, which for most packets of a fast path is nowhere.
-impl Leaving {
-    /// Packets that the congestion window holds.
+// These methods divide, so they are called only when needed. Most packets on a fast path need none.
+impl OutgoingPacket {
+    /// Returns the congestion window in packets.
     fn window(&self) -> u64 {
         self.cwnd / self.mtu
     }
 
-    /// Packets in a flight whose last one asks.
+    /// Returns the minimum length of a flight whose last packet sets IMM.
     fn flight(&self) -> u32 {
         let is_small = self.has_more && self.window() <= SMALL_WINDOW;
         if is_small { SMALL_FLIGHT } else { FLIGHT }
     }
 
-    /// Every how many packets one asks on a path that is paced, while more waits: what ends there is acknowledged by the
-    /// rule of flights.
+    /// Returns the IMM interval, in packets, for a paced sender with more data queued. The end of
+    /// the data is handled as the end of a flight.
     fn paced_interval(&self) -> Option<u64> {
         let pace = self.rate / self.mtu;
         if pace == 0 || !self.has_more {
@@ -153,12 +157,16 @@ impl Leaving {
         }
         let window = self.window();
         let least = if window <= TINY_WINDOW { 1 } else { 2 };
-        Some((window / PER_PACED_WINDOW).max(self.tick()).max(least))
+        Some(
+            (window / PER_PACED_WINDOW)
+                .max(self.min_interval())
+                .max(least),
+        )
     }
 
-    /// Packets that leave in the shortest time between two acknowledgements.
-    fn tick(&self) -> u64 {
-        (self.rate / self.mtu).div_ceil(TICKS_PER_SECOND)
+    /// Returns how many packets the pacer sends during the minimum time between two requested ACKs.
+    fn min_interval(&self) -> u64 {
+        (self.rate / self.mtu).div_ceil(ACKS_PER_SECOND_MAX)
     }
 }
 
@@ -171,25 +179,25 @@ impl AckLoss {
         self.newest = number;
         self.lost += skipped;
         self.arrived += 1;
-        if self.lost + self.arrived > MEMORY {
+        if self.lost + self.arrived > HISTORY_ACKS {
             self.lost /= 2;
             self.arrived = (self.arrived / 2).max(1);
         }
         true
     }
 
-    /// What is left of an interval when so many acknowledgements are to arrive as without a loss; at least 1.
-    fn share(&self, interval: u64) -> u64 {
+    /// Shortens an IMM interval, to at least 1, so that as many ACKs arrive as would without loss.
+    fn scale_interval(&self, interval: u64) -> u64 {
         if self.lost == 0 {
-            // Asked for each packet, and nearly always so: a division less.
+            // This runs for every packet, so avoid the division in the common case.
             return interval.max(1);
         }
         let sent = (self.lost + self.arrived).max(1);
         (interval * self.arrived.max(1) / sent).max(1)
     }
 
-    /// How many are lost for each that arrives, rounded: 0 below a loss of a third.
-    fn lost_for_each(&self) -> u64 {
+    /// Returns the rounded number of ACKs lost per ACK received. It is 0 below a loss rate of 1/3.
+    fn lost_per_received(&self) -> u64 {
         if self.lost == 0 {
             return 0;
         }
@@ -203,90 +211,90 @@ impl AckLoss {
 mod tests {
     use super::*;
 
-    /// A packet in the midst of a long transfer.
-    const MIDST: Leaving = Leaving {
-        must: false,
+    /// A packet in the middle of a long transfer.
+    const MID_FLIGHT: OutgoingPacket = OutgoingPacket {
+        is_forced: false,
         sent: 1_000,
         is_first: false,
         has_more: true,
-        is_held_back: false,
+        is_blocked: false,
         cwnd: 100,
         rate: 0,
-        // A byte is a packet here.
+        // With an MTU of 1, `cwnd` and `rate` count packets.
         mtu: 1,
     };
 
-    /// The places of those that ask among a hundred packets.
-    fn asking(imm: &mut Imm, packet: Leaving) -> Vec<usize> {
+    /// Sends 100 such packets, and returns the positions of those that set IMM.
+    fn imm_positions(imm: &mut Imm, packet: OutgoingPacket) -> Vec<usize> {
         (1..=100).filter(|_| imm.wants(packet)).collect()
     }
 
     #[test]
-    fn what_may_go_on_does_not_ask() {
-        assert_eq!(asking(&mut Imm::default(), MIDST), [0; 0]);
+    fn unblocked_sender_does_not_set_imm() {
+        assert_eq!(imm_positions(&mut Imm::default(), MID_FLIGHT), [0; 0]);
     }
 
     #[test]
-    fn what_is_held_back_asks_behind_a_flight_of_four() {
+    fn blocked_sender_sets_imm_every_fourth_packet() {
         let mut imm = Imm::default();
-        let held = Leaving {
-            is_held_back: true,
-            ..MIDST
+        let held = OutgoingPacket {
+            is_blocked: true,
+            ..MID_FLIGHT
         };
-        let asked: Vec<bool> = (0..8).map(|_| imm.wants(held)).collect();
+        let with_imm: Vec<bool> = (0..8).map(|_| imm.wants(held)).collect();
         assert_eq!(
-            asked,
+            with_imm,
             [false, false, false, true, false, false, false, true]
         );
     }
 
     #[test]
-    fn what_a_small_window_holds_back_asks_behind_a_flight_of_two() {
+    fn small_window_sets_imm_every_second_packet() {
         let mut imm = Imm::default();
-        let held = Leaving {
-            is_held_back: true,
+        let held = OutgoingPacket {
+            is_blocked: true,
             cwnd: SMALL_WINDOW,
-            ..MIDST
+            ..MID_FLIGHT
         };
-        let asked: Vec<bool> = (0..4).map(|_| imm.wants(held)).collect();
-        assert_eq!(asked, [false, true, false, true]);
+        let with_imm: Vec<bool> = (0..4).map(|_| imm.wants(held)).collect();
+        assert_eq!(with_imm, [false, true, false, true]);
     }
 
     #[test]
-    fn the_last_of_a_flight_asks_but_not_a_lone_request() {
-        let last = Leaving {
+    fn flight_of_four_packets_ends_with_imm() {
+        let last = OutgoingPacket {
             has_more: false,
-            ..MIDST
+            ..MID_FLIGHT
         };
         for flight in 1..=6 {
             let mut imm = Imm::default();
-            let asked = (1..=flight).filter(|&n| {
-                imm.wants(Leaving {
+            let with_imm = (1..=flight).filter(|&n| {
+                imm.wants(OutgoingPacket {
                     is_first: n == 1,
-                    ..if n == flight { last } else { MIDST }
+                    ..if n == flight { last } else { MID_FLIGHT }
                 })
             });
-            assert_eq!(asked.count(), usize::from(flight >= 4), "of {flight}");
+            assert_eq!(with_imm.count(), usize::from(flight >= 4), "of {flight}");
         }
     }
 
     #[test]
-    fn the_first_two_rounds_ask_with_every_packet() {
+    fn first_forty_packets_set_imm() {
         let mut imm = Imm::default();
-        let asked = (0..50).filter(|&sent| imm.wants(Leaving { sent, ..MIDST }));
-        assert_eq!(asked.filter(|&sent| sent < 40).count(), 40);
-        let lone = Leaving {
+        let with_imm = (0..50).filter(|&sent| imm.wants(OutgoingPacket { sent, ..MID_FLIGHT }));
+        assert_eq!(with_imm.filter(|&sent| sent < 40).count(), 40);
+        let lone = OutgoingPacket {
             sent: 0,
             is_first: true,
             has_more: false,
-            ..MIDST
+            ..MID_FLIGHT
         };
-        assert!(!imm.wants(lone), "but not a lone request");
+        assert!(!imm.wants(lone), "a single request does not set IMM");
     }
 
     #[test]
-    fn what_is_paced_asks_as_often_as_delays_no_window_and_costs_little() {
-        // Packets in the window, packets a second, every how many one asks.
+    fn paced_imm_interval_follows_window_and_rate() {
+        // Columns: cwnd in packets, packets per second, expected IMM interval.
         let table = [
             (12, 300, 1),
             (17, 420, 2),
@@ -296,90 +304,90 @@ mod tests {
             (6_400, 32_000, 200),
         ];
         for (window, pace, interval) in table {
-            let paced = Leaving {
+            let paced = OutgoingPacket {
                 cwnd: window,
                 rate: pace,
-                ..MIDST
+                ..MID_FLIGHT
             };
             let mut imm = Imm::default();
-            let asking: Vec<_> = (1..=400).filter(|_| imm.wants(paced)).collect();
+            let positions: Vec<_> = (1..=400).filter(|_| imm.wants(paced)).collect();
             let expected: Vec<_> = (interval..=400).step_by(interval).collect();
-            assert_eq!(asking, expected, "{window} packets, {pace} a second");
+            assert_eq!(positions, expected, "{window} packets, {pace} a second");
         }
     }
 
     #[test]
-    fn a_paced_flight_that_ends_asks_by_the_rule_of_flights() {
-        let short = Leaving {
+    fn paced_final_flight_sets_imm_after_four_packets() {
+        let short = OutgoingPacket {
             has_more: false,
             cwnd: 12,
             rate: 300,
-            ..MIDST
+            ..MID_FLIGHT
         };
         let mut imm = Imm::default();
-        let asked: Vec<bool> = (0..4).map(|_| imm.wants(short)).collect();
-        assert_eq!(asked, [false, false, false, true]);
+        let with_imm: Vec<bool> = (0..4).map(|_| imm.wants(short)).collect();
+        assert_eq!(with_imm, [false, false, false, true]);
     }
 
     #[test]
-    fn a_fin_and_a_probe_always_ask() {
-        let lone = Leaving {
-            must: true,
+    fn fin_and_timeout_probe_always_set_imm() {
+        let lone = OutgoingPacket {
+            is_forced: true,
             is_first: true,
             has_more: false,
-            ..MIDST
+            ..MID_FLIGHT
         };
         assert!(Imm::default().wants(lone));
     }
 
     #[test]
-    fn the_more_acknowledgements_are_lost_the_more_packets_ask() {
+    fn ack_loss_shortens_the_imm_interval() {
         for (step, interval) in [(1, None), (2, Some(5)), (4, Some(2)), (10, Some(1))] {
             let mut imm = Imm::default();
             (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * step));
             assert_eq!(
-                imm.repeated_interval(&MIDST),
+                imm.lossy_interval(&MID_FLIGHT),
                 interval,
                 "one of {step} arrives"
             );
         }
         let mut imm = Imm::default();
         (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * 2));
-        assert_eq!(asking(&mut imm, MIDST).len(), 20);
+        assert_eq!(imm_positions(&mut imm, MID_FLIGHT).len(), 20);
     }
 
     #[test]
-    fn as_many_acknowledgements_arrive_from_a_paced_window_whatever_is_lost() {
-        let paced = Leaving {
+    fn paced_imm_interval_compensates_for_ack_loss() {
+        let paced = OutgoingPacket {
             cwnd: 640,
             rate: 10_000,
-            ..MIDST
+            ..MID_FLIGHT
         };
-        // One of `step` arrives; every how many packets one asks.
+        // One in `step` ACKs arrives, and IMM is expected on one in `interval` packets.
         for (step, interval) in [(1, 20), (2, 10), (5, 4)] {
             let mut imm = Imm::default();
             (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * step));
-            let asking: Vec<_> = (1..=100).filter(|_| imm.wants(paced)).collect();
+            let positions: Vec<_> = (1..=100).filter(|_| imm.wants(paced)).collect();
             let expected: Vec<_> = (interval..=100).step_by(interval).collect();
-            assert_eq!(asking, expected, "one of {step} arrives");
+            assert_eq!(positions, expected, "one of {step} arrives");
         }
     }
 
     #[test]
-    fn a_path_that_recovers_is_believed_soon() {
+    fn ack_loss_estimate_decays_after_loss_ends() {
         let mut imm = Imm::default();
         (1..=200_u64).for_each(|n| _ = imm.on_ack_number(n * 10));
         (2_001..2_400_u64).for_each(|n| _ = imm.on_ack_number(n));
-        assert_eq!(imm.repeated_interval(&MIDST), None);
+        assert_eq!(imm.lossy_interval(&MID_FLIGHT), None);
     }
 
     #[test]
-    fn numbers_that_a_peer_makes_up_are_bounded_and_old_ones_say_nothing() {
+    fn ack_loss_estimate_bounds_jumps_and_ignores_duplicates() {
         let mut imm = Imm::default();
         assert!(imm.on_ack_number(u64::MAX));
         assert!(!imm.on_ack_number(u64::MAX));
         assert!(!imm.on_ack_number(3));
-        assert_eq!(imm.repeated_interval(&MIDST), Some(1));
+        assert_eq!(imm.lossy_interval(&MID_FLIGHT), Some(1));
         assert!(imm.acks.lost <= LOST_MAX);
     }
 }

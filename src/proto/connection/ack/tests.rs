@@ -7,18 +7,18 @@ fn acks() -> Acks {
     Acks::new(PacketNumber::new(FIRST), Duration::from_millis(8))
 }
 
-fn packet(number: u64) -> Arrived {
-    Arrived {
+fn packet(number: u64) -> ReceivedPackets {
+    ReceivedPackets {
         number: PacketNumber::new(FIRST + number),
         count: 1,
         size: 1_200,
         is_data: true,
-        at_once: false,
+        ack_immediately: false,
         ecn: None,
     }
 }
 
-/// Receives and acknowledges enough packets to leave the eager start behind.
+/// Returns a state that is past the initial phase in which every second packet is acknowledged.
 fn warm() -> Acks {
     let mut acks = acks();
     for number in 0..EAGER_PACKETS {
@@ -35,18 +35,24 @@ fn ranges(acks: &Acks) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn the_number_before_the_first_counts_as_received() {
+fn number_before_first_packet_counts_as_received() {
     let acks = acks();
     assert_eq!(acks.largest(), PacketNumber::new(FIRST - 1));
     assert_eq!(ranges(&acks), [(0, 0)]);
-    assert_eq!(acks.standing(PacketNumber::new(FIRST - 1)), Standing::Old);
-    assert_eq!(acks.standing(PacketNumber::new(FIRST - 2)), Standing::Old);
-    assert_eq!(acks.standing(PacketNumber::new(FIRST)), Standing::New);
-    assert!(!acks.is_owed());
+    assert_eq!(
+        acks.status(PacketNumber::new(FIRST - 1)),
+        PacketStatus::Duplicate
+    );
+    assert_eq!(
+        acks.status(PacketNumber::new(FIRST - 2)),
+        PacketStatus::Duplicate
+    );
+    assert_eq!(acks.status(PacketNumber::new(FIRST)), PacketStatus::New);
+    assert!(!acks.is_pending());
 }
 
 #[test]
-fn the_first_sixteen_packets_are_acknowledged_two_by_two() {
+fn first_sixteen_packets_are_acked_in_pairs() {
     let mut acks = acks();
     for number in 0..EAGER_PACKETS {
         acks.on_received(Time::ZERO, packet(number), None, WINDOW);
@@ -58,33 +64,33 @@ fn the_first_sixteen_packets_are_acknowledged_two_by_two() {
 }
 
 #[test]
-fn what_a_sender_asks_for_may_ride_on_an_answer_but_not_wait_long() {
+fn requested_ack_waits_briefly_only_for_small_messages() {
     let now = Time::from_millis(50);
-    let asked = |number, size| Arrived {
+    let with_imm = |number, size| ReceivedPackets {
         size,
-        at_once: true,
+        ack_immediately: true,
         ..packet(number)
     };
     let mut acks = warm();
-    acks.on_received(now, asked(EAGER_PACKETS, 100), None, WINDOW);
+    acks.on_received(now, with_imm(EAGER_PACKETS, 100), None, WINDOW);
     assert!(acks.is_due(now));
     acks.hold(now);
-    assert!(!acks.is_due(now) && acks.is_owed());
+    assert!(!acks.is_due(now) && acks.is_pending());
     assert_eq!(acks.deadline(), Some(now + DELAY_MIN));
     assert!(acks.is_due(now + DELAY_MIN));
-    // A flow that asks is held back until it hears.
-    acks.on_received(now, asked(EAGER_PACKETS + 1, 1_200), None, WINDOW);
+    // A full packet with IMM suggests a blocked bulk sender, so its ACK is not delayed.
+    acks.on_received(now, with_imm(EAGER_PACKETS + 1, 1_200), None, WINDOW);
     acks.hold(now);
     assert!(acks.is_due(now));
     acks.on_reported();
-    // So is one that misses something.
-    acks.on_received(now, asked(EAGER_PACKETS + 3, 100), None, WINDOW);
+    // The ACK is not delayed either if a packet is missing.
+    acks.on_received(now, with_imm(EAGER_PACKETS + 3, 100), None, WINDOW);
     acks.hold(now);
     assert!(acks.is_due(now));
 }
 
 #[test]
-fn a_lone_packet_waits_no_longer_than_the_delay_and_a_quarter_round_trip() {
+fn ack_delay_is_a_clamped_quarter_rtt() {
     let table = [
         (None, Duration::from_millis(8)),
         (Some(Duration::from_millis(400)), Duration::from_millis(8)),
@@ -101,34 +107,34 @@ fn a_lone_packet_waits_no_longer_than_the_delay_and_a_quarter_round_trip() {
 }
 
 #[test]
-fn haste_is_asked_for_by_gaps_filled_gaps_marks_and_flags() {
-    let cases: [(&str, Arrived); 4] = [
+fn gaps_ce_imm_and_volume_trigger_immediate_ack() {
+    let cases: [(&str, ReceivedPackets); 4] = [
         ("gap", packet(EAGER_PACKETS + 1)),
         (
             "flag",
-            Arrived {
-                at_once: true,
+            ReceivedPackets {
+                ack_immediately: true,
                 ..packet(EAGER_PACKETS)
             },
         ),
         (
             "congestion experienced",
-            Arrived {
+            ReceivedPackets {
                 ecn: Some(Ecn::Ce),
                 ..packet(EAGER_PACKETS)
             },
         ),
         (
             "more than a quarter window",
-            Arrived {
+            ReceivedPackets {
                 size: 65_537,
                 ..packet(EAGER_PACKETS)
             },
         ),
     ];
-    for (name, arrived) in cases {
+    for (name, received) in cases {
         let mut acks = warm();
-        acks.on_received(Time::ZERO, arrived, None, WINDOW);
+        acks.on_received(Time::ZERO, received, None, WINDOW);
         assert!(acks.is_due(Time::ZERO), "{name}");
     }
     let mut acks = warm();
@@ -139,21 +145,21 @@ fn haste_is_asked_for_by_gaps_filled_gaps_marks_and_flags() {
 }
 
 #[test]
-fn sixty_five_packets_are_acknowledged_at_once() {
+fn sixty_five_packets_trigger_immediate_ack() {
     let mut acks = warm();
     for number in 0..=u64::from(PACKETS_MAX) {
         assert!(!acks.is_due(Time::ZERO), "packet {number}");
-        let arrived = Arrived {
+        let received = ReceivedPackets {
             size: 100,
             ..packet(EAGER_PACKETS + number)
         };
-        acks.on_received(Time::ZERO, arrived, None, WINDOW);
+        acks.on_received(Time::ZERO, received, None, WINDOW);
     }
     assert!(acks.is_due(Time::ZERO));
 }
 
 #[test]
-fn a_forgotten_range_never_counts_as_new() {
+fn numbers_in_dropped_ranges_count_as_duplicates() {
     let mut acks = acks();
     let every_other = 2 * (RECEIVED_RANGES_MAX as u64 + 50);
     for number in (1..every_other).step_by(2) {
@@ -163,35 +169,39 @@ fn a_forgotten_range_never_counts_as_new() {
     let lowest = acks.ranges().last().expect("not empty").start().get();
     for number in 0..lowest - FIRST {
         let number = PacketNumber::new(FIRST + number);
-        // The hole directly below the lowest range may still be new: nothing was forgotten there.
+        // Skip the gap directly below the lowest range: it is above the floor, so it still counts
+        // as new.
         if number.next().get() != lowest {
-            assert_eq!(acks.standing(number), Standing::Old, "{number:?}");
+            assert_eq!(acks.status(number), PacketStatus::Duplicate, "{number:?}");
         }
     }
 }
 
 #[test]
-fn the_floor_rises_with_what_the_sender_tracks_but_never_passes_the_largest() {
+fn replay_floor_only_rises_up_to_largest_received() {
     let mut acks = warm();
     acks.raise_floor(PacketNumber::new(FIRST + 10));
     assert_eq!(ranges(&acks), [(11, EAGER_PACKETS)]);
-    assert_eq!(acks.standing(PacketNumber::new(FIRST + 9)), Standing::Old);
+    assert_eq!(
+        acks.status(PacketNumber::new(FIRST + 9)),
+        PacketStatus::Duplicate
+    );
     acks.raise_floor(PacketNumber::new(FIRST + 1_000));
     assert_eq!(ranges(&acks), [(EAGER_PACKETS, EAGER_PACKETS)]);
     assert_eq!(
-        acks.standing(PacketNumber::new(FIRST + EAGER_PACKETS)),
-        Standing::New
+        acks.status(PacketNumber::new(FIRST + EAGER_PACKETS)),
+        PacketStatus::New
     );
     acks.raise_floor(PacketNumber::new(0));
     assert_eq!(
-        acks.standing(PacketNumber::new(FIRST)),
-        Standing::Old,
-        "it never sinks"
+        acks.status(PacketNumber::new(FIRST)),
+        PacketStatus::Duplicate,
+        "the floor never falls"
     );
 }
 
 #[test]
-fn every_ack_packet_has_a_higher_number() {
+fn ack_packet_numbers_increase() {
     let mut acks = acks();
     assert_eq!(
         [
@@ -204,48 +214,52 @@ fn every_ack_packet_has_a_higher_number() {
 }
 
 #[test]
-fn only_the_first_of_several_marks_asks_for_haste() {
+fn only_first_consecutive_ce_mark_triggers_immediate_ack() {
     let mut acks = warm();
-    for (number, haste) in (EAGER_PACKETS..).zip([true, false, false]) {
-        let marked = Arrived {
+    for (number, is_immediate) in (EAGER_PACKETS..).zip([true, false, false]) {
+        let marked = ReceivedPackets {
             ecn: Some(Ecn::Ce),
             ..packet(number)
         };
         acks.on_received(Time::ZERO, marked, None, WINDOW);
-        assert_eq!(acks.is_due(Time::ZERO), haste, "packet {number}");
+        assert_eq!(acks.is_due(Time::ZERO), is_immediate, "packet {number}");
         acks.on_reported();
     }
 }
 
-/// On a short path a packet comes every 10 ms, and is answered after so many milliseconds, or not: how many its acknowledgement may wait.
-fn delays(answers: &[Option<u64>]) -> Vec<u128> {
+/// Receives one packet every 10 ms on a low-RTT path, and responds after the given milliseconds, or
+/// not at all. Returns the ACK delay of each packet in milliseconds.
+fn delays(responses: &[Option<u64>]) -> Vec<u128> {
     let mut acks = warm();
     acks.on_data_sent(Time::from_millis(100));
-    let exchange = |(number, answer): (u64, &Option<u64>)| {
+    let exchange = |(number, response): (u64, &Option<u64>)| {
         let now = Time::from_millis(10 * number);
         acks.on_received(now, packet(number), Some(Duration::from_micros(50)), WINDOW);
-        let delay = acks.deadline().expect("it is owed") - now;
-        if let Some(after) = answer {
+        let delay = acks.deadline().expect("an ACK is pending") - now;
+        if let Some(after) = response {
             acks.on_data_sent(now + Duration::from_millis(*after));
         }
         acks.on_reported();
         delay.as_millis()
     };
-    (EAGER_PACKETS..).zip(answers).map(exchange).collect()
+    (EAGER_PACKETS..).zip(responses).map(exchange).collect()
 }
 
 #[test]
-fn in_a_dialogue_an_acknowledgement_waits_longer_until_an_answer_is_late_or_missing() {
+fn ping_pong_delays_acks_until_a_response_is_late() {
     for lapse in [Some(6), None] {
-        let mut answers = [Some(2); 22];
-        answers[18] = lapse;
-        assert_eq!(delays(&answers), [&[1; 16][..], &[6; 3], &[1; 3]].concat());
+        let mut responses = [Some(2); 22];
+        responses[18] = lapse;
+        assert_eq!(
+            delays(&responses),
+            [&[1; 16][..], &[6; 3], &[1; 3]].concat()
+        );
     }
     assert_eq!(delays(&[None; 20]), [1; 20]);
 }
 
 #[test]
-fn a_dialogue_has_to_prove_itself_again() {
+fn ping_pong_detection_restarts_periodically() {
     let cycle = [&[1; 16][..], &[6; 240]].concat();
     assert_eq!(delays(&[Some(2); 512]), cycle.repeat(2));
 }

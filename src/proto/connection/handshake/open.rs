@@ -1,9 +1,10 @@
-//! How a connection opens: what SYNACK, SYN and VERSIONS do to it (docs/WIRE.md, "Opening a connection").
+//! Handles SYNACK, SYN and VERSIONS packets, and establishes the connection (docs/WIRE.md, "Opening
+//! a connection").
 
 use std::time::Duration;
 
 use crate::connection::ack::Acks;
-use crate::connection::handshake::{Handshake, PROVING_MAX, SynSent};
+use crate::connection::handshake::{CONFIRM_TIMEOUT, Handshake, SynSent};
 use crate::connection::mtu::Mtu;
 use crate::connection::{ActiveOpen, Connection, Peer, Phase};
 use crate::error::{CloseReason, ResetCode};
@@ -12,42 +13,42 @@ use crate::stream::SendCredit;
 use crate::time::{Time, Timer};
 use crate::wire::{ConnectionId, Opening, Options, Packet, PacketNumber, VERSION, Window};
 
-/// Probe timeouts in a row that are no chance.
-const TIMEOUTS_OF_AN_OUTAGE: u32 = 2;
-/// MAX_ACK_DELAY where a SYN or SYNACK has none.
-pub(in crate::connection) const USUAL_ACK_DELAY: Duration = Duration::from_millis(8);
+/// This many consecutive probe timeouts indicate an outage rather than random loss.
+const OUTAGE_PTO_COUNT: u32 = 2;
+/// The default for a SYN or SYNACK without the MAX_ACK_DELAY option.
+pub(in crate::connection) const DEFAULT_ACK_DELAY: Duration = Duration::from_millis(8);
 
-/// No peer may delay our timers for longer than this, whatever it says.
+/// The cap on the peer's MAX_ACK_DELAY, so that a peer cannot stretch this side's timers.
 const ACK_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// A simultaneous open: both sides call, none listens.
+/// The state of a simultaneous open, in which both sides connect and neither listens.
 #[derive(Debug)]
 pub(in crate::connection) struct Rendezvous {
     pub token: u64,
     pub incarnation: u64,
-    /// The clock of a SYN of the peer that our SYNACK must echo.
-    pub answer_due: Option<u32>,
-    /// What the peer's SYN said.
-    pub terms: Option<PeerTerms>,
+    /// The timestamp of the peer's SYN, while a SYNACK that echoes it has yet to be sent.
+    pub syn_ack_due: Option<u32>,
+    /// The parameters in the peer's SYN.
+    pub params: Option<PeerParameters>,
 }
 
 impl Rendezvous {
-    /// The rendezvous of an opening that has a token.
+    /// Returns the state for a simultaneous open, if `open` has a token.
     pub(in crate::connection) fn of(open: &ActiveOpen) -> Option<Box<Self>> {
         (open.service != 0).then(|| {
             Box::new(Rendezvous {
                 token: open.service,
                 incarnation: open.incarnation,
-                answer_due: None,
-                terms: None,
+                syn_ack_due: None,
+                params: None,
             })
         })
     }
 }
 
-/// What a side has learnt of the other once the handshake is done.
+/// The peer's parameters, as learned in the handshake.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::connection) struct PeerTerms {
+pub(in crate::connection) struct PeerParameters {
     pub cid: ConnectionId,
     pub first: PacketNumber,
     pub window: Window,
@@ -60,11 +61,11 @@ pub(in crate::connection) struct PeerTerms {
     pub rtt: Option<Duration>,
 }
 
-impl PeerTerms {
+impl PeerParameters {
     fn new(packet: &Packet<'_>, opening: &Opening, rtt: Option<Duration>) -> Self {
-        // A first number is below 2^30, its high half zero.
+        // A first packet number is below 2^30, so it needs no expansion.
         let first = PacketNumber::new(u64::from(packet.pn.get()));
-        PeerTerms::of(first, opening, &packet.options, rtt)
+        PeerParameters::of(first, opening, &packet.options, rtt)
     }
 
     pub(in crate::connection) fn of(
@@ -73,7 +74,7 @@ impl PeerTerms {
         options: &Options<'_>,
         rtt: Option<Duration>,
     ) -> Self {
-        PeerTerms {
+        PeerParameters {
             cid: opening.cid,
             first,
             window: opening.window,
@@ -89,16 +90,16 @@ impl PeerTerms {
 }
 
 impl Connection {
-    /// The SYN being sent, while nothing was heard.
+    /// Returns the SYN state, if no SYNACK has arrived yet.
     pub(in crate::connection) fn syn_sent(&mut self) -> Option<&mut SynSent> {
         match &mut self.handshake {
             Handshake::SynSent(syn) => Some(syn),
-            Handshake::Proving { .. } | Handshake::Done => None,
+            Handshake::Confirming { .. } | Handshake::Done => None,
         }
     }
 
-    /// A SYNACK: the first that echoes a SYN of ours opens the connection; later ones of the same peer
-    /// are answered by an acknowledgement, any other by nothing.
+    /// Handles a SYNACK. The first one that echoes one of this side's SYNs opens the connection.
+    /// Duplicates from the same peer are acknowledged, and all others are ignored.
     pub(in crate::connection) fn on_syn_ack(
         &mut self,
         now: Time,
@@ -107,7 +108,7 @@ impl Connection {
     ) {
         let Some(syn) = self.syn_sent() else {
             if self.peer_cid() == Some(opening.cid) {
-                self.acks.owe_now();
+                self.acks.schedule_now();
             }
             return;
         };
@@ -123,62 +124,66 @@ impl Connection {
         let Some(cookie) = packet.options.cookie.or(rendezvous.then_some(&[])) else {
             return;
         };
-        let terms = PeerTerms::new(packet, opening, rtt);
+        let params = PeerParameters::new(packet, opening, rtt);
         if self.is_secure() {
-            return self.start_tls(now, terms, Some(cookie.into()));
+            return self.start_tls(now, params, Some(cookie.into()));
         }
-        self.start_proving(now, cookie.into());
-        self.establish(now, terms);
+        self.start_confirming(now, cookie.into());
+        self.establish(now, params);
     }
 
-    /// Waits for the peer's first packet.
-    pub(in crate::connection) fn start_proving(&mut self, now: Time, cookie: Box<[u8]>) {
-        self.handshake = Handshake::Proving { cookie };
-        self.timers.set(Timer::Connect, now + PROVING_MAX);
+    /// Starts waiting for the peer's first packet after its SYNACK, which confirms the handshake.
+    pub(in crate::connection) fn start_confirming(&mut self, now: Time, cookie: Box<[u8]>) {
+        self.handshake = Handshake::Confirming { cookie };
+        self.timers.set(Timer::Connect, now + CONFIRM_TIMEOUT);
     }
 
-    /// The peer has sent a packet that only it could address to this connection.
-    pub(in crate::connection) fn on_terms(&mut self, now: Time, terms: PeerTerms) {
+    /// Opens the connection, or starts TLS, after the peer has proved that it received the SYNACK.
+    pub(in crate::connection) fn complete_handshake(&mut self, now: Time, params: PeerParameters) {
         self.handshake = Handshake::Done;
         if self.is_secure() {
-            return self.start_tls(now, terms, None);
+            return self.start_tls(now, params, None);
         }
         self.timers.stop(Timer::Connect);
-        self.establish(now, terms);
+        self.establish(now, params);
     }
 
-    /// A SYN: only a rendezvous answers one, while it opens and ever after, for its SYNACK may be lost.
+    /// Handles a SYN. Only a simultaneous open responds, and does so even after it is established,
+    /// because its SYNACK may have been lost.
     pub(in crate::connection) fn on_syn(&mut self, packet: &Packet<'_>, opening: &Opening) {
         let small = usize::from(opening.max_datagram) < DATAGRAM_MIN;
-        let strange = self.peer.is_some_and(|peer| peer.cid != opening.cid);
+        let is_other_connection = self.peer.is_some_and(|peer| peer.cid != opening.cid);
         let Some(rendezvous) = &mut self.rendezvous else {
             return;
         };
         if rendezvous.token != opening.service || packet.options.unknown_critical || small {
             return;
         }
-        if strange {
-            // The peer calls again: if it has restarted, a PROBE draws UNKNOWN, and the token is free (RFC 9293 s3.5.1).
-            let asks = self.phase == Phase::Open && !self.wants.liveness && self.path.draw();
-            self.wants.liveness |= asks;
+        if is_other_connection {
+            // The peer is connecting with a new ID. If it has restarted, it responds to a PROBE
+            // with UNKNOWN, which closes this connection and frees the token (RFC 9293 s3.5.1).
+            let may_probe =
+                self.phase == Phase::Open && !self.wants.liveness && self.path.spend_credit();
+            self.wants.liveness |= may_probe;
             return;
         }
-        rendezvous.answer_due = Some(opening.clock);
-        rendezvous.terms = Some(PeerTerms::new(packet, opening, None));
+        rendezvous.syn_ack_due = Some(opening.clock);
+        rendezvous.params = Some(PeerParameters::new(packet, opening, None));
     }
 
-    /// A numbered packet opens a rendezvous whose peer is known from its SYN: it has our SYNACK.
+    /// Completes a simultaneous open when a numbered packet follows the peer's SYN. Such a packet
+    /// proves that the peer has received this side's SYNACK.
     pub(in crate::connection) fn open_by_numbered(&mut self, now: Time) {
-        let terms = self
+        let params = self
             .rendezvous
             .as_ref()
-            .and_then(|rendezvous| rendezvous.terms);
-        if let (Handshake::SynSent(_), Some(terms)) = (&self.handshake, terms) {
-            self.on_terms(now, terms);
+            .and_then(|rendezvous| rendezvous.params);
+        if let (Handshake::SynSent(_), Some(params)) = (&self.handshake, params) {
+            self.complete_handshake(now, params);
         }
     }
 
-    /// VERSIONS: the peer speaks none of ours. Believed only for the SYN that was sent.
+    /// Handles VERSIONS. The connect fails if it quotes this side's SYN and lacks this version.
     pub(in crate::connection) fn on_versions(&mut self, packet: &Packet<'_>, versions: &[u8]) {
         let about_our_syn = packet.pn == self.local_first.truncate();
         if self.syn_sent().is_some() && about_our_syn && !versions.contains(&VERSION) {
@@ -186,79 +191,83 @@ impl Connection {
         }
     }
 
-    /// The peer is known: packets may flow.
-    pub(in crate::connection) fn establish(&mut self, now: Time, terms: PeerTerms) {
+    /// Applies the peer's parameters, and opens the connection.
+    pub(in crate::connection) fn establish(&mut self, now: Time, params: PeerParameters) {
         self.phase = Phase::Open;
         self.peer = Some(Peer {
-            cid: terms.cid,
-            incarnation: terms.incarnation,
+            cid: params.cid,
+            incarnation: params.incarnation,
         });
-        self.acks = Acks::new(terms.first, self.config.max_ack_delay());
-        self.send_credit = SendCredit::new(terms.window);
+        self.acks = Acks::new(params.first, self.config.max_ack_delay());
+        self.send_credit = SendCredit::new(params.window);
         self.mtu = Mtu::new(
             self.remote,
-            terms.max_datagram,
+            params.max_datagram,
             self.config.udp_payload_max(),
         );
-        self.datagrams.peer_max = terms.dgram_max.unwrap_or(0);
+        self.datagrams.peer_max = params.dgram_max.unwrap_or(0);
         self.timers.stop(Timer::Syn);
-        if let Some(rtt) = terms.rtt {
+        if let Some(rtt) = params.rtt {
             self.recovery.on_handshake_rtt(rtt);
         }
         self.recovery.set_max_ack_delay(
-            terms
+            params
                 .max_ack_delay
-                .unwrap_or(USUAL_ACK_DELAY)
+                .unwrap_or(DEFAULT_ACK_DELAY)
                 .min(ACK_DELAY_MAX),
         );
-        if terms.features.unwrap_or(0) & Options::ECN_FEEDBACK != 0 {
+        if params.features.unwrap_or(0) & Options::ECN_FEEDBACK != 0 {
             self.counts_marks = true;
             self.recovery.start_ecn();
         }
         self.fec.is_negotiated =
-            self.config.fec() && terms.features.unwrap_or(0) & Options::REPAIR != 0;
-        self.idle.on_heard(now);
+            self.config.fec() && params.features.unwrap_or(0) & Options::REPAIR != 0;
+        self.idle.on_received(now);
         self.idle.used_at = now;
-        let peer_idle_timeout = terms.idle_timeout.filter(|timeout| !timeout.is_zero());
+        let peer_idle_timeout = params.idle_timeout.filter(|timeout| !timeout.is_zero());
         self.idle.idle_timeout = shorter(self.config.idle_timeout(), peer_idle_timeout);
-        self.draw_idle_probe_delay();
-        self.arm_silence(now);
-        self.pending.opened = Some(terms.cid);
+        self.randomize_idle_probe_delay();
+        self.arm_idle_timers(now);
+        self.pending.opened = Some(params.cid);
         self.pending.writable = true;
-        // The third packet: data, if some waits by the time it leaves, else this probe.
-        self.wants.liveness = matches!(self.handshake, Handshake::Proving { .. });
+        // This PROBE is the third packet of the handshake, unless data is written before it is
+        // sent.
+        self.wants.liveness = matches!(self.handshake, Handshake::Confirming { .. });
     }
 
-    /// Anything but a SYNACK came from the peer: it knows us, the cookie has done its work.
-    pub(in crate::connection) fn on_peer_heard(&mut self, now: Time) {
-        if matches!(self.handshake, Handshake::Proving { .. }) {
+    /// Records a valid packet other than a SYNACK. It confirms the handshake, so the cookie is no
+    /// longer needed.
+    pub(in crate::connection) fn on_peer_packet(&mut self, now: Time) {
+        if matches!(self.handshake, Handshake::Confirming { .. }) {
             self.handshake = Handshake::Done;
             self.timers.stop(Timer::Connect);
         }
-        self.ask_after_silence();
-        self.idle.on_heard(now);
-        self.idle_probe.on_heard();
+        self.probe_after_outage();
+        self.idle.on_received(now);
+        self.idle_probe.on_received();
         self.unreachables = 0;
         self.soft_error = None;
         self.timers.stop(Timer::Liveness);
     }
 
-    /// The peer is heard for the first time since probe timeouts began to expire: the path is back, and what is in flight
-    /// need not wait for the next one, which may be a minute away. A peer that was heard all the time does not hear us, and
-    /// more questions would not change that.
-    fn ask_after_silence(&mut self) {
-        let is_back = self.recovery.pto_count() >= TIMEOUTS_OF_AN_OUTAGE
-            && self.idle.heard_at < self.wants.unanswered_from;
+    /// Probes immediately when the first packet arrives after repeated probe timeouts. The path
+    /// works again, and the next timeout may be a minute away.
+    ///
+    /// If the peer's packets kept arriving during the timeouts, only the outgoing direction is
+    /// broken, and more probes would not help.
+    fn probe_after_outage(&mut self) {
+        let is_back = self.recovery.pto_count() >= OUTAGE_PTO_COUNT
+            && self.idle.last_received_at < self.wants.unanswered_from;
         if is_back && self.is_in_flight() {
             self.wants.probes = self.wants.probes.max(1);
         }
     }
 
-    /// The options of our SYN or SYNACK.
+    /// Returns the options for this side's SYN or SYNACK.
     pub(in crate::connection) fn opening_options(&self, incarnation: u64) -> Options<'static> {
         let delay = self.config.max_ack_delay();
         Options {
-            max_ack_delay: (delay != USUAL_ACK_DELAY).then_some(delay),
+            max_ack_delay: (delay != DEFAULT_ACK_DELAY).then_some(delay),
             idle_timeout: self.config.idle_timeout(),
             dgram_max: Some(self.config.datagram_max()).filter(|max| *max > 0),
             features: Some(Options::features(self.is_secure(), self.config.fec())),
@@ -267,7 +276,7 @@ impl Connection {
         }
     }
 
-    /// The fixed part of our SYN or SYNACK.
+    /// Returns the fixed fields for this side's SYN or SYNACK.
     pub(in crate::connection) fn opening(&self, clock: u32, service: u64) -> Opening {
         Opening {
             cid: self.local_cid,
@@ -279,7 +288,7 @@ impl Connection {
     }
 }
 
-/// The shorter of two optional times; an absent one is endless.
+/// Returns the shorter of two timeouts, where `None` means no timeout.
 fn shorter(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),

@@ -1,7 +1,7 @@
 //! Detects stalled connections, and evicts them when the endpoint's memory is exhausted.
 //!
 //! A connection is stalled if it holds data, and too little of it was read or acknowledged during
-//! one [`WINDOW`]. It is checked once a second, so packets cost nothing. See `docs/LIMITS.md`,
+//! one [`PERIOD`]. It is checked once a second, so packets cost nothing. See `docs/LIMITS.md`,
 //! "Memory pressure".
 
 use crate::connection::discard::Truncation;
@@ -21,120 +21,123 @@ use crate::connection::memory::budget::Account;
 
 /// The period over which progress is measured. It outlasts a brief pause of a reader or of the
 /// network, and covers several datagrams at 10 kbit/s.
-const WINDOW: Duration = Duration::from_secs(8);
-/// Bytes in a [`WINDOW`] that are enough for a connection that holds little: 512 a second. Less would let one
-/// peer hold many windows for next to nothing.
-const STEP_MIN: u64 = 4 << 10;
-/// The windows of 8 s in ten minutes: what is held shall not take longer at its pace.
-const WINDOWS_MAX: u64 = 75;
+const PERIOD: Duration = Duration::from_secs(8);
+/// The minimum progress per [`PERIOD`] in bytes, which is 512 per second. With less, one peer could
+/// tie up many receive windows at almost no cost.
+const PROGRESS_MIN: u64 = 4 << 10;
+/// A connection must progress fast enough to clear its data within this many periods of [`PERIOD`],
+/// which is ten minutes.
+const PERIODS_MAX: u64 = 75;
 
 /// What an eviction may discard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Eviction {
     /// Anything but a stream whose FIN was acknowledged, which its sender regards as delivered.
     Unconfirmed,
-    /// Everything.
+    /// Any buffered data, including a stream whose FIN was acknowledged.
     LastResort,
 }
 
-/// Bytes of the stream, both directions together.
+/// Byte counts of the stream, summed over both directions.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
-    /// Received and not read, or written and not acknowledged.
+    /// Bytes received and not read, or written and not acknowledged.
     held: u64,
-    /// Ever read, or acknowledged.
+    /// The total bytes read or acknowledged.
     done: u64,
 }
 
-/// Whether a connection that holds memory moves.
+/// Tracks whether a connection's buffered data makes progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(in crate::connection) enum Standing {
-    /// It holds nothing, or nobody has looked.
-    Moves,
-    /// It held memory when it was looked at.
+pub(in crate::connection) enum StallState {
+    /// The connection held no data at the last check, or has not been checked.
+    Unwatched,
+    /// The connection held data at the last check.
     Watched(Watch),
 }
 
-/// How far a connection had come, and how far it must come to count as moving.
+/// The progress that a connection had made, and how much more it needs to not count as stalled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(in crate::connection) struct Watch {
-    /// No step was made since.
+    /// When the connection last made enough progress.
     since: Time,
-    /// The present window began then, with so much done.
+    /// The start of the current period. `done` is the progress at that time.
     from: Time,
     done: u64,
-    /// Bytes to do in a window.
-    step: u64,
-    /// The endpoint was told that it stands still.
-    is_told: bool,
+    /// The progress required within one period, in bytes.
+    required: u64,
+    /// The stall has been reported to the endpoint.
+    is_reported: bool,
 }
 
-impl Standing {
-    /// Whether somebody is to look again, even if nothing happens.
+impl StallState {
+    /// Returns whether a timer must check again, even if the connection has no activity.
     pub(in crate::connection) fn is_watched(self) -> bool {
-        matches!(self, Standing::Watched(watch) if !watch.is_told)
+        matches!(self, StallState::Watched(watch) if !watch.is_reported)
     }
 
-    /// Whether somebody is to look again once something has moved.
-    pub(in crate::connection) fn is_told(self) -> bool {
-        matches!(self, Standing::Watched(watch) if watch.is_told)
+    /// Returns whether a stall has been reported. Only new progress then needs another check.
+    pub(in crate::connection) fn is_reported(self) -> bool {
+        matches!(self, StallState::Watched(watch) if watch.is_reported)
     }
 
-    /// Looks how far it has come. Since when it stands still, if that is news.
-    fn look(&mut self, now: Time, progress: Progress) -> Option<Time> {
+    /// Checks the progress. If this finds a new stall, it returns the time at which the stall
+    /// began.
+    fn check(&mut self, now: Time, progress: Progress) -> Option<Time> {
         if progress.held == 0 {
-            *self = Standing::Moves;
+            *self = StallState::Unwatched;
             return None;
         }
         match self {
-            Standing::Watched(watch) if !watch.has_moved(progress.done) => {
-                watch.look(now, progress)
+            StallState::Watched(watch) if !watch.has_progressed(progress.done) => {
+                watch.check(now, progress)
             }
-            Standing::Watched(_) | Standing::Moves => {
-                *self = Standing::Watched(Watch::new(now, now, progress));
+            StallState::Watched(_) | StallState::Unwatched => {
+                *self = StallState::Watched(Watch::new(now, now, progress));
                 None
             }
         }
     }
 
-    /// Whether it stood still when it was looked at, and has not moved since, with so many bytes done.
-    fn stands(self, done: u64) -> bool {
-        matches!(self, Standing::Watched(watch) if watch.is_told && !watch.has_moved(done))
+    /// Returns whether a stall was reported, and a total progress of `done` bytes has not ended it.
+    fn is_stalled(self, done: u64) -> bool {
+        matches!(self, Self::Watched(watch) if watch.is_reported && !watch.has_progressed(done))
     }
 }
 
 impl Watch {
-    /// A new window, of a connection that made no step since.
+    /// Starts a period at `now`, for a connection that last made enough progress at `since`.
     fn new(since: Time, now: Time, progress: Progress) -> Self {
         let Progress { held, done } = progress;
         Watch {
             since,
             from: now,
             done,
-            // A dialogue that is seen between two short messages moves by them.
-            step: (held / WINDOWS_MAX).max(STEP_MIN).min(held),
-            is_told: false,
+            // Short messages never reach the minimum, so clearing all held data is always enough.
+            required: (held / PERIODS_MAX).max(PROGRESS_MIN).min(held),
+            is_reported: false,
         }
     }
 
-    fn has_moved(&self, done: u64) -> bool {
-        done.saturating_sub(self.done) >= self.step
+    fn has_progressed(&self, done: u64) -> bool {
+        done.saturating_sub(self.done) >= self.required
     }
 
-    /// It has not made a step: whether for too long.
-    fn look(&mut self, now: Time, progress: Progress) -> Option<Time> {
-        if now - self.from < WINDOW {
+    /// Handles a check that found too little progress. Returns the start of the stall, the first
+    /// time that a whole period has passed.
+    fn check(&mut self, now: Time, progress: Progress) -> Option<Time> {
+        if now - self.from < PERIOD {
             return None;
         }
-        let was_told = self.is_told;
+        let was_reported = self.is_reported;
         *self = Watch::new(self.since, now, progress);
-        self.is_told = true;
-        (!was_told).then_some(self.since)
+        self.is_reported = true;
+        (!was_reported).then_some(self.since)
     }
 }
 
 impl Connection {
-    /// Has the connection take its memory from this budget, as all of its endpoint do; for one that is new.
+    /// Attaches a new connection to its endpoint's memory budget.
     pub(crate) fn share(&mut self, budget: Arc<Budget>) {
         self.account = Account::with(budget);
         if self.account.is_tight() && self.syn_sent().is_some() {
@@ -143,18 +146,18 @@ impl Connection {
         }
     }
 
-    /// Looks whether data stands still: if so, the endpoint is told.
-    pub(in crate::connection) fn look_at_progress(&mut self, now: Time) {
+    /// Checks whether the connection has stalled, and if so queues an event for the endpoint.
+    pub(in crate::connection) fn check_stall(&mut self, now: Time) {
         let progress = self.progress();
-        if let Some(since) = self.standing.look(now, progress) {
+        if let Some(since) = self.stall.check(now, progress) {
             self.pending.stalled = Some(since);
         }
     }
 
-    /// Something was taken: whether it is enough, a look in a second tells.
-    pub(in crate::connection) fn look_again(&mut self, now: Time) {
-        if self.standing.is_told() {
-            self.arm_rest(now);
+    /// Schedules another check of a stalled connection, after some data was read or acknowledged.
+    pub(in crate::connection) fn recheck_stall(&mut self, now: Time) {
+        if self.stall.is_reported() {
+            self.arm_housekeeping(now);
         }
     }
 
@@ -167,8 +170,8 @@ impl Connection {
     ///
     /// Unless the whole incoming stream has been read or is kept, every later read fails.
     pub fn evict_with(&mut self, eviction: Eviction) -> bool {
-        let stands = self.standing.stands(self.progress().done);
-        if !stands || self.phase != Phase::Open {
+        let is_stalled = self.stall.is_stalled(self.progress().done);
+        if !is_stalled || self.phase != Phase::Open {
             return false;
         }
         let unread = len_u64(self.assembler.unread());
@@ -184,7 +187,7 @@ impl Connection {
         if !keeps_received {
             self.truncate(Truncation::Evicted);
         }
-        self.account.rest(self.memory());
+        self.account.trim(self.memory());
         true
     }
 

@@ -1,4 +1,4 @@
-//! The machine alone, as a value: paths that carry so much and lose so many.
+//! Tests the MTU state machine alone, against simulated paths with a given MTU and loss rate.
 
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
@@ -8,7 +8,7 @@ use super::*;
 
 mod black_hole;
 
-const RICH: Supply = Supply {
+const BULK_SENDER: SenderState = SenderState {
     waiting: u64::MAX,
     cwnd: u64::MAX,
     is_near: true,
@@ -16,12 +16,12 @@ const RICH: Supply = Supply {
 const V4: &str = "192.0.2.1:1";
 const V6: &str = "[2001:db8::1]:1";
 const LO: &str = "127.0.0.1:1";
-/// No search takes more probes than this, whatever the path carries: one of Ethernet's size, one of a jumbo
-/// frame, the ceiling, 8,988, and twelve to halve 56,499 bytes down to 16.
+/// The most probes that any search needs: the Ethernet size, the jumbo size, the ceiling, 8,988,
+/// and twelve to bisect 56,499 bytes down to 16.
 const PROBES_MAX: usize = 16;
-/// The same where the path carries no more than Ethernet does.
+/// The most probes that a search needs if the path MTU is at most Ethernet's.
 const PROBES_ETHERNET: usize = 8;
-/// No more sizes are remembered, whatever happens.
+/// The bound on the number of failed sizes that are remembered.
 const REFUSED_MAX: usize = 20;
 
 fn mtu_to(remote: &str, ceiling: u16) -> Mtu {
@@ -32,23 +32,23 @@ fn at(secs: u64) -> Time {
     Time::from_millis(1_000 * secs)
 }
 
-/// What the network does to a probe.
+/// A simulated path, which drops probes that are too large and loses others at random.
 struct Path {
     carries: u16,
-    /// What the own interface takes.
+    /// The largest datagram that the local interface accepts.
     local: u16,
     loss: u64,
-    chance: Random,
+    random: Random,
 }
 
-/// What a search did.
+/// The record of one search.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Search {
-    /// Probes that left, in order.
+    /// The sizes of the probes sent, in order.
     sent: Vec<u16>,
-    /// Sizes that the own host refused.
-    refused_here: usize,
-    /// Probes that had left when the size found last was acknowledged.
+    /// The number of probes that the local host refused.
+    local_refusals: usize,
+    /// The number of probes sent up to the last one that was acknowledged.
     until_found: usize,
 }
 
@@ -58,23 +58,23 @@ impl Path {
             carries,
             local: u16::MAX,
             loss: 0,
-            chance: Random::quiet(1),
+            random: Random::quiet(1),
         }
     }
 
-    /// Searches at `now` until the machine wants no more.
+    /// Runs the search at `now` until it requests no more probes.
     fn search(&mut self, mtu: &mut Mtu, now: Time) -> Search {
         let mut search = Search::default();
-        while let Some(size) = mtu.next_probe(now, RICH) {
+        while let Some(size) = mtu.next_probe(now, BULK_SENDER) {
             let before = mtu.size();
             mtu.on_probe_sent(size);
-            assert_eq!(mtu.next_probe(now, RICH), None, "one at a time");
+            assert_eq!(mtu.next_probe(now, BULK_SENDER), None, "one at a time");
             if size > self.local {
-                search.refused_here += 1;
-                assert!(!mtu.on_refused_here(now, size));
+                search.local_refusals += 1;
+                assert!(!mtu.on_local_refusal(now, size));
             } else {
                 search.sent.push(size);
-                if size > self.carries || self.chance.next() % 100 < self.loss {
+                if size > self.carries || self.random.next() % 100 < self.loss {
                     mtu.on_probe_lost(now, size);
                 } else {
                     assert!(mtu.on_probe_acked(size));
@@ -85,8 +85,8 @@ impl Path {
             assert!(mtu.refused.is_sorted_by(|a, b| a.size > b.size));
             assert!(mtu.refused.len() <= REFUSED_MAX, "{:?}", mtu.refused);
             assert!(
-                search.sent.len() + search.refused_here < 1_000,
-                "no end: {search:?}"
+                search.sent.len() + search.local_refusals < 1_000,
+                "the search does not end: {search:?}"
             );
         }
         search
@@ -94,15 +94,15 @@ impl Path {
 }
 
 #[test]
-fn the_base_is_what_every_peer_must_accept() {
+fn base_and_floor_match_protocol_limits() {
     assert_eq!(usize::from(BASE), crate::limits::DATAGRAM_MIN);
     assert_eq!(usize::from(FLOOR), crate::limits::DATAGRAM_FLOOR);
-    assert!(LADDER.is_sorted() && LADDER[0] > BASE);
+    assert!(COMMON_SIZES.is_sorted() && COMMON_SIZES[0] > BASE);
 }
 
 #[test]
-fn the_usual_paths_are_found_with_few_probes() {
-    // what the path carries, what is found, probes until then, probes in all
+fn common_mtus_are_found_with_few_probes() {
+    // Columns: path MTU, size found, probes until it is found, total probes.
     let table = [
         (1_472, 1_472, 1, 5),
         (1_464, 1_462, 4, 6),
@@ -127,7 +127,7 @@ fn the_usual_paths_are_found_with_few_probes() {
 }
 
 #[test]
-fn an_interface_of_ethernet_ends_the_search_after_one_packet() {
+fn ethernet_interface_needs_only_one_probe() {
     let mut mtu = mtu_to(V4, 65_487);
     let mut path = Path::of(65_487);
     path.local = 1_472;
@@ -136,14 +136,14 @@ fn an_interface_of_ethernet_ends_the_search_after_one_packet() {
         (mtu.size(), search.sent.as_slice()),
         (1_472, [1_472].as_slice())
     );
-    assert_eq!(search.refused_here, 2, "8,972 and 1,488");
+    assert_eq!(search.local_refusals, 2, "8,972 and 1,488");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(500, 20_000)))]
 
     #[test]
-    fn any_path_mtu_is_found_to_sixteen_bytes(
+    fn any_mtu_is_found_within_sixteen_bytes(
         carries in prop_oneof![1_200_u16..=1_600, 1_200_u16..=9_100, 1_200_u16..=65_487],
         v6: bool,
         loopback: bool,
@@ -157,27 +157,27 @@ proptest! {
     }
 
     #[test]
-    fn what_the_interface_refuses_costs_no_packet(local in 1_200_u16..=65_487, v6: bool) {
+    fn interface_limit_is_found_without_lost_probes(local in 1_200_u16..=65_487, v6: bool) {
         let mut mtu = mtu_to(if v6 { V6 } else { V4 }, 65_487);
         let mut path = Path::of(u16::MAX);
         path.local = local;
         let search = path.search(&mut mtu, Time::ZERO);
         prop_assert!(mtu.size() <= local && local - mtu.size() < PRECISION);
-        prop_assert_eq!(search.until_found, search.sent.len(), "each probe that left arrived");
+        prop_assert_eq!(search.until_found, search.sent.len(), "every probe sent was acknowledged");
     }
 
     #[test]
-    fn the_limits_of_both_sides_are_never_passed(ceiling in 1_200_u16..=65_487, loopback: bool) {
+    fn probes_never_exceed_negotiated_maximum(ceiling in 1_200_u16..=65_487, loopback: bool) {
         let mut mtu = mtu_to(if loopback { LO } else { V4 }, ceiling);
         let search = Path::of(u16::MAX).search(&mut mtu, Time::ZERO);
         prop_assert_eq!(mtu.size(), ceiling);
         prop_assert!(search.sent.iter().all(|size| *size <= ceiling));
     }
 
-    /// Whatever a peer acknowledges or not, and the host refuses: the size stays between the base and the
-    /// ceiling, and memory within its bound.
+    /// Under any ACKs, losses and local refusals, the size stays between the base and the ceiling,
+    /// and memory stays bounded.
     #[test]
-    fn no_peer_moves_the_size_out_of_its_bounds(
+    fn size_stays_within_bounds_for_any_input(
         ceiling in 1_200_u16..=65_487,
         ops in prop::collection::vec((0_u8..8, any::<u16>()), 1..600),
     ) {
@@ -185,7 +185,7 @@ proptest! {
         let mut has_refused_base = false;
         for (step, (op, word)) in (0_u64..).zip(ops) {
             let (now, next) = (at(step * 100), PacketNumber::new(step));
-            let probe = mtu.next_probe(now, RICH);
+            let probe = mtu.next_probe(now, BULK_SENDER);
             if let Some(size) = probe {
                 mtu.on_probe_sent(size);
             }
@@ -196,7 +196,7 @@ proptest! {
                 3 => {
                     let refused = if word % 2 == 0 { size } else { mtu.size() };
                     has_refused_base |= refused <= BASE;
-                    mtu.on_refused_here(now, refused);
+                    mtu.on_local_refusal(now, refused);
                 }
                 4 => drop(mtu.on_acked(next, word.min(ceiling))),
                 5 => mtu.on_sent(next, mtu.size()),
@@ -214,7 +214,7 @@ proptest! {
         }
     }
 
-    /// Random loss may hide a size for a while. The next looks find it.
+    /// Random loss may end a search too early, but one of the later searches finds the MTU.
     #[test]
     fn random_loss_only_delays_the_search(
         carries in 1_200_u16..=65_487,
@@ -223,18 +223,18 @@ proptest! {
     ) {
         let mut mtu = mtu_to(V4, 65_487);
         let mut path = Path::of(carries);
-        (path.loss, path.chance) = (loss, Random::quiet(seed));
-        let mut looks = 0;
+        (path.loss, path.random) = (loss, Random::quiet(seed));
+        let mut searches = 0;
         while carries - mtu.size() >= PRECISION {
-            path.search(&mut mtu, at(looks * 600));
-            looks += 1;
-            prop_assert!(looks < 40, "{} of {carries}", mtu.size());
+            path.search(&mut mtu, at(searches * 600));
+            searches += 1;
+            prop_assert!(searches < 40, "{} of {carries}", mtu.size());
         }
     }
 }
 
 #[test]
-fn the_least_size_that_was_lost_is_tried_three_times_and_then_once_in_ten_minutes() {
+fn smallest_failed_size_is_retried_every_ten_minutes() {
     let mut mtu = mtu_to(V4, 65_487);
     let mut path = Path::of(1_420);
     let search = path.search(&mut mtu, at(1));
@@ -251,15 +251,15 @@ fn the_least_size_that_was_lost_is_tried_three_times_and_then_once_in_ten_minute
 }
 
 #[test]
-fn a_probe_is_a_small_part_of_what_waits_and_of_the_window() {
+fn probe_needs_enough_queued_data_and_cwnd() {
     let mut mtu = mtu_to(V4, 65_487);
     let wants = |mtu: &Mtu, waiting, cwnd| {
-        let supply = Supply {
+        let sender = SenderState {
             waiting,
             cwnd,
-            ..RICH
+            ..BULK_SENDER
         };
-        mtu.next_probe(Time::ZERO, supply)
+        mtu.next_probe(Time::ZERO, sender)
     };
     assert_eq!(
         wants(&mtu, 4 * 1_472 - 1, u64::MAX),
@@ -279,49 +279,50 @@ fn a_probe_is_a_small_part_of_what_waits_and_of_the_window() {
     assert_eq!(
         wants(&loopback, 4 * 1_200, 0),
         Some(LOOPBACK),
-        "certain to arrive"
+        "loopback needs no spare cwnd"
     );
 }
 
-/// A relay on this machine that passes datagrams on to a network cuts large ones to pieces, and one lost piece loses all.
+/// A local relay that forwards large datagrams to a network fragments them, and one lost fragment
+/// loses the whole datagram.
 #[test]
-fn behind_a_relay_on_loopback_no_datagram_is_larger_than_before() {
+fn largest_loopback_size_needs_low_rtt_and_large_cwnd() {
     let mut mtu = mtu_to(LO, 65_487);
     mtu.on_probe_sent(LOOPBACK);
     mtu.on_probe_acked(LOOPBACK);
-    let far = Supply {
+    let far = SenderState {
         is_near: false,
-        ..RICH
+        ..BULK_SENDER
     };
-    let narrow = Supply {
+    let narrow = SenderState {
         cwnd: 4 * 65_487 - 1,
-        ..RICH
+        ..BULK_SENDER
     };
-    let probes = [far, narrow, RICH].map(|supply| mtu.next_probe(Time::ZERO, supply));
+    let probes = [far, narrow, BULK_SENDER].map(|sender| mtu.next_probe(Time::ZERO, sender));
     assert_eq!(probes, [None, None, Some(65_487)]);
 }
 
 #[test]
-fn another_path_starts_anew() {
+fn new_path_restarts_the_search() {
     let mut mtu = mtu_to(V4, 65_487);
     let mut path = Path::of(1_300);
     path.search(&mut mtu, at(1));
     mtu.on_new_path();
     assert_eq!(
-        (mtu.size(), mtu.next_probe(at(1), RICH)),
+        (mtu.size(), mtu.next_probe(at(1), BULK_SENDER)),
         (BASE, Some(1_472))
     );
     mtu.on_probe_sent(1_472);
     mtu.on_new_path();
     assert_eq!(
-        mtu.next_probe(at(1), RICH),
+        mtu.next_probe(at(1), BULK_SENDER),
         Some(1_472),
         "the probe of the old path is forgotten"
     );
 }
 
 #[test]
-fn a_probe_that_was_given_up_and_arrives_late_counts() {
+fn late_ack_of_lost_probe_raises_size() {
     let mut mtu = mtu_to(V4, 1_472);
     mtu.on_probe_sent(1_472);
     mtu.on_probe_lost(at(1), 1_472);
@@ -330,18 +331,21 @@ fn a_probe_that_was_given_up_and_arrives_late_counts() {
     assert_eq!((mtu.size(), mtu.refused.len()), (1_472, 0));
     assert!(!mtu.on_probe_acked(1_420), "a smaller one changes nothing");
     mtu.on_probe_lost(at(2), 1_420);
-    assert_eq!((mtu.size(), mtu.next_probe(at(2), RICH)), (1_472, None));
+    assert_eq!(
+        (mtu.size(), mtu.next_probe(at(2), BULK_SENDER)),
+        (1_472, None)
+    );
 }
 
 #[test]
-fn data_that_the_own_host_refuses_goes_at_the_base_and_the_search_begins_below() {
+fn local_refusal_restarts_search_from_base_size() {
     let mut mtu = mtu_to(V4, 65_487);
     Path::of(9_000).search(&mut mtu, at(1));
     let size = mtu.size();
-    assert!(mtu.on_refused_here(at(2), size));
+    assert!(mtu.on_local_refusal(at(2), size));
     assert_eq!((mtu.size(), mtu.black_holes()), (BASE, 0));
     assert!(
-        !mtu.on_refused_here(at(2), FLOOR),
+        !mtu.on_local_refusal(at(2), FLOOR),
         "below the floor nothing helps"
     );
     let mut path = Path::of(9_000);

@@ -3,23 +3,25 @@
 use std::ops::Range;
 
 use super::plan::Plan;
-use super::{ack_reserve, whole_room};
+use super::{ack_reserve, packet_space};
 use crate::connection::lifecycle::SendHalf;
-use crate::connection::{Connection, Turn};
+use crate::connection::{Connection, SendGrant};
 use crate::recovery::Contents;
 use crate::time::Time;
 use crate::wire::{Batch, Flags, Kind, Offset, len_u64, range_len};
 
 impl Connection {
-    /// The bytes that are missing in a hollow datagram ([`Batch::hollow`]), slice by slice.
+    /// Returns the payload of a scatter-gather datagram ([`Batch::hollow`]) as slices of the send
+    /// buffer.
     ///
     /// # Panics
-    /// If they are gone: ask before the next input.
+    /// If the range is no longer buffered. Call this before the next input to the connection.
     pub fn payload(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
         self.send.pieces(range)
     }
 
-    /// One DATA packet of at most `size` bytes; false if the batch is full.
+    /// Adds one DATA packet of at most `size` bytes to the batch. Returns false if the batch is
+    /// full.
     pub(super) fn build_data(
         &mut self,
         now: Time,
@@ -29,14 +31,15 @@ impl Connection {
     ) -> bool {
         let is_last_of_batch = batch.room_for_more(size) <= 1;
         let hollow_above = batch.hollow_above().filter(|_| !self.is_secure());
-        let Some(room) = whole_room(size, batch) else {
+        let Some(room) = packet_space(size, batch) else {
             return false;
         };
         let number = self.recovery.next_number();
         let tracked = number.since(self.recovery.oldest_tracked());
         let mut packet = self.builder(room, Kind::Data);
         packet.aux(u16::try_from(tracked).unwrap_or(u16::MAX));
-        // Who receives a FIN may let the connection go: it says what was received, lost blocks or not.
+        // The peer may close the connection on receiving the FIN, so always include an ACK block,
+        // in case earlier ones were lost.
         let ending = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
         // Data keeps at least half of the datagram.
         let with_ack = self.put_ack(
@@ -50,17 +53,17 @@ impl Connection {
             return false;
         };
         packet.offset(range.start.get());
-        let fin = self.fin_rides_on(&range);
-        let is_repeated = plan != Plan::New && range.start < range.end;
-        let ends_turn = self.turn == Turn::Last
+        let fin = self.carries_fin(&range);
+        let is_retransmission = plan != Plan::New && range.start < range.end;
+        let ends_quantum = self.send_grant == SendGrant::Last
             && plan == Plan::New
             && (is_last_of_batch || self.is_last_admitted());
-        let imm = self.wants_imm(fin || ends_turn, is_last_of_batch);
+        let imm = self.wants_imm(fin || ends_quantum, is_last_of_batch);
         let flags = Flags {
             fin,
             imm,
-            push: ends_turn || (range.end == self.send.end() && !self.write_is_cut),
-            retransmitted: is_repeated,
+            push: ends_quantum || (range.end == self.send.end() && !self.write_was_partial),
+            retransmitted: is_retransmission,
         };
         packet.flags(flags);
         let (payload, pieces) = (range_len(&range), self.send.pieces(range.clone()));
@@ -82,7 +85,7 @@ impl Connection {
         true
     }
 
-    /// The bytes that the packet carries; empty for a FIN alone.
+    /// Takes the range of stream bytes for the packet. It is empty for a FIN without data.
     fn take_range(&mut self, plan: Plan, max: usize) -> Option<Range<Offset>> {
         match plan {
             Plan::Lost => self.send.take_lost(max),
@@ -93,8 +96,8 @@ impl Connection {
         }
     }
 
-    /// Whether a FIN is due and these are the last bytes.
-    fn fin_rides_on(&self, range: &Range<Offset>) -> bool {
+    /// Returns whether a FIN is due and `range` ends the stream.
+    fn carries_fin(&self, range: &Range<Offset>) -> bool {
         let due = matches!(self.send_half, SendHalf::FinQueued | SendHalf::FinSent);
         due && range.end == self.send.end() && !self.datagrams.is_waiting()
     }
@@ -112,7 +115,7 @@ impl Connection {
         self.wants.small_segment = false;
         self.datagrams.on_stream_sent();
         self.idle_probe.on_data_sent(self.arrived() > 0);
-        self.arm_rest(now);
+        self.arm_housekeeping(now);
         let contents = Contents {
             data,
             fin: flags.fin,

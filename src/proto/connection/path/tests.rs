@@ -20,11 +20,11 @@ fn newest(path: &mut Path, from: &str, len: u64) -> PathAction {
 }
 
 fn newest_at(path: &mut Path, now: Time, from: &str, len: u64) -> PathAction {
-    let came = Came {
+    let info = PacketInfo {
         len,
         is_newest: true,
     };
-    path.on_packet(now, &meta(from), came, PTO, || NONCE)
+    path.on_packet(now, &meta(from), info, PTO, || NONCE)
 }
 
 fn take(path: &mut Path) -> Option<(Route, PathMessage)> {
@@ -36,19 +36,19 @@ fn remote(path: &Path) -> String {
 }
 
 #[test]
-fn an_old_packet_from_elsewhere_changes_nothing() {
+fn reordered_packet_from_new_address_is_ignored() {
     let mut path = path();
-    let came = Came {
+    let info = PacketInfo {
         len: 100,
         is_newest: false,
     };
-    path.on_packet(Time::ZERO, &meta("198.51.100.9:5"), came, PTO, || NONCE);
+    path.on_packet(Time::ZERO, &meta("198.51.100.9:5"), info, PTO, || NONCE);
     assert!(!path.is_changing() && !path.has_message());
     assert_eq!(remote(&path), "192.0.2.1:1000");
 }
 
 #[test]
-fn a_rebound_port_is_followed_at_once_within_three_times_its_bytes() {
+fn new_port_is_used_within_amplification_limit() {
     let mut path = path();
     let action = newest(&mut path, "192.0.2.1:2000", 100);
     assert_eq!(action, PathAction::Rebound);
@@ -78,22 +78,22 @@ fn a_rebound_port_is_followed_at_once_within_three_times_its_bytes() {
 }
 
 #[test]
-fn three_unanswered_challenges_bring_the_old_port_back() {
+fn three_unanswered_challenges_restore_old_port() {
     let mut path = path();
     newest(&mut path, "192.0.2.1:2000", 1_000);
-    // What has gone to the port where nobody was is not waited for.
+    // The last timer returns `Rebound`, which abandons the packets sent to the unresponsive port.
     for action in [PathAction::Keep, PathAction::Keep, PathAction::Rebound] {
         assert!(take(&mut path).is_some());
-        assert!(take(&mut path).is_none(), "one challenge a timer");
+        assert!(take(&mut path).is_none(), "one challenge per timeout");
         assert_eq!(path.on_timer(Time::ZERO, PTO), action);
     }
     assert_eq!(remote(&path), "192.0.2.1:1000");
     assert!(!path.is_changing());
 }
 
-/// A path whose round trip has grown from milliseconds to more than a second, in the moment of the rebinding.
+/// The RTT grows from milliseconds to more than a second at the moment of the NAT rebinding.
 #[test]
-fn a_path_that_answers_late_is_waited_for_longer_each_time_and_proved_in_the_end() {
+fn challenge_timeout_doubles_until_slow_path_validates() {
     let mut path = path();
     let (mut now, mut asked, mut waits) = (Time::ZERO, None, Vec::new());
     for _ in 0..60 {
@@ -115,21 +115,22 @@ fn a_path_that_answers_late_is_waited_for_longer_each_time_and_proved_in_the_end
         now = due;
         path.on_timer(now, PTO);
     }
-    assert!(!path.is_changing() && !path.is_unproven(), "proved");
+    assert!(!path.is_changing() && !path.is_unvalidated(), "validated");
     assert_eq!(remote(&path), "192.0.2.1:2000");
     waits.dedup();
     let expected = [30, 60, 120, 240, 480, 960].map(Duration::from_millis);
     assert_eq!(waits, expected, "three challenges each");
-    // A path that was proved is asked in its own time again.
+    // A successful validation resets the challenge timeout to one PTO.
     now += PTO;
     newest_at(&mut path, now, "192.0.2.1:3000", 1_000);
     path.take_message(now, PTO).expect("a challenge");
     assert_eq!(path.deadline(), Some(now + PTO));
 }
 
-/// Packets from two addresses that take turns: each was answered with a challenge and a probe of the old path.
+/// Packets from alternating addresses must not each trigger a challenge and a probe of the old
+/// path.
 #[test]
-fn addresses_that_take_turns_draw_one_challenge_in_a_probe_timeout() {
+fn alternating_addresses_trigger_one_challenge_per_pto() {
     let mut path = path();
     let (mut challenges, step) = (0_u32, PTO / 10);
     for n in 0..1_000_u32 {
@@ -147,9 +148,9 @@ fn addresses_that_take_turns_draw_one_challenge_in_a_probe_timeout() {
     );
 }
 
-/// And none for two minutes to a peer that acknowledges nothing, once some have gone.
+/// Once its credit is used up, a peer that acknowledges nothing gets no challenge for two minutes.
 #[test]
-fn changes_of_path_end_while_nothing_is_acknowledged() {
+fn path_validations_pause_without_acks() {
     let mut path = path();
     let ask = |path: &mut Path, numbers: std::ops::Range<u32>| {
         let mut challenges = 0;
@@ -161,30 +162,33 @@ fn changes_of_path_end_while_nothing_is_acknowledged() {
         }
         challenges
     };
-    let drawn = ask(&mut path, 0..1_000);
-    assert!(drawn <= u32::from(UNACKED_MAX / CHANGE_COST), "{drawn}");
+    let triggered = ask(&mut path, 0..1_000);
+    assert!(
+        triggered <= u32::from(UNACKED_MAX / CHANGE_COST),
+        "{triggered}"
+    );
     path.on_acknowledged(1);
     assert_eq!(
         ask(&mut path, 1_000..2_000),
         0,
-        "one packet pays for no change"
+        "one credit is too little for a path change"
     );
     path.on_acknowledged(u64::MAX);
     assert!(ask(&mut path, 2_000..2_010) > 0);
 }
 
 #[test]
-fn what_a_peer_draws_is_bounded_by_what_it_acknowledges() {
+fn peer_triggered_packets_are_bounded_by_acks() {
     let mut path = path();
-    let drawn = (0..1_000).filter(|_| path.draw()).count();
-    assert_eq!(drawn, usize::from(UNACKED_MAX));
+    let triggered = (0..1_000).filter(|_| path.spend_credit()).count();
+    assert_eq!(triggered, usize::from(UNACKED_MAX));
     path.on_acknowledged(1);
-    assert!(path.draw() && !path.draw());
+    assert!(path.spend_credit() && !path.spend_credit());
 }
 
-/// A NAT that forgets between two keep-alives gives a new port with each of them, for months.
+/// A NAT whose mapping expires between keep-alives assigns a new port for each one, indefinitely.
 #[test]
-fn changes_that_are_proved_leave_room_for_the_next() {
+fn successful_validation_refunds_its_credit() {
     let mut path = path();
     for n in 1..=200 {
         let now = Time::ZERO + PTO * 2 * n;
@@ -204,9 +208,10 @@ fn changes_that_are_proved_leave_room_for_the_next() {
     assert_eq!(moved, PathAction::ProbeOld);
 }
 
-/// A new port that has not answered yet, and then another address: the new port was sent to without limit from then on.
+/// If another address appears while a new port is unvalidated, that port must not stay in use
+/// without the anti-amplification limit.
 #[test]
-fn another_address_ends_the_use_of_a_port_that_has_not_answered() {
+fn new_address_ends_use_of_unvalidated_port() {
     let mut path = path();
     newest(&mut path, "192.0.2.1:2000", 100);
     assert_eq!(remote(&path), "192.0.2.1:2000");
@@ -215,27 +220,27 @@ fn another_address_ends_the_use_of_a_port_that_has_not_answered() {
     assert_eq!(
         remote(&path),
         "192.0.2.1:1000",
-        "the last one that was proved is asked"
+        "the last validated address is probed"
     );
-    // If the one that was proved speaks, it stays.
+    // A packet from the validated address cancels the change.
     newest_at(&mut path, Time::ZERO + PTO, "192.0.2.1:1000", 100);
     assert!(!path.is_changing());
     assert_eq!(remote(&path), "192.0.2.1:1000");
 }
 
 #[test]
-fn the_port_that_was_proved_is_taken_back_once_the_new_one_has_had_its_time() {
+fn validated_port_is_restored_after_one_pto() {
     let mut path = path();
     newest(&mut path, "192.0.2.1:2000", 100);
     let early = newest_at(&mut path, Time::ZERO + PTO / 2, "192.0.2.1:1000", 100);
     assert_eq!((early, path.is_changing()), (PathAction::Keep, true));
-    let came = Came {
+    let info = PacketInfo {
         len: 100,
         is_newest: false,
     };
     let late = Time::ZERO + PTO;
-    let old = path.on_packet(late, &meta("192.0.2.1:1000"), came, PTO, || NONCE);
-    assert_eq!(old, PathAction::Keep, "what was overtaken says nothing");
+    let old = path.on_packet(late, &meta("192.0.2.1:1000"), info, PTO, || NONCE);
+    assert_eq!(old, PathAction::Keep, "a reordered packet is ignored");
     let back = newest_at(&mut path, late, "192.0.2.1:1000", 100);
     assert_eq!((back, path.is_changing()), (PathAction::Rebound, false));
     assert_eq!(remote(&path), "192.0.2.1:1000");
@@ -243,17 +248,21 @@ fn the_port_that_was_proved_is_taken_back_once_the_new_one_has_had_its_time() {
 }
 
 #[test]
-fn another_address_must_answer_while_the_old_one_does_not() {
+fn migration_needs_response_and_silent_old_path() {
     let mut path = path();
     let action = newest(&mut path, "198.51.100.9:5", 100);
-    assert_eq!(action, PathAction::ProbeOld, "both are asked at once");
+    assert_eq!(
+        action,
+        PathAction::ProbeOld,
+        "both paths are probed at once"
+    );
     assert_eq!(remote(&path), "192.0.2.1:1000", "not yet");
     assert!(path.may_send(u64::MAX), "the old path has no new limit");
     let answer = |path: &mut Path, at, from: &str, nonce| {
         path.on_message(at, &meta(from), PathMessage::Response(nonce))
     };
     let early = answer(&mut path, Time::ZERO, "198.51.100.9:5", NONCE);
-    assert_eq!(early, PathAction::Keep, "an unasked answer");
+    assert_eq!(early, PathAction::Keep, "a response before any challenge");
     take(&mut path).expect("a challenge");
     let end = Time::ZERO + PTO;
     for (from, nonce) in [("198.51.100.9:5", NONCE + 1), ("198.51.100.9:6", NONCE)] {
@@ -273,7 +282,7 @@ fn another_address_must_answer_while_the_old_one_does_not() {
 }
 
 #[test]
-fn an_answer_later_than_the_old_path_could_give_moves_at_once() {
+fn response_after_old_path_deadline_migrates_immediately() {
     let mut path = path();
     newest(&mut path, "198.51.100.9:5", 100);
     take(&mut path).expect("a challenge");
@@ -282,9 +291,9 @@ fn an_answer_later_than_the_old_path_could_give_moves_at_once() {
     assert_eq!(action, PathAction::Moved);
 }
 
-/// What the peer sends may not put off the timer: PATH packets more often than once a probe timeout did.
+/// PATH packets that arrive more often than once per PTO must not postpone the path timer.
 #[test]
-fn a_stream_of_messages_does_not_postpone_the_timer() {
+fn path_messages_do_not_postpone_the_timer() {
     for from in ["192.0.2.1:2000", "198.51.100.9:5"] {
         let mut path = path();
         newest(&mut path, from, 1_000);
@@ -299,13 +308,13 @@ fn a_stream_of_messages_does_not_postpone_the_timer() {
             path.on_message(now, &meta(from), PathMessage::Response(NONCE + 1));
             while path.take_message(now, PTO).is_some() {}
         }
-        assert_eq!(timers, 3, "three challenges, and each had its time");
+        assert_eq!(timers, 3, "each of three challenges timed out");
         assert!(!path.is_changing());
     }
 }
 
 #[test]
-fn an_answer_on_the_old_path_ends_the_change() {
+fn packet_on_old_path_cancels_migration() {
     let mut path = path();
     newest(&mut path, "198.51.100.9:5", 100);
     take(&mut path).expect("a challenge");
@@ -320,7 +329,7 @@ fn an_answer_on_the_old_path_ends_the_change() {
 }
 
 #[test]
-fn a_flood_of_challenges_queues_two_responses() {
+fn challenge_flood_queues_only_two_responses() {
     let mut path = path();
     for nonce in 0..1_000 {
         path.on_message(

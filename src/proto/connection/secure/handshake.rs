@@ -1,14 +1,14 @@
 //! The TLS handshake between the SYNACK and the first packet of the transport.
 //!
-//! The connection stays in `Phase::Opening` until the peer is authenticated and has confirmed what
-//! its SYN or SYNACK said. Only then does any state of the transport depend on the peer.
+//! The connection stays in `Phase::Opening` until the peer is authenticated and has confirmed the
+//! parameters of its SYN or SYNACK. Only then does any state of the transport depend on the peer.
 
 use std::time::Duration;
 
 use super::exchange::{Completed, Exchange, Failure, FragmentId};
 use super::protection::{Protection, span_log2};
 use crate::connection::handshake::Handshake;
-use crate::connection::handshake::open::{PeerTerms, USUAL_ACK_DELAY};
+use crate::connection::handshake::open::{DEFAULT_ACK_DELAY, PeerParameters};
 use crate::connection::{Connection, Phase};
 use crate::crypto::Side;
 use crate::error::{CloseReason, ResetCode, SecureError};
@@ -16,40 +16,43 @@ use crate::limits::{DATAGRAM_FLOOR, TLS_HANDSHAKE_LIFE};
 use crate::time::{Time, Timer};
 use crate::wire::{Batch, Body, Kind, Options, Packet, PacketBuilder, Transmit, VERSION};
 
-/// The first retransmission timeout is three RTTs, but leaves time for signatures and a delayed ACK.
+/// The minimum of the first retransmission timeout, which is otherwise three RTTs. It leaves time
+/// for signatures and a delayed ACK.
 const RETRANSMIT_MIN: Duration = Duration::from_millis(50);
-/// The backoff stops here, unless the RTT needs more.
+/// The cap on the retransmission backoff, unless the first timeout is already longer.
 const RETRANSMIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Handshaking {
-    /// `None` until the first fragment at a server, whose endpoint has yet to set its incarnation.
+    /// The TLS exchange. A server creates it at the first fragment, because its endpoint sets the
+    /// incarnation number only after `accept`.
     exchange: Option<Exchange>,
-    /// What the peer seems to have said in the clear.
-    terms: PeerTerms,
+    /// The parameters of the peer's cleartext SYN or SYNACK, which are not yet authenticated.
+    params: PeerParameters,
     cookie: Box<[u8]>,
     retransmissions: u32,
     has_sent: bool,
-    /// Why a server has refused its client. It stays to repeat its alert.
+    /// Why this server refused the client. The connection stays until its timeout, to repeat the
+    /// alert.
     refusal: Option<SecureError>,
 }
 
 impl Connection {
-    /// Starts the handshake, now that the cleartext terms are known.
+    /// Starts the TLS handshake, now that the peer's cleartext parameters are known.
     ///
     /// A client passes the cookie of the SYNACK.
     pub(in crate::connection) fn start_tls(
         &mut self,
         now: Time,
-        terms: PeerTerms,
+        params: PeerParameters,
         cookie: Option<Box<[u8]>>,
     ) {
         let is_client = match self.rendezvous {
-            Some(_) => self.local_cid < terms.cid,
+            Some(_) => self.local_cid < params.cid,
             None => cookie.is_some(),
         };
         self.handshake = Handshake::Done;
-        if terms.features.unwrap_or(0) & Options::SECURE == 0 {
+        if params.features.unwrap_or(0) & Options::SECURE == 0 {
             return self.fail(CloseReason::Secure(SecureError::PlaintextPeer));
         }
         self.timers.stop(Timer::Syn);
@@ -60,7 +63,7 @@ impl Connection {
         if let Some(secure) = &mut self.secure {
             secure.handshaking = Some(Box::new(Handshaking {
                 exchange: None,
-                terms,
+                params,
                 cookie: cookie.unwrap_or_default(),
                 retransmissions: 0,
                 has_sent: false,
@@ -84,8 +87,8 @@ impl Connection {
     fn start_exchange(&mut self, side: Side) -> Option<()> {
         let provider = self.config.security.as_ref()?;
         let options = self.opening_options(self.secure.as_ref()?.incarnation);
-        let own = PeerTerms::of(self.local_first, &self.opening(0, 0), &options, None);
-        let mut parameters = self.encode_terms(&own);
+        let own = PeerParameters::of(self.local_first, &self.opening(0, 0), &options, None);
+        let mut parameters = self.encode_params(&own);
         parameters.push(span_log2(provider.key_life_log2()));
         match provider
             .start(side, parameters)
@@ -97,21 +100,26 @@ impl Connection {
         Some(())
     }
 
-    /// Returns one side's cleartext terms in a canonical form.
-    fn encode_terms(&self, terms: &PeerTerms) -> Vec<u8> {
+    /// Returns one side's cleartext parameters in a canonical form.
+    fn encode_params(&self, params: &PeerParameters) -> Vec<u8> {
         let wide = |number: u128| u64::try_from(number).unwrap_or(u64::MAX);
         let fields = [
             VERSION.into(),
             self.rendezvous.as_ref().map_or(0, |it| it.token),
-            terms.cid.get(),
-            terms.first.get(),
-            terms.window.get().into(),
-            terms.max_datagram.into(),
-            wide(terms.max_ack_delay.unwrap_or(USUAL_ACK_DELAY).as_micros()),
-            wide(terms.idle_timeout.unwrap_or_default().as_millis()),
-            terms.dgram_max.unwrap_or(0).into(),
-            terms.features.unwrap_or(0).into(),
-            terms.incarnation.unwrap_or(0),
+            params.cid.get(),
+            params.first.get(),
+            params.window.get().into(),
+            params.max_datagram.into(),
+            wide(
+                params
+                    .max_ack_delay
+                    .unwrap_or(DEFAULT_ACK_DELAY)
+                    .as_micros(),
+            ),
+            wide(params.idle_timeout.unwrap_or_default().as_millis()),
+            params.dgram_max.unwrap_or(0).into(),
+            params.features.unwrap_or(0).into(),
+            params.incarnation.unwrap_or(0),
         ];
         fields.into_iter().flat_map(u64::to_be_bytes).collect()
     }
@@ -119,13 +127,13 @@ impl Connection {
     /// Handles an unencrypted packet before the peer is authenticated. Returns false if the
     /// cleartext handshake should see it.
     pub(super) fn on_handshake_packet(&mut self, now: Time, packet: &Packet<'_>) -> bool {
-        let first = self.handshaking().map(|it| it.terms.first.truncate());
+        let first = self.handshaking().map(|it| it.params.first.truncate());
         match packet.body {
             Body::Dgram { id, payload } => {
                 self.open_by_numbered(now);
                 self.on_fragment(now, id, payload);
             }
-            // The listener has gone since its SYNACK.
+            // The listener was closed after it sent its SYNACK.
             Body::Rst {
                 code: ResetCode::REFUSED,
                 ..
@@ -161,11 +169,11 @@ impl Connection {
 
     fn complete_tls(&mut self, now: Time, completed: Completed) -> Result<(), Failure> {
         let altered = || (SecureError::Tampered, Some(SecureError::TAMPERED_ALERT));
-        let terms = self.handshaking().ok_or_else(altered)?.terms;
-        // Later versions may append more.
+        let params = self.handshaking().ok_or_else(altered)?.params;
+        // Later protocol versions may append further parameters.
         let rest = completed
             .peer_parameters
-            .strip_prefix(&self.encode_terms(&terms)[..]);
+            .strip_prefix(&self.encode_params(&params)[..]);
         let remote_span = *rest.and_then(<[u8]>::first).ok_or_else(altered)?;
         let local_life = self
             .config
@@ -182,11 +190,11 @@ impl Connection {
             secure.handshaking.take_if(|_| !is_client);
         }
         if is_client {
-            self.start_proving(now, Box::default());
+            self.start_confirming(now, Box::default());
         } else {
             self.timers.stop(Timer::Connect);
         }
-        self.establish(now, terms);
+        self.establish(now, params);
         if let Some(handshaking) = self.handshaking() {
             handshaking.retransmissions = 0;
             self.arm_retransmission(now);
@@ -197,7 +205,7 @@ impl Connection {
     fn arm_retransmission(&mut self, now: Time) {
         if let Some(handshaking) = self.handshaking() {
             let first = handshaking
-                .terms
+                .params
                 .rtt
                 .map_or(RETRANSMIT_MAX, |rtt| rtt * 3)
                 .max(RETRANSMIT_MIN);
@@ -214,7 +222,8 @@ impl Connection {
         Some(())
     }
 
-    /// Returns why a handshake that has run out of time has failed, if one is in progress.
+    /// Returns the error to report when the connect timer expires, if a TLS handshake is in
+    /// progress.
     pub(in crate::connection) fn tls_timeout(&mut self) -> Option<CloseReason> {
         let is_opening = self.phase == Phase::Opening;
         let refusal = self.handshaking().filter(|_| is_opening)?.refusal.take();
@@ -233,7 +242,7 @@ impl Connection {
     pub(in crate::connection) fn poll_tls(&mut self, batch: &mut Batch) -> Option<Transmit> {
         let Handshaking {
             exchange,
-            terms,
+            params,
             cookie,
             has_sent,
             ..
@@ -244,7 +253,7 @@ impl Connection {
             .local_first
             .plus(std::mem::replace(has_sent, true).into());
         let room = batch.room(DATAGRAM_FLOOR)?;
-        let mut packet = PacketBuilder::new(room, Kind::Dgram, Some(terms.cid), number);
+        let mut packet = PacketBuilder::new(room, Kind::Dgram, Some(params.cid), number);
         packet.offset(id.to_wire());
         let cookie =
             Some(&cookie[..]).filter(|it| !it.is_empty() && it.len() + bytes.len() <= COOKIE_ROOM);
@@ -264,5 +273,5 @@ impl Connection {
     }
 }
 
-/// The room for a cookie and a fragment, beside the base header and the option's own bytes.
+/// The space for a cookie and a fragment, after the base header and the option's own header.
 const COOKIE_ROOM: usize = DATAGRAM_FLOOR - 32 - 4;

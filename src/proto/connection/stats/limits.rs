@@ -1,13 +1,13 @@
-//! Why is this transfer not faster? Where the time of a sender goes.
+//! Measures how long each limit blocks the sender, to explain why a transfer is not faster.
 //!
-//! The life of the sending side is cut into pieces, each with what held it back then:
+//! The sender's lifetime is divided into intervals, each with the limit that applied:
 //!
 //! ```text
-//!   opened                                                     the FIN is acknowledged, or it is over
+//!   opened                                              FIN acknowledged, or closed
 //!   |--busy--|--application--|--cwnd--|--window--|--cwnd--|--application--|
 //! ```
 //!
-//! Invariant: every nanosecond of that life belongs to exactly one of them.
+//! Invariant: every nanosecond of that lifetime belongs to exactly one interval.
 
 use std::time::Duration;
 
@@ -16,35 +16,36 @@ use serde::{Deserialize, Serialize};
 use crate::recovery::Limit;
 use crate::time::Time;
 
-/// How long each limit held the sender back.
+/// How long each limit has blocked the sender.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(in crate::connection) struct Spent {
-    /// All of the sender's life: the rest beyond the following was spent sending, or waiting for the socket
-    /// or for the proof of a new address.
+    /// The sender's whole lifetime. The part that the other fields do not cover was spent sending,
+    /// or waiting for the socket or for path validation.
     pub total: Duration,
-    /// It had nothing to send.
+    /// Time with no data to send.
     pub application: Duration,
-    /// The peer's window was closed.
+    /// Time blocked by the peer's receive window.
     pub window: Duration,
-    /// The congestion window was full.
+    /// Time blocked by the congestion window.
     pub cwnd: Duration,
-    /// The next packet had its time.
+    /// Time blocked by the pacer.
     pub pacing: Duration,
 }
 
-/// The account of one sender.
+/// Accumulates the time that one sender spends under each limit.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(in crate::connection) struct Limits {
-    /// From when on the present limit holds; `None` before the beginning and after the end.
+    /// When the current limit began. It is `None` before the connection opens and after sending
+    /// ends.
     since: Option<Time>,
-    /// `None` while nothing holds the sender back.
+    /// The current limit, or `None` while the sender is not blocked.
     limit: Option<Limit>,
     spent: Spent,
 }
 
 impl Limits {
-    /// From now on `limit` holds the sender back; the first call begins its life.
-    pub(in crate::connection) fn note(&mut self, now: Time, limit: Option<Limit>) {
+    /// Records that `limit` applies from `now` on. The first call starts the measurement.
+    pub(in crate::connection) fn record(&mut self, now: Time, limit: Option<Limit>) {
         if self.since.is_some() && self.limit == limit {
             return;
         }
@@ -53,18 +54,18 @@ impl Limits {
         self.limit = limit;
     }
 
-    /// The sender has done all that it had to do.
+    /// Stops the measurement, because the sender has finished.
     pub(in crate::connection) fn end(&mut self, now: Time) {
         self.spent = self.spent(now);
         self.since = None;
     }
 
-    /// What holds the sender back at present.
+    /// Returns what currently limits the sender.
     pub(in crate::connection) fn current(&self) -> Option<Limit> {
         self.limit.filter(|_| self.since.is_some())
     }
 
-    /// Where the time went until now.
+    /// Returns the totals up to `now`.
     pub(in crate::connection) fn spent(&self, now: Time) -> Spent {
         let mut spent = self.spent;
         let Some(since) = self.since else {
@@ -96,15 +97,19 @@ mod tests {
     }
 
     #[test]
-    fn each_piece_of_time_goes_to_what_held_the_sender_back_then() {
+    fn time_is_attributed_to_the_current_limit() {
         let mut limits = Limits::default();
-        assert_eq!(limits.spent(at(500)), Spent::default(), "it has not begun");
-        limits.note(at(1_000), None);
-        limits.note(at(1_001), Some(Limit::Application));
-        limits.note(at(1_011), Some(Limit::Cwnd));
-        limits.note(at(1_111), Some(Limit::Application));
-        limits.note(at(1_113), Some(Limit::Window));
-        limits.note(at(2_113), Some(Limit::Pacing));
+        assert_eq!(
+            limits.spent(at(500)),
+            Spent::default(),
+            "the measurement has not started"
+        );
+        limits.record(at(1_000), None);
+        limits.record(at(1_001), Some(Limit::Application));
+        limits.record(at(1_011), Some(Limit::Cwnd));
+        limits.record(at(1_111), Some(Limit::Application));
+        limits.record(at(1_113), Some(Limit::Window));
+        limits.record(at(2_113), Some(Limit::Pacing));
         let expected = Spent {
             total: ms(1_120),
             application: ms(12),
@@ -115,11 +120,15 @@ mod tests {
         assert_eq!(limits.spent(at(2_120)), expected);
         limits.end(at(2_120));
         limits.end(at(9_000));
-        assert_eq!(limits.spent(at(9_000)), expected, "life is over");
+        assert_eq!(
+            limits.spent(at(9_000)),
+            expected,
+            "the measurement has ended"
+        );
     }
 
     #[test]
-    fn no_nanosecond_is_counted_twice_or_never() {
+    fn intervals_sum_to_total_time() {
         let kinds = [
             None,
             Some(Limit::Application),
@@ -129,15 +138,15 @@ mod tests {
         ];
         let mut limits = Limits::default();
         let (mut now, mut expected) = (Time::from_nanos(77), [0_u64; 5]);
-        limits.note(now, None);
+        limits.record(now, None);
         let mut kind = 0;
         for step in 0..10_000_u64 {
-            // An odd walk over all pairs of limits, with steps of a few nanoseconds, some of none.
+            // Walk irregularly through the limits, in steps of 0 to 12 nanoseconds.
             let nanos = step * step % 13;
             expected[kind] += nanos;
             now += Duration::from_nanos(nanos);
             kind = usize::try_from(step * 7 % 31 % 5).unwrap();
-            limits.note(now, kinds[kind]);
+            limits.record(now, kinds[kind]);
         }
         let spent = limits.spent(now);
         let parts = [spent.application, spent.window, spent.cwnd, spent.pacing];

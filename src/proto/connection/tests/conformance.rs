@@ -4,14 +4,14 @@ use super::*;
 use crate::error::Unreachable;
 
 #[test]
-fn retransmitted_syns_differ_only_in_their_clock() {
+fn retransmitted_syns_differ_only_in_timestamp() {
     let mut greased = 0;
     for seed in 0..200 {
         let mut pair = Pair::new(Config::default());
         pair.client.random = Random::new(seed);
-        pair.fate = Box::new(|_, _, _| false);
+        pair.filter = Box::new(|_, _, _| false);
         pair.run_for(Duration::from_secs(19));
-        // Bytes 4 to 8 are the checksum, and 36 to 40 the clock.
+        // Bytes 4 to 8 are the checksum, and 36 to 40 the timestamp.
         let rest = |bytes: &[u8]| [&bytes[..4], &bytes[8..36], &bytes[40..]].concat();
         let first = rest(&pair.sent[0].2);
         assert!(pair.sent.len() > 3);
@@ -37,9 +37,9 @@ fn an_idle_timeout_of_zero_means_none() {
 }
 
 #[test]
-fn the_fin_does_not_count_as_a_byte_that_was_read() {
+fn unread_count_excludes_the_fin() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"ab").expect("room");
+    pair.client.write(b"ab").expect("buffer space");
     pair.client.shutdown_write();
     pair.settle();
     assert_eq!(pair.server().read(&mut [0; 1]), Ok(1));
@@ -63,12 +63,12 @@ fn a_routing_error_fails_a_connect_at_once() {
 }
 
 #[test]
-fn a_routing_error_on_an_open_connection_only_explains_the_user_timeout() {
+fn routing_error_is_reported_at_user_timeout() {
     for heals in [false, true] {
         let timeout = Duration::from_secs(30);
         let mut pair = Pair::open(Config::default().with_user_timeout(Some(timeout)));
-        pair.fate = Box::new(|_, _, _| false);
-        pair.client.write(b"lost").expect("room");
+        pair.filter = Box::new(|_, _, _| false);
+        pair.client.write(b"lost").expect("buffer space");
         pair.transmit();
         let quoted = pair.client.last_sent();
         pair.client
@@ -76,10 +76,10 @@ fn a_routing_error_on_an_open_connection_only_explains_the_user_timeout() {
         assert!(pair.client.is_open());
         let mut expected = CloseReason::Unreachable(Unreachable::Network);
         if heals {
-            pair.fate = Box::new(|_, _, _| true);
+            pair.filter = Box::new(|_, _, _| true);
             pair.settle();
-            pair.fate = Box::new(|_, _, _| false);
-            pair.client.write(b"lost again").expect("room");
+            pair.filter = Box::new(|_, _, _| false);
+            pair.client.write(b"lost again").expect("buffer space");
             expected = CloseReason::TimedOut { after: timeout };
         }
         pair.run_for(2 * timeout);
@@ -88,7 +88,7 @@ fn a_routing_error_on_an_open_connection_only_explains_the_user_timeout() {
 }
 
 #[test]
-fn a_reset_code_is_spelled_out_in_both_forms() {
+fn display_and_debug_explain_the_reset_code() {
     let reason = CloseReason::Reset(ResetCode::UNREAD);
     for text in [format!("{reason}"), format!("{reason:?}")] {
         assert!(text.contains("code 2: closed with unread data"), "{text}");
@@ -96,9 +96,9 @@ fn a_reset_code_is_spelled_out_in_both_forms() {
 }
 
 #[test]
-fn a_small_probe_is_not_sent_in_a_batch_with_a_large_one() {
+fn small_probe_is_not_batched_with_large_one() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(&[7; 2_000]).expect("room");
+    pair.client.write(&[7; 2_000]).expect("buffer space");
     let (mut now, mut batch, mut segments) = (pair.now, Batch::new(), Vec::new());
     for _ in 0..6 {
         while pair.client.poll_transmit(now, &mut batch).is_some() {

@@ -1,39 +1,39 @@
-//! A connection that takes turns with others.
+//! Tests the deprecated API with which a driver schedules connections round-robin.
 
 use super::*;
 
-const TURN: usize = (256 + 8) << 10;
+const QUANTUM: usize = (256 + 8) << 10;
 const BUFFER: usize = 1 << 20;
 
-fn is_told_to_write(connection: &mut Connection) -> bool {
+fn has_writable_event(connection: &mut Connection) -> bool {
     std::iter::from_fn(|| connection.poll_event()).any(|event| event == Event::Writable)
 }
 
 #[test]
-fn a_crowd_leaves_a_writer_one_turn_and_its_end_the_rest() {
+fn contention_limits_send_buffer_to_one_quantum() {
     let mut client = Pair::open(Config::new()).client;
     let data = bytes_of(1, 0, 2 * BUFFER);
     client.set_crowd(Crowd::Pass);
-    assert!(!client.is_crowded(), "it never had to wait");
+    assert!(!client.is_crowded(), "the connection never had to wait");
     client.set_crowd(Crowd::Wait);
-    assert_eq!(client.write(&data), Ok(TURN));
+    assert_eq!(client.write(&data), Ok(QUANTUM));
     for crowd in [Crowd::Turn, Crowd::Last, Crowd::Pass, Crowd::Wait] {
         client.set_crowd(crowd);
-        assert_eq!(client.write(&data[TURN..]), Err(WriteError::Blocked));
-        assert!(!is_told_to_write(&mut client));
+        assert_eq!(client.write(&data[QUANTUM..]), Err(WriteError::Blocked));
+        assert!(!has_writable_event(&mut client));
     }
     let limit = client.write_limit();
     client.set_crowd(Crowd::None);
     assert!(
         client.write_limit() > limit,
-        "a task tries again only if it has moved"
+        "a task retries only if the write limit has moved"
     );
-    assert!(is_told_to_write(&mut client));
-    assert_eq!(client.write(&data[TURN..]), Ok(BUFFER - TURN));
+    assert!(has_writable_event(&mut client));
+    assert_eq!(client.write(&data[QUANTUM..]), Ok(BUFFER - QUANTUM));
 }
 
 #[test]
-fn a_peer_that_does_not_read_leaves_the_whole_buffer_in_a_crowd_too() {
+fn closed_peer_window_restores_full_send_buffer() {
     let mut pair = Pair::open(Config::new());
     let (data, mut written) = (bytes_of(1, 0, BUFFER), 0);
     for _ in 0..4 {
@@ -45,13 +45,13 @@ fn a_peer_that_does_not_read_leaves_the_whole_buffer_in_a_crowd_too() {
 }
 
 #[test]
-fn a_buffer_of_a_fixed_size_keeps_it() {
+fn contention_does_not_shrink_fixed_send_buffer() {
     let mut client = Pair::open(Config::new().with_send_buffer(BUFFER)).client;
     client.set_crowd(Crowd::Wait);
     assert_eq!(client.write(&bytes_of(1, 0, BUFFER)), Ok(BUFFER));
 }
 
-/// A pair past its slow start, whose client waits for its turn with a full buffer.
+/// Returns a pair past slow start, whose client has a full send buffer and is told to wait.
 fn waiting() -> Pair {
     let mut pair = Pair::open(Config::new().with_receive_window(4 << 20));
     assert_eq!(pair.client.write(&bytes_of(1, 0, BUFFER)), Ok(BUFFER));
@@ -59,12 +59,12 @@ fn waiting() -> Pair {
     assert_eq!(read_all(pair.server()), bytes_of(1, 0, BUFFER));
     pair.client.set_crowd(Crowd::Wait);
     let more = bytes_of(1, BUFFER as u64, BUFFER);
-    assert_eq!(pair.client.write(&more), Ok(TURN));
+    assert_eq!(pair.client.write(&more), Ok(QUANTUM));
     pair
 }
 
 #[test]
-fn the_end_of_a_turn_alone_asks_for_its_acknowledgement_and_promises_no_more() {
+fn only_last_packet_of_quantum_sets_imm_and_psh() {
     let mut pair = waiting();
     pair.client.set_near();
     let mut flags = Vec::new();
@@ -81,15 +81,18 @@ fn the_end_of_a_turn_alone_asks_for_its_acknowledgement_and_promises_no_more() {
 }
 
 #[test]
-fn what_others_know_to_be_near_is_not_paced_however_late_it_answers() {
+fn low_rtt_hint_disables_pacing_under_contention() {
     let mut pair = waiting();
     assert!(!pair.client.is_near() && pair.client.info(pair.now).pacing_rate > 0);
     pair.client.set_near();
     pair.client.set_crowd(Crowd::Turn);
     pair.run_for(Duration::from_millis(200));
-    assert_eq!(read_all(pair.server()), bytes_of(1, BUFFER as u64, TURN));
+    assert_eq!(read_all(pair.server()), bytes_of(1, BUFFER as u64, QUANTUM));
     assert!(pair.client.is_near() && pair.client.info(pair.now).pacing_rate == 0);
     pair.client.set_crowd(Crowd::None);
     pair.client.set_near();
-    assert!(pair.client.info(pair.now).pacing_rate > 0, "alone again");
+    assert!(
+        pair.client.info(pair.now).pacing_rate > 0,
+        "pacing resumes without contention"
+    );
 }

@@ -1,8 +1,9 @@
-//! Unreliable datagrams beside the stream.
+//! Tests unreliable datagrams.
 use super::*;
 use crate::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAMS_QUEUED_MAX};
 
-/// A datagram in which every misplacement shows: its number, then bytes that follow from it.
+/// Returns a datagram that holds its number and then bytes derived from it, so that corruption is
+/// detected.
 fn numbered(number: u64, len: usize) -> Vec<u8> {
     let mut data = number.to_be_bytes().to_vec();
     data.extend(
@@ -16,7 +17,11 @@ fn numbered(number: u64, len: usize) -> Vec<u8> {
 
 fn number_of(data: &[u8]) -> u64 {
     let number = u64::from_be_bytes(data[..8].try_into().expect("eight bytes"));
-    assert_eq!(data, numbered(number, data.len()), "as it was sent");
+    assert_eq!(
+        data,
+        numbered(number, data.len()),
+        "the payload is unchanged"
+    );
     number
 }
 
@@ -27,10 +32,10 @@ fn receive_all(connection: &mut Connection) -> Vec<u64> {
 }
 
 #[test]
-fn datagrams_go_both_ways_whole_and_need_no_window() {
-    // A window that is shut: the server reads nothing.
+fn datagrams_flow_both_ways_despite_closed_window() {
+    // The server does not read, so its receive window closes.
     let mut pair = Pair::open(Config::default().with_receive_window(2_400));
-    pair.client.write(&[7; 10_000]).expect("room in the buffer");
+    pair.client.write(&[7; 10_000]).expect("buffer space");
     pair.settle();
     assert!(pair.client.info(pair.now).window < 2_400 && !pair.client.is_all_acked());
     for number in 0..5 {
@@ -57,7 +62,7 @@ fn datagrams_go_both_ways_whole_and_need_no_window() {
 }
 
 #[test]
-fn an_empty_datagram_arrives_as_one() {
+fn empty_datagram_is_delivered() {
     let mut pair = Pair::open(Config::default());
     pair.client.send_datagram(&[]).expect("open");
     pair.run_for(Duration::from_millis(50));
@@ -65,9 +70,9 @@ fn an_empty_datagram_arrives_as_one() {
 }
 
 #[test]
-fn a_lost_datagram_is_counted_and_never_repeated() {
+fn lost_datagram_is_counted_and_not_retransmitted() {
     let mut pair = Pair::open(Config::default());
-    pair.fate = Box::new(|_, _, packet| {
+    pair.filter = Box::new(|_, _, packet| {
         let Body::Dgram { payload, .. } = &packet.body else {
             return true;
         };
@@ -83,11 +88,14 @@ fn a_lost_datagram_is_counted_and_never_repeated() {
     assert_eq!(receive_all(pair.server()), [0, 2, 3, 5, 6, 8]);
     let info = pair.client.info(pair.now);
     assert_eq!((info.datagrams_sent, info.datagrams_lost), (9, 3));
-    assert!(pair.client.is_open(), "a lost datagram is no reason to end");
+    assert!(
+        pair.client.is_open(),
+        "a lost datagram does not close the connection"
+    );
 }
 
 #[test]
-fn what_does_not_fit_into_a_packet_is_refused() {
+fn oversized_datagram_is_refused() {
     let mut pair = Pair::open(Config::default());
     let max = pair.client.datagram_len_max().expect("open");
     assert_eq!(max, usize::from(pair.client.info(pair.now).path_mtu) - 32);
@@ -100,22 +108,22 @@ fn what_does_not_fit_into_a_packet_is_refused() {
     assert_eq!(receive_all(pair.server()), [3]);
 }
 
-/// Who sends nothing but datagrams has no stream data that would make the search worthwhile.
+/// An application that sends only datagrams has no queued stream data to trigger the MTU search.
 #[test]
-fn a_datagram_that_was_refused_has_the_path_searched_for_room() {
+fn oversized_datagram_triggers_mtu_search() {
     let mut pair = Pair::open(Config::default());
     let before = pair.client.datagram_len_max().expect("open");
     let large = numbered(3, 1_430);
     assert!(before < large.len(), "{before}");
     pair.client.send_datagram(&large).expect_err("too large");
     pair.settle();
-    pair.client.send_datagram(&large).expect("there is room");
+    pair.client.send_datagram(&large).expect("buffer space");
     pair.settle();
     assert_eq!(receive_all(pair.server()), [3]);
 }
 
 #[test]
-fn a_peer_that_takes_none_gets_none() {
+fn datagram_size_respects_peer_limit() {
     let mut pair = Pair::open(Config::default().with_datagram_max(0));
     assert_eq!(pair.client.datagram_len_max(), None);
     assert_eq!(
@@ -128,9 +136,9 @@ fn a_peer_that_takes_none_gets_none() {
 }
 
 #[test]
-fn both_queues_drop_their_oldest() {
+fn full_datagram_queues_drop_their_oldest() {
     let mut pair = Pair::open(Config::default());
-    let most = u64::try_from(DATAGRAMS_QUEUED_MAX).expect("small");
+    let most = u64::try_from(DATAGRAMS_QUEUED_MAX).expect("a small number");
     for number in 0..most + 20 {
         pair.client
             .send_datagram(&numbered(number, 8))
@@ -170,7 +178,7 @@ fn datagrams_and_stream_share_the_path() {
         if written < total {
             written += pair.client.write(&block).unwrap_or(0);
         }
-        // Far more than the path carries: the stream must get on all the same.
+        // Offer far more datagrams than the path carries. The stream must still progress.
         for _ in 0..64 {
             pair.client
                 .send_datagram(&numbered(number, 1_000))
@@ -191,7 +199,7 @@ fn datagrams_and_stream_share_the_path() {
 }
 
 #[test]
-fn no_datagram_after_the_end() {
+fn datagrams_are_refused_after_shutdown() {
     let mut pair = Pair::open(Config::default());
     pair.client.send_datagram(&numbered(1, 8)).expect("open");
     pair.client.shutdown_write();
@@ -206,10 +214,10 @@ fn no_datagram_after_the_end() {
 }
 
 #[test]
-fn a_datagram_that_a_narrowed_path_has_no_room_for_is_dropped_and_counted() {
+fn datagram_exceeding_reduced_mtu_is_dropped_and_counted() {
     let mut pair = Pair::open(Config::default());
     let big = vec![1; 1_440];
-    pair.client.write(&vec![5; 400_000]).expect("room");
+    pair.client.write(&vec![5; 400_000]).expect("buffer space");
     pair.settle();
     read_all(pair.server());
     pair.settle();
@@ -228,11 +236,12 @@ fn a_datagram_that_a_narrowed_path_has_no_room_for_is_dropped_and_counted() {
 }
 
 #[test]
-fn an_acknowledgement_rides_where_there_is_room() {
+fn datagram_packets_carry_pending_acks() {
     let mut pair = Pair::open(Config::default());
     let mut carried = 0;
     for number in 0..20 {
-        // A datagram asks for no acknowledgement at once, as the first byte in flight does.
+        // Datagrams do not request an immediate ACK, so the client's ACK is still pending when it
+        // sends.
         pair.server()
             .send_datagram(&numbered(number, 9))
             .expect("open");
@@ -253,24 +262,28 @@ fn an_acknowledgement_rides_where_there_is_room() {
     assert!(carried > 10, "{carried} of 20");
 }
 
-/// A datagram larger than three times what came from a port that has not answered waits until it has.
+/// A datagram that exceeds the anti-amplification limit of a new port waits until that port is
+/// validated.
 #[test]
-fn a_datagram_waits_for_a_port_that_has_not_proved_itself() {
+fn large_datagram_waits_for_port_validation() {
     let mut pair = Pair::open(Config::default());
-    pair.server().write(&vec![7; 200_000]).expect("room");
+    pair.server()
+        .write(&vec![7; 200_000])
+        .expect("buffer space");
     pair.settle();
     assert_eq!(pair.server().mtu.size(), 1_472, "the search is over");
     super::read_all(&mut pair.client);
     pair.settle();
     pair.addresses[0] = address("192.0.2.1:999");
     let since = pair.sent.len();
-    pair.client.write(&[7; 1_000]).expect("room");
+    pair.client.write(&[7; 1_000]).expect("buffer space");
     pair.server().send_datagram(&numbered(0, 8)).expect("open");
     pair.run_for(Duration::from_millis(11));
     pair.server()
         .send_datagram(&numbered(1, 1_400))
         .expect("open");
-    // The new port was heard after 10 ms, and answers its challenge after 30.
+    // The first packet from the new port arrives at 10 ms, and the response to the challenge at 30
+    // ms.
     pair.run_for(Duration::from_millis(11));
     let sent = &pair.sent[since..];
     let bytes = |up: bool| {

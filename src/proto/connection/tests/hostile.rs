@@ -1,4 +1,4 @@
-//! What a hostile or unlucky peer must not achieve.
+//! Tests the limits that protect a connection from a hostile or faulty peer.
 use super::*;
 use crate::wire::{AckFields, Kind, PacketBuilder};
 
@@ -11,9 +11,10 @@ fn to_server(pair: &mut Pair, build: impl FnOnce(&mut PacketBuilder<'_>), kind: 
     pair.deliver(true, &buffer[..len]);
 }
 
-/// A peer that sends PATH challenges and acknowledges only the oldest response grows `SentPackets`; however often.
+/// A peer that floods PATH challenges and acknowledges only the oldest response, at any rate, must
+/// not grow the set of tracked packets without bound.
 #[test]
-fn path_challenges_do_not_grow_what_is_tracked() {
+fn challenge_flood_keeps_tracked_packets_bounded() {
     for every in [10_000, 16, 2] {
         path_challenges_with_an_acknowledgement(every);
     }
@@ -85,9 +86,9 @@ fn path_challenges_with_an_acknowledgement(every: u64) {
     );
 }
 
-/// Numbers that jump as far as the wire allows would reach the end of all numbers after 2^33 packets.
+/// If numbers could jump as far as the wire format allows, 2^33 packets would exhaust them.
 #[test]
-fn a_number_far_ahead_is_not_taken() {
+fn packet_number_far_ahead_is_rejected() {
     let mut pair = Pair::open(Config::default());
     let largest = pair.server().acks.largest().get();
     for (ahead, taken) in [(1 << 31, false), ((1 << 24) + 1, false), (1 << 24, true)] {
@@ -100,23 +101,23 @@ fn a_number_far_ahead_is_not_taken() {
     }
 }
 
-/// The acknowledgement of a probe that went over the old path says nothing of the new one.
+/// The ACK of an MTU probe that was sent on the old path is no evidence about the new path.
 #[test]
-fn a_probe_of_the_old_path_does_not_raise_the_size_on_the_new_one() {
+fn old_path_probe_does_not_raise_new_path_mtu() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(&vec![1; 100_000]).expect("room");
+    pair.client.write(&vec![1; 100_000]).expect("buffer space");
     pair.transmit();
     assert!(
         pair.sent
             .iter()
             .any(|(_, up, bytes)| *up && bytes.len() == 1_472),
-        "a probe left"
+        "an MTU probe was sent"
     );
     let now = pair.now;
-    pair.client.follow(now, path::PathAction::Moved);
+    pair.client.apply_path_action(now, path::PathAction::Moved);
     assert_eq!(pair.client.mtu.size(), 1_200);
     let probed_again = pair.sent.len();
-    pair.fate = Box::new(|_, up, packet| !(up && matches!(packet.body, Body::Probe(_))));
+    pair.filter = Box::new(|_, up, packet| !(up && matches!(packet.body, Body::Probe(_))));
     pair.run_for(Duration::from_millis(25));
     let sizes: Vec<usize> = pair.sent[probed_again..]
         .iter()
@@ -130,11 +131,14 @@ fn a_probe_of_the_old_path_does_not_raise_the_size_on_the_new_one() {
     );
 }
 
-/// docs/SEMANTICS.md: what a dropped stream left is flushed until acknowledged or the user timeout.
+/// A dropped stream keeps sending only until its data is acknowledged or the user timeout expires
+/// (docs/SEMANTICS.md).
 #[test]
-fn a_dropped_stream_whose_peer_never_reads_ends_with_the_user_timeout() {
+fn dropped_stream_times_out_if_peer_never_reads() {
     let mut pair = Pair::open(Config::default());
-    pair.server().write(&vec![1; 1 << 20]).expect("room");
+    pair.server()
+        .write(&vec![1; 1 << 20])
+        .expect("buffer space");
     let now = pair.now;
     pair.server().release(now, Linger::Background);
     pair.run_for(Duration::from_secs(24 * 3600));
@@ -146,11 +150,12 @@ fn a_dropped_stream_whose_peer_never_reads_ends_with_the_user_timeout() {
     );
 }
 
-/// docs/WIRE.md: a port-unreachable starts three probes; each must draw another before the peer is gone.
+/// A port-unreachable error starts three probes, and each must cause another error before the
+/// connection fails (docs/WIRE.md, "ICMP").
 #[test]
-fn one_packet_quoted_four_times_at_once_does_not_end_the_connection() {
+fn duplicate_icmp_errors_count_once() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"x").expect("room");
+    pair.client.write(b"x").expect("buffer space");
     pair.transmit();
     let number = pair.client.recovery.next_number().prev().truncate();
     let (now, from) = (pair.now, pair.sent.len());
@@ -165,11 +170,12 @@ fn one_packet_quoted_four_times_at_once_does_not_end_the_connection() {
     );
 }
 
-/// A peer's MAX_ACK_DELAY may be over an hour on the wire; our timers do not wait for that.
+/// The wire format allows a MAX_ACK_DELAY of over an hour, which must not stretch the probe
+/// timeout.
 #[test]
-fn a_peer_cannot_stretch_our_timers_by_its_acknowledgement_delay() {
+fn peer_ack_delay_is_capped() {
     let mut pair = Pair::open(Config::default());
-    let terms = crate::connection::handshake::open::PeerTerms {
+    let params = crate::connection::handshake::open::PeerParameters {
         cid: cid(22),
         first: PacketNumber::new(9_000),
         window: Window::new(1),
@@ -182,6 +188,6 @@ fn a_peer_cannot_stretch_our_timers_by_its_acknowledgement_delay() {
         rtt: None,
     };
     let now = pair.now;
-    pair.client.establish(now, terms);
+    pair.client.establish(now, params);
     assert!(pair.client.recovery.pto() < Duration::from_secs(2));
 }

@@ -1,4 +1,4 @@
-//! A receiver that offers less than its window.
+//! Tests a receiver that advertises less than its receive window.
 
 use super::*;
 use crate::stream::SendCredit;
@@ -15,13 +15,13 @@ fn uploading(limit: u64) -> Pair {
 }
 
 #[test]
-fn a_limit_withdraws_the_initial_window_until_it_is_raised_or_lifted() {
+fn receive_limit_blocks_sender_until_raised_or_lifted() {
     let mut pair = uploading(60_000);
     assert_eq!(pair.client.sent(), 60_000);
     // The sender's window probes have backed off, so only an update can explain progress.
     pair.server().limit_inflow(Some(120_000));
     pair.run_for(Duration::from_millis(200));
-    // The sender keeps back what would not fill a packet.
+    // The sender holds back a remainder that would not fill a packet.
     assert_eq!((120_000 - pair.client.sent()) / pair.client.mss(), 0);
     pair.server().limit_inflow(None);
     pair.run_for(Duration::from_millis(200));
@@ -38,7 +38,7 @@ fn data_beyond_the_limit_is_accepted() {
 }
 
 #[test]
-fn an_overtaken_block_withdraws_nothing() {
+fn reordered_ack_does_not_withdraw_credit() {
     let mut credit = SendCredit::new(Window::new(0));
     credit.update(Offset::new(500), Window::new(1_000));
     for stale in [400, 500] {

@@ -47,11 +47,11 @@ fn a_megabyte_arrives_in_order_and_unchanged() {
 }
 
 #[test]
-fn every_byte_arrives_whatever_share_of_the_packets_is_lost() {
+fn all_data_arrives_under_random_loss() {
     for (percent, seed) in [(1, 5), (5, 2), (20, 3), (40, 4)] {
         let mut pair = Pair::open(Config::default().with_user_timeout(None));
         let mut random = Random::new(seed);
-        pair.fate = Box::new(move |_, _, _| random.next() % 100 >= percent);
+        pair.filter = Box::new(move |_, _, _| random.next() % 100 >= percent);
         transfer(&mut pair, 600_000);
         let info = pair.client.info(pair.now);
         assert!(info.packets_lost > 0, "{percent} %: {info:?}");
@@ -59,7 +59,7 @@ fn every_byte_arrives_whatever_share_of_the_packets_is_lost() {
 }
 
 #[test]
-fn the_sender_never_passes_the_window_and_a_closed_window_is_probed_and_opens() {
+fn closed_window_is_respected_probed_and_reopened() {
     let mut pair = Pair::open(Config::default().with_receive_window(10_000));
     let data = bytes_of(1, 0, 30_000);
     assert_eq!(pair.client.write(&data), Ok(30_000));
@@ -87,9 +87,11 @@ fn the_sender_never_passes_the_window_and_a_closed_window_is_probed_and_opens() 
 }
 
 #[test]
-fn a_closed_window_that_stays_closed_for_an_hour_does_not_end_the_connection() {
+fn connection_survives_window_closed_for_an_hour() {
     let mut pair = Pair::open(Config::default().with_receive_window(10_000));
-    pair.client.write(&bytes_of(1, 0, 30_000)).expect("room");
+    pair.client
+        .write(&bytes_of(1, 0, 30_000))
+        .expect("buffer space");
     pair.run_for(Duration::from_secs(3_600));
     assert!(!pair.client.is_failed());
     assert_eq!(read_all(pair.server()).len(), 10_000);
@@ -106,27 +108,24 @@ fn a_closed_window_that_stays_closed_for_an_hour_does_not_end_the_connection() {
 }
 
 #[test]
-fn a_lone_request_is_acknowledged_by_its_answer() {
+fn response_carries_ack_of_single_request() {
     let mut pair = Pair::open(Config::default());
     let from = pair.sent.len();
-    pair.client.write(b"question").expect("room");
+    pair.client.write(b"question").expect("buffer space");
     pair.run_for(ONE_WAY);
     assert_eq!(read_all(pair.server()), b"question");
-    pair.server().write(b"answer").expect("room");
+    pair.server().write(b"answer").expect("buffer space");
     pair.run_for(ONE_WAY);
     assert_eq!(read_all(&mut pair.client), b"answer");
     assert_eq!(pair.kinds_since(from), [(true, "DATA"), (false, "DATA")]);
-    let answer = decode(&pair.sent[from + 1].2).expect("a packet");
-    assert!(
-        answer.ack.is_some(),
-        "the answer carries the acknowledgement"
-    );
+    let response = decode(&pair.sent[from + 1].2).expect("a packet");
+    assert!(response.ack.is_some(), "the response carries the ACK");
     pair.settle();
     assert!(pair.server().is_all_acked());
 }
 
 #[test]
-fn acknowledgements_of_packets_never_sent_end_the_connection_after_a_few() {
+fn repeated_acks_of_unsent_packets_reset_connection() {
     use crate::wire::{AckFields, Kind, PacketBuilder};
     let mut pair = Pair::open(Config::default());
     for strays in 1..=9u64 {
@@ -156,16 +155,17 @@ fn acknowledgements_of_packets_never_sent_end_the_connection_after_a_few() {
 }
 
 #[test]
-fn linked_bytes_arrive_in_order_with_copied_ones_and_are_let_go() {
+fn zero_copy_writes_arrive_in_order_and_are_released() {
     for seed in 1..=8 {
         println!("seed {seed}");
         let mut pair = Pair::open(Config::default());
         let mut random = Random::new(seed);
-        pair.fate = Box::new(move |_, _, _| !random.next().is_multiple_of(10));
+        pair.filter = Box::new(move |_, _, _| !random.next().is_multiple_of(10));
         let data = bytes::Bytes::from(bytes_of(7, 0, 150_000));
         let (mut written, mut received) = (0, Vec::new());
         while received.len() < data.len() {
-            // Slices that are linked and slices that are too short for it.
+            // Alternate slices that are kept by reference with slices so short that they are
+            // copied.
             let end = data
                 .len()
                 .min(written + if written % 2 == 0 { 9_001 } else { 501 });
@@ -181,12 +181,12 @@ fn linked_bytes_arrive_in_order_with_copied_ones_and_are_let_go() {
         assert!(received == data, "in order and unchanged");
         pair.settle();
         assert!(pair.client.is_all_acked());
-        assert!(data.is_unique(), "nothing is kept of what was acknowledged");
+        assert!(data.is_unique(), "acknowledged data is released");
     }
 }
 
 #[test]
-fn what_is_linked_counts_as_memory_until_it_is_acknowledged() {
+fn zero_copy_writes_count_as_memory_until_acked() {
     let mut pair = Pair::open(Config::default());
     let before = pair.client.memory();
     let data = bytes::Bytes::from(bytes_of(7, 0, 100_000));
@@ -200,14 +200,15 @@ fn what_is_linked_counts_as_memory_until_it_is_acknowledged() {
     assert!(data.is_unique());
 }
 
-/// quiche #2493: while a socket took nothing, each timeout queued its probes beside those of the last.
+/// While the socket is blocked, the probes of successive timeouts must not accumulate (quiche
+/// #2493).
 #[test]
-fn timeouts_that_pass_while_nothing_can_leave_are_one_question() {
+fn probes_do_not_accumulate_while_socket_is_blocked() {
     let mut pair = Pair::open(Config::default());
-    pair.fate = Box::new(|_, _, _| false);
+    pair.filter = Box::new(|_, _, _| false);
     pair.client
         .write(&bytes_of(7, 0, 5_000))
-        .expect("there is room");
+        .expect("buffer space");
     pair.transmit();
     for _ in 0..5 {
         pair.now = pair.client.poll_timeout().expect("data is in flight").at;
@@ -217,28 +218,30 @@ fn timeouts_that_pass_while_nothing_can_leave_are_one_question() {
     pair.transmit();
     let offsets = pair.sent[from..].iter().map(|(_, to_server, bytes)| {
         let Body::Data(data) = decode(bytes).expect("a packet").body else {
-            panic!("neither side has anything else to say");
+            panic!("only DATA packets are expected");
         };
         (*to_server, data.offset)
     });
-    // Two, in case that one is lost, both with what the reader waits for.
+    // There are two probes in case one is lost, and both carry the oldest data.
     let oldest = (true, Offset::ZERO);
     assert_eq!(offsets.collect::<Vec<_>>(), [oldest; 2]);
 }
 
 #[test]
-fn who_is_heard_again_after_an_outage_gets_data_at_once() {
+fn peer_packet_after_outage_triggers_immediate_retransmission() {
     let mut pair = Pair::open(Config::default());
     let data = bytes_of(1, 0, 900_000);
     assert_eq!(pair.client.write(&data), Ok(data.len()));
     pair.run_for(4 * ONE_WAY);
-    pair.fate = Box::new(|_, _, _| false);
+    pair.filter = Box::new(|_, _, _| false);
     pair.run_for(Duration::from_secs(26));
-    pair.fate = Box::new(|_, _, _| true);
+    pair.filter = Box::new(|_, _, _| true);
     let before = pair.server().arrived();
-    // The next probe timeout is some twenty seconds away.
-    pair.server().write(b"are you there?").expect("room");
-    // There, back with the news of what is missing, and that.
+    // The next probe timeout is about twenty seconds away.
+    pair.server()
+        .write(b"are you there?")
+        .expect("buffer space");
+    // Allow for the server's packet, the client's probe, its ACK and the retransmission.
     pair.run_for(4 * ONE_WAY);
     assert!(pair.server().arrived() > before);
     pair.run_for(Duration::from_secs(1));
@@ -251,7 +254,7 @@ fn who_is_heard_again_after_an_outage_gets_data_at_once() {
 }
 
 #[test]
-fn the_send_buffer_is_kept_only_between_bursts_that_follow_closely() {
+fn send_buffer_is_kept_only_between_close_bursts() {
     let mut pair = Pair::open(Config::default());
     let mut memory_after_burst = |pause| {
         pair.run_for(pause);

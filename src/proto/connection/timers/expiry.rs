@@ -1,46 +1,47 @@
-//! What happens when a deadline comes: one short function for each timer.
+//! Sets the connection's timers, and handles their expiry.
 
 use std::time::Duration;
 
 use crate::connection::handshake::Handshake;
-use crate::connection::idle::Verdict;
+use crate::connection::idle::TimerAction;
 use crate::connection::{Connection, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::limits::BACKOFF_MAX;
 use crate::recovery::Outcome;
 use crate::time::{Time, Timer};
 
-/// Silence after which buffers are given back: long against any round trip in use.
-const REST: Duration = Duration::from_secs(1);
-/// The shortest wait before a window probe to a peer that is short of buffer. Such a peer serves
-/// many senders in turn, and their probes would add to its load.
+/// The idle time after which buffers are freed. It is long compared with any usual RTT.
+const HOUSEKEEPING_DELAY: Duration = Duration::from_secs(1);
+/// The minimum wait before a window probe to a peer that is short of buffer space. Such a peer
+/// serves many senders round-robin, and their probes would add to its load.
 const OVERLOADED_PROBE_MIN: Duration = Duration::from_millis(200);
 
 impl Connection {
-    /// The deadline of [`Connection::poll_timeout`] has come.
+    /// Handles the timers that have expired. Call it at the deadline from
+    /// [`Connection::poll_timeout`].
     pub fn handle_timeout(&mut self, now: Time) {
         self.advance(now);
-        self.note_timer(now, self.recovery.deadline());
+        self.trace_timer(now, self.recovery.deadline());
         self.fire_recovery(now);
         if self.acks.deadline().is_some_and(|at| at <= now) {
-            self.acks.owe_now();
+            self.acks.schedule_now();
         }
         while let Some(due) = self.timers.next().filter(|deadline| deadline.at <= now) {
             self.timers.stop(due.why);
-            self.note_timer(now, Some(due));
+            self.trace_timer(now, Some(due));
             self.fire(now, due.why);
         }
         self.fire_idle_probe(now);
-        self.settle(now);
-        self.note_changes(now);
+        self.close_if_finished(now);
+        self.trace_changes(now);
     }
 
-    /// Whether a deadline has come that something from the peer could have made void. A driver that finds so
-    /// reads what its socket holds before it calls [`Connection::handle_timeout`].
+    /// Returns whether a timer has expired that a packet from the peer could have cancelled. If so,
+    /// the driver should read its socket before it calls [`Connection::handle_timeout`].
     pub fn is_overdue(&self, now: Time) -> bool {
         let has_come = |at: Time, why: Timer| at <= now && why.awaits_peer();
         let recovery = self.recovery.deadline();
-        self.phase != Phase::Over
+        self.phase != Phase::Closed
             && (recovery.is_some_and(|due| has_come(due.at, due.why))
                 || self.timers.iter().any(|due| has_come(due.at, due.why)))
     }
@@ -51,17 +52,17 @@ impl Connection {
             Timer::Connect => self.fire_connect(now),
             Timer::ZeroWindow => self.fire_zero_window(),
             Timer::KeepAlive => self.fire_keepalive(now),
-            Timer::Idle => self.follow_verdict(Timer::Idle, self.idle.on_idle_timer(now)),
+            Timer::Idle => self.apply_timer_action(Timer::Idle, self.idle.on_idle_timer(now)),
             Timer::User => self.fire_user(now),
             Timer::Path => {
                 let action = self.path.on_timer(now, self.recovery.pto());
-                self.follow(now, action);
+                self.apply_path_action(now, action);
             }
             Timer::Liveness => self.fire_liveness(),
             Timer::Linger => self.end_linger(),
             Timer::FinWait2 => self.end_fin_wait_2(),
             Timer::Silence => self.fire_silence(now),
-            Timer::Rest => self.fire_rest(now),
+            Timer::Rest => self.fire_housekeeping(now),
             // These only wake the driver, which then polls transmits.
             Timer::Pacing | Timer::Loss | Timer::Probe | Timer::AckDelay => {}
         }
@@ -79,9 +80,9 @@ impl Connection {
         self.recovery.on_timeout(now, &mut outcome);
         let probes = outcome.probes;
         self.outcome = outcome;
-        self.repair();
+        self.apply_recovery_outcome();
         if probes > 0 {
-            self.note_stall();
+            self.on_probe_timeout();
             if self.recovery.pto_count() == 1 {
                 self.wants.unanswered_from = now;
             }
@@ -104,9 +105,9 @@ impl Connection {
         }
         let (attempts, after) = match &self.handshake {
             Handshake::SynSent(syn) => (syn.attempts, now - syn.started),
-            Handshake::Proving { .. } => {
+            Handshake::Confirming { .. } => {
                 return self.fail(CloseReason::TimedOut {
-                    after: crate::connection::handshake::PROVING_MAX,
+                    after: crate::connection::handshake::CONFIRM_TIMEOUT,
                 });
             }
             Handshake::Done => return,
@@ -114,7 +115,8 @@ impl Connection {
         self.fail(CloseReason::ConnectTimedOut { attempts, after });
     }
 
-    /// The window has been closed, or too small to use, for long enough to ask.
+    /// Handles the zero-window timer: sends a small segment if the window allows one, or else a
+    /// PROBE.
     fn fire_zero_window(&mut self) {
         self.window_probes = self.window_probes.saturating_add(1);
         if self.send_credit.limit() > self.send.snd_nxt() {
@@ -125,22 +127,26 @@ impl Connection {
     }
 
     fn fire_keepalive(&mut self, now: Time) {
-        // What the transport asks on its own account, a probe of the path's MTU for one, is in flight, too: who set keep-alive must
-        // not wait for the user timeout because of it. Nor for datagrams, which nobody repeats.
-        let verdict = self.idle.on_keepalive_timer(now, !self.is_all_acked());
-        self.follow_verdict(Timer::KeepAlive, verdict);
+        // Only unacknowledged stream data suspends keep-alive. MTU probes and datagrams in flight
+        // do not, because they are not retransmitted, and must not delay the detection of a dead
+        // peer.
+        let action = self.idle.on_keepalive_timer(now, !self.is_all_acked());
+        self.apply_timer_action(Timer::KeepAlive, action);
     }
 
     fn fire_user(&mut self, now: Time) {
-        let verdict = self.idle.on_user_timer(now, self.waiting_since());
-        match (verdict, self.soft_error) {
-            (Verdict::End(_), Some(error)) => self.end_by_silence(CloseReason::Unreachable(error)),
-            (verdict, _) => self.follow_verdict(Timer::User, verdict),
+        let action = self.idle.on_user_timer(now, self.waiting_since());
+        match (action, self.soft_error) {
+            (TimerAction::Fail(_), Some(error)) => {
+                self.fail_on_timeout(CloseReason::Unreachable(error))
+            }
+            (action, _) => self.apply_timer_action(Timer::User, action),
         }
     }
 
-    /// Since when this side waits for the peer, as the user timeout counts. An owner may wait for a closed
-    /// window as long as he likes; a stream without one waits only while its bytes are taken.
+    /// Returns the time from which the user timeout counts, if it applies. While the application
+    /// holds the stream, it may wait indefinitely for a closed window. A dropped stream times out
+    /// unless its data keeps being acknowledged.
     fn waiting_since(&self) -> Option<Time> {
         if self.released {
             return (!self.is_all_acked()).then_some(self.idle.advanced_at);
@@ -149,54 +155,55 @@ impl Connection {
         is_waiting.then_some(self.idle.progress_at)
     }
 
-    /// Whether the user timer is needed.
+    /// Returns whether the user timer is needed.
     pub(in crate::connection) fn is_awaiting_delivery(&self) -> bool {
         self.waiting_since().is_some()
     }
 
-    /// Quiet for long enough: an idle connection holds no buffers.
-    fn fire_rest(&mut self, now: Time) {
-        self.look_at_progress(now);
+    /// Handles the housekeeping timer. It checks for a stall, wakes a writer that lacked memory,
+    /// and frees the buffers of an idle connection.
+    fn fire_housekeeping(&mut self, now: Time) {
+        self.check_stall(now);
         if std::mem::take(&mut self.lacks_memory) {
             self.pending.writable = true;
         }
-        let due = self.idle.heard_at + REST;
+        let due = self.idle.last_received_at + HOUSEKEEPING_DELAY;
         if now < due {
             self.timers.set(Timer::Rest, due);
             return;
         }
         self.shrink();
-        self.rest_windows();
-        if self.standing.is_watched() {
-            self.timers.set(Timer::Rest, now + REST);
+        self.reset_windows();
+        if self.stall.is_watched() {
+            self.timers.set(Timer::Rest, now + HOUSEKEEPING_DELAY);
         }
     }
 
-    /// Gives back the memory that holds nothing.
+    /// Frees unused buffer capacity.
     pub(in crate::connection) fn shrink(&mut self) {
         self.send.shrink();
         self.assembler.shrink();
         self.fec.active = None;
         self.recovery.rest();
         self.outcome = Outcome::default();
-        self.account.rest(self.memory());
+        self.account.trim(self.memory());
     }
 
-    fn follow_verdict(&mut self, timer: Timer, verdict: Verdict) {
-        match verdict {
-            Verdict::Again(at) => self.timers.set(timer, at),
-            Verdict::Probe(at) => {
+    fn apply_timer_action(&mut self, timer: Timer, action: TimerAction) {
+        match action {
+            TimerAction::Rearm(at) => self.timers.set(timer, at),
+            TimerAction::Probe(at) => {
                 self.wants.liveness = true;
                 self.timers.set(timer, at);
             }
-            Verdict::Stop => {}
-            Verdict::End(reason) => self.end_by_silence(reason),
+            TimerAction::Stop => {}
+            TimerAction::Fail(reason) => self.fail_on_timeout(reason),
         }
     }
 
-    /// The peer was silent for too long. One that lives after all learns of it by a RST; of the idle
-    /// timeout it knows itself.
-    fn end_by_silence(&mut self, reason: CloseReason) {
+    /// Fails the connection after a timeout, and sends a RST in case the peer is still alive. The
+    /// idle timeout needs no RST, because the peer applies it too.
+    fn fail_on_timeout(&mut self, reason: CloseReason) {
         let agreed = matches!(reason, CloseReason::Idle { .. });
         if self.phase == Phase::Open && !agreed {
             self.wants.reset = Some(ResetCode::TIMED_OUT);
@@ -204,32 +211,34 @@ impl Connection {
         self.fail(reason);
     }
 
-    // --- setting them -------------------------------------------------------------------------------
+    // --- setting timers ---
 
-    /// Sets the timers that watch for silence, unless they run.
-    pub(in crate::connection) fn arm_silence(&mut self, now: Time) {
+    /// Starts the idle and keep-alive timers, unless they are running.
+    pub(in crate::connection) fn arm_idle_timers(&mut self, now: Time) {
         if let Some(after) = self.idle.idle_timeout {
             self.timers.set_if_stopped(Timer::Idle, now + after);
         }
         if let Some(keepalive) = self.idle.keepalive {
-            let due = self.idle.heard_at + keepalive.idle;
+            let due = self.idle.last_received_at + keepalive.idle;
             self.timers.set_if_stopped(Timer::KeepAlive, due.max(now));
         }
     }
 
-    /// Sets the timer that gives memory back, unless it runs.
-    pub(in crate::connection) fn arm_rest(&mut self, now: Time) {
-        self.timers.set_if_stopped(Timer::Rest, now + REST);
+    /// Starts the housekeeping timer, unless it is running.
+    pub(in crate::connection) fn arm_housekeeping(&mut self, now: Time) {
+        self.timers
+            .set_if_stopped(Timer::Rest, now + HOUSEKEEPING_DELAY);
     }
 
-    /// Sets the user timer, unless it runs, for what waits for the peer since then.
+    /// Starts the user timer, counting from `since`, unless it is running.
     pub(in crate::connection) fn arm_user_timer(&mut self, since: Time) {
         if let Some(after) = self.idle.user_timeout {
             self.timers.set_if_stopped(Timer::User, since + after);
         }
     }
 
-    /// Sets the zero-window timer, unless it runs: probe timeouts that double (RFC 9293 s3.8.6.1).
+    /// Starts the zero-window timer, unless it is running. It begins at one PTO, and doubles with
+    /// each probe (RFC 9293 s3.8.6.1).
     pub(in crate::connection) fn arm_zero_window(&mut self, now: Time) {
         let first = match self.receive_limit.is_peer_short {
             true => self.recovery.pto().max(OVERLOADED_PROBE_MIN),
@@ -240,7 +249,7 @@ impl Connection {
             .set_if_stopped(Timer::ZeroWindow, now + wait.min(BACKOFF_MAX));
     }
 
-    /// Sets the path timer as the path has it, or stops it.
+    /// Sets the path timer to the deadline of the current validation, or stops it if there is none.
     pub(in crate::connection) fn arm_path(&mut self) {
         match self.path.deadline() {
             Some(at) => self.timers.set(Timer::Path, at),

@@ -15,11 +15,11 @@ const MSS: u64 = 1_452;
 const INITIAL: u64 = 256 << 10;
 const RTT: Duration = Duration::from_millis(40);
 
-/// A tuner, and a reader whose rounds it sees.
+/// A tuner with a simulated reader.
 struct Reader {
     tuner: WindowTuner,
     round: Round,
-    /// Bytes that each packet carries.
+    /// The payload of each packet in bytes.
     packet: u64,
 }
 
@@ -45,7 +45,8 @@ impl Reader {
         }
     }
 
-    /// A round of this length in which the application reads so much; the window after it.
+    /// Runs a round of length `time` in which the application reads `drained` bytes. Returns the
+    /// new window.
     fn round(&mut self, time: Duration, drained: u64) -> u64 {
         self.round.now += time;
         self.round.read = self.round.read.plus(drained);
@@ -58,7 +59,7 @@ impl Reader {
 }
 
 #[test]
-fn a_steady_reader_gets_three_times_what_it_drains_in_a_round_trip() {
+fn window_is_three_times_bytes_read_per_rtt() {
     let mut reader = Reader::new(&Config::default());
     reader.round(RTT, 500_000);
     for _ in 0..3 {
@@ -68,28 +69,32 @@ fn a_steady_reader_gets_three_times_what_it_drains_in_a_round_trip() {
 }
 
 #[test]
-fn a_reader_of_little_keeps_the_window_that_it_began_with() {
+fn slow_reader_keeps_initial_window() {
     let mut reader = Reader::new(&Config::default());
     for _ in 0..100 {
         assert_eq!(reader.round(RTT, 75_000), INITIAL);
     }
-    assert_eq!(reader.round(RTT, 0), INITIAL, "nor does a pause change it");
+    assert_eq!(
+        reader.round(RTT, 0),
+        INITIAL,
+        "a pause does not change the window"
+    );
 }
 
 #[test]
-fn a_sender_in_slow_start_finds_room_for_the_round_after_next() {
+fn window_stays_ahead_of_slow_start() {
     let mut reader = Reader::new(&Config::default());
     let mut drained = 15_000;
     for _ in 0..9 {
         drained *= 2;
         let window = reader.round(RTT, drained);
-        // What is in flight while the next round is drained doubles during it.
+        // The next round reads twice as much, and the flight doubles again during that round.
         assert!(window >= 4 * drained.min(8 << 20), "{window} for {drained}");
     }
 }
 
 #[test]
-fn the_window_grows_to_its_most_and_never_narrows_while_data_flows() {
+fn window_grows_to_maximum_and_stays_there() {
     let mut reader = Reader::new(&Config::default().with_receive_window_max(1 << 20));
     for drained in [600_000, 600_000, 1, 0, 2_000_000, 5] {
         assert!(reader.round(RTT, drained) <= 1 << 20);
@@ -98,7 +103,7 @@ fn the_window_grows_to_its_most_and_never_narrows_while_data_flows() {
 }
 
 #[test]
-fn a_window_that_was_set_stays_as_it_was_set() {
+fn fixed_window_is_not_tuned() {
     let mut reader = Reader::new(&Config::default().with_receive_window(10_000));
     for _ in 0..9 {
         assert_eq!(reader.round(RTT, 1 << 20), 10_000);
@@ -106,19 +111,19 @@ fn a_window_that_was_set_stays_as_it_was_set() {
 }
 
 #[test]
-fn a_burst_after_a_pause_counts_as_itself_alone() {
+fn burst_after_pause_predicts_no_growth() {
     let mut reader = Reader::new(&Config::default());
     reader.round(RTT, 10);
     let window = reader.round(Duration::from_secs(60), 250_000);
     assert_eq!(
         window,
         ROUNDS * 250_000 + EXTRA_PACKETS * MSS,
-        "no growth is expected of it"
+        "no growth is predicted after a pause"
     );
 }
 
 #[test]
-fn a_short_path_gets_half_of_the_socket_buffer() {
+fn low_rtt_window_is_half_the_socket_buffer() {
     let mut reader = Reader::new(&Config::default());
     reader.tuner.set_socket_buffer(800_000);
     reader.round.min_rtt = Some(Duration::from_micros(300));
@@ -129,7 +134,7 @@ fn a_short_path_gets_half_of_the_socket_buffer() {
     reader.round.min_rtt = Some(Duration::from_millis(1));
     assert!(
         reader.round(RTT, 1 << 20) > 1 << 20,
-        "a longer path has room of its own"
+        "a longer path is not limited by the socket buffer"
     );
     reader.round.min_rtt = Some(Duration::from_micros(999));
     assert_eq!(
@@ -140,7 +145,7 @@ fn a_short_path_gets_half_of_the_socket_buffer() {
 }
 
 #[test]
-fn on_this_machine_the_window_grows_to_what_keeps_both_sides_awake() {
+fn local_window_grows_to_cap_with_large_packets() {
     let mut reader = Reader::new(&Config::default());
     reader.tuner.set_socket_buffer(8 << 20);
     reader.round.min_rtt = Some(Duration::from_micros(249));
@@ -151,7 +156,7 @@ fn on_this_machine_the_window_grows_to_what_keeps_both_sides_awake() {
     assert_eq!(
         reader.round(RTT, 1_000),
         LOCAL_WINDOW_MAX,
-        "little, in full packets"
+        "a small read in full packets keeps the window"
     );
     reader.round.min_rtt = Some(Duration::from_millis(3));
     reader.round.is_loopback = true;
@@ -170,19 +175,19 @@ fn on_this_machine_the_window_grows_to_what_keeps_both_sides_awake() {
 }
 
 #[test]
-fn on_this_machine_no_window_grows_for_small_packets() {
+fn local_window_does_not_grow_with_small_packets() {
     let mut reader = Reader::new(&Config::default());
     reader.tuner.set_socket_buffer(8 << 20);
     reader.round.is_loopback = true;
     for round in 0..50 {
-        // Every now and then, but never for long, they come in full packets.
+        // Every eighth round has small packets, which restarts the count of large rounds.
         reader.packet = if round % 8 == 0 { 1_000 } else { 16_304 };
         assert_eq!(reader.round(RTT, 1 << 20), INITIAL);
     }
 }
 
 #[test]
-fn a_round_on_this_machine_is_no_shorter_than_a_millisecond() {
+fn local_tuning_round_lasts_at_least_a_millisecond() {
     let mut reader = Reader::new(&Config::default());
     reader.round.is_loopback = true;
     reader.round.rtt = Some(Duration::from_micros(40));
@@ -200,7 +205,7 @@ fn a_round_on_this_machine_is_no_shorter_than_a_millisecond() {
 }
 
 #[test]
-fn while_memory_is_short_the_window_is_small_and_then_as_at_first() {
+fn memory_pressure_shrinks_window_temporarily() {
     let mut reader = Reader::new(&Config::default());
     reader.round(RTT, 1 << 20);
     reader.round.is_tight = true;
@@ -210,28 +215,28 @@ fn while_memory_is_short_the_window_is_small_and_then_as_at_first() {
 }
 
 #[test]
-fn a_receiver_measures_its_round_trip_once_a_second_while_much_comes() {
+fn busy_receiver_samples_rtt_once_a_second() {
     let mut reader = Reader::new(&Config::default());
-    let mut asked = 0;
+    let mut samples = 0;
     for _ in 0..250 {
         reader.round(RTT, 100_000);
         let seen = reader.tuner.sampled_at == Some(reader.round.now);
-        asked += u32::from(seen);
+        samples += u32::from(seen);
     }
-    assert_eq!(asked, 10, "in ten seconds");
+    assert_eq!(samples, 10, "in ten seconds");
     let mut idle = Reader::new(&Config::default());
     for _ in 0..250 {
         idle.round(RTT, 200);
         assert_eq!(
             idle.tuner.sampled_at,
             Some(Time::ZERO),
-            "little came: it does not matter"
+            "a nearly idle receiver needs no RTT sample"
         );
     }
 }
 
 #[test]
-fn without_a_round_trip_nothing_grows_but_one_is_asked_for() {
+fn unknown_rtt_prevents_growth_and_requests_a_sample() {
     let mut tuner = WindowTuner::new(Time::ZERO, &Config::default());
     let tuned = tuner.on_round(Round {
         now: Time::from_millis(2_000),
@@ -250,16 +255,16 @@ fn without_a_round_trip_nothing_grows_but_one_is_asked_for() {
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// So much comes, as far as the window lets it.
+    /// This many bytes arrive, as far as the window allows.
     Receive(u64),
-    /// The application reads so much.
+    /// The application reads this many bytes.
     Read(u64),
-    /// Time passes, and the window is looked at.
+    /// Time passes, and the window is tuned.
     Round { millis: u64, is_tight: bool },
-    /// An ACK block leaves.
-    Tell,
-    /// A second without anything.
-    Rest,
+    /// An ACK block advertises the window.
+    Advertise,
+    /// The connection is idle for a second.
+    Idle,
 }
 
 fn op() -> impl Strategy<Value = Op> {
@@ -268,18 +273,18 @@ fn op() -> impl Strategy<Value = Op> {
         6 => (1..2_000_000_u64).prop_map(Op::Read),
         6 => (1..200_u64, prop::bool::weighted(0.2))
             .prop_map(|(millis, is_tight)| Op::Round { millis, is_tight }),
-        6 => Just(Op::Tell),
-        1 => Just(Op::Rest),
+        6 => Just(Op::Advertise),
+        1 => Just(Op::Idle),
     ]
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(64, 512)))]
 
-    /// W11: whatever application and memory do, no ACK block takes back what an earlier one promised, and what is
-    /// promised beyond the read bytes is never more than the widest window so far.
+    /// Under any reads and memory pressure, the advertised right edge never moves back, and is
+    /// never further ahead of the read offset than the largest window so far.
     #[test]
-    fn the_edge_never_moves_back(
+    fn advertised_right_edge_never_moves_back(
         ops in prop::collection::vec(op(), 1..200),
         rtt_micros in prop_oneof![1..1_000_u64, 1_000..500_000_u64],
         socket_buffer in 1_000..10_000_000_u64,
@@ -289,10 +294,10 @@ proptest! {
         tuner.set_socket_buffer(socket_buffer);
         let mut credit = RecvCredit::new(config.receive_window());
         let (mut now, mut received, mut read) = (Time::ZERO, Offset::ZERO, Offset::ZERO);
-        let (mut told, mut widest) = (credit.edge(), INITIAL);
+        let (mut advertised, mut widest) = (credit.edge(), INITIAL);
         for op in ops {
             match op {
-                Op::Receive(bytes) => received = received.plus(bytes).min(told),
+                Op::Receive(bytes) => received = received.plus(bytes).min(advertised),
                 Op::Read(bytes) => read = read.plus(bytes).min(received),
                 Op::Round { millis, is_tight } => {
                     now += Duration::from_millis(millis);
@@ -312,16 +317,16 @@ proptest! {
                         credit.set_window(tuned.window);
                     }
                 }
-                Op::Rest => credit.set_window(tuner.initial()),
-                Op::Tell => {
+                Op::Idle => credit.set_window(tuner.initial()),
+                Op::Advertise => {
                     let edge = credit.advertise(read, MSS);
-                    prop_assert!(edge >= told, "{edge:?} after {told:?}");
-                    told = edge;
+                    prop_assert!(edge >= advertised, "{edge:?} after {advertised:?}");
+                    advertised = edge;
                 }
             }
             widest = widest.max(credit.window());
             prop_assert!(widest <= u64::from(config.receive_window_max()));
-            prop_assert!(told.since(read) <= widest, "{told:?} with {read:?} read");
+            prop_assert!(advertised.since(read) <= widest, "{advertised:?} with {read:?} read");
         }
     }
 }

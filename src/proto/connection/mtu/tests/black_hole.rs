@@ -1,4 +1,5 @@
-//! Black holes: on positive proof only. Each rule is a bug that another stack had.
+//! Tests that a black hole is declared only on positive evidence. The cases come from bugs in other
+//! implementations.
 
 use super::*;
 
@@ -8,7 +9,7 @@ fn number(number: u64) -> PacketNumber {
     PacketNumber::new(number)
 }
 
-/// A machine whose search ended at `SIZE`.
+/// Returns a state whose search has ended at `SIZE`.
 fn found() -> Mtu {
     let mut mtu = mtu_to(V4, 65_487);
     Path::of(SIZE).search(&mut mtu, Time::ZERO);
@@ -16,7 +17,7 @@ fn found() -> Mtu {
     mtu
 }
 
-/// A timeout, its probes numbered from 20.
+/// Returns a state after one probe timeout, whose probes are numbered from 20.
 fn stalled() -> Mtu {
     let mut mtu = found();
     mtu.on_sent(number(5), SIZE);
@@ -27,17 +28,18 @@ fn stalled() -> Mtu {
     mtu
 }
 
-/// A machine that tests whether `SIZE` still passes.
-fn doubting() -> Mtu {
+/// Returns a state that suspects a black hole, and tests whether `SIZE` still passes.
+fn suspecting() -> Mtu {
     let mut mtu = stalled();
     assert!(mtu.on_acked(number(21), BASE));
     assert_eq!((mtu.size(), mtu.black_holes()), (BASE, 0));
     mtu
 }
 
-/// A path that gives room to one packet only, because its address is not proven, is not stuck for ever.
+/// The anti-amplification limit may allow only one packet per timeout. That packet must be small
+/// enough to pass, or the connection would stall forever.
 #[test]
-fn timeouts_without_an_answer_ask_with_the_base() {
+fn repeated_timeouts_probe_with_base_size() {
     let mut mtu = found();
     mtu.on_sent(number(5), SIZE);
     mtu.on_timeout(number(10));
@@ -47,12 +49,12 @@ fn timeouts_without_an_answer_ask_with_the_base() {
     assert_eq!(mtu.timeout_probe_size(2), BASE);
     assert!(
         mtu.on_acked(number(11), BASE),
-        "and the answer is proof enough to doubt"
+        "the ACK of the small probe raises the suspicion"
     );
 }
 
 #[test]
-fn timeouts_without_an_answer_are_no_evidence() {
+fn unanswered_timeouts_do_not_lower_size() {
     let mut mtu = stalled();
     for from in (30..500).step_by(10) {
         mtu.on_timeout(number(from));
@@ -60,41 +62,44 @@ fn timeouts_without_an_answer_are_no_evidence() {
     assert_eq!(
         (mtu.size(), mtu.black_holes()),
         (SIZE, 0),
-        "the path is dead, not narrow"
+        "an outage is not a black hole"
     );
-    assert!(!mtu.on_acked(number(500), SIZE), "and back, with all sizes");
+    assert!(
+        !mtu.on_acked(number(500), SIZE),
+        "the path recovers for all sizes"
+    );
     assert!(!mtu.on_acked(number(501), BASE));
     assert_eq!(mtu.size(), SIZE);
 }
 
 #[test]
-fn an_answer_to_what_was_sent_before_the_timeouts_is_no_evidence() {
+fn ack_of_packet_before_timeout_keeps_size() {
     let mut mtu = stalled();
     assert!(!mtu.on_acked(number(19), BASE));
     assert_eq!(mtu.size(), SIZE);
 }
 
-/// quinn #2791: with `>` instead of `>=` a packet of exactly the size in use did not count.
+/// A packet of exactly the size in use must count as evidence (quinn #2791 compared with `>`).
 #[test]
-fn an_acknowledged_packet_of_the_very_size_clears_all_suspicion() {
+fn ack_of_full_size_packet_clears_suspicion() {
     for size in [SIZE, SIZE + 1, 9_000] {
         let mut mtu = stalled();
         assert!(!mtu.on_acked(number(20), size));
         assert!(!mtu.on_acked(number(21), BASE));
-        assert_eq!(mtu.doubt, Doubt::None, "{size}");
+        assert_eq!(mtu.suspicion, Suspicion::None, "{size}");
         assert_eq!(mtu.size(), SIZE);
     }
 }
 
-/// An application whose packets are all a little larger than the base: that they arrive does not say that larger ones do not. A
-/// probe of the size asks.
-fn asked() -> Mtu {
+/// Returns a state in which only packets slightly above the base size were sent and acknowledged.
+/// That is no evidence against larger ones, so a probe checks `SIZE`.
+fn checking() -> Mtu {
     let mut mtu = stalled();
     for n in 22..40 {
         mtu.on_sent(number(n), BASE + 32);
         assert!(!mtu.on_acked(number(n - 1), BASE + 32));
     }
-    let nothing = Supply {
+    let nothing = SenderState {
         is_near: true,
         waiting: 0,
         cwnd: 0,
@@ -107,22 +112,25 @@ fn asked() -> Mtu {
 }
 
 #[test]
-fn an_acknowledged_packet_between_both_sizes_asks() {
-    let mut mtu = asked();
+fn ack_of_intermediate_size_triggers_one_probe() {
+    let mut mtu = checking();
     assert!(!mtu.on_probe_acked(SIZE));
-    assert_eq!((mtu.size(), mtu.doubt), (SIZE, Doubt::None));
+    assert_eq!((mtu.size(), mtu.suspicion), (SIZE, Suspicion::None));
 
-    let mut mtu = asked();
-    assert!(mtu.on_probe_lost(Time::ZERO, SIZE), "data goes at the base");
-    let tested = Doubt::Tested {
+    let mut mtu = checking();
+    assert!(
+        mtu.on_probe_lost(Time::ZERO, SIZE),
+        "data uses the base size"
+    );
+    let tested = Suspicion::Testing {
         size: SIZE,
         lost: 1,
     };
-    assert_eq!((mtu.size(), mtu.doubt), (BASE, tested));
+    assert_eq!((mtu.size(), mtu.suspicion), (BASE, tested));
 }
 
 #[test]
-fn timeouts_of_small_packets_are_no_evidence() {
+fn timeouts_of_small_packets_keep_size() {
     let mut mtu = found();
     mtu.on_sent(number(5), 100);
     assert_eq!(mtu.newest_large, None);
@@ -131,12 +139,12 @@ fn timeouts_of_small_packets_are_no_evidence() {
         mtu.on_sent(number(from), 100);
         assert!(!mtu.on_acked(number(from), 100));
     }
-    assert_eq!((mtu.size(), mtu.doubt), (SIZE, Doubt::None));
+    assert_eq!((mtu.size(), mtu.suspicion), (SIZE, Suspicion::None));
 }
 
-/// quinn #1855, #2212: bursts of loss, in which some small packets arrived, were taken for black holes.
+/// A burst of loss in which some small packets arrive is no black hole (quinn #1855, #2212).
 #[test]
-fn losses_without_timeouts_are_no_evidence() {
+fn acks_of_only_small_packets_keep_size() {
     let mut mtu = found();
     for n in 0..10_000 {
         mtu.on_sent(number(2 * n), SIZE);
@@ -150,67 +158,70 @@ fn losses_without_timeouts_are_no_evidence() {
 }
 
 #[test]
-fn a_doubt_costs_only_size_and_ends_with_the_first_large_packet_that_arrives() {
-    let mut mtu = doubting();
-    for _ in 0..TESTS - 1 {
-        assert_eq!(mtu.next_probe(Time::ZERO, RICH), Some(SIZE));
+fn one_large_ack_ends_black_hole_suspicion() {
+    let mut mtu = suspecting();
+    for _ in 0..BLACK_HOLE_PROBES - 1 {
+        assert_eq!(mtu.next_probe(Time::ZERO, BULK_SENDER), Some(SIZE));
         mtu.on_probe_sent(SIZE);
         mtu.on_probe_lost(at(1), SIZE);
         assert_eq!((mtu.size(), mtu.black_holes()), (BASE, 0));
     }
     assert!(
         mtu.on_acked(number(5), SIZE),
-        "an old one, very late, will do"
+        "a late ACK of an old packet suffices"
     );
-    assert_eq!((mtu.size(), mtu.doubt), (SIZE, Doubt::None));
-    let mut mtu = doubting();
+    assert_eq!((mtu.size(), mtu.suspicion), (SIZE, Suspicion::None));
+    let mut mtu = suspecting();
     mtu.on_probe_sent(SIZE);
     assert!(mtu.on_probe_acked(SIZE));
-    assert_eq!((mtu.size(), mtu.doubt), (SIZE, Doubt::None));
+    assert_eq!((mtu.size(), mtu.suspicion), (SIZE, Suspicion::None));
 }
 
 #[test]
-fn a_proven_black_hole_rests_for_a_minute_and_is_searched_below() {
-    let mut mtu = doubting();
-    for _ in 0..TESTS {
+fn search_resumes_a_minute_after_black_hole() {
+    let mut mtu = suspecting();
+    for _ in 0..BLACK_HOLE_PROBES {
         mtu.on_probe_sent(SIZE);
         mtu.on_probe_lost(at(10), SIZE);
     }
     assert_eq!((mtu.size(), mtu.black_holes()), (BASE, 1));
-    assert_eq!(mtu.next_probe(at(69), RICH), None);
+    assert_eq!(mtu.next_probe(at(69), BULK_SENDER), None);
     let search = Path::of(1_280).search(&mut mtu, at(70));
     assert!((1_265..=1_280).contains(&mtu.size()), "{search:?}");
     assert!(search.sent.iter().all(|size| *size < SIZE));
 }
 
 #[test]
-fn a_size_in_doubt_that_the_own_host_refuses_is_no_black_hole_and_no_doubt() {
-    let mut mtu = doubting();
+fn local_refusal_is_not_a_black_hole() {
+    let mut mtu = suspecting();
     mtu.on_probe_sent(SIZE);
-    assert!(!mtu.on_refused_here(at(1), SIZE));
+    assert!(!mtu.on_local_refusal(at(1), SIZE));
     assert_eq!(
-        (mtu.size(), mtu.black_holes(), mtu.doubt),
-        (BASE, 0, Doubt::None)
+        (mtu.size(), mtu.black_holes(), mtu.suspicion),
+        (BASE, 0, Suspicion::None)
     );
-    assert!(mtu.next_probe(at(1), RICH).is_some_and(|size| size < SIZE));
+    assert!(
+        mtu.next_probe(at(1), BULK_SENDER)
+            .is_some_and(|size| size < SIZE)
+    );
 }
 
 #[test]
-fn at_the_base_there_is_nothing_to_doubt() {
+fn base_size_packets_raise_no_suspicion() {
     let mut mtu = mtu_to(V4, 65_487);
     mtu.on_sent(number(1), BASE);
     assert_eq!(mtu.newest_large, None);
     assert_eq!(mtu.timeout_probe_size(1), BASE);
 }
 
-/// A sender with a window of some packets on a path that loses packets and acknowledgements by chance.
+/// A sender with a window of a few packets, on a path that loses packets and ACKs at random.
 struct Flow {
     mtu: Mtu,
-    chance: Random,
+    random: Random,
     loss: u64,
     carries: u16,
     next: u64,
-    doubts: u64,
+    suspicions: u64,
     timeouts: u64,
 }
 
@@ -218,27 +229,28 @@ impl Flow {
     fn new(seed: u64, loss: u64) -> Self {
         Flow {
             mtu: found(),
-            chance: Random::quiet(seed),
+            random: Random::quiet(seed),
             loss,
             carries: SIZE,
             next: 0,
-            doubts: 0,
+            suspicions: 0,
             timeouts: 0,
         }
     }
 
     fn arrives(&mut self, size: u16) -> bool {
-        size <= self.carries && self.chance.next() % 100 >= self.loss
+        size <= self.carries && self.random.next() % 100 >= self.loss
     }
 
-    /// Sends packets of these sizes; what is acknowledged of them: the newest number, the largest size.
+    /// Sends packets of these sizes. Returns the newest number and the largest size that were
+    /// acknowledged.
     fn flight(&mut self, sizes: &[u16]) -> Option<(u64, u16)> {
         let mut acked: Option<(u64, u16)> = None;
         for size in sizes {
             let sent = self.next;
             self.next += 1;
             self.mtu.on_sent(number(sent), *size);
-            // An acknowledgement names all that came before it.
+            // An ACK also covers the packets that arrived before.
             if self.arrives(*size) && self.arrives(60) {
                 let largest = acked.map_or(0, |(_, largest)| largest).max(*size);
                 acked = Some((sent, largest));
@@ -253,13 +265,14 @@ impl Flow {
         };
         let before = self.mtu.size();
         self.mtu.on_acked(number(newest), largest);
-        self.doubts += u64::from(self.mtu.size() < before);
+        self.suspicions += u64::from(self.mtu.size() < before);
         true
     }
 
-    /// One flight, and timeouts until something of it is acknowledged. Then a test, if one is wanted.
+    /// Sends one flight, and runs probe timeouts until a packet is acknowledged. Then sends an MTU
+    /// probe, if one is wanted.
     fn round(&mut self, packets: u64) {
-        let sizes = vec![self.mtu.size(); usize::try_from(packets).expect("few")];
+        let sizes = vec![self.mtu.size(); usize::try_from(packets).expect("a small number")];
         let mut acked = self.flight(&sizes);
         let mut in_a_row = 0;
         while !self.take(acked) {
@@ -276,7 +289,7 @@ impl Flow {
                 ))
             });
         }
-        if let Some(size) = self.mtu.next_probe(at(1), RICH) {
+        if let Some(size) = self.mtu.next_probe(at(1), BULK_SENDER) {
             self.mtu.on_probe_sent(size);
             if self.arrives(size) {
                 self.mtu.on_probe_acked(size);
@@ -288,24 +301,27 @@ impl Flow {
 }
 
 #[test]
-fn random_loss_up_to_thirty_percent_is_never_a_black_hole() {
-    let (mut doubts, mut timeouts) = (0, 0);
+fn random_loss_is_never_a_black_hole() {
+    let (mut suspicions, mut timeouts) = (0, 0);
     for seed in 0..10_000 {
         let mut flow = Flow::new(seed, seed % 31);
         for _ in 0..200 {
-            let packets = 1 + flow.chance.next() % 8;
+            let packets = 1 + flow.random.next() % 8;
             flow.round(packets);
         }
         assert_eq!(flow.mtu.black_holes(), 0, "seed {seed}");
-        doubts += flow.doubts;
+        suspicions += flow.suspicions;
         timeouts += flow.timeouts;
     }
-    println!("10,000 runs of 200 flights: {timeouts} timeouts, {doubts} doubts, no black hole");
-    assert!(doubts > 100, "the test tests nothing: {doubts} doubts");
+    println!("10,000 runs: {timeouts} timeouts, {suspicions} suspicions, no black hole");
+    assert!(
+        suspicions > 100,
+        "too few suspicions for a valid test: {suspicions}"
+    );
 }
 
 #[test]
-fn a_real_black_hole_is_doubted_after_one_timeout_and_proven() {
+fn real_black_hole_is_suspected_then_confirmed() {
     for seed in 0..1_000 {
         let mut flow = Flow::new(seed, 0);
         flow.round(5);
@@ -313,7 +329,7 @@ fn a_real_black_hole_is_doubted_after_one_timeout_and_proven() {
         assert_eq!(flow.mtu.size(), SIZE);
         flow.round(5);
         assert_eq!((flow.mtu.size(), flow.timeouts), (BASE, 1));
-        for _ in 0..TESTS {
+        for _ in 0..BLACK_HOLE_PROBES {
             flow.round(5);
         }
         assert_eq!((flow.mtu.size(), flow.mtu.black_holes()), (BASE, 1));

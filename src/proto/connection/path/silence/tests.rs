@@ -6,47 +6,48 @@ use crate::wire::{Body, decode};
 
 const LIMIT: u32 = 256 << 10;
 
-/// A pair whose windows stay as they are, so that nobody asks for round trips.
+/// Returns a pair with fixed windows, so that window tuning sends no PROBEs for RTT samples.
 fn pair() -> Pair {
     let config = Config::default().with_idle_probe(None);
     Pair::open(config.with_receive_window(LIMIT))
 }
 
-/// The PROBEs that the server has sent since, their lengths.
+/// Returns the lengths of the server's PROBEs, from index `since` of `pair.sent` on.
 fn probes(pair: &Pair, since: usize) -> Vec<usize> {
     let sent = &pair.sent[since..];
     let probes = sent.iter().filter(|(_, to_server, bytes)| {
-        let packet = decode(bytes).expect("what is sent can be read");
+        let packet = decode(bytes).expect("a valid packet");
         !to_server && matches!(packet.body, Body::Probe(_))
     });
     probes.map(|(_, _, bytes)| bytes.len()).collect()
 }
 
-/// The client has so much to send, and nothing of it arrives from packet `cut` of it on.
+/// Makes the client write `bytes`, and drops its packets from the `cut`th DATA packet on. Returns
+/// the index in `pair.sent` at which that upload starts.
 fn cut_upload(pair: &mut Pair, bytes: usize, cut: usize) -> usize {
-    // Fewer packets than sixteen are no flow.
-    pair.client.write(&[7; 30_000]).expect("room");
+    // First transfer the sixteen packets that are required before a probe.
+    pair.client.write(&[7; 30_000]).expect("buffer space");
     pair.run_for(Duration::from_millis(500));
     crate::connection::tests::read_all(pair.server());
     let since = pair.sent.len();
     let mut left = cut;
-    pair.fate = Box::new(move |_, to_server, packet| {
+    pair.filter = Box::new(move |_, to_server, packet| {
         let is_data = to_server && matches!(packet.body, Body::Data(_));
         left = left.saturating_sub(usize::from(is_data));
         !to_server || left > 0
     });
-    pair.client.write(&vec![7; bytes]).expect("room");
+    pair.client.write(&vec![7; bytes]).expect("buffer space");
     since
 }
 
 #[test]
-fn a_flow_that_stops_in_its_midst_is_asked_about_once_a_round_trip_later() {
+fn interrupted_transfer_is_probed_after_one_rtt() {
     let mut pair = pair();
     let since = cut_upload(&mut pair, 40_000, 5);
     let begin = pair.now;
-    // Ten there, and what the pacer spreads them over.
+    // The one-way delay is 10 ms, and pacing spreads the packets over up to 4 ms.
     pair.run_for(Duration::from_millis(10 + 4));
-    // A round trip after the last one came.
+    // The probe is due one RTT after the last packet arrived.
     let data = pair.sent[since..].iter().filter(|(_, to_server, bytes)| {
         *to_server && matches!(decode(bytes).expect("a packet").body, Body::Data(_))
     });
@@ -55,45 +56,49 @@ fn a_flow_that_stops_in_its_midst_is_asked_about_once_a_round_trip_later() {
     pair.run_for(due - pair.now - Duration::from_micros(10));
     assert_eq!(probes(&pair, since), [0_usize; 0]);
     pair.run_for(Duration::from_micros(20));
-    let asked = probes(&pair, since);
-    assert_eq!(asked, [548], "padded, so that the answer may carry data");
-    // Until the question is answered the probe timeout repeats it, less and less often.
+    let lengths = probes(&pair, since);
+    assert_eq!(
+        lengths,
+        [548],
+        "padded, so that the response may carry data"
+    );
+    // The probe timeout repeats the unanswered probe, with backoff.
     pair.run_for(Duration::from_secs(20));
-    let asked = probes(&pair, since);
-    assert!(asked.len() <= 1 + 2 * 10, "{asked:?}");
-    assert!(asked.iter().all(|len| *len == 548), "{asked:?}");
+    let lengths = probes(&pair, since);
+    assert!(lengths.len() <= 1 + 2 * 10, "{lengths:?}");
+    assert!(lengths.iter().all(|len| *len == 548), "{lengths:?}");
     assert!(pair.now > begin);
 }
 
-/// The peer's first window is fewer packets than make a flow. If they are followed by silence for ever, nobody else asks:
-/// this side owes nothing, and what the peer sends goes to a port that its NAT has forgotten.
+/// The peer's initial window has fewer than `PACKETS_MIN` packets. The receiver must still probe
+/// eventually, because the peer may be sending to a port that the NAT has dropped.
 #[test]
-fn a_download_that_stops_after_its_first_packets_is_asked_about_in_the_end() {
+fn transfer_interrupted_early_is_probed_eventually() {
     let mut pair = pair();
     let since = pair.sent.len();
     let mut left = 6;
-    pair.fate = Box::new(move |_, to_server, packet| {
+    pair.filter = Box::new(move |_, to_server, packet| {
         let is_data = to_server && matches!(packet.body, Body::Data(_));
         left -= i32::from(is_data && left > 0);
         !to_server || left > 0
     });
-    pair.client.write(&[7; 100_000]).expect("room");
+    pair.client.write(&[7; 100_000]).expect("buffer space");
     pair.run_for(SILENCE_LONG);
     assert_eq!(
         probes(&pair, since),
         [0_usize; 0],
-        "the peer is to probe first"
+        "the peer gets time to probe first"
     );
     pair.run_for(Duration::from_millis(20));
     assert_eq!(probes(&pair, since), [548]);
 }
 
 #[test]
-fn what_ends_a_write_is_not_waited_for() {
+fn completed_write_causes_no_probe() {
     let mut pair = pair();
     let since = pair.sent.len();
     for _ in 0..50 {
-        pair.client.write(&[7; 5_000]).expect("room");
+        pair.client.write(&[7; 5_000]).expect("buffer space");
         pair.run_for(Duration::from_millis(100));
         let timers: Vec<_> = pair.server().timers.iter().map(|due| due.why).collect();
         assert!(!timers.contains(&Timer::Silence), "{timers:?}");
@@ -102,42 +107,43 @@ fn what_ends_a_write_is_not_waited_for() {
     assert_eq!(probes(&pair, since), [0_usize; 0]);
 }
 
-/// Who does not read knows why nothing comes.
+/// A receiver whose own window is closed expects no data, so it does not probe.
 #[test]
-fn a_closed_window_is_not_waited_for() {
+fn closed_window_causes_no_probe() {
     let mut pair = pair();
     let since = pair.sent.len();
-    let bytes = usize::try_from(LIMIT).expect("small") * 2;
-    pair.client.write(&vec![7; bytes]).expect("room");
+    let bytes = usize::try_from(LIMIT).expect("a small number") * 2;
+    pair.client.write(&vec![7; bytes]).expect("buffer space");
     pair.run_for(Duration::from_secs(30));
     assert_eq!(probes(&pair, since), [0_usize; 0]);
-    // When the window opens, data is due, and it comes.
-    let all = u64::try_from(bytes).expect("small");
+    // When the window opens and data arrives, no probe is needed either.
+    let all = u64::try_from(bytes).expect("a small number");
     while pair.server().assembler.rcv_nxt().get() < all {
         crate::connection::tests::read_all(pair.server());
         pair.run_for(Duration::from_millis(100));
     }
     assert_eq!(probes(&pair, since), [0_usize; 0]);
-    // When it opens and nothing comes, the silence is noted.
+    // When the window opens and no data arrives, the receiver probes.
     crate::connection::tests::read_all(pair.server());
-    pair.client.write(&vec![7; bytes]).expect("room");
+    pair.client.write(&vec![7; bytes]).expect("buffer space");
     pair.run_for(Duration::from_secs(3));
-    pair.fate = Box::new(|_, to_server, _| !to_server);
+    pair.filter = Box::new(|_, to_server, _| !to_server);
     let since = pair.sent.len();
     crate::connection::tests::read_all(pair.server());
     pair.run_for(Duration::from_millis(30));
     assert_eq!(probes(&pair, since), [548]);
 }
 
-/// A sender with a window of a packet or two pauses in each round trip: most of these pauses pass unasked.
+/// A sender with a window of one or two packets pauses in every round trip. Most of these pauses
+/// must not cause a probe.
 #[test]
-fn questions_are_few_beside_the_data() {
+fn probes_are_rare_relative_to_data_packets() {
     let mut pair = pair();
     let since = pair.sent.len();
-    // One packet in a round trip and a half, and always more to come.
+    // Losing two packets in three keeps the window tiny, while more data is always queued.
     let mut number = 0_usize;
-    pair.client.write(&vec![7; 200_000]).expect("room");
-    pair.fate = Box::new(move |_, to_server, packet| {
+    pair.client.write(&vec![7; 200_000]).expect("buffer space");
+    pair.filter = Box::new(move |_, to_server, packet| {
         if !to_server || !matches!(packet.body, Body::Data(_)) {
             return true;
         }
@@ -146,7 +152,7 @@ fn questions_are_few_beside_the_data() {
     });
     pair.run_for(Duration::from_secs(60));
     let data = pair.server().acks.packets();
-    let asked = probes(&pair, since).len();
-    println!("{asked} questions, {data} packets");
-    assert!(u64::try_from(asked).expect("few") <= 2 + data / 16 * 2);
+    let count = probes(&pair, since).len();
+    println!("{count} probes, {data} packets");
+    assert!(u64::try_from(count).expect("a small number") <= 2 + data / 16 * 2);
 }

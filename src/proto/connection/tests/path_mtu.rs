@@ -1,20 +1,23 @@
-//! The size of datagrams: what the search means for a connection and its data.
+//! Tests how path MTU discovery and local address changes affect a connection and its data.
 use super::*;
 
-/// The longest datagram that the client sent since `from`.
+/// Returns the length of the client's longest datagram, from index `from` of `pair.sent` on.
 fn longest_since(pair: &Pair, from: usize) -> usize {
     let sent = pair.sent[from..].iter().filter(|(_, up, _)| *up);
     sent.map(|(_, _, bytes)| bytes.len()).max().unwrap_or(0)
 }
 
-/// Reads at the server until `len` bytes have come; all of them.
+/// Reads at the server until at least `len` bytes have arrived, and returns them.
 fn receive(pair: &mut Pair, len: usize) -> Vec<u8> {
     let mut received = Vec::new();
     let limit = pair.now + Duration::from_secs(60);
     while received.len() < len {
         assert!(pair.now < limit, "stalled at {} of {len}", received.len());
         pair.transmit();
-        let next = pair.next().expect("something happens").max(pair.now);
+        let next = pair
+            .next()
+            .expect("a pending arrival or timeout")
+            .max(pair.now);
         pair.step(next);
         received.extend(read_all(pair.server()));
     }
@@ -22,45 +25,46 @@ fn receive(pair: &mut Pair, len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_short_exchange_sends_no_probe_of_a_size() {
+fn short_exchanges_send_no_mtu_probe() {
     let mut pair = Pair::open(Config::default());
     let from = pair.sent.len();
     for _ in 0..100 {
-        pair.client.write(&[7; 4_000]).expect("room");
+        pair.client.write(&[7; 4_000]).expect("buffer space");
         pair.run_for(Duration::from_millis(50));
         assert_eq!(read_all(pair.server()).len(), 4_000);
     }
-    // The receiver may ask for a round trip; the sender, who would search, asks nothing.
+    // The receiver may probe for an RTT sample, but the sender must send no MTU probe.
     let is_probe = |(up, kind): &(bool, &str)| *up && *kind == "PROBE";
     assert!(!pair.kinds_since(from).iter().any(is_probe));
     assert_eq!(longest_since(&pair, from), 1_200);
 }
 
-/// A window of the peer's memory that is short: a datagram of 64 KiB would never fit into it.
+/// Under memory pressure, the peer's window may never have space for a 64 KiB datagram.
 #[test]
-fn a_datagram_larger_than_the_window_does_not_wait_for_one() {
+fn window_smaller_than_mtu_does_not_block_sending() {
     let mut pair = Pair::open(Config::default().with_receive_window(64 << 10));
     pair.client.mtu.on_probe_acked(65_487);
     pair.client.recovery.set_mtu(65_487);
-    pair.client.write(&[1; 200_000]).expect("room");
+    pair.client.write(&[1; 200_000]).expect("buffer space");
     pair.transmit();
     let sent = pair.client.sent();
     assert!((60_000..=64 << 10).contains(&sent), "{sent}");
     assert!(!pair.client.may_send_new());
-    // So much was read that the window opens by a quarter of that datagram.
+    // The peer reads enough to open the window by a quarter of a full datagram.
     let (una, window) = (Offset::ZERO.plus(sent), Window::new(17 << 10));
     assert!(pair.client.send_credit.update(una, window));
     assert!(pair.client.may_send_new());
 }
 
-/// L14, on the own host: the interface gets smaller under a flow. Nothing was lost, nothing is congested,
-/// and the same bytes leave at once in smaller datagrams.
+/// The local interface's MTU shrinks during a transfer. That is neither loss nor congestion, and
+/// the same bytes are resent immediately in smaller datagrams.
 #[test]
-fn data_that_the_interface_refuses_leaves_at_once_in_smaller_datagrams() {
-    // The search sends a probe in each round trip, and has to end before the data does: a narrow window gives it time.
+fn emsgsize_resends_data_in_smaller_datagrams() {
+    // The search sends one probe per RTT. A small window slows the transfer, so that the search
+    // ends first.
     let mut pair = Pair::open(Config::default().with_receive_window(64 << 10));
     let data = bytes_of(3, 0, 1_000_000);
-    pair.client.write(&data).expect("room");
+    pair.client.write(&data).expect("buffer space");
     let mut received = receive(&mut pair, 100_000);
     assert_eq!(pair.client.info(pair.now).path_mtu, 1_472);
     pair.interface = 1_300;
@@ -81,7 +85,7 @@ fn data_that_the_interface_refuses_leaves_at_once_in_smaller_datagrams() {
     let numbered = info.packets_acked + info.packets_lost;
     assert!(
         info.packets_sent >= numbered,
-        "what never left counts nowhere"
+        "unsent packets are not counted"
     );
     assert!(
         pair.now - now < Duration::from_secs(2),
@@ -91,9 +95,9 @@ fn data_that_the_interface_refuses_leaves_at_once_in_smaller_datagrams() {
 }
 
 #[test]
-fn an_interface_below_the_base_loses_datagrams_and_does_not_loop() {
+fn interface_below_base_size_does_not_loop() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(&[1; 100_000]).expect("room");
+    pair.client.write(&[1; 100_000]).expect("buffer space");
     pair.run_for(Duration::from_millis(200));
     pair.interface = 1_100;
     let mut batch = Batch::new();
@@ -104,32 +108,34 @@ fn an_interface_below_the_base_loses_datagrams_and_does_not_loop() {
             refused += 1;
         }
         batch.clear();
-        assert!(refused < 100, "the same is tried for ever");
+        assert!(refused < 100, "the same size is retried forever");
     }
 }
 
 #[test]
-fn the_first_datagrams_of_a_batch_that_left_stay_sent() {
+fn partly_refused_batch_keeps_its_sent_datagrams() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(&[1; 300_000]).expect("room");
+    pair.client.write(&[1; 300_000]).expect("buffer space");
     receive(&mut pair, 250_000);
-    pair.client.write(&[1; 300_000]).expect("room");
+    pair.client.write(&[1; 300_000]).expect("buffer space");
     let mut batch = Batch::new();
     let left = pair.client.poll_transmit(pair.now, &mut batch);
-    assert!(left.is_some() && batch.len() > 1, "the window has room");
+    assert!(left.is_some() && batch.len() > 1, "the window is open");
     let sent = pair.client.info(pair.now).packets_sent;
-    let unsent = u64::try_from(batch.len()).expect("few") - 1;
+    let unsent = u64::try_from(batch.len()).expect("a small number") - 1;
     pair.client.handle_refused(pair.now, &batch, 1);
     assert_eq!(pair.client.info(pair.now).packets_sent, sent - unsent);
 }
 
-/// The loss of probes alone: the size stays, the window is not reduced, no data is sent again (G09).
+/// If only MTU probes are lost, the size and cwnd stay unchanged, and no data is retransmitted.
 #[test]
-fn lost_probes_are_neither_congestion_nor_a_reason_to_send_data_again() {
+fn lost_mtu_probes_cause_no_backoff_or_retransmission() {
     let mut pair = Pair::open(Config::default());
     pair.interface = usize::MAX;
-    pair.fate = Box::new(|_, up, packet| !(up && matches!(packet.body, Body::Probe(_))));
-    pair.client.write(&bytes_of(4, 0, 800_000)).expect("room");
+    pair.filter = Box::new(|_, up, packet| !(up && matches!(packet.body, Body::Probe(_))));
+    pair.client
+        .write(&bytes_of(4, 0, 800_000))
+        .expect("buffer space");
     let received = receive(&mut pair, 800_000);
     assert!(received == bytes_of(4, 0, 800_000));
     let info = pair.client.info(pair.now);
@@ -138,20 +144,23 @@ fn lost_probes_are_neither_congestion_nor_a_reason_to_send_data_again() {
     assert_eq!((info.path_mtu, info.black_holes), (1_200, 0));
 }
 
-/// The path gets narrow under a flow, and nobody says so.
+/// The path MTU shrinks during a transfer, without any ICMP error.
 #[test]
-fn a_black_hole_is_left_within_three_probe_timeouts() {
+fn black_hole_stalls_at_most_three_ptos() {
     for most in [1_200, 1_280, 1_400] {
         let mut pair = Pair::open(Config::default());
         let data = bytes_of(5, 0, 800_000);
-        pair.client.write(&data).expect("room");
+        pair.client.write(&data).expect("buffer space");
         let mut received = receive(&mut pair, 200_000);
         let timeout = pair.client.recovery.pto();
-        pair.narrow = most;
+        pair.path_max = most;
         let (fell, mut stalled, mut last) = (pair.now, Duration::ZERO, pair.now);
         while received.len() < data.len() {
             pair.transmit();
-            let next = pair.next().expect("something happens").max(pair.now);
+            let next = pair
+                .next()
+                .expect("a pending arrival or timeout")
+                .max(pair.now);
             pair.step(next);
             let more = read_all(pair.server());
             if !more.is_empty() {
@@ -170,21 +179,21 @@ fn a_black_hole_is_left_within_three_probe_timeouts() {
     }
 }
 
-/// The own host has another address. What could not leave from the old one is neither sent nor lost, leaves again
-/// at once, and what the old path was like is forgotten.
+/// After the local address changes, an unsent batch counts neither as sent nor as lost, and is
+/// resent immediately. The estimates for the old path are reset.
 #[test]
-fn a_host_that_has_moved_sends_at_once_what_could_not_leave() {
+fn local_address_change_resends_unsent_batch() {
     let mut pair = Pair::open(Config::default());
     let data = bytes_of(3, 0, 400_000);
-    pair.client.write(&data[..300_000]).expect("room");
+    pair.client.write(&data[..300_000]).expect("buffer space");
     let mut received = receive(&mut pair, 300_000);
-    pair.client.write(&data[300_000..]).expect("room");
+    pair.client.write(&data[300_000..]).expect("buffer space");
     let before = pair.client.info(pair.now);
     assert_eq!(before.path_mtu, 1_472);
 
     let mut batch = Batch::new();
     let to = pair.client.poll_transmit(pair.now, &mut batch);
-    assert!(to.is_some() && batch.len() > 1, "the window has room");
+    assert!(to.is_some() && batch.len() > 1, "the window is open");
     pair.client.handle_moved(pair.now, 0);
     let info = pair.client.info(pair.now);
     assert_eq!((info.path_mtu, info.srtt), (1_200, None));
@@ -200,9 +209,9 @@ fn a_host_that_has_moved_sends_at_once_what_could_not_leave() {
     assert!(received == data, "every byte, once and in order");
 }
 
-/// Nothing is in flight: the peer learns the new address all the same.
+/// The peer must learn the new address even if no data is in flight.
 #[test]
-fn a_host_that_has_moved_shows_itself() {
+fn local_address_change_sends_a_probe() {
     let mut pair = Pair::open(Config::default());
     let from = pair.sent.len();
     pair.client.handle_moved(pair.now, usize::MAX);

@@ -1,10 +1,11 @@
-//! Datagrams whose payload stays in the send buffer, beside a twin that copies it.
+//! Compares scatter-gather datagrams, whose payload stays in the send buffer, with copied ones.
 
 use bytes::Bytes;
 
 use super::*;
 
-/// What leaves at once in datagrams of 65,487 bytes, of writes that are copied and linked in turns; and how many were hollow.
+/// Alternates `write` and `write_bytes` with an MTU of 65,487 bytes. Returns the first flight of
+/// datagrams, and how many of them used scatter-gather.
 fn flight(mut batch: Batch, write: usize) -> (Vec<Vec<u8>>, usize) {
     let mut pair = Pair::between(["127.0.0.1:1000", "127.0.0.1:2000"], Config::new());
     pair.settle();
@@ -30,7 +31,7 @@ fn flight(mut batch: Batch, write: usize) -> (Vec<Vec<u8>>, usize) {
 }
 
 #[test]
-fn a_hollow_datagram_and_its_payload_are_the_datagram_of_the_twin() {
+fn scatter_gather_datagrams_equal_copied_ones() {
     for write in [2_048, 9_999, 65_455, 120_000] {
         let (gathered, hollow) = flight(Batch::gathered(), write);
         assert!(hollow > 0, "writes of {write}");

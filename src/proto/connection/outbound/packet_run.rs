@@ -1,7 +1,7 @@
-//! The rest of a batch: full packets of new data behind one like them (`wire/succession.rs`).
+//! The send fast path, which fills a batch with a run of full DATA packets of new data.
 //!
-//! Whatever is decided for each packet was decided for that one, and as long as no limit is near the answer stays
-//! the same: so it is asked once how many packets that are. The last ones before a limit are built one by one.
+//! The decisions for the first packet also hold for those that follow, until a limit is near. So
+//! the length of the run is computed once. The last packets before a limit take the normal path.
 
 use crate::connection::Connection;
 use crate::recovery::{Contents, SentPacket};
@@ -10,13 +10,13 @@ use crate::wire::{Batch, Kind, PlainData, len_u64};
 
 #[cfg(test)]
 thread_local! {
-    /// Every packet is decided for by itself: what must come to the same.
+    /// Disables the fast path, so that tests can compare it with the normal path.
     pub(in crate::connection) static ONE_BY_ONE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
 impl Connection {
-    /// Builds what continues the latest packet of the batch, if that said nothing but what it carried.
-    pub(super) fn build_succession(&mut self, now: Time, batch: &mut Batch) {
+    /// Appends a run of DATA packets, if the last packet of the batch carries only payload.
+    pub(super) fn build_packet_run(&mut self, now: Time, batch: &mut Batch) {
         let read = match self.is_secure() {
             true => PlainData::read_unsealed,
             false => PlainData::read,
@@ -24,7 +24,7 @@ impl Connection {
         let Some(before) = batch.last().and_then(read) else {
             return;
         };
-        let count = self.succession_max(now, &before, batch);
+        let count = self.packet_run_max(now, &before, batch);
         if count == 0 {
             return;
         }
@@ -38,7 +38,7 @@ impl Connection {
             let (Some(room), Some(range)) =
                 (batch.room(size.into()), self.send.take_new(payload, limit))
             else {
-                unreachable!("there is room for all of them, and data");
+                unreachable!("the run was checked to have space and data");
             };
             let mut packet = self.numbered_builder(number, room, Kind::Data);
             packet.aux(plain.tracked);
@@ -50,7 +50,7 @@ impl Connection {
             batch.push(len);
             number = number.next();
         }
-        self.imm.on_silent(count);
+        self.imm.on_sent_without_imm(count);
         self.mtu.on_sent(number.prev(), size);
         let contents = Contents {
             data: start..start.plus_len(payload),
@@ -66,30 +66,30 @@ impl Connection {
         self.recovery.on_more_sent(now, &packet, count);
     }
 
-    /// How many packets may continue this one before anything must be decided anew.
-    fn succession_max(&self, now: Time, before: &PlainData, batch: &Batch) -> u64 {
+    /// Returns how many packets can follow `before` until one needs the normal path.
+    fn packet_run_max(&self, now: Time, before: &PlainData, batch: &Batch) -> u64 {
         #[cfg(test)]
         if ONE_BY_ONE.get() {
             return 0;
         }
         let (payload, size) = (u64::from(before.payload_len), self.datagram_size());
-        let is_alike = payload + len_u64(self.overhead()) == u64::from(size)
+        let is_uniform = payload + len_u64(self.overhead()) == u64::from(size)
             && !self.datagrams.is_waiting()
-            && !self.path.is_unproven();
-        if !is_alike {
+            && !self.path.is_unvalidated();
+        if !is_uniform {
             return 0;
         }
         let snd_nxt = self.send.snd_nxt();
-        // The end of what was written says that it is.
+        // Leave the last written byte to the normal path, because its packet may need PSH or FIN.
         let unsent = self.send.end().since(snd_nxt).saturating_sub(1);
         let window = self.send_credit.limit().since(snd_nxt);
         let bytes = unsent.min(window.saturating_sub(self.mss()));
-        // The last of a batch may have to ask for its acknowledgement.
+        // Leave the last packet of the batch to the normal path, because it may need IMM.
         let room = len_u64(batch.room_for_more(size.into()).saturating_sub(1)).min(bytes / payload);
         if room == 0 {
             return 0;
         }
-        room.min(self.imm.silent(&self.midst()))
+        room.min(self.imm.packets_until_imm(&self.mid_flight_packet()))
             .min(self.recovery.room_for_more(now, size))
     }
 }

@@ -8,9 +8,9 @@ fn closed(events: &[Event]) -> Option<Farewell> {
 }
 
 #[test]
-fn the_side_that_finishes_first_keeps_time_wait_and_the_other_is_gone() {
+fn only_the_active_closer_enters_time_wait() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"last words").expect("room");
+    pair.client.write(b"last words").expect("buffer space");
     pair.client.shutdown_write();
     pair.settle();
     assert_eq!(pair.client.state(), TcpState::FinWait2);
@@ -22,7 +22,7 @@ fn the_side_that_finishes_first_keeps_time_wait_and_the_other_is_gone() {
         Ok(0),
         "the end, after every byte"
     );
-    pair.server().write(b"answer").expect("room");
+    pair.server().write(b"answer").expect("buffer space");
     pair.server().shutdown_write();
     pair.settle();
     assert_eq!(read_all(&mut pair.client), b"answer");
@@ -37,11 +37,11 @@ fn the_side_that_finishes_first_keeps_time_wait_and_the_other_is_gone() {
 }
 
 #[test]
-fn simultaneous_close_delivers_everything_and_both_keep_time_wait() {
+fn simultaneous_close_delivers_data_and_enters_time_wait() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"from client").expect("room");
+    pair.client.write(b"from client").expect("buffer space");
     pair.client.shutdown_write();
-    pair.server().write(b"from server").expect("room");
+    pair.server().write(b"from server").expect("buffer space");
     pair.server().shutdown_write();
     pair.settle();
     assert_eq!(read_all(&mut pair.client), b"from server");
@@ -55,16 +55,16 @@ fn simultaneous_close_delivers_everything_and_both_keep_time_wait() {
 }
 
 #[test]
-fn a_fin_that_is_lost_is_sent_again_alone_and_with_data() {
+fn lost_fin_is_retransmitted() {
     for data in [&b""[..], b"with data"] {
         let mut pair = Pair::open(Config::default());
         let mut fins = 0;
-        pair.fate = Box::new(move |_, _, packet| {
+        pair.filter = Box::new(move |_, _, packet| {
             fins += usize::from(packet.flags.fin);
             !(packet.flags.fin && fins <= 2)
         });
         if !data.is_empty() {
-            pair.client.write(data).expect("room");
+            pair.client.write(data).expect("buffer space");
         }
         pair.client.shutdown_write();
         pair.settle();
@@ -75,9 +75,9 @@ fn a_fin_that_is_lost_is_sent_again_alone_and_with_data() {
 }
 
 #[test]
-fn a_reset_leaves_received_bytes_readable_and_is_told_once() {
+fn reset_is_reported_once_after_buffered_data() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"before").expect("room");
+    pair.client.write(b"before").expect("buffer space");
     pair.run_for(ONE_WAY * 3);
     pair.client.abort(ResetCode::from_application(300));
     pair.settle();
@@ -92,11 +92,11 @@ fn a_reset_leaves_received_bytes_readable_and_is_told_once() {
 }
 
 #[test]
-fn a_connection_released_with_unread_data_delivers_its_own_before_the_reset() {
+fn drop_with_unread_data_flushes_before_reset() {
     let mut pair = Pair::open(Config::default());
-    pair.client.write(b"never read").expect("room");
+    pair.client.write(b"never read").expect("buffer space");
     pair.run_for(ONE_WAY * 3);
-    pair.server().write(b"my last words").expect("room");
+    pair.server().write(b"my last words").expect("buffer space");
     let now = pair.now;
     pair.server().release(now, Linger::Background);
     pair.settle();
@@ -111,7 +111,7 @@ fn a_connection_released_with_unread_data_delivers_its_own_before_the_reset() {
 }
 
 #[test]
-fn writing_to_a_peer_that_has_closed_succeeds_once_and_then_is_a_broken_pipe() {
+fn second_write_to_closed_peer_fails() {
     let mut pair = Pair::open(Config::default());
     let now = pair.now;
     pair.server().release(now, Linger::Background);
@@ -124,7 +124,7 @@ fn writing_to_a_peer_that_has_closed_succeeds_once_and_then_is_a_broken_pipe() {
 }
 
 #[test]
-fn fin_wait_2_without_an_owner_ends_after_a_minute() {
+fn orphaned_fin_wait_2_expires_after_a_minute() {
     let mut pair = Pair::open(Config::default());
     pair.client.release(pair.now, Linger::Background);
     pair.run_for(Duration::from_secs(50));
@@ -134,7 +134,7 @@ fn fin_wait_2_without_an_owner_ends_after_a_minute() {
 }
 
 #[test]
-fn a_fin_passes_a_closed_window() {
+fn fin_is_sent_despite_closed_window() {
     let mut pair = Pair::open(Config::default().with_receive_window(10_000));
     assert_eq!(pair.client.write(&bytes_of(1, 0, 10_000)), Ok(10_000));
     pair.client.shutdown_write();
@@ -144,10 +144,10 @@ fn a_fin_passes_a_closed_window() {
 }
 
 #[test]
-fn an_unanswered_flight_ends_the_connection_at_the_user_timeout() {
+fn unacked_data_fails_at_user_timeout() {
     let mut pair = Pair::open(Config::default().with_idle_probe(None));
-    pair.fate = Box::new(|_, _, _| false);
-    pair.client.write(b"anybody?").expect("room");
+    pair.filter = Box::new(|_, _, _| false);
+    pair.client.write(b"anybody?").expect("buffer space");
     pair.run_for(Duration::from_millis(899_999));
     assert!(!pair.client.is_failed());
     pair.run_for(Duration::from_millis(2));
@@ -161,17 +161,17 @@ fn an_unanswered_flight_ends_the_connection_at_the_user_timeout() {
     assert_eq!(pair.next(), None);
 }
 
-/// The number of the packet that was sent last.
+/// Returns the number of the last packet sent.
 fn last_sent(pair: &Pair) -> TruncatedNumber {
     let (_, _, bytes) = pair.sent.last().expect("a packet");
     decode(bytes).expect("a packet").pn
 }
 
 #[test]
-fn port_unreachables_end_a_connection_only_when_every_probe_draws_one() {
+fn four_verified_port_unreachables_fail_the_connection() {
     let mut pair = Pair::open(Config::default());
-    pair.fate = Box::new(|_, _, _| false);
-    pair.client.write(b"x").expect("room");
+    pair.filter = Box::new(|_, _, _| false);
+    pair.client.write(b"x").expect("buffer space");
     pair.transmit();
     let start = pair.now;
     let interval = pair.client.recovery.pto().max(Duration::from_millis(10));
@@ -192,16 +192,17 @@ fn port_unreachables_end_a_connection_only_when_every_probe_draws_one() {
     assert!(pair.now - start < Duration::from_secs(1));
 }
 
-/// A NAT forgets the peer, and a host behind it says of each packet that the old port is closed.
+/// After a NAT drops the peer's mapping, every packet causes a port-unreachable error. Only one
+/// error per probe interval may count.
 #[test]
-fn a_flow_that_goes_on_draws_no_more_errors_that_count_than_the_probes_do() {
+fn port_unreachables_count_once_per_probe_interval() {
     let mut pair = Pair::open(Config::default());
-    pair.fate = Box::new(|_, _, _| false);
+    pair.filter = Box::new(|_, _, _| false);
     let begin = pair.now;
     let interval = pair.client.recovery.pto().max(Duration::from_millis(10));
     let mut errors = 0;
     while !pair.client.is_failed() {
-        pair.client.write(&[7; 100]).expect("room");
+        pair.client.write(&[7; 100]).expect("buffer space");
         pair.run_for(Duration::from_millis(1));
         let pn = last_sent(&pair);
         pair.client
@@ -215,16 +216,16 @@ fn a_flow_that_goes_on_draws_no_more_errors_that_count_than_the_probes_do() {
 }
 
 #[test]
-fn unknown_is_believed_only_for_a_packet_in_flight() {
+fn unknown_reply_must_quote_a_packet_in_flight() {
     use crate::wire::{Kind, PacketBuilder};
     let mut pair = Pair::open(Config::default());
-    pair.fate = Box::new(|_, _, _| false);
-    pair.client.write(b"x").expect("room");
+    pair.filter = Box::new(|_, _, _| false);
+    pair.client.write(b"x").expect("buffer space");
     pair.transmit();
     let pn = decode(&pair.sent.last().expect("a packet").2)
         .expect("a packet")
         .pn;
-    for (number, believed) in [
+    for (number, accepted) in [
         (pn.get() - 1, false),
         (pn.get() + 1, false),
         (pn.get(), true),
@@ -233,16 +234,16 @@ fn unknown_is_believed_only_for_a_packet_in_flight() {
         let echoed = TruncatedNumber::new(number);
         let len = PacketBuilder::new(&mut buffer, Kind::Unknown, Some(cid(22)), echoed).finish();
         pair.deliver(false, &buffer[..len]);
-        assert_eq!(pair.client.is_failed(), believed, "{number}");
+        assert_eq!(pair.client.is_failed(), accepted, "{number}");
     }
     assert_eq!(pair.client.take_error(), Some(CloseReason::Forgotten));
 }
 
 #[test]
-fn a_reset_with_an_implausible_number_is_dropped() {
+fn reset_with_implausible_packet_number_is_dropped() {
     use crate::wire::{Kind, PacketBuilder};
     let mut pair = Pair::open(Config::default());
-    for (number, believed) in [
+    for (number, accepted) in [
         (8_999, false),
         (9_000 + (1 << 24) + 1, false),
         (9_000, true),
@@ -251,13 +252,14 @@ fn a_reset_with_an_implausible_number_is_dropped() {
         let number = PacketNumber::new(number);
         let len = PacketBuilder::new(&mut buffer, Kind::Rst, Some(cid(11)), number).finish();
         pair.deliver(false, &buffer[..len]);
-        assert_eq!(pair.client.is_failed(), believed, "{number:?}");
+        assert_eq!(pair.client.is_failed(), accepted, "{number:?}");
     }
 }
 
-/// noq #748: a connection whose end was heard of twice was reported twice, and its place given away twice.
+/// Duplicate packets must not produce a second `Closed` event, which would free the connection's
+/// slot twice (noq #748).
 #[test]
-fn the_end_is_told_once_whatever_comes_afterwards() {
+fn closed_event_is_reported_once() {
     let ends: [fn(&mut Pair); 4] = [
         |pair| {
             pair.client.shutdown_write();
@@ -269,8 +271,8 @@ fn the_end_is_told_once_whatever_comes_afterwards() {
             pair.server().shutdown_write();
         },
         |pair| {
-            pair.client.write(b"nobody answers").expect("room");
-            pair.fate = Box::new(|_, _, _| false);
+            pair.client.write(b"nobody answers").expect("buffer space");
+            pair.filter = Box::new(|_, _, _| false);
         },
     ];
     for end in ends {
@@ -282,14 +284,14 @@ fn the_end_is_told_once_whatever_comes_afterwards() {
             pair.deliver(to_server, &bytes);
         }
         pair.run_for(Duration::from_secs(120));
-        let told = |events: &[Event]| {
+        let count_closed = |events: &[Event]| {
             let ends = events
                 .iter()
                 .filter(|event| matches!(event, Event::Closed(_)));
             ends.count()
         };
-        assert_eq!(told(&pair.events[0]), 1, "{:?}", pair.events);
-        assert!(told(&pair.events[1]) <= 1, "{:?}", pair.events);
+        assert_eq!(count_closed(&pair.events[0]), 1, "{:?}", pair.events);
+        assert!(count_closed(&pair.events[1]) <= 1, "{:?}", pair.events);
     }
 }
 
@@ -326,7 +328,7 @@ fn a_released_stream_accepts_no_writes() {
 }
 
 #[test]
-fn a_failure_acknowledges_nothing() {
+fn failure_does_not_count_discarded_data_as_acked() {
     let mut pair = Pair::open(Config::default().with_receive_window(4_096));
     pair.client.write(&[7; 50_000]).expect("open");
     pair.settle();

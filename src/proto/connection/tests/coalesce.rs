@@ -1,14 +1,14 @@
 use super::*;
 
-const HERE: [&str; 2] = ["127.0.0.1:1000", "127.0.0.1:2000"];
-/// What four datagrams of 16,336 bytes carry, and how many of those make more than 256 KiB.
+const LOOPBACK: [&str; 2] = ["127.0.0.1:1000", "127.0.0.1:2000"];
+/// The payload of a batch of four 16,336-byte datagrams. `BATCHES` of them exceed 256 KiB.
 const BATCH: usize = 4 * 16_304;
 const BATCHES: usize = 6;
 const SMALL: usize = 1_000;
 
-/// A pair on one machine whose client has a wide window, and more in flight than small writes join; and the
+/// Returns a pair whose client has a large window and enough data in flight for coalescing, and the
 /// number of stream bytes written.
-fn crowded(addresses: [&str; 2]) -> (Pair, usize) {
+fn with_large_flight(addresses: [&str; 2]) -> (Pair, usize) {
     let config = Config::default()
         .with_receive_window(8 << 20)
         .with_send_buffer(8 << 20);
@@ -27,14 +27,14 @@ fn crowded(addresses: [&str; 2]) -> (Pair, usize) {
     }
     pair.run_for(4 * ONE_WAY);
     read_all(pair.server());
-    // Whole batches, so that nothing of them waits; the pacer takes a moment.
+    // Write whole batches, so that coalescing holds nothing back. Then wait for the pacer.
     let data = bytes_of(7, written as u64, BATCHES * BATCH);
     assert_eq!(pair.client.write(&data), Ok(data.len()));
     pair.run_for(ONE_WAY / 2);
     (pair, written + data.len())
 }
 
-/// Datagrams that left the client so far.
+/// Returns the number of datagrams that the client has sent.
 fn sent(pair: &Pair) -> usize {
     pair.sent
         .iter()
@@ -43,27 +43,30 @@ fn sent(pair: &Pair) -> usize {
 }
 
 #[test]
-fn small_writes_on_one_machine_leave_together_while_much_is_under_way() {
-    let (mut pair, mut written) = crowded(HERE);
+fn local_small_writes_coalesce_behind_large_flight() {
+    let (mut pair, mut written) = with_large_flight(LOOPBACK);
     let before = sent(&pair);
     for _ in 0..20 {
         written += pair
             .client
             .write(&bytes_of(7, written as u64, SMALL))
-            .expect("room");
+            .expect("buffer space");
         pair.transmit();
     }
-    assert_eq!(sent(&pair), before, "twenty do not fill a batch");
+    assert_eq!(sent(&pair), before, "twenty writes do not fill a batch");
     for _ in 0..80 {
         written += pair
             .client
             .write(&bytes_of(7, written as u64, SMALL))
-            .expect("room");
+            .expect("buffer space");
         pair.transmit();
     }
-    assert!(sent(&pair) > before, "a hundred do");
-    assert!(sent(&pair) - before <= 5, "and leave in large datagrams");
-    // What is left waits for no more data: acknowledgements let it go.
+    assert!(sent(&pair) > before, "a hundred writes fill a batch");
+    assert!(
+        sent(&pair) - before <= 5,
+        "the writes are sent in large datagrams"
+    );
+    // The remaining data needs no further write, because ACKs release it.
     pair.settle();
     let read = read_all(pair.server());
     assert!(pair.client.is_all_acked());
@@ -71,9 +74,9 @@ fn small_writes_on_one_machine_leave_together_while_much_is_under_way() {
 }
 
 #[test]
-fn a_fast_flow_is_acknowledged_every_one_to_three_batches_and_four_times_a_round_trip_at_least() {
+fn bulk_flow_is_acked_every_few_batches() {
     const ROUNDS: u32 = 4;
-    let (mut pair, mut written) = crowded([CLIENT, SERVER]);
+    let (mut pair, mut written) = with_large_flight([CLIENT, SERVER]);
     let (from, mut arrived) = (pair.sent.len(), 0);
     for _ in 0..2 * ROUNDS {
         let data = bytes_of(7, written as u64, 4 << 20);
@@ -91,26 +94,26 @@ fn a_fast_flow_is_acknowledged_every_one_to_three_batches_and_four_times_a_round
 }
 
 #[test]
-fn what_was_written_before_the_end_waits_for_nothing() {
-    let (mut pair, written) = crowded(HERE);
+fn shutdown_flushes_coalesced_writes() {
+    let (mut pair, written) = with_large_flight(LOOPBACK);
     let before = sent(&pair);
     pair.client
         .write(&bytes_of(7, written as u64, SMALL))
-        .expect("room");
+        .expect("buffer space");
     pair.transmit();
-    assert_eq!(sent(&pair), before, "it waits for more");
+    assert_eq!(sent(&pair), before, "the write is held for coalescing");
     pair.client.shutdown_write();
     pair.transmit();
-    assert!(sent(&pair) > before, "and for nothing now");
+    assert!(sent(&pair) > before, "the shutdown flushes the write");
 }
 
 #[test]
-fn on_a_longer_path_every_write_leaves_at_once() {
-    let (mut pair, written) = crowded([CLIENT, SERVER]);
+fn remote_path_does_not_coalesce_writes() {
+    let (mut pair, written) = with_large_flight([CLIENT, SERVER]);
     let before = sent(&pair);
     pair.client
         .write(&bytes_of(7, written as u64, SMALL))
-        .expect("room");
+        .expect("buffer space");
     pair.transmit();
     assert_eq!(sent(&pair), before + 1);
 }
