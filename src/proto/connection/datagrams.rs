@@ -255,7 +255,7 @@ impl Connection {
     /// is validated, the base size and the anti-amplification limit apply.
     fn fits_path(&self, size: u16) -> bool {
         let is_small = !self.path.is_unvalidated() || size <= self.datagram_size();
-        is_small && self.path.may_send(size.into())
+        is_small && self.path_allows(size.into())
     }
 
     /// Returns the maximum size of the packet for the next datagram. It includes an ACK block only

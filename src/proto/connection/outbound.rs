@@ -132,7 +132,13 @@ impl Connection {
 
     /// Returns whether the anti-amplification limit blocks another full datagram.
     fn is_amplification_limited(&self) -> bool {
-        self.phase == Phase::Open && !self.path.may_send(self.datagram_size().into())
+        self.phase == Phase::Open && !self.path_allows(self.datagram_size().into())
+    }
+
+    /// Returns whether the anti-amplification limit allows `len` more bytes.
+    pub(super) fn path_allows(&self, len: u64) -> bool {
+        // A challenge has no payload.
+        self.path.may_send(len, len_u64(self.overhead()))
     }
 
     fn transmit(&self, route: Route) -> Transmit {

@@ -22,8 +22,6 @@ const CHALLENGES_MAX: u8 = 3;
 /// Otherwise a path whose RTT has grown far beyond the estimate could never be validated. RFC 9002
 /// s6.2.2 starts new paths with the same timeout.
 const CHALLENGE_TIMEOUT_MAX: Duration = Duration::from_secs(1);
-/// The maximum size of a challenge: a base header, and a tag in secure mode.
-const CHALLENGE_BYTES: u64 = 32 + 16;
 /// The anti-amplification limit: bytes sent to an unvalidated address per byte received from it.
 const AMPLIFICATION_MAX: u64 = 3;
 /// The maximum number of queued responses, which bounds the effect of a flood of challenges.
@@ -377,11 +375,11 @@ impl Path {
 
     /// Returns whether `len` more bytes may be sent to the current address. Until it is validated,
     /// the limit is three times the bytes received from it, less a reserve for the remaining
-    /// challenges.
-    pub(super) fn may_send(&self, len: u64) -> bool {
+    /// challenges, each of `challenge_bytes`.
+    pub(super) fn may_send(&self, len: u64, challenge_bytes: u64) -> bool {
         self.unvalidated().is_none_or(|change| {
             let challenges = u64::from(CHALLENGES_MAX.saturating_sub(change.challenges));
-            let wanted = len.saturating_add(challenges * CHALLENGE_BYTES);
+            let wanted = len.saturating_add(challenges * challenge_bytes);
             change.sent.saturating_add(wanted) <= change.received.saturating_mul(AMPLIFICATION_MAX)
         })
     }

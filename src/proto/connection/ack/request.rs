@@ -40,7 +40,7 @@ impl Connection {
         let window = self.send_credit.limit().since(self.send.snd_nxt());
         let cwnd = self.recovery.burst_room();
         let mss = self.mss();
-        let hits_amplification_limit = !self.path.may_send(2 * u64::from(self.datagram_size()));
+        let hits_amplification_limit = !self.path_allows(2 * u64::from(self.datagram_size()));
         window < mss || cwnd < 2 * mss || hits_amplification_limit
     }
 }

@@ -60,21 +60,21 @@ fn new_port_is_used_within_amplification_limit() {
     );
     path.on_sent(32);
     assert!(
-        path.may_send(204) && !path.may_send(205),
+        path.may_send(204, 32) && !path.may_send(205, 32),
         "300 bytes, 32 of them spent, 64 kept for two more challenges"
     );
     path.on_sent(204);
-    assert!(!path.may_send(1));
+    assert!(!path.may_send(1, 32));
     let again = newest(&mut path, "192.0.2.1:2000", 10);
     assert_eq!(again, PathAction::Keep, "one candidate at a time");
-    assert!(path.may_send(30));
+    assert!(path.may_send(30, 32));
     let action = path.on_message(
         Time::ZERO,
         &meta("192.0.2.1:2000"),
         PathMessage::Response(NONCE),
     );
     assert_eq!(action, PathAction::Keep);
-    assert!(!path.is_changing() && path.may_send(u64::MAX));
+    assert!(!path.is_changing() && path.may_send(u64::MAX, 32));
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn validated_port_is_restored_after_one_pto() {
     let back = newest_at(&mut path, late, "192.0.2.1:1000", 100);
     assert_eq!((back, path.is_changing()), (PathAction::Rebound, false));
     assert_eq!(remote(&path), "192.0.2.1:1000");
-    assert!(path.may_send(u64::MAX));
+    assert!(path.may_send(u64::MAX, 32));
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn migration_needs_response_and_silent_old_path() {
         "both paths are probed at once"
     );
     assert_eq!(remote(&path), "192.0.2.1:1000", "not yet");
-    assert!(path.may_send(u64::MAX), "the old path has no new limit");
+    assert!(path.may_send(u64::MAX, 32), "the old path has no new limit");
     let answer = |path: &mut Path, at, from: &str, nonce| {
         path.on_message(at, &meta(from), PathMessage::Response(nonce))
     };
