@@ -5,7 +5,8 @@
 //!                                \
 //!   process B          b1 -------- b2 (receive) --- b3
 //!
-//!   a1 happened before b3: there is a way from one to the other.  a3 and b1 are concurrent: there is none.
+//!   a1 happened before b3, because a path leads from one to the other.
+//!   a3 and b1 are concurrent, because no path connects them.
 //! ```
 //!
 //! * [`Lamport`] is one counter. An event that happened before another has a smaller value, but not

@@ -1,11 +1,12 @@
-//! [`TaskClock`]: the clock of tasks, which is tokio's: a test may stop it, and deadlines stand still with it.
+//! The clock of the async drivers. It uses tokio's time, so pausing that in a test also pauses
+//! deadlines.
 
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 use tokio::time::Instant;
 
-/// Tokio's time, as the machines of the layers count it: since the clock was started.
+/// Converts tokio's time to the [`Time`] of the state machines, counted from the clock's start.
 #[derive(Clone, Copy, Debug)]
 pub struct TaskClock {
     origin: Instant,
@@ -22,9 +23,9 @@ impl TaskClock {
         Time::ZERO + self.origin.elapsed()
     }
 
-    /// The instant at which [`TaskClock::now`] is `at`, as far as tokio can count.
+    /// Returns the instant at which [`TaskClock::now`] reaches `at`, capped to avoid overflow.
     pub fn instant(&self, at: Time) -> Instant {
-        /// Longer than any program runs.
+        /// Thirty years, which is longer than any program runs.
         const FAR: Duration = Duration::from_secs(60 * 60 * 24 * 365 * 30);
         self.origin + (at - Time::ZERO).min(FAR)
     }

@@ -1,4 +1,4 @@
-//! [`Lamport`]: one number, greater than those of all events that led here (Lamport 1978).
+//! Lamport clocks: one counter that exceeds those of all causally earlier events (Lamport 1978).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 
 /// The largest accepted timestamp. A billion events per second would reach it in 292 years.
 pub const STAMP_MAX: u64 = 1 << 63;
-/// One message moves a count up to here, whatever it says: nobody has counted so far.
+/// One message may raise a counter to this value at once. No honest process counts this far.
 const LEAP_MAX: u64 = 1 << 62;
-/// Beyond that it moves a count by so much. Whoever lies needs 2^30 messages to use up what is left, and who is behind because
-/// others were lied to catches up in as many messages as there were lies.
+/// The most that one message may raise a counter above [`LEAP_MAX`]. A faulty peer needs 2^30
+/// messages to exhaust the remaining range, and a process that fell behind catches up in as many
+/// messages as the faulty peer sent.
 const STEP_MAX: u64 = 1 << 32;
 
 /// A Lamport clock: a monotonic logical counter that threads can share.
@@ -72,7 +73,8 @@ impl Lamport {
         Ok(self.advance(believable(stamp)?))
     }
 
-    /// The next stamp, above `seen` as far as that is believed. Two threads never get the same one.
+    /// Merges `seen` within the per-message limit, and returns the next timestamp. No two threads
+    /// get the same one.
     fn advance(&self, seen: u64) -> u64 {
         let next = |now: u64| after(moved(now, seen));
         let order = Ordering::SeqCst;
@@ -81,12 +83,12 @@ impl Lamport {
     }
 }
 
-/// A count that was told of another: the greater of both, within what one message may do.
+/// Returns the greater of the local and the received counter, limited by what one message may add.
 pub(super) fn moved(now: u64, seen: u64) -> u64 {
     now.max(seen.min(now.max(LEAP_MAX).saturating_add(STEP_MAX)))
 }
 
-/// The next of a count; none is above what others believe.
+/// Increments a counter, saturating at the largest value that peers accept.
 pub(super) fn after(now: u64) -> u64 {
     now.saturating_add(1).min(STAMP_MAX)
 }

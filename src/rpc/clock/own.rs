@@ -1,4 +1,4 @@
-//! [`OwnClock`]: the vector clock of one process, as its threads share it.
+//! The vector clock of this process, shared by its threads.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -48,8 +48,8 @@ impl<N: Ord + Clone> OwnClock<N> {
         self.merge_recv_unless(stamp, |_| false)
     }
 
-    /// As [`OwnClock::merge_recv`]; the clock is full, too, if there are new processes and
-    /// both together are more than the caller has room for.
+    /// Like [`OwnClock::merge_recv`], but also fails with [`ClockError::Full`] if the merge adds
+    /// processes and `is_too_much` rejects the merged clock.
     pub(crate) fn merge_recv_unless(
         &self,
         stamp: &VectorClock<N>,

@@ -1,4 +1,5 @@
-//! The clocks against happens-before itself: every small execution, and random large ones.
+//! Checks the clocks against the happened-before relation, in all small executions and in random
+//! large ones.
 
 mod executions;
 
@@ -12,7 +13,7 @@ use proptest::prelude::*;
 use super::*;
 use executions::{Execution, every_execution, random_execution};
 
-/// What both clocks say of every event of an execution, and the truth.
+/// An execution with each event's timestamps from both clocks and from a reference implementation.
 struct Stamped {
     execution: Execution,
     lamport: Vec<u64>,
@@ -20,7 +21,8 @@ struct Stamped {
     oracle: Vec<crdts::VClock<usize>>,
 }
 
-/// Plays an execution on clocks that know nothing but their own process and the stamps on messages.
+/// Replays an execution with one set of clocks per process, which share only the timestamps on
+/// messages.
 fn stamp(execution: Execution) -> Stamped {
     let processes = execution.processes;
     let clocks: Vec<Lamport> = (0..processes).map(|_| Lamport::new()).collect();
@@ -138,8 +140,8 @@ fn c2_a_vector_is_smaller_if_and_only_if_it_happened_before() {
     }
 }
 
-/// Messages overtake each other (the executions deliver in any order): what a stamp says depends on what led to it
-/// and not on when it came.
+/// The executions deliver messages in any order. A timestamp must depend only on causally earlier
+/// events, not on the order of delivery.
 #[test]
 fn c3_stamps_survive_reordering() {
     let mut overtaken = 0;
@@ -278,8 +280,8 @@ proptest! {
     }
 }
 
-/// One message, or some, of a process that lies: what an honest one says afterwards is still believed by everybody, and still
-/// tells before from after.
+/// After a process receives extreme timestamps from a faulty peer, other processes must still
+/// accept its timestamps, and its own events must stay ordered.
 #[test]
 fn no_lie_makes_stamps_that_others_refuse() {
     let tops = [STAMP_MAX - 1, STAMP_MAX, STAMP_MAX + 1, 1 << 62, 1 << 63];

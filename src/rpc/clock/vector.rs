@@ -1,4 +1,5 @@
-//! [`VectorClock`]: how many events of each process led here (Fidge 1988, Mattern 1989).
+//! Vector clocks: a count of the causally earlier events of each process (Fidge 1988, Mattern
+//! 1989).
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -39,7 +40,7 @@ pub const ENTRIES_MAX: usize = 256;
 /// ```
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct VectorClock<N: Ord> {
-    /// Invariant: no zeros, at most [`ENTRIES_MAX`].
+    /// Invariant: no count is zero, and there are at most [`ENTRIES_MAX`] entries.
     pub(super) counts: BTreeMap<N, u64>,
 }
 
@@ -202,7 +203,8 @@ impl<'de, N: Ord + Deserialize<'de>> Deserialize<'de> for VectorClock<N> {
     }
 }
 
-/// Takes entries one by one: no more memory than what has come, and nothing of a clock that breaks a rule.
+/// Deserializes and validates one entry at a time, so that a false length prefix cannot cause a
+/// large allocation.
 struct Entries<N>(PhantomData<N>);
 
 impl<'de, N: Ord + Deserialize<'de>> Visitor<'de> for Entries<N> {

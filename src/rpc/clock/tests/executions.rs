@@ -1,25 +1,25 @@
-//! Executions of a few processes that send each other messages, and what happened before what in them, found the naive way:
-//! by walking back along every edge.
+//! Generates executions of a few processes that exchange messages, and computes their
+//! happened-before relation by graph search.
 
 use aqueduct_testkit::random::Random;
 
-/// One event.
+/// A local, send or receive event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Event {
     pub(super) process: usize,
-    /// It sends a message to this process.
+    /// The destination process of a send event.
     pub(super) to: Option<usize>,
     pub(super) sends: bool,
-    /// It receives the message of that event.
+    /// For a receive event, the index of the matching send event.
     pub(super) receives: Option<usize>,
 }
 
-/// Events in an order in which they may have taken place.
+/// A sequence of events in a causally valid order.
 #[derive(Clone, Debug)]
 pub(super) struct Execution {
     pub(super) processes: usize,
     pub(super) events: Vec<Event>,
-    /// Sends whose message is still under way.
+    /// The indexes of send events whose messages are still in flight.
     under_way: Vec<usize>,
 }
 
@@ -32,7 +32,7 @@ impl Execution {
         }
     }
 
-    /// Everything that may happen next.
+    /// Returns all events that may happen next.
     fn choices(&self) -> Vec<Event> {
         let mut choices = Vec::new();
         for process in 0..self.processes {
@@ -72,7 +72,7 @@ impl Execution {
         self.events.push(event);
     }
 
-    /// Whether there is a way from `a` to `b`: along one process, and from a send to its receive.
+    /// Returns whether a path leads from event `a` to event `b`, along processes and messages.
     pub(super) fn happened_before(&self, a: usize, b: usize) -> bool {
         let mut todo = vec![b];
         let mut seen = vec![false; self.events.len()];
@@ -93,7 +93,7 @@ impl Execution {
         false
     }
 
-    /// Messages that came before an earlier one of the same pair of processes.
+    /// Counts the messages that overtook an earlier one between the same two processes.
     pub(super) fn overtaken(&self) -> usize {
         let received: Vec<(usize, usize, usize)> = self
             .events
@@ -114,7 +114,7 @@ impl Execution {
     }
 }
 
-/// Every execution of so many events.
+/// Calls `check` for every possible execution with this number of events.
 pub(super) fn every_execution(processes: usize, events: usize, check: &mut impl FnMut(&Execution)) {
     fn extend(execution: &Execution, left: usize, check: &mut impl FnMut(&Execution)) {
         if left == 0 {
@@ -129,7 +129,7 @@ pub(super) fn every_execution(processes: usize, events: usize, check: &mut impl 
     extend(&Execution::new(processes), events, check);
 }
 
-/// A long execution, by a seed.
+/// Generates a random execution from a seed.
 pub(super) fn random_execution(seed: u64, processes: usize, events: usize) -> Execution {
     let mut random = Random::new(seed);
     let mut execution = Execution::new(processes);
