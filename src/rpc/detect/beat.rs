@@ -1,4 +1,4 @@
-//! [`Beat`]: one heartbeat as a datagram.
+//! The format of a heartbeat datagram.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ pub const BEAT_BYTES: usize = 24;
 const MAGIC: [u8; 4] = *b"AQHB";
 const VERSION: u8 = 1;
 
-/// A heartbeat message.
+/// A heartbeat message. Integers are in network byte order.
 ///
 /// ```text
-/// "AQHB" | version 1 | 0 | interval, ms, 2 bytes | incarnation, 8 bytes | number, 8 bytes       network byte order
+/// "AQHB" | version 1 | 0 | interval, ms, 2 bytes | incarnation, 8 bytes | number, 8 bytes
 /// ```
 ///
 /// ```

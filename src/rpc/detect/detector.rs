@@ -1,4 +1,4 @@
-//! What every detector says, and the simplest one.
+//! The failure detector trait, and a detector with a fixed timeout.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use aqueduct_proto::time::Time;
 /// A detector's assessment of a peer.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Liveness {
-    /// Nothing has been received from it yet.
+    /// Nothing has been received from the peer yet.
     Unknown,
     /// The peer was heard from recently.
     Alive,
@@ -92,7 +92,7 @@ impl Detector for Deadline {
         self.heard_at = self.heard_at.map(|at| (at + held_up).min(now));
     }
 
-    /// The silence in units of the timeout: 1 is death.
+    /// Returns the silence as a fraction of the timeout. At 1, the peer is considered dead.
     fn level(&self, now: Time) -> f64 {
         let silence = self.heard_at.map_or(Duration::ZERO, |at| now - at);
         silence.as_secs_f64() / self.timeout.as_secs_f64().max(f64::MIN_POSITIVE)
@@ -112,7 +112,7 @@ impl Detector for Deadline {
     }
 }
 
-/// What a peer is that is suspect and dead from these times on.
+/// Returns the liveness at `now` of a peer that becomes suspect at `suspect` and dead at `dead`.
 pub(super) fn judge(now: Time, suspect: Time, dead: Time, level: f64) -> Liveness {
     if now >= dead {
         Liveness::Dead { since: dead }
@@ -126,7 +126,7 @@ pub(super) fn judge(now: Time, suspect: Time, dead: Time, level: f64) -> Livenes
     }
 }
 
-/// The first of both times that is still to come.
+/// Returns the first of the two times that is after `now`.
 pub(super) fn next_of(now: Time, suspect: Time, dead: Time) -> Option<Time> {
     [suspect, dead].into_iter().find(|at| *at > now)
 }

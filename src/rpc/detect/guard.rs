@@ -1,4 +1,4 @@
-//! [`PauseGuard`]: whether it was this process that did not run.
+//! Detects pauses of this process, so that they are not mistaken for silent peers.
 
 use std::time::Duration;
 

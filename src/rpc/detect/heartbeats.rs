@@ -1,4 +1,4 @@
-//! [`Heartbeats`]: many nodes that beat by themselves.
+//! A sans-I/O failure detector for a set of nodes that send heartbeats.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -50,11 +50,11 @@ pub enum PeerEvent<N> {
     Up(N),
     /// The node has been silent for longer than usual. The value is `phi`.
     Suspect(N, f64),
-    /// Its transport responds, but its application sends no heartbeats or reads nothing.
+    /// The node's transport responds, but its application sends no heartbeats or reads nothing.
     Stalled(N),
     /// The node is considered dead. If it returns, `Up` or `Restarted` follows.
     Down(N, Verdict),
-    /// It is up with a new incarnation, whether or not `Down` was reported.
+    /// The node is up with a new incarnation, whether or not `Down` was reported.
     Restarted(N),
 }
 
@@ -90,7 +90,7 @@ pub struct Heartbeats<N> {
     fresh: PhiAccrual,
     guard: PauseGuard,
     nodes: BTreeMap<N, Node>,
-    /// At most two for each node: `Restarted`, and what followed.
+    /// Holds at most two events per node: `Restarted` and one later event.
     events: VecDeque<PeerEvent<N>>,
 }
 

@@ -1,4 +1,4 @@
-//! [`Monitor`]: heartbeats over streams, on a thread.
+//! A thread that sends and monitors heartbeats over streams.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -101,7 +101,7 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
 
     /// Stops monitoring a node.
     pub fn detach(&self, node: &N) {
-        // The stream may end with it, which is nothing to do under the lock.
+        // Dropping the last handle closes the stream, which must not happen under the lock.
         let link = self.shared.lock().watch.detach(node);
         drop(link);
     }
@@ -121,7 +121,7 @@ impl<N: Ord + Clone> Shared<N> {
         loop {
             let mut state = self.lock();
             let events = state.watch.look(system_clock::now());
-            // The callback may attach and detach.
+            // Release the lock, because the callback may attach and detach nodes.
             drop(state);
             events.into_iter().for_each(&mut on_event);
             state = self.lock();
@@ -146,7 +146,8 @@ impl<N> Drop for Monitor<N> {
         state.stopped = true;
         drop(state);
         self.shared.stop.notify_all();
-        // A callback may drop the last handle.
+        // If the callback drops the monitor, this runs on the monitor's thread, which must not join
+        // itself.
         if let Some(thread) = self
             .thread
             .take()

@@ -1,4 +1,4 @@
-//! One watched node: what is known of it, and what that means.
+//! Derives the status of one monitored node from its heartbeats and its transport.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ pub enum Verdict {
     PathDead,
 }
 
-/// What was last said of a node.
+/// The status that was last reported for a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Standing {
     Unknown,
@@ -57,47 +57,49 @@ pub(super) enum Standing {
     Down,
 }
 
-/// What a node is taken for now.
+/// The current assessment of a node.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum Finding {
     Unknown,
     Up,
     Suspect(f64),
-    /// It lives, but its application does nothing.
+    /// The node's transport responds, but its application makes no progress.
     Stalled,
     Down(Verdict),
 }
 
-/// Incarnations of a node that ended: late packets of theirs are no sign of life.
+/// The number of previous incarnations remembered per node, so that their late heartbeats are
+/// ignored.
 const ENDED_MAX: usize = 4;
 
-/// What a heartbeat says of the node's life.
+/// How a heartbeat's incarnation relates to those already seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Life {
-    /// The life that was known, or the first one.
+    /// The current incarnation, or the first one seen.
     Same,
-    /// A new one: the node was started again.
+    /// A new incarnation, which means that the node has restarted.
     New,
-    /// One that has ended.
+    /// An incarnation that has been replaced.
     Old,
 }
 
 #[derive(Debug)]
 pub(super) struct Node {
-    /// Judges by everything that comes.
+    /// The detector that counts every packet as a sign of life.
     transport: PhiAccrual,
-    /// Judges by heartbeats alone.
+    /// The detector that counts only heartbeats.
     beats: PhiAccrual,
     incarnation: Option<u64>,
     ended: Vec<u64>,
     /// The process is known to be gone.
     is_gone: bool,
-    /// A connection to it has failed. For a node that was never heard, no silence would show that.
+    /// A connection to the node has failed. The detectors cannot report this for a node that has
+    /// never sent anything.
     has_failed: bool,
-    /// How much its application had read, and since when it has read no more.
+    /// The bytes that the node's application had read at the last observation.
     read: u64,
     stuck_since: Option<Time>,
-    /// Its heartbeats had stopped when the transport was last heard without a pause.
+    /// Whether heartbeats had already stopped while the transport was still responding normally.
     was_stalled: bool,
     pub(super) standing: Standing,
 }
@@ -118,7 +120,7 @@ impl Node {
         }
     }
 
-    /// A heartbeat of this incarnation came.
+    /// Records a heartbeat. A new incarnation resets the detectors.
     pub(super) fn on_beat(&mut self, now: Time, incarnation: u64, fresh: &PhiAccrual) -> Life {
         if self.ended.contains(&incarnation) {
             return Life::Old;
@@ -143,7 +145,7 @@ impl Node {
         life
     }
 
-    /// What the transport says.
+    /// Records what the transport knows about the node.
     pub(super) fn on_evidence(&mut self, now: Time, evidence: &Evidence) {
         if let Some(reason) = &evidence.failure {
             self.is_gone |= is_gone(reason);
@@ -161,7 +163,7 @@ impl Node {
                 self.was_stalled = matches!(beats, Liveness::Dead { .. });
             }
             if was_silent && !self.was_stalled && self.transport.liveness(now) == Liveness::Alive {
-                // It is back: its next heartbeat has as long as always.
+                // The node is reachable again, so give its next heartbeat the full timeout.
                 self.beats.forgive(now, now - Time::ZERO);
             }
         }
@@ -176,7 +178,7 @@ impl Node {
         self.stuck_since = self.stuck_since.map(|at| (at + held_up).min(now));
     }
 
-    /// What the node is taken for.
+    /// Returns the node's status at `now`.
     pub(super) fn find(&self, now: Time, stall_after: Duration) -> Finding {
         if self.is_gone {
             return Finding::Down(Verdict::ProcessDead);
@@ -185,7 +187,8 @@ impl Node {
             Liveness::Unknown if self.has_failed => Finding::Down(Verdict::PathDead),
             Liveness::Unknown => Finding::Unknown,
             Liveness::Dead { .. } => Finding::Down(Verdict::PathDead),
-            // Who is down is up when he is heard, and not when the suspicion has become less.
+            // A node that is down stays down until it is alive again. A lower suspicion level is
+            // not enough.
             Liveness::Suspect { .. } if self.standing == Standing::Down => {
                 Finding::Down(Verdict::PathDead)
             }
@@ -202,7 +205,7 @@ impl Node {
         }
     }
 
-    /// When that will change if nothing is heard.
+    /// Returns when the node's status may next change if nothing is received.
     pub(super) fn next_check(&self, now: Time, stall_after: Duration) -> Option<Time> {
         let stuck = self
             .stuck_since
@@ -216,7 +219,7 @@ impl Node {
         checks.into_iter().flatten().min()
     }
 
-    /// How strong the suspicion is.
+    /// Returns the suspicion level (`phi`).
     pub(super) fn level(&self, now: Time) -> f64 {
         self.transport.level(now)
     }
@@ -230,7 +233,7 @@ fn back(now: Time, by: Duration) -> Time {
     Time::ZERO + (now - Time::ZERO).saturating_sub(by)
 }
 
-/// Whether a connection that ended so proves that the process behind it is gone, or has done with it.
+/// Returns whether `reason` proves that the peer's process has exited or has closed the connection.
 fn is_gone(reason: &CloseReason) -> bool {
     matches!(
         reason,

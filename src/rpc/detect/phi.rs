@@ -1,7 +1,8 @@
-//! [`PhiAccrual`]: how unusual a silence is (Hayashibara et al., "The phi accrual failure detector", 2004).
+//! The phi accrual failure detector (Hayashibara et al., 2004).
 //!
-//! The intervals between heartbeats are taken for normally distributed. `phi` is minus the decimal logarithm of the
-//! probability that a heartbeat is still to come after this much silence: at 8 one in a hundred million.
+//! Heartbeat intervals are assumed to be normally distributed. `phi` is `-log10(p)`, where `p` is
+//! the probability that a heartbeat still arrives after the current silence. A `phi` of 8 means one
+//! in a hundred million.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,9 +11,10 @@ use aqueduct_proto::time::Time;
 
 use super::detector::{Detector, Liveness, judge, next_of};
 
-/// Intervals that are remembered at most, whatever the configuration says.
+/// The upper bound on [`PhiConfig::window`].
 const WINDOW_MAX: usize = 10_000;
-/// No silence is more standard deviations beyond the usual than this; where the search for a level ends.
+/// The bound on a silence's distance from the mean, in standard deviations. It also bounds the
+/// search in [`deviations_of`].
 const DEVIATIONS_MAX: f64 = 64.0;
 
 /// Settings for a [`PhiAccrual`] detector.
@@ -78,15 +80,15 @@ impl PhiConfig {
 #[derive(Clone, Debug)]
 pub struct PhiAccrual {
     config: PhiConfig,
-    /// Intervals, nanoseconds.
+    /// The most recent heartbeat intervals, in nanoseconds.
     intervals: VecDeque<u64>,
     sum: u128,
     sum_of_squares: u128,
-    /// The latest heartbeat.
+    /// The time of the latest heartbeat.
     beat_at: Option<Time>,
-    /// The latest sign of life.
+    /// The time of the latest sign of life.
     heard_at: Option<Time>,
-    /// The interval that ends with the next heartbeat says nothing.
+    /// This process was paused, so the current interval must not be used as a sample.
     is_disturbed: bool,
 }
 
@@ -148,7 +150,7 @@ impl PhiAccrual {
         }
     }
 
-    /// When the peer becomes suspect, and when it dies, if nothing is heard.
+    /// Returns the times at which the peer becomes suspect and dead if nothing is received.
     fn crossings(&self, heard_at: Time) -> (Time, Time) {
         let at = |phi| heard_at + self.silence_of(phi);
         (at(self.config.suspect), at(self.config.threshold))
@@ -157,7 +159,7 @@ impl PhiAccrual {
 
 impl Detector for PhiAccrual {
     fn heard(&mut self, now: Time) {
-        // The end of an outage is not an interval: it would make the detector blind for the next one.
+        // Do not sample an outage as an interval, because that would delay detecting the next one.
         let was_dead = matches!(self.liveness(now), Liveness::Dead { .. });
         let disturbed = std::mem::take(&mut self.is_disturbed) || was_dead;
         if let Some(before) = self.beat_at.filter(|_| !disturbed) {
@@ -176,7 +178,7 @@ impl Detector for PhiAccrual {
         self.heard_at = self.heard_at.map(|at| (at + held_up).min(now));
     }
 
-    /// `phi`.
+    /// Returns `phi`.
     fn level(&self, now: Time) -> f64 {
         let Some(heard_at) = self.heard_at else {
             return 0.0;
@@ -204,16 +206,17 @@ fn nanoseconds(nanos: u128) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// The logistic approximation of the normal distribution: its tail beyond `deviations`, as `phi`.
+/// Returns `phi` for the tail of the normal distribution beyond `deviations`, using the logistic
+/// approximation.
 fn phi_of(deviations: f64) -> f64 {
     let deviations = deviations.clamp(-DEVIATIONS_MAX, DEVIATIONS_MAX);
     let exponent = deviations * (1.5976 + 0.070_566 * deviations * deviations);
-    // ln(1 + e^x) without overflow, in decimal digits.
+    // Compute ln(1 + e^x) without overflow, then convert it to base 10.
     let digits = exponent.max(0.0) + (-exponent.abs()).exp().ln_1p();
     digits / std::f64::consts::LN_10
 }
 
-/// The inverse of [`phi_of`], which grows with its argument: found by halving.
+/// Inverts the monotonic function [`phi_of`] by bisection.
 fn deviations_of(phi: f64) -> f64 {
     let (mut low, mut high) = (-DEVIATIONS_MAX, DEVIATIONS_MAX);
     for _ in 0..64 {

@@ -1,4 +1,4 @@
-//! [`Pinger`]: asks a peer that says nothing by itself.
+//! Pings an idle peer to find out whether it is alive.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use aqueduct_proto::time::Time;
 use super::detector::{Detector, Liveness};
 use super::guard::PauseGuard;
 
-/// Pings whose answers are still awaited; an answer to an older one is proof of life without a round trip.
+/// The maximum number of outstanding pings. A pong for an older ping is ignored.
 const AWAITED_MAX: usize = 8;
 
 /// An action or status change from a [`Pinger`].
@@ -24,7 +24,7 @@ pub enum PingEvent {
     Down,
 }
 
-/// What was said of the peer last.
+/// The status that was last reported for the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Said {
     Nothing,
@@ -133,7 +133,8 @@ impl<D: Detector> Pinger<D> {
     pub fn next_check(&self, now: Time) -> Option<Time> {
         let ping = self.next_ping.unwrap_or(now);
         let check = self.detector.next_check(now).unwrap_or(ping);
-        // At once the first time, however much is heard: only who was asked knows later that he was held up.
+        // The first poll is due at once, even if traffic postpones the ping, because the guard can
+        // only detect a pause after its first wakeup.
         Some(ping.min(check).min(self.guard.due().unwrap_or(now)))
     }
 }

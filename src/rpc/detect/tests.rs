@@ -1,4 +1,4 @@
-//! The detectors alone, told the time by hand. Over networks and processes: `tests/sim/detect.rs`, `tests/real/detect.rs`.
+//! Tests of the detectors in virtual time. The integration tests cover networks and real processes.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn at(millis: u64) -> Time {
     Time::from_millis(millis)
 }
 
-/// A detector that has heard a steady peer until this time.
+/// Returns a detector that has received a heartbeat every 100 ms up to `until` ms.
 fn steady(config: PhiConfig, until: u64) -> PhiAccrual {
     let mut peer = PhiAccrual::new(config);
     for beat in 1..=until / 100 {
@@ -49,7 +49,8 @@ fn level_and_silence_are_each_others_inverse() {
     }
 }
 
-/// One standard deviation is phi 0.8, two are 1.64, three 2.87; the approximation is off by less than 0.05.
+/// One, two and three standard deviations are a `phi` of 0.8, 1.64 and 2.87. The approximation's
+/// error is below 0.05.
 #[test]
 fn phi_is_the_tail_of_the_normal_distribution() {
     let mut peer = PhiAccrual::new(PhiConfig::default());
@@ -141,7 +142,7 @@ fn a_pinger_asks_only_when_nothing_else_is_heard() {
     let mut pinger = Pinger::new(BEAT, Deadline::new(Duration::from_millis(500)));
     let mut pings = 0;
     for millis in 0..10_000 {
-        // The peer talks for five seconds, then stops.
+        // The peer sends traffic for five seconds, then stops.
         if millis < 5_000 && millis % 20 == 0 {
             pinger.evidence(at(millis));
         }
@@ -173,14 +174,14 @@ fn pongs_that_nobody_waits_for_prove_nothing() {
     assert_eq!(pinger.poll(at(2)), None);
     assert_eq!(pinger.on_pong(at(3), 1), Some(Duration::from_millis(2)));
     assert_eq!(pinger.on_pong(at(4), 1), None, "a copy");
-    // Only the latest few are awaited.
+    // Only the most recent pings are remembered.
     for second in 1..100 {
         while pinger.poll(at(1_000 * second)).is_some() {}
     }
     assert_eq!(pinger.on_pong(at(100_000), 2), None);
 }
 
-/// A watcher of one node, looked at each ten milliseconds.
+/// A detector that monitors one node and is polled every 10 ms.
 struct Watch {
     nodes: Heartbeats<char>,
     now: Time,
@@ -193,7 +194,8 @@ impl Watch {
         Watch { nodes, now: at(1) }
     }
 
-    /// Lets time pass, with heartbeats of this incarnation, or none.
+    /// Advances by `time` ms and returns the events. The node sends heartbeats if `incarnation` is
+    /// set.
     fn pass(&mut self, time: u64, incarnation: Option<u64>) -> Vec<PeerEvent<char>> {
         let mut events = Vec::new();
         for step in 0..time / 10 {
@@ -224,11 +226,11 @@ fn d4_whoever_was_stopped_himself_suspects_nobody() {
     watch.pass(5_000, Some(1));
     for pause in [200, 2_000, 60_000] {
         watch.now += Duration::from_millis(pause);
-        // Nothing has come yet when he looks first; then it does.
+        // The first poll after the pause happens before any heartbeat is received.
         assert_eq!(watch.nodes.poll(watch.now), None, "after {pause} ms");
         assert_eq!(watch.pass(2_000, Some(1)), []);
     }
-    // But silence that goes on after the pause is silence.
+    // Silence that continues after the pause is still detected.
     watch.now += Duration::from_secs(2);
     assert!(
         watch
@@ -248,17 +250,17 @@ fn d5_a_new_incarnation_is_a_restart_and_the_old_one_is_heard_no_more() {
     );
     assert_eq!(watch.pass(500, Some(2)), []);
     assert_eq!(watch.nodes.incarnation(&'b'), Some(2));
-    // Down, and then back as another.
+    // The node goes down and returns with a new incarnation.
     assert!(
         watch
             .pass(1_000, None)
             .contains(&PeerEvent::Down('b', Verdict::PathDead))
     );
     assert_eq!(watch.pass(500, Some(3)), [PeerEvent::Restarted('b')]);
-    // Down, and then back as the same.
+    // The node goes down and returns with the same incarnation.
     watch.pass(1_000, None);
     assert_eq!(watch.pass(500, Some(3)), [PeerEvent::Up('b')]);
-    // However often it is started, little is remembered.
+    // Many restarts queue only one event.
     for incarnation in 4..10_000 {
         watch.nodes.heard(watch.now, &'b', incarnation);
     }
@@ -285,7 +287,7 @@ fn the_transport_tells_a_dead_process_from_a_stalled_one() {
         ..Evidence::default()
     };
 
-    // It acknowledges, but its heartbeats have stopped.
+    // The node acknowledges packets, but its heartbeats have stopped.
     let mut watch = Watch::new();
     watch.pass(2_000, Some(1));
     let mut events = Vec::new();
@@ -296,7 +298,7 @@ fn the_transport_tells_a_dead_process_from_a_stalled_one() {
     assert_eq!(events, [PeerEvent::Stalled('b')]);
     assert_eq!(watch.pass(100, Some(1)), [PeerEvent::Up('b')]);
 
-    // It beats, but its application reads nothing of what lies there.
+    // The node sends heartbeats, but its application does not read the data that it has received.
     let stuck = Evidence {
         unread: 70,
         read: 30,
@@ -319,7 +321,7 @@ fn the_transport_tells_a_dead_process_from_a_stalled_one() {
     );
     assert_eq!(watch.pass(100, Some(1)), [PeerEvent::Up('b')]);
 
-    // Its host says that nobody is there.
+    // The node's host reports that the port is closed.
     let gone = Evidence {
         failure: Some(CloseReason::Gone),
         ..heard.clone()
@@ -330,7 +332,7 @@ fn the_transport_tells_a_dead_process_from_a_stalled_one() {
         Some(PeerEvent::Down('b', Verdict::ProcessDead))
     );
 
-    // A connection that timed out says nothing of the process.
+    // A connection timeout does not prove that the process is dead.
     let after = Duration::from_secs(60);
     let cut = Evidence {
         failure: Some(CloseReason::TimedOut { after }),
@@ -342,14 +344,14 @@ fn the_transport_tells_a_dead_process_from_a_stalled_one() {
     assert_eq!(watch.nodes.poll(watch.now), None);
 }
 
-/// A process that was stopped and goes on acknowledges before its next heartbeat is due.
+/// A paused process that resumes sends ACKs before its next heartbeat is due.
 #[test]
 fn who_is_back_is_up_and_stalls_only_if_no_heartbeat_follows() {
     let heard = Evidence {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()
     };
-    // How long is just enough for a suspicion depends on the detector: all around it.
+    // Try silences on both sides of the detector's suspicion threshold.
     let silences = (200..1_000).step_by(10).chain([5_000]);
     for (beats, silence) in silences.flat_map(|silence| [(Some(1), silence), (None, silence)]) {
         let mut watch = Watch::new();

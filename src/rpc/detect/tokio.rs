@@ -91,7 +91,7 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
 
     /// Stops monitoring a node.
     pub fn detach(&self, node: &N) {
-        // The stream may end with it, which is nothing to do under the lock.
+        // Dropping the last handle closes the stream, which must not happen under the lock.
         let link = self.shared.lock().detach(node);
         drop(link);
     }
@@ -114,7 +114,7 @@ impl<N: Ord + Clone> Shared<N> {
                 let mut watch = self.lock();
                 (watch.look(self.clock.now()), watch.pause())
             };
-            // The callback may attach and detach.
+            // The lock is released here, because the callback may attach and detach nodes.
             events.into_iter().for_each(&mut on_event);
             sleep(pause).await;
         }

@@ -1,4 +1,4 @@
-//! [`Watch`]: heartbeats over streams, a look at a time. What a monitor does each time that it wakes, be it a thread or a task.
+//! The state and polling logic that the blocking and async heartbeat monitors share.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,12 +13,13 @@ use super::beat::{BEAT_BYTES, Beat};
 use super::heartbeats::{Heartbeats, HeartbeatsConfig, PeerEvent};
 use super::node::Evidence;
 
-/// Looks in each interval: what arrives in between is known a quarter of an interval later at most.
+/// The number of polls per heartbeat interval. A datagram is noticed within a quarter of an
+/// interval.
 const LOOKS: u32 = 4;
-/// Datagrams taken from one stream in one look, so that a flood on one does not keep the others waiting.
+/// The most datagrams read from one stream per poll, so that a flood cannot starve other streams.
 const DATAGRAMS_MAX: usize = 64;
 
-/// Who is watched, and over which stream.
+/// The monitored nodes and their streams.
 #[derive(Debug)]
 pub(super) struct Watch<N> {
     heartbeats: Heartbeats<N>,
@@ -28,20 +29,22 @@ pub(super) struct Watch<N> {
     next_beat: Time,
 }
 
-/// A stream to a node, and how many heartbeats left on it.
+/// The stream to a node, and the number of heartbeats sent on it.
 #[derive(Debug)]
 pub(super) struct Link {
     stream: Stream,
     beats: u64,
     /// The stream was closed when it was attached, so its queued heartbeats are no sign of life.
     was_closed: bool,
-    /// Its end was told.
+    /// The end of the stream has been reported, so it is no longer polled.
     has_ended: bool,
 }
 
 impl<N: Ord + Clone> Watch<N> {
+    /// Creates the state with a random incarnation.
+    ///
     /// # Errors
-    /// If the system has no random numbers.
+    /// If the system's random generator fails.
     pub(super) fn new(config: HeartbeatsConfig) -> io::Result<Self> {
         let mut incarnation = [0; 8];
         getrandom::fill(&mut incarnation).map_err(io::Error::other)?;
@@ -68,12 +71,12 @@ impl<N: Ord + Clone> Watch<N> {
         self.heartbeats.level(now, node)
     }
 
-    /// How long to wait before the next look.
+    /// Returns the time between two polls.
     pub(super) fn pause(&self) -> Duration {
         self.interval / LOOKS
     }
 
-    /// Takes what has come, sends what is due, and finds out what has changed.
+    /// Receives heartbeats, sends those that are due, and returns the status changes.
     pub(super) fn look(&mut self, now: Time) -> Vec<PeerEvent<N>> {
         let is_beat = now >= self.next_beat;
         if is_beat {
@@ -90,11 +93,14 @@ impl<N: Ord + Clone> Watch<N> {
 }
 
 impl Link {
+    /// Clones the stream's handle for sending and receiving heartbeats.
+    ///
     /// # Errors
-    /// `Unsupported` if the stream is open and the peer takes no datagrams.
+    /// `Unsupported` if the stream is open and the peer accepts no datagrams.
     pub(super) fn new(stream: &Stream) -> io::Result<Self> {
         let room = stream.datagram_len_max();
-        // A closed stream has no room either. Checking in this order covers a concurrent failure.
+        // A closed stream also reports no datagram size. Reading the size first ensures that a
+        // concurrent failure is not mistaken for missing datagram support.
         let was_closed = stream.failure().is_some()
             || matches!(stream.info().state, TcpState::Closed | TcpState::TimeWait);
         if !was_closed && room.is_none_or(|room| room < BEAT_BYTES) {
@@ -126,7 +132,7 @@ impl Link {
                 }
             }
         }
-        // A stream that was closed in order has not failed, and says no more either.
+        // A graceful close is not a stream failure, but it also ends the heartbeats.
         let ended = self.has_ended.then_some(CloseReason::Ended);
         let failure = self.stream.failure().or(ended);
         heartbeats.observe(now, node, &Evidence::of(&self.stream.info(), failure));
@@ -140,7 +146,7 @@ impl Link {
             incarnation,
             number,
         };
-        // Of a heartbeat that cannot leave the peer hears nothing, which is what it is to know.
+        // Ignore errors. If heartbeats cannot be sent, the peer should notice their absence.
         let _ = self.stream.send_datagram(&beat.encode());
     }
 }
