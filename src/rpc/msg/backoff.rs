@@ -1,4 +1,4 @@
-//! [`Backoff`]: how long to wait before the next attempt, longer each time, and never as long as everybody else.
+//! Exponential backoff, with jitter so that clients do not retry in lockstep.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl Backoff {
         self.failures = 0;
     }
 
-    /// SplitMix64.
+    /// Returns the next pseudorandom number (SplitMix64).
     fn next_number(&mut self) -> u64 {
         self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.chance;

@@ -1,4 +1,4 @@
-//! Bodies that are read and written piece by piece.
+//! Blocking readers and writers for streamed bodies.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -18,17 +18,17 @@ use super::link::{Link, Owner};
 #[derive(Debug)]
 pub struct BodyReader {
     link: Option<Arc<Link>>,
-    /// Of an answer: the connection stays as long as somebody reads it.
+    /// Keeps the connection open while a response is being read.
     owner: Option<Arc<Owner>>,
     id: u64,
     is_answer: bool,
     current: Bytes,
-    /// How long to wait for the next piece; `None`: as long as the call lasts.
+    /// How long to wait for the next chunk. `None` waits until the call ends.
     patience: Option<Duration>,
 }
 
 impl BodyReader {
-    /// A body that is here already.
+    /// Creates a reader for a body that is already in memory.
     pub(super) fn whole(body: Bytes) -> Self {
         BodyReader {
             link: None,
@@ -40,7 +40,7 @@ impl BodyReader {
         }
     }
 
-    /// A body that comes in pieces, into an [`Inflow`] that is there.
+    /// Creates a reader for a streamed body. The link must already have a buffer for call `id`.
     pub(super) fn flowing(link: Arc<Link>, id: u64, is_answer: bool) -> Self {
         BodyReader {
             link: Some(link),
@@ -52,13 +52,13 @@ impl BodyReader {
         }
     }
 
-    /// Keeps the connection open.
+    /// Keeps the connection open until this reader is dropped.
     pub(super) fn held_by(mut self, owner: Arc<Owner>) -> Self {
         self.owner = Some(owner);
         self
     }
 
-    /// Waits no longer than this for a piece.
+    /// Sets how long to wait for each chunk.
     pub(super) fn with_patience(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
         self
@@ -82,7 +82,8 @@ impl BodyReader {
         let (mut whole, mut until, mut came) = (Vec::new(), self.until(), 0);
         while let Some(piece) = self.next_piece_until(until)? {
             came += piece.len();
-            // A byte now and then would keep the handler for ever.
+            // Restart the timeout only after a full chunk's worth of data. Otherwise a peer could
+            // occupy the handler forever by trickling bytes.
             if came >= CHUNK_BYTES {
                 (until, came) = (self.until(), 0);
             }
@@ -106,7 +107,7 @@ impl BodyReader {
         self.next_piece_until(self.until())
     }
 
-    /// When whoever waits from now on gives up.
+    /// Returns the deadline of a wait that starts now.
     fn until(&self) -> Option<Time> {
         self.patience.map(|patience| system_clock::now() + patience)
     }
@@ -137,7 +138,7 @@ impl BodyReader {
     }
 }
 
-/// The other side has not gone on with a body for too long.
+/// Returns the error for a body whose sender has stalled.
 fn out_of_patience() -> RpcError {
     RpcError::Deadline {
         maybe_executed: true,
@@ -171,12 +172,12 @@ impl Drop for BodyReader {
 #[derive(Debug)]
 pub struct BodyWriter {
     link: Arc<Link>,
-    /// Of a request: the connection stays as long as somebody writes it.
+    /// Keeps the connection open while a request is being written.
     owner: Option<Arc<Owner>>,
     id: u64,
     is_answer: bool,
     is_finished: bool,
-    /// How long to wait for room; `None`: as long as the call lasts.
+    /// How long to wait for buffer space. `None` waits until the call ends.
     patience: Option<Duration>,
 }
 
@@ -192,13 +193,13 @@ impl BodyWriter {
         }
     }
 
-    /// Keeps the connection open.
+    /// Keeps the connection open until this writer is dropped.
     pub(super) fn held_by(mut self, owner: Arc<Owner>) -> Self {
         self.owner = Some(owner);
         self
     }
 
-    /// Waits no longer than this for room.
+    /// Sets how long to wait for buffer space.
     pub(super) fn with_patience(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
         self
@@ -216,7 +217,7 @@ impl BodyWriter {
         Ok(())
     }
 
-    /// How many bytes may be handed over, at least one.
+    /// Waits for buffer space, and returns how many bytes may be queued (at least 1).
     fn wait_for_room(&self) -> io::Result<usize> {
         let until = self.patience.map(|patience| system_clock::now() + patience);
         let mut core = self.link.lock();
@@ -246,7 +247,7 @@ impl BodyWriter {
 }
 
 impl Write for BodyWriter {
-    /// Waits while the other side reads slower than this one writes.
+    /// Queues part of `data`, blocking while the body's send buffer is full.
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let room = self.wait_for_room()?;
         let piece = Bytes::copy_from_slice(&data[..data.len().min(room)]);

@@ -1,5 +1,5 @@
-//! [`Calls`]: a session, and what its driver keeps of it: answers as they come, bodies that somebody reads, handlers that are to
-//! hear when nobody waits any more. The same for threads and for tasks.
+//! The per-connection state that the blocking and async drivers share: the session, partial
+//! responses, buffered bodies and the handlers' cancellation signals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,26 +17,27 @@ use super::inflow::Inflow;
 use super::session::{Event, INLINE_BYTES_MAX, Request, Session};
 use super::slots::Slots;
 
-/// Bytes of long answers that wait here without their handlers: what the other side takes at once.
+/// The most bytes of large responses that may be queued after their handlers have returned. It
+/// equals what the peer accepts at once.
 const UNSENT_MAX: u64 = CONNECTION_WINDOW;
 
-/// So long a peer may take nothing of what is written to it, unless a server says otherwise.
+/// How long a client's write may make no progress. Servers use their `body_timeout` instead.
 pub(super) const STALL: Duration = Duration::from_secs(30);
-/// So long the last frames of a session that has ended may take to leave.
+/// How long a closed session may take to send its last frames.
 const GOODBYE: Duration = Duration::from_secs(5);
 
-/// How long the last frames may take where others may take `stall`.
+/// Returns the time allowed for a closed session's last frames, given the write timeout.
 pub(super) fn goodbye(stall: Duration) -> Duration {
     stall.min(GOODBYE)
 }
 
-/// What gets the answer of a call.
+/// The callback that receives the result of a call.
 pub(super) type Done = Box<dyn FnOnce(Result<Bytes, RpcError>) + Send>;
 
-/// What gets the round trip of a ping.
+/// The callback that receives the RTT of a ping.
 pub(super) type Timed = Box<dyn FnOnce(Duration) + Send>;
 
-/// How a handler hears that nobody waits for its answer any more.
+/// A signal that tells a handler that its call has been cancelled.
 pub(super) trait Signal: Clone + Default {
     fn raise(&self);
 }
@@ -47,40 +48,40 @@ impl Signal for Arc<AtomicBool> {
     }
 }
 
-/// A session, and who waits for what.
+/// A session, with the callbacks, buffers and signals of its open calls.
 pub(super) struct Calls<S> {
     pub(super) session: Session,
     pub(super) peer: Option<Hello>,
     pub(super) closed: Option<RpcError>,
-    /// Bodies that somebody reads piece by piece.
+    /// The receive buffers of streamed bodies, by call ID.
     pub(super) inflows: BTreeMap<u64, Inflow>,
-    /// Calls of this side whose answer is wanted whole.
+    /// The outgoing calls whose response is collected in memory.
     pub(super) answers: BTreeMap<u64, Answer>,
-    /// Calls of the other side whose handlers are to hear when nobody waits any more.
+    /// The cancellation signals of incoming calls.
     pub(super) cancels: BTreeMap<u64, S>,
-    /// Those of `cancels` that the loss of the connection does not cancel, because a retry can
-    /// fetch their response.
+    /// The calls in `cancels` that survive the loss of the connection, because a retry can fetch
+    /// their response.
     pub(super) detached: BTreeSet<u64>,
     /// The keys for at-most-once calls, if the peer offers that.
     pub(super) slots: Option<Slots>,
-    /// Who waits for the answer to a ping; dropped when none comes any more.
+    /// The callbacks of outstanding pings. They are dropped when the session closes.
     pings: BTreeMap<u64, Timed>,
 }
 
-/// The answer of a call as it comes.
+/// A response that is being collected in memory.
 pub(super) struct Answer {
     pub(super) body: BytesMut,
     pub(super) max: usize,
     pub(super) done: Done,
 }
 
-/// What is to be done once nobody holds the lock.
+/// Work that the driver must do after releasing the lock.
 pub(super) enum Act<S> {
     Done(Done, Result<Bytes, RpcError>),
     Timed(Timed, Duration),
     Request(Request, S),
     Oneway(u16, Ext, Bytes),
-    /// Raising a signal may wake tasks.
+    /// Deferred because raising a signal may wake tasks.
     Raise(S),
 }
 
@@ -99,9 +100,9 @@ impl<S: Signal> Calls<S> {
         }
     }
 
-    /// Whether calls can be made, once the other side has said who it is; `None`: it has said nothing yet.
+    /// Returns the result of the handshake, or `None` if the peer's HELLO has not arrived yet.
     pub(super) fn greeted(&self) -> Option<Result<(), RpcError>> {
-        // First, for HELLO and the end may have come together.
+        // Check this first, because HELLO and the end of the stream may have arrived together.
         if let Some(error) = &self.closed {
             return Some(Err(error.clone()));
         }
@@ -111,9 +112,10 @@ impl<S: Signal> Calls<S> {
         self.peer.is_some().then_some(Ok(()))
     }
 
-    // --- calls of this side -------------------------------------------------------------------------
+    // --- Outgoing calls ---
 
-    /// Calls a method; `done` gets the answer whole, of `max` bytes at most. It is given back if nothing was begun.
+    /// Starts a call. `done` receives the complete response, of at most `max` bytes. If the call
+    /// cannot start, `done` is returned with the error.
     pub(super) fn call(
         &mut self,
         now: Time,
@@ -131,7 +133,7 @@ impl<S: Signal> Calls<S> {
         }
     }
 
-    /// Calls a method whose request and answer flow.
+    /// Starts a call whose request and response are streamed.
     pub(super) fn call_streaming(
         &mut self,
         now: Time,
@@ -143,10 +145,10 @@ impl<S: Signal> Calls<S> {
         Ok(id)
     }
 
-    /// Asks the other side for a sign of life; `timed` gets the round trip, and is dropped if there is none.
+    /// Sends a ping. The callback receives the RTT, or is dropped if the session closes first.
     ///
     /// # Errors
-    /// Nothing was sent: why.
+    /// If the session is closed or too many pings are outstanding. Nothing was sent.
     pub(super) fn ping(&mut self, now: Time, timed: Timed) -> Result<(), RpcError> {
         if let Some(error) = &self.closed {
             return Err(error.clone());
@@ -156,35 +158,38 @@ impl<S: Signal> Calls<S> {
         Ok(())
     }
 
-    /// Why a ping has no answer.
+    /// Returns the error for a ping whose callback was dropped.
     pub(super) fn no_pong(&self) -> RpcError {
         let ended = || RpcError::NotSent("the connection has ended".into());
         self.closed.clone().unwrap_or_else(ended)
     }
 
-    /// Nobody waits for the answer any more.
+    /// Cancels a call and drops its callback.
     #[cfg(feature = "tokio")]
     pub(super) fn forget(&mut self, id: u64) {
         self.answers.remove(&id);
         self.session.cancel(id);
     }
 
-    // --- calls of the other side --------------------------------------------------------------------
+    // --- Incoming calls ---
 
-    /// Answers a call of the other side by a failure.
+    /// Sends an error response to an incoming call.
     pub(super) fn refuse(&mut self, id: u64, status: &Status) {
         self.on_answered(id);
         self.session.refuse(id, status);
     }
 
-    /// The same for a call that no handler has seen: nobody reads its body.
+    /// Sends an error response to a call that never reached a handler, and discards its body.
     pub(super) fn refuse_unread(&mut self, id: u64, status: &Status) {
         self.throw_away(id);
         self.refuse(id, status);
     }
 
-    /// Answers a call of the other side. Gives a long answer back if too much waits already: its handler keeps its place then, and
-    /// sends it as it is taken, so that whoever takes nothing has no more handlers than others.
+    /// Queues the response to an incoming call.
+    ///
+    /// Returns a large response as `Err` if too much is already queued. The handler must then keep
+    /// its slot and stream the response, so that a peer that reads nothing is held to its share of
+    /// handlers.
     pub(super) fn respond(&mut self, id: u64, body: Bytes) -> Result<(), Bytes> {
         let waits = len_u64(self.session.queued()) + len_u64(body.len());
         if body.len() > INLINE_BYTES_MAX && waits > UNSENT_MAX {
@@ -195,7 +200,7 @@ impl<S: Signal> Calls<S> {
         Ok(())
     }
 
-    /// Begins an answer that follows piece by piece; false if nobody wants it any more.
+    /// Starts a streamed response. Returns false if the call has been cancelled.
     pub(super) fn begin_answer(&mut self, id: u64) -> bool {
         let is_wanted = self.session.respond_streaming(id, Ext::default());
         if !is_wanted {
@@ -204,7 +209,7 @@ impl<S: Signal> Calls<S> {
         is_wanted
     }
 
-    /// The writer of a body has said all of it.
+    /// Marks an outgoing body as complete.
     pub(super) fn end_body(&mut self, id: u64, is_answer: bool) {
         self.session.end_body(id);
         if is_answer {
@@ -219,13 +224,13 @@ impl<S: Signal> Calls<S> {
             .collect()
     }
 
-    /// A call of the other side has its answer: nobody asks any more whether somebody waits, and no more of its body comes.
+    /// Drops the cancellation signal of an answered call, and ends its request body.
     pub(super) fn on_answered(&mut self, id: u64) {
         self.cancels.remove(&id);
         self.end_inflow(id, Err(cancelled()));
     }
 
-    // --- bodies ---------------------------------------------------------------------------------------
+    // --- Bodies ---
 
     fn end_inflow(&mut self, id: u64, how: Result<(), RpcError>) {
         if let Some(inflow) = self.inflows.get_mut(&id) {
@@ -233,14 +238,15 @@ impl<S: Signal> Calls<S> {
         }
     }
 
-    /// Nobody reads the body any more: its bytes count as read. Whether it had ended; `None` if there is none.
+    /// Discards an incoming body and returns its flow-control credit. Returns whether the body had
+    /// ended, or `None` if it has no buffer.
     pub(super) fn throw_away(&mut self, id: u64) -> Option<bool> {
         let inflow = self.inflows.remove(&id)?;
         self.session.consumed(id, inflow.unread());
         Some(inflow.has_ended())
     }
 
-    /// The reader of a body has gone. Of an answer that has not ended this cancels the call.
+    /// Handles a dropped body reader. Dropping an unfinished response cancels the call.
     pub(super) fn on_reader_gone(&mut self, id: u64, is_answer: bool) {
         let has_ended = self.throw_away(id);
         if is_answer && has_ended == Some(false) {
@@ -248,7 +254,7 @@ impl<S: Signal> Calls<S> {
         }
     }
 
-    /// The writer of a body has gone before its end: the call is given up.
+    /// Aborts a call whose body writer was dropped before it finished.
     pub(super) fn on_writer_gone(&mut self, id: u64, is_answer: bool) {
         if is_answer {
             let why = "the handler abandoned its response";
@@ -259,7 +265,7 @@ impl<S: Signal> Calls<S> {
         }
     }
 
-    // --- events -----------------------------------------------------------------------------------------
+    // --- Events ---
 
     pub(super) fn take_events(&mut self) -> Vec<Act<S>> {
         let mut acts = Vec::new();
@@ -327,7 +333,7 @@ impl<S: Signal> Calls<S> {
                 inflow.end(Ok(()));
             }
         } else if more {
-            // The first frame of a long answer has a part of it, too.
+            // The first frame of a streamed response may already carry data.
             if let Some(answer) = self.answers.get_mut(&id) {
                 answer.body.extend_from_slice(&body);
             }

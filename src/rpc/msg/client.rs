@@ -1,4 +1,4 @@
-//! [`RpcClient`]: calls over one stream, blocking or with a callback.
+//! The blocking RPC client.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -50,13 +50,14 @@ impl Default for ClientConfig {
     }
 }
 
-/// Pings after so many seconds of silence; after so many it is death.
+/// Returns a pinger that pings after `after` seconds of silence, and reports the peer dead after
+/// `dead_after` seconds.
 pub(super) fn pings(after: u64, dead_after: u64) -> Pinger<Deadline> {
     let detector = Deadline::new(Duration::from_secs(dead_after));
     Pinger::new(Duration::from_secs(after), detector)
 }
 
-/// Who connects with a HELLO out of range hears of it, rather than panic where the session begins.
+/// Returns an error for an invalid HELLO, which would make [`Session::new`] panic.
 pub(super) fn check(hello: &Hello) -> Result<(), RpcError> {
     let error = || {
         RpcError::NotSent(
@@ -68,7 +69,7 @@ pub(super) fn check(hello: &Hello) -> Result<(), RpcError> {
 }
 
 impl ClientConfig {
-    /// The session of a connection that begins now.
+    /// Creates the session for a connection that starts at `now`.
     pub(super) fn session(&self, now: Time, hello: Hello) -> Session {
         let mut session = Session::new(Role::Connector, hello);
         session = session.with_greeting_by(now + self.hello_timeout);
@@ -175,7 +176,7 @@ impl RpcClient {
     ) -> Result<Bytes, RpcError> {
         let (done, answer) = mpsc::sync_channel(1);
         self.call_then(method, body, options, move |result| {
-            // Who waits is there until he has it.
+            // This cannot fail, because the caller blocks until it has the result.
             let _ = done.send(result);
         });
         answer.recv().unwrap_or_else(|_| {
@@ -279,7 +280,7 @@ impl RpcClient {
         self.link().lock().slots.clone()
     }
 
-    /// Why no calls can be made any more.
+    /// Returns the reason why no more calls can be made, if any.
     pub(super) fn failure(&self) -> Option<RpcError> {
         self.link().lock().session.may_send().err()
     }

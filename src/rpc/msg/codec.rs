@@ -1,4 +1,4 @@
-//! Values to bodies and back: postcard for programs, JSON for people.
+//! Serialization of bodies with postcard or JSON.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -112,14 +112,16 @@ impl CodecError {
     }
 }
 
-/// In a handler, at any time: something may have been executed before. [`CodecError::refuse`] is for what comes first.
+/// Reports that the call may have been executed, so it is safe anywhere in a handler. Use
+/// [`CodecError::refuse`] before the handler has had any effect.
 impl From<CodecError> for Status {
     fn from(error: CodecError) -> Self {
         Status::new(code::MALFORMED, error.to_string())
     }
 }
 
-/// At a caller: a value that cannot be written was not sent; an answer that cannot be read is one of a call that was executed.
+/// An encoding error means that the request was not sent. A decoding error means that the call was
+/// executed, but its response is invalid.
 impl From<CodecError> for RpcError {
     fn from(error: CodecError) -> Self {
         match error {

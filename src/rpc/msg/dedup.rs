@@ -1,8 +1,9 @@
-//! [`DedupTable`]: a call that is repeated has its effect once.
+//! Deduplication of retried calls.
 //!
-//! The server keeps the answer of each call until the client says that it has it; whoever repeats the call gets that answer.
-//! Clients are opened, and closed only by a decision of the owner (a lease that has run out): forgetting one because there
-//! are many would turn a late repetition into a second effect, so it is told that its session has expired instead.
+//! The server stores each response until the client acknowledges it, and replays it to a retry.
+//! Clients are registered explicitly, and only the table's owner removes them, for example when a
+//! lease expires. Evicting a client to make room could execute a late retry twice. For the same
+//! reason, a call from an unknown client is reported as expired and is not executed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,9 +54,9 @@ pub enum Seen {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Client {
-    /// The client has all answers below.
+    /// The client has received all responses below this sequence number.
     ack_below: u64,
-    /// `None`: the call runs.
+    /// The responses by sequence number. `None` marks a call that is still running.
     answers: BTreeMap<u64, Option<Vec<u8>>>,
     bytes: usize,
 }
@@ -83,7 +84,7 @@ pub struct DedupTable {
 }
 
 impl DedupTable {
-    /// An empty table.
+    /// Creates an empty table.
     pub fn new(limits: DedupLimits) -> Self {
         DedupTable {
             limits,
@@ -124,7 +125,8 @@ impl DedupTable {
             return Seen::Stale;
         }
         let is_full = client.answers.len() >= limits.answers || client.bytes >= limits.bytes;
-        // Until that one has its answer, the client cannot acknowledge those of the others, and nothing would ever be freed.
+        // The oldest open call is exempt from the limits. Until it completes, the client cannot
+        // acknowledge later responses, so no space would ever be freed.
         let is_oldest = key.seq == client.ack_below;
         match client.answers.get(&key.seq) {
             Some(Some(answer)) => Seen::Done(Bytes::copy_from_slice(answer)),

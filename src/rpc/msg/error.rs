@@ -1,4 +1,4 @@
-//! How a call fails, and whether it may have been executed all the same.
+//! The errors of calls, and whether a failed call may have been executed.
 
 use super::hello::Mismatch;
 
@@ -40,7 +40,7 @@ pub struct Status {
     pub refused: bool,
 }
 
-/// Bytes of a status' text on the wire; a longer one is cut.
+/// The maximum length of a status text on the wire, in bytes. Longer texts are truncated.
 pub(super) const TEXT_BYTES_MAX: usize = 1_024;
 
 impl Status {
@@ -61,13 +61,14 @@ impl Status {
         }
     }
 
-    /// Whether the call may have been executed: what was refused for its key alone was sent before.
+    /// Returns whether the call may have been executed. A refusal because of the idempotency key
+    /// implies an earlier attempt, which may have been executed.
     pub(super) fn maybe_executed(&self) -> bool {
         let is_known = [code::IN_PROGRESS, code::STALE, code::SESSION_EXPIRED].contains(&self.code);
         !self.refused || is_known
     }
 
-    /// The text, at most so long as a frame carries it.
+    /// Returns the text, truncated at a character boundary to fit in a frame.
     pub(super) fn short_text(&self) -> &str {
         let mut end = self.text.len().min(TEXT_BYTES_MAX);
         while !self.text.is_char_boundary(end) {
@@ -77,11 +78,11 @@ impl Status {
     }
 }
 
-/// A text of the other side, as long as it may be.
+/// Decodes a text from the peer, truncated to [`TEXT_BYTES_MAX`].
 pub(super) fn text_of(payload: &[u8]) -> String {
     let payload = &payload[..payload.len().min(TEXT_BYTES_MAX)];
     let text = Status::new(0, String::from_utf8_lossy(payload));
-    // What is no UTF-8 grows when it is made readable.
+    // Truncate again, because replacing invalid UTF-8 can lengthen the text.
     text.short_text().to_owned()
 }
 
@@ -98,13 +99,13 @@ pub enum RpcError {
     /// The deadline passed without a response.
     #[error("the request timed out")]
     Deadline {
-        /// Whether it may have been executed.
+        /// Whether the call may have been executed.
         maybe_executed: bool,
     },
     /// The caller cancelled the call.
     #[error("cancelled")]
     Cancelled {
-        /// Whether it may have been executed.
+        /// Whether the call may have been executed.
         maybe_executed: bool,
     },
     /// The peer returned an error.
@@ -155,7 +156,7 @@ impl RpcError {
     }
 }
 
-/// What a caller hears whose request could not be read: nothing was executed.
+/// Returns the refusal for a request whose body could not be read.
 pub(super) fn body_refused(error: &RpcError) -> Status {
     let code = match error {
         RpcError::TooLarge { .. } => code::TOO_LARGE,
@@ -164,7 +165,7 @@ pub(super) fn body_refused(error: &RpcError) -> Status {
     Status::refused(code, error.to_string())
 }
 
-/// What a call is refused with that nobody waits for any more. Its caller knows already.
+/// Returns the refusal for a call that was cancelled or timed out while it waited for a handler.
 pub(super) fn outlived() -> Status {
     Status::refused(code::OVERLOADED, "no handler was free in time")
 }

@@ -1,4 +1,4 @@
-//! What stands beside a payload: deadline, idempotency key, clocks, trace, group.
+//! Frame extensions: the deadline, idempotency key, logical clocks, trace ID and group ID.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -57,7 +57,7 @@ impl Ext {
             + fixed(self.group.is_some(), 8)
     }
 
-    /// The extensions as bytes: tag, length (2), value, one behind the other.
+    /// Encodes each extension as a tag, a two-byte length and a value.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.encoded_len());
         let mut put = |tag: u8, value: &[u8]| {

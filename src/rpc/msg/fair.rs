@@ -1,21 +1,22 @@
-//! [`Fair`]: whose handler is begun next, so that no connection keeps the others from being served.
+//! Schedules handlers so that no connection can starve the others.
 //!
-//! A connection may begin a handler while fewer of its own run than places are free: alone it gets half of them, the next one half of
-//! the rest. Whoever comes finds a place, and nobody has to say how many are to come (dynamic thresholds, Choudhury and Hahne 1998).
-//! Calls that wait are taken from each connection in turn, and if too many do, it is the longest row that loses its last.
+//! A connection may start a handler while it has fewer running than there are free slots. A single
+//! connection thus gets half of the slots, and the next one half of the rest. This leaves room for
+//! new connections without knowing their number (dynamic thresholds, Choudhury and Hahne 1998).
+//! Queued calls are served round-robin. On overflow, the longest queue loses its newest call.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Jobs of many connections before a number of places.
+/// The jobs of all connections, which compete for a fixed number of handler slots.
 #[derive(Debug)]
 pub(super) struct Fair<J> {
     places: usize,
     running: usize,
     waiting_max: usize,
     waiting: usize,
-    /// Connections with jobs that run or wait.
+    /// The connections that have running or queued jobs.
     rows: BTreeMap<u64, Row<J>>,
-    /// Those with jobs that wait, each once.
+    /// The connections that have queued jobs, in round-robin order and without duplicates.
     turns: VecDeque<u64>,
 }
 
@@ -37,7 +38,7 @@ impl<J> Fair<J> {
         }
     }
 
-    /// A connection has one more job. [`Fair::begin`] says what runs now, then [`Fair::trim`] whether one has no room.
+    /// Queues a job for a connection. Call [`Fair::begin`] next, and then [`Fair::trim`].
     pub(super) fn push(&mut self, of: u64, job: J) {
         let row = self.rows.entry(of).or_insert_with(|| Row {
             running: 0,
@@ -50,8 +51,8 @@ impl<J> Fair<J> {
         self.waiting += 1;
     }
 
-    /// The next job that has a place, up to [`Fair::end`], and whose it is. To be asked until it says `None` whenever one has come or
-    /// ended.
+    /// Returns the next job that may run, with its connection. The job holds a slot until
+    /// [`Fair::end`]. Call this until it returns `None` whenever a job is added or ends.
     pub(super) fn begin(&mut self) -> Option<(u64, J)> {
         let free = self.places - self.running;
         let may_begin = |of: &u64| self.rows.get(of).is_some_and(|row| row.running < free);
@@ -68,7 +69,7 @@ impl<J> Fair<J> {
         Some((of, job))
     }
 
-    /// A job of this connection is done.
+    /// Frees the slot of a connection's finished job.
     pub(super) fn end(&mut self, of: u64) {
         self.running -= 1;
         if let Some(row) = self.rows.get_mut(&of) {
@@ -79,7 +80,7 @@ impl<J> Fair<J> {
         }
     }
 
-    /// If too many wait: the last of the connection that has most, for which there is no room.
+    /// If too many jobs are queued, removes and returns the newest job of the longest queue.
     pub(super) fn trim(&mut self) -> Option<J> {
         if self.waiting <= self.waiting_max {
             return None;
@@ -96,7 +97,7 @@ impl<J> Fair<J> {
         Some(job)
     }
 
-    /// Takes all that wait.
+    /// Removes and returns all queued jobs.
     pub(super) fn clear(&mut self) -> Vec<J> {
         self.turns.clear();
         self.waiting = 0;
@@ -109,7 +110,7 @@ impl<J> Fair<J> {
 mod tests {
     use super::*;
 
-    /// Takes a job, as a driver does; what became of it and of others.
+    /// Submits a job as a driver does. Returns the job that started and the job that was rejected.
     fn take(fair: &mut Fair<u32>, of: u64, job: u32) -> (Option<u32>, Option<u32>) {
         fair.push(of, job);
         let begun = fair.begin().map(|(_, job)| job);
@@ -124,7 +125,7 @@ mod tests {
             assert_eq!(begun.count(), most, "connection {of}");
         }
         assert_eq!(take(&mut fair, 7, 0).0, Some(0));
-        // Two places: one for each. One place is all there is.
+        // With one or two slots, a connection runs one job at a time.
         for places in [1, 2] {
             let mut fair = Fair::new(places, 1_000);
             assert_eq!(take(&mut fair, 1, 7), (Some(7), None));
@@ -132,7 +133,8 @@ mod tests {
         }
     }
 
-    /// The first has a place more than it may begin now, the second one that it may: both go on when one of the first ends.
+    /// Both connections have a queued job. When a job of the first ends, the scheduler must start
+    /// at least one of them.
     #[test]
     fn one_end_may_begin_two() {
         let mut fair = Fair::new(5, 1_000);
@@ -155,7 +157,7 @@ mod tests {
             assert_eq!(take(&mut fair, 1, job), (None, None));
         }
         assert_eq!(take(&mut fair, 1, 14), (None, Some(14)));
-        // Another one's calls take the room of those.
+        // Jobs of a second connection displace the newest jobs of the first.
         assert_eq!(take(&mut fair, 2, 20), (None, Some(13)));
         assert_eq!(take(&mut fair, 2, 21), (None, Some(12)));
         let mut order = Vec::new();

@@ -1,7 +1,7 @@
-//! Bodies in pieces: whose turn it is to send, and how much may be sent.
+//! Flow control and round-robin scheduling of streamed bodies.
 //!
-//! Every body and the connection as a whole have a window, as the stream below has one: a body that its reader does not
-//! take holds up neither the other bodies nor the small frames between them.
+//! Each body has a window, and so has the connection as a whole. A body that is not being read
+//! therefore blocks neither other bodies nor control frames.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,35 +13,35 @@ pub const BODY_WINDOW: u64 = 1 << 20;
 pub const CONNECTION_WINDOW: u64 = 8 << 20;
 /// The largest window of one body, in bytes.
 pub const BODY_WINDOW_MAX: u64 = 32 << 20;
-/// What a body with more than a chunk under way leaves of the connection's window: so much is for those that have less. Whoever is not
-/// read holds up his own body, and no short answer.
+/// The part of the connection window reserved for bodies with less than a chunk in flight, so that
+/// unread bodies cannot block a short response.
 const RESERVE: u64 = CONNECTION_WINDOW / 4;
-/// What it leaves beside that for each older one that has something to send: handlers are begun in the order of their calls, so the
-/// youngest may have none yet that reads them, and must not take the room of those that have.
+/// The further credit that a body leaves for each older body with data to send. Handlers start in
+/// call order, so the newest bodies may have no reader yet, and must not use up the window.
 const SHARE: u64 = CONNECTION_WINDOW / 64;
-/// For no more than so many.
+/// The maximum number of older bodies for which a [`SHARE`] is reserved.
 const SHARES_MAX: u64 = 32;
-/// Bytes of a body in one frame: others need not wait for longer.
+/// The most body bytes in one CHUNK frame, which bounds how long other frames wait behind it.
 pub(super) const CHUNK_BYTES: usize = 16 << 10;
-/// Bytes of a body that wait to be sent before its writer has to.
+/// The send buffer of one body, in bytes. Its writer blocks when the buffer is full.
 const QUEUE_BYTES: usize = 256 << 10;
 
-/// A piece of a body.
+/// The next frame of a body.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Piece {
     Chunk(Bytes),
     End,
 }
 
-/// Bodies on their way out: one piece of each in turn.
+/// The outgoing bodies, which send one chunk each in round-robin order.
 #[derive(Debug)]
 pub(super) struct Outbox {
     bodies: BTreeMap<u64, Body>,
-    /// Bodies that have something to send, in order; each at most once.
+    /// The bodies that have something to send, in round-robin order and without duplicates.
     turns: VecDeque<u64>,
-    /// What the connection's window allows.
+    /// The bytes that the connection's window still allows.
     credit: u64,
-    /// Bytes of all bodies that wait.
+    /// The queued bytes of all bodies.
     queued: usize,
 }
 
@@ -51,7 +51,7 @@ struct Body {
     queued: usize,
     has_ended: bool,
     credit: u64,
-    /// The most credit that it ever had: the peer's window is no narrower.
+    /// The largest credit that the body has had, which is a lower bound on the peer's window.
     window: u64,
     has_turn: bool,
 }
@@ -84,7 +84,7 @@ impl Outbox {
         self.bodies.insert(id, body);
     }
 
-    /// Takes more of a body; false if it was closed.
+    /// Queues more of a body. Returns false if the body has ended or was closed.
     pub(super) fn push(&mut self, id: u64, data: Bytes) -> bool {
         let Some(body) = self.bodies.get_mut(&id).filter(|body| !body.has_ended) else {
             return false;
@@ -98,7 +98,7 @@ impl Outbox {
         true
     }
 
-    /// No more follows of a body; false if it was closed.
+    /// Marks a body as complete. Returns false if it was closed.
     pub(super) fn end(&mut self, id: u64) -> bool {
         let Some(body) = self.bodies.get_mut(&id) else {
             return false;
@@ -108,7 +108,7 @@ impl Outbox {
         true
     }
 
-    /// Nobody wants the body any more; false if all of it has left, or it was closed.
+    /// Discards a body. Returns false if it was already sent completely or closed.
     pub(super) fn close(&mut self, id: u64) -> bool {
         let Some(body) = self.bodies.remove(&id) else {
             return false;
@@ -118,12 +118,12 @@ impl Outbox {
         true
     }
 
-    /// Whether something of the body is still to be sent.
+    /// Returns whether any of the body, including its END frame, remains to be sent.
     pub(super) fn is_open(&self, id: u64) -> bool {
         self.bodies.contains_key(&id)
     }
 
-    /// Bytes that wait, of all bodies.
+    /// Returns the queued bytes of all bodies.
     pub(super) fn queued(&self) -> usize {
         self.queued
     }
@@ -134,13 +134,14 @@ impl Outbox {
         self.queued = 0;
     }
 
-    /// Bytes that its writer may hand over now; `None` if it is closed.
+    /// Returns the free space in a body's send buffer, or `None` if the body has ended or was
+    /// closed.
     pub(super) fn room(&self, id: u64) -> Option<usize> {
         let body = self.bodies.get(&id).filter(|body| !body.has_ended)?;
         Some(QUEUE_BYTES.saturating_sub(body.queued))
     }
 
-    /// The peer takes more: of a body, or (0) of the connection.
+    /// Adds credit from the peer to a body, or to the connection if `id` is 0.
     pub(super) fn grant(&mut self, id: u64, bytes: u32) {
         let bytes = u64::from(bytes);
         if id == 0 {
@@ -160,12 +161,13 @@ impl Outbox {
         }
     }
 
-    /// Whether any body has something to send, its windows aside.
+    /// Returns whether any body is scheduled to send, even if a window blocks it.
     pub(super) fn has_turns(&self) -> bool {
         !self.turns.is_empty()
     }
 
-    /// The youngest body for which the connection's window has room beside the reserve and the shares of those before it.
+    /// Returns the ID of the newest body that may use the connection's window, after setting aside
+    /// the reserve and the shares of older bodies.
     fn youngest_admitted(&self) -> u64 {
         let Some(room) = self.credit.checked_sub(RESERVE + 1) else {
             return 0;
@@ -180,7 +182,7 @@ impl Outbox {
         wanting.nth(shares).unwrap_or(u64::MAX)
     }
 
-    /// The next piece that may leave.
+    /// Returns the next frame that the windows allow, with its call ID.
     pub(super) fn next(&mut self) -> Option<(u64, Piece)> {
         let youngest = self.youngest_admitted();
         let credit = self.credit;
@@ -202,7 +204,8 @@ impl Outbox {
             let credit = usize::try_from(body.credit.min(shared)).unwrap_or(usize::MAX);
             let len = first.len().min(CHUNK_BYTES).min(credit);
             if len == 0 {
-                // Its own window is shut: it gets a turn with the next credit. The connection's: it keeps its turn.
+                // A body blocked by its own window is rescheduled when credit arrives. A body
+                // blocked by the connection's window stays in the queue.
                 body.has_turn = body.credit > 0;
                 if body.has_turn {
                     self.turns.push_back(id);
@@ -224,25 +227,27 @@ impl Outbox {
     }
 }
 
-/// The receiving side of a window.
+/// The receiver's side of a flow-control window.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Intake {
     window: u64,
-    /// So much is read before the peer hears of it.
+    /// The bytes that must be read before a CREDIT frame is sent.
     step: u64,
-    /// What the peer may still send.
+    /// The bytes that the peer may still send.
     allowed: u64,
-    /// Read since the last grant, or added to the window.
+    /// The credit not yet granted: bytes read since the last CREDIT, plus any growth of the window.
     read: u64,
 }
 
 impl Intake {
-    /// Of a chunk the peer hears at once: it may have no more than that under way.
+    /// Creates a body's window. Credit is returned after every chunk, because the sender may be
+    /// limited to one chunk in flight.
     pub(super) fn of_body() -> Self {
         Intake::new(BODY_WINDOW, len_u64(CHUNK_BYTES))
     }
 
-    /// Half a [`SHARE`] of it is enough to be told of: the peer may wait for no more than a share.
+    /// Creates the connection's window. Credit is returned after half a [`SHARE`], because the
+    /// sender may have only one share to use.
     pub(super) fn of_connection() -> Self {
         Intake::new(CONNECTION_WINDOW, SHARE / 2)
     }
@@ -256,7 +261,7 @@ impl Intake {
         }
     }
 
-    /// The peer sent so much; false if that is more than it may.
+    /// Charges received bytes to the window. Returns false if they exceed it.
     pub(super) fn take(&mut self, len: usize) -> bool {
         let Some(left) = self.allowed.checked_sub(len_u64(len)) else {
             return false;
@@ -265,13 +270,13 @@ impl Intake {
         true
     }
 
-    /// The application has read so much: whether that is worth a CREDIT.
+    /// Records bytes that the application has read. Returns whether a CREDIT frame is due.
     pub(super) fn read(&mut self, len: usize) -> bool {
         self.read = (self.read + len_u64(len)).min(self.window - self.allowed);
         self.read >= self.step
     }
 
-    /// It has at least so many bytes from now on: whether that is worth a CREDIT.
+    /// Grows the window to at least `window` bytes. Returns whether a CREDIT frame is due.
     pub(super) fn widen(&mut self, window: u64) -> bool {
         let more = window.saturating_sub(self.window);
         self.window += more;
@@ -279,7 +284,8 @@ impl Intake {
         more > 0
     }
 
-    /// A CREDIT leaves: what it grants, bytes. Not before may the peer send more: who does not listen is not read on for ever.
+    /// Returns the bytes to grant in a CREDIT frame that is being sent. The window opens only now,
+    /// so a peer that never reads cannot keep sending.
     pub(super) fn grant(&mut self) -> u32 {
         self.allowed += self.read;
         u32::try_from(std::mem::take(&mut self.read)).expect("a window is far below 4 GiB")

@@ -1,5 +1,5 @@
-//! Frames: what stands on the stream (docs/RPC.md, "Frames"). Bytes to [`Frame`] and back; every bound is checked before
-//! memory is taken.
+//! Encodes and parses frames (docs/RPC.md, "Frames"). Every length is checked before memory is
+//! allocated for it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -80,7 +80,7 @@ impl Kind {
 /// One frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
-    /// The type of a frame.
+    /// The type of the frame.
     pub kind: Kind,
     /// Whether the body continues in CHUNK and END frames.
     pub more: bool,
@@ -128,7 +128,7 @@ impl Frame {
         bytes.freeze()
     }
 
-    /// Writes the frame behind what is there: as [`Frame::encode`], without memory of its own.
+    /// Like [`Frame::encode`], but appends to an existing buffer.
     pub(super) fn put_into(&self, bytes: &mut impl BufMut) {
         let ext = self.ext.encode();
         let len = u32::try_from(self.payload.len()).expect("a payload is bounded by the caller");
@@ -172,7 +172,7 @@ pub struct Parser {
     max: u32,
 }
 
-/// The head of a frame, as far as its length goes.
+/// The lengths declared in a frame's header.
 struct Head {
     ext: usize,
     payload: usize,
@@ -187,7 +187,7 @@ impl Parser {
         }
     }
 
-    /// Takes longer frames, or only shorter ones, from the next on.
+    /// Changes the payload limit, starting with the next frame.
     pub(super) fn set_max(&mut self, max: u32) {
         self.max = max;
     }
@@ -197,7 +197,7 @@ impl Parser {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Takes all of `bytes`: as [`Parser::push`], but without a copy where it holds nothing itself.
+    /// Like [`Parser::push`], but empties `bytes`, and avoids the copy if nothing is buffered.
     #[cfg(feature = "tokio")]
     pub(super) fn take(&mut self, bytes: &mut BytesMut) {
         if self.buffer.is_empty() {
@@ -208,13 +208,13 @@ impl Parser {
         }
     }
 
-    /// Gives back what it holds, for more to be read behind it.
+    /// Takes the buffered input, so that the driver can read more into the same buffer.
     #[cfg(feature = "tokio")]
     pub(super) fn give_back(&mut self) -> BytesMut {
         std::mem::take(&mut self.buffer)
     }
 
-    /// Bytes held.
+    /// Returns the number of buffered bytes.
     pub fn held(&self) -> usize {
         self.buffer.len()
     }
@@ -235,7 +235,7 @@ impl Parser {
             if self.buffer.len() < whole {
                 return Ok(None);
             }
-            // A copy: whoever keeps a byte of it does not keep all that came with it.
+            // Copy the frame, so that a small payload does not keep the whole input buffer alive.
             let mut frame = Bytes::copy_from_slice(&self.buffer[..whole]);
             self.buffer.advance(whole);
             let (kind, flags) = (frame.get_u8(), frame.get_u8());
@@ -261,7 +261,8 @@ impl Parser {
         Ok(None)
     }
 
-    /// How long the first frame is, once that can be told; checked before anything of it is waited for.
+    /// Returns the lengths of the first frame, or `None` if its header is incomplete. An oversized
+    /// frame is rejected without waiting for its payload.
     fn head(&self) -> Result<Option<Head>, FrameError> {
         let Some((head, rest)) = self.buffer.split_first_chunk::<HEAD_BYTES>() else {
             return Ok(None);

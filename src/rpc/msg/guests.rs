@@ -1,4 +1,4 @@
-//! [`Guests`]: the connections of a server, up to a bound, and whether further ones are served.
+//! Tracks a server's connections and enforces their limit.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 /// The connections of a server.
 pub(super) struct Guests<L> {
     links: Vec<Weak<L>>,
-    /// How many there ever were: each has a number.
+    /// The number of connections admitted so far, which is used to number them.
     count: u64,
-    /// Why no further calls are taken.
+    /// The reason for refusing new connections, once the server is shutting down.
     leaves: Option<String>,
 }
 
@@ -23,10 +23,11 @@ impl<L> Default for Guests<L> {
 }
 
 impl<L> Guests<L> {
-    /// Takes one more, which `start` begins, told its number and why it is turned away, if it is.
+    /// Admits a connection by calling `start` with its number and, during a shutdown, the reason
+    /// for refusing it.
     ///
     /// # Errors
-    /// If there are `most` already; those of `start`.
+    /// If the connection limit is reached, or `start` fails.
     pub(super) fn admit(
         &mut self,
         most: usize,
@@ -42,12 +43,12 @@ impl<L> Guests<L> {
         Ok(())
     }
 
-    /// From now on whoever comes is turned away.
+    /// Makes all later connections be refused with this reason.
     pub(super) fn leave(&mut self, why: &str) {
         self.leaves = Some(why.to_owned());
     }
 
-    /// Those that are there.
+    /// Returns the connections that still exist.
     pub(super) fn links(&self) -> Vec<Arc<L>> {
         self.links.iter().filter_map(Weak::upgrade).collect()
     }

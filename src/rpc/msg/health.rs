@@ -1,4 +1,4 @@
-//! [`Health`]: how a connection does.
+//! The status of an RPC connection.
 
 use crate::detect::Evidence;
 

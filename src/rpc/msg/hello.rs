@@ -1,4 +1,4 @@
-//! [`Hello`]: who is there, and whom he wants; the first frame in each direction.
+//! The HELLO frame, with which each side identifies itself and names the peer that it expects.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -11,7 +11,8 @@ const VERSION: u16 = 1;
 const AT_MOST_ONCE: u32 = 0x414d_4f01;
 /// The maximum length of a node or service name in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
-/// Bytes of a HELLO: what it has now, and room for later versions. Nobody who is not known yet gets more.
+/// The maximum size of a HELLO payload, with room for later versions. It limits every frame until
+/// the peer is accepted.
 pub(super) const HELLO_BYTES_MAX: u32 = 4 << 10;
 
 /// The identity and parameters that each side sends first.
@@ -106,10 +107,10 @@ impl Hello {
             && (FRAME_BYTES_MIN..=FRAME_BYTES_MAX).contains(&self.max_frame)
     }
 
-    /// Before anything is begun with it.
+    /// Checks a local HELLO before it is used.
     ///
     /// # Panics
-    /// If the values are not within their bounds.
+    /// If a value is out of range.
     pub(super) fn assert_valid(&self) {
         assert!(self.is_valid(), "a HELLO with values out of range");
     }
@@ -168,7 +169,7 @@ impl Hello {
         bytes.into()
     }
 
-    /// Decodes a HELLO and its offer. Other bytes behind the names are ignored, for later versions.
+    /// Decodes a HELLO and its offer. Other trailing bytes are ignored, for later versions.
     pub(super) fn decode_with(mut bytes: Bytes) -> Option<(Self, Option<SessionId>)> {
         let hello = Hello::decode(&mut bytes)?;
         let is_offer = bytes.try_get_u32() == Ok(AT_MOST_ONCE);

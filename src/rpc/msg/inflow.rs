@@ -1,4 +1,4 @@
-//! [`Inflow`]: a body as it comes, until somebody reads it.
+//! The receive buffer of a streamed body.
 
 use std::collections::VecDeque;
 
@@ -7,23 +7,23 @@ use bytes::{Bytes, BytesMut};
 use super::error::RpcError;
 use super::flow::CHUNK_BYTES;
 
-/// A body as it comes, until somebody reads it. Its window bounds what lies here.
+/// The received but unread part of a body. The body's flow-control window bounds its size.
 #[derive(Debug, Default)]
 pub(super) struct Inflow {
-    /// Two that are neighbours have more than a chunk together, however short the pieces are that come.
+    /// Small chunks are coalesced, so any two neighbors together exceed [`CHUNK_BYTES`].
     pub(super) pieces: VecDeque<BytesMut>,
     end: Option<Result<(), RpcError>>,
-    /// Bytes of the first frame, for which no window is to be moved.
+    /// The unread bytes from the first frame, which do not count against the windows.
     inline: usize,
 }
 
-/// What a reader of a body finds.
+/// The result of reading from a body's buffer.
 pub(super) enum Next {
-    /// Bytes, and how many of them count for the windows.
+    /// Data, and how many of its bytes count against the windows.
     Piece(Bytes, usize),
-    /// The body is complete, or will never be.
+    /// The body is complete or has failed.
     End(Result<(), RpcError>),
-    /// Nothing yet.
+    /// No data is available yet.
     Wait,
 }
 
@@ -34,12 +34,12 @@ impl Inflow {
         inflow
     }
 
-    /// More, against the window.
+    /// Appends data that counts against the windows.
     pub(super) fn push(&mut self, data: Bytes) {
         self.push_piece(data);
     }
 
-    /// What stands in the first frame, which no window counts.
+    /// Appends data from the first frame, which does not count against the windows.
     pub(super) fn push_inline(&mut self, data: Bytes) {
         self.inline += data.len();
         self.push_piece(data);
@@ -53,7 +53,7 @@ impl Inflow {
         }
     }
 
-    /// Takes the next piece.
+    /// Takes the next chunk.
     pub(super) fn next(&mut self) -> Next {
         if let Some(piece) = self.pieces.pop_front() {
             let uncounted = self.inline.min(piece.len());
@@ -64,7 +64,7 @@ impl Inflow {
         self.end.clone().map_or(Next::Wait, Next::End)
     }
 
-    /// Whether a reader need not wait.
+    /// Returns whether data or the end of the body is available.
     #[cfg(feature = "tokio")]
     pub(super) fn is_readable(&self) -> bool {
         !self.pieces.is_empty() || self.end.is_some()
@@ -74,13 +74,13 @@ impl Inflow {
         self.end.is_some()
     }
 
-    /// Bytes of windows that nobody has read.
+    /// Returns the number of buffered bytes that count against the windows.
     pub(super) fn unread(&self) -> usize {
         let held: usize = self.pieces.iter().map(BytesMut::len).sum();
         held.saturating_sub(self.inline)
     }
 
-    /// No more comes; the first end counts.
+    /// Ends the body. Only the first result is kept.
     pub(super) fn end(&mut self, how: Result<(), RpcError>) {
         self.end.get_or_insert(how);
     }

@@ -1,7 +1,7 @@
-//! One session on one stream: a thread that reads, one that writes, and what waits for them.
+//! The blocking driver, which runs one session on one stream with a reader and a writer thread.
 //!
-//! The session lies behind a lock that nobody holds while he reads, writes, or runs the program's code. Whoever has given it
-//! something to say wakes the writer.
+//! A mutex guards the session. It is never held while reading, writing or running application code.
+//! A thread that queues output wakes the writer.
 
 use std::io::{self, Write};
 use std::net::Shutdown;
@@ -23,25 +23,26 @@ use super::error::RpcError;
 use super::ext::Ext;
 use super::session::{Request, Session};
 
-/// Bytes read at once.
+/// The most bytes per read.
 const READ_BYTES: usize = 64 << 10;
-/// Bytes written at once: two full trains of packets. What is urgent waits for no more than that, and for what the stream holds.
+/// The target size of a write, which is two full GSO batches. An urgent frame waits only for this
+/// much, plus the stream's send buffer.
 const WRITE_BYTES: usize = 128 << 10;
-/// A writer that is held up looks after deadlines as often.
+/// How often a blocked writer checks deadlines.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// A session that threads wait for.
+/// The connection state, with atomic flags as cancellation signals.
 pub(super) type Core = Calls<Arc<AtomicBool>>;
 
-/// Who serves the calls of the other side.
+/// Dispatches incoming calls and one-way messages.
 pub(super) trait Handler: Send + Sync + 'static {
-    /// A call came; `cancelled` turns true when nobody waits for its answer any more.
+    /// Handles an incoming call. `cancelled` is set when the caller stops waiting for the response.
     fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: Arc<AtomicBool>);
-    /// A one-way message came.
+    /// Handles a one-way message.
     fn on_oneway(&self, link: &Arc<Link>, method: u16, ext: Ext, body: Bytes);
 }
 
-/// Closes the connection when nobody holds it any more: no client, and no body of its calls.
+/// Closes the connection when dropped. The client's clones and the bodies of its calls share it.
 #[derive(Debug)]
 pub(super) struct Owner(pub(super) Arc<Link>);
 
@@ -51,26 +52,28 @@ impl Drop for Owner {
     }
 }
 
-/// A session, its stream, and who waits for what.
+/// A session with its stream, and the condition variables of the threads that use it.
 pub(super) struct Link {
     stream: Stream,
     pub(super) peer_key: Option<PeerKey>,
     core: Mutex<Core>,
-    /// The writer waits for something to say.
+    /// Wakes the writer when there is output or an earlier deadline.
     output: Condvar,
-    /// Until when, if it waits: it looks after deadlines, too.
+    /// The time until which the writer sleeps, or `None` if it is running. The writer also handles
+    /// deadlines.
     waits_until: Mutex<Option<Time>>,
-    /// The reader waits until answers have left.
+    /// Wakes the reader, which pauses while too many responses are queued.
     input: Condvar,
-    /// Readers and writers of bodies wait, and whoever waits for the other side's HELLO.
+    /// Wakes threads that wait for a body, for the peer's HELLO or for the connection to be idle.
     bodies: Condvar,
     handler: Option<Arc<dyn Handler>>,
-    /// So long the other side may take nothing.
+    /// How long a write may make no progress.
     stall: Duration,
 }
 
 impl Link {
-    /// Starts the threads of a session, whose other side may take nothing for so long.
+    /// Starts the reader and writer threads. The connection fails if a write makes no progress for
+    /// `stall`.
     pub(super) fn start(
         stream: Stream,
         session: Session,
@@ -105,26 +108,26 @@ impl Link {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Only for a moment, and while the core is locked.
+    /// Locks the writer's wakeup time. Hold it only briefly, and only while the core is locked.
     fn waits_until(&self) -> MutexGuard<'_, Option<Time>> {
         self.waits_until
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The stream, for questions.
+    /// Returns the stream, for querying its status.
     pub(super) fn stream(&self) -> &Stream {
         &self.stream
     }
 
-    /// Waits until something happens to a body or to the connection.
+    /// Waits until the state of a body or of the connection changes.
     pub(super) fn wait<'c>(&self, core: MutexGuard<'c, Core>) -> MutexGuard<'c, Core> {
         self.bodies
             .wait(core)
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As [`Link::wait`], but not beyond a time; `None` when that has come.
+    /// Like [`Link::wait`], but returns `None` if `until` has passed.
     pub(super) fn wait_until<'c>(
         &self,
         core: MutexGuard<'c, Core>,
@@ -141,7 +144,7 @@ impl Link {
         Some(waited.unwrap_or_else(PoisonError::into_inner).0)
     }
 
-    /// Waits until the other side has all answers; false when `until` has come.
+    /// Waits until all responses have been sent. Returns false if `until` passes first.
     pub(super) fn wait_idle(&self, until: Time) -> bool {
         let mut core = self.lock();
         while core.session.is_serving() {
@@ -153,7 +156,7 @@ impl Link {
         true
     }
 
-    /// Changes the session, lets the writer say what follows, and does what follows elsewhere.
+    /// Runs `act` under the lock, then wakes the threads that it affects and dispatches its events.
     pub(super) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut Core, Time) -> T) -> T {
         let mut core = self.lock();
         let answer = act(&mut core, system_clock::now());
@@ -161,7 +164,8 @@ impl Link {
         answer
     }
 
-    /// Takes the events, lets the lock go, and does what they ask.
+    /// Takes the session's events, releases the lock, wakes waiting threads and dispatches the
+    /// events.
     fn settle(self: &Arc<Self>, mut core: MutexGuard<'_, Core>) {
         let acts = core.take_events();
         let has_output = core.session.has_output() || core.session.is_closed();
@@ -180,7 +184,8 @@ impl Link {
 
     fn run(self: &Arc<Self>, act: Act<Arc<AtomicBool>>) {
         match (act, &self.handler) {
-            // A callback that panics must not take a thread of the connection with it; the hook has told of it.
+            // A panicking callback must not end the connection's thread. The panic hook has already
+            // reported it.
             (Act::Done(done, result), _) => {
                 let _ = catch_unwind(AssertUnwindSafe(|| done(result)));
             }
@@ -200,7 +205,8 @@ impl Link {
         }
     }
 
-    /// Calls a method; `done` gets the answer whole, on a thread of this link or of whoever changes it.
+    /// Starts a call. `done` receives the complete response, on one of the link's threads or on any
+    /// other thread that modifies the session.
     pub(super) fn call(
         self: &Arc<Self>,
         method: u16,
@@ -216,13 +222,13 @@ impl Link {
         }
     }
 
-    /// This side needs the connection no more: what waits fails, messages that nobody answers still leave.
+    /// Closes the session gracefully. Open calls fail, but queued one-way messages are still sent.
     fn finish(self: &Arc<Self>) {
         self.with(|core, _| core.session.finish("this side has closed the connection"));
         self.input.notify_all();
     }
 
-    /// Ends the session: what waits fails.
+    /// Ends the session and fails its open calls.
     pub(super) fn close(self: &Arc<Self>, why: &str) {
         self.with(|core, _| core.session.handle_lost(why));
         self.input.notify_all();
@@ -260,13 +266,14 @@ impl Link {
             } else {
                 Ok(())
             };
-            // What the other side said last may still lie in the stream: the reader finds its end, and ends the session.
+            // The peer's last frames may still be unread, so leave it to the reader to end the
+            // session at the end of the stream.
             if let Err(error) = written {
                 is_writable = false;
                 self.with(|core, _| core.session.handle_unwritable(&error.to_string()));
             }
         }
-        // The reader may wait in the stream.
+        // Wake the reader, which may be blocked in a read.
         let _ = self.stream.shutdown(Shutdown::Both);
         self.input.notify_all();
     }
@@ -277,12 +284,14 @@ impl Link {
             match stream.write(rest) {
                 Ok(len) => {
                     rest = &rest[len..];
-                    // To the last frames there is an end, however slowly they are taken.
+                    // Progress resets the stall timer, unless the session is closed. Its last
+                    // frames have a fixed time limit.
                     stalled_since = stalled_since.filter(|_| self.lock().session.is_closed());
-                    // A slow path takes a little at a time, and all of it may take longer than calls have.
+                    // Check deadlines after each partial write, because on a slow path the batch
+                    // may take longer than a call's timeout.
                     drop(self.keep_time(self.lock(), system_clock::now()));
                 }
-                // Held up by the peer: deadlines come all the same.
+                // Deadlines must also expire while the peer is not reading.
                 Err(error) if is_timeout(&error) => {
                     let now = system_clock::now();
                     let is_closed = self.with(|core, now| {
@@ -306,18 +315,20 @@ impl Link {
         stream.flush()
     }
 
-    /// Waits for something to write; false when all is said and the session has ended.
+    /// Waits for frames and fills `batch`. Returns false once the session is closed and has no more
+    /// output.
     fn next_batch(self: &Arc<Self>, batch: &mut Vec<u8>) -> bool {
         batch.clear();
         let mut core = self.lock();
         loop {
-            // Also while there is always something to write, or deadlines would wait for a pause.
+            // Check deadlines in every iteration, so that continuous output cannot delay them.
             let now = system_clock::now();
             core = self.keep_time(core, now);
             while batch.len() < WRITE_BYTES && core.session.poll_output_into(batch) {}
             if !batch.is_empty() {
                 self.input.notify_all();
-                // What was read only now, because answers had to leave first, has events too; and bodies have room.
+                // Taking output may have resumed input processing, which produces events, and may
+                // have freed buffer space for bodies.
                 self.settle(core);
                 return true;
             }
@@ -328,7 +339,7 @@ impl Link {
         }
     }
 
-    /// Looks after deadlines that have come.
+    /// Handles expired deadlines, if there are any. This releases the lock temporarily.
     fn keep_time<'c>(
         self: &'c Arc<Self>,
         mut core: MutexGuard<'c, Core>,
@@ -343,12 +354,12 @@ impl Link {
     }
 
     fn look_after_deadlines(&self, core: &mut Core, now: Time) {
-        // What the stream has heard is a sign of life, too.
+        // Any packet that the transport has received counts as a sign of life.
         core.session.on_heard(now - self.stream.info().since_heard);
         core.session.handle_timeout(now);
     }
 
-    /// Waits until somebody has something to say, or a deadline comes.
+    /// Waits until there is output or the next deadline expires.
     fn wait_for_output<'c>(&self, core: MutexGuard<'c, Core>, now: Time) -> MutexGuard<'c, Core> {
         let due = core.session.poll_timeout();
         *self.waits_until() = Some(due.unwrap_or(Time::MAX));
@@ -374,7 +385,7 @@ fn is_timeout(error: &io::Error) -> bool {
     )
 }
 
-/// Starts a session on a stream and waits until the other side has said who it is.
+/// Starts a session on a stream, and waits for the peer's HELLO.
 pub(super) fn greet(stream: Stream, session: Session) -> Result<Arc<Link>, RpcError> {
     let link = Link::start(stream, session, None, STALL);
     let link = link.map_err(|error| RpcError::NotSent(error.to_string()))?;

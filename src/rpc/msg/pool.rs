@@ -1,8 +1,8 @@
-//! [`Pool`]: connections to one peer that come back by themselves, a number for each class, so that what is urgent never waits
-//! behind what is long.
+//! The blocking connection pool. It reconnects automatically, and keeps separate connections for
+//! each traffic class.
 //!
-//! Within one connection bodies take turns, but bytes that are in the stream's buffer, or lost on the way, hold up all that
-//! follows. Another connection is not held up by them.
+//! Bodies on one connection are interleaved, but bytes that are in the stream's buffer or were lost
+//! still delay everything behind them. Separate connections avoid this head-of-line blocking.
 
 use std::fmt;
 use std::io;
@@ -143,7 +143,8 @@ impl Pool {
         hello: Hello,
         config: PoolConfig,
     ) -> Self {
-        // Who waited for it has gone by then, and the name may stand for another address.
+        // Limit the attempt, because its caller stops waiting and the name may by then resolve to
+        // another address.
         let timeout = config.attempt_timeout(stream.connect_timeout());
         let stream = stream.with_connect_timeout(timeout);
         let connect = move |_| Stream::connect_with(&target.resolve()?[..], &stream);
@@ -175,10 +176,11 @@ impl Pool {
         self.client_until(class, Time::MAX)
     }
 
-    /// As [`Pool::client`], for a call that ends then.
+    /// Like [`Pool::client`], for a call whose deadline is `end`.
     fn client_until(&self, class: Class, end: Time) -> Result<RpcClient, RpcError> {
         let shared = &self.shared;
-        // Dropped after the lock, for that runs what waits for their calls.
+        // Declared before the lock guard so that it is dropped later, because dropping a client
+        // runs the callbacks of its calls.
         let mut gone = Vec::new();
         let mut roster = shared.lock();
         let now = system_clock::now();
@@ -280,7 +282,8 @@ impl Shared {
         answer
     }
 
-    /// Has a connection opened, which the roster hears of; false if there is no thread for it.
+    /// Spawns a thread that opens a connection and records the result. Returns false if spawning
+    /// fails.
     fn begin_to_open(self: &Arc<Self>, class: Class) -> bool {
         let shared = self.clone();
         let thread = thread::Builder::new().name("aqueduct-msg-open".to_owned());
@@ -305,7 +308,7 @@ impl Shared {
         self.changed.notify_all();
     }
 
-    /// Waits until something changes, or for so long.
+    /// Waits until a connection attempt ends, for at most `time`. Fails if too many callers wait.
     fn wait<'p>(
         &'p self,
         mut roster: MutexGuard<'p, Roster<RpcClient>>,
@@ -330,7 +333,8 @@ impl Shared {
     }
 }
 
-/// What the jitter of a pool is drawn from. Without chance there is none: then all pools have the same pauses.
+/// Returns a seed for backoff jitter. If the system's random generator fails, all pools use the
+/// same delays.
 pub(super) fn seed() -> u64 {
     let mut seed = [0; 8];
     let _ = getrandom::fill(&mut seed);

@@ -107,7 +107,7 @@ pub(super) struct Registration {
 pub(super) enum Admission {
     /// Run the handler, and record its result if there is an [`Execution`].
     Execute(Option<Execution>),
-    /// Send this without running the handler.
+    /// Send this result without running the handler.
     Replay(Result<Bytes, Status>),
 }
 
@@ -178,7 +178,7 @@ struct Table {
     /// The slots that hold response bytes, oldest first.
     stored: BTreeMap<u64, (SessionId, u8)>,
     bytes: usize,
-    /// Numbers the entries of `closed` and `stored`, from 1.
+    /// The last number given to an entry of `closed` or `stored`. Numbers start at 1.
     counter: u64,
 }
 
@@ -195,7 +195,7 @@ struct Record {
     seq: u64,
     method: u16,
     state: State,
-    /// Its entry in [`Table::stored`], while it holds response bytes.
+    /// The record's key in [`Table::stored`], while it holds response bytes.
     stored_at: u64,
 }
 

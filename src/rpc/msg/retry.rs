@@ -1,4 +1,5 @@
-//! When a pool retries a call, and after what delay. Both pools drive this state machine.
+//! Decides whether a pool retries a call, and after what delay. Both pools drive this state
+//! machine.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ const DELAY_MIN: Duration = Duration::from_millis(5);
 pub(super) struct Retry {
     options: CallOptions,
     deadline: Time,
-    /// `None` leaves the deadline as the only limit.
+    /// The retry limit. `None` leaves the deadline as the only limit.
     retries_max: Option<u32>,
     retries: u32,
     backoff: Backoff,
@@ -112,8 +113,9 @@ impl Retry {
             _ if self.retries_max.is_some() => self.backoff.next_pause(),
             _ => self.backoff.next_pause().max(DELAY_MIN),
         };
-        // Attempts get closer towards the deadline, so that the call can use all of its time. One
-        // that is too late for its response would turn "not executed" into an unknown outcome.
+        // Shorten the delay near the deadline, so that the call can use all of its time. Skip an
+        // attempt whose response could not arrive in time, because it would turn "not executed"
+        // into an unknown outcome.
         let half = (self.deadline - now) / 2;
         let needed = match self.maybe_executed || error.maybe_executed() {
             true => DELAY_MIN,

@@ -1,14 +1,15 @@
-//! [`Roster`]: the connections of a pool, as a value: which one a call takes, when another is opened, when one is given up.
+//! The sans-I/O state of a pool. It decides which connection a call uses, and when connections are
+//! opened and closed.
 //!
 //! ```text
 //!            choose                      on_opened
-//!  (none) ----------> connecting ------------------------> open: the idlest takes the call
-//!             ^            |  on_failed                      |
-//!             |            v                                 |  closed, leaving, idle too long
-//!             +------ pause (backoff) <-- soon after it was opened
+//!  (none) ----------> connecting ------------------> open: the least loaded takes the call
+//!             ^            |  on_failed                |
+//!             |            v                           |  closed, draining or idle too long
+//!             +-------- backoff <-- if it failed soon after opening
 //! ```
 //!
-//! It opens nothing itself. Threads and tasks drive it alike.
+//! The blocking and async pools drive it, and open the connections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,19 +21,22 @@ use super::client::ClientConfig;
 use super::error::RpcError;
 use super::session::CALLS_MAX;
 
-/// Nobody tells when a call ends: so often those look who wait for a connection of another class to become idle.
+/// How often waiting callers poll for a usable connection, because a finished call wakes none of
+/// them.
 const LOOK: Duration = Duration::from_millis(20);
-/// Time between two looks whether the calls of connections that leave are answered.
+/// How often to check whether the calls of draining connections have finished.
 const LEAVING_LOOK: Duration = Duration::from_secs(1);
-/// So long a call waits for a further connection rather than to share one that is open.
+/// How long a call waits for an additional connection before it shares a busy one.
 const SHARE_AFTER: Duration = Duration::from_millis(250);
 
-/// A connection that ends sooner was of no use, however short the pauses are.
+/// A connection that fails sooner than this counts as a failed attempt, even if the maximum backoff
+/// is shorter.
 const PROVEN_AFTER: Duration = Duration::from_secs(1);
-/// So long an attempt to connect may take, however short its caller waits: some round trips of a long path, and a loss.
+/// The time allowed for a connection attempt even if its caller waits less. It covers a few RTTs of
+/// a long path and one loss.
 const ATTEMPT: Duration = Duration::from_secs(3);
-/// Connections that are held for their last answers alone. A server that leaves has one or a few; one that says so again and again, and
-/// never answers, has no more than these.
+/// The most draining connections, which are kept only for their outstanding responses. This bounds
+/// the cost of a server that keeps sending GOAWAY and never responds.
 const LEAVING_MAX: usize = 64;
 
 /// Settings for a connection pool.
@@ -86,8 +90,8 @@ impl PoolConfig {
     /// times if there is none.
     pub const AUTO_REPEATS: u32 = u32::MAX - 1;
 
-    /// So long an attempt to connect lasts that would by itself last for `own`: as long as its caller waits, but long enough to succeed
-    /// for the next one.
+    /// Limits the timeout `own` of a connection attempt to the time that its caller waits, but
+    /// leaves enough for the attempt to succeed for later callers.
     pub(super) fn attempt_timeout(&self, own: Duration) -> Duration {
         if self.wait.is_zero() {
             own
@@ -96,7 +100,7 @@ impl PoolConfig {
         }
     }
 
-    /// How the client of a new connection is configured.
+    /// Returns the client settings for a new connection.
     pub(super) fn client(&self) -> ClientConfig {
         let mut client = self.client.clone();
         client.hello_timeout = self.attempt_timeout(client.hello_timeout);
@@ -136,31 +140,33 @@ pub struct PoolState {
     pub last_error: Option<RpcError>,
 }
 
-/// A connection, as far as a roster asks.
+/// What the pool needs to know about a connection.
 pub(super) trait Member: Clone {
-    /// Why it takes no calls any more; `None`: it does.
+    /// Returns the reason why the connection accepts no more calls, if any.
     fn failure(&self) -> Option<RpcError>;
-    /// Calls that wait for their answers.
+    /// Returns the number of calls awaiting a response.
     fn calls(&self) -> usize;
 }
 
-/// What a caller is to do.
+/// The next step for a caller that needs a connection.
 #[derive(Debug)]
 pub(super) enum Choice<C> {
-    /// Take this connection.
+    /// Use this connection.
     Take(C),
-    /// Open one, and tell the roster what came of it. Ask again at that time at the latest: another may do.
+    /// Open a connection and report the result. If a time is given, choose again by then, because
+    /// an existing connection may be shared.
     Connect(Option<Time>),
-    /// Wait until the roster is told of something, but not beyond that time.
+    /// Wait until a connection attempt ends, or until the given time.
     Wait(Option<Time>),
 }
 
 #[derive(Debug)]
 struct Row<C> {
     client: C,
-    /// When it was opened, until it has proved its worth.
+    /// When the connection was opened, or `None` once it has lasted long enough to reset the
+    /// backoff.
     is_new_since: Option<Time>,
-    /// When a call was last seen on it.
+    /// When the connection was last seen to carry a call.
     used: Time,
 }
 
@@ -168,14 +174,14 @@ struct Row<C> {
 struct Rows<C> {
     rows: Vec<Row<C>>,
     connecting: usize,
-    /// When the attempts under way began.
+    /// When the current connection attempts began.
     began: Time,
     waiting: usize,
     backoff: Backoff,
-    /// No attempt before then.
+    /// The earliest time for the next attempt.
     pause_until: Time,
     last_error: Option<RpcError>,
-    /// Attempts that ever failed.
+    /// The total number of failed attempts.
     failures: u64,
 }
 
@@ -185,9 +191,10 @@ pub(super) struct Roster<C> {
     config: PoolConfig,
     classes: BTreeMap<Class, Rows<C>>,
     seed: u64,
-    /// They take no further calls, but answer those that they have. Oldest first.
+    /// The connections that accept no new calls but still await responses, oldest first.
     leaving: Vec<C>,
-    /// Given up: to be dropped once nobody holds a lock, for that runs what waits for their calls.
+    /// The removed connections. They must be dropped outside the lock, because that runs the
+    /// callbacks of their calls.
     gone: Vec<C>,
 }
 
@@ -202,7 +209,8 @@ impl<C: Member> Roster<C> {
         }
     }
 
-    /// What was given up since the last time, for its owner to drop.
+    /// Returns the connections removed since the last call, for the driver to drop outside the
+    /// lock.
     pub(super) fn take_gone(&mut self) -> Vec<C> {
         std::mem::take(&mut self.gone)
     }
@@ -226,7 +234,7 @@ impl<C: Member> Roster<C> {
         })
     }
 
-    /// What a caller of this class is to do now.
+    /// Returns the next step for a caller that needs a connection of this class.
     pub(super) fn choose(&mut self, now: Time, class: Class) -> Choice<C> {
         self.sweep(now);
         let per_class = self.config.per_class.max(1);
@@ -238,7 +246,7 @@ impl<C: Member> Roster<C> {
         let is_slow = rows.connecting > 0 && now >= rows.began + SHARE_AFTER;
         let has_one = !rows.rows.is_empty();
         let idlest = rows.rows.iter_mut().min_by_key(|row| row.client.calls());
-        // One that has as many calls as it may is of no more use than none.
+        // Skip a connection at its call limit, unless the pool never waits.
         let has_room = |row: &&mut Row<C>| row.client.calls() < CALLS_MAX || !may_wait;
         if let Some(row) = idlest.filter(has_room) {
             if row.client.calls() == 0 || is_full || is_paused || is_slow || !may_open {
@@ -259,7 +267,8 @@ impl<C: Member> Roster<C> {
         Choice::Connect(has_one.then(|| now + SHARE_AFTER))
     }
 
-    /// Whether there may be one more, after an idle one of another class was closed for it.
+    /// Returns whether the total limit allows another connection. If the class has none, an idle
+    /// connection of another class is closed to make room.
     fn make_room(&mut self, class: Class) -> bool {
         let most = self.config.connections.max(1);
         let all = |rows: &Rows<C>| rows.rows.len() + rows.connecting;
@@ -278,7 +287,7 @@ impl<C: Member> Roster<C> {
         false
     }
 
-    /// The connection that was to be opened is open.
+    /// Records a successful connection attempt.
     pub(super) fn on_opened(&mut self, now: Time, class: Class, client: C) {
         let rows = self.rows(class);
         rows.connecting = rows.connecting.saturating_sub(1);
@@ -290,24 +299,24 @@ impl<C: Member> Roster<C> {
         });
     }
 
-    /// The connection that was to be opened could not be.
+    /// Records a failed connection attempt.
     pub(super) fn on_failed(&mut self, now: Time, class: Class, error: RpcError) {
         let rows = self.rows(class);
         rows.connecting = rows.connecting.saturating_sub(1);
         rows.on_failed(now, error);
     }
 
-    /// How many attempts have failed so far: whoever sees the number grow has seen one fail.
+    /// Returns the number of failed attempts so far. Callers compare it to detect a new failure.
     pub(super) fn failures(&mut self, now: Time, class: Class) -> u64 {
         self.sweep(now);
         self.rows(class).failures
     }
 
-    /// Until when a caller may wait for a connection whose call ends then.
+    /// Returns until when a caller may wait for a connection, given the call's deadline `end`.
     pub(super) fn patience(&self, now: Time, end: Time) -> Time {
         let wait = self.config.wait;
         if wait.is_zero() {
-            // For the attempt that it sees fail or succeed.
+            // The caller waits for the result of one attempt.
             end
         } else if wait == PoolConfig::AUTO_WAIT && end < Time::MAX {
             end
@@ -316,15 +325,16 @@ impl<C: Member> Roster<C> {
         }
     }
 
-    /// Why a caller who came when `failures` attempts had failed, and can wait until `until`, should not wait any longer. While a
-    /// connection has room he need not wait.
+    /// Returns the error with which a waiting caller must give up, or `None` if it may continue.
+    /// `failures` is the failure count when it began waiting, and `until` is its deadline. A caller
+    /// never gives up while a connection has capacity.
     pub(super) fn verdict(
         &mut self,
         now: Time,
         class: Class,
         (failures, until): (u64, Time),
     ) -> Option<RpcError> {
-        // One that has ended since it was opened has room for nobody.
+        // Remove failed connections first, so that they do not count as having capacity.
         self.sweep(now);
         let rows = &self.rows(class).rows;
         let is_crowded = !rows.is_empty();
@@ -342,7 +352,7 @@ impl<C: Member> Roster<C> {
         (is_hopeless || now >= until).then_some(error)
     }
 
-    /// A caller begins to wait; false if too many do.
+    /// Counts a waiting caller. Returns false if the limit is reached.
     pub(super) fn begin_to_wait(&mut self, class: Class) -> bool {
         let most = self.config.waiting;
         let rows = self.rows(class);
@@ -356,13 +366,13 @@ impl<C: Member> Roster<C> {
         rows.waiting = rows.waiting.saturating_sub(1);
     }
 
-    /// Why a caller who does not wait any longer has no connection.
+    /// Returns the error for a caller that gives up without a connection.
     fn failure(&mut self, class: Class) -> RpcError {
         let last = self.rows(class).last_error.clone();
         last.unwrap_or_else(|| RpcError::NotSent("connecting timed out".into()))
     }
 
-    /// Gives up what is closed, silent, or idle for too long; when to look again.
+    /// Removes connections that have failed or been idle for too long. Returns when to sweep again.
     pub(super) fn sweep(&mut self, now: Time) -> Option<Time> {
         let PoolConfig {
             idle_timeout,
@@ -395,7 +405,8 @@ impl<C: Member> Roster<C> {
                 }
                 stays
             });
-            // Whoever takes connections and ends them at once is not asked more often than one who takes none.
+            // Back off from a server that accepts connections and closes them at once, as from one
+            // that refuses them.
             if let Some(error) = early {
                 rows.on_failed(now, error);
             }
@@ -405,7 +416,8 @@ impl<C: Member> Roster<C> {
         leaving.into_iter().chain(next).min()
     }
 
-    /// Gives these up once their calls are answered: whoever made those may hold no handle of his own.
+    /// Removes connections, but keeps those with open calls until the calls finish, because their
+    /// callers may hold no handle.
     fn part_with(&mut self, left: Vec<C>) {
         let is_busy = |client: &C| client.calls() > 0;
         let (mut leaving, gone): (Vec<C>, Vec<C>) = left.into_iter().partition(is_busy);
@@ -430,7 +442,7 @@ impl<C: Member> Roster<C> {
         }
     }
 
-    /// Connections that are open.
+    /// Returns the number of open connections.
     pub(super) fn open(&self) -> usize {
         let rows = self.classes.values().flat_map(|rows| &rows.rows);
         rows.filter(|row| row.client.failure().is_none()).count()
@@ -438,7 +450,7 @@ impl<C: Member> Roster<C> {
 }
 
 impl<C> Rows<C> {
-    /// There will be a pause before the next attempt, longer than the last one.
+    /// Records a failure, and increases the backoff before the next attempt.
     fn on_failed(&mut self, now: Time, error: RpcError) {
         self.pause_until = now + self.backoff.next_pause();
         self.last_error = Some(error);
@@ -446,7 +458,7 @@ impl<C> Rows<C> {
     }
 }
 
-/// Whether a failure to connect may pass by itself.
+/// Returns whether a connection error may be transient.
 fn may_pass(error: &RpcError) -> bool {
     !matches!(error, RpcError::WrongPeer(_) | RpcError::Protocol(_))
 }

@@ -1,4 +1,4 @@
-//! [`RpcServer`]: answers calls, each on a thread of a pool.
+//! The blocking RPC server, which runs handlers on a thread pool.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -68,7 +68,8 @@ impl Default for ServerConfig {
 }
 
 impl ServerConfig {
-    /// The session of one who has come; `leaves`: why he is turned away, if he is.
+    /// Creates the session for an accepted connection. If `leaves` is set, the session refuses the
+    /// client with that reason.
     pub(super) fn session(&self, now: Time, hello: &Hello, leaves: Option<&str>) -> Session {
         let mut session = Session::new(Role::Acceptor, hello.clone());
         session = session.with_greeting_by(now + self.hello_timeout);
@@ -92,7 +93,7 @@ pub struct CallCx {
     pub method: u16,
     /// The extensions, such as the deadline and idempotency key.
     pub ext: Ext,
-    /// What the caller claims to be.
+    /// The identity that the caller claims. It is not authenticated.
     pub peer: Hello,
     /// The key that the caller has authenticated with, in secure mode.
     pub peer_key: Option<PeerKey>,
@@ -148,7 +149,7 @@ pub trait Service: Send + Sync + 'static {
     }
 }
 
-/// A function as a service: takes whole bodies.
+/// Adapts a function of complete bodies to [`Service`].
 struct Whole<F> {
     function: F,
     request_max: usize,
@@ -263,7 +264,7 @@ impl RpcServer {
     pub fn serve(&self, listener: &Listener) -> io::Result<()> {
         loop {
             let (stream, _) = listener.accept()?;
-            // One connection too many, or no thread for one, is no reason to serve nobody.
+            // Keep accepting after the connection limit is reached or a thread fails to start.
             if let Err(error) = self.serve_stream(stream) {
                 tracing::warn!(%error, "rejected an RPC connection");
             }
@@ -350,7 +351,7 @@ impl fmt::Debug for RpcServer {
     }
 }
 
-/// The link's way to the pool, and its number.
+/// Submits the calls of one connection to the worker pool, under the connection's number.
 struct Front {
     shared: Arc<Shared>,
     number: u64,
@@ -381,7 +382,7 @@ impl Front {
     }
 }
 
-/// What a connection asks of the service.
+/// An incoming call or one-way message that needs a handler.
 struct Job {
     shared: Arc<Shared>,
     registration: Option<Arc<Registration>>,
@@ -411,7 +412,7 @@ impl workers::Job for Job {
 }
 
 impl Job {
-    /// There is no thread for it. One-way messages are lost then, as their senders must expect.
+    /// Rejects a job because the server is overloaded. One-way messages are dropped silently.
     fn refuse(self) {
         if let Task::Call(request, _) = self.task {
             let status = Status::refused(code::OVERLOADED, "too many calls wait for a handler");
@@ -439,7 +440,7 @@ fn context(
 }
 
 impl Shared {
-    /// Runs the handler of a call and sends its answer.
+    /// Runs the handler of a call and sends its response.
     fn answer(
         &self,
         link: &Arc<Link>,
@@ -449,7 +450,7 @@ impl Shared {
     ) {
         let id = request.id;
         if cancelled.load(Ordering::Acquire) {
-            // It has waited for a thread for longer than anybody waits for it.
+            // The call was cancelled or timed out while it was queued.
             return link.with(|core, _| core.refuse_unread(id, &outlived()));
         }
         let execution = match Registration::admit(registration, &request) {
@@ -470,7 +471,7 @@ impl Shared {
             link.with(|core, _| core.detached.insert(id));
             cx.is_detached = true;
         }
-        // A handler that panics answers too: its caller must not wait for ever.
+        // Turn a panic into an error response, so that the caller does not wait forever.
         let call = AssertUnwindSafe(|| self.service.call(&cx, body));
         let reply = catch_unwind(call)
             .unwrap_or_else(|_| Err(Status::new(code::PANICKED, "the handler panicked")));
@@ -499,7 +500,8 @@ impl Shared {
         }
     }
 
-    /// Sends an answer as `write` has it, and as it is taken. If that fails, the writer gives the call up.
+    /// Streams the response that `write` produces. If that fails, dropping the writer aborts the
+    /// call.
     fn stream_out(
         &self,
         link: &Arc<Link>,

@@ -1,16 +1,18 @@
-//! [`Session`]: calls over one stream, without I/O.
+//! The sans-I/O state machine for calls over one stream.
 //!
 //! ```text
-//! bytes from the stream -> handle_bytes          call, respond, cancel, consumed, ...  <- the program
+//! bytes from the stream -> handle_bytes     call, respond, cancel, ... <- the application
 //!                               |                        |
 //!                               v                        v
 //!          poll_output: one frame            poll_event            poll_timeout
 //! ```
 //!
-//! After every input a driver takes all events, then writes frames one by one, asking for the next only when there is room for
-//! it: so what is urgent is decided as late as can be. Small frames go before pieces of bodies, and bodies take turns.
-//! While [`Session::wants_input`] says no, the driver reads nothing: a peer that asks and takes no answers is held up by its own
-//! stream.
+//! After every input, a driver takes all events. It then polls for one frame at a time, and only
+//! when it has room to write, so that urgent frames can overtake queued data. Control frames go
+//! before body chunks, and bodies are sent round-robin.
+//!
+//! The driver stops reading while [`Session::wants_input`] is false. This applies backpressure to a
+//! peer that sends requests but reads no responses.
 
 mod ending;
 mod event;
@@ -47,32 +49,32 @@ pub const CALLS_MAX: usize = 256;
 /// The most body bytes in a call's first frame, which is also the limit of a one-way message.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// A call of this side.
+/// An outgoing call.
 #[derive(Debug)]
 struct Call {
-    /// Something of it has been handed to the stream.
+    /// Whether the REQUEST frame has been handed to the stream.
     is_sent: bool,
     deadline: Option<Time>,
-    /// The window of the answer's body, while it comes.
+    /// The receive window of the response body, while it is being streamed.
     intake: Option<Intake>,
-    /// The answer has begun.
+    /// Whether the RESPONSE frame has been received.
     has_answer: bool,
 }
 
-/// A call of the other side, until its handler is done.
+/// An incoming call whose handler has not finished.
 #[derive(Debug)]
 struct Served {
     deadline: Option<Time>,
-    /// The window of the request's body, while it comes.
+    /// The receive window of the request body, while it is being streamed.
     intake: Option<Intake>,
     is_cancelled: bool,
-    /// The answer has begun.
+    /// Whether the RESPONSE frame has been queued.
     has_answer: bool,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// Nothing was heard of the other side.
+    /// The peer's HELLO has not arrived yet.
     Greeting,
     Open,
     Closed(RpcError),
@@ -93,7 +95,7 @@ enum Phase {
 /// let mut server = Session::new(Role::Acceptor, Hello::default());
 /// let call = client.call(now, 7, Ext::default(), "question".into(), None)?;
 ///
-/// // What a stream does.
+/// // Carry the bytes between the sessions, as a stream would.
 /// let mut answer = None;
 /// while answer.is_none() {
 ///     while let Some(bytes) = client.poll_output() {
@@ -122,41 +124,41 @@ enum Phase {
 pub struct Session {
     role: Role,
     hello: Hello,
-    /// Our HELLO has left.
+    /// Whether this side's HELLO has been sent.
     has_greeted: bool,
     phase: Phase,
     latest: Time,
     parser: Parser,
     waiting: Waiting,
-    /// Bytes that came were not looked at, because too much waits.
+    /// Whether input processing is paused because too many responses are queued.
     is_held_up: bool,
     outbox: Outbox,
-    /// Windows to be moved: of a body, or (0) of the connection.
+    /// The call IDs for which a CREDIT frame is due. ID 0 stands for the connection.
     grants: BTreeSet<u64>,
     intake: Intake,
     calls: BTreeMap<u64, Call>,
     served: BTreeMap<u64, Served>,
-    /// Calls of the other side that are answered, whose answers have not left: they count as calls, or a peer that takes no
-    /// answers could have any number of them.
+    /// The incoming calls whose responses are not completely sent. They count toward [`CALLS_MAX`],
+    /// or a peer that reads no responses could accumulate any number of them.
     unsent: BTreeSet<u64>,
     next_id: u64,
     last_peer_id: u64,
     events: VecDeque<Event>,
-    /// We take no further calls.
+    /// Whether this side has queued GOAWAY and refuses new calls.
     is_leaving: bool,
-    /// The other side takes none.
+    /// The reason in the peer's GOAWAY, if it has sent one.
     peer_leaves: Option<String>,
-    /// Why nothing can be written any more. What the other side said before may still come.
+    /// The reason why writing failed. Frames that the peer has already sent may still arrive.
     unwritable: Option<String>,
     pulse: Pulse,
     clock: Option<Arc<dyn Stamping>>,
-    /// The other side must have said who it is by then.
+    /// The deadline for the peer's HELLO.
     greet_by: Option<Time>,
-    /// Whoever comes is told this, and nothing else.
+    /// If set, the session refuses the peer with this reason as soon as its HELLO arrives.
     turns_away: Option<String>,
     /// The at-most-once session that this side's HELLO offers.
     pub(super) offer: Option<SessionId>,
-    /// The one that the peer's HELLO offered.
+    /// The at-most-once session that the peer's HELLO offered.
     pub(super) peer_offer: Option<SessionId>,
 }
 
@@ -306,7 +308,7 @@ impl Session {
         self.served.len()
     }
 
-    // --- calls of this side -------------------------------------------------------------------------
+    // --- Outgoing calls ---
 
     /// Starts a call and returns its ID.
     ///
@@ -411,7 +413,7 @@ impl Session {
         Ok(())
     }
 
-    // --- bodies ---------------------------------------------------------------------------------------
+    // --- Bodies ---
 
     /// Queues more of an outgoing body. Returns false if the call has ended.
     pub fn push_body(&mut self, id: u64, data: Bytes) -> bool {
@@ -456,9 +458,10 @@ impl Session {
         }
     }
 
-    // --- the connection ---------------------------------------------------------------------------------
+    // --- Helpers ---
 
-    /// Puts a stamp on what leaves, if there is room for it: what is not stamped arrives, and what is too long does not.
+    /// Adds a logical timestamp to an outgoing frame. If it does not fit, the frame is sent without
+    /// one.
     fn stamp(&self, ext: &mut Ext) {
         let Some(clock) = &self.clock else { return };
         let mut stamped = ext.clone();
@@ -468,7 +471,7 @@ impl Session {
         }
     }
 
-    /// Whether this side chose the number of the call.
+    /// Returns whether the call ID belongs to an outgoing call.
     fn is_ours(&self, id: u64) -> bool {
         (id % 2 == 1) == (self.role == Role::Connector)
     }
@@ -486,7 +489,8 @@ fn check_ext(ext: &Ext) -> Result<(), RpcError> {
     Ok(())
 }
 
-/// A time as the wire has it: rounded up, for less than a millisecond is not nothing.
+/// Converts a timeout to milliseconds. It rounds up, because 0 would mean that the deadline has
+/// passed.
 fn millis(time: Duration) -> u32 {
     let up = time.as_nanos().div_ceil(1_000_000);
     u32::try_from(up).unwrap_or(u32::MAX)

@@ -1,4 +1,4 @@
-//! [`Stamping`]: logical clocks on calls, answers and messages.
+//! Logical timestamps on requests, responses and one-way messages.
 
 use std::fmt::Debug;
 
@@ -8,9 +8,10 @@ use serde::de::DeserializeOwned;
 use super::ext::{EXT_BYTES_MAX, Ext};
 use crate::clock::{ClockError, Lamport, OwnClock, VectorClock};
 
-/// Bytes of a vector clock that learns of further processes: a frame has room for it beside all other extensions.
+/// The encoded size up to which a vector clock accepts new processes. It leaves room in a frame for
+/// all other extensions.
 const VECTOR_BYTES_MAX: usize = EXT_BYTES_MAX - 128;
-/// By so much the count of a process may still grow.
+/// The number of bytes by which a process's varint counter can still grow.
 const COUNT_GROWTH: usize = 9;
 
 /// A logical clock that is attached to messages, such as [`Lamport`] or [`OwnClock`].
@@ -57,7 +58,7 @@ where
     N: Ord + Clone + Debug + Send + Sync + Serialize + DeserializeOwned,
 {
     fn stamp(&self, ext: &mut Ext) {
-        // Names that have no encoding cannot be sent, and then the frame has no stamp.
+        // If a name cannot be serialized, the frame is sent without a timestamp.
         ext.vector = self.tick().to_bytes().ok().map(Into::into);
     }
 
@@ -71,7 +72,7 @@ where
             bytes + COUNT_GROWTH * clock.len() > VECTOR_BYTES_MAX
         };
         match self.merge_recv_unless(&stamp, is_too_long) {
-            // Too many processes, or too long names, are no fault of this peer, and no reason to stop talking.
+            // A full clock is not this peer's fault, so keep the connection open.
             Err(ClockError::Full) => {
                 tracing::warn!("the vector clock is full; ignoring new processes")
             }

@@ -1,4 +1,5 @@
-//! Frames, sessions and the table of calls, without I/O. Over networks: `tests/sim/calls.rs`; over sockets: `tests/real/calls.rs`.
+//! Tests of frames, sessions and deduplication without I/O. The integration tests cover simulated
+//! networks and real sockets.
 
 mod bounds;
 mod cuts;
@@ -17,17 +18,17 @@ use bytes::Bytes;
 
 use super::*;
 
-/// Bytes in which every misplacement shows.
+/// Returns pseudorandom bytes, so that misplaced data is detected.
 fn pattern(seed: u64, len: usize) -> Bytes {
     Random::quiet(seed).bytes(len).into()
 }
 
-/// Two sessions and the bytes between them.
+/// A client and a server session that are connected in memory.
 struct Pair {
     now: Time,
     client: Session,
     server: Session,
-    /// What each said happened, in order.
+    /// The events that each session has reported, in order.
     at_client: Vec<Event>,
     at_server: Vec<Event>,
 }
@@ -47,7 +48,7 @@ impl Pair {
         }
     }
 
-    /// A pair that knows each other.
+    /// Returns a pair that has completed the handshake.
     fn open() -> Self {
         let mut pair = Pair::new();
         pair.run();
@@ -57,7 +58,7 @@ impl Pair {
         pair
     }
 
-    /// Carries everything to and fro until both are quiet.
+    /// Exchanges frames until both sides are idle.
     fn run(&mut self) {
         loop {
             let (up, down) = (output(&mut self.client), output(&mut self.server));
@@ -88,7 +89,7 @@ impl Pair {
     }
 }
 
-/// Everything that a session has to say now.
+/// Takes all pending output of a session.
 fn output(session: &mut Session) -> Vec<u8> {
     std::iter::from_fn(|| session.poll_output())
         .flatten()
@@ -200,7 +201,7 @@ fn bodies_take_turns_and_small_calls_go_first() {
         pair.call(pattern(1, 400_000)),
         pair.call(pattern(2, 400_000)),
     ];
-    // Some of both has left when a small call comes.
+    // Send part of both bodies before making a small call.
     let mut first = Vec::new();
     for _ in 0..10 {
         first.extend(pair.client.poll_output().expect("much to send"));
@@ -240,7 +241,8 @@ fn a_body_that_nobody_reads_holds_up_no_other() {
     assert_eq!(pair.client.body_room(stuck), None, "it was given whole");
 }
 
-/// One handler reads one body after the other, and all of them are more than the connection's window.
+/// A single handler reads the bodies one after another. Together they exceed the connection's
+/// window.
 #[test]
 fn bodies_that_wait_for_a_handler_leave_room_for_the_one_that_is_read() {
     for lens in [vec![1 << 20; 20], vec![6 << 20, 3 << 20, 9 << 20, 1 << 20]] {
@@ -292,7 +294,7 @@ fn cancelling_tells_the_handler_and_frees_the_window() {
         assert!(!pair.server.respond(id, Ext::default(), "late".into()));
         assert_eq!(pair.server.served(), 0);
     }
-    // Of what was never sent nothing is told.
+    // The server never learns of a call that is cancelled before it is sent.
     let mut pair = Pair::new();
     let id = pair.call("x".into());
     assert_eq!(pair.client.cancel(id), Some(false));
@@ -339,7 +341,7 @@ fn who_goes_away_answers_what_he_took() {
     let taken = pair.call("taken".into());
     pair.run();
     pair.server.go_away("maintenance");
-    // This one crosses the GOAWAY.
+    // This call crosses the GOAWAY in flight.
     let crossing = pair.call("crossing".into());
     let _lost_sight_of = pair
         .client
@@ -407,7 +409,7 @@ fn c3_stamps_survive_answers_that_overtake_each_other() {
         _ => None,
     });
     let asked: std::collections::BTreeMap<u64, u64> = asked.collect();
-    // The last one first.
+    // Respond in reverse order.
     for id in calls.iter().rev() {
         assert!(pair.server.respond(*id, Ext::default(), "y".into()));
     }
@@ -427,7 +429,8 @@ fn c3_stamps_survive_answers_that_overtake_each_other() {
     );
 }
 
-/// The order of events as it shows in the stamps of calls alone: a calls b, b calls c, and d has nothing to do with it.
+/// Process a calls b, and b calls c. Their timestamps must show that order, and that d is
+/// concurrent.
 #[test]
 fn vector_clocks_travel_with_calls() {
     use crate::clock::{OwnClock, VectorClock};
@@ -451,7 +454,7 @@ fn vector_clocks_travel_with_calls() {
     a.tick();
     assert!(a.now().is_concurrent(&c.now()), "nothing was answered");
 
-    // Bytes that are no clock are a breach.
+    // An invalid vector clock is a protocol violation.
     let session = Session::new(Role::Acceptor, Hello::default()).with_clock(a.clone());
     let mut pair = Pair::new();
     pair.server = session;
@@ -531,7 +534,7 @@ fn m5_the_wrong_node_cluster_or_version_is_refused_before_anything_is_executed()
         let failed = |event: &Event| matches!(event, Event::Failed { id: of, error } if *of == id && !error.maybe_executed());
         assert!(pair.at_client.iter().any(failed));
     }
-    // Who speaks something else altogether is told nothing but that.
+    // A peer that speaks another protocol causes a protocol mismatch.
     let mut server = Session::new(Role::Acceptor, Hello::default());
     let strange = Frame::new(Kind::Hello, 0).with_payload("GET / HTTP/1.1".into());
     server.handle_bytes(Time::ZERO, &strange.encode());

@@ -1,4 +1,5 @@
-//! Threads that run handlers: as many as there is work for, up to a bound, fair to all connections, with a bounded queue before them.
+//! The thread pool that runs handlers. It grows on demand up to a limit, and has a bounded queue
+//! that is fair to all connections.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -8,10 +9,10 @@ use std::time::Duration;
 
 use super::fair::Fair;
 
-/// A thread that found nothing to do for so long ends.
+/// How long a thread may be idle before it exits.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// What a thread does.
+/// A unit of work for the pool.
 pub(super) trait Job: Send + 'static {
     fn run(self);
 }
@@ -29,7 +30,7 @@ struct Shared<J> {
 
 struct State<J> {
     fair: Fair<J>,
-    /// Jobs that have a place, for the next thread that looks.
+    /// The jobs that hold a handler slot and wait for a thread to pick them up.
     begun: VecDeque<(u64, J)>,
     threads: usize,
     idle: usize,
@@ -56,8 +57,8 @@ impl<J: Job> Workers<J> {
         }
     }
 
-    /// Runs a job of a connection as soon as there is a thread for it. Gives back one for which there is none: this, or another's
-    /// that waited.
+    /// Queues a connection's job. Returns a rejected job if there is no capacity, which may be this
+    /// one or an earlier one of another connection.
     pub(super) fn run(&self, of: u64, job: J) -> Option<J> {
         let mut state = self.shared.lock();
         if state.has_stopped {
@@ -66,7 +67,7 @@ impl<J: Job> Workers<J> {
         state.fair.push(of, job);
         self.shared.begin(&mut state, 0);
         if state.threads == 0 {
-            // There is none to be had.
+            // No thread could be spawned.
             let (of, job) = state.begun.pop_back()?;
             state.fair.end(of);
             return Some(job);
@@ -74,7 +75,7 @@ impl<J: Job> Workers<J> {
         state.fair.trim()
     }
 
-    /// What waits is dropped; what runs ends by itself.
+    /// Drops the queued jobs. Running jobs finish normally.
     pub(super) fn stop(&self) {
         let mut state = self.shared.lock();
         state.has_stopped = true;
@@ -90,7 +91,8 @@ impl<J: Job> Shared<J> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives places to jobs, and sees that there are threads for them, beside `free` ones that look by themselves.
+    /// Assigns slots to queued jobs, and wakes or spawns threads for them. `free` is the number of
+    /// threads that are about to check the queue anyway.
     fn begin(self: &Arc<Self>, state: &mut State<J>, free: usize) {
         while let Some(next) = state.fair.begin() {
             state.begun.push_back(next);
@@ -100,7 +102,7 @@ impl<J: Job> Shared<J> {
             if state.begun.len() > state.idle + free && state.threads < self.threads_max {
                 let (shared, name) = (self.clone(), "aqueduct-msg-worker".to_owned());
                 let thread = thread::Builder::new().name(name);
-                // If there is none to be had, one of the others takes it.
+                // If spawning fails, an existing thread runs the job later.
                 let started = thread.spawn(move || shared.work()).is_ok();
                 state.threads += usize::from(started);
             }
@@ -113,7 +115,7 @@ impl<J: Job> Shared<J> {
         loop {
             if let Some((of, job)) = state.begun.pop_front() {
                 drop(state);
-                // A panic ends the job and nothing else; the hook has told of it.
+                // A panic ends only the job. The panic hook has already reported it.
                 let _ = catch_unwind(AssertUnwindSafe(|| job.run()));
                 state = self.lock();
                 state.fair.end(of);
@@ -157,7 +159,7 @@ mod tests {
             let (say, gone) = (say.clone(), gone.clone());
             move || {
                 say.send(()).expect("the test waits");
-                // Ends once the other side is dropped.
+                // Block until the test drops the sender.
                 let _ = gone.lock().map(|gone| gone.recv());
             }
         };

@@ -1,11 +1,11 @@
-//! What a driver keeps of a session: nothing that nobody reads.
+//! Tests that the drivers' shared state retains no data that will never be read.
 
 use super::*;
 use crate::msg::session::Role;
 
 type Core = Calls<Arc<AtomicBool>>;
 
-/// A driver without its stream, and a peer.
+/// A driver's state without a stream, connected to a peer session.
 struct Pair {
     core: Core,
     peer: Session,
@@ -21,7 +21,7 @@ impl Pair {
         pair
     }
 
-    /// Carries everything to and fro; what the driver is asked to do.
+    /// Exchanges frames until both sides are idle, and returns the driver's pending actions.
     fn run(&mut self) -> Vec<Act<Arc<AtomicBool>>> {
         let mut acts = Vec::new();
         loop {
@@ -48,7 +48,8 @@ impl Pair {
     }
 }
 
-/// The connection's window is 8 MiB: were their bodies not given back, the ninth would stand still.
+/// The connection's window is 8 MiB, so the ninth call would stall if refused bodies did not return
+/// their credit.
 #[test]
 fn refused_calls_leave_no_body_and_no_hole_in_the_window() {
     let mut pair = Pair::open();
@@ -65,7 +66,7 @@ fn refused_calls_leave_no_body_and_no_hole_in_the_window() {
     assert_eq!(pair.core.throw_away(id), Some(true), "all of it came");
 }
 
-/// A reader that outlives its handler is told, and does not wait for what nobody sends any more.
+/// A reader that outlives its handler must see the body end, instead of waiting forever.
 #[test]
 fn the_body_of_a_call_that_has_its_answer_ends() {
     for is_refused in [false, true] {
@@ -97,7 +98,7 @@ fn pieces_of_a_byte_are_kept_as_few() {
     );
 }
 
-/// An answer of one frame and an END is no longer than another.
+/// The size limit also applies to a response that consists of one frame followed by END.
 #[test]
 fn a_short_answer_that_goes_on_is_measured_too() {
     let mut pair = Pair::open();
@@ -119,7 +120,8 @@ fn a_short_answer_that_goes_on_is_measured_too() {
     };
 }
 
-/// What a peer does not take is kept up to a bound; the rest of its long answers stays with their handlers, and short ones leave.
+/// Responses that the peer does not read are queued up to a limit. Further large ones stay with
+/// their handlers, while small ones are still sent.
 #[test]
 fn long_answers_that_nobody_takes_stay_with_their_handlers() {
     let mut pair = Pair::open();
@@ -137,7 +139,8 @@ fn long_answers_that_nobody_takes_stay_with_their_handlers() {
         }
         pair.run();
     }
-    // 1 MiB of each is under way, and 2 MiB wait: with a fourth there were more than 8.
+    // Each accepted response has 1 MiB in flight and 2 MiB queued. A fourth would exceed the limit
+    // of 8 MiB.
     assert_eq!(kept.len(), 97);
     assert!(pair.core.session.queued() <= 8 << 20);
 
@@ -153,7 +156,7 @@ fn long_answers_that_nobody_takes_stay_with_their_handlers() {
     assert_eq!(answered.count(), 1);
 }
 
-/// HELLO and the end of the connection came together: nobody can call there.
+/// If HELLO and the end of the stream arrive together, the handshake must fail.
 #[test]
 fn who_greets_and_ends_at_once_has_not_greeted() {
     let mut pair = Pair::open();

@@ -1,4 +1,4 @@
-//! The writer against a stream that a test writes.
+//! Tests the writer with a mock stream.
 
 use std::sync::atomic::Ordering;
 
@@ -8,7 +8,7 @@ use super::*;
 use crate::msg::hello::Hello;
 use crate::msg::session::Role;
 
-/// A link whose threads do not run.
+/// Returns a link whose threads are not running.
 fn idle_link() -> Arc<Link> {
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let addr = listener.local_addr().expect("bound");
@@ -25,10 +25,10 @@ fn idle_link() -> Arc<Link> {
     })
 }
 
-/// A slow path: there is always room for one byte more.
+/// A slow stream that accepts one byte per write.
 struct Trickle {
     is_late: Arc<AtomicBool>,
-    /// Bytes that it took before the caller was told.
+    /// The bytes accepted before the call timed out.
     before: usize,
 }
 

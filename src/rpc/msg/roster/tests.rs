@@ -1,4 +1,4 @@
-//! The roster against connections that a test writes.
+//! Tests the pool state with mock connections.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -34,7 +34,7 @@ fn roster(change: impl FnOnce(&mut PoolConfig)) -> Roster<Rc<Fake>> {
     Roster::new(config, 1)
 }
 
-/// Opens a connection, which must be what is to be done.
+/// Asserts that the pool asks for a new connection, and supplies one.
 #[track_caller]
 fn open(roster: &mut Roster<Rc<Fake>>, now: Time, class: Class) -> Rc<Fake> {
     assert!(matches!(roster.choose(now, class), Choice::Connect(_)));
@@ -99,7 +99,7 @@ fn failures_to_connect_are_answered_by_longer_and_longer_pauses() {
     assert!((40..=60).contains(&pauses[0]), "{pauses:?}");
     assert!((160..=240).contains(&pauses[2]), "{pauses:?}");
     assert!((800..=1_200).contains(&pauses[7]), "{pauses:?}");
-    // Another class has pauses of its own; and a connection that lasts ends them.
+    // Each class has its own backoff, and a connection that lasts resets it.
     open(&mut roster, now, B);
     let client = open(&mut roster, now, A);
     assert_eq!(roster.state(now, A).last_error, None);
@@ -110,7 +110,8 @@ fn failures_to_connect_are_answered_by_longer_and_longer_pauses() {
     assert!(roster.state(now, A).pause <= Some(Duration::from_millis(60)));
 }
 
-/// A server that takes each connection and ends it at once, in the hands of callers who never give up: ten seconds of it.
+/// For ten seconds, callers keep retrying a server that accepts each connection and closes it at
+/// once.
 #[test]
 fn who_takes_connections_and_ends_them_is_not_hammered() {
     let mut roster = roster(|_| ());
@@ -127,7 +128,7 @@ fn who_takes_connections_and_ends_them_is_not_hammered() {
     }
     assert!((8..=20).contains(&attempts), "{attempts} attempts");
     assert_eq!(roster.state(now, A).last_error, Some(no()));
-    // Without patience the caller hears of it instead.
+    // A caller that does not wait gets the error instead.
     let mut roster = self::roster(|config| config.wait = Duration::ZERO);
     let failures = roster.failures(now, A);
     open(&mut roster, now, A).is_closed.set(true);
@@ -135,7 +136,7 @@ fn who_takes_connections_and_ends_them_is_not_hammered() {
     assert_eq!(roster.verdict(now, A, (failures, Time::MAX)), Some(no()));
 }
 
-/// While one lives, a pause for the second holds up nobody.
+/// While one connection is open, the backoff for a second one delays no caller.
 #[test]
 fn a_pause_is_no_reason_to_wait_while_a_connection_is_open() {
     let mut roster = roster(|config| config.per_class = 2);
@@ -155,7 +156,7 @@ fn what_is_closed_or_idle_is_given_up() {
     let client = open(&mut roster, at(100), A);
     taken(&mut roster, at(100), A);
     client.calls.set(1);
-    // Busy for long, then idle: the time counts from when it was last seen busy.
+    // The idle timeout counts from when the connection was last seen busy.
     assert_eq!(roster.sweep(at(59_000)), Some(at(119_000)));
     client.calls.set(0);
     assert_eq!(roster.sweep(at(118_999)), Some(at(119_000)));
@@ -200,10 +201,10 @@ fn who_waits_too_long_for_another_connection_shares_one() {
         panic!("another may do")
     };
     assert_eq!(again, at(251));
-    // The next one opens the third. Nobody waits for it longer than for the first.
+    // The next caller opens a third connection, which does not extend the wait.
     assert!(matches!(roster.choose(at(200), A), Choice::Connect(_)));
     assert!(Rc::ptr_eq(&first, &taken(&mut roster, at(251), A)));
-    // While one is open nobody hears of failures elsewhere.
+    // While a connection is open, failed attempts are not reported to callers.
     roster.on_failed(at(300), A, no());
     assert_eq!(roster.verdict(at(300), A, (0, at(10_000))), None);
 }
@@ -223,7 +224,7 @@ fn who_finds_all_connections_full_waits_for_room() {
     assert!(Rc::ptr_eq(&only, &taken(&mut roster, look, A)));
 }
 
-/// Its connection says so itself.
+/// The connection itself then fails the call as overloaded.
 #[test]
 fn a_pool_that_does_not_wait_gives_a_full_connection() {
     let mut roster = roster(|config| *config = PoolConfig::fail_fast(ClientConfig::default(), 1));
@@ -232,7 +233,7 @@ fn a_pool_that_does_not_wait_gives_a_full_connection() {
     assert!(Rc::ptr_eq(&only, &taken(&mut roster, at(2), A)));
 }
 
-/// Who called through a handle that he has dropped counts on the pool to hold the connection.
+/// A caller that has dropped its client handle relies on the pool to keep the connection open.
 #[test]
 fn a_connection_whose_server_leaves_is_held_until_its_calls_are_answered() {
     let mut roster = roster(|_| ());
@@ -247,7 +248,7 @@ fn a_connection_whose_server_leaves_is_held_until_its_calls_are_answered() {
     assert!(matches!(&roster.take_gone()[..], [gone] if Rc::ptr_eq(gone, &leaving)));
 }
 
-/// A peer that leaves again and again, and answers nothing.
+/// The peer sends GOAWAY on every connection, and never responds.
 #[test]
 fn connections_that_are_held_for_their_answers_are_bounded() {
     let mut roster = roster(|_| ());
@@ -260,7 +261,8 @@ fn connections_that_are_held_for_their_answers_are_bounded() {
     assert_eq!(roster.take_gone().len(), 1_000 - LEAVING_MAX);
 }
 
-/// A server that takes each connection and ends it at once, and a caller who does not wait: he is told after one attempt.
+/// The server accepts each connection and closes it at once. A caller that does not wait gets the
+/// error after one attempt.
 #[test]
 fn who_takes_connections_and_ends_them_is_a_failure_to_the_impatient_too() {
     let mut roster = roster(|config| *config = PoolConfig::fail_fast(ClientConfig::default(), 1));
@@ -274,7 +276,7 @@ fn who_takes_connections_and_ends_them_is_a_failure_to_the_impatient_too() {
     assert_eq!(attempts, 1);
 }
 
-/// The path is longer than the caller's patience: what he began is for the next one.
+/// If connecting takes longer than the caller waits, the attempt continues for the next caller.
 #[test]
 fn an_attempt_may_take_longer_than_its_caller_waits() {
     let wait = Duration::from_millis(100);

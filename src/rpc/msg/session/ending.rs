@@ -1,5 +1,5 @@
-//! How a session ends: the other side leaves, this one does, the stream is lost, or somebody broke the protocol. What each of its
-//! calls hears then.
+//! Closes a session after GOAWAY, a lost stream or a protocol violation, and determines the error
+//! of each open call.
 
 use super::{Event, Phase, Session};
 use crate::msg::error::{RpcError, Status};
@@ -55,7 +55,7 @@ impl Session {
         self.peer_leaves.as_deref()
     }
 
-    /// Whether the other side leaves, or the session has ended.
+    /// Returns an error if the session has ended, the peer has sent GOAWAY or writing has failed.
     pub(in crate::msg) fn may_send(&self) -> Result<(), RpcError> {
         if let Phase::Closed(error) = &self.phase {
             return Err(before_sending(error));
@@ -67,7 +67,7 @@ impl Session {
         }
     }
 
-    /// Ends everything: what was sent may have been executed, what was not has not.
+    /// Closes the session and fails all calls. Only those that were sent may have been executed.
     pub(super) fn fail(&mut self, error: &RpcError) {
         if self.is_closed() {
             return;
@@ -94,7 +94,7 @@ impl Session {
     }
 }
 
-/// The failure of a call of which nothing was sent.
+/// Converts a session error into the error of a call that was not sent.
 fn before_sending(error: &RpcError) -> RpcError {
     if error.maybe_executed() {
         RpcError::NotSent(error.to_string())
@@ -103,7 +103,7 @@ fn before_sending(error: &RpcError) -> RpcError {
     }
 }
 
-/// The failure of a call that may have arrived.
+/// Converts a session error into the error of a call that may have reached the peer.
 fn after_sending(error: &RpcError) -> RpcError {
     match error {
         RpcError::NotSent(why) => RpcError::Unknown(why.clone()),

@@ -1,4 +1,4 @@
-//! What a session is told at its beginning, and what it tells.
+//! The role of a session, and the events that it reports.
 
 use std::time::Duration;
 

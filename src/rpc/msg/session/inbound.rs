@@ -1,5 +1,5 @@
-//! What a session makes of the frames that come. Each is checked against what its sender may do at that moment; whoever does
-//! something else is told so, and the session ends.
+//! Processes incoming frames. A frame that is invalid in the current state is a protocol violation,
+//! which ends the session with GOAWAY.
 
 use aqueduct_proto::time::Time;
 use bytes::Buf;
@@ -15,7 +15,7 @@ use crate::msg::frame::{Frame, Kind};
 use crate::msg::hello::{Hello, Mismatch};
 use std::time::Duration;
 
-/// What the other side did wrong.
+/// The description of a protocol violation by the peer.
 type Breach = &'static str;
 
 impl Session {
@@ -30,8 +30,8 @@ impl Session {
         self.process();
     }
 
-    /// As [`Session::handle_bytes`], out of the buffer into which the stream was read: what is no whole frame yet stays there, and more is
-    /// to be read behind it.
+    /// Like [`Session::handle_bytes`], but borrows the driver's read buffer to avoid a copy. An
+    /// incomplete frame is left in `input`, and the driver must append to it.
     #[cfg(feature = "tokio")]
     pub(in crate::msg) fn handle_input(&mut self, now: Time, input: &mut BytesMut) {
         if self.is_closed() {
@@ -39,13 +39,13 @@ impl Session {
         }
         self.parser.take(input);
         self.handle_bytes(now, &[]);
-        // While too much waits, the rest is the session's: it goes on with it once there is room.
+        // While processing is paused, the session keeps the input so that it can resume by itself.
         if !self.is_held_up {
             *input = self.parser.give_back();
         }
     }
 
-    /// Handles frames that are complete, as long as there is room for answers.
+    /// Handles complete frames until too many responses are queued.
     pub(super) fn process(&mut self) {
         self.is_held_up = false;
         while !self.is_closed() {
@@ -64,7 +64,7 @@ impl Session {
         }
     }
 
-    /// The other side broke the protocol: it is told, and the session ends.
+    /// Ends the session, and reports the protocol violation to the peer in GOAWAY.
     fn breach(&mut self, what: &str) {
         self.end(&RpcError::Protocol(what.to_owned()), what);
     }
@@ -79,7 +79,7 @@ impl Session {
             return Err("HELLO must be sent once, as the first frame");
         }
         if frame.kind != Kind::Hello {
-            // Who is not accepted yet moves no clock.
+            // A peer that has not been accepted yet must not advance the logical clock.
             self.hear(&frame.ext)?;
         }
         let has_body = matches!(frame.kind, Kind::Request | Kind::Response | Kind::Oneway);
@@ -111,7 +111,7 @@ impl Session {
         Ok(())
     }
 
-    /// Moves our clock by the stamp of a frame.
+    /// Merges a frame's timestamp into the logical clock.
     fn hear(&self, ext: &Ext) -> Result<(), Breach> {
         self.clock.as_ref().map_or(Ok(()), |clock| clock.hear(ext))
     }
@@ -229,7 +229,7 @@ impl Session {
         Ok(())
     }
 
-    /// A call of this side is over; the rest of its body is not sent.
+    /// Removes a finished outgoing call, and discards the unsent part of its request.
     fn forget_call(&mut self, id: u64) {
         self.calls.remove(&id);
         self.outbox.close(id);
@@ -241,7 +241,7 @@ impl Session {
             return Err("CANCEL for a call that the sender did not make");
         }
         let Some(call) = self.served.get_mut(&id) else {
-            // Its answer is on its way; the rest of it need not follow.
+            // The handler has already responded. Discard the unsent part of the response.
             if self.outbox.close(id) {
                 self.unsent.remove(&id);
             }
@@ -262,7 +262,7 @@ impl Session {
             .try_get_u64()
             .map_err(|_| "a GOAWAY that is too short")?;
         let text = text_of(&frame.payload);
-        // What was begun after the last one that the other side took was not executed, and will not be.
+        // Calls after the last one that the peer accepted were not executed, and never will be.
         let refused = self.calls.keys().filter(|id| **id > last_id);
         for id in refused.copied().collect::<Vec<_>>() {
             self.waiting.withdraw(id);
@@ -277,7 +277,7 @@ impl Session {
         Ok(())
     }
 
-    // --- bodies -----------------------------------------------------------------------------------
+    // --- Bodies ---
 
     fn on_chunk(&mut self, frame: Frame) -> Result<(), Breach> {
         let Frame {
@@ -291,7 +291,7 @@ impl Session {
             Some(false) => return Err("body flow-control window exceeded"),
             None => {
                 self.check_known(id)?;
-                // Of a body that nobody wants any more; its sender does not know yet.
+                // The call has ended, but the sender does not know that yet. Return the credit.
                 self.consumed(id, data.len());
             }
         }
@@ -321,7 +321,7 @@ impl Session {
         Ok(())
     }
 
-    /// The window of the body that the other side sends for a call, while it comes.
+    /// Returns the receive window of a call's incoming body, while it is being streamed.
     pub(super) fn intake_of(&mut self, id: u64) -> Option<&mut Intake> {
         if self.is_ours(id) {
             self.calls.get_mut(&id)?.intake.as_mut()
@@ -330,7 +330,7 @@ impl Session {
         }
     }
 
-    /// A frame for a call that is over is late; one for a call that never was is a breach.
+    /// Accepts a late frame for a finished call, and rejects a frame for a call that never existed.
     fn check_known(&self, id: u64) -> Result<(), Breach> {
         let was = if self.is_ours(id) {
             id < self.next_id

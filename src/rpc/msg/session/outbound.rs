@@ -1,4 +1,4 @@
-//! What a session sends, one frame at a time.
+//! Selects the next frame to send.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use super::{Phase, Session};
 use crate::msg::flow::{Intake, Piece};
 use crate::msg::frame::{Frame, Kind};
 
-/// A frame that leaves: what waited is encoded already, as its length counted.
+/// An outgoing frame. Frames from the control queue are already encoded.
 enum Output {
     Encoded(Bytes),
     Frame(Frame),
@@ -48,7 +48,7 @@ impl Session {
         }
         if let Some(waiting) = self.waiting.pop() {
             self.on_leaves(waiting.kind, waiting.id);
-            // What was not read while too much waited is read now.
+            // The queue has shrunk, so resume processing input.
             if self.is_held_up {
                 self.process();
             }
@@ -65,7 +65,7 @@ impl Session {
         Some(Output::Frame(frame))
     }
 
-    /// A frame is handed to the stream.
+    /// Updates a call's state when one of its frames is handed to the stream.
     fn on_leaves(&mut self, kind: Kind, id: u64) {
         match kind {
             Kind::Request => {
@@ -73,7 +73,7 @@ impl Session {
                     call.is_sent = true;
                 }
             }
-            // The rest of a long answer follows.
+            // A streamed response counts as unsent until its END frame.
             Kind::Response if !self.outbox.is_open(id) => {
                 self.unsent.remove(&id);
             }
@@ -81,7 +81,7 @@ impl Session {
         }
     }
 
-    /// The next window that is moved.
+    /// Returns the next CREDIT frame that is due.
     fn next_credit(&mut self) -> Option<Frame> {
         while let Some(id) = self.grants.pop_first() {
             let intake = if id == 0 {
@@ -89,7 +89,7 @@ impl Session {
             } else {
                 self.intake_of(id)
             };
-            // None: its body has ended meanwhile.
+            // The window no longer exists if its body has ended in the meantime.
             if let Some(more) = intake.map(Intake::grant) {
                 let payload = Bytes::copy_from_slice(&more.to_be_bytes());
                 return Some(Frame::new(Kind::Credit, id).with_payload(payload));
@@ -106,7 +106,8 @@ impl Session {
             || self.outbox.has_turns()
     }
 
-    /// Gives a call of this side up: whether it may have been executed; `None` if there is none.
+    /// Cancels an outgoing call. Returns whether it may have been executed, or `None` if it has
+    /// already ended.
     pub(super) fn abandon(&mut self, id: u64) -> Option<bool> {
         let call = self.calls.remove(&id)?;
         self.outbox.close(id);

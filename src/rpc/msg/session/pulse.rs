@@ -1,4 +1,4 @@
-//! [`Pulse`]: whether the other side lives. It is asked when nothing else is heard of it, and so is anybody's round trip taken.
+//! Keep-alive pings, which detect a dead peer and measure the application-level RTT.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::detect::{Deadline, PingEvent, Pinger};
 use crate::msg::error::RpcError;
 use crate::msg::frame::{Frame, Kind};
 
-/// Pings whose answers are awaited.
+/// The maximum number of outstanding pings.
 const PINGS_MAX: usize = 8;
 
-/// What is known of the other side's life.
+/// The keep-alive state of a session.
 #[derive(Debug, Default)]
 pub(super) struct Pulse {
     pinger: Option<Pinger<Deadline>>,
@@ -24,7 +24,7 @@ pub(super) struct Pulse {
 }
 
 impl Pulse {
-    /// When to look after it again.
+    /// Returns when the next ping or liveness check is due.
     pub(super) fn next_check(&self, now: Time) -> Option<Time> {
         self.pinger.as_ref()?.next_check(now)
     }
@@ -90,7 +90,7 @@ impl Session {
         }
     }
 
-    /// Pings, and gives up who is silent for too long.
+    /// Sends a ping if one is due, and ends the session if the peer has been silent for too long.
     pub(super) fn look_after_pulse(&mut self, now: Time) {
         while self.is_open() {
             let event = self.pulse.pinger.as_mut().and_then(|it| it.poll(now));

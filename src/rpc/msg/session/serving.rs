@@ -1,4 +1,4 @@
-//! What a program does about the calls of the other side.
+//! Responses to incoming calls.
 
 use bytes::Bytes;
 

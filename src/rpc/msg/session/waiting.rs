@@ -1,4 +1,4 @@
-//! [`Waiting`]: small frames on their way out, in order.
+//! The FIFO queue of outgoing frames, other than body chunks and CREDIT.
 
 use std::collections::VecDeque;
 
@@ -6,24 +6,24 @@ use bytes::Bytes;
 
 use crate::msg::frame::{Frame, Kind};
 
-/// Frames of each sort that wait: what the other side draws, before nothing is read any more; and this side's own messages, before
-/// no further one is taken.
+/// The limit on queued replies, at which the session stops reading. It applies separately to frames
+/// that this side initiates, where it rejects further one-way messages.
 const ROW_MAX: usize = 1_024;
-/// Answers to pings that wait; further pings are not answered.
+/// The maximum number of queued PONG frames. Further pings are ignored.
 const PONGS_MAX: usize = 8;
 
-/// Small frames that wait to be sent.
+/// The frames that wait to be sent.
 ///
-/// What the other side has drawn is counted apart: this side's own messages must not keep it from reading, for if both did so, both
-/// would wait for ever.
+/// Replies to the peer (RESPONSE, ERROR and PONG) are counted separately, and only they pause
+/// reading. If a side's own messages did so too, both sides could stop reading and deadlock.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     rows: VecDeque<Row>,
-    /// Frames that the other side has drawn.
+    /// The number of queued replies.
     drawn: usize,
 }
 
-/// A frame that waits.
+/// An encoded frame in the queue.
 #[derive(Debug)]
 pub(super) struct Row {
     pub(super) bytes: Bytes,
@@ -54,12 +54,12 @@ impl Waiting {
         Some(row)
     }
 
-    /// Nothing is sent of a call of this side after all.
+    /// Removes the queued frames of an outgoing call.
     pub(super) fn withdraw(&mut self, id: u64) {
         self.rows.retain(|row| row.id != id || row.is_drawn());
     }
 
-    /// The messages that nobody answers, taken out.
+    /// Empties the queue, and returns a queue with only its one-way messages.
     pub(super) fn take_messages(&mut self) -> Self {
         let mut rows = std::mem::take(self).rows;
         rows.retain(|row| row.kind == Kind::Oneway);
@@ -74,17 +74,17 @@ impl Waiting {
         self.rows.is_empty()
     }
 
-    /// Whether the other side has drawn so much that it should first take some.
+    /// Returns whether so many replies are queued that reading must pause.
     pub(super) fn is_overdrawn(&self) -> bool {
         self.drawn >= ROW_MAX
     }
 
-    /// Whether this side has as many messages of its own waiting as it may.
+    /// Returns whether the frames that this side initiated have reached their limit.
     pub(super) fn is_full(&self) -> bool {
         self.rows.len() - self.drawn >= ROW_MAX
     }
 
-    /// Whether one more ping is answered.
+    /// Returns whether another PONG may be queued.
     pub(super) fn takes_pong(&self) -> bool {
         let pongs = self.rows.iter().filter(|row| row.kind == Kind::Pong);
         pongs.count() < PONGS_MAX

@@ -1,11 +1,11 @@
-//! What a peer cannot make a session do.
+//! Tests the limits that a session enforces on its peer.
 
 use std::sync::Arc;
 
 use super::*;
 use crate::clock::{OwnClock, VectorClock};
 
-/// A server that has greeted, and a way to send it any frame.
+/// A server session that has completed the handshake, and to which a test can send any frame.
 pub(super) struct Victim(pub(super) Session);
 
 impl Victim {
@@ -22,7 +22,7 @@ impl Victim {
         self.0.handle_bytes(Time::from_millis(1), &frame.encode());
     }
 
-    /// The breach that ended the session.
+    /// Asserts that a protocol violation ended the session, and returns its description.
     #[track_caller]
     pub(super) fn breach(mut self) -> String {
         let events: Vec<Event> = std::iter::from_fn(|| self.0.poll_event()).collect();
@@ -107,7 +107,7 @@ fn too_many_calls_are_refused_and_cost_little() {
         victim.send(&Frame::new(Kind::Request, 2 * id + 1).with_payload("call".into()));
     }
     assert_eq!(victim.0.served(), CALLS_MAX);
-    // Refusals wait to be sent, and as long as nobody takes them nothing more is read.
+    // The session stops reading until the queued refusals have been sent.
     assert!(!victim.0.wants_input());
     let mut parser = Parser::new(1 << 20);
     let mut refused = 0;
@@ -124,7 +124,8 @@ fn too_many_calls_are_refused_and_cost_little() {
     assert!(victim.0.wants_input());
 }
 
-/// The buffer that a stream is read into goes back and forth with what is not whole yet, or must wait.
+/// Passing the read buffer to the session must have the same result as copying from it, even with
+/// incomplete frames and paused input.
 #[cfg(feature = "tokio")]
 #[test]
 fn a_buffer_that_is_handed_over_says_what_its_bytes_say() {
@@ -206,7 +207,7 @@ fn this_side_makes_no_more_calls_than_allowed() {
     ));
 }
 
-/// Both sides have so much to say that neither would read what the other says.
+/// Otherwise two sides with full send queues would both stop reading and deadlock.
 #[test]
 fn what_this_side_says_of_its_own_never_keeps_it_from_reading() {
     let mut session = Victim::new().0;
@@ -218,7 +219,8 @@ fn what_this_side_says_of_its_own_never_keeps_it_from_reading() {
     assert!(session.wants_input());
 }
 
-/// How much of an answer gets through that is read at once, beside `unread` ones, and `idle` ones that say nothing.
+/// Returns how many bytes of a promptly read response arrive, while `unread` other responses are
+/// not read and `idle` ones send nothing.
 fn read_beside(unread: usize, idle: usize) -> usize {
     let mut pair = Pair::open();
     let ids: Vec<u64> = (0..=unread + idle)
@@ -263,7 +265,8 @@ fn unread_answers_and_idle_ones_hold_up_none_that_is_read() {
     }
 }
 
-/// What a side with this clock calls with: the stamps of a call, of a message and of an answer.
+/// Feeds the given vector clocks to a session, and returns the timestamps on its next request,
+/// one-way message and response.
 fn stamps(clock: &Arc<OwnClock<String>>, heard: &[Bytes]) -> [Option<Bytes>; 3] {
     let mut victim = Victim(Victim::new().0.with_clock(clock.clone()));
     for (vector, id) in heard.iter().zip((1..).step_by(2)) {
@@ -291,7 +294,7 @@ fn vector_of(name: String) -> Bytes {
     clock.to_bytes().expect("it can be written").into()
 }
 
-/// Names that fill a frame were kept, and from then on no call of the whole process found room beside them.
+/// If the clock stored names that fill a frame, no later call of the process would fit.
 #[test]
 fn no_stamp_of_a_peer_keeps_this_side_from_calling() {
     let long = [8_180, 8_100, 4_000, 4_000].map(|len| vector_of("x".repeat(len)));

@@ -1,8 +1,8 @@
-//! The stream is cut at every byte: what the caller is told of his call is never wrong.
+//! Cuts the stream at many offsets, and checks that the caller's result is never wrong.
 
 use super::*;
 
-/// What happened to one call whose stream carried so many bytes each way and no more.
+/// The outcome of a call whose stream was cut after a given number of bytes in each direction.
 struct Cut {
     executed: bool,
     answered: bool,
@@ -79,7 +79,8 @@ impl Cut {
     }
 }
 
-/// Every byte of a stream where frames begin and end: in the middle of a long body one is as the next.
+/// Returns the offsets at which to cut: every byte near both ends, where the frame boundaries are,
+/// and a sample in between.
 fn places(len: usize) -> impl Iterator<Item = usize> {
     let ends = 300;
     (0..len).filter(move |at| *at < ends || *at + ends >= len || at % 311 == 0)
@@ -95,7 +96,7 @@ fn m4_a_cut_at_every_byte_never_makes_the_verdict_wrong() {
         let (whole, up, down) = with_limits(&body, usize::MAX, usize::MAX);
         assert!(whole.answered && whole.error.is_none());
         let (mut certain, mut unknown) = (0, 0);
-        // Behind the last byte of the answer there may be a CREDIT, which is no loss.
+        // A cut after the response may lose only a CREDIT frame, so the call can still succeed.
         let mut judge = |seen: Cut| match seen.error.map(|error| error.maybe_executed()) {
             Some(true) => unknown += 1,
             Some(false) => certain += 1,

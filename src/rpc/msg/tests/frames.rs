@@ -1,4 +1,4 @@
-//! Frames: there and back, and nothing else.
+//! Tests of frame encoding and parsing.
 
 use aqueduct_testkit::tier;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ fn whole(bytes: &[u8]) -> Result<Option<Frame>, FrameError> {
     parser.next()
 }
 
-/// The layout of docs/RPC.md, byte by byte.
+/// Checks the layout in docs/RPC.md byte by byte.
 #[test]
 fn golden_bytes() {
     let mut frame = Frame::new(Kind::Request, 0x0102_0304_0506_0708).with_payload("body".into());
@@ -177,7 +177,7 @@ proptest! {
     }
 }
 
-/// A frame whose every field is drawn, some of them absurd.
+/// Returns a frame with random fields, some of them invalid.
 fn random_frame(dice: &mut Random) -> Vec<u8> {
     let len = match dice.below(8) {
         0 => dice.below(70_000),
@@ -210,7 +210,8 @@ fn random_frame(dice: &mut Random) -> Vec<u8> {
     bytes
 }
 
-/// A million frames, most of them nonsense, to sessions that are open: nothing panics, and nothing grows.
+/// Sends up to a million mostly invalid frames to open sessions, which must not panic or exceed
+/// their memory limits.
 #[test]
 fn m1_a_million_random_frames_cost_neither_a_panic_nor_memory() {
     let mut dice = Random::new(11);

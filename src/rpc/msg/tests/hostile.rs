@@ -1,4 +1,5 @@
-//! What a peer that means harm can take: memory, turns, the clock. Each bound of docs/RPC.md that the peer pushes against.
+//! Tests the limits in docs/RPC.md against a hostile peer that targets memory, handlers and the
+//! logical clock.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use super::bounds::{Victim, breach_of, long_request};
 use super::*;
 use crate::clock::Lamport;
 
-/// A frame of a kind that nobody knows, which is skipped.
+/// Returns a frame of an unknown kind, which the parser skips.
 fn skipped(len: usize) -> Vec<u8> {
     let mut bytes = Frame::new(Kind::Chunk, 3)
         .with_payload(vec![0; len].into())
@@ -20,7 +21,8 @@ fn chunk(id: u64, len: usize) -> Frame {
     Frame::new(Kind::Chunk, id).with_payload(vec![0; len].into())
 }
 
-/// Refusals wait, requests are held back; then the queue shrinks by a call that is given up, not by a frame that leaves.
+/// Queued refusals pause the input. The queue then shrinks because a call is cancelled, not because
+/// a frame is sent. The buffered requests must still be processed.
 #[test]
 fn what_was_held_back_is_handled_although_a_call_is_given_up_meanwhile() {
     let mut victim = Victim::new();
@@ -82,7 +84,7 @@ fn a_long_text_is_cut() {
     assert!(!text.is_empty() && text.len() <= 1_024);
 }
 
-/// Otherwise it could go on for ever without reading a word of what this side says.
+/// Otherwise a peer could send forever without reading anything.
 #[test]
 fn what_was_read_may_be_sent_again_only_once_the_credit_has_left() {
     let mut frames = vec![long_request(1), chunk(1, 1 << 19), chunk(1, 1 << 19)];
@@ -100,7 +102,7 @@ fn what_was_read_may_be_sent_again_only_once_the_credit_has_left() {
     let text = half_way(false).breach();
     assert_eq!(text, "body flow-control window exceeded");
 
-    // The connection's window, with bodies that nobody wants.
+    // The same holds for the connection's window, with the body of a cancelled call.
     frames.truncate(1);
     let mut victim = Victim::new();
     victim.send(&frames[0]);
@@ -114,7 +116,7 @@ fn what_was_read_may_be_sent_again_only_once_the_credit_has_left() {
     assert_eq!(text, "connection flow-control window exceeded");
 }
 
-/// A byte that is kept must not keep the megabyte that came with it.
+/// Keeping a one-byte payload must not retain the megabyte that was read with it.
 #[test]
 fn a_small_payload_keeps_no_large_buffer() {
     let mut parser = Parser::new(1 << 20);
@@ -145,14 +147,14 @@ fn a_small_payload_keeps_no_large_buffer() {
     assert!(bytes.is_unique() && hello.node == "n");
 }
 
-/// Who is not known yet gets little room.
+/// Until the peer is accepted, frames are limited to the size of a HELLO.
 #[test]
 fn a_stranger_is_not_waited_for_beyond_a_hello() {
     let hello = |padding: usize| {
         let payload = [&Hello::default().encode()[..], &vec![0; padding]].concat();
         let frame = Frame::new(Kind::Hello, 0).with_payload(payload.into());
         let mut session = Session::new(Role::Acceptor, Hello::default());
-        // Its head alone.
+        // Send only the frame header.
         session.handle_bytes(Time::ZERO, &frame.encode()[..HEAD_BYTES]);
         session
     };
@@ -184,18 +186,18 @@ fn names_have_a_bound() {
     };
     assert_eq!(Hello::decode(hello(64).encode()), Some(hello(64)));
     assert!(!hello(65).is_valid());
-    // The same, said by somebody who does not keep to it.
+    // A received HELLO with a name that is too long is rejected.
     let mut bytes = hello(64).encode().to_vec();
     let at = bytes.iter().position(|byte| *byte == 64).expect("a length");
     bytes[at] = 65;
     bytes.insert(at + 1, b'n');
     assert_eq!(Hello::decode(&bytes[..]), None);
-    // One that ends in the middle, at every byte.
+    // A truncated HELLO is rejected at every length.
     let bytes = hello(64).encode();
     assert!((0..bytes.len()).all(|len| Hello::decode(bytes.slice(..len)).is_none()));
 }
 
-/// Not only once somebody connects.
+/// The constructor must panic, rather than the first connection.
 #[test]
 #[should_panic(expected = "a HELLO with values out of range")]
 fn a_server_with_a_hello_out_of_range_is_none() {
@@ -207,7 +209,7 @@ fn a_server_with_a_hello_out_of_range_is_none() {
     let _ = RpcServer::new(hello, ServerConfig::default(), echo);
 }
 
-/// A peer that asks and takes no answers, or reads them and never gives CREDIT for the rest.
+/// The peer sends requests, and either reads no responses or reads them without granting credit.
 #[test]
 fn answers_that_nobody_takes_count_as_calls() {
     let long = Bytes::from(vec![0; 2 << 20]);
@@ -230,10 +232,10 @@ fn answers_that_nobody_takes_count_as_calls() {
                 output(&mut victim.0);
             }
         }
-        // Eight megabytes have left in the first case: four answers, but for their ends.
+        // In the first case, 8 MiB have been sent, but no response is complete.
         assert_eq!(answered, CALLS_MAX, "{} bytes each", answer.len());
 
-        // Who reads and cancels them has room for others.
+        // Reading and cancelling the responses makes room for new calls.
         while !output(&mut victim.0).is_empty() {
             answer_all(&mut victim.0);
         }

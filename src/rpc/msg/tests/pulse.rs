@@ -1,4 +1,4 @@
-//! Whether the other side lives: pings, and silence that says something or nothing.
+//! Tests of keep-alive pings and dead peer detection.
 
 use super::*;
 use crate::detect::{Deadline, Pinger};
@@ -20,7 +20,8 @@ fn pings_are_answered() {
     );
 }
 
-/// A driver that asks when it is told to, a peer that is heard all the time, and then a minute in which this process was stopped.
+/// The peer sends traffic continuously, and the driver handles timeouts when they are due. Then
+/// this process is paused for a minute.
 #[test]
 fn who_was_stopped_takes_nobody_for_dead() {
     let seconds = Duration::from_secs;
@@ -43,7 +44,7 @@ fn who_was_stopped_takes_nobody_for_dead() {
         pair.now += seconds(60);
         ask(&mut pair);
         assert!(pair.client.is_open(), "busy for {busy_ms} ms before");
-        // The silence that follows is the other side's.
+        // Silence that continues after the pause closes the session.
         for _ in 0..1_000 {
             pair.now += Duration::from_millis(10);
             ask(&mut pair);

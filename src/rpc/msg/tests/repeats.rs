@@ -1,4 +1,4 @@
-//! Calls that are repeated: each effect once.
+//! Tests that the deduplication table executes each retried call once.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,8 @@ fn nobody_is_forgotten_for_lack_of_room() {
     assert!(table.open(3));
 }
 
-/// A call is lost on the way, and answers of later ones fill the table: only its own answer lets the client acknowledge them.
+/// A call is lost, and the responses of later calls fill the table. The client cannot acknowledge
+/// them until the lost call completes.
 #[test]
 fn the_oldest_open_call_finds_room_in_a_full_table() {
     let limits = DedupLimits {
@@ -86,7 +87,8 @@ fn the_oldest_open_call_finds_room_in_a_full_table() {
     }
 }
 
-/// What a key says of answers is true when it is made: a call that was not the oldest then may be by now.
+/// A key's acknowledgement is fixed when it is created, so a retry must update it to be recognized
+/// as the oldest call.
 #[test]
 fn a_call_that_has_become_the_oldest_says_so_when_it_is_repeated() {
     let mut table = DedupTable::new(DedupLimits {
@@ -113,7 +115,7 @@ fn a_call_that_has_become_the_oldest_says_so_when_it_is_repeated() {
     assert_eq!(table.begin(&calls.again(&keys[2])), Seen::New);
 }
 
-/// A server with an effect, its table beside it, and the state that survives it.
+/// A server that counts the executions of each call, and has a persistent deduplication table.
 #[derive(Default)]
 struct Store {
     table: DedupTable,
@@ -121,7 +123,7 @@ struct Store {
 }
 
 impl Store {
-    /// Executes a call, unless it was; the answer, if there is one.
+    /// Executes a call unless it is a duplicate, and returns its response if there is one.
     fn call(&mut self, key: &IdemKey) -> Option<Bytes> {
         match self.table.begin(key) {
             Seen::New => {
@@ -136,14 +138,14 @@ impl Store {
         }
     }
 
-    /// Dies and comes back from what it had written down.
+    /// Simulates a restart by serializing and restoring the table.
     fn restart(&mut self) {
         let bytes = Postcard.encode(&self.table).expect("it can be written");
         self.table = Postcard.decode(&bytes).expect("as it was written");
     }
 }
 
-/// Every call is sent again and again, overtaken, cut off, and across restarts of the server.
+/// Calls are retried and reordered, responses are lost, and the server restarts.
 #[test]
 fn m6_a_storm_of_repetitions_has_each_effect_once_across_restarts() {
     for seed in 0..20 {
@@ -169,7 +171,7 @@ fn m6_a_storm_of_repetitions_has_each_effect_once_across_restarts() {
             let key = key(u128::try_from(who).expect("small"), seq, ack_below);
             let answer = store.call(&key).expect("answers that are awaited are kept");
             assert_eq!(&answer[..], seq.to_be_bytes());
-            // Half of the answers are lost on the way.
+            // Half of the responses are lost.
             if dice.below(2) == 0 {
                 open[who].remove(&seq);
             }

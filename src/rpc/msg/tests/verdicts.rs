@@ -1,11 +1,11 @@
-//! Whether a call may have been executed, as its failure says.
+//! Tests that errors report correctly whether the call may have been executed.
 
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
 
 use super::*;
 
-/// A value that cannot be written.
+/// A value whose serialization fails.
 struct Unwritable;
 
 impl Serialize for Unwritable {
@@ -14,10 +14,10 @@ impl Serialize for Unwritable {
     }
 }
 
-/// Answers as handlers do.
+/// Decodes a request and encodes a response, as a typical handler does.
 fn handler(codec: &impl Codec, body: &[u8]) -> Result<Bytes, Status> {
     let _: u32 = codec.decode(body).map_err(CodecError::refuse)?;
-    // Here it has its effect.
+    // A real handler would have its side effect here.
     Ok(codec.encode(&Unwritable)?)
 }
 
@@ -38,15 +38,16 @@ fn an_answer_that_cannot_be_written_is_one_of_a_call_that_was_executed() {
     assert!(!maybe_executed(
         handler(&Postcard, b"").expect_err("no number")
     ));
-    // What cannot be read later on says nothing of what was done before.
+    // A decoding error later in a handler does not rule out earlier side effects.
     let later = Json.decode::<u32>(b"seven").expect_err("no number");
     assert!(maybe_executed(later.into()));
-    // Of the caller's own value nothing was sent.
+    // If the caller cannot encode its request, nothing is sent.
     let error = Json.encode(&Unwritable).expect_err("unwritable");
     assert!(!RpcError::from(error).maybe_executed());
 }
 
-/// One call was sent, the other not, when the stream took nothing more; the answer to the first was on its way.
+/// Writing fails after one call is sent and before another is. The first call must still get its
+/// response.
 #[test]
 fn when_nothing_can_be_written_only_what_was_not_sent_fails() {
     let mut pair = Pair::open();
@@ -77,7 +78,7 @@ fn when_nothing_can_be_written_only_what_was_not_sent_fails() {
     assert_eq!(pair.client.poll_event(), Some(closed));
 }
 
-/// The repetition was refused; the call itself runs, or ran.
+/// The retry was refused, but the original call may be running or may have run.
 #[test]
 fn a_refusal_because_of_the_key_says_nothing_of_the_call_that_had_it_first() {
     for code in [code::IN_PROGRESS, code::STALE, code::SESSION_EXPIRED] {

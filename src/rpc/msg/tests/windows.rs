@@ -1,10 +1,10 @@
-//! Windows that a reader has widened.
+//! Tests of flow-control windows that the reader has enlarged.
 
 use super::{Pair, pattern};
 use crate::msg::flow::len_u64;
 use crate::msg::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW, Event};
 
-/// What comes of all bodies until the client has to wait.
+/// Returns the body data that the server receives before flow control blocks the client.
 fn flight(pair: &mut Pair) -> Vec<u8> {
     pair.run();
     let mut bytes = Vec::new();

@@ -1,4 +1,4 @@
-//! Bodies that tasks read and write piece by piece.
+//! Async readers and writers for streamed bodies.
 
 use std::future::poll_fn;
 use std::io;
@@ -16,18 +16,18 @@ use crate::msg::error::RpcError;
 use crate::msg::flow::CHUNK_BYTES;
 use crate::msg::inflow::Next;
 
-/// How long to wait for the other side to go on; the time counts from the moment at which it was waited for first.
+/// A timeout for the peer's progress on a body. It starts when the task first has to wait.
 #[derive(Debug, Default)]
 struct Patience {
     limit: Option<Duration>,
     until: Option<Pin<Box<Sleep>>>,
-    /// Bytes that must come in so long a time; how many have.
+    /// The number of bytes that must be transferred to restart the timeout.
     least: usize,
     came: usize,
 }
 
 impl Patience {
-    /// Whether it has ended; the task is woken when it does.
+    /// Returns whether the timeout has expired. Otherwise the task is woken when it does.
     fn poll(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(limit) = self.limit else {
             return false;
@@ -36,7 +36,7 @@ impl Patience {
         until.as_mut().poll(cx).is_ready()
     }
 
-    /// The other side went on by so many bytes.
+    /// Records progress, and restarts the timeout once there has been enough.
     fn renew(&mut self, len: usize) {
         self.came += len;
         if self.came >= self.least {
@@ -50,7 +50,7 @@ impl Patience {
 #[derive(Debug)]
 pub struct BodyReader {
     link: Option<Arc<Link>>,
-    /// Of an answer: the connection stays as long as somebody reads it.
+    /// Keeps the connection open while a response is being read.
     owner: Option<Arc<Owner>>,
     id: u64,
     is_answer: bool,
@@ -59,7 +59,7 @@ pub struct BodyReader {
 }
 
 impl BodyReader {
-    /// A body that is here already.
+    /// Creates a reader for a body that is already in memory.
     pub(super) fn whole(body: Bytes) -> Self {
         BodyReader {
             link: None,
@@ -71,7 +71,7 @@ impl BodyReader {
         }
     }
 
-    /// A body that comes in pieces, into an inflow that is there.
+    /// Creates a reader for a streamed body. The link must already have a buffer for call `id`.
     pub(super) fn flowing(link: Arc<Link>, id: u64, is_answer: bool) -> Self {
         BodyReader {
             link: Some(link),
@@ -83,19 +83,19 @@ impl BodyReader {
         }
     }
 
-    /// Keeps the connection open.
+    /// Keeps the connection open until this reader is dropped.
     pub(super) fn held_by(mut self, owner: Arc<Owner>) -> Self {
         self.owner = Some(owner);
         self
     }
 
-    /// Waits no longer than this for a piece.
+    /// Sets how long to wait for each chunk.
     pub(super) fn with_patience(mut self, patience: Duration) -> Self {
         self.patience.limit = Some(patience);
         self
     }
 
-    /// Whether all of it is in memory already: then it has 64 KiB at the most.
+    /// Returns whether the whole body arrived in its first frame, and thus has at most 64 KiB.
     #[doc(hidden)]
     pub fn is_here(&self) -> bool {
         self.link.is_none()
@@ -119,7 +119,8 @@ impl BodyReader {
         if self.link.is_none() && self.current.len() <= max {
             return Ok(std::mem::take(&mut self.current));
         }
-        // A byte now and then would keep the handler for ever.
+        // Restart the timeout only after a full chunk's worth of data. Otherwise a peer could
+        // occupy the handler forever by trickling bytes.
         self.patience.least = CHUNK_BYTES;
         let mut whole = Vec::new();
         while let Some(piece) = self.next_piece().await? {
@@ -191,7 +192,7 @@ impl BodyReader {
     }
 }
 
-/// The other side has not gone on with a body for too long.
+/// Returns the error for a body whose sender has stalled.
 fn out_of_patience() -> RpcError {
     RpcError::Deadline {
         maybe_executed: true,
@@ -231,7 +232,7 @@ impl Drop for BodyReader {
 #[derive(Debug)]
 pub struct BodyWriter {
     link: Arc<Link>,
-    /// Of a request: the connection stays as long as somebody writes it.
+    /// Keeps the connection open while a request is being written.
     owner: Option<Arc<Owner>>,
     id: u64,
     is_answer: bool,
@@ -251,13 +252,13 @@ impl BodyWriter {
         }
     }
 
-    /// Keeps the connection open.
+    /// Keeps the connection open until this writer is dropped.
     pub(super) fn held_by(mut self, owner: Arc<Owner>) -> Self {
         self.owner = Some(owner);
         self
     }
 
-    /// Waits no longer than this for room.
+    /// Sets how long to wait for buffer space before a write fails with `TimedOut`.
     #[doc(hidden)]
     pub fn with_patience(mut self, patience: Duration) -> Self {
         self.patience.limit = Some(patience);
@@ -298,7 +299,7 @@ impl BodyWriter {
         self.patience.renew(len);
     }
 
-    /// How many bytes may be handed over, at least one.
+    /// Polls for buffer space, and returns how many bytes may be queued (at least 1).
     fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let mut state = self.link.lock();
         match state.core.session.body_room(self.id) {
@@ -329,12 +330,12 @@ impl AsyncWrite for BodyWriter {
         Poll::Ready(Ok(len))
     }
 
-    /// Nothing to do: whatever was taken leaves by itself.
+    /// Does nothing, because the driver sends queued data without a flush.
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
-    /// The body is complete.
+    /// Ends the body.
     fn poll_shutdown(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.end();
         Poll::Ready(Ok(()))

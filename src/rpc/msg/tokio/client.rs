@@ -1,4 +1,4 @@
-//! [`RpcClient`]: calls over one stream, for tasks.
+//! The async RPC client.
 
 use std::io;
 use std::sync::Arc;
@@ -255,7 +255,8 @@ impl RpcClient {
         .map_err(|_| self.link().lock().core.no_pong())
     }
 
-    /// Pings, and does not wait: [`RpcClient::health`] shows whether anything came.
+    /// Sends a ping without waiting for the pong. [`RpcClient::health`] shows when the peer last
+    /// sent anything.
     #[doc(hidden)]
     pub fn prod(&self) {
         self.link().with(|core, now| core.session.ping(now));
@@ -276,7 +277,7 @@ impl RpcClient {
         self.link().lock().core.slots.clone()
     }
 
-    /// Why no calls can be made any more.
+    /// Returns the reason why no more calls can be made, if any.
     pub(super) fn failure(&self) -> Option<RpcError> {
         self.link().lock().core.session.may_send().err()
     }
@@ -296,7 +297,7 @@ fn not_sent(error: &io::Error) -> RpcError {
     RpcError::NotSent(error.to_string())
 }
 
-/// A call whose answer somebody waits for; dropped before, it is cancelled.
+/// Cancels a call if its future is dropped before the response arrives.
 struct Waiting<'c> {
     link: &'c Arc<Link>,
     id: u64,

@@ -1,5 +1,5 @@
-//! [`Driver`]: the task of one connection. It writes what the session says, reads what the other side says, and looks after
-//! deadlines.
+//! The task that drives one connection: it writes the session's output, reads its input and handles
+//! its deadlines.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -14,11 +14,13 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::link::Link;
 use crate::msg::calls::goodbye;
 
-/// Bytes read at once.
+/// The buffer space reserved for each read.
 const READ_BYTES: usize = 64 << 10;
-/// Bytes written at once: two full trains of packets. What is urgent waits for no more than that, and for what the stream holds.
+/// The target size of a write, which is two full GSO batches. An urgent frame waits only for this
+/// much, plus the stream's send buffer.
 const WRITE_BYTES: usize = 128 << 10;
-/// Rounds without giving other tasks a turn: of the smallest frames one has 4,096, which take some milliseconds.
+/// The number of I/O rounds before the task yields. One round can read 4,096 minimal frames, which
+/// take a few milliseconds to process.
 const ROUNDS_MAX: usize = 2;
 
 /// Spawns the task that drives `link`. It fails the connection if `io` accepts no data for `stall`.
@@ -32,27 +34,27 @@ pub(super) fn spawn(
     link
 }
 
-/// What runs a session on a stream.
+/// The future that runs a session on a stream.
 pub(super) struct Driver<S> {
     link: Arc<Link>,
     io: S,
-    /// Frames on their way into the stream, and how much of them is in it.
+    /// The encoded frames being written. The stream has accepted the first `written` bytes.
     batch: Vec<u8>,
     written: usize,
     /// Something was written since the last flush.
     is_unflushed: bool,
-    /// What was read of a frame that is not whole yet, and room for more.
+    /// The read buffer, which may start with an incomplete frame.
     input: BytesMut,
     timer: Timer,
-    /// So long the other side may take nothing.
+    /// How long a write may make no progress.
     stall: Duration,
-    /// Ends such a time, while it takes nothing.
+    /// The timer that runs while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
-    /// Ends the time that the last frames have, of this side or of the other.
+    /// The timer that limits how long the last frames of either side may take.
     goodbye: Option<Pin<Box<Sleep>>>,
-    /// Nothing can be written any more. What the other side said last may still lie in the stream.
+    /// Writing has failed. The peer's last frames may still be readable.
     is_mute: bool,
-    /// The stream carries nothing any more.
+    /// The stream has failed in both directions.
     is_broken: bool,
 }
 
@@ -63,7 +65,7 @@ struct Timer {
 }
 
 impl Timer {
-    /// Whether `at` has come; the task is woken when it does.
+    /// Returns whether `at` has passed. Otherwise the task is woken when it does.
     fn poll(&mut self, at: Time, instant: Instant, cx: &mut Context<'_>) -> bool {
         if self.armed_for != Some(at) {
             self.armed_for = Some(at);
@@ -78,6 +80,8 @@ impl Timer {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
+    /// Creates the driver.
+    ///
     /// # Panics
     /// In a runtime without a timer.
     pub(super) fn new(link: Arc<Link>, io: S, stall: Duration) -> Self {
@@ -100,7 +104,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         }
     }
 
-    /// One round; whether anything was done.
+    /// Writes, reads and checks deadlines once. Returns whether there was any progress.
     fn round(&mut self, cx: &mut Context<'_>) -> bool {
         let wrote = self.write(cx);
         let read = self.read(cx);
@@ -108,7 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         wrote || read || fired
     }
 
-    /// Writes, if there is something to write; whether the stream took any.
+    /// Writes pending output. Returns whether there was any progress.
     fn write(&mut self, cx: &mut Context<'_>) -> bool {
         if self.written == self.batch.len() && !self.next_batch() {
             return self.flush(cx);
@@ -131,7 +135,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         true
     }
 
-    /// Whether the other side has taken nothing for too long.
+    /// Polls the timer of a blocked write. If it has expired, aborts the connection and returns
+    /// true.
     fn is_given_up(&mut self, cx: &mut Context<'_>) -> bool {
         let stall = self.stall;
         let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(stall)));
@@ -143,7 +148,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         is_over
     }
 
-    /// What is written is to leave, also through what holds it back (TLS). Of no use to the caller: it never asks for a round.
+    /// Flushes streams that buffer writes, such as TLS. Always returns false, because a flush needs
+    /// no further round.
     fn flush(&mut self, cx: &mut Context<'_>) -> bool {
         if self.is_unflushed {
             match Pin::new(&mut self.io).poll_flush(cx) {
@@ -158,7 +164,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         false
     }
 
-    /// Takes frames to write; false if there are none.
+    /// Fills the batch with frames. Returns false if there are none.
     fn next_batch(&mut self) -> bool {
         self.batch.clear();
         self.written = 0;
@@ -168,18 +174,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         if self.batch.is_empty() {
             return false;
         }
-        // What was read only now, because answers had to leave first, has events too; and bodies have room.
+        // Taking output may have resumed input processing, which produces events, and may have
+        // freed buffer space for bodies.
         self.link.settle(state);
         true
     }
 
-    /// Reads, if the session wants it; whether anything came.
+    /// Reads if the session accepts input. Returns whether there was any progress.
     fn read(&mut self, cx: &mut Context<'_>) -> bool {
         if self.is_broken || !self.link.lock().core.session.wants_input() {
             return false;
         }
         self.input.reserve(READ_BYTES);
-        // Polled once: between two rounds such a future keeps nothing.
+        // The future can be dropped after one poll, because `read_buf` is cancel safe.
         match pin!(self.io.read_buf(&mut self.input)).poll(cx) {
             Poll::Ready(Ok(0)) => self.link.close("the peer has closed the connection"),
             Poll::Ready(Ok(_)) => {
@@ -204,20 +211,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         has_come
     }
 
-    /// Answers that have come are still read: the end of the stream, or its failure, ends the session.
+    /// Handles a write error. Reading continues until the stream ends, so that responses already
+    /// sent are not lost.
     fn on_unwritable(&mut self, why: &str) {
         self.written = self.batch.len();
         self.is_mute = true;
         (self.link).with(|core, _| core.session.handle_unwritable(why));
     }
 
-    /// The stream has failed.
+    /// Ends the session because the stream has failed.
     fn fail(&mut self, why: &str) {
         self.is_broken = true;
         self.link.close(why);
     }
 
-    /// Whether the session has ended, and its last frames are written or will never be.
+    /// Returns whether the task can exit: the session has ended, and its last frames are written or
+    /// can no longer be.
     fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
         if self.is_broken {
             return true;

@@ -1,4 +1,5 @@
-//! [`Gate`]: handlers as tasks, up to a bound, fair to all connections, with a bounded queue before them.
+//! Runs a limited number of handlers as tasks, with a bounded queue that is fair to all
+//! connections.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,12 +8,12 @@ use futures_util::FutureExt;
 
 use crate::msg::fair::Fair;
 
-/// What a task does.
+/// A unit of work for a handler task.
 pub(super) trait Job: Send + 'static {
     fn run(self) -> impl Future<Output = ()> + Send;
 }
 
-/// Lets so many jobs run at once.
+/// Limits the number of jobs that run concurrently.
 pub(super) struct Gate<J> {
     state: Mutex<State<J>>,
 }
@@ -33,8 +34,8 @@ impl<J: Job> Gate<J> {
         })
     }
 
-    /// Runs a job of a connection in this runtime as soon as there is a place for it. Gives back one for which there is none: this,
-    /// or another's that waited.
+    /// Queues a connection's job to run in the current runtime. Returns a rejected job if there is
+    /// no capacity, which may be this one or an earlier one of another connection.
     pub(super) fn run(self: &Arc<Self>, of: u64, job: J) -> Option<J> {
         let mut state = self.lock();
         if state.has_stopped {
@@ -48,7 +49,8 @@ impl<J: Job> Gate<J> {
         refused
     }
 
-    /// Not under the lock: a runtime that shuts down drops the task at once, and with it its place.
+    /// Spawns a task for each job. The lock must not be held, because a runtime that is shutting
+    /// down drops the task at once, and releasing its slot takes the lock.
     fn spawn(self: &Arc<Self>, begun: Vec<(u64, J)>) {
         for (of, job) in begun {
             let gate = self.clone();
@@ -56,7 +58,7 @@ impl<J: Job> Gate<J> {
         }
     }
 
-    /// What waits is dropped; what runs ends by itself.
+    /// Drops the queued jobs. Running jobs finish normally.
     pub(super) fn stop(&self) {
         let mut state = self.lock();
         state.has_stopped = true;
@@ -67,7 +69,7 @@ impl<J: Job> Gate<J> {
 }
 
 impl<J> State<J> {
-    /// Gives places to jobs.
+    /// Assigns slots to queued jobs, and returns those jobs.
     fn begin(&mut self) -> Vec<(u64, J)> {
         std::iter::from_fn(|| self.fair.begin()).collect()
     }
@@ -79,7 +81,7 @@ impl<J> Gate<J> {
     }
 }
 
-/// One of the places, and whose job has it; it is free again when it is dropped.
+/// A handler slot, with the connection whose job holds it. Dropping it frees the slot.
 struct Place<J> {
     gate: Arc<Gate<J>>,
     of: Option<u64>,
@@ -89,7 +91,7 @@ impl<J: Job> Place<J> {
     async fn work(mut self, first: J) {
         let mut job = Some(first);
         while let Some(current) = job {
-            // A panic ends the job and nothing else; the hook has told of it.
+            // A panic ends only the job. The panic hook has already reported it.
             let _ = AssertUnwindSafe(Box::pin(current.run()))
                 .catch_unwind()
                 .await;
@@ -97,7 +99,8 @@ impl<J: Job> Place<J> {
         }
     }
 
-    /// The next job that may run; if there is none, the place is given up in the same moment, so that nobody begins to wait for it.
+    /// Returns the next job for this task. If there is none, the slot is freed under the same lock,
+    /// so that no job is left waiting for it.
     fn next(&mut self) -> Option<J> {
         let mut state = self.gate.lock();
         state.fair.end(self.of.take()?);

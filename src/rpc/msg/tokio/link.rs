@@ -1,4 +1,4 @@
-//! One session, as tasks share it: the lock around it, and who waits for what.
+//! The state of one connection, shared by its driver and the tasks that use it.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -22,18 +22,19 @@ use crate::msg::session::{Request, Session};
 use crate::msg::user_timeout::shorten_user_timeout;
 use crate::task_clock::TaskClock;
 
-/// A session that tasks wait for.
+/// The connection state, with tokens as cancellation signals.
 pub(super) type Core = Calls<CancellationToken>;
 
-/// Who serves the calls of the other side. It is called within the runtime.
+/// Dispatches incoming calls and one-way messages. It is called inside the runtime.
 pub(super) trait Handler: Send + Sync + 'static {
-    /// A call came; `cancelled` is raised when nobody waits for its answer any more.
+    /// Handles an incoming call. `cancelled` is raised when the caller stops waiting for the
+    /// response.
     fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: CancellationToken);
-    /// A one-way message came.
+    /// Handles a one-way message.
     fn on_oneway(&self, link: &Arc<Link>, method: u16, ext: Ext, body: Bytes);
 }
 
-/// Closes the connection when nobody holds it any more: no client, and no body of its calls.
+/// Closes the connection when dropped. The client's clones and the bodies of its calls share it.
 #[derive(Debug)]
 pub(super) struct Owner(pub(super) Arc<Link>);
 
@@ -43,7 +44,7 @@ impl Drop for Owner {
     }
 }
 
-/// A session, and who waits for what. The stream is the driver's.
+/// A session with the wakers of the tasks that use it. The driver owns the stream.
 pub(super) struct Link {
     state: Mutex<State>,
     pub(super) peer_key: Option<PeerKey>,
@@ -51,17 +52,19 @@ pub(super) struct Link {
     handler: Option<Arc<dyn Handler>>,
 }
 
-/// What the lock guards.
+/// The state behind the link's mutex.
 pub(super) struct State {
     pub(super) core: Core,
-    /// The task that reads and writes, when it waits.
+    /// The waker of the driver task, while it is waiting.
     driver: Option<Waker>,
     waiters: Waiters,
-    /// The stream, for questions; until the driver has ended.
+    /// A handle for querying and aborting the stream. It is `None` for other transports, and after
+    /// the driver has ended.
     probe: Option<Stream>,
 }
 
-/// The locked state. It drops replaced wakers after the lock, because their destructors may take it.
+/// The locked state. It drops replaced wakers after unlocking, because their destructors may take
+/// the lock.
 pub(super) struct Guard<'l> {
     state: MutexGuard<'l, State>,
     replaced: Vec<Waker>,
@@ -81,7 +84,7 @@ impl DerefMut for Guard<'_> {
     }
 }
 
-/// Tasks that wait; at most one for each end of a body.
+/// The wakers of waiting tasks. Each body has at most one reader and one writer.
 #[derive(Default)]
 struct Waiters {
     readers: BTreeMap<u64, Waker>,
@@ -91,7 +94,7 @@ struct Waiters {
 }
 
 impl Waiters {
-    /// Takes those that need not wait any more.
+    /// Removes and returns the wakers of the tasks that can make progress.
     fn due(&mut self, core: &Core) -> Vec<Waker> {
         let mut due = Vec::new();
         let is_readable = |id: &u64| core.inflows.get(id).is_none_or(|it| it.is_readable());
@@ -153,7 +156,7 @@ impl Link {
         self.clock
     }
 
-    /// Changes the session, lets the driver say what follows, and does what follows elsewhere.
+    /// Runs `act` under the lock, then wakes the tasks that it affects and dispatches its events.
     pub(super) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut Core, Time) -> T) -> T {
         let mut state = self.lock();
         let answer = act(&mut state.core, self.clock.now());
@@ -161,13 +164,13 @@ impl Link {
         answer
     }
 
-    /// The deadline `at` has come.
+    /// Handles the expiry of the deadline `at`.
     pub(super) fn on_deadline(self: &Arc<Self>, at: Time) {
         let mut state = self.lock();
         let now = self.clock.now().max(at);
         let heard = state.probe.as_ref().map(|stream| stream.info().since_heard);
         let session = &mut state.core.session;
-        // What the stream has heard is a sign of life, too.
+        // Any packet that the transport has received counts as a sign of life.
         heard
             .into_iter()
             .for_each(|ago| session.on_heard(now - ago));
@@ -175,7 +178,8 @@ impl Link {
         self.settle(state);
     }
 
-    /// Takes the events, lets the lock go, and does what they ask.
+    /// Takes the session's events, releases the lock, wakes waiting tasks and dispatches the
+    /// events.
     pub(super) fn settle(self: &Arc<Self>, mut state: Guard<'_>) {
         let acts = state.core.take_events();
         let State { core, waiters, .. } = &mut *state;
@@ -209,17 +213,17 @@ impl Link {
         }
     }
 
-    /// This side needs the connection no more: what waits fails, messages that nobody answers still leave.
+    /// Closes the session gracefully. Open calls fail, but queued one-way messages are still sent.
     fn finish(self: &Arc<Self>) {
         self.with(|core, _| core.session.finish("this side has closed the connection"));
     }
 
-    /// Ends the session: what waits fails.
+    /// Ends the session and fails its open calls.
     pub(super) fn close(self: &Arc<Self>, why: &str) {
         self.with(|core, _| core.session.handle_lost(why));
     }
 
-    /// The other side takes nothing: what is on its way to it is given up.
+    /// Resets the stream and discards its unsent data, because the peer has stopped reading.
     pub(super) fn abort(&self) {
         // Aborting wakes tasks, so it must not happen under the lock.
         let probe = self.lock().probe.as_ref().map(Stream::try_clone);
@@ -228,7 +232,7 @@ impl Link {
         }
     }
 
-    /// The driver waits: it is woken when there is something to say.
+    /// Registers the driver's waker, which is woken when there is output.
     pub(super) fn on_driver_waits(&self, cx: &Context<'_>) {
         let mut state = self.lock();
         let replaced = state.driver.replace(cx.waker().clone());
@@ -236,15 +240,16 @@ impl Link {
         drop(replaced);
     }
 
-    /// The driver has ended: nothing is sent or heard any more.
+    /// Closes the session after the driver task has ended.
     pub(super) fn on_driver_gone(self: &Arc<Self>) {
-        // First, as whoever is told of the end may ask at once what is known of the stream.
+        // Drop the stream handle first, because a task that is woken by the close may query it at
+        // once.
         let probe = self.lock().probe.take();
         drop(probe);
         self.close("the connection's task has ended");
     }
 
-    /// Waits until the other side has said who it is.
+    /// Waits for the peer's HELLO.
     pub(super) async fn greeted(&self) -> Result<(), RpcError> {
         poll_fn(|cx| {
             let mut state = self.lock();
@@ -258,7 +263,7 @@ impl Link {
         .await
     }
 
-    /// Waits until the other side has all answers.
+    /// Waits until all responses have been sent.
     pub(super) async fn idle(&self) {
         poll_fn(|cx| {
             let mut state = self.lock();
@@ -286,13 +291,13 @@ impl Link {
 }
 
 impl Guard<'_> {
-    /// Wakes this task when the body has something to read, or its end.
+    /// Registers the task to be woken when the body has data or has ended.
     pub(super) fn on_reader_waits(&mut self, id: u64, cx: &Context<'_>) {
         let replaced = self.state.waiters.readers.insert(id, cx.waker().clone());
         self.replaced.extend(replaced);
     }
 
-    /// Wakes this task when there is room for more of the body, or nobody wants it.
+    /// Registers the task to be woken when the body has buffer space or its call has ended.
     pub(super) fn on_writer_waits(&mut self, id: u64, cx: &Context<'_>) {
         let replaced = self.state.waiters.writers.insert(id, cx.waker().clone());
         self.replaced.extend(replaced);

@@ -1,4 +1,5 @@
-//! [`Pool`]: connections to one peer that come back by themselves, a number for each class, for tasks.
+//! The async connection pool. It reconnects automatically, and keeps separate connections for each
+//! traffic class.
 
 use std::fmt;
 use std::io;
@@ -84,7 +85,7 @@ struct Shared {
     clock: TaskClock,
     roster: Mutex<Roster<RpcClient>>,
     changed: Notify,
-    /// A task closes what has been idle for too long.
+    /// Whether the task that closes idle connections has been spawned.
     is_swept: AtomicBool,
 }
 
@@ -170,7 +171,8 @@ impl Pool {
         hello: Hello,
         config: PoolConfig,
     ) -> Self {
-        // Who waited for it has gone by then, and the name may stand for another address.
+        // Limit the attempt, because its caller stops waiting and the name may by then resolve to
+        // another address.
         let timeout = config.attempt_timeout(stream.connect_timeout());
         let known = Arc::new((target, stream.with_connect_timeout(timeout)));
         let connect = move |_| {
@@ -214,7 +216,7 @@ impl Pool {
         self.client_until(class, Time::MAX).await
     }
 
-    /// As [`Pool::client`], for a call that ends then.
+    /// Like [`Pool::client`], for a call whose deadline is `end`.
     async fn client_until(&self, class: Class, end: Time) -> Result<RpcClient, RpcError> {
         let shared = &self.shared;
         let (until, failures) =
@@ -222,7 +224,7 @@ impl Pool {
         let mut place: Option<Place<'_>> = None;
         loop {
             let mut changed = pin!(shared.changed.notified());
-            // What changes from here on is heard.
+            // Register before checking the state, so that no notification is missed.
             changed.as_mut().enable();
             let now = shared.clock.now();
             let verdict = |_: &Place<'_>| {
@@ -315,7 +317,7 @@ impl Shared {
         answer
     }
 
-    /// Opens a connection, and enters it.
+    /// Opens a connection and records the result.
     async fn open(self: Arc<Self>, class: Class) {
         let attempt = Attempt {
             shared: &self,
@@ -333,7 +335,7 @@ impl Shared {
     }
 }
 
-/// Closes what has been idle for too long, as long as the pool is there.
+/// Closes connections that have been idle for too long, until the pool is dropped.
 async fn sweep(pool: std::sync::Weak<Shared>) {
     while let Some(shared) = pool.upgrade() {
         let now = shared.clock.now();
@@ -344,7 +346,7 @@ async fn sweep(pool: std::sync::Weak<Shared>) {
     }
 }
 
-/// A caller that waits.
+/// Counts a caller as waiting until it is dropped.
 struct Place<'p> {
     shared: &'p Shared,
     class: Class,
@@ -366,7 +368,7 @@ impl Drop for Place<'_> {
     }
 }
 
-/// A connection that is being opened; whatever happens meanwhile, the roster hears of its end.
+/// A connection attempt. Dropping it records a failure, so that the pool always learns the result.
 struct Attempt<'p> {
     shared: &'p Shared,
     class: Class,

@@ -1,4 +1,4 @@
-//! [`RpcServer`]: answers calls, each in a task of its own.
+//! The async RPC server, which runs handlers as tasks.
 
 mod service;
 
@@ -134,7 +134,7 @@ impl RpcServer {
     pub async fn serve(&self, listener: &Listener) -> io::Result<()> {
         loop {
             let (stream, _) = listener.accept().await?;
-            // One connection too many is no reason to serve nobody.
+            // Keep accepting after the connection limit is reached.
             if let Err(error) = self.serve_stream(stream) {
                 tracing::warn!(%error, "rejected an RPC connection");
             }
@@ -180,7 +180,7 @@ impl RpcServer {
         node: Bytes,
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> io::Result<()> {
-        // An empty one would mean "anybody".
+        // An empty name would accept any peer.
         if node.is_empty() || node.len() > NAME_BYTES_MAX {
             let why = "the authenticated node name must have 1 to 64 bytes";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
@@ -280,7 +280,7 @@ impl fmt::Debug for RpcServer {
     }
 }
 
-/// The link's way to the handlers, and its number.
+/// Submits the calls of one connection to the handler tasks, under the connection's number.
 struct Front {
     shared: Arc<Shared>,
     number: u64,
@@ -311,7 +311,7 @@ impl Front {
     }
 }
 
-/// What a connection asks of the service.
+/// An incoming call or one-way message that needs a handler.
 struct Job {
     shared: Arc<Shared>,
     registration: Option<Arc<Registration>>,
@@ -347,7 +347,7 @@ impl gate::Job for Job {
 }
 
 impl Job {
-    /// There is no place for it. One-way messages are lost then, as their senders must expect.
+    /// Rejects a job because the server is overloaded. One-way messages are dropped silently.
     fn refuse(self) {
         if let Task::Call(request, _) = self.task {
             let status = Status::refused(code::OVERLOADED, "too many calls wait for a handler");
@@ -376,7 +376,7 @@ fn context(
 }
 
 impl Shared {
-    /// Runs the handler of a call and sends its answer.
+    /// Runs the handler of a call and sends its response.
     async fn answer(
         &self,
         link: &Arc<Link>,
@@ -386,7 +386,7 @@ impl Shared {
     ) {
         let id = request.id;
         if cancelled.is_cancelled() {
-            // It has waited for a handler for longer than anybody waits for it.
+            // The call was cancelled or timed out while it was queued.
             return link.with(|core, _| core.refuse_unread(id, &outlived()));
         }
         let execution = match Registration::admit(registration, &request) {
@@ -410,7 +410,7 @@ impl Shared {
             link.with(|core, _| core.detached.insert(id));
             cx.is_detached = true;
         }
-        // A handler that panics answers too: its caller must not wait for ever.
+        // Turn a panic into an error response, so that the caller does not wait forever.
         let panicked = |()| Err(Status::new(code::PANICKED, "the handler panicked"));
         let begun = catch_unwind(AssertUnwindSafe(|| self.service.call(cx, body)));
         let reply = match begun {
@@ -446,7 +446,8 @@ impl Shared {
                 }
             }
             Ok(Reply::Stream(body)) => {
-                // Whoever does not wait any more must not be outlived by a body that never says anything.
+                // Stop on cancellation, or a body that never yields data would hold the handler
+                // slot forever.
                 let sent = pin!(copy(self.writer(link, id), body));
                 first(sent, pin!(cancelled.cancelled())).await;
             }
@@ -454,7 +455,7 @@ impl Shared {
         }
     }
 
-    /// The way out of an answer in pieces; none if nobody wants it any more.
+    /// Starts a streamed response and returns its writer, or `None` if the call has been cancelled.
     fn writer(&self, link: &Arc<Link>, id: u64) -> Option<BodyWriter> {
         let is_wanted = link.with(|core, _| core.begin_answer(id));
         let writer = || BodyWriter::new(link.clone(), id, true).with_patience(self.body_timeout);
@@ -462,7 +463,7 @@ impl Shared {
     }
 }
 
-/// Until one of them ends; the other is dropped where it waits.
+/// Polls both futures until either completes.
 async fn first(
     mut one: Pin<&mut impl Future<Output = ()>>,
     mut other: Pin<&mut impl Future<Output = ()>>,
@@ -474,7 +475,7 @@ async fn first(
     .await;
 }
 
-/// Sends an answer as it is taken. Where that fails, the writer gives the call up.
+/// Streams a response from memory. If that fails, dropping the writer aborts the call.
 async fn send(writer: Option<BodyWriter>, body: Bytes) {
     let Some(mut writer) = writer else { return };
     if writer.send(body).await.is_ok() {
@@ -482,7 +483,7 @@ async fn send(writer: Option<BodyWriter>, body: Bytes) {
     }
 }
 
-/// Sends an answer as it is read, and as it is taken.
+/// Streams a response from a reader. If that fails, dropping the writer aborts the call.
 async fn copy(writer: Option<BodyWriter>, mut body: Pin<Box<dyn AsyncRead + Send>>) {
     let Some(mut writer) = writer else { return };
     while let Ok(piece) = read_piece(&mut body).await {
@@ -495,7 +496,7 @@ async fn copy(writer: Option<BodyWriter>, mut body: Pin<Box<dyn AsyncRead + Send
     }
 }
 
-/// The next piece; an empty one at the end.
+/// Reads the next chunk, which is empty at the end of the body.
 async fn read_piece(body: &mut Pin<Box<dyn AsyncRead + Send>>) -> io::Result<Bytes> {
     let mut piece = vec![0; CHUNK_BYTES];
     let mut buffer = ReadBuf::new(&mut piece);

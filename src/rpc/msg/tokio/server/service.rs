@@ -1,4 +1,4 @@
-//! [`Service`]: what a server does, and what it is told of a call.
+//! The async handler trait, with the context and the reply of a call.
 
 use std::fmt;
 use std::pin::Pin;
@@ -26,7 +26,7 @@ pub struct CallCx {
     pub method: u16,
     /// The extensions, such as the deadline and idempotency key.
     pub ext: Ext,
-    /// What the caller claims to be.
+    /// The identity that the caller claims. It is not authenticated.
     pub peer: Hello,
     /// The key that the caller has authenticated with, in secure mode.
     pub peer_key: Option<PeerKey>,
@@ -102,7 +102,7 @@ impl fmt::Debug for Reply {
 /// use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, Service};
 /// use aqueduct::msg::Status;
 ///
-/// /// Gives back what it gets, as it comes.
+/// /// Streams the request body back to the caller.
 /// struct Mirror;
 ///
 /// impl Service for Mirror {
@@ -130,7 +130,7 @@ pub trait Service: Send + Sync + 'static {
     }
 }
 
-/// A function as a service: takes whole bodies.
+/// Adapts a function of complete bodies to [`Service`].
 pub(super) struct Whole<F> {
     pub(super) function: F,
     pub(super) request_max: usize,
@@ -148,7 +148,7 @@ where
     }
 }
 
-/// A service whatever its type.
+/// A dyn-compatible form of [`Service`].
 pub(super) trait AnyService: Send + Sync {
     fn call(&self, cx: CallCx, body: BodyReader) -> BoxFuture<'_, Result<Reply, Status>>;
     fn notify(&self, cx: CallCx, body: Bytes) -> BoxFuture<'_, ()>;
