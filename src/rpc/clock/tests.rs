@@ -112,7 +112,7 @@ impl Stamped {
 }
 
 #[test]
-fn c1_what_happened_before_has_the_smaller_lamport_stamp() {
+fn earlier_events_have_smaller_lamport_timestamps() {
     let mut checked = 0;
     for (processes, events) in [(2, 6), (3, 5)] {
         every_execution(processes, events, &mut |execution| {
@@ -128,7 +128,7 @@ fn c1_what_happened_before_has_the_smaller_lamport_stamp() {
 }
 
 #[test]
-fn c2_a_vector_is_smaller_if_and_only_if_it_happened_before() {
+fn vector_order_matches_happened_before() {
     for (processes, events) in [(2, 6), (3, tier(4, 5))] {
         every_execution(processes, events, &mut |execution| {
             stamp(execution.clone()).check_vectors()
@@ -143,7 +143,7 @@ fn c2_a_vector_is_smaller_if_and_only_if_it_happened_before() {
 /// The executions deliver messages in any order. A timestamp must depend only on causally earlier
 /// events, not on the order of delivery.
 #[test]
-fn c3_stamps_survive_reordering() {
+fn timestamps_stay_causal_when_messages_are_reordered() {
     let mut overtaken = 0;
     for seed in 0..tier(5, 100) {
         println!("seed {seed}");
@@ -160,7 +160,7 @@ fn c3_stamps_survive_reordering() {
 }
 
 #[test]
-fn threads_that_share_a_clock_never_draw_the_same_stamp() {
+fn concurrent_threads_get_unique_timestamps() {
     let clock = Arc::new(Lamport::new());
     let threads: Vec<_> = (0..4)
         .map(|_| {
@@ -188,7 +188,7 @@ fn threads_that_share_a_clock_never_draw_the_same_stamp() {
 }
 
 #[test]
-fn an_absurd_stamp_is_refused_and_changes_nothing() {
+fn out_of_range_timestamp_leaves_clock_unchanged() {
     let clock = Lamport::resume(7).expect("small");
     assert_eq!(
         clock.merge_recv(STAMP_MAX + 1),
@@ -200,7 +200,7 @@ fn an_absurd_stamp_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_full_vector_takes_no_further_process() {
+fn full_vector_clock_rejects_new_processes() {
     let mut clock = VectorClock::new();
     for node in 0..ENTRIES_MAX {
         clock.tick(node).expect("room");
@@ -222,7 +222,7 @@ fn a_full_vector_takes_no_further_process() {
 }
 
 #[test]
-fn bytes_in_any_but_the_one_valid_form_are_refused() {
+fn non_canonical_clock_encodings_are_rejected() {
     let refused = |entries: &[(u8, u64)]| {
         let mut bytes = vec![u8::try_from(entries.len()).expect("few")];
         for entry in entries {
@@ -255,7 +255,7 @@ fn bytes_in_any_but_the_one_valid_form_are_refused() {
 }
 
 #[test]
-fn a_length_that_promises_too_much_is_refused_before_it_costs_memory() {
+fn clock_with_huge_length_prefix_is_rejected() {
     let mut bytes = postcard::to_stdvec(&u64::MAX).expect("fits");
     for node in 0..1_000_u16 {
         bytes.extend(postcard::to_stdvec(&(node, 1_u64)).expect("fits"));
@@ -265,14 +265,14 @@ fn a_length_that_promises_too_much_is_refused_before_it_costs_memory() {
 
 proptest! {
     #[test]
-    fn any_clock_survives_the_wire(counts in proptest::collection::btree_map("[a-z]{0,8}", 1..=STAMP_MAX, 0..40)) {
+    fn vector_clock_encoding_round_trips(counts in proptest::collection::btree_map("[a-z]{0,8}", 1..=STAMP_MAX, 0..40)) {
         let clock = VectorClock { counts };
         let bytes = clock.to_bytes().expect("fits");
         prop_assert_eq!(VectorClock::from_bytes(&bytes), Ok(clock));
     }
 
     #[test]
-    fn any_bytes_are_a_valid_clock_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_decode_to_invalid_clock(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(clock) = VectorClock::<u16>::from_bytes(&bytes) {
             prop_assert!(clock.len() <= ENTRIES_MAX);
             prop_assert!(clock.iter().all(|(_, count)| (1..=STAMP_MAX).contains(&count)));
@@ -283,7 +283,7 @@ proptest! {
 /// After a process receives extreme timestamps from a faulty peer, other processes must still
 /// accept its timestamps, and its own events must stay ordered.
 #[test]
-fn no_lie_makes_stamps_that_others_refuse() {
+fn faulty_peer_cannot_push_clock_out_of_range() {
     let tops = [STAMP_MAX - 1, STAMP_MAX, STAMP_MAX + 1, 1 << 62, 1 << 63];
     for lie in tops.into_iter().chain([u64::MAX - 1, u64::MAX]) {
         let (told, newcomer) = (Lamport::new(), Lamport::new());

@@ -23,7 +23,7 @@ fn steady(config: PhiConfig, until: u64) -> PhiAccrual {
 }
 
 #[test]
-fn suspicion_grows_without_bound_and_never_falls_while_silent() {
+fn suspicion_grows_monotonically_during_silence() {
     for config in [PhiConfig::default(), PhiConfig::for_interval(BEAT)] {
         let peer = steady(config, 5_000);
         let mut last = -1.0;
@@ -40,7 +40,7 @@ fn suspicion_grows_without_bound_and_never_falls_while_silent() {
 }
 
 #[test]
-fn level_and_silence_are_each_others_inverse() {
+fn silence_for_phi_inverts_the_suspicion_level() {
     let peer = steady(PhiConfig::for_interval(BEAT), 5_000);
     for phi in [0.1, 0.5, 1.0, 3.0, 8.0, 16.0, 50.0] {
         let silence = peer.silence_of(phi);
@@ -52,7 +52,7 @@ fn level_and_silence_are_each_others_inverse() {
 /// One, two and three standard deviations are a `phi` of 0.8, 1.64 and 2.87. The approximation's
 /// error is below 0.05.
 #[test]
-fn phi_is_the_tail_of_the_normal_distribution() {
+fn phi_matches_the_normal_distribution_tail() {
     let mut peer = PhiAccrual::new(PhiConfig::default());
     for beat in 1..=200 {
         peer.heard(at(100 * beat));
@@ -69,7 +69,7 @@ fn phi_is_the_tail_of_the_normal_distribution() {
 }
 
 #[test]
-fn a_jittery_path_is_given_more_time() {
+fn jitter_lengthens_the_detection_timeout() {
     let calm = steady(PhiConfig::default(), 20_000);
     let mut rough = PhiAccrual::new(PhiConfig::default());
     let mut now = at(0);
@@ -83,7 +83,7 @@ fn a_jittery_path_is_given_more_time() {
 }
 
 #[test]
-fn only_the_window_is_remembered() {
+fn statistics_cover_only_the_sample_window() {
     let mut peer = PhiAccrual::new(PhiConfig {
         window: 10,
         ..PhiConfig::default()
@@ -100,7 +100,7 @@ fn only_the_window_is_remembered() {
 }
 
 #[test]
-fn an_outage_does_not_blunt_the_detector() {
+fn outage_does_not_lengthen_the_detection_timeout() {
     let mut peer = steady(PhiConfig::for_interval(BEAT), 5_000);
     let before = peer.silence_of(8.0);
     assert!(matches!(peer.liveness(at(65_000)), Liveness::Dead { .. }));
@@ -110,7 +110,7 @@ fn an_outage_does_not_blunt_the_detector() {
 }
 
 #[test]
-fn a_check_at_the_time_it_asked_for_finds_the_change() {
+fn liveness_changes_at_the_next_check_time() {
     let mut deadline = Deadline::new(Duration::from_millis(500));
     deadline.heard(at(5_000));
     let phi = steady(PhiConfig::for_interval(BEAT), 5_000);
@@ -128,7 +128,7 @@ fn a_check_at_the_time_it_asked_for_finds_the_change() {
 }
 
 #[test]
-fn a_peer_that_was_never_heard_is_unknown_for_ever() {
+fn peer_that_never_sent_anything_stays_unknown() {
     let deadline = Deadline::new(BEAT);
     let phi = PhiAccrual::new(PhiConfig::default());
     for detector in [&deadline as &dyn Detector, &phi] {
@@ -138,7 +138,7 @@ fn a_peer_that_was_never_heard_is_unknown_for_ever() {
 }
 
 #[test]
-fn a_pinger_asks_only_when_nothing_else_is_heard() {
+fn pings_are_sent_only_to_idle_peers() {
     let mut pinger = Pinger::new(BEAT, Deadline::new(Duration::from_millis(500)));
     let mut pings = 0;
     for millis in 0..10_000 {
@@ -167,7 +167,7 @@ fn a_pinger_asks_only_when_nothing_else_is_heard() {
 }
 
 #[test]
-fn pongs_that_nobody_waits_for_prove_nothing() {
+fn unexpected_and_duplicate_pongs_are_ignored() {
     let mut pinger = Pinger::new(BEAT, Deadline::new(Duration::from_millis(500)));
     assert_eq!(pinger.poll(at(1)), Some(PingEvent::Ping(1)));
     assert_eq!(pinger.on_pong(at(2), 9), None);
@@ -210,7 +210,7 @@ impl Watch {
 }
 
 #[test]
-fn d1_a_silent_node_is_down_within_a_second_of_its_last_heartbeat() {
+fn silent_node_is_down_within_a_second() {
     let mut watch = Watch::new();
     assert_eq!(watch.pass(5_000, Some(1)), [PeerEvent::Up('b')]);
     let silent_from = watch.now;
@@ -221,7 +221,7 @@ fn d1_a_silent_node_is_down_within_a_second_of_its_last_heartbeat() {
 }
 
 #[test]
-fn d4_whoever_was_stopped_himself_suspects_nobody() {
+fn local_pause_causes_no_false_suspicion() {
     let mut watch = Watch::new();
     watch.pass(5_000, Some(1));
     for pause in [200, 2_000, 60_000] {
@@ -240,7 +240,7 @@ fn d4_whoever_was_stopped_himself_suspects_nobody() {
 }
 
 #[test]
-fn d5_a_new_incarnation_is_a_restart_and_the_old_one_is_heard_no_more() {
+fn restart_is_reported_and_old_incarnation_ignored() {
     let mut watch = Watch::new();
     watch.pass(1_000, Some(1));
     assert_eq!(watch.pass(500, Some(2)), [PeerEvent::Restarted('b')]);
@@ -271,7 +271,7 @@ fn d5_a_new_incarnation_is_a_restart_and_the_old_one_is_heard_no_more() {
 }
 
 #[test]
-fn strangers_are_not_heard() {
+fn heartbeats_from_unmonitored_nodes_are_ignored() {
     let mut watch = Watch::new();
     assert!(!watch.nodes.heard(watch.now, &'x', 1));
     assert_eq!(watch.nodes.level(watch.now, &'x'), None);
@@ -281,7 +281,7 @@ fn strangers_are_not_heard() {
 }
 
 #[test]
-fn the_transport_tells_a_dead_process_from_a_stalled_one() {
+fn transport_distinguishes_dead_from_stalled_process() {
     let heard = Evidence {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()
@@ -346,7 +346,7 @@ fn the_transport_tells_a_dead_process_from_a_stalled_one() {
 
 /// A paused process that resumes sends ACKs before its next heartbeat is due.
 #[test]
-fn who_is_back_is_up_and_stalls_only_if_no_heartbeat_follows() {
+fn resumed_node_stalls_only_without_heartbeats() {
     let heard = Evidence {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()
@@ -372,7 +372,7 @@ fn who_is_back_is_up_and_stalls_only_if_no_heartbeat_follows() {
 }
 
 #[test]
-fn an_application_that_hangs_is_not_up_because_the_path_was_silent() {
+fn hung_application_stays_stalled_after_an_outage() {
     let heard = Evidence {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()
@@ -396,7 +396,7 @@ fn an_application_that_hangs_is_not_up_because_the_path_was_silent() {
 }
 
 #[test]
-fn beats_that_are_none_are_refused() {
+fn malformed_heartbeats_are_rejected() {
     let beat = Beat {
         interval: BEAT,
         incarnation: 0x0102_0304_0506_0708,

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn however_many_calls_one_has_the_next_finds_a_place() {
+    fn busy_connections_leave_slots_for_new_ones() {
         let mut fair = Fair::new(64, 1_000);
         for (of, most) in [(1, 32), (2, 16), (3, 8), (4, 4), (5, 2), (6, 1)] {
             let begun = (0..100).filter(|job| take(&mut fair, of, *job).0.is_some());
@@ -136,7 +136,7 @@ mod tests {
     /// Both connections have a queued job. When a job of the first ends, the scheduler must start
     /// at least one of them.
     #[test]
-    fn one_end_may_begin_two() {
+    fn finished_job_lets_queued_jobs_start() {
         let mut fair = Fair::new(5, 1_000);
         for (of, job) in [(1, 10), (1, 11), (2, 20), (2, 21), (1, 12), (2, 22)] {
             take(&mut fair, of, job);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_is_taken_in_turn_and_the_longest_row_is_cut() {
+    fn jobs_run_round_robin_and_overflow_trims_longest_queue() {
         let mut fair = Fair::new(1, 4);
         take(&mut fair, 1, 0);
         for job in 10..14 {

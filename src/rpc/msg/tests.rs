@@ -104,7 +104,7 @@ fn request(event: &Event) -> &Request {
 }
 
 #[test]
-fn a_call_is_answered_in_both_directions() {
+fn calls_work_in_both_directions() {
     let mut pair = Pair::open();
     let id = pair.call("ping?".into());
     let back = pair
@@ -144,7 +144,7 @@ fn a_call_is_answered_in_both_directions() {
 }
 
 #[test]
-fn long_bodies_come_in_pieces_within_their_windows() {
+fn large_bodies_are_chunked_within_their_windows() {
     let mut pair = Pair::open();
     let body = pattern(1, 5 << 20);
     let id = pair.call(body.clone());
@@ -195,7 +195,7 @@ fn long_bodies_come_in_pieces_within_their_windows() {
 }
 
 #[test]
-fn bodies_take_turns_and_small_calls_go_first() {
+fn bodies_interleave_and_small_calls_go_first() {
     let mut pair = Pair::open();
     let long = [
         pair.call(pattern(1, 400_000)),
@@ -220,7 +220,7 @@ fn bodies_take_turns_and_small_calls_go_first() {
 }
 
 #[test]
-fn a_body_that_nobody_reads_holds_up_no_other() {
+fn unread_body_does_not_block_other_bodies() {
     let mut pair = Pair::open();
     let stuck = pair.call(pattern(1, 3 << 20));
     pair.run();
@@ -244,7 +244,7 @@ fn a_body_that_nobody_reads_holds_up_no_other() {
 /// A single handler reads the bodies one after another. Together they exceed the connection's
 /// window.
 #[test]
-fn bodies_that_wait_for_a_handler_leave_room_for_the_one_that_is_read() {
+fn queued_requests_do_not_starve_the_active_one() {
     for lens in [vec![1 << 20; 20], vec![6 << 20, 3 << 20, 9 << 20, 1 << 20]] {
         let mut pair = Pair::open();
         let calls: Vec<u64> = lens.iter().map(|len| pair.call(pattern(1, *len))).collect();
@@ -272,7 +272,7 @@ fn bodies_that_wait_for_a_handler_leave_room_for_the_one_that_is_read() {
 }
 
 #[test]
-fn cancelling_tells_the_handler_and_frees_the_window() {
+fn cancellation_notifies_handler_and_frees_the_window() {
     let mut pair = Pair::open();
     for round in 0..20 {
         let id = pair.call(pattern(round, 900_000));
@@ -336,7 +336,7 @@ fn deadlines_end_calls_on_both_sides() {
 }
 
 #[test]
-fn who_goes_away_answers_what_he_took() {
+fn accepted_calls_finish_after_goaway() {
     let mut pair = Pair::open();
     let taken = pair.call("taken".into());
     pair.run();
@@ -365,7 +365,7 @@ fn who_goes_away_answers_what_he_took() {
 }
 
 #[test]
-fn every_call_and_answer_is_stamped_where_a_clock_is_given() {
+fn requests_and_responses_carry_lamport_timestamps() {
     use crate::clock::Lamport;
     use std::sync::Arc;
     let clocks = [
@@ -392,7 +392,7 @@ fn every_call_and_answer_is_stamped_where_a_clock_is_given() {
 }
 
 #[test]
-fn c3_stamps_survive_answers_that_overtake_each_other() {
+fn reordered_responses_keep_causal_timestamps() {
     use crate::clock::Lamport;
     use std::sync::Arc;
     let mut pair = Pair::new();
@@ -471,7 +471,7 @@ fn vector_clocks_travel_with_calls() {
 }
 
 #[test]
-fn m5_the_wrong_node_cluster_or_version_is_refused_before_anything_is_executed() {
+fn hello_mismatch_is_refused_before_any_call_runs() {
     let me = Hello {
         cluster: 5,
         node: "a".into(),

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn beyond_its_bounds_nothing_is_taken() {
+    fn jobs_beyond_the_queue_limit_are_rejected() {
         let workers = Workers::new(3, 3);
         let (go, gone) = mpsc::channel::<()>();
         let gone = Arc::new(Mutex::new(gone));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_panics_costs_no_thread() {
+    fn worker_survives_a_panicking_job() {
         let workers = Workers::new(1, 10);
         let (say, said) = mpsc::channel();
         for number in 0..5 {

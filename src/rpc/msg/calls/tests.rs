@@ -51,7 +51,7 @@ impl Pair {
 /// The connection's window is 8 MiB, so the ninth call would stall if refused bodies did not return
 /// their credit.
 #[test]
-fn refused_calls_leave_no_body_and_no_hole_in_the_window() {
+fn refused_calls_release_their_buffers_and_credit() {
     let mut pair = Pair::open();
     for _ in 0..20 {
         let id = pair.long_call(1 << 20);
@@ -68,7 +68,7 @@ fn refused_calls_leave_no_body_and_no_hole_in_the_window() {
 
 /// A reader that outlives its handler must see the body end, instead of waiting forever.
 #[test]
-fn the_body_of_a_call_that_has_its_answer_ends() {
+fn responding_ends_the_request_body() {
     for is_refused in [false, true] {
         let mut pair = Pair::open();
         let call = pair
@@ -86,7 +86,7 @@ fn the_body_of_a_call_that_has_its_answer_ends() {
 }
 
 #[test]
-fn pieces_of_a_byte_are_kept_as_few() {
+fn one_byte_chunks_are_coalesced() {
     let mut inflow = Inflow::begun("x".into());
     for _ in 0..100_000 {
         inflow.push("y".into());
@@ -100,7 +100,7 @@ fn pieces_of_a_byte_are_kept_as_few() {
 
 /// The size limit also applies to a response that consists of one frame followed by END.
 #[test]
-fn a_short_answer_that_goes_on_is_measured_too() {
+fn size_limit_covers_first_frame_of_streamed_response() {
     let mut pair = Pair::open();
     let call = pair
         .core
@@ -123,7 +123,7 @@ fn a_short_answer_that_goes_on_is_measured_too() {
 /// Responses that the peer does not read are queued up to a limit. Further large ones stay with
 /// their handlers, while small ones are still sent.
 #[test]
-fn long_answers_that_nobody_takes_stay_with_their_handlers() {
+fn unread_large_responses_apply_backpressure_to_handlers() {
     let mut pair = Pair::open();
     let answer = Bytes::from(vec![0; 3 << 20]);
     let mut kept = Vec::new();
@@ -158,7 +158,7 @@ fn long_answers_that_nobody_takes_stay_with_their_handlers() {
 
 /// If HELLO and the end of the stream arrive together, the handshake must fail.
 #[test]
-fn who_greets_and_ends_at_once_has_not_greeted() {
+fn close_right_after_hello_fails_the_handshake() {
     let mut pair = Pair::open();
     assert_eq!(pair.core.greeted(), Some(Ok(())));
     pair.core.session.handle_lost("gone");

@@ -44,7 +44,7 @@ impl Write for Trickle {
 }
 
 #[test]
-fn a_deadline_does_not_wait_until_a_slow_stream_has_all_of_a_batch() {
+fn deadline_expires_during_a_slow_write() {
     let link = idle_link();
     let is_late = Arc::new(AtomicBool::new(false));
     let told = is_late.clone();

@@ -68,7 +68,7 @@ fn default_retries_back_off_until_the_deadline() {
 }
 
 #[test]
-fn explicit_repeats_limit_the_retries() {
+fn explicit_retry_limit_is_respected() {
     for repeats in [0, 3, 20] {
         let config = PoolConfig {
             repeats,

@@ -56,7 +56,7 @@ fn no() -> RpcError {
 }
 
 #[test]
-fn calls_go_to_the_idlest_and_open_another_while_there_may_be_more() {
+fn pool_grows_then_uses_least_loaded_connection() {
     let mut roster = roster(|config| config.per_class = 2);
     let first = open(&mut roster, at(1), A);
     assert!(Rc::ptr_eq(&first, &taken(&mut roster, at(1), A)));
@@ -71,7 +71,7 @@ fn calls_go_to_the_idlest_and_open_another_while_there_may_be_more() {
 }
 
 #[test]
-fn one_caller_connects_and_the_others_wait_for_it() {
+fn concurrent_callers_share_one_connection_attempt() {
     let mut roster = roster(|_| ());
     assert!(matches!(roster.choose(at(1), A), Choice::Connect(_)));
     for _ in 0..100 {
@@ -82,7 +82,7 @@ fn one_caller_connects_and_the_others_wait_for_it() {
 }
 
 #[test]
-fn failures_to_connect_are_answered_by_longer_and_longer_pauses() {
+fn failed_connection_attempts_back_off_exponentially() {
     let mut roster = roster(|_| ());
     let (mut now, mut pauses) = (at(1), Vec::new());
     for _ in 0..8 {
@@ -113,7 +113,7 @@ fn failures_to_connect_are_answered_by_longer_and_longer_pauses() {
 /// For ten seconds, callers keep retrying a server that accepts each connection and closes it at
 /// once.
 #[test]
-fn who_takes_connections_and_ends_them_is_not_hammered() {
+fn connections_that_close_immediately_trigger_backoff() {
     let mut roster = roster(|_| ());
     let (mut now, mut attempts) = (at(1), 0);
     while now < at(10_000) {
@@ -138,7 +138,7 @@ fn who_takes_connections_and_ends_them_is_not_hammered() {
 
 /// While one connection is open, the backoff for a second one delays no caller.
 #[test]
-fn a_pause_is_no_reason_to_wait_while_a_connection_is_open() {
+fn open_connection_is_used_during_backoff() {
     let mut roster = roster(|config| config.per_class = 2);
     let first = open(&mut roster, at(1), A);
     first.calls.set(1);
@@ -148,7 +148,7 @@ fn a_pause_is_no_reason_to_wait_while_a_connection_is_open() {
 }
 
 #[test]
-fn what_is_closed_or_idle_is_given_up() {
+fn closed_and_idle_connections_are_removed() {
     let mut roster = roster(|config| config.idle_timeout = Some(Duration::from_secs(60)));
     let client = open(&mut roster, at(0), A);
     client.is_closed.set(true);
@@ -166,7 +166,7 @@ fn what_is_closed_or_idle_is_given_up() {
 }
 
 #[test]
-fn all_classes_together_are_bounded_and_an_idle_one_makes_room() {
+fn total_limit_evicts_idle_connection_of_another_class() {
     let mut roster = roster(|config| {
         config.connections = 2;
         config.per_class = 2;
@@ -184,7 +184,7 @@ fn all_classes_together_are_bounded_and_an_idle_one_makes_room() {
 }
 
 #[test]
-fn those_who_wait_are_bounded() {
+fn number_of_waiting_callers_is_limited() {
     let mut roster = roster(|config| config.waiting = 3);
     let taken = (0..10).filter(|_| roster.begin_to_wait(A)).count();
     assert_eq!((taken, roster.state(at(1), A).waiting), (3, 3));
@@ -193,7 +193,7 @@ fn those_who_wait_are_bounded() {
 }
 
 #[test]
-fn who_waits_too_long_for_another_connection_shares_one() {
+fn slow_connect_falls_back_to_a_busy_connection() {
     let mut roster = roster(|config| config.per_class = 4);
     let first = open(&mut roster, at(1), A);
     first.calls.set(1);
@@ -210,7 +210,7 @@ fn who_waits_too_long_for_another_connection_shares_one() {
 }
 
 #[test]
-fn who_finds_all_connections_full_waits_for_room() {
+fn caller_waits_while_all_connections_are_full() {
     let mut roster = roster(|config| config.per_class = 1);
     let only = open(&mut roster, at(1), A);
     only.calls.set(CALLS_MAX);
@@ -226,7 +226,7 @@ fn who_finds_all_connections_full_waits_for_room() {
 
 /// The connection itself then fails the call as overloaded.
 #[test]
-fn a_pool_that_does_not_wait_gives_a_full_connection() {
+fn fail_fast_pool_returns_a_full_connection() {
     let mut roster = roster(|config| *config = PoolConfig::fail_fast(ClientConfig::default(), 1));
     let only = open(&mut roster, at(1), A);
     only.calls.set(CALLS_MAX);
@@ -235,7 +235,7 @@ fn a_pool_that_does_not_wait_gives_a_full_connection() {
 
 /// A caller that has dropped its client handle relies on the pool to keep the connection open.
 #[test]
-fn a_connection_whose_server_leaves_is_held_until_its_calls_are_answered() {
+fn draining_connection_is_kept_until_calls_finish() {
     let mut roster = roster(|_| ());
     let leaving = open(&mut roster, at(1), A);
     leaving.calls.set(2);
@@ -250,7 +250,7 @@ fn a_connection_whose_server_leaves_is_held_until_its_calls_are_answered() {
 
 /// The peer sends GOAWAY on every connection, and never responds.
 #[test]
-fn connections_that_are_held_for_their_answers_are_bounded() {
+fn number_of_draining_connections_is_limited() {
     let mut roster = roster(|_| ());
     for round in 0..1_000 {
         let client = open(&mut roster, at(2_000 * round), A);
@@ -264,7 +264,7 @@ fn connections_that_are_held_for_their_answers_are_bounded() {
 /// The server accepts each connection and closes it at once. A caller that does not wait gets the
 /// error after one attempt.
 #[test]
-fn who_takes_connections_and_ends_them_is_a_failure_to_the_impatient_too() {
+fn fail_fast_pool_reports_an_immediate_close() {
     let mut roster = roster(|config| *config = PoolConfig::fail_fast(ClientConfig::default(), 1));
     let (now, mut attempts) = (at(1), 0);
     let failures = roster.failures(now, A);
@@ -278,7 +278,7 @@ fn who_takes_connections_and_ends_them_is_a_failure_to_the_impatient_too() {
 
 /// If connecting takes longer than the caller waits, the attempt continues for the next caller.
 #[test]
-fn an_attempt_may_take_longer_than_its_caller_waits() {
+fn connection_attempt_outlives_its_caller() {
     let wait = Duration::from_millis(100);
     let config = PoolConfig {
         wait,

@@ -54,7 +54,7 @@ pub(super) fn long_request(id: u64) -> Frame {
 }
 
 #[test]
-fn what_nobody_may_do_ends_the_session() {
+fn protocol_violations_end_the_session() {
     let frame = Frame::new;
     let cases = [
         vec![frame(Kind::Hello, 0)],
@@ -88,7 +88,7 @@ fn a_frame_before_hello_ends_the_session() {
 }
 
 #[test]
-fn more_than_a_window_ends_the_session() {
+fn exceeding_a_window_ends_the_session() {
     let chunk = |id| Frame::new(Kind::Chunk, id).with_payload(vec![0; 1 << 19].into());
     let text = breach_of(&[long_request(1), chunk(1), chunk(1), chunk(1)]);
     assert_eq!(text, "body flow-control window exceeded");
@@ -101,7 +101,7 @@ fn more_than_a_window_ends_the_session() {
 }
 
 #[test]
-fn too_many_calls_are_refused_and_cost_little() {
+fn excess_calls_are_refused_in_bounded_memory() {
     let mut victim = Victim::new();
     for id in 0..10_000_u64 {
         victim.send(&Frame::new(Kind::Request, 2 * id + 1).with_payload("call".into()));
@@ -128,7 +128,7 @@ fn too_many_calls_are_refused_and_cost_little() {
 /// incomplete frames and paused input.
 #[cfg(feature = "tokio")]
 #[test]
-fn a_buffer_that_is_handed_over_says_what_its_bytes_say() {
+fn zero_copy_input_matches_copied_input() {
     let mut calls = Vec::new();
     for id in 0..3_000_u64 {
         let body = pattern(id, usize::try_from(id % 50).unwrap());
@@ -174,7 +174,7 @@ fn cancelled_calls_count_until_their_handlers_are_done() {
 }
 
 #[test]
-fn a_flood_of_pings_draws_few_pongs() {
+fn ping_flood_queues_few_pongs() {
     let mut victim = Victim::new();
     for _ in 0..100_000 {
         victim.send(&Frame::new(Kind::Ping, 0).with_payload(vec![1; 16].into()));
@@ -183,7 +183,7 @@ fn a_flood_of_pings_draws_few_pongs() {
 }
 
 #[test]
-fn this_side_makes_no_more_calls_than_allowed() {
+fn outgoing_calls_respect_count_and_size_limits() {
     let mut pair = Pair::open();
     for _ in 0..CALLS_MAX {
         pair.call(Bytes::new());
@@ -209,7 +209,7 @@ fn this_side_makes_no_more_calls_than_allowed() {
 
 /// Otherwise two sides with full send queues would both stop reading and deadlock.
 #[test]
-fn what_this_side_says_of_its_own_never_keeps_it_from_reading() {
+fn queued_notifications_never_pause_reading() {
     let mut session = Victim::new().0;
     let says = |session: &mut Session| session.notify(1, Ext::default(), Bytes::new());
     let said = (0..10_000)
@@ -255,7 +255,7 @@ fn read_beside(unread: usize, idle: usize) -> usize {
 }
 
 #[test]
-fn unread_answers_and_idle_ones_hold_up_none_that_is_read() {
+fn unread_and_idle_responses_do_not_block_others() {
     for (unread, idle) in [(0, 0), (9, 0), (60, 0), (0, 200), (9, 60), (60, 100)] {
         assert_eq!(
             read_beside(unread, idle),
@@ -296,7 +296,7 @@ fn vector_of(name: String) -> Bytes {
 
 /// If the clock stored names that fill a frame, no later call of the process would fit.
 #[test]
-fn no_stamp_of_a_peer_keeps_this_side_from_calling() {
+fn large_peer_timestamps_do_not_prevent_calls() {
     let long = [8_180, 8_100, 4_000, 4_000].map(|len| vector_of("x".repeat(len)));
     let many: Vec<Bytes> = (0..200).map(|at| vector_of(format!("{at:064}"))).collect();
     for heard in [&long[..], &many] {
@@ -309,7 +309,7 @@ fn no_stamp_of_a_peer_keeps_this_side_from_calling() {
 }
 
 #[test]
-fn a_stamp_that_fits_no_frame_is_left_out() {
+fn oversized_timestamp_is_omitted() {
     let clock = Arc::new(OwnClock::new("me".repeat(EXT_BYTES_MAX)));
     assert_eq!(stamps(&clock, &[]), [None, None, None]);
 }

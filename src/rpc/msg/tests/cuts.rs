@@ -87,7 +87,7 @@ fn places(len: usize) -> impl Iterator<Item = usize> {
 }
 
 #[test]
-fn m4_a_cut_at_every_byte_never_makes_the_verdict_wrong() {
+fn truncated_stream_never_misreports_execution() {
     for body in [
         Bytes::new(),
         pattern(1, 90),

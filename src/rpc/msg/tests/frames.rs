@@ -13,7 +13,7 @@ fn whole(bytes: &[u8]) -> Result<Option<Frame>, FrameError> {
 
 /// Checks the layout in docs/RPC.md byte by byte.
 #[test]
-fn golden_bytes() {
+fn frame_encoding_matches_the_documented_layout() {
     let mut frame = Frame::new(Kind::Request, 0x0102_0304_0506_0708).with_payload("body".into());
     (frame.method, frame.more) = (0x0a0b, true);
     frame.ext.deadline_ms = Some(1_000);
@@ -47,7 +47,7 @@ fn golden_bytes() {
 }
 
 #[test]
-fn a_frame_that_is_too_long_is_refused_by_its_head_alone() {
+fn oversized_frame_is_rejected_from_its_header() {
     let mut parser = Parser::new(1 << 16);
     let head = [4_u8, 0, 0, 0, 0, 1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1];
     parser.push(&head);
@@ -64,7 +64,7 @@ fn a_frame_that_is_too_long_is_refused_by_its_head_alone() {
 }
 
 #[test]
-fn unknown_kinds_are_skipped_unless_they_must_not_be() {
+fn unknown_frame_kinds_are_skipped_unless_critical() {
     let mut bytes = Frame::new(Kind::Chunk, 3)
         .with_payload("later version".into())
         .encode()
@@ -81,7 +81,7 @@ fn unknown_kinds_are_skipped_unless_they_must_not_be() {
 }
 
 #[test]
-fn extensions_are_skipped_if_unknown_and_refused_if_malformed() {
+fn unknown_extensions_are_skipped_and_malformed_ones_rejected() {
     let with = |ext: &[u8]| {
         let mut bytes = vec![1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
         bytes.extend(u16::try_from(ext.len()).expect("small").to_be_bytes());
@@ -148,7 +148,7 @@ fn any_frame() -> impl Strategy<Value = Frame> {
 
 proptest! {
     #[test]
-    fn frames_survive_the_wire_in_any_pieces(frames in prop::collection::vec(any_frame(), 1..6), piece in 1..50_usize) {
+    fn frames_round_trip_with_any_read_size(frames in prop::collection::vec(any_frame(), 1..6), piece in 1..50_usize) {
         let bytes: Vec<u8> = frames.iter().flat_map(Frame::encode).collect();
         let mut parser = Parser::new(1 << 20);
         let mut got = Vec::new();
@@ -163,7 +163,7 @@ proptest! {
     }
 
     #[test]
-    fn a_hello_survives_the_wire(numbers in any::<(u32, u128, u64, u16)>(), names in any::<([u8; 9], [u8; 3])>()) {
+    fn hello_encoding_round_trips(numbers in any::<(u32, u128, u64, u16)>(), names in any::<([u8; 9], [u8; 3])>()) {
         let hello = Hello {
             features: numbers.0,
             cluster: numbers.1,
@@ -213,7 +213,7 @@ fn random_frame(dice: &mut Random) -> Vec<u8> {
 /// Sends up to a million mostly invalid frames to open sessions, which must not panic or exceed
 /// their memory limits.
 #[test]
-fn m1_a_million_random_frames_cost_neither_a_panic_nor_memory() {
+fn random_frames_cause_no_panic_or_memory_growth() {
     let mut dice = Random::new(11);
     let mut frames = 0;
     let mut sessions = 0;

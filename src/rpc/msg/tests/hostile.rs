@@ -24,7 +24,7 @@ fn chunk(id: u64, len: usize) -> Frame {
 /// Queued refusals pause the input. The queue then shrinks because a call is cancelled, not because
 /// a frame is sent. The buffered requests must still be processed.
 #[test]
-fn what_was_held_back_is_handled_although_a_call_is_given_up_meanwhile() {
+fn paused_input_resumes_after_a_cancelled_call() {
     let mut victim = Victim::new();
     let own = victim
         .0
@@ -41,7 +41,7 @@ fn what_was_held_back_is_handled_although_a_call_is_given_up_meanwhile() {
 }
 
 #[test]
-fn a_first_frame_with_more_than_its_share_ends_the_session() {
+fn oversized_first_frame_ends_the_session() {
     let long = Bytes::from(vec![0; INLINE_BYTES_MAX + 1]);
     for kind in [Kind::Request, Kind::Oneway] {
         let id = u64::from(kind == Kind::Request);
@@ -60,7 +60,7 @@ fn a_first_frame_with_more_than_its_share_ends_the_session() {
 }
 
 #[test]
-fn a_long_text_is_cut() {
+fn long_error_and_goaway_texts_are_truncated() {
     let text = Bytes::from(vec![0xff; 200_000]);
     let mut pair = Pair::open();
     let id = pair.call(Bytes::new());
@@ -86,7 +86,7 @@ fn a_long_text_is_cut() {
 
 /// Otherwise a peer could send forever without reading anything.
 #[test]
-fn what_was_read_may_be_sent_again_only_once_the_credit_has_left() {
+fn window_reopens_only_after_credit_is_sent() {
     let mut frames = vec![long_request(1), chunk(1, 1 << 19), chunk(1, 1 << 19)];
     let half_way = |told: bool| {
         let mut victim = Victim::new();
@@ -118,7 +118,7 @@ fn what_was_read_may_be_sent_again_only_once_the_credit_has_left() {
 
 /// Keeping a one-byte payload must not retain the megabyte that was read with it.
 #[test]
-fn a_small_payload_keeps_no_large_buffer() {
+fn small_payload_does_not_retain_large_buffer() {
     let mut parser = Parser::new(1 << 20);
     for piece in skipped(1 << 20).chunks(1 << 16) {
         assert_eq!(parser.next(), Ok(None));
@@ -149,7 +149,7 @@ fn a_small_payload_keeps_no_large_buffer() {
 
 /// Until the peer is accepted, frames are limited to the size of a HELLO.
 #[test]
-fn a_stranger_is_not_waited_for_beyond_a_hello() {
+fn oversized_hello_is_rejected_from_its_header() {
     let hello = |padding: usize| {
         let payload = [&Hello::default().encode()[..], &vec![0; padding]].concat();
         let frame = Frame::new(Kind::Hello, 0).with_payload(payload.into());
@@ -163,7 +163,7 @@ fn a_stranger_is_not_waited_for_beyond_a_hello() {
 }
 
 #[test]
-fn who_is_refused_moves_no_clock() {
+fn refused_peer_does_not_advance_the_clock() {
     let clock = Arc::new(Lamport::new());
     let mut session = Session::new(Role::Acceptor, Hello::default()).with_clock(clock.clone());
     let stranger = Hello {
@@ -178,7 +178,7 @@ fn who_is_refused_moves_no_clock() {
 }
 
 #[test]
-fn names_have_a_bound() {
+fn hello_names_are_limited_to_64_bytes() {
     let hello = |len: usize| Hello {
         node: vec![b'n'; len].into(),
         service: "s".repeat(len),
@@ -200,7 +200,7 @@ fn names_have_a_bound() {
 /// The constructor must panic, rather than the first connection.
 #[test]
 #[should_panic(expected = "a HELLO with values out of range")]
-fn a_server_with_a_hello_out_of_range_is_none() {
+fn server_constructor_panics_on_invalid_hello() {
     let hello = Hello {
         node: vec![b'n'; 65].into(),
         ..Hello::default()
@@ -211,7 +211,7 @@ fn a_server_with_a_hello_out_of_range_is_none() {
 
 /// The peer sends requests, and either reads no responses or reads them without granting credit.
 #[test]
-fn answers_that_nobody_takes_count_as_calls() {
+fn unsent_responses_count_toward_the_call_limit() {
     let long = Bytes::from(vec![0; 2 << 20]);
     for (answer, does_read) in [(long.clone(), true), (long, false), ("short".into(), false)] {
         let mut victim = Victim::new();

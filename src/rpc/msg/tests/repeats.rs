@@ -13,7 +13,7 @@ fn key(client: u128, seq: u64, ack_below: u64) -> IdemKey {
 }
 
 #[test]
-fn answers_are_kept_until_they_are_acknowledged() {
+fn responses_are_stored_until_acknowledged() {
     let mut table = DedupTable::default();
     table.open(1);
     for seq in 1..=5 {
@@ -30,7 +30,7 @@ fn answers_are_kept_until_they_are_acknowledged() {
 }
 
 #[test]
-fn nobody_is_forgotten_for_lack_of_room() {
+fn full_table_refuses_instead_of_evicting() {
     let mut table = DedupTable::new(DedupLimits {
         clients: 2,
         answers: 3,
@@ -55,7 +55,7 @@ fn nobody_is_forgotten_for_lack_of_room() {
 /// A call is lost, and the responses of later calls fill the table. The client cannot acknowledge
 /// them until the lost call completes.
 #[test]
-fn the_oldest_open_call_finds_room_in_a_full_table() {
+fn full_table_admits_the_oldest_open_call() {
     let limits = DedupLimits {
         clients: 1,
         answers: 3,
@@ -90,7 +90,7 @@ fn the_oldest_open_call_finds_room_in_a_full_table() {
 /// A key's acknowledgement is fixed when it is created, so a retry must update it to be recognized
 /// as the oldest call.
 #[test]
-fn a_call_that_has_become_the_oldest_says_so_when_it_is_repeated() {
+fn retry_key_carries_the_current_acknowledgement() {
     let mut table = DedupTable::new(DedupLimits {
         answers: 2,
         ..DedupLimits::default()
@@ -147,7 +147,7 @@ impl Store {
 
 /// Calls are retried and reordered, responses are lost, and the server restarts.
 #[test]
-fn m6_a_storm_of_repetitions_has_each_effect_once_across_restarts() {
+fn retried_calls_execute_once_across_restarts() {
     for seed in 0..20 {
         println!("seed {seed}");
         let mut dice = Random::new(seed);

@@ -22,7 +22,7 @@ fn handler(codec: &impl Codec, body: &[u8]) -> Result<Bytes, Status> {
 }
 
 #[test]
-fn an_answer_that_cannot_be_written_is_one_of_a_call_that_was_executed() {
+fn response_encoding_error_reports_possible_execution() {
     let maybe_executed = |status: Status| RpcError::Remote(status).maybe_executed();
     let written = Json.encode(&7).expect("a number");
     let status = handler(&Json, &written).expect_err("no answer");
@@ -49,7 +49,7 @@ fn an_answer_that_cannot_be_written_is_one_of_a_call_that_was_executed() {
 /// Writing fails after one call is sent and before another is. The first call must still get its
 /// response.
 #[test]
-fn when_nothing_can_be_written_only_what_was_not_sent_fails() {
+fn write_error_fails_only_unsent_calls() {
     let mut pair = Pair::open();
     let sent = pair.call("question".into());
     pair.run();
@@ -80,7 +80,7 @@ fn when_nothing_can_be_written_only_what_was_not_sent_fails() {
 
 /// The retry was refused, but the original call may be running or may have run.
 #[test]
-fn a_refusal_because_of_the_key_says_nothing_of_the_call_that_had_it_first() {
+fn idempotency_key_refusal_reports_possible_execution() {
     for code in [code::IN_PROGRESS, code::STALE, code::SESSION_EXPIRED] {
         let error = RpcError::Remote(Status::refused(code, "as you know"));
         assert!(error.maybe_executed() && !error.is_retry_safe(), "{error}");

@@ -17,7 +17,7 @@ fn flight(pair: &mut Pair) -> Vec<u8> {
 }
 
 #[test]
-fn a_body_has_as_much_under_way_as_its_reader_allows() {
+fn bytes_in_flight_follow_the_enlarged_window() {
     let mut pair = Pair::open();
     let body = pattern(1, 60 << 20);
     let id = pair.call(body.clone());
@@ -39,7 +39,7 @@ fn a_body_has_as_much_under_way_as_its_reader_allows() {
 }
 
 #[test]
-fn a_wide_body_that_nobody_reads_holds_up_no_other() {
+fn unread_body_with_large_window_blocks_no_others() {
     let mut pair = Pair::open();
     let id = pair.call(pattern(1, 40 << 20));
     pair.run();
@@ -51,7 +51,7 @@ fn a_wide_body_that_nobody_reads_holds_up_no_other() {
 }
 
 #[test]
-fn many_wide_bodies_share_the_room_of_one_and_leave_the_reserve() {
+fn enlarged_body_windows_preserve_the_connection_reserve() {
     let mut pair = Pair::open();
     let body = pattern(1, 40 << 20);
     let ids = [(); 3].map(|()| pair.call(body.clone()));
