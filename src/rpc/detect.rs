@@ -18,12 +18,12 @@ mod detector;
 mod guard;
 mod heartbeats;
 mod monitor;
+mod monitor_core;
 mod node;
 mod phi;
 mod pinger;
 #[cfg(feature = "tokio")]
 pub mod tokio;
-mod watch;
 
 pub use beat::{BEAT_BYTES, Beat};
 pub use detector::{Deadline, Detector, Liveness};

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 /// The largest accepted timestamp. A billion events per second would reach it in 292 years.
 pub const STAMP_MAX: u64 = 1 << 63;
 /// One message may raise a counter to this value at once. No honest process counts this far.
-const LEAP_MAX: u64 = 1 << 62;
-/// The most that one message may raise a counter above [`LEAP_MAX`]. A faulty peer needs 2^30
+const JUMP_LIMIT: u64 = 1 << 62;
+/// The most that one message may raise a counter above [`JUMP_LIMIT`]. A faulty peer needs 2^30
 /// messages to exhaust the remaining range, and a process that fell behind catches up in as many
 /// messages as the faulty peer sent.
 const STEP_MAX: u64 = 1 << 32;
@@ -44,7 +44,7 @@ impl Lamport {
     /// # Errors
     /// [`StampError`] if `stamp` exceeds [`STAMP_MAX`].
     pub fn resume(stamp: u64) -> Result<Self, StampError> {
-        Ok(Lamport(AtomicU64::new(believable(stamp)?)))
+        Ok(Lamport(AtomicU64::new(check_range(stamp)?)))
     }
 
     /// Returns the timestamp of the latest event, or 0 if there has been none.
@@ -70,13 +70,13 @@ impl Lamport {
     /// # Errors
     /// [`StampError`] above [`STAMP_MAX`]. The clock is unchanged.
     pub fn merge_recv(&self, stamp: u64) -> Result<u64, StampError> {
-        Ok(self.advance(believable(stamp)?))
+        Ok(self.advance(check_range(stamp)?))
     }
 
     /// Merges `seen` within the per-message limit, and returns the next timestamp. No two threads
     /// get the same one.
     fn advance(&self, seen: u64) -> u64 {
-        let next = |now: u64| after(moved(now, seen));
+        let next = |now: u64| increment(merge_bounded(now, seen));
         let order = Ordering::SeqCst;
         let before = self.0.fetch_update(order, order, |now| Some(next(now)));
         next(before.unwrap_or_else(|now| now))
@@ -84,16 +84,16 @@ impl Lamport {
 }
 
 /// Returns the greater of the local and the received counter, limited by what one message may add.
-pub(super) fn moved(now: u64, seen: u64) -> u64 {
-    now.max(seen.min(now.max(LEAP_MAX).saturating_add(STEP_MAX)))
+pub(super) fn merge_bounded(now: u64, seen: u64) -> u64 {
+    now.max(seen.min(now.max(JUMP_LIMIT).saturating_add(STEP_MAX)))
 }
 
 /// Increments a counter, saturating at the largest value that peers accept.
-pub(super) fn after(now: u64) -> u64 {
+pub(super) fn increment(now: u64) -> u64 {
     now.saturating_add(1).min(STAMP_MAX)
 }
 
-fn believable(stamp: u64) -> Result<u64, StampError> {
+fn check_range(stamp: u64) -> Result<u64, StampError> {
     if stamp > STAMP_MAX {
         return Err(StampError(stamp));
     }

@@ -49,19 +49,19 @@ impl<N: Ord + Clone> OwnClock<N> {
     }
 
     /// Like [`OwnClock::merge_recv`], but also fails with [`ClockError::Full`] if the merge adds
-    /// processes and `is_too_much` rejects the merged clock.
+    /// processes and `is_too_large` rejects the merged clock.
     pub(crate) fn merge_recv_unless(
         &self,
         stamp: &VectorClock<N>,
-        is_too_much: impl FnOnce(&VectorClock<N>) -> bool,
+        is_too_large: impl FnOnce(&VectorClock<N>) -> bool,
     ) -> Result<VectorClock<N>, ClockError> {
         let mut clock = self.lock();
-        let mut both = clock.clone();
-        both.merge(stamp)?;
-        if both.len() > clock.len() && is_too_much(&both) {
+        let mut merged = clock.clone();
+        merged.merge(stamp)?;
+        if merged.len() > clock.len() && is_too_large(&merged) {
             return Err(ClockError::Full);
         }
-        *clock = both;
+        *clock = merged;
         Ok(self.tick_in(&mut clock))
     }
 
@@ -86,7 +86,7 @@ impl<N: Ord + Clone> OwnClock<N> {
     fn tick_in(&self, clock: &mut VectorClock<N>) -> VectorClock<N> {
         clock
             .tick(self.node.clone())
-            .expect("an empty clock has room, and this process stays in it");
+            .expect("the clock always has room for its own process");
         clock.clone()
     }
 }

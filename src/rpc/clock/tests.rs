@@ -100,7 +100,7 @@ impl Stamped {
                 assert_eq!(
                     self.oracle[a].partial_cmp(&self.oracle[b]),
                     truth,
-                    "the other library"
+                    "the reference implementation disagrees"
                 );
                 assert_eq!(
                     self.vectors[a].is_concurrent(&self.vectors[b]),
@@ -208,13 +208,13 @@ fn full_vector_clock_rejects_new_processes() {
     let full = clock.clone();
     assert_eq!(clock.tick(ENTRIES_MAX), Err(ClockError::Full));
     assert_eq!(clock.tick(0), Ok(2));
-    let mut stranger = VectorClock::new();
-    stranger.tick(9_999).expect("room");
-    assert_eq!(clock.merge(&stranger), Err(ClockError::Full));
-    clock.merge(&full).expect("nobody new");
+    let mut unknown = VectorClock::new();
+    unknown.tick(9_999).expect("room");
+    assert_eq!(clock.merge(&unknown), Err(ClockError::Full));
+    clock.merge(&full).expect("no new processes");
     assert_eq!(clock.get(&0), 2);
     clock.remove(&5);
-    clock.merge(&stranger).expect("room again");
+    clock.merge(&unknown).expect("room again");
     assert_eq!(
         (clock.len(), clock.get(&9_999), clock.get(&5)),
         (ENTRIES_MAX, 1, 0)
@@ -284,27 +284,30 @@ proptest! {
 /// accept its timestamps, and its own events must stay ordered.
 #[test]
 fn faulty_peer_cannot_push_clock_out_of_range() {
-    let tops = [STAMP_MAX - 1, STAMP_MAX, STAMP_MAX + 1, 1 << 62, 1 << 63];
-    for lie in tops.into_iter().chain([u64::MAX - 1, u64::MAX]) {
-        let (told, newcomer) = (Lamport::new(), Lamport::new());
+    let extremes = [STAMP_MAX - 1, STAMP_MAX, STAMP_MAX + 1, 1 << 62, 1 << 63];
+    for extreme in extremes.into_iter().chain([u64::MAX - 1, u64::MAX]) {
+        let (receiver, third) = (Lamport::new(), Lamport::new());
         for _ in 0..1_000 {
-            let _ = told.merge_recv(lie);
+            let _ = receiver.merge_recv(extreme);
         }
-        let (sent, later) = (told.stamp_send(), told.stamp_send());
-        assert!(sent < later, "{lie}: its own events have an order");
-        newcomer.merge_recv(sent).expect("believed");
+        let (sent, later) = (receiver.stamp_send(), receiver.stamp_send());
+        assert!(sent < later, "{extreme}: local events must stay ordered");
+        third.merge_recv(sent).expect("in range");
 
-        let mut lies = VectorClock::new();
-        lies.counts.insert("a".to_owned(), lie);
-        let Ok(lies) = VectorClock::from_bytes(&lies.to_bytes().expect("short names")) else {
+        let mut faulty = VectorClock::new();
+        faulty.counts.insert("a".to_owned(), extreme);
+        let Ok(faulty) = VectorClock::from_bytes(&faulty.to_bytes().expect("short names")) else {
             continue;
         };
-        let mut told = VectorClock::new();
-        told.merge(&lies).expect("one process");
-        let before = told.clone();
-        told.tick("a".to_owned()).expect("one process");
-        assert!(before < told, "{lie}: its own events have an order");
-        let bytes = told.to_bytes().expect("short names");
-        assert_eq!(VectorClock::from_bytes(&bytes), Ok(told), "{lie}");
+        let mut receiver = VectorClock::new();
+        receiver.merge(&faulty).expect("one process");
+        let before = receiver.clone();
+        receiver.tick("a".to_owned()).expect("one process");
+        assert!(
+            before < receiver,
+            "{extreme}: local events must stay ordered"
+        );
+        let bytes = receiver.to_bytes().expect("short names");
+        assert_eq!(VectorClock::from_bytes(&bytes), Ok(receiver), "{extreme}");
     }
 }

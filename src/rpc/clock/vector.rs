@@ -11,7 +11,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::STAMP_MAX;
-use super::lamport::{after, moved};
+use super::lamport::{increment, merge_bounded};
 
 /// The maximum number of processes in a vector clock.
 pub const ENTRIES_MAX: usize = 256;
@@ -112,7 +112,7 @@ impl<N: Ord + Clone> VectorClock<N> {
             return Err(ClockError::Full);
         }
         let count = self.counts.entry(node).or_insert(0);
-        *count = after(*count);
+        *count = increment(*count);
         Ok(*count)
     }
 
@@ -130,7 +130,7 @@ impl<N: Ord + Clone> VectorClock<N> {
         }
         for (node, count) in &other.counts {
             let known = self.counts.entry(node.clone()).or_insert(0);
-            *known = moved(*known, *count);
+            *known = merge_bounded(*known, *count);
         }
         Ok(())
     }

@@ -60,7 +60,7 @@ impl Beat {
             incarnation: u64::from_be_bytes(*incarnation),
             number: u64::from_be_bytes(*number),
         };
-        let is_one = *magic == MAGIC && kind[0] == VERSION && interval > 0 && beat.number > 0;
-        is_one.then_some(beat)
+        let is_valid = *magic == MAGIC && kind[0] == VERSION && interval > 0 && beat.number > 0;
+        is_valid.then_some(beat)
     }
 }

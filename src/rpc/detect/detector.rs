@@ -34,7 +34,7 @@ pub trait Detector {
     fn evidence(&mut self, at: Time);
 
     /// Discounts a period during which this process was paused.
-    fn forgive(&mut self, now: Time, held_up: Duration);
+    fn forgive(&mut self, now: Time, paused: Duration);
 
     /// Returns the suspicion level, which is 0 just after a sign of life and grows without bound.
     /// The unit depends on the detector.
@@ -60,7 +60,8 @@ pub trait Detector {
 /// peer.heard(Time::from_millis(100));
 /// assert_eq!(peer.liveness(Time::from_millis(200)), Liveness::Alive);
 /// assert!(matches!(peer.liveness(Time::from_millis(400)), Liveness::Suspect { .. }));
-/// assert_eq!(peer.liveness(Time::from_millis(600)), Liveness::Dead { since: Time::from_millis(600) });
+/// let since = Time::from_millis(600);
+/// assert_eq!(peer.liveness(since), Liveness::Dead { since });
 /// ```
 #[derive(Clone, Copy, Debug)]
 pub struct Deadline {
@@ -88,8 +89,8 @@ impl Detector for Deadline {
         self.heard_at = self.heard_at.max(Some(at));
     }
 
-    fn forgive(&mut self, now: Time, held_up: Duration) {
-        self.heard_at = self.heard_at.map(|at| (at + held_up).min(now));
+    fn forgive(&mut self, now: Time, paused: Duration) {
+        self.heard_at = self.heard_at.map(|at| (at + paused).min(now));
     }
 
     /// Returns the silence as a fraction of the timeout. At 1, the peer is considered dead.
@@ -103,17 +104,17 @@ impl Detector for Deadline {
             return Liveness::Unknown;
         };
         let (suspect, dead) = (at + self.timeout / 2, at + self.timeout);
-        judge(now, suspect, dead, self.level(now))
+        liveness_at(now, suspect, dead, self.level(now))
     }
 
     fn next_check(&self, now: Time) -> Option<Time> {
         let at = self.heard_at?;
-        next_of(now, at + self.timeout / 2, at + self.timeout)
+        next_transition(now, at + self.timeout / 2, at + self.timeout)
     }
 }
 
 /// Returns the liveness at `now` of a peer that becomes suspect at `suspect` and dead at `dead`.
-pub(super) fn judge(now: Time, suspect: Time, dead: Time, level: f64) -> Liveness {
+pub(super) fn liveness_at(now: Time, suspect: Time, dead: Time, level: f64) -> Liveness {
     if now >= dead {
         Liveness::Dead { since: dead }
     } else if now >= suspect {
@@ -127,6 +128,6 @@ pub(super) fn judge(now: Time, suspect: Time, dead: Time, level: f64) -> Livenes
 }
 
 /// Returns the first of the two times that is after `now`.
-pub(super) fn next_of(now: Time, suspect: Time, dead: Time) -> Option<Time> {
+pub(super) fn next_transition(now: Time, suspect: Time, dead: Time) -> Option<Time> {
     [suspect, dead].into_iter().find(|at| *at > now)
 }

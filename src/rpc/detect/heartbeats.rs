@@ -6,7 +6,7 @@ use std::time::Duration;
 use aqueduct_proto::time::Time;
 
 use super::guard::PauseGuard;
-use super::node::{Evidence, Finding, Life, Node, Standing, Verdict};
+use super::node::{Assessment, Evidence, Incarnation, Node, Reported, Verdict};
 use super::phi::{PhiAccrual, PhiConfig};
 
 /// The heartbeat interval and the detection thresholds.
@@ -79,15 +79,18 @@ pub enum PeerEvent<N> {
 /// // Node b goes silent. Poll at each deadline that the detector returns.
 /// let mut events = Vec::new();
 /// while events.len() < 2 {
-///     now = nodes.next_check(now).expect("somebody is watched");
+///     now = nodes.next_check(now).expect("a node is monitored");
 ///     events.extend(nodes.poll(now));
 /// }
-/// assert!(matches!(events[..], [PeerEvent::Suspect("b", _), PeerEvent::Down("b", Verdict::PathDead)]));
+/// assert!(matches!(
+///     events[..],
+///     [PeerEvent::Suspect("b", _), PeerEvent::Down("b", Verdict::PathDead)]
+/// ));
 /// ```
 #[derive(Debug)]
 pub struct Heartbeats<N> {
     config: HeartbeatsConfig,
-    fresh: PhiAccrual,
+    new_detector: PhiAccrual,
     guard: PauseGuard,
     nodes: BTreeMap<N, Node>,
     /// Holds at most two events per node: `Restarted` and one later event.
@@ -99,7 +102,7 @@ impl<N: Ord + Clone> Heartbeats<N> {
     pub fn new(config: HeartbeatsConfig) -> Self {
         Heartbeats {
             config,
-            fresh: PhiAccrual::new(config.phi),
+            new_detector: PhiAccrual::new(config.phi),
             guard: PauseGuard::new(config.interval),
             nodes: BTreeMap::new(),
             events: VecDeque::new(),
@@ -108,10 +111,10 @@ impl<N: Ord + Clone> Heartbeats<N> {
 
     /// Starts monitoring a node. Events begin with its first sign of life or failed connection.
     pub fn watch(&mut self, node: N) {
-        let fresh = &self.fresh;
+        let new_detector = &self.new_detector;
         self.nodes
             .entry(node)
-            .or_insert_with(|| Node::new(fresh.clone()));
+            .or_insert_with(|| Node::new(new_detector.clone()));
     }
 
     /// Stops monitoring a node.
@@ -124,11 +127,11 @@ impl<N: Ord + Clone> Heartbeats<N> {
         let Some(state) = self.nodes.get_mut(node) else {
             return false;
         };
-        match state.on_beat(now, incarnation, &self.fresh) {
-            Life::Same => {}
-            Life::Old => return false,
-            Life::New => {
-                state.standing = Standing::Up;
+        match state.on_beat(now, incarnation, &self.new_detector) {
+            Incarnation::Same => {}
+            Incarnation::Old => return false,
+            Incarnation::New => {
+                state.reported = Reported::Up;
                 self.events.retain(|event| event.node() != node);
                 self.events.push_back(PeerEvent::Restarted(node.clone()));
             }
@@ -147,28 +150,30 @@ impl<N: Ord + Clone> Heartbeats<N> {
     ///
     /// A much later call counts as a pause of this process, and that time is discounted.
     pub fn poll(&mut self, now: Time) -> Option<PeerEvent<N>> {
-        if let Some(held_up) = self.guard.awake(now) {
+        if let Some(paused) = self.guard.awake(now) {
             for node in self.nodes.values_mut() {
-                node.forgive(now, held_up);
+                node.forgive(now, paused);
             }
         }
         if self.events.is_empty() {
-            self.look(now);
+            self.queue_changes(now);
         }
         self.events.pop_front()
     }
 
-    fn look(&mut self, now: Time) {
+    fn queue_changes(&mut self, now: Time) {
         for (name, node) in &mut self.nodes {
             let name = || name.clone();
-            let (standing, event) = match node.find(now, self.config.stall_after) {
-                Finding::Unknown => continue,
-                Finding::Up => (Standing::Up, PeerEvent::Up(name())),
-                Finding::Suspect(level) => (Standing::Suspect, PeerEvent::Suspect(name(), level)),
-                Finding::Stalled => (Standing::Stalled, PeerEvent::Stalled(name())),
-                Finding::Down(verdict) => (Standing::Down, PeerEvent::Down(name(), verdict)),
+            let (reported, event) = match node.assess(now, self.config.stall_after) {
+                Assessment::Unknown => continue,
+                Assessment::Up => (Reported::Up, PeerEvent::Up(name())),
+                Assessment::Suspect(level) => {
+                    (Reported::Suspect, PeerEvent::Suspect(name(), level))
+                }
+                Assessment::Stalled => (Reported::Stalled, PeerEvent::Stalled(name())),
+                Assessment::Down(verdict) => (Reported::Down, PeerEvent::Down(name(), verdict)),
             };
-            if std::mem::replace(&mut node.standing, standing) != standing {
+            if std::mem::replace(&mut node.reported, reported) != reported {
                 self.events.push_back(event);
             }
         }

@@ -8,7 +8,7 @@ use aqueduct_net::Stream;
 use aqueduct_net::system_clock;
 
 use super::heartbeats::{HeartbeatsConfig, PeerEvent};
-use super::watch::{Link, Watch};
+use super::monitor_core::{Link, MonitorCore};
 
 /// A thread that sends and monitors heartbeats. Both ends of a stream run one.
 ///
@@ -28,8 +28,8 @@ use super::watch::{Link, Watch};
 /// let (peer, _) = listener.accept()?;
 ///
 /// let config = HeartbeatsConfig::for_interval(Duration::from_millis(20));
-/// let (said, events) = mpsc::channel();
-/// let here = Monitor::start(config, move |event| drop(said.send(event)))?;
+/// let (sender, events) = mpsc::channel();
+/// let here = Monitor::start(config, move |event| drop(sender.send(event)))?;
 /// let there = Monitor::start(config, |_| {})?;
 /// here.attach("peer", &stream)?;
 /// there.attach("me", &peer)?;
@@ -55,7 +55,7 @@ struct Shared<N> {
 
 #[derive(Debug)]
 struct State<N> {
-    watch: Watch<N>,
+    core: MonitorCore<N>,
     stopped: bool,
 }
 
@@ -70,7 +70,7 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
     ) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             state: Mutex::new(State {
-                watch: Watch::new(config)?,
+                core: MonitorCore::new(config)?,
                 stopped: false,
             }),
             stop: Condvar::new(),
@@ -95,20 +95,20 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
     /// `Unsupported` if the stream is open and the peer accepts no datagrams.
     pub fn attach(&self, node: N, stream: &Stream) -> io::Result<()> {
         let link = Link::new(stream)?;
-        self.shared.lock().watch.attach(node, link);
+        self.shared.lock().core.attach(node, link);
         Ok(())
     }
 
     /// Stops monitoring a node.
     pub fn detach(&self, node: &N) {
         // Dropping the last handle closes the stream, which must not happen under the lock.
-        let link = self.shared.lock().watch.detach(node);
+        let link = self.shared.lock().core.detach(node);
         drop(link);
     }
 
     /// Returns a node's suspicion level (`phi`), or `None` if it is not monitored.
     pub fn level(&self, node: &N) -> Option<f64> {
-        self.shared.lock().watch.level(system_clock::now(), node)
+        self.shared.lock().core.level(system_clock::now(), node)
     }
 }
 
@@ -120,14 +120,14 @@ impl<N: Ord + Clone> Shared<N> {
     fn run(&self, mut on_event: impl FnMut(PeerEvent<N>)) {
         loop {
             let mut state = self.lock();
-            let events = state.watch.look(system_clock::now());
+            let events = state.core.poll(system_clock::now());
             // Release the lock, because the callback may attach and detach nodes.
             drop(state);
             events.into_iter().for_each(&mut on_event);
             state = self.lock();
-            let pause = state.watch.pause();
+            let poll_interval = state.core.poll_interval();
             let running = |state: &mut State<N>| !state.stopped;
-            let waited = self.stop.wait_timeout_while(state, pause, running);
+            let waited = self.stop.wait_timeout_while(state, poll_interval, running);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
             if state.stopped {
                 return;

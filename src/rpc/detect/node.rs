@@ -49,7 +49,7 @@ pub enum Verdict {
 
 /// The status that was last reported for a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Standing {
+pub(super) enum Reported {
     Unknown,
     Up,
     Suspect,
@@ -59,7 +59,7 @@ pub(super) enum Standing {
 
 /// The current assessment of a node.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) enum Finding {
+pub(super) enum Assessment {
     Unknown,
     Up,
     Suspect(f64),
@@ -70,11 +70,11 @@ pub(super) enum Finding {
 
 /// The number of previous incarnations remembered per node, so that their late heartbeats are
 /// ignored.
-const ENDED_MAX: usize = 4;
+const OLD_INCARNATIONS_MAX: usize = 4;
 
 /// How a heartbeat's incarnation relates to those already seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Life {
+pub(super) enum Incarnation {
     /// The current incarnation, or the first one seen.
     Same,
     /// A new incarnation, which means that the node has restarted.
@@ -90,7 +90,7 @@ pub(super) struct Node {
     /// The detector that counts only heartbeats.
     beats: PhiAccrual,
     incarnation: Option<u64>,
-    ended: Vec<u64>,
+    old_incarnations: Vec<u64>,
     /// The process is known to be gone.
     is_gone: bool,
     /// A connection to the node has failed. The detectors cannot report this for a node that has
@@ -101,48 +101,54 @@ pub(super) struct Node {
     stuck_since: Option<Time>,
     /// Whether heartbeats had already stopped while the transport was still responding normally.
     was_stalled: bool,
-    pub(super) standing: Standing,
+    pub(super) reported: Reported,
 }
 
 impl Node {
-    pub(super) fn new(fresh: PhiAccrual) -> Self {
+    pub(super) fn new(new_detector: PhiAccrual) -> Self {
         Node {
-            transport: fresh.clone(),
-            beats: fresh,
+            transport: new_detector.clone(),
+            beats: new_detector,
             incarnation: None,
-            ended: Vec::new(),
+            old_incarnations: Vec::new(),
             is_gone: false,
             has_failed: false,
             read: 0,
             stuck_since: None,
             was_stalled: false,
-            standing: Standing::Unknown,
+            reported: Reported::Unknown,
         }
     }
 
     /// Records a heartbeat. A new incarnation resets the detectors.
-    pub(super) fn on_beat(&mut self, now: Time, incarnation: u64, fresh: &PhiAccrual) -> Life {
-        if self.ended.contains(&incarnation) {
-            return Life::Old;
+    pub(super) fn on_beat(
+        &mut self,
+        now: Time,
+        incarnation: u64,
+        new_detector: &PhiAccrual,
+    ) -> Incarnation {
+        if self.old_incarnations.contains(&incarnation) {
+            return Incarnation::Old;
         }
-        let life = match self.incarnation {
+        let relation = match self.incarnation {
             Some(known) if known != incarnation => {
-                if self.ended.len() >= ENDED_MAX {
-                    self.ended.remove(0);
+                if self.old_incarnations.len() >= OLD_INCARNATIONS_MAX {
+                    self.old_incarnations.remove(0);
                 }
-                self.ended.push(known);
-                let (ended, standing) = (std::mem::take(&mut self.ended), self.standing);
-                *self = Node::new(fresh.clone());
-                (self.ended, self.standing) = (ended, standing);
-                Life::New
+                self.old_incarnations.push(known);
+                let (old_incarnations, reported) =
+                    (std::mem::take(&mut self.old_incarnations), self.reported);
+                *self = Node::new(new_detector.clone());
+                (self.old_incarnations, self.reported) = (old_incarnations, reported);
+                Incarnation::New
             }
-            _ => Life::Same,
+            _ => Incarnation::Same,
         };
         self.incarnation = Some(incarnation);
         self.is_gone = false;
         self.transport.heard(now);
         self.beats.heard(now);
-        life
+        relation
     }
 
     /// Records what the transport knows about the node.
@@ -157,9 +163,9 @@ impl Node {
                 self.transport.liveness(now),
                 Liveness::Suspect { .. } | Liveness::Dead { .. }
             );
-            self.transport.evidence(back(now, since_heard));
+            self.transport.evidence(time_before(now, since_heard));
             if !was_silent {
-                let beats = self.beats.liveness(back(now, since_heard));
+                let beats = self.beats.liveness(time_before(now, since_heard));
                 self.was_stalled = matches!(beats, Liveness::Dead { .. });
             }
             if was_silent && !self.was_stalled && self.transport.liveness(now) == Liveness::Alive {
@@ -172,34 +178,34 @@ impl Node {
         self.read = evidence.read;
     }
 
-    pub(super) fn forgive(&mut self, now: Time, held_up: Duration) {
-        self.transport.forgive(now, held_up);
-        self.beats.forgive(now, held_up);
-        self.stuck_since = self.stuck_since.map(|at| (at + held_up).min(now));
+    pub(super) fn forgive(&mut self, now: Time, paused: Duration) {
+        self.transport.forgive(now, paused);
+        self.beats.forgive(now, paused);
+        self.stuck_since = self.stuck_since.map(|at| (at + paused).min(now));
     }
 
     /// Returns the node's status at `now`.
-    pub(super) fn find(&self, now: Time, stall_after: Duration) -> Finding {
+    pub(super) fn assess(&self, now: Time, stall_after: Duration) -> Assessment {
         if self.is_gone {
-            return Finding::Down(Verdict::ProcessDead);
+            return Assessment::Down(Verdict::ProcessDead);
         }
         match self.transport.liveness(now) {
-            Liveness::Unknown if self.has_failed => Finding::Down(Verdict::PathDead),
-            Liveness::Unknown => Finding::Unknown,
-            Liveness::Dead { .. } => Finding::Down(Verdict::PathDead),
+            Liveness::Unknown if self.has_failed => Assessment::Down(Verdict::PathDead),
+            Liveness::Unknown => Assessment::Unknown,
+            Liveness::Dead { .. } => Assessment::Down(Verdict::PathDead),
             // A node that is down stays down until it is alive again. A lower suspicion level is
             // not enough.
-            Liveness::Suspect { .. } if self.standing == Standing::Down => {
-                Finding::Down(Verdict::PathDead)
+            Liveness::Suspect { .. } if self.reported == Reported::Down => {
+                Assessment::Down(Verdict::PathDead)
             }
-            Liveness::Suspect { level, .. } => Finding::Suspect(level),
+            Liveness::Suspect { level, .. } => Assessment::Suspect(level),
             Liveness::Alive => {
                 let silent = matches!(self.beats.liveness(now), Liveness::Dead { .. });
                 let stuck = self.stuck_since.is_some_and(|at| now - at >= stall_after);
                 if silent || stuck {
-                    Finding::Stalled
+                    Assessment::Stalled
                 } else {
-                    Finding::Up
+                    Assessment::Up
                 }
             }
         }
@@ -229,7 +235,7 @@ impl Node {
     }
 }
 
-fn back(now: Time, by: Duration) -> Time {
+fn time_before(now: Time, by: Duration) -> Time {
     Time::ZERO + (now - Time::ZERO).saturating_sub(by)
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use super::detector::{Detector, Liveness, judge, next_of};
+use super::detector::{Detector, Liveness, liveness_at, next_transition};
 
 /// The upper bound on [`PhiConfig::window`].
 const WINDOW_MAX: usize = 10_000;
@@ -89,7 +89,7 @@ pub struct PhiAccrual {
     /// The time of the latest sign of life.
     heard_at: Option<Time>,
     /// This process was paused, so the current interval must not be used as a sample.
-    is_disturbed: bool,
+    skips_sample: bool,
 }
 
 impl PhiAccrual {
@@ -102,7 +102,7 @@ impl PhiAccrual {
             sum_of_squares: 0,
             beat_at: None,
             heard_at: None,
-            is_disturbed: false,
+            skips_sample: false,
         }
     }
 
@@ -137,7 +137,7 @@ impl PhiAccrual {
         }
     }
 
-    fn learn(&mut self, interval: Duration) {
+    fn add_sample(&mut self, interval: Duration) {
         let interval = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
         let wide = u128::from(interval);
         self.intervals.push_back(interval);
@@ -151,7 +151,7 @@ impl PhiAccrual {
     }
 
     /// Returns the times at which the peer becomes suspect and dead if nothing is received.
-    fn crossings(&self, heard_at: Time) -> (Time, Time) {
+    fn transitions(&self, heard_at: Time) -> (Time, Time) {
         let at = |phi| heard_at + self.silence_of(phi);
         (at(self.config.suspect), at(self.config.threshold))
     }
@@ -161,9 +161,9 @@ impl Detector for PhiAccrual {
     fn heard(&mut self, now: Time) {
         // Do not sample an outage as an interval, because that would delay detecting the next one.
         let was_dead = matches!(self.liveness(now), Liveness::Dead { .. });
-        let disturbed = std::mem::take(&mut self.is_disturbed) || was_dead;
-        if let Some(before) = self.beat_at.filter(|_| !disturbed) {
-            self.learn(now - before);
+        let skip = std::mem::take(&mut self.skips_sample) || was_dead;
+        if let Some(before) = self.beat_at.filter(|_| !skip) {
+            self.add_sample(now - before);
         }
         self.beat_at = Some(now);
         self.evidence(now);
@@ -173,9 +173,9 @@ impl Detector for PhiAccrual {
         self.heard_at = self.heard_at.max(Some(at));
     }
 
-    fn forgive(&mut self, now: Time, held_up: Duration) {
-        self.is_disturbed = true;
-        self.heard_at = self.heard_at.map(|at| (at + held_up).min(now));
+    fn forgive(&mut self, now: Time, paused: Duration) {
+        self.skips_sample = true;
+        self.heard_at = self.heard_at.map(|at| (at + paused).min(now));
     }
 
     /// Returns `phi`.
@@ -192,13 +192,13 @@ impl Detector for PhiAccrual {
         let Some(heard_at) = self.heard_at else {
             return Liveness::Unknown;
         };
-        let (suspect, dead) = self.crossings(heard_at);
-        judge(now, suspect, dead, self.level(now))
+        let (suspect, dead) = self.transitions(heard_at);
+        liveness_at(now, suspect, dead, self.level(now))
     }
 
     fn next_check(&self, now: Time) -> Option<Time> {
-        let (suspect, dead) = self.crossings(self.heard_at?);
-        next_of(now, suspect, dead)
+        let (suspect, dead) = self.transitions(self.heard_at?);
+        next_transition(now, suspect, dead)
     }
 }
 

@@ -9,7 +9,7 @@ use super::detector::{Detector, Liveness};
 use super::guard::PauseGuard;
 
 /// The maximum number of outstanding pings. A pong for an older ping is ignored.
-const AWAITED_MAX: usize = 8;
+const OUTSTANDING_MAX: usize = 8;
 
 /// An action or status change from a [`Pinger`].
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -26,7 +26,7 @@ pub enum PingEvent {
 
 /// The status that was last reported for the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Said {
+enum Reported {
     Nothing,
     Up,
     Suspect,
@@ -44,7 +44,7 @@ enum Said {
 /// let second = Duration::from_secs(1);
 /// let mut pinger = Pinger::new(Duration::from_millis(100), Deadline::new(second));
 /// let mut now = Time::from_millis(1);
-/// let Some(PingEvent::Ping(number)) = pinger.poll(now) else { panic!("asks at once") };
+/// let Some(PingEvent::Ping(number)) = pinger.poll(now) else { panic!("a ping is due") };
 /// now += Duration::from_millis(30);
 /// assert_eq!(pinger.on_pong(now, number), Some(Duration::from_millis(30)));
 /// assert_eq!(pinger.poll(now), Some(PingEvent::Up));
@@ -57,8 +57,8 @@ pub struct Pinger<D> {
     guard: PauseGuard,
     next_ping: Option<Time>,
     next_number: u64,
-    awaited: VecDeque<(u64, Time)>,
-    said: Said,
+    outstanding: VecDeque<(u64, Time)>,
+    reported: Reported,
 }
 
 impl<D: Detector> Pinger<D> {
@@ -70,18 +70,18 @@ impl<D: Detector> Pinger<D> {
             guard: PauseGuard::new(interval),
             next_ping: None,
             next_number: 1,
-            awaited: VecDeque::new(),
-            said: Said::Nothing,
+            outstanding: VecDeque::new(),
+            reported: Reported::Nothing,
         }
     }
 
     /// Records a pong and returns its RTT. Unexpected and duplicate pongs are ignored.
     pub fn on_pong(&mut self, now: Time, number: u64) -> Option<Duration> {
         let at = self
-            .awaited
+            .outstanding
             .iter()
-            .position(|(awaited, _)| *awaited == number)?;
-        let (_, sent) = self.awaited.remove(at)?;
+            .position(|(outstanding, _)| *outstanding == number)?;
+        let (_, sent) = self.outstanding.remove(at)?;
         self.detector.heard(now);
         self.postpone(now);
         Some(now - sent)
@@ -99,10 +99,10 @@ impl<D: Detector> Pinger<D> {
 
     /// Returns the next event. Call it until it returns `None`.
     pub fn poll(&mut self, now: Time) -> Option<PingEvent> {
-        if let Some(held_up) = self.guard.awake(now) {
-            self.detector.forgive(now, held_up);
+        if let Some(paused) = self.guard.awake(now) {
+            self.detector.forgive(now, paused);
         }
-        if let Some(event) = self.news(now) {
+        if let Some(event) = self.status_change(now) {
             return Some(event);
         }
         if self.next_ping.is_some_and(|at| at > now) {
@@ -111,22 +111,22 @@ impl<D: Detector> Pinger<D> {
         let number = self.next_number;
         self.next_number += 1;
         self.next_ping = Some(now + self.interval);
-        if self.awaited.len() >= AWAITED_MAX {
-            self.awaited.pop_front();
+        if self.outstanding.len() >= OUTSTANDING_MAX {
+            self.outstanding.pop_front();
         }
-        self.awaited.push_back((number, now));
+        self.outstanding.push_back((number, now));
         Some(PingEvent::Ping(number))
     }
 
-    fn news(&mut self, now: Time) -> Option<PingEvent> {
-        let (said, event) = match self.detector.liveness(now) {
+    fn status_change(&mut self, now: Time) -> Option<PingEvent> {
+        let (reported, event) = match self.detector.liveness(now) {
             Liveness::Unknown => return None,
-            Liveness::Alive => (Said::Up, PingEvent::Up),
-            Liveness::Suspect { .. } if self.said == Said::Down => return None,
-            Liveness::Suspect { level, .. } => (Said::Suspect, PingEvent::Suspect(level)),
-            Liveness::Dead { .. } => (Said::Down, PingEvent::Down),
+            Liveness::Alive => (Reported::Up, PingEvent::Up),
+            Liveness::Suspect { .. } if self.reported == Reported::Down => return None,
+            Liveness::Suspect { level, .. } => (Reported::Suspect, PingEvent::Suspect(level)),
+            Liveness::Dead { .. } => (Reported::Down, PingEvent::Down),
         };
-        (std::mem::replace(&mut self.said, said) != said).then_some(event)
+        (std::mem::replace(&mut self.reported, reported) != reported).then_some(event)
     }
 
     /// Returns the latest time at which to call [`Pinger::poll`] again.

@@ -150,10 +150,7 @@ fn pings_are_sent_only_to_idle_peers() {
             match event {
                 PingEvent::Ping(_) => {
                     pings += 1;
-                    assert!(
-                        millis >= 5_000,
-                        "a ping at {millis} ms to a peer that talks"
-                    );
+                    assert!(millis >= 5_000, "a ping at {millis} ms to an active peer");
                 }
                 PingEvent::Up => assert_eq!(millis, 0),
                 PingEvent::Suspect(_) => assert_eq!(millis, 4_980 + 250),
@@ -173,7 +170,7 @@ fn unexpected_and_duplicate_pongs_are_ignored() {
     assert_eq!(pinger.on_pong(at(2), 9), None);
     assert_eq!(pinger.poll(at(2)), None);
     assert_eq!(pinger.on_pong(at(3), 1), Some(Duration::from_millis(2)));
-    assert_eq!(pinger.on_pong(at(4), 1), None, "a copy");
+    assert_eq!(pinger.on_pong(at(4), 1), None, "a duplicate");
     // Only the most recent pings are remembered.
     for second in 1..100 {
         while pinger.poll(at(1_000 * second)).is_some() {}
@@ -182,21 +179,21 @@ fn unexpected_and_duplicate_pongs_are_ignored() {
 }
 
 /// A detector that monitors one node and is polled every 10 ms.
-struct Watch {
+struct Harness {
     nodes: Heartbeats<char>,
     now: Time,
 }
 
-impl Watch {
+impl Harness {
     fn new() -> Self {
         let mut nodes = Heartbeats::new(HeartbeatsConfig::default());
         nodes.watch('b');
-        Watch { nodes, now: at(1) }
+        Harness { nodes, now: at(1) }
     }
 
     /// Advances by `time` ms and returns the events. The node sends heartbeats if `incarnation` is
     /// set.
-    fn pass(&mut self, time: u64, incarnation: Option<u64>) -> Vec<PeerEvent<char>> {
+    fn advance(&mut self, time: u64, incarnation: Option<u64>) -> Vec<PeerEvent<char>> {
         let mut events = Vec::new();
         for step in 0..time / 10 {
             if let Some(incarnation) = incarnation.filter(|_| step % 10 == 0) {
@@ -211,73 +208,73 @@ impl Watch {
 
 #[test]
 fn silent_node_is_down_within_a_second() {
-    let mut watch = Watch::new();
-    assert_eq!(watch.pass(5_000, Some(1)), [PeerEvent::Up('b')]);
-    let silent_from = watch.now;
-    let events = watch.pass(900, None);
-    println!("{events:?} after {:?}", watch.now - silent_from);
+    let mut harness = Harness::new();
+    assert_eq!(harness.advance(5_000, Some(1)), [PeerEvent::Up('b')]);
+    let silent_from = harness.now;
+    let events = harness.advance(900, None);
+    println!("{events:?} after {:?}", harness.now - silent_from);
     let down = PeerEvent::Down('b', Verdict::PathDead);
     assert!(matches!(&events[..], [PeerEvent::Suspect('b', _), last] if *last == down));
 }
 
 #[test]
 fn local_pause_causes_no_false_suspicion() {
-    let mut watch = Watch::new();
-    watch.pass(5_000, Some(1));
+    let mut harness = Harness::new();
+    harness.advance(5_000, Some(1));
     for pause in [200, 2_000, 60_000] {
-        watch.now += Duration::from_millis(pause);
+        harness.now += Duration::from_millis(pause);
         // The first poll after the pause happens before any heartbeat is received.
-        assert_eq!(watch.nodes.poll(watch.now), None, "after {pause} ms");
-        assert_eq!(watch.pass(2_000, Some(1)), []);
+        assert_eq!(harness.nodes.poll(harness.now), None, "after {pause} ms");
+        assert_eq!(harness.advance(2_000, Some(1)), []);
     }
     // Silence that continues after the pause is still detected.
-    watch.now += Duration::from_secs(2);
+    harness.now += Duration::from_secs(2);
     assert!(
-        watch
-            .pass(1_000, None)
+        harness
+            .advance(1_000, None)
             .contains(&PeerEvent::Down('b', Verdict::PathDead))
     );
 }
 
 #[test]
 fn restart_is_reported_and_old_incarnation_ignored() {
-    let mut watch = Watch::new();
-    watch.pass(1_000, Some(1));
-    assert_eq!(watch.pass(500, Some(2)), [PeerEvent::Restarted('b')]);
+    let mut harness = Harness::new();
+    harness.advance(1_000, Some(1));
+    assert_eq!(harness.advance(500, Some(2)), [PeerEvent::Restarted('b')]);
     assert!(
-        !watch.nodes.heard(watch.now, &'b', 1),
-        "a late packet of the dead"
+        !harness.nodes.heard(harness.now, &'b', 1),
+        "a late heartbeat of the old incarnation"
     );
-    assert_eq!(watch.pass(500, Some(2)), []);
-    assert_eq!(watch.nodes.incarnation(&'b'), Some(2));
+    assert_eq!(harness.advance(500, Some(2)), []);
+    assert_eq!(harness.nodes.incarnation(&'b'), Some(2));
     // The node goes down and returns with a new incarnation.
     assert!(
-        watch
-            .pass(1_000, None)
+        harness
+            .advance(1_000, None)
             .contains(&PeerEvent::Down('b', Verdict::PathDead))
     );
-    assert_eq!(watch.pass(500, Some(3)), [PeerEvent::Restarted('b')]);
+    assert_eq!(harness.advance(500, Some(3)), [PeerEvent::Restarted('b')]);
     // The node goes down and returns with the same incarnation.
-    watch.pass(1_000, None);
-    assert_eq!(watch.pass(500, Some(3)), [PeerEvent::Up('b')]);
+    harness.advance(1_000, None);
+    assert_eq!(harness.advance(500, Some(3)), [PeerEvent::Up('b')]);
     // Many restarts queue only one event.
     for incarnation in 4..10_000 {
-        watch.nodes.heard(watch.now, &'b', incarnation);
+        harness.nodes.heard(harness.now, &'b', incarnation);
     }
     assert_eq!(
-        std::iter::from_fn(|| watch.nodes.poll(watch.now)).count(),
+        std::iter::from_fn(|| harness.nodes.poll(harness.now)).count(),
         1
     );
 }
 
 #[test]
 fn heartbeats_from_unmonitored_nodes_are_ignored() {
-    let mut watch = Watch::new();
-    assert!(!watch.nodes.heard(watch.now, &'x', 1));
-    assert_eq!(watch.nodes.level(watch.now, &'x'), None);
-    watch.pass(500, Some(1));
-    watch.nodes.forget(&'b');
-    assert_eq!(watch.pass(5_000, Some(1)), []);
+    let mut harness = Harness::new();
+    assert!(!harness.nodes.heard(harness.now, &'x', 1));
+    assert_eq!(harness.nodes.level(harness.now, &'x'), None);
+    harness.advance(500, Some(1));
+    harness.nodes.forget(&'b');
+    assert_eq!(harness.advance(5_000, Some(1)), []);
 }
 
 #[test]
@@ -288,15 +285,15 @@ fn transport_distinguishes_dead_from_stalled_process() {
     };
 
     // The node acknowledges packets, but its heartbeats have stopped.
-    let mut watch = Watch::new();
-    watch.pass(2_000, Some(1));
+    let mut harness = Harness::new();
+    harness.advance(2_000, Some(1));
     let mut events = Vec::new();
     for _ in 0..20 {
-        watch.nodes.observe(watch.now, &'b', &heard);
-        events.extend(watch.pass(100, None));
+        harness.nodes.observe(harness.now, &'b', &heard);
+        events.extend(harness.advance(100, None));
     }
     assert_eq!(events, [PeerEvent::Stalled('b')]);
-    assert_eq!(watch.pass(100, Some(1)), [PeerEvent::Up('b')]);
+    assert_eq!(harness.advance(100, Some(1)), [PeerEvent::Up('b')]);
 
     // The node sends heartbeats, but its application does not read the data that it has received.
     let stuck = Evidence {
@@ -306,12 +303,12 @@ fn transport_distinguishes_dead_from_stalled_process() {
     };
     let mut events = Vec::new();
     for _ in 0..60 {
-        watch.nodes.observe(watch.now, &'b', &stuck);
-        events.extend(watch.pass(100, Some(1)));
+        harness.nodes.observe(harness.now, &'b', &stuck);
+        events.extend(harness.advance(100, Some(1)));
     }
     assert_eq!(events, [PeerEvent::Stalled('b')]);
-    watch.nodes.observe(
-        watch.now,
+    harness.nodes.observe(
+        harness.now,
         &'b',
         &Evidence {
             unread: 70,
@@ -319,16 +316,16 @@ fn transport_distinguishes_dead_from_stalled_process() {
             ..heard.clone()
         },
     );
-    assert_eq!(watch.pass(100, Some(1)), [PeerEvent::Up('b')]);
+    assert_eq!(harness.advance(100, Some(1)), [PeerEvent::Up('b')]);
 
     // The node's host reports that the port is closed.
     let gone = Evidence {
         failure: Some(CloseReason::Gone),
         ..heard.clone()
     };
-    watch.nodes.observe(watch.now, &'b', &gone);
+    harness.nodes.observe(harness.now, &'b', &gone);
     assert_eq!(
-        watch.nodes.poll(watch.now),
+        harness.nodes.poll(harness.now),
         Some(PeerEvent::Down('b', Verdict::ProcessDead))
     );
 
@@ -338,10 +335,10 @@ fn transport_distinguishes_dead_from_stalled_process() {
         failure: Some(CloseReason::TimedOut { after }),
         ..heard
     };
-    let mut watch = Watch::new();
-    watch.pass(1_000, Some(1));
-    watch.nodes.observe(watch.now, &'b', &cut);
-    assert_eq!(watch.nodes.poll(watch.now), None);
+    let mut harness = Harness::new();
+    harness.advance(1_000, Some(1));
+    harness.nodes.observe(harness.now, &'b', &cut);
+    assert_eq!(harness.nodes.poll(harness.now), None);
 }
 
 /// A paused process that resumes sends ACKs before its next heartbeat is due.
@@ -354,16 +351,16 @@ fn resumed_node_stalls_only_without_heartbeats() {
     // Try silences on both sides of the detector's suspicion threshold.
     let silences = (200..1_000).step_by(10).chain([5_000]);
     for (beats, silence) in silences.flat_map(|silence| [(Some(1), silence), (None, silence)]) {
-        let mut watch = Watch::new();
-        watch.pass(2_000, Some(1));
-        if watch.pass(silence, None).is_empty() {
+        let mut harness = Harness::new();
+        harness.advance(2_000, Some(1));
+        if harness.advance(silence, None).is_empty() {
             continue;
         }
         let mut events = Vec::new();
         for _ in 0..20 {
-            watch.nodes.observe(watch.now, &'b', &heard);
-            events.extend(watch.nodes.poll(watch.now));
-            events.extend(watch.pass(100, beats));
+            harness.nodes.observe(harness.now, &'b', &heard);
+            events.extend(harness.nodes.poll(harness.now));
+            events.extend(harness.advance(100, beats));
         }
         let stalls = beats.is_none().then_some(PeerEvent::Stalled('b'));
         let expected: Vec<_> = [PeerEvent::Up('b')].into_iter().chain(stalls).collect();
@@ -378,16 +375,16 @@ fn hung_application_stays_stalled_after_an_outage() {
         ..Evidence::default()
     };
     for silence in (0..1_000).step_by(50).chain([5_000]) {
-        let mut watch = Watch::new();
-        watch.pass(2_000, Some(1));
+        let mut harness = Harness::new();
+        harness.advance(2_000, Some(1));
         let mut events = Vec::new();
         for part in [Some(&heard), None, Some(&heard)] {
             let time = if part.is_some() { 5_000 } else { silence };
             for _ in 0..time / 10 {
                 if let Some(heard) = part {
-                    watch.nodes.observe(watch.now, &'b', heard);
+                    harness.nodes.observe(harness.now, &'b', heard);
                 }
-                events.extend(watch.pass(10, None));
+                events.extend(harness.advance(10, None));
             }
         }
         assert_eq!(events.last(), Some(&PeerEvent::Stalled('b')));

@@ -8,7 +8,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::heartbeats::{HeartbeatsConfig, PeerEvent};
-use super::watch::{Link, Watch};
+use super::monitor_core::{Link, MonitorCore};
 use crate::task_clock::TaskClock;
 
 /// A task that sends and monitors heartbeats. See [`crate::detect::Monitor`].
@@ -30,8 +30,8 @@ use crate::task_clock::TaskClock;
 /// let (peer, _) = listener.accept().await?;
 ///
 /// let config = HeartbeatsConfig::for_interval(Duration::from_millis(20));
-/// let (said, mut events) = mpsc::unbounded_channel();
-/// let here = Monitor::start(config, move |event| drop(said.send(event)))?;
+/// let (sender, mut events) = mpsc::unbounded_channel();
+/// let here = Monitor::start(config, move |event| drop(sender.send(event)))?;
 /// let there = Monitor::start(config, |_| {})?;
 /// here.attach("peer", &stream)?;
 /// there.attach("me", &peer)?;
@@ -51,7 +51,7 @@ pub struct Monitor<N> {
 
 #[derive(Debug)]
 struct Shared<N> {
-    watch: Mutex<Watch<N>>,
+    core: Mutex<MonitorCore<N>>,
     clock: TaskClock,
 }
 
@@ -68,7 +68,7 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
         on_event: impl FnMut(PeerEvent<N>) + Send + 'static,
     ) -> io::Result<Self> {
         let shared = Arc::new(Shared {
-            watch: Mutex::new(Watch::new(config)?),
+            core: Mutex::new(MonitorCore::new(config)?),
             clock: TaskClock::start(),
         });
         let task = tokio::spawn(shared.clone().run(on_event)).abort_handle();
@@ -104,19 +104,19 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
 }
 
 impl<N: Ord + Clone> Shared<N> {
-    fn lock(&self) -> MutexGuard<'_, Watch<N>> {
-        self.watch.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, MonitorCore<N>> {
+        self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn run(self: Arc<Self>, mut on_event: impl FnMut(PeerEvent<N>)) {
         loop {
-            let (events, pause) = {
-                let mut watch = self.lock();
-                (watch.look(self.clock.now()), watch.pause())
+            let (events, poll_interval) = {
+                let mut core = self.lock();
+                (core.poll(self.clock.now()), core.poll_interval())
             };
             // The lock is released here, because the callback may attach and detach nodes.
             events.into_iter().for_each(&mut on_event);
-            sleep(pause).await;
+            sleep(poll_interval).await;
         }
     }
 }

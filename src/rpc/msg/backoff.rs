@@ -21,7 +21,7 @@ pub struct Backoff {
     min: Duration,
     max: Duration,
     failures: u32,
-    chance: u64,
+    rng_state: u64,
 }
 
 impl Backoff {
@@ -31,7 +31,7 @@ impl Backoff {
             min,
             max: max.max(min),
             failures: 0,
-            chance: seed,
+            rng_state: seed,
         }
     }
 
@@ -51,8 +51,8 @@ impl Backoff {
 
     /// Returns the next pseudorandom number (SplitMix64).
     fn next_number(&mut self) -> u64 {
-        self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.chance;
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.rng_state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)

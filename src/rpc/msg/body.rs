@@ -10,8 +10,8 @@ use bytes::{Buf, Bytes};
 
 use super::error::RpcError;
 use super::flow::CHUNK_BYTES;
-use super::inflow::Next;
 use super::link::{Link, Owner};
+use super::recv_buffer::Next;
 
 /// Reads a request or response body. Dropping it discards the rest, and cancels the call if it is
 /// an unfinished response.
@@ -21,10 +21,10 @@ pub struct BodyReader {
     /// Keeps the connection open while a response is being read.
     owner: Option<Arc<Owner>>,
     id: u64,
-    is_answer: bool,
+    is_response: bool,
     current: Bytes,
     /// How long to wait for the next chunk. `None` waits until the call ends.
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 }
 
 impl BodyReader {
@@ -34,33 +34,33 @@ impl BodyReader {
             link: None,
             owner: None,
             id: 0,
-            is_answer: false,
+            is_response: false,
             current: body,
-            patience: None,
+            timeout: None,
         }
     }
 
     /// Creates a reader for a streamed body. The link must already have a buffer for call `id`.
-    pub(super) fn flowing(link: Arc<Link>, id: u64, is_answer: bool) -> Self {
+    pub(super) fn streamed(link: Arc<Link>, id: u64, is_response: bool) -> Self {
         BodyReader {
             link: Some(link),
             owner: None,
             id,
-            is_answer,
+            is_response,
             current: Bytes::new(),
-            patience: None,
+            timeout: None,
         }
     }
 
     /// Keeps the connection open until this reader is dropped.
-    pub(super) fn held_by(mut self, owner: Arc<Owner>) -> Self {
+    pub(super) fn with_owner(mut self, owner: Arc<Owner>) -> Self {
         self.owner = Some(owner);
         self
     }
 
     /// Sets how long to wait for each chunk.
-    pub(super) fn with_patience(mut self, patience: Duration) -> Self {
-        self.patience = Some(patience);
+    pub(super) fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
         self
     }
 
@@ -79,22 +79,22 @@ impl BodyReader {
         if self.link.is_none() && self.current.len() <= max {
             return Ok(std::mem::take(&mut self.current));
         }
-        let (mut whole, mut until, mut came) = (Vec::new(), self.until(), 0);
-        while let Some(piece) = self.next_piece_until(until)? {
-            came += piece.len();
+        let (mut whole, mut deadline, mut received) = (Vec::new(), self.deadline(), 0);
+        while let Some(chunk) = self.next_chunk_until(deadline)? {
+            received += chunk.len();
             // Restart the timeout only after a full chunk's worth of data. Otherwise a peer could
             // occupy the handler forever by trickling bytes.
-            if came >= CHUNK_BYTES {
-                (until, came) = (self.until(), 0);
+            if received >= CHUNK_BYTES {
+                (deadline, received) = (self.deadline(), 0);
             }
-            if whole.len() + piece.len() > max {
-                let maybe_executed = self.is_answer;
+            if whole.len() + chunk.len() > max {
+                let maybe_executed = self.is_response;
                 return Err(RpcError::TooLarge {
                     max,
                     maybe_executed,
                 });
             }
-            whole.extend_from_slice(&piece);
+            whole.extend_from_slice(&chunk);
         }
         Ok(whole.into())
     }
@@ -104,15 +104,15 @@ impl BodyReader {
     /// # Errors
     /// The call's error.
     pub fn next_piece(&mut self) -> Result<Option<Bytes>, RpcError> {
-        self.next_piece_until(self.until())
+        self.next_chunk_until(self.deadline())
     }
 
     /// Returns the deadline of a wait that starts now.
-    fn until(&self) -> Option<Time> {
-        self.patience.map(|patience| system_clock::now() + patience)
+    fn deadline(&self) -> Option<Time> {
+        self.timeout.map(|timeout| system_clock::now() + timeout)
     }
 
-    fn next_piece_until(&mut self, until: Option<Time>) -> Result<Option<Bytes>, RpcError> {
+    fn next_chunk_until(&mut self, deadline: Option<Time>) -> Result<Option<Bytes>, RpcError> {
         if !self.current.is_empty() {
             return Ok(Some(std::mem::take(&mut self.current)));
         }
@@ -121,25 +121,25 @@ impl BodyReader {
         };
         let mut core = link.lock();
         loop {
-            let Some(inflow) = core.inflows.get_mut(&self.id) else {
+            let Some(buffer) = core.recv_buffers.get_mut(&self.id) else {
                 return Ok(None);
             };
-            match inflow.next() {
-                Next::Piece(piece, counted) => {
+            match buffer.next() {
+                Next::Chunk(chunk, counted) => {
                     drop(core);
                     let id = self.id;
                     link.with(|core, _| core.session.consumed(id, counted));
-                    return Ok(Some(piece));
+                    return Ok(Some(chunk));
                 }
-                Next::End(how) => return how.map(|()| None),
-                Next::Wait => core = link.wait_until(core, until).ok_or_else(out_of_patience)?,
+                Next::End(result) => return result.map(|()| None),
+                Next::Wait => core = link.wait_until(core, deadline).ok_or_else(stall_error)?,
             }
         }
     }
 }
 
 /// Returns the error for a body whose sender has stalled.
-fn out_of_patience() -> RpcError {
+fn stall_error() -> RpcError {
     RpcError::Deadline {
         maybe_executed: true,
     }
@@ -162,8 +162,8 @@ impl Drop for BodyReader {
         let Some(link) = self.link.take() else {
             return;
         };
-        let (id, is_answer) = (self.id, self.is_answer);
-        link.with(|core, _| core.on_reader_gone(id, is_answer));
+        let (id, is_response) = (self.id, self.is_response);
+        link.with(|core, _| core.on_reader_dropped(id, is_response));
         drop(self.owner.take());
     }
 }
@@ -175,33 +175,33 @@ pub struct BodyWriter {
     /// Keeps the connection open while a request is being written.
     owner: Option<Arc<Owner>>,
     id: u64,
-    is_answer: bool,
+    is_response: bool,
     is_finished: bool,
     /// How long to wait for buffer space. `None` waits until the call ends.
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 }
 
 impl BodyWriter {
-    pub(super) fn new(link: Arc<Link>, id: u64, is_answer: bool) -> Self {
+    pub(super) fn new(link: Arc<Link>, id: u64, is_response: bool) -> Self {
         BodyWriter {
             link,
             owner: None,
             id,
-            is_answer,
+            is_response,
             is_finished: false,
-            patience: None,
+            timeout: None,
         }
     }
 
     /// Keeps the connection open until this writer is dropped.
-    pub(super) fn held_by(mut self, owner: Arc<Owner>) -> Self {
+    pub(super) fn with_owner(mut self, owner: Arc<Owner>) -> Self {
         self.owner = Some(owner);
         self
     }
 
     /// Sets how long to wait for buffer space.
-    pub(super) fn with_patience(mut self, patience: Duration) -> Self {
-        self.patience = Some(patience);
+    pub(super) fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
         self
     }
 
@@ -219,13 +219,13 @@ impl BodyWriter {
 
     /// Waits for buffer space, and returns how many bytes may be queued (at least 1).
     fn wait_for_room(&self) -> io::Result<usize> {
-        let until = self.patience.map(|patience| system_clock::now() + patience);
+        let deadline = self.timeout.map(|timeout| system_clock::now() + timeout);
         let mut core = self.link.lock();
         loop {
             match core.session.body_room(self.id) {
                 None => return Err(io::ErrorKind::BrokenPipe.into()),
                 Some(0) => {
-                    let waited = self.link.wait_until(core, until);
+                    let waited = self.link.wait_until(core, deadline);
                     core = waited.ok_or(io::ErrorKind::TimedOut)?;
                 }
                 Some(room) => return Ok(room),
@@ -233,16 +233,16 @@ impl BodyWriter {
         }
     }
 
-    fn push(&self, piece: Bytes) {
+    fn push(&self, chunk: Bytes) {
         let id = self.id;
-        self.link.with(|core, _| core.session.push_body(id, piece));
+        self.link.with(|core, _| core.session.push_body(id, chunk));
     }
 
     /// Ends the body.
     pub fn finish(mut self) {
         self.is_finished = true;
-        let (id, is_answer) = (self.id, self.is_answer);
-        self.link.with(|core, _| core.end_body(id, is_answer));
+        let (id, is_response) = (self.id, self.is_response);
+        self.link.with(|core, _| core.end_body(id, is_response));
     }
 }
 
@@ -250,9 +250,9 @@ impl Write for BodyWriter {
     /// Queues part of `data`, blocking while the body's send buffer is full.
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let room = self.wait_for_room()?;
-        let piece = Bytes::copy_from_slice(&data[..data.len().min(room)]);
-        let len = piece.len();
-        self.push(piece);
+        let chunk = Bytes::copy_from_slice(&data[..data.len().min(room)]);
+        let len = chunk.len();
+        self.push(chunk);
         Ok(len)
     }
 
@@ -264,8 +264,9 @@ impl Write for BodyWriter {
 impl Drop for BodyWriter {
     fn drop(&mut self) {
         if !self.is_finished {
-            let (id, is_answer) = (self.id, self.is_answer);
-            self.link.with(|core, _| core.on_writer_gone(id, is_answer));
+            let (id, is_response) = (self.id, self.is_response);
+            self.link
+                .with(|core, _| core.on_writer_dropped(id, is_response));
         }
         drop(self.owner.take());
     }

@@ -13,7 +13,7 @@ use super::error::{RpcError, Status, code};
 use super::ext::Ext;
 use super::flow::{CONNECTION_WINDOW, len_u64};
 use super::hello::Hello;
-use super::inflow::Inflow;
+use super::recv_buffer::RecvBuffer;
 use super::session::{Event, INLINE_BYTES_MAX, Request, Session};
 use super::slots::Slots;
 
@@ -22,20 +22,20 @@ use super::slots::Slots;
 const UNSENT_MAX: u64 = CONNECTION_WINDOW;
 
 /// How long a client's write may make no progress. Servers use their `body_timeout` instead.
-pub(super) const STALL: Duration = Duration::from_secs(30);
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a closed session may take to send its last frames.
-const GOODBYE: Duration = Duration::from_secs(5);
+const LINGER: Duration = Duration::from_secs(5);
 
 /// Returns the time allowed for a closed session's last frames, given the write timeout.
-pub(super) fn goodbye(stall: Duration) -> Duration {
-    stall.min(GOODBYE)
+pub(super) fn linger(write_timeout: Duration) -> Duration {
+    write_timeout.min(LINGER)
 }
 
 /// The callback that receives the result of a call.
 pub(super) type Done = Box<dyn FnOnce(Result<Bytes, RpcError>) + Send>;
 
 /// The callback that receives the RTT of a ping.
-pub(super) type Timed = Box<dyn FnOnce(Duration) + Send>;
+pub(super) type OnPong = Box<dyn FnOnce(Duration) + Send>;
 
 /// A signal that tells a handler that its call has been cancelled.
 pub(super) trait Signal: Clone + Default {
@@ -54,9 +54,9 @@ pub(super) struct Calls<S> {
     pub(super) peer: Option<Hello>,
     pub(super) closed: Option<RpcError>,
     /// The receive buffers of streamed bodies, by call ID.
-    pub(super) inflows: BTreeMap<u64, Inflow>,
+    pub(super) recv_buffers: BTreeMap<u64, RecvBuffer>,
     /// The outgoing calls whose response is collected in memory.
-    pub(super) answers: BTreeMap<u64, Answer>,
+    pub(super) responses: BTreeMap<u64, PartialResponse>,
     /// The cancellation signals of incoming calls.
     pub(super) cancels: BTreeMap<u64, S>,
     /// The calls in `cancels` that survive the loss of the connection, because a retry can fetch
@@ -65,20 +65,20 @@ pub(super) struct Calls<S> {
     /// The keys for at-most-once calls, if the peer offers that.
     pub(super) slots: Option<Slots>,
     /// The callbacks of outstanding pings. They are dropped when the session closes.
-    pings: BTreeMap<u64, Timed>,
+    pings: BTreeMap<u64, OnPong>,
 }
 
 /// A response that is being collected in memory.
-pub(super) struct Answer {
+pub(super) struct PartialResponse {
     pub(super) body: BytesMut,
     pub(super) max: usize,
     pub(super) done: Done,
 }
 
 /// Work that the driver must do after releasing the lock.
-pub(super) enum Act<S> {
+pub(super) enum Action<S> {
     Done(Done, Result<Bytes, RpcError>),
-    Timed(Timed, Duration),
+    Pong(OnPong, Duration),
     Request(Request, S),
     Oneway(u16, Ext, Bytes),
     /// Deferred because raising a signal may wake tasks.
@@ -91,8 +91,8 @@ impl<S: Signal> Calls<S> {
             session,
             peer: None,
             closed: None,
-            inflows: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            recv_buffers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             cancels: BTreeMap::new(),
             detached: BTreeSet::new(),
             slots: None,
@@ -101,7 +101,7 @@ impl<S: Signal> Calls<S> {
     }
 
     /// Returns the result of the handshake, or `None` if the peer's HELLO has not arrived yet.
-    pub(super) fn greeted(&self) -> Option<Result<(), RpcError>> {
+    pub(super) fn handshake(&self) -> Option<Result<(), RpcError>> {
         // Check this first, because HELLO and the end of the stream may have arrived together.
         if let Some(error) = &self.closed {
             return Some(Err(error.clone()));
@@ -126,7 +126,8 @@ impl<S: Signal> Calls<S> {
         match self.session.call(now, method, ext, body, timeout) {
             Ok(id) => {
                 let body = BytesMut::new();
-                self.answers.insert(id, Answer { body, max, done });
+                self.responses
+                    .insert(id, PartialResponse { body, max, done });
                 Ok(id)
             }
             Err(error) => Err((error, done)),
@@ -141,7 +142,7 @@ impl<S: Signal> Calls<S> {
         timeout: Option<Duration>,
     ) -> Result<u64, RpcError> {
         let id = self.session.call_streaming(now, method, ext, timeout)?;
-        self.inflows.insert(id, Inflow::begun(Bytes::new()));
+        self.recv_buffers.insert(id, RecvBuffer::new(Bytes::new()));
         Ok(id)
     }
 
@@ -149,17 +150,17 @@ impl<S: Signal> Calls<S> {
     ///
     /// # Errors
     /// If the session is closed or too many pings are outstanding. Nothing was sent.
-    pub(super) fn ping(&mut self, now: Time, timed: Timed) -> Result<(), RpcError> {
+    pub(super) fn ping(&mut self, now: Time, on_pong: OnPong) -> Result<(), RpcError> {
         if let Some(error) = &self.closed {
             return Err(error.clone());
         }
         let number = self.session.ping(now).ok_or(RpcError::Overloaded)?;
-        self.pings.insert(number, timed);
+        self.pings.insert(number, on_pong);
         Ok(())
     }
 
     /// Returns the error for a ping whose callback was dropped.
-    pub(super) fn no_pong(&self) -> RpcError {
+    pub(super) fn ping_error(&self) -> RpcError {
         let ended = || RpcError::NotSent("the connection has ended".into());
         self.closed.clone().unwrap_or_else(ended)
     }
@@ -167,7 +168,7 @@ impl<S: Signal> Calls<S> {
     /// Cancels a call and drops its callback.
     #[cfg(feature = "tokio")]
     pub(super) fn forget(&mut self, id: u64) {
-        self.answers.remove(&id);
+        self.responses.remove(&id);
         self.session.cancel(id);
     }
 
@@ -175,13 +176,13 @@ impl<S: Signal> Calls<S> {
 
     /// Sends an error response to an incoming call.
     pub(super) fn refuse(&mut self, id: u64, status: &Status) {
-        self.on_answered(id);
+        self.on_responded(id);
         self.session.refuse(id, status);
     }
 
     /// Sends an error response to a call that never reached a handler, and discards its body.
     pub(super) fn refuse_unread(&mut self, id: u64, status: &Status) {
-        self.throw_away(id);
+        self.discard_body(id);
         self.refuse(id, status);
     }
 
@@ -191,29 +192,29 @@ impl<S: Signal> Calls<S> {
     /// its slot and stream the response, so that a peer that reads nothing is held to its share of
     /// handlers.
     pub(super) fn respond(&mut self, id: u64, body: Bytes) -> Result<(), Bytes> {
-        let waits = len_u64(self.session.queued()) + len_u64(body.len());
-        if body.len() > INLINE_BYTES_MAX && waits > UNSENT_MAX {
+        let queued = len_u64(self.session.queued()) + len_u64(body.len());
+        if body.len() > INLINE_BYTES_MAX && queued > UNSENT_MAX {
             return Err(body);
         }
-        self.on_answered(id);
+        self.on_responded(id);
         self.session.respond(id, Ext::default(), body);
         Ok(())
     }
 
     /// Starts a streamed response. Returns false if the call has been cancelled.
-    pub(super) fn begin_answer(&mut self, id: u64) -> bool {
+    pub(super) fn begin_response(&mut self, id: u64) -> bool {
         let is_wanted = self.session.respond_streaming(id, Ext::default());
         if !is_wanted {
-            self.on_answered(id);
+            self.on_responded(id);
         }
         is_wanted
     }
 
     /// Marks an outgoing body as complete.
-    pub(super) fn end_body(&mut self, id: u64, is_answer: bool) {
+    pub(super) fn end_body(&mut self, id: u64, is_response: bool) {
         self.session.end_body(id);
-        if is_answer {
-            self.on_answered(id);
+        if is_response {
+            self.on_responded(id);
         }
     }
 
@@ -225,57 +226,57 @@ impl<S: Signal> Calls<S> {
     }
 
     /// Drops the cancellation signal of an answered call, and ends its request body.
-    pub(super) fn on_answered(&mut self, id: u64) {
+    pub(super) fn on_responded(&mut self, id: u64) {
         self.cancels.remove(&id);
-        self.end_inflow(id, Err(cancelled()));
+        self.end_recv_buffer(id, Err(cancelled()));
     }
 
     // --- Bodies ---
 
-    fn end_inflow(&mut self, id: u64, how: Result<(), RpcError>) {
-        if let Some(inflow) = self.inflows.get_mut(&id) {
-            inflow.end(how);
+    fn end_recv_buffer(&mut self, id: u64, result: Result<(), RpcError>) {
+        if let Some(buffer) = self.recv_buffers.get_mut(&id) {
+            buffer.end(result);
         }
     }
 
     /// Discards an incoming body and returns its flow-control credit. Returns whether the body had
     /// ended, or `None` if it has no buffer.
-    pub(super) fn throw_away(&mut self, id: u64) -> Option<bool> {
-        let inflow = self.inflows.remove(&id)?;
-        self.session.consumed(id, inflow.unread());
-        Some(inflow.has_ended())
+    pub(super) fn discard_body(&mut self, id: u64) -> Option<bool> {
+        let buffer = self.recv_buffers.remove(&id)?;
+        self.session.consumed(id, buffer.unread());
+        Some(buffer.has_ended())
     }
 
     /// Handles a dropped body reader. Dropping an unfinished response cancels the call.
-    pub(super) fn on_reader_gone(&mut self, id: u64, is_answer: bool) {
-        let has_ended = self.throw_away(id);
-        if is_answer && has_ended == Some(false) {
+    pub(super) fn on_reader_dropped(&mut self, id: u64, is_response: bool) {
+        let has_ended = self.discard_body(id);
+        if is_response && has_ended == Some(false) {
             self.session.cancel(id);
         }
     }
 
     /// Aborts a call whose body writer was dropped before it finished.
-    pub(super) fn on_writer_gone(&mut self, id: u64, is_answer: bool) {
-        if is_answer {
+    pub(super) fn on_writer_dropped(&mut self, id: u64, is_response: bool) {
+        if is_response {
             let why = "the handler abandoned its response";
             self.refuse(id, &Status::new(code::PANICKED, why));
         } else {
             self.session.cancel(id);
-            self.end_inflow(id, Err(cancelled()));
+            self.end_recv_buffer(id, Err(cancelled()));
         }
     }
 
     // --- Events ---
 
-    pub(super) fn take_events(&mut self) -> Vec<Act<S>> {
-        let mut acts = Vec::new();
+    pub(super) fn take_events(&mut self) -> Vec<Action<S>> {
+        let mut actions = Vec::new();
         while let Some(event) = self.session.poll_event() {
-            self.on_event(event, &mut acts);
+            self.on_event(event, &mut actions);
         }
-        acts
+        actions
     }
 
-    pub(super) fn on_event(&mut self, event: Event, acts: &mut Vec<Act<S>>) {
+    pub(super) fn on_event(&mut self, event: Event, actions: &mut Vec<Action<S>>) {
         match event {
             Event::Ready(hello) => {
                 self.peer = Some(hello);
@@ -283,79 +284,79 @@ impl<S: Signal> Calls<S> {
             }
             Event::Request(request) => {
                 if request.more {
-                    self.inflows
-                        .insert(request.id, Inflow::begun(request.body.clone()));
+                    self.recv_buffers
+                        .insert(request.id, RecvBuffer::new(request.body.clone()));
                 }
                 let cancelled = S::default();
                 self.cancels.insert(request.id, cancelled.clone());
-                acts.push(Act::Request(request, cancelled));
+                actions.push(Action::Request(request, cancelled));
             }
-            Event::Oneway { method, ext, body } => acts.push(Act::Oneway(method, ext, body)),
-            Event::Response { id, body, more, .. } => self.on_response(id, body, more, acts),
-            Event::Chunk { id, data } => self.on_chunk(id, data, acts),
+            Event::Oneway { method, ext, body } => actions.push(Action::Oneway(method, ext, body)),
+            Event::Response { id, body, more, .. } => self.on_response(id, body, more, actions),
+            Event::Chunk { id, data } => self.on_chunk(id, data, actions),
             Event::End { id } => {
-                if let Some(answer) = self.answers.remove(&id) {
-                    let whole = within(answer.body.freeze(), answer.max);
-                    acts.push(Act::Done(answer.done, whole));
+                if let Some(response) = self.responses.remove(&id) {
+                    let whole = check_size(response.body.freeze(), response.max);
+                    actions.push(Action::Done(response.done, whole));
                 } else {
-                    self.end_inflow(id, Ok(()));
+                    self.end_recv_buffer(id, Ok(()));
                 }
             }
             Event::Failed { id, error } => {
-                if let Some(answer) = self.answers.remove(&id) {
-                    acts.push(Act::Done(answer.done, Err(error)));
+                if let Some(response) = self.responses.remove(&id) {
+                    actions.push(Action::Done(response.done, Err(error)));
                 } else {
-                    self.end_inflow(id, Err(error));
+                    self.end_recv_buffer(id, Err(error));
                 }
             }
             Event::Cancelled { id } => {
                 if !(self.session.is_closed() && self.detached.contains(&id)) {
-                    acts.extend(self.cancels.get(&id).cloned().map(Act::Raise));
+                    actions.extend(self.cancels.get(&id).cloned().map(Action::Raise));
                 }
-                self.end_inflow(id, Err(cancelled()));
+                self.end_recv_buffer(id, Err(cancelled()));
             }
             Event::Closed(error) => {
                 self.closed = Some(error);
                 self.pings.clear();
             }
             Event::Pong { number, rtt } => {
-                let timed = self.pings.remove(&number);
-                acts.extend(timed.map(|timed| Act::Timed(timed, rtt)));
+                let on_pong = self.pings.remove(&number);
+                actions.extend(on_pong.map(|on_pong| Action::Pong(on_pong, rtt)));
             }
             Event::GoAway { .. } => {}
         }
     }
 
-    fn on_response(&mut self, id: u64, body: Bytes, more: bool, acts: &mut Vec<Act<S>>) {
-        if let Some(inflow) = self.inflows.get_mut(&id) {
-            inflow.push_inline(body);
+    fn on_response(&mut self, id: u64, body: Bytes, more: bool, actions: &mut Vec<Action<S>>) {
+        if let Some(buffer) = self.recv_buffers.get_mut(&id) {
+            buffer.push_inline(body);
             if !more {
-                inflow.end(Ok(()));
+                buffer.end(Ok(()));
             }
         } else if more {
             // The first frame of a streamed response may already carry data.
-            if let Some(answer) = self.answers.get_mut(&id) {
-                answer.body.extend_from_slice(&body);
+            if let Some(response) = self.responses.get_mut(&id) {
+                response.body.extend_from_slice(&body);
             }
-        } else if let Some(answer) = self.answers.remove(&id) {
-            acts.push(Act::Done(answer.done, within(body, answer.max)));
+        } else if let Some(response) = self.responses.remove(&id) {
+            actions.push(Action::Done(response.done, check_size(body, response.max)));
         }
     }
 
-    fn on_chunk(&mut self, id: u64, data: Bytes, acts: &mut Vec<Act<S>>) {
-        if let Some(inflow) = self.inflows.get_mut(&id) {
-            return inflow.push(data);
+    fn on_chunk(&mut self, id: u64, data: Bytes, actions: &mut Vec<Action<S>>) {
+        if let Some(buffer) = self.recv_buffers.get_mut(&id) {
+            return buffer.push(data);
         }
         self.session.consumed(id, data.len());
-        let Some(answer) = self.answers.get_mut(&id) else {
+        let Some(response) = self.responses.get_mut(&id) else {
             return;
         };
-        answer.body.extend_from_slice(&data);
-        if answer.body.len() > answer.max {
-            let max = answer.max;
+        response.body.extend_from_slice(&data);
+        if response.body.len() > response.max {
+            let max = response.max;
             self.session.cancel(id);
-            if let Some(answer) = self.answers.remove(&id) {
-                acts.push(Act::Done(answer.done, Err(too_large(max))));
+            if let Some(response) = self.responses.remove(&id) {
+                actions.push(Action::Done(response.done, Err(too_large(max))));
             }
         }
     }
@@ -367,7 +368,7 @@ fn cancelled() -> RpcError {
     }
 }
 
-fn within(body: Bytes, max: usize) -> Result<Bytes, RpcError> {
+fn check_size(body: Bytes, max: usize) -> Result<Bytes, RpcError> {
     if body.len() > max {
         Err(too_large(max))
     } else {

@@ -16,7 +16,7 @@ use super::error::RpcError;
 use super::ext::{Ext, IdemKey};
 use super::health::Health;
 use super::hello::Hello;
-use super::link::{Link, Owner, greet};
+use super::link::{Link, Owner, connect};
 use super::session::{Role, Session};
 use super::slots::Slots;
 use super::stamping::Stamping;
@@ -58,7 +58,7 @@ pub(super) fn pings(after: u64, dead_after: u64) -> Pinger<Deadline> {
 }
 
 /// Returns an error for an invalid HELLO, which would make [`Session::new`] panic.
-pub(super) fn check(hello: &Hello) -> Result<(), RpcError> {
+pub(super) fn check_hello(hello: &Hello) -> Result<(), RpcError> {
     let error = || {
         RpcError::NotSent(
             "invalid HELLO: names are limited to 64 bytes, and max_frame to 64 KiB ..= 16 MiB"
@@ -117,13 +117,16 @@ impl CallOptions {
 /// use aqueduct::{Listener, Stream};
 /// use bytes::Bytes;
 ///
-/// let shout = |_: &CallCx, body: Bytes| -> Result<Bytes, Status> { Ok(body.to_ascii_uppercase().into()) };
+/// let shout = |_: &CallCx, body: Bytes| -> Result<Bytes, Status> {
+///     Ok(body.to_ascii_uppercase().into())
+/// };
 /// let server = RpcServer::new(Hello::default(), ServerConfig::default(), shout);
 /// let listener = Listener::bind("127.0.0.1:0")?;
 /// let address = listener.local_addr()?;
 /// std::thread::spawn(move || server.serve(&listener));
 ///
-/// let client = RpcClient::over(Stream::connect(address)?, Hello::default(), ClientConfig::default())?;
+/// let stream = Stream::connect(address)?;
+/// let client = RpcClient::over(stream, Hello::default(), ClientConfig::default())?;
 /// assert_eq!(client.call(1, "hello".into())?, "HELLO");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -140,9 +143,9 @@ impl RpcClient {
     /// [`RpcError::WrongPeer`] on a mismatch, or [`RpcError::NotSent`] if the stream fails or
     /// `hello` is invalid.
     pub fn over(stream: Stream, hello: Hello, config: ClientConfig) -> Result<Self, RpcError> {
-        check(&hello)?;
+        check_hello(&hello)?;
         let session = config.session(system_clock::now(), hello);
-        let link = greet(stream, session)?;
+        let link = connect(stream, session)?;
         let owner = Arc::new(Owner(link));
         Ok(RpcClient { owner, config })
     }
@@ -174,12 +177,12 @@ impl RpcClient {
         body: Bytes,
         options: &CallOptions,
     ) -> Result<Bytes, RpcError> {
-        let (done, answer) = mpsc::sync_channel(1);
+        let (done, response) = mpsc::sync_channel(1);
         self.call_then(method, body, options, move |result| {
             // This cannot fail, because the caller blocks until it has the result.
             let _ = done.send(result);
         });
-        answer.recv().unwrap_or_else(|_| {
+        response.recv().unwrap_or_else(|_| {
             Err(RpcError::Unknown(
                 "the connection's thread has ended".into(),
             ))
@@ -232,10 +235,13 @@ impl RpcClient {
         let id = link.with(|core, now| core.call_streaming(now, (method, ext), timeout))?;
         let (writer, reader) = (
             BodyWriter::new(link.clone(), id, false),
-            BodyReader::flowing(link.clone(), id, true),
+            BodyReader::streamed(link.clone(), id, true),
         );
         let owner = &self.owner;
-        Ok((writer.held_by(owner.clone()), reader.held_by(owner.clone())))
+        Ok((
+            writer.with_owner(owner.clone()),
+            reader.with_owner(owner.clone()),
+        ))
     }
 
     /// Queues a one-way message.
@@ -252,13 +258,13 @@ impl RpcClient {
     /// # Errors
     /// If the connection closes or the call timeout expires.
     pub fn ping(&self) -> Result<Duration, RpcError> {
-        let (say, said) = mpsc::sync_channel(1);
-        let timed = move |rtt| _ = say.send(rtt);
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let on_pong = move |rtt| _ = sender.send(rtt);
         self.link()
-            .with(|core, now| core.ping(now, Box::new(timed)))?;
-        let most = self.config.call_timeout.unwrap_or(Duration::MAX);
-        said.recv_timeout(most).map_err(|error| match error {
-            RecvTimeoutError::Disconnected => self.link().lock().no_pong(),
+            .with(|core, now| core.ping(now, Box::new(on_pong)))?;
+        let limit = self.config.call_timeout.unwrap_or(Duration::MAX);
+        receiver.recv_timeout(limit).map_err(|error| match error {
+            RecvTimeoutError::Disconnected => self.link().lock().ping_error(),
             RecvTimeoutError::Timeout => RpcError::Deadline {
                 maybe_executed: false,
             },

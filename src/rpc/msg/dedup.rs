@@ -129,7 +129,7 @@ impl DedupTable {
         // acknowledge later responses, so no space would ever be freed.
         let is_oldest = key.seq == client.ack_below;
         match client.answers.get(&key.seq) {
-            Some(Some(answer)) => Seen::Done(Bytes::copy_from_slice(answer)),
+            Some(Some(response)) => Seen::Done(Bytes::copy_from_slice(response)),
             Some(None) => Seen::Running,
             None if is_full && !is_oldest => Seen::Full,
             None => {
@@ -140,13 +140,13 @@ impl DedupTable {
     }
 
     /// Stores the response of a call that was [`Seen::New`].
-    pub fn finish(&mut self, key: &IdemKey, answer: Vec<u8>) {
+    pub fn finish(&mut self, key: &IdemKey, response: Vec<u8>) {
         let client = self.clients.get_mut(&key.client);
         let Some(client) = client.filter(|client| key.seq >= client.ack_below) else {
             return;
         };
-        client.bytes = client.bytes.saturating_add(answer.len());
-        if let Some(Some(before)) = client.answers.insert(key.seq, Some(answer)) {
+        client.bytes = client.bytes.saturating_add(response.len());
+        if let Some(Some(before)) = client.answers.insert(key.seq, Some(response)) {
             client.bytes = client.bytes.saturating_sub(before.len());
         }
     }
@@ -168,8 +168,8 @@ impl Client {
         }
         self.ack_below = below;
         let kept = self.answers.split_off(&below);
-        let gone = std::mem::replace(&mut self.answers, kept);
-        let freed: usize = gone.values().flatten().map(Vec::len).sum();
+        let removed = std::mem::replace(&mut self.answers, kept);
+        let freed: usize = removed.values().flatten().map(Vec::len).sum();
         self.bytes = self.bytes.saturating_sub(freed);
     }
 }
@@ -237,7 +237,7 @@ impl Serialize for DedupTable {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut done = self.clients.clone();
         for client in done.values_mut() {
-            client.answers.retain(|_, answer| answer.is_some());
+            client.answers.retain(|_, response| response.is_some());
         }
         (self.limits, done).serialize(serializer)
     }

@@ -79,7 +79,7 @@ impl Status {
 }
 
 /// Decodes a text from the peer, truncated to [`TEXT_BYTES_MAX`].
-pub(super) fn text_of(payload: &[u8]) -> String {
+pub(super) fn decode_text(payload: &[u8]) -> String {
     let payload = &payload[..payload.len().min(TEXT_BYTES_MAX)];
     let text = Status::new(0, String::from_utf8_lossy(payload));
     // Truncate again, because replacing invalid UTF-8 can lengthen the text.
@@ -166,7 +166,7 @@ pub(super) fn body_refused(error: &RpcError) -> Status {
 }
 
 /// Returns the refusal for a call that was cancelled or timed out while it waited for a handler.
-pub(super) fn outlived() -> Status {
+pub(super) fn expired_in_queue() -> Status {
     Status::refused(code::OVERLOADED, "no handler was free in time")
 }
 

@@ -28,17 +28,17 @@ const QUEUE_BYTES: usize = 256 << 10;
 
 /// The next frame of a body.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Piece {
+pub(super) enum BodyFrame {
     Chunk(Bytes),
     End,
 }
 
 /// The outgoing bodies, which send one chunk each in round-robin order.
 #[derive(Debug)]
-pub(super) struct Outbox {
+pub(super) struct BodyQueue {
     bodies: BTreeMap<u64, Body>,
     /// The bodies that have something to send, in round-robin order and without duplicates.
-    turns: VecDeque<u64>,
+    ready: VecDeque<u64>,
     /// The bytes that the connection's window still allows.
     credit: u64,
     /// The queued bytes of all bodies.
@@ -47,26 +47,26 @@ pub(super) struct Outbox {
 
 #[derive(Debug)]
 struct Body {
-    pieces: VecDeque<Bytes>,
+    chunks: VecDeque<Bytes>,
     queued: usize,
     has_ended: bool,
     credit: u64,
     /// The largest credit that the body has had, which is a lower bound on the peer's window.
     window: u64,
-    has_turn: bool,
+    is_scheduled: bool,
 }
 
 impl Body {
-    fn has_little_under_way(&self) -> bool {
+    fn has_little_in_flight(&self) -> bool {
         self.window - self.credit < len_u64(CHUNK_BYTES)
     }
 }
 
-impl Outbox {
+impl BodyQueue {
     pub(super) fn new() -> Self {
-        Outbox {
+        BodyQueue {
             bodies: BTreeMap::new(),
-            turns: VecDeque::new(),
+            ready: VecDeque::new(),
             credit: CONNECTION_WINDOW,
             queued: 0,
         }
@@ -74,12 +74,12 @@ impl Outbox {
 
     pub(super) fn open(&mut self, id: u64) {
         let body = Body {
-            pieces: VecDeque::new(),
+            chunks: VecDeque::new(),
             queued: 0,
             has_ended: false,
             credit: BODY_WINDOW,
             window: BODY_WINDOW,
-            has_turn: false,
+            is_scheduled: false,
         };
         self.bodies.insert(id, body);
     }
@@ -92,8 +92,8 @@ impl Outbox {
         if !data.is_empty() {
             body.queued += data.len();
             self.queued += data.len();
-            body.pieces.push_back(data);
-            self.give_turn(id);
+            body.chunks.push_back(data);
+            self.schedule(id);
         }
         true
     }
@@ -104,7 +104,7 @@ impl Outbox {
             return false;
         };
         body.has_ended = true;
-        self.give_turn(id);
+        self.schedule(id);
         true
     }
 
@@ -114,7 +114,7 @@ impl Outbox {
             return false;
         };
         self.queued -= body.queued;
-        self.turns.retain(|other| *other != id);
+        self.ready.retain(|other| *other != id);
         true
     }
 
@@ -130,7 +130,7 @@ impl Outbox {
 
     pub(super) fn clear(&mut self) {
         self.bodies.clear();
-        self.turns.clear();
+        self.ready.clear();
         self.queued = 0;
     }
 
@@ -149,26 +149,26 @@ impl Outbox {
         } else if let Some(body) = self.bodies.get_mut(&id) {
             body.credit = body.credit.saturating_add(bytes);
             body.window = body.window.max(body.credit);
-            self.give_turn(id);
+            self.schedule(id);
         }
     }
 
-    fn give_turn(&mut self, id: u64) {
+    fn schedule(&mut self, id: u64) {
         if let Some(body) = self.bodies.get_mut(&id) {
-            if !std::mem::replace(&mut body.has_turn, true) {
-                self.turns.push_back(id);
+            if !std::mem::replace(&mut body.is_scheduled, true) {
+                self.ready.push_back(id);
             }
         }
     }
 
     /// Returns whether any body is scheduled to send, even if a window blocks it.
-    pub(super) fn has_turns(&self) -> bool {
-        !self.turns.is_empty()
+    pub(super) fn has_scheduled(&self) -> bool {
+        !self.ready.is_empty()
     }
 
     /// Returns the ID of the newest body that may use the connection's window, after setting aside
     /// the reserve and the shares of older bodies.
-    fn youngest_admitted(&self) -> u64 {
+    fn newest_admitted(&self) -> u64 {
         let Some(room) = self.credit.checked_sub(RESERVE + 1) else {
             return 0;
         };
@@ -183,21 +183,21 @@ impl Outbox {
     }
 
     /// Returns the next frame that the windows allow, with its call ID.
-    pub(super) fn next(&mut self) -> Option<(u64, Piece)> {
-        let youngest = self.youngest_admitted();
+    pub(super) fn next(&mut self) -> Option<(u64, BodyFrame)> {
+        let newest = self.newest_admitted();
         let credit = self.credit;
-        for _ in 0..self.turns.len() {
-            let id = self.turns.pop_front()?;
+        for _ in 0..self.ready.len() {
+            let id = self.ready.pop_front()?;
             let Some(body) = self.bodies.get_mut(&id) else {
                 continue;
             };
-            let is_admitted = id <= youngest || body.has_little_under_way();
-            let Some(first) = body.pieces.front_mut() else {
+            let is_admitted = id <= newest || body.has_little_in_flight();
+            let Some(first) = body.chunks.front_mut() else {
                 if body.has_ended {
                     self.bodies.remove(&id);
-                    return Some((id, Piece::End));
+                    return Some((id, BodyFrame::End));
                 }
-                body.has_turn = false;
+                body.is_scheduled = false;
                 continue;
             };
             let shared = if is_admitted { credit } else { 0 };
@@ -206,22 +206,22 @@ impl Outbox {
             if len == 0 {
                 // A body blocked by its own window is rescheduled when credit arrives. A body
                 // blocked by the connection's window stays in the queue.
-                body.has_turn = body.credit > 0;
-                if body.has_turn {
-                    self.turns.push_back(id);
+                body.is_scheduled = body.credit > 0;
+                if body.is_scheduled {
+                    self.ready.push_back(id);
                 }
                 continue;
             }
             let chunk = first.split_to(len);
             if first.is_empty() {
-                body.pieces.pop_front();
+                body.chunks.pop_front();
             }
             body.queued -= len;
             self.queued -= len;
             body.credit -= len_u64(len);
             self.credit -= len_u64(len);
-            self.turns.push_back(id);
-            return Some((id, Piece::Chunk(chunk)));
+            self.ready.push_back(id);
+            return Some((id, BodyFrame::Chunk(chunk)));
         }
         None
     }
@@ -229,7 +229,7 @@ impl Outbox {
 
 /// The receiver's side of a flow-control window.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Intake {
+pub(super) struct RecvWindow {
     window: u64,
     /// The bytes that must be read before a CREDIT frame is sent.
     step: u64,
@@ -239,21 +239,21 @@ pub(super) struct Intake {
     read: u64,
 }
 
-impl Intake {
+impl RecvWindow {
     /// Creates a body's window. Credit is returned after every chunk, because the sender may be
     /// limited to one chunk in flight.
     pub(super) fn of_body() -> Self {
-        Intake::new(BODY_WINDOW, len_u64(CHUNK_BYTES))
+        RecvWindow::new(BODY_WINDOW, len_u64(CHUNK_BYTES))
     }
 
     /// Creates the connection's window. Credit is returned after half a [`SHARE`], because the
     /// sender may have only one share to use.
     pub(super) fn of_connection() -> Self {
-        Intake::new(CONNECTION_WINDOW, SHARE / 2)
+        RecvWindow::new(CONNECTION_WINDOW, SHARE / 2)
     }
 
     fn new(window: u64, step: u64) -> Self {
-        Intake {
+        RecvWindow {
             window,
             step,
             allowed: window,

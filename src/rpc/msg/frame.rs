@@ -173,7 +173,7 @@ pub struct Parser {
 }
 
 /// The lengths declared in a frame's header.
-struct Head {
+struct Lengths {
     ext: usize,
     payload: usize,
 }
@@ -226,7 +226,7 @@ impl Parser {
     /// [`FrameError`] if the input is invalid. The rest of the stream cannot be parsed.
     #[expect(
         clippy::should_implement_trait,
-        reason = "an iterator cannot say that more must come first"
+        reason = "`None` means that more input is needed, not the end"
     )]
     pub fn next(&mut self) -> Result<Option<Frame>, FrameError> {
         while let Some(head) = self.head()? {
@@ -263,7 +263,7 @@ impl Parser {
 
     /// Returns the lengths of the first frame, or `None` if its header is incomplete. An oversized
     /// frame is rejected without waiting for its payload.
-    fn head(&self) -> Result<Option<Head>, FrameError> {
+    fn head(&self) -> Result<Option<Lengths>, FrameError> {
         let Some((head, rest)) = self.buffer.split_first_chunk::<HEAD_BYTES>() else {
             return Ok(None);
         };
@@ -274,7 +274,7 @@ impl Parser {
         }
         let payload = usize::try_from(len).unwrap_or(usize::MAX);
         if flags & flag::EXT == 0 {
-            return Ok(Some(Head { ext: 0, payload }));
+            return Ok(Some(Lengths { ext: 0, payload }));
         }
         let Some((ext, _)) = rest.split_first_chunk::<2>() else {
             return Ok(None);
@@ -284,6 +284,6 @@ impl Parser {
             return Err(FrameError::ExtTooLong(ext));
         }
         let ext = usize::from(ext);
-        Ok(Some(Head { ext, payload }))
+        Ok(Some(Lengths { ext, payload }))
     }
 }

@@ -124,12 +124,12 @@ impl Hello {
             let (got, want) = (theirs.cluster, self.cluster);
             return Err(Mismatch::Cluster { got, want });
         }
-        let wants = |who: &Hello, other: &Hello| {
-            let is_wanted = who.expect_node.is_empty() || who.expect_node == other.node;
+        let wants = |side: &Hello, other: &Hello| {
+            let is_wanted = side.expect_node.is_empty() || side.expect_node == other.node;
             if is_wanted {
                 Ok(())
             } else {
-                Err((other.node.clone(), who.expect_node.clone()))
+                Err((other.node.clone(), side.expect_node.clone()))
             }
         };
         wants(self, theirs)

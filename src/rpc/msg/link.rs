@@ -18,7 +18,7 @@ use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
-use super::calls::{Act, Calls, Done, STALL, Signal, goodbye};
+use super::calls::{Action, Calls, Done, Signal, WRITE_TIMEOUT, linger};
 use super::error::RpcError;
 use super::ext::Ext;
 use super::session::{Request, Session};
@@ -29,7 +29,7 @@ const READ_BYTES: usize = 64 << 10;
 /// much, plus the stream's send buffer.
 const WRITE_BYTES: usize = 128 << 10;
 /// How often a blocked writer checks deadlines.
-const LOOK: Duration = Duration::from_millis(20);
+const DEADLINE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The connection state, with atomic flags as cancellation signals.
 pub(super) type Core = Calls<Arc<AtomicBool>>;
@@ -68,19 +68,19 @@ pub(super) struct Link {
     bodies: Condvar,
     handler: Option<Arc<dyn Handler>>,
     /// How long a write may make no progress.
-    stall: Duration,
+    write_timeout: Duration,
 }
 
 impl Link {
     /// Starts the reader and writer threads. The connection fails if a write makes no progress for
-    /// `stall`.
+    /// `write_timeout`.
     pub(super) fn start(
         stream: Stream,
         session: Session,
         handler: Option<Arc<dyn Handler>>,
-        stall: Duration,
+        write_timeout: Duration,
     ) -> io::Result<Arc<Self>> {
-        stream.set_write_timeout(Some(LOOK))?;
+        stream.set_write_timeout(Some(DEADLINE_POLL_INTERVAL))?;
         shorten_user_timeout(&stream);
         let link = Arc::new(Link {
             peer_key: stream.peer_key(),
@@ -91,7 +91,7 @@ impl Link {
             input: Condvar::new(),
             bodies: Condvar::new(),
             handler,
-            stall,
+            write_timeout,
         });
         let (reader, writer) = (link.clone(), link.clone());
         let spawn = |name: &str| thread::Builder::new().name(name.to_owned());
@@ -156,18 +156,19 @@ impl Link {
         true
     }
 
-    /// Runs `act` under the lock, then wakes the threads that it affects and dispatches its events.
-    pub(super) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut Core, Time) -> T) -> T {
+    /// Runs `action` under the lock, then wakes the threads that it affects and dispatches its
+    /// events.
+    pub(super) fn with<T>(self: &Arc<Self>, action: impl FnOnce(&mut Core, Time) -> T) -> T {
         let mut core = self.lock();
-        let answer = act(&mut core, system_clock::now());
-        self.settle(core);
-        answer
+        let result = action(&mut core, system_clock::now());
+        self.unlock_and_dispatch(core);
+        result
     }
 
     /// Takes the session's events, releases the lock, wakes waiting threads and dispatches the
     /// events.
-    fn settle(self: &Arc<Self>, mut core: MutexGuard<'_, Core>) {
-        let acts = core.take_events();
+    fn unlock_and_dispatch(self: &Arc<Self>, mut core: MutexGuard<'_, Core>) {
+        let actions = core.take_events();
         let has_output = core.session.has_output() || core.session.is_closed();
         let due = core.session.poll_timeout();
         let waits_until = *self.waits_until();
@@ -177,31 +178,31 @@ impl Link {
             self.output.notify_one();
         }
         self.bodies.notify_all();
-        for act in acts {
-            self.run(act);
+        for action in actions {
+            self.run(action);
         }
     }
 
-    fn run(self: &Arc<Self>, act: Act<Arc<AtomicBool>>) {
-        match (act, &self.handler) {
+    fn run(self: &Arc<Self>, action: Action<Arc<AtomicBool>>) {
+        match (action, &self.handler) {
             // A panicking callback must not end the connection's thread. The panic hook has already
             // reported it.
-            (Act::Done(done, result), _) => {
+            (Action::Done(done, result), _) => {
                 let _ = catch_unwind(AssertUnwindSafe(|| done(result)));
             }
-            (Act::Timed(timed, rtt), _) => timed(rtt),
-            (Act::Request(request, cancelled), Some(handler)) => {
+            (Action::Pong(on_pong, rtt), _) => on_pong(rtt),
+            (Action::Request(request, cancelled), Some(handler)) => {
                 handler.on_request(self, request, cancelled);
             }
-            (Act::Oneway(method, ext, body), Some(handler)) => {
+            (Action::Oneway(method, ext, body), Some(handler)) => {
                 handler.on_oneway(self, method, ext, body);
             }
-            (Act::Request(request, _), None) => {
+            (Action::Request(request, _), None) => {
                 let status = super::error::unknown_method(request.method);
                 self.with(|core, _| core.refuse_unread(request.id, &status));
             }
-            (Act::Oneway(..), None) => {}
-            (Act::Raise(signal), _) => signal.raise(),
+            (Action::Oneway(..), None) => {}
+            (Action::Raise(signal), _) => signal.raise(),
         }
     }
 
@@ -289,21 +290,21 @@ impl Link {
                     stalled_since = stalled_since.filter(|_| self.lock().session.is_closed());
                     // Check deadlines after each partial write, because on a slow path the batch
                     // may take longer than a call's timeout.
-                    drop(self.keep_time(self.lock(), system_clock::now()));
+                    drop(self.handle_due_deadlines(self.lock(), system_clock::now()));
                 }
                 // Deadlines must also expire while the peer is not reading.
                 Err(error) if is_timeout(&error) => {
                     let now = system_clock::now();
                     let is_closed = self.with(|core, now| {
-                        self.look_after_deadlines(core, now);
+                        self.handle_deadlines(core, now);
                         core.session.is_closed()
                     });
-                    let most = if is_closed {
-                        goodbye(self.stall)
+                    let limit = if is_closed {
+                        linger(self.write_timeout)
                     } else {
-                        self.stall
+                        self.write_timeout
                     };
-                    if now - *stalled_since.get_or_insert(now) >= most {
+                    if now - *stalled_since.get_or_insert(now) >= limit {
                         self.close("the peer has stopped reading");
                         self.stream.abort(0);
                         return Err(error);
@@ -323,13 +324,13 @@ impl Link {
         loop {
             // Check deadlines in every iteration, so that continuous output cannot delay them.
             let now = system_clock::now();
-            core = self.keep_time(core, now);
+            core = self.handle_due_deadlines(core, now);
             while batch.len() < WRITE_BYTES && core.session.poll_output_into(batch) {}
             if !batch.is_empty() {
                 self.input.notify_all();
                 // Taking output may have resumed input processing, which produces events, and may
                 // have freed buffer space for bodies.
-                self.settle(core);
+                self.unlock_and_dispatch(core);
                 return true;
             }
             if core.session.is_closed() {
@@ -340,7 +341,7 @@ impl Link {
     }
 
     /// Handles expired deadlines, if there are any. This releases the lock temporarily.
-    fn keep_time<'c>(
+    fn handle_due_deadlines<'c>(
         self: &'c Arc<Self>,
         mut core: MutexGuard<'c, Core>,
         now: Time,
@@ -348,12 +349,12 @@ impl Link {
         if core.session.poll_timeout().is_none_or(|at| at > now) {
             return core;
         }
-        self.look_after_deadlines(&mut core, now);
-        self.settle(core);
+        self.handle_deadlines(&mut core, now);
+        self.unlock_and_dispatch(core);
         self.lock()
     }
 
-    fn look_after_deadlines(&self, core: &mut Core, now: Time) {
+    fn handle_deadlines(&self, core: &mut Core, now: Time) {
         // Any packet that the transport has received counts as a sign of life.
         core.session.on_heard(now - self.stream.info().since_heard);
         core.session.handle_timeout(now);
@@ -386,21 +387,21 @@ fn is_timeout(error: &io::Error) -> bool {
 }
 
 /// Starts a session on a stream, and waits for the peer's HELLO.
-pub(super) fn greet(stream: Stream, session: Session) -> Result<Arc<Link>, RpcError> {
-    let link = Link::start(stream, session, None, STALL);
+pub(super) fn connect(stream: Stream, session: Session) -> Result<Arc<Link>, RpcError> {
+    let link = Link::start(stream, session, None, WRITE_TIMEOUT);
     let link = link.map_err(|error| RpcError::NotSent(error.to_string()))?;
     let mut core = link.lock();
-    let greeted = loop {
-        if let Some(greeted) = core.greeted() {
-            break greeted;
+    let handshake = loop {
+        if let Some(handshake) = core.handshake() {
+            break handshake;
         }
         core = link.wait(core);
     };
     drop(core);
-    if greeted.is_err() {
+    if handshake.is_err() {
         link.close("the peer is shutting down");
     }
-    greeted.map(|()| link)
+    handshake.map(|()| link)
 }
 
 impl std::fmt::Debug for Link {

@@ -19,13 +19,13 @@ use bytes::Bytes;
 use super::client::{CallOptions, ClientConfig, RpcClient};
 use super::error::RpcError;
 use super::hello::Hello;
+use super::pool_core::{Choice, Class, PoolConfig, PoolCore, PoolState, PooledClient};
 use super::retry::{Retry, check_no_key};
-use super::roster::{Choice, Class, Member, PoolConfig, PoolState, Roster};
 use crate::discovery::Resolve;
 
 type Connect = Box<dyn Fn(Class) -> io::Result<Stream> + Send + Sync>;
 
-impl Member for RpcClient {
+impl PooledClient for RpcClient {
     fn failure(&self) -> Option<RpcError> {
         RpcClient::failure(self)
     }
@@ -45,7 +45,8 @@ impl Member for RpcClient {
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
-/// use aqueduct::msg::{CallCx, CallOptions, Class, ClientConfig, Hello, Pool, RpcServer, ServerConfig};
+/// use aqueduct::msg::{CallCx, CallOptions, Class, ClientConfig, Hello, Pool};
+/// # use aqueduct::msg::{RpcServer, ServerConfig};
 /// use aqueduct::{Endpoint, Listener};
 /// use bytes::Bytes;
 ///
@@ -56,9 +57,10 @@ impl Member for RpcClient {
 /// # std::thread::spawn(move || server.serve(&listener));
 /// // All connections of this peer share one UDP socket.
 /// let endpoint = Endpoint::bind("127.0.0.1:0")?;
-/// let pool = Pool::new(move |_| endpoint.connect(address), Hello::default(), ClientConfig::default(), 1);
-/// let answer = pool.call(Class::CONTROL, 1, "quick".into(), &CallOptions::default())?;
-/// assert_eq!(answer, "quick");
+/// let connect = move |_| endpoint.connect(address);
+/// let pool = Pool::new(connect, Hello::default(), ClientConfig::default(), 1);
+/// let response = pool.call(Class::CONTROL, 1, "quick".into(), &CallOptions::default())?;
+/// assert_eq!(response, "quick");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone)]
@@ -71,7 +73,7 @@ struct Shared {
     connect: Connect,
     hello: Hello,
     config: PoolConfig,
-    roster: Mutex<Roster<RpcClient>>,
+    core: Mutex<PoolCore<RpcClient>>,
     changed: Condvar,
 }
 
@@ -105,7 +107,7 @@ impl Pool {
         let shared = Shared {
             connect: Box::new(connect),
             hello,
-            roster: Mutex::new(Roster::new(config.clone(), seed())),
+            core: Mutex::new(PoolCore::new(config.clone(), seed())),
             config,
             changed: Condvar::new(),
         };
@@ -122,7 +124,8 @@ impl Pool {
     ///
     /// ```
     /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_rpc::*}; }
-    /// use aqueduct::msg::{CallCx, CallOptions, Class, Hello, Pool, PoolConfig, RpcServer, ServerConfig};
+    /// use aqueduct::msg::{CallCx, CallOptions, Class, Hello, Pool, PoolConfig};
+    /// # use aqueduct::msg::{RpcServer, ServerConfig};
     /// use aqueduct::{Config, Listener};
     /// use bytes::Bytes;
     ///
@@ -131,9 +134,10 @@ impl Pool {
     /// # let listener = Listener::bind("127.0.0.1:0")?;
     /// # let port = listener.local_addr()?.port();
     /// # std::thread::spawn(move || server.serve(&listener));
-    /// let pool = Pool::to(("localhost", port), Config::default(), Hello::default(), PoolConfig::default());
-    /// let answer = pool.call(Class::NORMAL, 1, "hello".into(), &CallOptions::default())?;
-    /// assert_eq!(answer, "hello");
+    /// let target = ("localhost", port);
+    /// let pool = Pool::to(target, Config::default(), Hello::default(), PoolConfig::default());
+    /// let response = pool.call(Class::NORMAL, 1, "hello".into(), &CallOptions::default())?;
+    /// assert_eq!(response, "hello");
     /// assert_eq!(pool.state(Class::NORMAL).open, 1);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -181,34 +185,34 @@ impl Pool {
         let shared = &self.shared;
         // Declared before the lock guard so that it is dropped later, because dropping a client
         // runs the callbacks of its calls.
-        let mut gone = Vec::new();
-        let mut roster = shared.lock();
+        let mut removed = Vec::new();
+        let mut core = shared.lock();
         let now = system_clock::now();
-        let (until, failures) = (roster.patience(now, end), roster.failures(now, class));
+        let (until, failures) = (core.wait_deadline(now, end), core.failures(now, class));
         let mut is_first = true;
         loop {
             let now = system_clock::now();
-            let verdict = (!is_first).then(|| roster.verdict(now, class, (failures, until)));
-            if let Some(error) = verdict.flatten() {
-                gone.append(&mut roster.take_gone());
+            let wait_error = (!is_first).then(|| core.wait_error(now, class, (failures, until)));
+            if let Some(error) = wait_error.flatten() {
+                removed.append(&mut core.take_removed());
                 return Err(error);
             }
             is_first = false;
-            let choice = roster.choose(now, class);
-            gone.append(&mut roster.take_gone());
+            let choice = core.choose(now, class);
+            removed.append(&mut core.take_removed());
             let wake = match choice {
                 Choice::Take(client) => return Ok(client),
-                Choice::Connect(again) if shared.begin_to_open(class) => {
+                Choice::Connect(again) if shared.spawn_open(class) => {
                     again.map_or(until, |at| at.min(until))
                 }
                 Choice::Connect(_) => {
                     let error = RpcError::NotSent("cannot start the connecting thread".into());
-                    roster.on_failed(now, class, error);
+                    core.on_failed(now, class, error);
                     now
                 }
                 Choice::Wait(at) => at.map_or(until, |at| at.min(until)),
             };
-            roster = shared.wait(roster, class, wake - now)?;
+            core = shared.wait(core, class, wake - now)?;
         }
     }
 
@@ -257,34 +261,34 @@ impl Pool {
 
     /// Returns the status of a class.
     pub fn state(&self, class: Class) -> PoolState {
-        self.shared.change(|roster, now| roster.state(now, class))
+        self.shared.change(|core, now| core.state(now, class))
     }
 
     /// Closes idle connections, and returns the time until the next may expire. Every call does
     /// this too.
     pub fn sweep(&self) -> Option<Duration> {
         self.shared
-            .change(|roster, now| roster.sweep(now).map(|at| at - now))
+            .change(|core, now| core.sweep(now).map(|at| at - now))
     }
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Roster<RpcClient>> {
-        self.roster.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, PoolCore<RpcClient>> {
+        self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change<T>(&self, act: impl FnOnce(&mut Roster<RpcClient>, Time) -> T) -> T {
-        let mut roster = self.lock();
-        let answer = act(&mut roster, system_clock::now());
-        let gone = roster.take_gone();
-        drop(roster);
-        drop(gone);
-        answer
+    fn change<T>(&self, act: impl FnOnce(&mut PoolCore<RpcClient>, Time) -> T) -> T {
+        let mut core = self.lock();
+        let result = act(&mut core, system_clock::now());
+        let removed = core.take_removed();
+        drop(core);
+        drop(removed);
+        result
     }
 
     /// Spawns a thread that opens a connection and records the result. Returns false if spawning
     /// fails.
-    fn begin_to_open(self: &Arc<Self>, class: Class) -> bool {
+    fn spawn_open(self: &Arc<Self>, class: Class) -> bool {
         let shared = self.clone();
         let thread = thread::Builder::new().name("aqueduct-msg-open".to_owned());
         thread.spawn(move || shared.open(class)).is_ok()
@@ -299,29 +303,29 @@ impl Shared {
         let panicked = |_| Err(RpcError::NotSent("connecting panicked".into()));
         let opened = opened.unwrap_or_else(panicked);
         let now = system_clock::now();
-        let mut roster = self.lock();
+        let mut core = self.lock();
         match opened {
-            Ok(client) => roster.on_opened(now, class, client),
-            Err(error) => roster.on_failed(now, class, error),
+            Ok(client) => core.on_opened(now, class, client),
+            Err(error) => core.on_failed(now, class, error),
         }
-        drop(roster);
+        drop(core);
         self.changed.notify_all();
     }
 
     /// Waits until a connection attempt ends, for at most `time`. Fails if too many callers wait.
     fn wait<'p>(
         &'p self,
-        mut roster: MutexGuard<'p, Roster<RpcClient>>,
+        mut core: MutexGuard<'p, PoolCore<RpcClient>>,
         class: Class,
         time: Duration,
-    ) -> Result<MutexGuard<'p, Roster<RpcClient>>, RpcError> {
-        if !roster.begin_to_wait(class) {
+    ) -> Result<MutexGuard<'p, PoolCore<RpcClient>>, RpcError> {
+        if !core.begin_wait(class) {
             return Err(RpcError::Overloaded);
         }
-        let waited = self.changed.wait_timeout(roster, time);
-        roster = waited.unwrap_or_else(PoisonError::into_inner).0;
-        roster.end_to_wait(class);
-        Ok(roster)
+        let waited = self.changed.wait_timeout(core, time);
+        core = waited.unwrap_or_else(PoisonError::into_inner).0;
+        core.end_wait(class);
+        Ok(core)
     }
 
     /// Waits for the whole delay, whatever changes in the pool.

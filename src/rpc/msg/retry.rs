@@ -9,7 +9,7 @@ use super::backoff::Backoff;
 use super::client::CallOptions;
 use super::error::{RpcError, code};
 use super::hello::Mismatch;
-use super::roster::PoolConfig;
+use super::pool_core::PoolConfig;
 use super::slots::{Slot, Slots};
 
 /// Retries that may follow a lost connection without a delay. It is also the default limit of a

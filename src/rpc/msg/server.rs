@@ -15,10 +15,10 @@ use bytes::Bytes;
 use super::body::{BodyReader, BodyWriter};
 use super::calls::Signal;
 use super::client::pings;
+use super::connections::Connections;
 use super::error::{Status, code};
-use super::error::{body_refused, outlived};
+use super::error::{body_refused, expired_in_queue};
 use super::ext::Ext;
-use super::guests::Guests;
 use super::hello::Hello;
 use super::link::{Handler, Link};
 use super::reply_cache::{Admission, AtMostOnceConfig, Owner, Registration, ReplyCache};
@@ -68,9 +68,9 @@ impl Default for ServerConfig {
 }
 
 impl ServerConfig {
-    /// Creates the session for an accepted connection. If `leaves` is set, the session refuses the
+    /// Creates the session for an accepted connection. If `refusal` is set, the session refuses the
     /// client with that reason.
-    pub(super) fn session(&self, now: Time, hello: &Hello, leaves: Option<&str>) -> Session {
+    pub(super) fn session(&self, now: Time, hello: &Hello, refusal: Option<&str>) -> Session {
         let mut session = Session::new(Role::Acceptor, hello.clone());
         session = session.with_greeting_by(now + self.hello_timeout);
         if let Some(pings) = &self.pings {
@@ -79,7 +79,7 @@ impl ServerConfig {
         if let Some(clock) = &self.clock {
             session = session.with_clock(clock.clone());
         }
-        if let Some(why) = leaves {
+        if let Some(why) = refusal {
             session = session.turning_away(why);
         }
         session
@@ -150,12 +150,12 @@ pub trait Service: Send + Sync + 'static {
 }
 
 /// Adapts a function of complete bodies to [`Service`].
-struct Whole<F> {
+struct FnService<F> {
     function: F,
     request_max: usize,
 }
 
-impl<F> Service for Whole<F>
+impl<F> Service for FnService<F>
 where
     F: Fn(&CallCx, Bytes) -> Result<Bytes, Status> + Send + Sync + 'static,
 {
@@ -171,7 +171,7 @@ pub struct RpcServer {
     hello: Hello,
     config: ServerConfig,
     shared: Arc<Shared>,
-    guests: Mutex<Guests<Link>>,
+    accepted: Mutex<Connections<Link>>,
     cache: Option<ReplyCache>,
 }
 
@@ -195,7 +195,7 @@ impl RpcServer {
         RpcServer::with_service(
             hello,
             config,
-            Whole {
+            FnService {
                 function,
                 request_max,
             },
@@ -217,7 +217,7 @@ impl RpcServer {
             hello,
             config,
             shared: Arc::new(shared),
-            guests: Mutex::default(),
+            accepted: Mutex::default(),
             cache: None,
         }
     }
@@ -277,8 +277,8 @@ impl RpcServer {
     /// If the [`ServerConfig::connections`] limit is reached or a thread cannot be spawned. The
     /// stream is then closed.
     pub fn serve_stream(&self, stream: Stream) -> io::Result<()> {
-        self.guests()
-            .admit(self.config.connections, |number, leaves| {
+        self.accepted()
+            .admit(self.config.connections, |number, refusal| {
                 let owner = Owner {
                     key: stream.peer_key(),
                     node: self.hello.expect_node.clone(),
@@ -287,22 +287,22 @@ impl RpcServer {
                 let registration = registration.transpose()?;
                 let mut session = self
                     .config
-                    .session(system_clock::now(), &self.hello, leaves);
+                    .session(system_clock::now(), &self.hello, refusal);
                 session.offer = registration.as_deref().map(Registration::id);
-                let front = Front {
+                let front = Dispatcher {
                     shared: self.shared.clone(),
                     number,
                     registration,
                 };
-                let stall = self.config.body_timeout;
-                Link::start(stream, session, Some(Arc::new(front)), stall)
+                let write_timeout = self.config.body_timeout;
+                Link::start(stream, session, Some(Arc::new(front)), write_timeout)
             })
     }
 
     /// Starts a graceful shutdown. Running calls finish, and new calls and connections are refused
     /// with `why`.
     pub fn go_away(&self, why: &str) {
-        self.guests().leave(why);
+        self.accepted().refuse_new(why);
         for link in self.links() {
             link.with(|core, _| core.session.go_away(why));
         }
@@ -323,12 +323,12 @@ impl RpcServer {
             .count()
     }
 
-    fn guests(&self) -> MutexGuard<'_, Guests<Link>> {
-        self.guests.lock().unwrap_or_else(PoisonError::into_inner)
+    fn accepted(&self) -> MutexGuard<'_, Connections<Link>> {
+        self.accepted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn links(&self) -> Vec<Arc<Link>> {
-        self.guests().links()
+        self.accepted().links()
     }
 }
 
@@ -352,13 +352,13 @@ impl fmt::Debug for RpcServer {
 }
 
 /// Submits the calls of one connection to the worker pool, under the connection's number.
-struct Front {
+struct Dispatcher {
     shared: Arc<Shared>,
     number: u64,
     registration: Option<Arc<Registration>>,
 }
 
-impl Handler for Front {
+impl Handler for Dispatcher {
     fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: Arc<AtomicBool>) {
         self.run(link, Task::Call(request, cancelled));
     }
@@ -368,7 +368,7 @@ impl Handler for Front {
     }
 }
 
-impl Front {
+impl Dispatcher {
     fn run(&self, link: &Arc<Link>, task: Task) {
         let job = Job {
             shared: self.shared.clone(),
@@ -401,7 +401,7 @@ impl workers::Job for Job {
             Task::Call(request, cancelled) => {
                 let registration = self.registration.as_deref();
                 self.shared
-                    .answer(&self.link, registration, request, cancelled);
+                    .handle_call(&self.link, registration, request, cancelled);
             }
             Task::Oneway(method, ext, body) => {
                 let cx = context(&self.link, (method, ext), None, Arc::default());
@@ -441,7 +441,7 @@ fn context(
 
 impl Shared {
     /// Runs the handler of a call and sends its response.
-    fn answer(
+    fn handle_call(
         &self,
         link: &Arc<Link>,
         registration: Option<&Registration>,
@@ -451,17 +451,17 @@ impl Shared {
         let id = request.id;
         if cancelled.load(Ordering::Acquire) {
             // The call was cancelled or timed out while it was queued.
-            return link.with(|core, _| core.refuse_unread(id, &outlived()));
+            return link.with(|core, _| core.refuse_unread(id, &expired_in_queue()));
         }
         let execution = match Registration::admit(registration, &request) {
             Admission::Execute(execution) => execution,
             Admission::Replay(result) => {
-                link.with(|core, _| core.throw_away(id));
+                link.with(|core, _| core.discard_body(id));
                 return self.reply(link, id, result.map(Reply::Whole));
             }
         };
         let body = if request.more {
-            BodyReader::flowing(link.clone(), id, false).with_patience(self.body_timeout)
+            BodyReader::streamed(link.clone(), id, false).with_timeout(self.body_timeout)
         } else {
             BodyReader::whole(request.body)
         };
@@ -508,10 +508,10 @@ impl Shared {
         id: u64,
         write: impl FnOnce(&mut BodyWriter) -> io::Result<()>,
     ) {
-        if !link.with(|core, _| core.begin_answer(id)) {
+        if !link.with(|core, _| core.begin_response(id)) {
             return;
         }
-        let mut writer = BodyWriter::new(link.clone(), id, true).with_patience(self.body_timeout);
+        let mut writer = BodyWriter::new(link.clone(), id, true).with_timeout(self.body_timeout);
         if write(&mut writer).is_ok() {
             writer.finish();
         }

@@ -14,13 +14,13 @@
 //! The driver stops reading while [`Session::wants_input`] is false. This applies backpressure to a
 //! peer that sends requests but reads no responses.
 
-mod ending;
+mod close;
 mod event;
+mod frame_queue;
 mod inbound;
+mod keep_alive;
 mod outbound;
-mod pulse;
 mod serving;
-mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -31,15 +31,15 @@ use bytes::Bytes;
 
 use super::error::{RpcError, Status};
 use super::ext::Ext;
-use super::flow::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW, Intake, Outbox};
+use super::flow::{BODY_WINDOW, BODY_WINDOW_MAX, BodyQueue, CONNECTION_WINDOW, RecvWindow};
 use super::frame::{Frame, Kind, Parser};
 use super::hello::{HELLO_BYTES_MAX, Hello};
 use super::slots::SessionId;
 use super::stamping::Stamping;
 
 pub use event::{Event, Request, Role};
-use pulse::Pulse;
-use waiting::Waiting;
+use frame_queue::FrameQueue;
+use keep_alive::KeepAlive;
 
 /// The maximum number of calls in progress in each direction.
 ///
@@ -56,9 +56,9 @@ struct Call {
     is_sent: bool,
     deadline: Option<Time>,
     /// The receive window of the response body, while it is being streamed.
-    intake: Option<Intake>,
+    recv_window: Option<RecvWindow>,
     /// Whether the RESPONSE frame has been received.
-    has_answer: bool,
+    has_response: bool,
 }
 
 /// An incoming call whose handler has not finished.
@@ -66,16 +66,16 @@ struct Call {
 struct Served {
     deadline: Option<Time>,
     /// The receive window of the request body, while it is being streamed.
-    intake: Option<Intake>,
+    recv_window: Option<RecvWindow>,
     is_cancelled: bool,
     /// Whether the RESPONSE frame has been queued.
-    has_answer: bool,
+    has_response: bool,
 }
 
 #[derive(Debug)]
 enum Phase {
     /// The peer's HELLO has not arrived yet.
-    Greeting,
+    Handshake,
     Open,
     Closed(RpcError),
 }
@@ -93,18 +93,18 @@ enum Phase {
 /// let now = Time::from_millis(1);
 /// let mut client = Session::new(Role::Connector, Hello::default());
 /// let mut server = Session::new(Role::Acceptor, Hello::default());
-/// let call = client.call(now, 7, Ext::default(), "question".into(), None)?;
+/// let call = client.call(now, 7, Ext::default(), "ping".into(), None)?;
 ///
 /// // Carry the bytes between the sessions, as a stream would.
-/// let mut answer = None;
-/// while answer.is_none() {
+/// let mut response = None;
+/// while response.is_none() {
 ///     while let Some(bytes) = client.poll_output() {
 ///         server.handle_bytes(now, &bytes);
 ///     }
 ///     while let Some(event) = server.poll_event() {
 ///         if let Event::Request(request) = event {
-///             assert_eq!((request.method, &request.body[..]), (7, &b"question"[..]));
-///             server.respond(request.id, Ext::default(), "answer".into());
+///             assert_eq!((request.method, &request.body[..]), (7, &b"ping"[..]));
+///             server.respond(request.id, Ext::default(), "pong".into());
 ///         }
 ///     }
 ///     while let Some(bytes) = server.poll_output() {
@@ -113,11 +113,11 @@ enum Phase {
 ///     while let Some(event) = client.poll_event() {
 ///         if let Event::Response { id, body, .. } = event {
 ///             assert_eq!(id, call);
-///             answer = Some(body);
+///             response = Some(body);
 ///         }
 ///     }
 /// }
-/// assert_eq!(answer.as_deref(), Some(&b"answer"[..]));
+/// assert_eq!(response.as_deref(), Some(&b"pong"[..]));
 /// # Ok::<(), aqueduct::msg::RpcError>(())
 /// ```
 #[derive(Debug)]
@@ -125,17 +125,17 @@ pub struct Session {
     role: Role,
     hello: Hello,
     /// Whether this side's HELLO has been sent.
-    has_greeted: bool,
+    has_sent_hello: bool,
     phase: Phase,
     latest: Time,
     parser: Parser,
-    waiting: Waiting,
+    frame_queue: FrameQueue,
     /// Whether input processing is paused because too many responses are queued.
-    is_held_up: bool,
-    outbox: Outbox,
+    is_input_paused: bool,
+    body_queue: BodyQueue,
     /// The call IDs for which a CREDIT frame is due. ID 0 stands for the connection.
     grants: BTreeSet<u64>,
-    intake: Intake,
+    recv_window: RecvWindow,
     calls: BTreeMap<u64, Call>,
     served: BTreeMap<u64, Served>,
     /// The incoming calls whose responses are not completely sent. They count toward [`CALLS_MAX`],
@@ -145,17 +145,17 @@ pub struct Session {
     last_peer_id: u64,
     events: VecDeque<Event>,
     /// Whether this side has queued GOAWAY and refuses new calls.
-    is_leaving: bool,
+    has_sent_go_away: bool,
     /// The reason in the peer's GOAWAY, if it has sent one.
-    peer_leaves: Option<String>,
+    peer_go_away: Option<String>,
     /// The reason why writing failed. Frames that the peer has already sent may still arrive.
     unwritable: Option<String>,
-    pulse: Pulse,
+    keep_alive: KeepAlive,
     clock: Option<Arc<dyn Stamping>>,
     /// The deadline for the peer's HELLO.
-    greet_by: Option<Time>,
+    hello_deadline: Option<Time>,
     /// If set, the session refuses the peer with this reason as soon as its HELLO arrives.
-    turns_away: Option<String>,
+    refusal: Option<String>,
     /// The at-most-once session that this side's HELLO offers.
     pub(super) offer: Option<SessionId>,
     /// The at-most-once session that the peer's HELLO offered.
@@ -173,27 +173,27 @@ impl Session {
             role,
             parser: Parser::new(HELLO_BYTES_MAX),
             hello,
-            has_greeted: false,
-            phase: Phase::Greeting,
+            has_sent_hello: false,
+            phase: Phase::Handshake,
             latest: Time::ZERO,
-            waiting: Waiting::default(),
-            is_held_up: false,
-            outbox: Outbox::new(),
+            frame_queue: FrameQueue::default(),
+            is_input_paused: false,
+            body_queue: BodyQueue::new(),
             grants: BTreeSet::new(),
-            intake: Intake::of_connection(),
+            recv_window: RecvWindow::of_connection(),
             calls: BTreeMap::new(),
             served: BTreeMap::new(),
             unsent: BTreeSet::new(),
             next_id: if role == Role::Connector { 1 } else { 2 },
             last_peer_id: 0,
             events: VecDeque::new(),
-            is_leaving: false,
-            peer_leaves: None,
+            has_sent_go_away: false,
+            peer_go_away: None,
             unwritable: None,
-            pulse: Pulse::default(),
+            keep_alive: KeepAlive::default(),
             clock: None,
-            greet_by: None,
-            turns_away: None,
+            hello_deadline: None,
+            refusal: None,
             offer: None,
             peer_offer: None,
         }
@@ -202,14 +202,14 @@ impl Session {
     /// Sets the deadline for the peer's HELLO.
     #[must_use]
     pub fn with_greeting_by(mut self, at: Time) -> Self {
-        self.greet_by = Some(at);
+        self.hello_deadline = Some(at);
         self
     }
 
     /// Makes the session send GOAWAY with this reason after the peer's HELLO, and close.
     #[must_use]
     pub fn turning_away(mut self, why: &str) -> Self {
-        self.turns_away = Some(why.to_owned());
+        self.refusal = Some(why.to_owned());
         self
     }
 
@@ -232,18 +232,18 @@ impl Session {
         let served = self.served.values().filter(|call| !call.is_cancelled);
         let served = served.filter_map(|call| call.deadline);
         let greeting = self
-            .greet_by
-            .filter(|_| matches!(self.phase, Phase::Greeting));
-        let pulse = self.pulse.next_check(self.latest);
-        let pulse = pulse.filter(|_| self.is_open());
-        calls.chain(served).chain(greeting).chain(pulse).min()
+            .hello_deadline
+            .filter(|_| matches!(self.phase, Phase::Handshake));
+        let keep_alive = self.keep_alive.next_check(self.latest);
+        let keep_alive = keep_alive.filter(|_| self.is_open());
+        calls.chain(served).chain(greeting).chain(keep_alive).min()
     }
 
     /// Expires call deadlines, and pings or disconnects a silent peer.
     pub fn handle_timeout(&mut self, now: Time) {
         self.latest = self.latest.max(now);
         let late = |deadline: Option<Time>| deadline.is_some_and(|at| at <= now);
-        if matches!(self.phase, Phase::Greeting) && late(self.greet_by) {
+        if matches!(self.phase, Phase::Handshake) && late(self.hello_deadline) {
             return self.fail(&RpcError::NotSent(
                 "timed out waiting for the peer's HELLO".into(),
             ));
@@ -260,12 +260,12 @@ impl Session {
                 self.events.push_back(Event::Cancelled { id: *id });
             }
         }
-        self.look_after_pulse(now);
+        self.poll_keep_alive(now);
     }
 
     /// Returns whether the driver should read from the stream.
     pub fn wants_input(&self) -> bool {
-        !self.waiting.is_overdrawn() && !self.is_closed()
+        !self.frame_queue.has_too_many_replies() && !self.is_closed()
     }
 
     /// Returns whether the session has ended.
@@ -295,7 +295,7 @@ impl Session {
 
     /// Returns the number of body bytes queued for sending.
     pub fn queued(&self) -> usize {
-        self.outbox.queued()
+        self.body_queue.queued()
     }
 
     /// Returns whether any incoming call has no response yet, or one that has not been sent.
@@ -327,8 +327,8 @@ impl Session {
         let first = if is_long { Bytes::new() } else { body.clone() };
         let id = self.begin_call(now, method, ext, first, timeout, is_long)?;
         if is_long {
-            self.outbox.push(id, body);
-            self.outbox.end(id);
+            self.body_queue.push(id, body);
+            self.body_queue.end(id);
         }
         Ok(id)
     }
@@ -370,15 +370,15 @@ impl Session {
         let call = Call {
             is_sent: false,
             deadline: timeout.map(|timeout| now + timeout),
-            intake: None,
-            has_answer: false,
+            recv_window: None,
+            has_response: false,
         };
         self.calls.insert(id, call);
         let mut frame = Frame::new(Kind::Request, id).with_payload(body);
         (frame.method, frame.ext, frame.more) = (method, ext, more);
-        self.waiting.push(&frame);
+        self.frame_queue.push(&frame);
         if more {
-            self.outbox.open(id);
+            self.body_queue.open(id);
         }
         Ok(id)
     }
@@ -402,14 +402,14 @@ impl Session {
                 maybe_executed,
             });
         }
-        if self.waiting.is_full() {
+        if self.frame_queue.is_full() {
             return Err(RpcError::Overloaded);
         }
         self.stamp(&mut ext);
         check_ext(&ext)?;
         let mut frame = Frame::new(Kind::Oneway, 0).with_payload(body);
         (frame.method, frame.ext) = (method, ext);
-        self.waiting.push(&frame);
+        self.frame_queue.push(&frame);
         Ok(())
     }
 
@@ -417,28 +417,31 @@ impl Session {
 
     /// Queues more of an outgoing body. Returns false if the call has ended.
     pub fn push_body(&mut self, id: u64, data: Bytes) -> bool {
-        self.outbox.push(id, data)
+        self.body_queue.push(id, data)
     }
 
     /// Ends the body.
     pub fn end_body(&mut self, id: u64) {
-        let is_answer = !self.is_ours(id) && self.served.remove(&id).is_some();
-        if self.outbox.end(id) && is_answer {
+        let is_response = !self.is_ours(id) && self.served.remove(&id).is_some();
+        if self.body_queue.end(id) && is_response {
             self.unsent.insert(id);
         }
     }
 
     /// Returns how many more bytes of a body should be queued now, or `None` if the call has ended.
     pub fn body_room(&self, id: u64) -> Option<usize> {
-        self.outbox.room(id)
+        self.body_queue.room(id)
     }
 
     /// Returns flow-control credit for bytes of [`Event::Chunk`] that were read or discarded.
     pub fn consumed(&mut self, id: u64, len: usize) {
-        if self.intake.read(len) {
+        if self.recv_window.read(len) {
             self.grants.insert(0);
         }
-        if self.intake_of(id).is_some_and(|intake| intake.read(len)) {
+        if self
+            .recv_window_of(id)
+            .is_some_and(|recv_window| recv_window.read(len))
+        {
             self.grants.insert(id);
         }
     }
@@ -449,11 +452,14 @@ impl Session {
     /// body, and neither shrinks.
     pub fn widen(&mut self, id: u64, window: u64) {
         let window = window.min(BODY_WINDOW_MAX);
-        if !self.intake_of(id).is_some_and(|it| it.widen(window)) {
+        if !self.recv_window_of(id).is_some_and(|it| it.widen(window)) {
             return;
         }
         self.grants.insert(id);
-        if self.intake.widen(CONNECTION_WINDOW - BODY_WINDOW + window) {
+        if self
+            .recv_window
+            .widen(CONNECTION_WINDOW - BODY_WINDOW + window)
+        {
             self.grants.insert(0);
         }
     }

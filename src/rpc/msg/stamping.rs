@@ -44,9 +44,9 @@ impl Stamping for Lamport {
     }
 
     fn hear(&self, ext: &Ext) -> Result<(), &'static str> {
-        let moved = ext.lamport.map(|stamp| self.merge_recv(stamp));
-        let is_absurd = moved.is_some_and(|moved| moved.is_err());
-        if is_absurd {
+        let merged = ext.lamport.map(|stamp| self.merge_recv(stamp));
+        let is_out_of_range = merged.is_some_and(|merged| merged.is_err());
+        if is_out_of_range {
             return Err("Lamport timestamp above 2^63");
         }
         Ok(())

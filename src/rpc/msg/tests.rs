@@ -2,12 +2,12 @@
 //! networks and real sockets.
 
 mod bounds;
-mod cuts;
+mod dedup;
 mod frames;
 mod hostile;
-mod pulse;
-mod repeats;
-mod verdicts;
+mod keep_alive;
+mod outcomes;
+mod truncation;
 mod windows;
 
 use std::time::Duration;
@@ -122,13 +122,13 @@ fn calls_work_in_both_directions() {
     assert_eq!(request(&pair.client_events()[0]).id, back);
     assert!(pair.client.refuse(back, &Status::new(300, "no")));
     pair.run();
-    let answer = Event::Response {
+    let response = Event::Response {
         id,
         ext: Ext::default(),
         body: "yes".into(),
         more: false,
     };
-    assert_eq!(pair.client_events(), [answer]);
+    assert_eq!(pair.client_events(), [response]);
     let error = RpcError::Remote(Status::new(300, "no"));
     assert!(error.maybe_executed());
     assert_eq!(pair.server_events(), [Event::Failed { id: back, error }]);
@@ -169,7 +169,7 @@ fn large_bodies_are_chunked_within_their_windows() {
             unread <= usize::try_from(BODY_WINDOW).expect("small"),
             "{unread} bytes at once"
         );
-        assert!(unread > 0 || has_ended, "it stands still at {}", got.len());
+        assert!(unread > 0 || has_ended, "stalled at {}", got.len());
         pair.server.consumed(id, unread);
     }
     assert_eq!(got, body);
@@ -178,7 +178,7 @@ fn large_bodies_are_chunked_within_their_windows() {
             .respond(id, Ext::default(), body.slice(..300_000))
     );
     pair.run();
-    let answer: Vec<u8> = pair
+    let response: Vec<u8> = pair
         .client_events()
         .iter()
         .filter_map(|event| {
@@ -190,7 +190,7 @@ fn large_bodies_are_chunked_within_their_windows() {
         })
         .flatten()
         .collect();
-    assert_eq!(answer, body[..300_000]);
+    assert_eq!(response, body[..300_000]);
     assert_eq!((pair.client.calls(), pair.server.served()), (0, 0));
 }
 
@@ -224,13 +224,13 @@ fn unread_body_does_not_block_other_bodies() {
     let mut pair = Pair::open();
     let stuck = pair.call(pattern(1, 3 << 20));
     pair.run();
-    let flowing = pair.call(pattern(2, 3 << 20));
+    let streamed = pair.call(pattern(2, 3 << 20));
     let mut got = 0;
     for _ in 0..100 {
         pair.run();
         for event in pair.server_events() {
             if let Event::Chunk { id, data } = event {
-                if id == flowing {
+                if id == streamed {
                     got += data.len();
                     pair.server.consumed(id, data.len());
                 }
@@ -238,7 +238,11 @@ fn unread_body_does_not_block_other_bodies() {
         }
     }
     assert_eq!(got, 3 << 20);
-    assert_eq!(pair.client.body_room(stuck), None, "it was given whole");
+    assert_eq!(
+        pair.client.body_room(stuck),
+        None,
+        "the body was queued completely"
+    );
 }
 
 /// A single handler reads the bodies one after another. Together they exceed the connection's
@@ -263,7 +267,7 @@ fn queued_requests_do_not_starve_the_active_one() {
                 let read = unread.remove(&id);
                 assert!(
                     read.is_some() || ended.contains(&id),
-                    "call {id} stands still"
+                    "call {id} is stalled"
                 );
                 pair.server.consumed(id, read.unwrap_or_default());
             }
@@ -290,7 +294,7 @@ fn cancellation_notifies_handler_and_frees_the_window() {
         });
         pair.server.consumed(id, unread.sum());
         assert_eq!(events.last(), Some(&Event::Cancelled { id }));
-        assert_eq!(pair.server.served(), 1, "its handler runs still");
+        assert_eq!(pair.server.served(), 1, "the handler is still running");
         assert!(!pair.server.respond(id, Ext::default(), "late".into()));
         assert_eq!(pair.server.served(), 0);
     }
@@ -343,7 +347,7 @@ fn accepted_calls_finish_after_goaway() {
     pair.server.go_away("maintenance");
     // This call crosses the GOAWAY in flight.
     let crossing = pair.call("crossing".into());
-    let _lost_sight_of = pair
+    let _delivered = pair
         .client
         .poll_output()
         .map(|bytes| pair.server.handle_bytes(pair.now, &bytes));
@@ -404,11 +408,11 @@ fn reordered_responses_keep_causal_timestamps() {
     let calls: Vec<u64> = (0..20).map(|_| pair.call("x".into())).collect();
     pair.run();
     let events = pair.server_events();
-    let asked = events.iter().filter_map(|event| match event {
+    let request_stamps = events.iter().filter_map(|event| match event {
         Event::Request(request) => Some((request.id, request.ext.lamport.expect("stamped"))),
         _ => None,
     });
-    let asked: std::collections::BTreeMap<u64, u64> = asked.collect();
+    let request_stamps: std::collections::BTreeMap<u64, u64> = request_stamps.collect();
     // Respond in reverse order.
     for id in calls.iter().rev() {
         assert!(pair.server.respond(*id, Ext::default(), "y".into()));
@@ -418,14 +422,17 @@ fn reordered_responses_keep_causal_timestamps() {
     for event in pair.client_events() {
         if let Event::Response { id, ext, .. } = event {
             let stamp = ext.lamport.expect("stamped");
-            assert!(asked[&id] < stamp, "a question comes before its answer");
+            assert!(
+                request_stamps[&id] < stamp,
+                "a request must precede its response"
+            );
             answered.push((id, stamp));
         }
     }
     assert!(answered.iter().map(|(id, _)| id).eq(calls.iter().rev()));
     assert!(
         answered.is_sorted_by_key(|(_, stamp)| *stamp),
-        "and the order of the answers shows"
+        "timestamps must follow the order of the responses"
     );
 }
 

@@ -31,10 +31,10 @@
 mod body;
 mod client;
 mod driver;
-mod gate;
 mod link;
 mod pool;
 mod server;
+mod workers;
 
 pub use body::{BodyReader, BodyWriter};
 pub use client::RpcClient;

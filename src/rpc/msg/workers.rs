@@ -7,10 +7,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use super::fair::Fair;
+use super::scheduler::Scheduler;
 
 /// How long a thread may be idle before it exits.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A unit of work for the pool.
 pub(super) trait Job: Send + 'static {
@@ -29,9 +29,9 @@ struct Shared<J> {
 }
 
 struct State<J> {
-    fair: Fair<J>,
+    scheduler: Scheduler<J>,
     /// The jobs that hold a handler slot and wait for a thread to pick them up.
-    begun: VecDeque<(u64, J)>,
+    ready: VecDeque<(u64, J)>,
     threads: usize,
     idle: usize,
     has_stopped: bool,
@@ -41,8 +41,8 @@ impl<J: Job> Workers<J> {
     pub(super) fn new(threads_max: usize, waiting_max: usize) -> Self {
         let threads_max = threads_max.max(1);
         let state = State {
-            fair: Fair::new(threads_max, waiting_max),
-            begun: VecDeque::new(),
+            scheduler: Scheduler::new(threads_max, waiting_max),
+            ready: VecDeque::new(),
             threads: 0,
             idle: 0,
             has_stopped: false,
@@ -59,27 +59,27 @@ impl<J: Job> Workers<J> {
 
     /// Queues a connection's job. Returns a rejected job if there is no capacity, which may be this
     /// one or an earlier one of another connection.
-    pub(super) fn run(&self, of: u64, job: J) -> Option<J> {
+    pub(super) fn run(&self, connection: u64, job: J) -> Option<J> {
         let mut state = self.shared.lock();
         if state.has_stopped {
             return Some(job);
         }
-        state.fair.push(of, job);
+        state.scheduler.push(connection, job);
         self.shared.begin(&mut state, 0);
         if state.threads == 0 {
             // No thread could be spawned.
-            let (of, job) = state.begun.pop_back()?;
-            state.fair.end(of);
+            let (connection, job) = state.ready.pop_back()?;
+            state.scheduler.end(connection);
             return Some(job);
         }
-        state.fair.trim()
+        state.scheduler.trim()
     }
 
     /// Drops the queued jobs. Running jobs finish normally.
     pub(super) fn stop(&self) {
         let mut state = self.shared.lock();
         state.has_stopped = true;
-        let jobs = (std::mem::take(&mut state.begun), state.fair.clear());
+        let jobs = (std::mem::take(&mut state.ready), state.scheduler.clear());
         drop(state);
         drop(jobs);
         self.shared.work.notify_all();
@@ -94,12 +94,12 @@ impl<J: Job> Shared<J> {
     /// Assigns slots to queued jobs, and wakes or spawns threads for them. `free` is the number of
     /// threads that are about to check the queue anyway.
     fn begin(self: &Arc<Self>, state: &mut State<J>, free: usize) {
-        while let Some(next) = state.fair.begin() {
-            state.begun.push_back(next);
-            if state.begun.len() <= free {
+        while let Some(next) = state.scheduler.begin() {
+            state.ready.push_back(next);
+            if state.ready.len() <= free {
                 continue;
             }
-            if state.begun.len() > state.idle + free && state.threads < self.threads_max {
+            if state.ready.len() > state.idle + free && state.threads < self.threads_max {
                 let (shared, name) = (self.clone(), "aqueduct-msg-worker".to_owned());
                 let thread = thread::Builder::new().name(name);
                 // If spawning fails, an existing thread runs the job later.
@@ -113,12 +113,12 @@ impl<J: Job> Shared<J> {
     fn work(self: &Arc<Self>) {
         let mut state = self.lock();
         loop {
-            if let Some((of, job)) = state.begun.pop_front() {
+            if let Some((connection, job)) = state.ready.pop_front() {
                 drop(state);
                 // A panic ends only the job. The panic hook has already reported it.
                 let _ = catch_unwind(AssertUnwindSafe(|| job.run()));
                 state = self.lock();
-                state.fair.end(of);
+                state.scheduler.end(connection);
                 self.begin(&mut state, 1);
                 continue;
             }
@@ -126,11 +126,11 @@ impl<J: Job> Shared<J> {
                 break;
             }
             state.idle += 1;
-            let idle = |state: &mut State<J>| state.begun.is_empty() && !state.has_stopped;
-            let waited = self.work.wait_timeout_while(state, IDLE, idle);
+            let idle = |state: &mut State<J>| state.ready.is_empty() && !state.has_stopped;
+            let waited = self.work.wait_timeout_while(state, IDLE_TIMEOUT, idle);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
             state.idle -= 1;
-            if state.begun.is_empty() {
+            if state.ready.is_empty() {
                 break;
             }
         }
@@ -152,15 +152,15 @@ mod tests {
     #[test]
     fn jobs_beyond_the_queue_limit_are_rejected() {
         let workers = Workers::new(3, 3);
-        let (go, gone) = mpsc::channel::<()>();
-        let gone = Arc::new(Mutex::new(gone));
-        let (say, began) = mpsc::channel();
+        let (release, released) = mpsc::channel::<()>();
+        let released = Arc::new(Mutex::new(released));
+        let (sender, began) = mpsc::channel();
         let job = || {
-            let (say, gone) = (say.clone(), gone.clone());
+            let (sender, released) = (sender.clone(), released.clone());
             move || {
-                say.send(()).expect("the test waits");
+                sender.send(()).expect("the test holds the receiver");
                 // Block until the test drops the sender.
-                let _ = gone.lock().map(|gone| gone.recv());
+                let _ = released.lock().map(|released| released.recv());
             }
         };
         for connection in [1, 1, 2] {
@@ -169,25 +169,25 @@ mod tests {
         }
         let taken = (0..10).filter(|_| workers.run(3, job()).is_none()).count();
         assert_eq!(taken, 3);
-        drop(go);
+        drop(release);
         for _ in 0..3 {
-            began.recv().expect("what waited runs");
+            began.recv().expect("queued jobs must run");
         }
     }
 
     #[test]
     fn worker_survives_a_panicking_job() {
         let workers = Workers::new(1, 10);
-        let (say, said) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         for number in 0..5 {
-            let say = say.clone();
+            let sender = sender.clone();
             let job = move || {
-                say.send(number).expect("the test waits");
+                sender.send(number).expect("the test holds the receiver");
                 panic!("this job is meant to panic");
             };
             assert!(workers.run(1, job).is_none());
         }
-        drop(say);
-        assert_eq!(said.iter().collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
+        drop(sender);
+        assert_eq!(receiver.iter().collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
     }
 }

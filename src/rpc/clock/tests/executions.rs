@@ -20,7 +20,7 @@ pub(super) struct Execution {
     pub(super) processes: usize,
     pub(super) events: Vec<Event>,
     /// The indexes of send events whose messages are still in flight.
-    under_way: Vec<usize>,
+    in_flight: Vec<usize>,
 }
 
 impl Execution {
@@ -28,7 +28,7 @@ impl Execution {
         Execution {
             processes,
             events: Vec::new(),
-            under_way: Vec::new(),
+            in_flight: Vec::new(),
         }
     }
 
@@ -50,7 +50,7 @@ impl Execution {
                 receives: None,
             }));
         }
-        for sent in &self.under_way {
+        for sent in &self.in_flight {
             let to = self.events[*sent].to.expect("a send");
             choices.push(Event {
                 process: to,
@@ -62,12 +62,12 @@ impl Execution {
         choices
     }
 
-    fn happen(&mut self, event: Event) {
+    fn push(&mut self, event: Event) {
         if let Some(sent) = event.receives {
-            self.under_way.retain(|other| *other != sent);
+            self.in_flight.retain(|other| *other != sent);
         }
         if event.sends {
-            self.under_way.push(self.events.len());
+            self.in_flight.push(self.events.len());
         }
         self.events.push(event);
     }
@@ -122,7 +122,7 @@ pub(super) fn every_execution(processes: usize, events: usize, check: &mut impl 
         }
         for choice in execution.choices() {
             let mut longer = execution.clone();
-            longer.happen(choice);
+            longer.push(choice);
             extend(&longer, left - 1, check);
         }
     }
@@ -136,7 +136,7 @@ pub(super) fn random_execution(seed: u64, processes: usize, events: usize) -> Ex
     for _ in 0..events {
         let choices = execution.choices();
         let at = random.below(choices.len());
-        execution.happen(choices[at]);
+        execution.push(choices[at]);
     }
     execution
 }

@@ -22,21 +22,21 @@ impl Pair {
     }
 
     /// Exchanges frames until both sides are idle, and returns the driver's pending actions.
-    fn run(&mut self) -> Vec<Act<Arc<AtomicBool>>> {
-        let mut acts = Vec::new();
+    fn run(&mut self) -> Vec<Action<Arc<AtomicBool>>> {
+        let mut actions = Vec::new();
         loop {
             let mut is_quiet = true;
             while let Some(frame) = self.peer.poll_output() {
                 self.core.session.handle_bytes(Time::ZERO, &frame);
                 is_quiet = false;
             }
-            acts.extend(self.core.take_events());
+            actions.extend(self.core.take_events());
             while let Some(frame) = self.core.session.poll_output() {
                 self.peer.handle_bytes(Time::ZERO, &frame);
                 is_quiet = false;
             }
             if is_quiet {
-                return acts;
+                return actions;
             }
         }
     }
@@ -55,15 +55,19 @@ fn refused_calls_release_their_buffers_and_credit() {
     let mut pair = Pair::open();
     for _ in 0..20 {
         let id = pair.long_call(1 << 20);
-        assert!(matches!(&pair.run()[..], [Act::Request(..)]));
+        assert!(matches!(&pair.run()[..], [Action::Request(..)]));
         pair.core.refuse_unread(id, &Status::refused(1, "no"));
         pair.run();
         assert_eq!(pair.peer.calls(), 0);
-        assert!(pair.core.inflows.is_empty() && pair.core.cancels.is_empty());
+        assert!(pair.core.recv_buffers.is_empty() && pair.core.cancels.is_empty());
     }
     let id = pair.long_call(1 << 20);
     pair.run();
-    assert_eq!(pair.core.throw_away(id), Some(true), "all of it came");
+    assert_eq!(
+        pair.core.discard_body(id),
+        Some(true),
+        "the whole body must have arrived"
+    );
 }
 
 /// A reader that outlives its handler must see the body end, instead of waiting forever.
@@ -81,20 +85,20 @@ fn responding_ends_the_request_body() {
         } else {
             pair.core.respond(id, Bytes::new()).expect("short");
         }
-        assert_eq!(pair.core.throw_away(id), Some(true));
+        assert_eq!(pair.core.discard_body(id), Some(true));
     }
 }
 
 #[test]
 fn one_byte_chunks_are_coalesced() {
-    let mut inflow = Inflow::begun("x".into());
+    let mut buffer = RecvBuffer::new("x".into());
     for _ in 0..100_000 {
-        inflow.push("y".into());
+        buffer.push("y".into());
     }
     assert!(
-        inflow.pieces.len() <= 2 * 100_000 / (16 << 10) + 2,
+        buffer.chunks.len() <= 2 * 100_000 / (16 << 10) + 2,
         "{}",
-        inflow.pieces.len()
+        buffer.chunks.len()
     );
 }
 
@@ -107,15 +111,15 @@ fn size_limit_covers_first_frame_of_streamed_response() {
         .session
         .call(Time::ZERO, 1, Ext::default(), Bytes::new(), None);
     let id = call.expect("open");
-    let answer = Answer {
+    let response = PartialResponse {
         body: BytesMut::zeroed(1_000),
         max: 999,
         done: Box::new(|_| ()),
     };
-    pair.core.answers.insert(id, answer);
-    let mut acts = Vec::new();
-    pair.core.on_event(Event::End { id }, &mut acts);
-    let [Act::Done(_, Err(RpcError::TooLarge { max: 999, .. }))] = &acts[..] else {
+    pair.core.responses.insert(id, response);
+    let mut actions = Vec::new();
+    pair.core.on_event(Event::End { id }, &mut actions);
+    let [Action::Done(_, Err(RpcError::TooLarge { max: 999, .. }))] = &actions[..] else {
         panic!("too large")
     };
 }
@@ -125,16 +129,16 @@ fn size_limit_covers_first_frame_of_streamed_response() {
 #[test]
 fn unread_large_responses_apply_backpressure_to_handlers() {
     let mut pair = Pair::open();
-    let answer = Bytes::from(vec![0; 3 << 20]);
+    let response = Bytes::from(vec![0; 3 << 20]);
     let mut kept = Vec::new();
     for _ in 0..100 {
         pair.long_call(0);
-        let [Act::Request(request, _)] = &pair.run()[..] else {
+        let [Action::Request(request, _)] = &pair.run()[..] else {
             panic!("a request")
         };
         let id = request.id;
-        if let Err(body) = pair.core.respond(id, answer.clone()) {
-            assert_eq!(body, answer);
+        if let Err(body) = pair.core.respond(id, response.clone()) {
+            assert_eq!(body, response);
             kept.push(id);
         }
         pair.run();
@@ -145,7 +149,7 @@ fn unread_large_responses_apply_backpressure_to_handlers() {
     assert!(pair.core.session.queued() <= 8 << 20);
 
     pair.long_call(0);
-    let [Act::Request(request, _)] = &pair.run()[..] else {
+    let [Action::Request(request, _)] = &pair.run()[..] else {
         panic!("a request")
     };
     let id = request.id;
@@ -160,9 +164,9 @@ fn unread_large_responses_apply_backpressure_to_handlers() {
 #[test]
 fn close_right_after_hello_fails_the_handshake() {
     let mut pair = Pair::open();
-    assert_eq!(pair.core.greeted(), Some(Ok(())));
+    assert_eq!(pair.core.handshake(), Some(Ok(())));
     pair.core.session.handle_lost("gone");
     pair.core.take_events();
-    let gone = RpcError::NotSent("gone".into());
-    assert_eq!(pair.core.greeted(), Some(Err(gone)));
+    let lost = RpcError::NotSent("gone".into());
+    assert_eq!(pair.core.handshake(), Some(Err(lost)));
 }

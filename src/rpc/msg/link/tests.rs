@@ -14,14 +14,14 @@ fn idle_link() -> Arc<Link> {
     let addr = listener.local_addr().expect("bound");
     Arc::new(Link {
         peer_key: None,
-        stream: Stream::connect(addr).expect("somebody listens"),
+        stream: Stream::connect(addr).expect("the listener is bound"),
         core: Mutex::new(Core::new(Session::new(Role::Connector, Hello::default()))),
         output: Condvar::new(),
         waits_until: Mutex::new(None),
         input: Condvar::new(),
         bodies: Condvar::new(),
         handler: None,
-        stall: STALL,
+        write_timeout: WRITE_TIMEOUT,
     })
 }
 
@@ -47,15 +47,15 @@ impl Write for Trickle {
 fn deadline_expires_during_a_slow_write() {
     let link = idle_link();
     let is_late = Arc::new(AtomicBool::new(false));
-    let told = is_late.clone();
+    let flag = is_late.clone();
     let done = move |result| {
         assert!(matches!(result, Err(RpcError::Deadline { .. })));
-        told.store(true, Ordering::Release);
+        flag.store(true, Ordering::Release);
     };
     let limits = (Some(Duration::ZERO), 0);
     link.call(1, Ext::default(), Bytes::new(), limits, Box::new(done));
     let mut path = Trickle { is_late, before: 0 };
     let written = link.write_batch(&mut path, &[0; 1_000]);
-    written.expect("it takes all");
+    written.expect("the mock accepts every byte");
     assert_eq!(path.before, 1);
 }

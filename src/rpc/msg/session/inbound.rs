@@ -6,17 +6,17 @@ use bytes::Buf;
 #[cfg(feature = "tokio")]
 use bytes::BytesMut;
 
-use super::ending::go_away_frame;
+use super::close::go_away_frame;
 use super::{CALLS_MAX, Event, INLINE_BYTES_MAX, Phase, Request, Served, Session, error_frame};
-use crate::msg::error::{RpcError, Status, code, text_of};
+use crate::msg::error::{RpcError, Status, code, decode_text};
 use crate::msg::ext::Ext;
-use crate::msg::flow::Intake;
+use crate::msg::flow::RecvWindow;
 use crate::msg::frame::{Frame, Kind};
 use crate::msg::hello::{Hello, Mismatch};
 use std::time::Duration;
 
 /// The description of a protocol violation by the peer.
-type Breach = &'static str;
+type Violation = &'static str;
 
 impl Session {
     /// Processes bytes read from the stream.
@@ -40,47 +40,48 @@ impl Session {
         self.parser.take(input);
         self.handle_bytes(now, &[]);
         // While processing is paused, the session keeps the input so that it can resume by itself.
-        if !self.is_held_up {
+        if !self.is_input_paused {
             *input = self.parser.give_back();
         }
     }
 
     /// Handles complete frames until too many responses are queued.
     pub(super) fn process(&mut self) {
-        self.is_held_up = false;
+        self.is_input_paused = false;
         while !self.is_closed() {
-            if self.waiting.is_overdrawn() {
-                self.is_held_up = true;
+            if self.frame_queue.has_too_many_replies() {
+                self.is_input_paused = true;
                 return;
             }
             let frame = match self.parser.next() {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return,
-                Err(error) => return self.breach(&error.to_string()),
+                Err(error) => return self.violation(&error.to_string()),
             };
-            if let Err(breach) = self.handle_frame(frame) {
-                return self.breach(breach);
+            if let Err(violation) = self.handle_frame(frame) {
+                return self.violation(violation);
             }
         }
     }
 
     /// Ends the session, and reports the protocol violation to the peer in GOAWAY.
-    fn breach(&mut self, what: &str) {
+    fn violation(&mut self, what: &str) {
         self.end(&RpcError::Protocol(what.to_owned()), what);
     }
 
     fn end(&mut self, error: &RpcError, text: &str) {
         self.fail(error);
-        self.waiting.push(&go_away_frame(self.last_peer_id, text));
+        self.frame_queue
+            .push(&go_away_frame(self.last_peer_id, text));
     }
 
-    fn handle_frame(&mut self, frame: Frame) -> Result<(), Breach> {
-        if matches!(self.phase, Phase::Greeting) != (frame.kind == Kind::Hello) {
+    fn handle_frame(&mut self, frame: Frame) -> Result<(), Violation> {
+        if matches!(self.phase, Phase::Handshake) != (frame.kind == Kind::Hello) {
             return Err("HELLO must be sent once, as the first frame");
         }
         if frame.kind != Kind::Hello {
             // A peer that has not been accepted yet must not advance the logical clock.
-            self.hear(&frame.ext)?;
+            self.merge_timestamp(&frame.ext)?;
         }
         let has_body = matches!(frame.kind, Kind::Request | Kind::Response | Kind::Oneway);
         if has_body && frame.payload.len() > INLINE_BYTES_MAX {
@@ -112,7 +113,7 @@ impl Session {
     }
 
     /// Merges a frame's timestamp into the logical clock.
-    fn hear(&self, ext: &Ext) -> Result<(), Breach> {
+    fn merge_timestamp(&self, ext: &Ext) -> Result<(), Violation> {
         self.clock.as_ref().map_or(Ok(()), |clock| clock.hear(ext))
     }
 
@@ -124,7 +125,7 @@ impl Session {
             let text = format!("refused: {mismatch}");
             return self.end(&RpcError::WrongPeer(mismatch), &text);
         }
-        if let Some(why) = self.turns_away.take() {
+        if let Some(why) = self.refusal.take() {
             return self.end(&RpcError::Closed(why.clone()), &why);
         }
         self.phase = Phase::Open;
@@ -133,12 +134,12 @@ impl Session {
         self.events.push_back(Event::Ready(theirs));
     }
 
-    fn on_request(&mut self, frame: Frame) -> Result<(), Breach> {
+    fn on_request(&mut self, frame: Frame) -> Result<(), Violation> {
         if self.is_ours(frame.id) || frame.id <= self.last_peer_id {
             return Err("REQUEST with an out-of-order call ID");
         }
         self.last_peer_id = frame.id;
-        let refusal = if self.is_leaving {
+        let refusal = if self.has_sent_go_away {
             Some((code::GOING_AWAY, "no new calls are accepted"))
         } else if self.served.len() + self.unsent.len() >= CALLS_MAX {
             Some((code::OVERLOADED, "too many concurrent calls"))
@@ -148,7 +149,7 @@ impl Session {
             None
         };
         if let Some((code, text)) = refusal {
-            self.waiting
+            self.frame_queue
                 .push(&error_frame(frame.id, &Status::refused(code, text)));
             return Ok(());
         }
@@ -158,9 +159,9 @@ impl Session {
             .map(|ms| Duration::from_millis(u64::from(ms)));
         let call = Served {
             deadline: time.map(|time| self.latest + time),
-            intake: frame.more.then(Intake::of_body),
+            recv_window: frame.more.then(RecvWindow::of_body),
             is_cancelled: false,
-            has_answer: false,
+            has_response: false,
         };
         self.served.insert(frame.id, call);
         let Frame {
@@ -182,11 +183,11 @@ impl Session {
         Ok(())
     }
 
-    fn on_response(&mut self, frame: Frame) -> Result<(), Breach> {
+    fn on_response(&mut self, frame: Frame) -> Result<(), Violation> {
         let Some(call) = self.calls.get_mut(&frame.id) else {
             return self.check_known(frame.id);
         };
-        if !call.is_sent || std::mem::replace(&mut call.has_answer, true) {
+        if !call.is_sent || std::mem::replace(&mut call.has_response, true) {
             return Err("unexpected or duplicate RESPONSE");
         }
         let Frame {
@@ -197,7 +198,7 @@ impl Session {
             ..
         } = frame;
         if more {
-            call.intake = Some(Intake::of_body());
+            call.recv_window = Some(RecvWindow::of_body());
         } else {
             self.forget_call(id);
         }
@@ -210,7 +211,7 @@ impl Session {
         Ok(())
     }
 
-    fn on_error(&mut self, frame: &Frame) -> Result<(), Breach> {
+    fn on_error(&mut self, frame: &Frame) -> Result<(), Violation> {
         let id = frame.id;
         let Some(call) = self.calls.get(&id) else {
             return self.check_known(id);
@@ -221,7 +222,7 @@ impl Session {
         self.forget_call(id);
         let status = Status {
             code: frame.method,
-            text: text_of(&frame.payload),
+            text: decode_text(&frame.payload),
             refused: frame.refused,
         };
         let error = RpcError::Remote(status);
@@ -232,23 +233,23 @@ impl Session {
     /// Removes a finished outgoing call, and discards the unsent part of its request.
     fn forget_call(&mut self, id: u64) {
         self.calls.remove(&id);
-        self.outbox.close(id);
+        self.body_queue.close(id);
         self.grants.remove(&id);
     }
 
-    fn on_cancel(&mut self, id: u64) -> Result<(), Breach> {
+    fn on_cancel(&mut self, id: u64) -> Result<(), Violation> {
         if self.is_ours(id) {
             return Err("CANCEL for a call that the sender did not make");
         }
         let Some(call) = self.served.get_mut(&id) else {
             // The handler has already responded. Discard the unsent part of the response.
-            if self.outbox.close(id) {
+            if self.body_queue.close(id) {
                 self.unsent.remove(&id);
             }
             return self.check_known(id);
         };
-        call.intake = None;
-        self.outbox.close(id);
+        call.recv_window = None;
+        self.body_queue.close(id);
         self.grants.remove(&id);
         if !std::mem::replace(&mut call.is_cancelled, true) {
             self.events.push_back(Event::Cancelled { id });
@@ -256,37 +257,40 @@ impl Session {
         Ok(())
     }
 
-    fn on_go_away(&mut self, mut frame: Frame) -> Result<(), Breach> {
+    fn on_go_away(&mut self, mut frame: Frame) -> Result<(), Violation> {
         let last_id = frame
             .payload
             .try_get_u64()
             .map_err(|_| "a GOAWAY that is too short")?;
-        let text = text_of(&frame.payload);
+        let text = decode_text(&frame.payload);
         // Calls after the last one that the peer accepted were not executed, and never will be.
         let refused = self.calls.keys().filter(|id| **id > last_id);
         for id in refused.copied().collect::<Vec<_>>() {
-            self.waiting.withdraw(id);
+            self.frame_queue.withdraw(id);
             self.forget_call(id);
             let error = RpcError::Closed(text.clone());
             self.events.push_back(Event::Failed { id, error });
         }
-        if self.peer_leaves.is_none() {
+        if self.peer_go_away.is_none() {
             self.events.push_back(Event::GoAway { text: text.clone() });
-            self.peer_leaves = Some(text);
+            self.peer_go_away = Some(text);
         }
         Ok(())
     }
 
     // --- Bodies ---
 
-    fn on_chunk(&mut self, frame: Frame) -> Result<(), Breach> {
+    fn on_chunk(&mut self, frame: Frame) -> Result<(), Violation> {
         let Frame {
             id, payload: data, ..
         } = frame;
-        if !self.intake.take(data.len()) {
+        if !self.recv_window.take(data.len()) {
             return Err("connection flow-control window exceeded");
         }
-        match self.intake_of(id).map(|intake| intake.take(data.len())) {
+        match self
+            .recv_window_of(id)
+            .map(|recv_window| recv_window.take(data.len()))
+        {
             Some(true) => self.events.push_back(Event::Chunk { id, data }),
             Some(false) => return Err("body flow-control window exceeded"),
             None => {
@@ -298,40 +302,40 @@ impl Session {
         Ok(())
     }
 
-    fn on_end(&mut self, id: u64) -> Result<(), Breach> {
-        if self.intake_of(id).is_none() {
+    fn on_end(&mut self, id: u64) -> Result<(), Violation> {
+        if self.recv_window_of(id).is_none() {
             return self.check_known(id);
         }
         if self.is_ours(id) {
             self.forget_call(id);
         } else if let Some(call) = self.served.get_mut(&id) {
-            call.intake = None;
+            call.recv_window = None;
             self.grants.remove(&id);
         }
         self.events.push_back(Event::End { id });
         Ok(())
     }
 
-    fn on_credit(&mut self, mut frame: Frame) -> Result<(), Breach> {
+    fn on_credit(&mut self, mut frame: Frame) -> Result<(), Violation> {
         let more = frame
             .payload
             .try_get_u32()
             .map_err(|_| "a CREDIT that is too short")?;
-        self.outbox.grant(frame.id, more);
+        self.body_queue.grant(frame.id, more);
         Ok(())
     }
 
     /// Returns the receive window of a call's incoming body, while it is being streamed.
-    pub(super) fn intake_of(&mut self, id: u64) -> Option<&mut Intake> {
+    pub(super) fn recv_window_of(&mut self, id: u64) -> Option<&mut RecvWindow> {
         if self.is_ours(id) {
-            self.calls.get_mut(&id)?.intake.as_mut()
+            self.calls.get_mut(&id)?.recv_window.as_mut()
         } else {
-            self.served.get_mut(&id)?.intake.as_mut()
+            self.served.get_mut(&id)?.recv_window.as_mut()
         }
     }
 
     /// Accepts a late frame for a finished call, and rejects a frame for a call that never existed.
-    fn check_known(&self, id: u64) -> Result<(), Breach> {
+    fn check_known(&self, id: u64) -> Result<(), Violation> {
         let was = if self.is_ours(id) {
             id < self.next_id
         } else {

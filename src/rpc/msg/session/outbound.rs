@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Phase, Session};
-use crate::msg::flow::{Intake, Piece};
+use crate::msg::flow::{BodyFrame, RecvWindow};
 use crate::msg::frame::{Frame, Kind};
 
 /// An outgoing frame. Frames from the control queue are already encoded.
@@ -32,32 +32,32 @@ impl Session {
     }
 
     fn next_output(&mut self) -> Option<Output> {
-        if self.turns_away.is_some() {
+        if self.refusal.is_some() {
             return None;
         }
-        if !std::mem::replace(&mut self.has_greeted, true) {
+        if !std::mem::replace(&mut self.has_sent_hello, true) {
             let payload = self.hello.encode_with(self.offer);
             let hello = Frame::new(Kind::Hello, 0).with_payload(payload);
             return Some(Output::Frame(hello));
         }
-        if matches!(self.phase, Phase::Greeting) {
+        if matches!(self.phase, Phase::Handshake) {
             return None;
         }
         if let Some(credit) = self.next_credit() {
             return Some(Output::Frame(credit));
         }
-        if let Some(waiting) = self.waiting.pop() {
-            self.on_leaves(waiting.kind, waiting.id);
+        if let Some(queued) = self.frame_queue.pop() {
+            self.on_sent(queued.kind, queued.id);
             // The queue has shrunk, so resume processing input.
-            if self.is_held_up {
+            if self.is_input_paused {
                 self.process();
             }
-            return Some(Output::Encoded(waiting.bytes));
+            return Some(Output::Encoded(queued.bytes));
         }
-        let (id, piece) = self.outbox.next()?;
+        let (id, piece) = self.body_queue.next()?;
         let frame = match piece {
-            Piece::Chunk(data) => Frame::new(Kind::Chunk, id).with_payload(data),
-            Piece::End => {
+            BodyFrame::Chunk(data) => Frame::new(Kind::Chunk, id).with_payload(data),
+            BodyFrame::End => {
                 self.unsent.remove(&id);
                 Frame::new(Kind::End, id)
             }
@@ -66,7 +66,7 @@ impl Session {
     }
 
     /// Updates a call's state when one of its frames is handed to the stream.
-    fn on_leaves(&mut self, kind: Kind, id: u64) {
+    fn on_sent(&mut self, kind: Kind, id: u64) {
         match kind {
             Kind::Request => {
                 if let Some(call) = self.calls.get_mut(&id) {
@@ -74,7 +74,7 @@ impl Session {
                 }
             }
             // A streamed response counts as unsent until its END frame.
-            Kind::Response if !self.outbox.is_open(id) => {
+            Kind::Response if !self.body_queue.is_open(id) => {
                 self.unsent.remove(&id);
             }
             _ => {}
@@ -84,13 +84,13 @@ impl Session {
     /// Returns the next CREDIT frame that is due.
     fn next_credit(&mut self) -> Option<Frame> {
         while let Some(id) = self.grants.pop_first() {
-            let intake = if id == 0 {
-                Some(&mut self.intake)
+            let recv_window = if id == 0 {
+                Some(&mut self.recv_window)
             } else {
-                self.intake_of(id)
+                self.recv_window_of(id)
             };
             // The window no longer exists if its body has ended in the meantime.
-            if let Some(more) = intake.map(Intake::grant) {
+            if let Some(more) = recv_window.map(RecvWindow::grant) {
                 let payload = Bytes::copy_from_slice(&more.to_be_bytes());
                 return Some(Frame::new(Kind::Credit, id).with_payload(payload));
             }
@@ -100,22 +100,22 @@ impl Session {
 
     /// Returns whether [`Session::poll_output`] may have a frame. False positives are possible.
     pub fn has_output(&self) -> bool {
-        !self.has_greeted
-            || !self.waiting.is_empty()
+        !self.has_sent_hello
+            || !self.frame_queue.is_empty()
             || !self.grants.is_empty()
-            || self.outbox.has_turns()
+            || self.body_queue.has_scheduled()
     }
 
     /// Cancels an outgoing call. Returns whether it may have been executed, or `None` if it has
     /// already ended.
     pub(super) fn abandon(&mut self, id: u64) -> Option<bool> {
         let call = self.calls.remove(&id)?;
-        self.outbox.close(id);
+        self.body_queue.close(id);
         self.grants.remove(&id);
         if call.is_sent {
-            self.waiting.push(&Frame::new(Kind::Cancel, id));
+            self.frame_queue.push(&Frame::new(Kind::Cancel, id));
         } else {
-            self.waiting.withdraw(id);
+            self.frame_queue.withdraw(id);
         }
         Some(call.is_sent)
     }

@@ -17,7 +17,7 @@ impl Session {
             return false;
         }
         if is_long {
-            self.outbox.push(id, body);
+            self.body_queue.push(id, body);
             self.end_body(id);
         }
         true
@@ -37,7 +37,7 @@ impl Session {
             self.served.remove(&id);
             return false;
         }
-        if std::mem::replace(&mut call.has_answer, true) {
+        if std::mem::replace(&mut call.has_response, true) {
             return false;
         }
         self.stamp(&mut ext);
@@ -46,9 +46,9 @@ impl Session {
         }
         let mut frame = Frame::new(Kind::Response, id).with_payload(body);
         (frame.ext, frame.more) = (ext, more);
-        self.waiting.push(&frame);
+        self.frame_queue.push(&frame);
         if more {
-            self.outbox.open(id);
+            self.body_queue.open(id);
         } else {
             self.served.remove(&id);
             self.unsent.insert(id);
@@ -62,11 +62,11 @@ impl Session {
         let Some(call) = self.served.remove(&id) else {
             return false;
         };
-        self.outbox.close(id);
+        self.body_queue.close(id);
         if call.is_cancelled {
             return false;
         }
-        self.waiting.push(&error_frame(id, status));
+        self.frame_queue.push(&error_frame(id, status));
         true
     }
 }

@@ -6,16 +6,16 @@ use super::*;
 use crate::clock::{OwnClock, VectorClock};
 
 /// A server session that has completed the handshake, and to which a test can send any frame.
-pub(super) struct Victim(pub(super) Session);
+pub(super) struct Server(pub(super) Session);
 
-impl Victim {
+impl Server {
     pub(super) fn new() -> Self {
         let mut session = Session::new(Role::Acceptor, Hello::default());
         let hello = Frame::new(Kind::Hello, 0).with_payload(Hello::default().encode());
         session.handle_bytes(Time::ZERO, &hello.encode());
         output(&mut session);
         assert!(matches!(session.poll_event(), Some(Event::Ready(_))));
-        Victim(session)
+        Server(session)
     }
 
     pub(super) fn send(&mut self, frame: &Frame) {
@@ -24,26 +24,26 @@ impl Victim {
 
     /// Asserts that a protocol violation ended the session, and returns its description.
     #[track_caller]
-    pub(super) fn breach(mut self) -> String {
+    pub(super) fn violation(mut self) -> String {
         let events: Vec<Event> = std::iter::from_fn(|| self.0.poll_event()).collect();
         let Some(Event::Closed(RpcError::Protocol(what))) = events.last() else {
-            panic!("no breach in {} events", events.len())
+            panic!("no protocol violation in {} events", events.len())
         };
         let mut parser = Parser::new(1 << 20);
         parser.push(&output(&mut self.0));
         let last = parser.next().expect("valid").expect("a frame");
-        assert_eq!(last.kind, Kind::GoAway, "the other side is told");
+        assert_eq!(last.kind, Kind::GoAway, "the peer must get GOAWAY");
         what.clone()
     }
 }
 
 #[track_caller]
-pub(super) fn breach_of(frames: &[Frame]) -> String {
-    let mut victim = Victim::new();
+pub(super) fn violation_of(frames: &[Frame]) -> String {
+    let mut server = Server::new();
     for frame in frames {
-        victim.send(frame);
+        server.send(frame);
     }
-    victim.breach()
+    server.violation()
 }
 
 pub(super) fn long_request(id: u64) -> Frame {
@@ -73,7 +73,7 @@ fn protocol_violations_end_the_session() {
         vec![frame(Kind::GoAway, 0)],
     ];
     for frames in cases {
-        println!("{frames:?}: {}", breach_of(&frames));
+        println!("{frames:?}: {}", violation_of(&frames));
     }
 }
 
@@ -90,28 +90,28 @@ fn a_frame_before_hello_ends_the_session() {
 #[test]
 fn exceeding_a_window_ends_the_session() {
     let chunk = |id| Frame::new(Kind::Chunk, id).with_payload(vec![0; 1 << 19].into());
-    let text = breach_of(&[long_request(1), chunk(1), chunk(1), chunk(1)]);
+    let text = violation_of(&[long_request(1), chunk(1), chunk(1), chunk(1)]);
     assert_eq!(text, "body flow-control window exceeded");
     let mut frames: Vec<Frame> = (0..9).map(|n| long_request(2 * n + 1)).collect();
     frames.extend((0..18).map(|n| chunk(2 * (n / 2) + 1)));
     assert_eq!(
-        breach_of(&frames),
+        violation_of(&frames),
         "connection flow-control window exceeded"
     );
 }
 
 #[test]
 fn excess_calls_are_refused_in_bounded_memory() {
-    let mut victim = Victim::new();
+    let mut server = Server::new();
     for id in 0..10_000_u64 {
-        victim.send(&Frame::new(Kind::Request, 2 * id + 1).with_payload("call".into()));
+        server.send(&Frame::new(Kind::Request, 2 * id + 1).with_payload("call".into()));
     }
-    assert_eq!(victim.0.served(), CALLS_MAX);
+    assert_eq!(server.0.served(), CALLS_MAX);
     // The session stops reading until the queued refusals have been sent.
-    assert!(!victim.0.wants_input());
+    assert!(!server.0.wants_input());
     let mut parser = Parser::new(1 << 20);
     let mut refused = 0;
-    while let Some(bytes) = victim.0.poll_output() {
+    while let Some(bytes) = server.0.poll_output() {
         parser.push(&bytes);
         while let Some(frame) = parser.next().expect("valid") {
             let overloaded =
@@ -121,7 +121,7 @@ fn excess_calls_are_refused_in_bounded_memory() {
         }
     }
     assert_eq!(refused, 10_000 - CALLS_MAX);
-    assert!(victim.0.wants_input());
+    assert!(server.0.wants_input());
 }
 
 /// Passing the read buffer to the session must have the same result as copying from it, even with
@@ -139,47 +139,55 @@ fn zero_copy_input_matches_copied_input() {
         );
     }
     for len in [1, 17, 333, 64 << 10] {
-        let (mut plain, mut lent) = (Victim::new().0, Victim::new().0);
+        let (mut plain, mut zero_copy) = (Server::new().0, Server::new().0);
         let mut input = bytes::BytesMut::new();
         for (number, part) in calls.chunks(len).enumerate() {
             let now = Time::from_millis(1);
             plain.handle_bytes(now, part);
             input.extend_from_slice(part);
-            lent.handle_input(now, &mut input);
+            zero_copy.handle_input(now, &mut input);
             if number % 5 == 0 {
-                assert_eq!(plain.poll_output(), lent.poll_output());
+                assert_eq!(plain.poll_output(), zero_copy.poll_output());
             }
         }
-        assert_eq!(output(&mut plain), output(&mut lent), "pieces of {len}");
+        assert_eq!(
+            output(&mut plain),
+            output(&mut zero_copy),
+            "reads of {len} bytes"
+        );
         let events = |session: &mut Session| {
             let events = std::iter::from_fn(|| session.poll_event());
             events.map(|event| format!("{event:?}")).collect::<Vec<_>>()
         };
-        assert_eq!(events(&mut plain), events(&mut lent), "pieces of {len}");
+        assert_eq!(
+            events(&mut plain),
+            events(&mut zero_copy),
+            "reads of {len} bytes"
+        );
     }
 }
 
 #[test]
 fn cancelled_calls_count_until_their_handlers_are_done() {
-    let mut victim = Victim::new();
+    let mut server = Server::new();
     for id in 0..1_000_u64 {
-        victim.send(&Frame::new(Kind::Request, 2 * id + 1));
+        server.send(&Frame::new(Kind::Request, 2 * id + 1));
         if id < 256 {
-            victim.send(&Frame::new(Kind::Cancel, 2 * id + 1));
+            server.send(&Frame::new(Kind::Cancel, 2 * id + 1));
         }
     }
-    assert_eq!(victim.0.served(), CALLS_MAX);
-    assert!(!victim.0.respond(1, Ext::default(), Bytes::new()));
-    assert_eq!(victim.0.served(), CALLS_MAX - 1);
+    assert_eq!(server.0.served(), CALLS_MAX);
+    assert!(!server.0.respond(1, Ext::default(), Bytes::new()));
+    assert_eq!(server.0.served(), CALLS_MAX - 1);
 }
 
 #[test]
 fn ping_flood_queues_few_pongs() {
-    let mut victim = Victim::new();
+    let mut server = Server::new();
     for _ in 0..100_000 {
-        victim.send(&Frame::new(Kind::Ping, 0).with_payload(vec![1; 16].into()));
+        server.send(&Frame::new(Kind::Ping, 0).with_payload(vec![1; 16].into()));
     }
-    assert!(output(&mut victim.0).len() <= 8 * 32);
+    assert!(output(&mut server.0).len() <= 8 * 32);
 }
 
 #[test]
@@ -210,12 +218,12 @@ fn outgoing_calls_respect_count_and_size_limits() {
 /// Otherwise two sides with full send queues would both stop reading and deadlock.
 #[test]
 fn queued_notifications_never_pause_reading() {
-    let mut session = Victim::new().0;
-    let says = |session: &mut Session| session.notify(1, Ext::default(), Bytes::new());
-    let said = (0..10_000)
-        .take_while(|_| says(&mut session).is_ok())
+    let mut session = Server::new().0;
+    let notify = |session: &mut Session| session.notify(1, Ext::default(), Bytes::new());
+    let queued = (0..10_000)
+        .take_while(|_| notify(&mut session).is_ok())
         .count();
-    assert!(said < 10_000, "it has a bound");
+    assert!(queued < 10_000, "the queue must be bounded");
     assert!(session.wants_input());
 }
 
@@ -245,12 +253,12 @@ fn read_beside(unread: usize, idle: usize) -> usize {
             Event::Chunk { id, data } if id == last => data.len(),
             _ => 0,
         };
-        let came: usize = pair.client_events().into_iter().map(of_last).sum();
-        if came == 0 {
+        let received: usize = pair.client_events().into_iter().map(of_last).sum();
+        if received == 0 {
             return got;
         }
-        got += came;
-        pair.client.consumed(last, came);
+        got += received;
+        pair.client.consumed(last, received);
     }
 }
 
@@ -267,31 +275,31 @@ fn unread_and_idle_responses_do_not_block_others() {
 
 /// Feeds the given vector clocks to a session, and returns the timestamps on its next request,
 /// one-way message and response.
-fn stamps(clock: &Arc<OwnClock<String>>, heard: &[Bytes]) -> [Option<Bytes>; 3] {
-    let mut victim = Victim(Victim::new().0.with_clock(clock.clone()));
-    for (vector, id) in heard.iter().zip((1..).step_by(2)) {
+fn stamps(clock: &Arc<OwnClock<String>>, received_clocks: &[Bytes]) -> [Option<Bytes>; 3] {
+    let mut server = Server(Server::new().0.with_clock(clock.clone()));
+    for (vector, id) in received_clocks.iter().zip((1..).step_by(2)) {
         let mut frame = Frame::new(Kind::Request, id);
         frame.ext.vector = Some(vector.clone());
-        victim.send(&frame);
-        victim.0.refuse(id, &Status::new(300, "no"));
+        server.send(&frame);
+        server.0.refuse(id, &Status::new(300, "no"));
     }
-    victim.send(&Frame::new(Kind::Request, 999));
-    output(&mut victim.0);
+    server.send(&Frame::new(Kind::Request, 999));
+    output(&mut server.0);
     let (now, ext) = (Time::from_millis(1), Ext::default());
-    let call = victim.0.call(now, 1, ext.clone(), Bytes::new(), None);
-    call.expect("a call leaves, whatever a peer has said");
-    let said = victim.0.notify(1, ext.clone(), Bytes::new());
-    said.expect("a message leaves, whatever a peer has said");
-    assert!(victim.0.respond(999, ext, Bytes::new()));
+    let call = server.0.call(now, 1, ext.clone(), Bytes::new(), None);
+    call.expect("the peer's timestamps must not prevent a call");
+    let queued = server.0.notify(1, ext.clone(), Bytes::new());
+    queued.expect("the peer's timestamps must not prevent a message");
+    assert!(server.0.respond(999, ext, Bytes::new()));
     let mut parser = Parser::new(1 << 20);
-    parser.push(&output(&mut victim.0));
+    parser.push(&output(&mut server.0));
     [(); 3].map(|()| parser.next().expect("valid").expect("whole").ext.vector)
 }
 
 fn vector_of(name: String) -> Bytes {
     let mut clock = VectorClock::new();
     clock.tick(name).expect("one");
-    clock.to_bytes().expect("it can be written").into()
+    clock.to_bytes().expect("serializable").into()
 }
 
 /// If the clock stored names that fill a frame, no later call of the process would fit.
@@ -299,9 +307,9 @@ fn vector_of(name: String) -> Bytes {
 fn large_peer_timestamps_do_not_prevent_calls() {
     let long = [8_180, 8_100, 4_000, 4_000].map(|len| vector_of("x".repeat(len)));
     let many: Vec<Bytes> = (0..200).map(|at| vector_of(format!("{at:064}"))).collect();
-    for heard in [&long[..], &many] {
+    for received_clocks in [&long[..], &many] {
         let clock = Arc::new(OwnClock::new("me".to_owned()));
-        for stamp in stamps(&clock, heard) {
+        for stamp in stamps(&clock, received_clocks) {
             let stamp = VectorClock::from_bytes(&stamp.expect("stamped")).expect("valid");
             assert!(stamp.get(&"me".to_owned()) > 0 && stamp.len() > 1);
         }

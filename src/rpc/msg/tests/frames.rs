@@ -148,11 +148,11 @@ fn any_frame() -> impl Strategy<Value = Frame> {
 
 proptest! {
     #[test]
-    fn frames_round_trip_with_any_read_size(frames in prop::collection::vec(any_frame(), 1..6), piece in 1..50_usize) {
+    fn frames_round_trip_with_any_read_size(frames in prop::collection::vec(any_frame(), 1..6), read_size in 1..50_usize) {
         let bytes: Vec<u8> = frames.iter().flat_map(Frame::encode).collect();
         let mut parser = Parser::new(1 << 20);
         let mut got = Vec::new();
-        for part in bytes.chunks(piece) {
+        for part in bytes.chunks(read_size) {
             parser.push(part);
             while let Some(frame) = parser.next().expect("valid") {
                 got.push(frame);
@@ -178,33 +178,33 @@ proptest! {
 }
 
 /// Returns a frame with random fields, some of them invalid.
-fn random_frame(dice: &mut Random) -> Vec<u8> {
-    let len = match dice.below(8) {
-        0 => dice.below(70_000),
+fn random_frame(rng: &mut Random) -> Vec<u8> {
+    let len = match rng.below(8) {
+        0 => rng.below(70_000),
         1 => 0,
-        _ => dice.below(200),
+        _ => rng.below(200),
     };
-    let said = if dice.below(20) == 0 {
-        dice.next()
+    let declared_len = if rng.below(20) == 0 {
+        rng.next()
     } else {
         u64::try_from(len).expect("small")
     };
-    let id = if dice.below(4) == 0 {
-        dice.next()
+    let id = if rng.below(4) == 0 {
+        rng.next()
     } else {
-        dice.next() % 40
+        rng.next() % 40
     };
     let mut bytes = vec![
-        u8::try_from(dice.below(14)).expect("small"),
-        u8::try_from(dice.below(16)).expect("small"),
+        u8::try_from(rng.below(14)).expect("small"),
+        u8::try_from(rng.below(16)).expect("small"),
     ];
-    bytes.extend(&dice.next().to_be_bytes()[..2]);
-    bytes.extend(&said.to_be_bytes()[4..]);
+    bytes.extend(&rng.next().to_be_bytes()[..2]);
+    bytes.extend(&declared_len.to_be_bytes()[4..]);
     bytes.extend(id.to_be_bytes());
     if bytes[1] & 1 != 0 {
-        let ext = dice.below(30);
+        let ext = rng.below(30);
         bytes.extend(&u64::try_from(ext).expect("small").to_be_bytes()[6..]);
-        bytes.extend((0..ext).map(|_| dice.next().to_be_bytes()[0] % 9));
+        bytes.extend((0..ext).map(|_| rng.next().to_be_bytes()[0] % 9));
     }
     bytes.resize(bytes.len() + len, 7);
     bytes
@@ -214,7 +214,7 @@ fn random_frame(dice: &mut Random) -> Vec<u8> {
 /// their memory limits.
 #[test]
 fn random_frames_cause_no_panic_or_memory_growth() {
-    let mut dice = Random::new(11);
+    let mut rng = Random::new(11);
     let mut frames = 0;
     let mut sessions = 0;
     while frames < tier(30_000, 1_000_000) {
@@ -226,7 +226,7 @@ fn random_frames_cause_no_panic_or_memory_growth() {
         session.handle_bytes(Time::ZERO, &hello);
         for _ in 0..50 {
             frames += 1;
-            let bytes = random_frame(&mut dice);
+            let bytes = random_frame(&mut rng);
             session.handle_bytes(Time::from_millis(frames), &bytes);
             assert!(session.served() <= CALLS_MAX && session.held() <= (1 << 20) + 70_000);
             if frames % 3 == 0 {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::bounds::{Victim, breach_of, long_request};
+use super::bounds::{Server, long_request, violation_of};
 use super::*;
 use crate::clock::Lamport;
 
@@ -25,19 +25,19 @@ fn chunk(id: u64, len: usize) -> Frame {
 /// a frame is sent. The buffered requests must still be processed.
 #[test]
 fn paused_input_resumes_after_a_cancelled_call() {
-    let mut victim = Victim::new();
-    let own = victim
+    let mut server = Server::new();
+    let own = server
         .0
         .call(Time::ZERO, 1, Ext::default(), Bytes::new(), None)
         .expect("open");
     for id in 0..2_000_u64 {
-        victim.send(&Frame::new(Kind::Request, 2 * id + 1));
+        server.send(&Frame::new(Kind::Request, 2 * id + 1));
     }
-    assert!(!victim.0.wants_input());
-    assert_eq!(victim.0.cancel(own), Some(false));
-    let frames = output(&mut victim.0).len() / "too many calls at once".len();
+    assert!(!server.0.wants_input());
+    assert_eq!(server.0.cancel(own), Some(false));
+    let frames = output(&mut server.0).len() / "too many calls at once".len();
     assert!(frames >= 2_000 - CALLS_MAX, "about {frames} refusals");
-    assert_eq!(victim.0.held(), 0);
+    assert_eq!(server.0.held(), 0);
 }
 
 #[test]
@@ -45,18 +45,18 @@ fn oversized_first_frame_ends_the_session() {
     let long = Bytes::from(vec![0; INLINE_BYTES_MAX + 1]);
     for kind in [Kind::Request, Kind::Oneway] {
         let id = u64::from(kind == Kind::Request);
-        breach_of(&[Frame::new(kind, id).with_payload(long.clone())]);
-        let mut victim = Victim::new();
-        victim.send(&Frame::new(kind, id).with_payload(long.slice(1..)));
-        assert!(victim.0.is_open(), "{kind:?} of just so much");
+        violation_of(&[Frame::new(kind, id).with_payload(long.clone())]);
+        let mut server = Server::new();
+        server.send(&Frame::new(kind, id).with_payload(long.slice(1..)));
+        assert!(server.0.is_open(), "{kind:?} at the limit");
     }
-    let mut victim = Victim::new();
-    let call = victim
+    let mut server = Server::new();
+    let call = server
         .0
         .call(Time::ZERO, 1, Ext::default(), Bytes::new(), None);
-    output(&mut victim.0);
-    victim.send(&Frame::new(Kind::Response, call.expect("open")).with_payload(long));
-    victim.breach();
+    output(&mut server.0);
+    server.send(&Frame::new(Kind::Response, call.expect("open")).with_payload(long));
+    server.violation();
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn long_error_and_goaway_texts_are_truncated() {
     let error = Frame::new(Kind::Error, id).with_payload(text.clone());
     pair.client.handle_bytes(pair.now, &error.encode());
     let Some(Event::Failed { error, .. }) = pair.client.poll_event() else {
-        panic!("it failed")
+        panic!("expected a failed call")
     };
     let RpcError::Remote(status) = error else {
         panic!("{error}")
@@ -76,10 +76,10 @@ fn long_error_and_goaway_texts_are_truncated() {
     assert!(!status.text.is_empty() && status.text.len() <= 1_024);
 
     let payload = [&[0; 8][..], &text].concat();
-    let leave = Frame::new(Kind::GoAway, 0).with_payload(payload.into());
-    pair.client.handle_bytes(pair.now, &leave.encode());
+    let go_away = Frame::new(Kind::GoAway, 0).with_payload(payload.into());
+    pair.client.handle_bytes(pair.now, &go_away.encode());
     let Some(Event::GoAway { text }) = pair.client.poll_event() else {
-        panic!("it leaves")
+        panic!("expected GOAWAY")
     };
     assert!(!text.is_empty() && text.len() <= 1_024);
 }
@@ -88,31 +88,31 @@ fn long_error_and_goaway_texts_are_truncated() {
 #[test]
 fn window_reopens_only_after_credit_is_sent() {
     let mut frames = vec![long_request(1), chunk(1, 1 << 19), chunk(1, 1 << 19)];
-    let half_way = |told: bool| {
-        let mut victim = Victim::new();
-        frames.iter().for_each(|frame| victim.send(frame));
-        victim.0.consumed(1, 1 << 20);
-        if told {
-            assert!(!output(&mut victim.0).is_empty());
+    let half_way = |sends_credit: bool| {
+        let mut server = Server::new();
+        frames.iter().for_each(|frame| server.send(frame));
+        server.0.consumed(1, 1 << 20);
+        if sends_credit {
+            assert!(!output(&mut server.0).is_empty());
         }
-        victim.send(&chunk(1, 1));
-        victim
+        server.send(&chunk(1, 1));
+        server
     };
     assert!(half_way(true).0.is_open());
-    let text = half_way(false).breach();
+    let text = half_way(false).violation();
     assert_eq!(text, "body flow-control window exceeded");
 
     // The same holds for the connection's window, with the body of a cancelled call.
     frames.truncate(1);
-    let mut victim = Victim::new();
-    victim.send(&frames[0]);
-    victim.send(&Frame::new(Kind::Cancel, 1));
+    let mut server = Server::new();
+    server.send(&frames[0]);
+    server.send(&Frame::new(Kind::Cancel, 1));
     for _ in 0..16 {
-        victim.send(&chunk(1, 1 << 19));
+        server.send(&chunk(1, 1 << 19));
     }
-    assert!(victim.0.is_open());
-    victim.send(&chunk(1, 1));
-    let text = victim.breach();
+    assert!(server.0.is_open());
+    server.send(&chunk(1, 1));
+    let text = server.violation();
     assert_eq!(text, "connection flow-control window exceeded");
 }
 
@@ -120,9 +120,9 @@ fn window_reopens_only_after_credit_is_sent() {
 #[test]
 fn small_payload_does_not_retain_large_buffer() {
     let mut parser = Parser::new(1 << 20);
-    for piece in skipped(1 << 20).chunks(1 << 16) {
+    for part in skipped(1 << 20).chunks(1 << 16) {
         assert_eq!(parser.next(), Ok(None));
-        parser.push(piece);
+        parser.push(part);
     }
     parser.push(
         &Frame::new(Kind::Request, 1)
@@ -130,7 +130,10 @@ fn small_payload_does_not_retain_large_buffer() {
             .encode(),
     );
     let frame = parser.next().expect("valid").expect("whole");
-    let kept = frame.payload.try_into_mut().expect("nobody else has it");
+    let kept = frame
+        .payload
+        .try_into_mut()
+        .expect("the payload is not shared");
     assert!(kept.capacity() < 100, "{} bytes", kept.capacity());
 
     let hello = [
@@ -166,11 +169,11 @@ fn oversized_hello_is_rejected_from_its_header() {
 fn refused_peer_does_not_advance_the_clock() {
     let clock = Arc::new(Lamport::new());
     let mut session = Session::new(Role::Acceptor, Hello::default()).with_clock(clock.clone());
-    let stranger = Hello {
+    let wrong_cluster = Hello {
         cluster: 9,
         ..Hello::default()
     };
-    let mut frame = Frame::new(Kind::Hello, 0).with_payload(stranger.encode());
+    let mut frame = Frame::new(Kind::Hello, 0).with_payload(wrong_cluster.encode());
     frame.ext.lamport = Some(1 << 40);
     session.handle_bytes(Time::ZERO, &frame.encode());
     assert!(session.is_closed());
@@ -213,37 +216,37 @@ fn server_constructor_panics_on_invalid_hello() {
 #[test]
 fn unsent_responses_count_toward_the_call_limit() {
     let long = Bytes::from(vec![0; 2 << 20]);
-    for (answer, does_read) in [(long.clone(), true), (long, false), ("short".into(), false)] {
-        let mut victim = Victim::new();
-        let answer_all = |session: &mut Session| {
+    for (response, does_read) in [(long.clone(), true), (long, false), ("short".into(), false)] {
+        let mut server = Server::new();
+        let respond_to_all = |session: &mut Session| {
             let ids: Vec<u64> = std::iter::from_fn(|| session.poll_event())
                 .map(|event| request(&event).id)
                 .collect();
             for id in &ids {
-                assert!(session.respond(*id, Ext::default(), answer.clone()));
+                assert!(session.respond(*id, Ext::default(), response.clone()));
             }
             ids.len()
         };
         let mut answered = 0;
         for id in 0..2_000_u64 {
-            victim.send(&Frame::new(Kind::Request, 2 * id + 1));
-            answered += answer_all(&mut victim.0);
+            server.send(&Frame::new(Kind::Request, 2 * id + 1));
+            answered += respond_to_all(&mut server.0);
             if does_read {
-                output(&mut victim.0);
+                output(&mut server.0);
             }
         }
         // In the first case, 8 MiB have been sent, but no response is complete.
-        assert_eq!(answered, CALLS_MAX, "{} bytes each", answer.len());
+        assert_eq!(answered, CALLS_MAX, "{} bytes each", response.len());
 
         // Reading and cancelling the responses makes room for new calls.
-        while !output(&mut victim.0).is_empty() {
-            answer_all(&mut victim.0);
+        while !output(&mut server.0).is_empty() {
+            respond_to_all(&mut server.0);
         }
         for id in 0..2_000_u64 {
-            victim.send(&Frame::new(Kind::Cancel, 2 * id + 1));
+            server.send(&Frame::new(Kind::Cancel, 2 * id + 1));
         }
-        assert_eq!(victim.0.queued(), 0);
-        victim.send(&Frame::new(Kind::Request, 5_001));
-        assert_eq!(answer_all(&mut victim.0), 1);
+        assert_eq!(server.0.queued(), 0);
+        server.send(&Frame::new(Kind::Request, 5_001));
+        assert_eq!(respond_to_all(&mut server.0), 1);
     }
 }

@@ -22,17 +22,21 @@ fn bytes_in_flight_follow_the_enlarged_window() {
     let body = pattern(1, 60 << 20);
     let id = pair.call(body.clone());
     let mut got = Vec::new();
-    for (asked, window) in [
+    for (requested, window) in [
         (0, BODY_WINDOW),
         (12 << 20, 12 << 20),
         (2 << 20, 12 << 20),
         (u64::MAX, BODY_WINDOW_MAX),
     ] {
-        pair.server.widen(id, asked);
-        let came = flight(&mut pair);
-        assert_eq!(len_u64(came.len()), window, "{asked} were asked for");
-        pair.server.consumed(id, came.len());
-        got.extend(came);
+        pair.server.widen(id, requested);
+        let received = flight(&mut pair);
+        assert_eq!(
+            len_u64(received.len()),
+            window,
+            "{requested} bytes were requested"
+        );
+        pair.server.consumed(id, received.len());
+        got.extend(received);
     }
     got.extend(flight(&mut pair));
     assert!(got == body);
@@ -63,6 +67,6 @@ fn enlarged_body_windows_preserve_the_connection_reserve() {
     assert!((BODY_WINDOW_MAX..BODY_WINDOW_MAX + CONNECTION_WINDOW).contains(&unread));
     let other = pattern(2, 1 << 20);
     pair.call(other.clone());
-    let came = flight(&mut pair);
-    assert!(!came.is_empty() && other.starts_with(&came));
+    let received = flight(&mut pair);
+    assert!(!received.is_empty() && other.starts_with(&received));
 }

@@ -14,33 +14,33 @@ use tokio::time::{Sleep, sleep};
 use super::link::{Link, Owner};
 use crate::msg::error::RpcError;
 use crate::msg::flow::CHUNK_BYTES;
-use crate::msg::inflow::Next;
+use crate::msg::recv_buffer::Next;
 
 /// A timeout for the peer's progress on a body. It starts when the task first has to wait.
 #[derive(Debug, Default)]
-struct Patience {
+struct StallTimer {
     limit: Option<Duration>,
-    until: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
     /// The number of bytes that must be transferred to restart the timeout.
-    least: usize,
-    came: usize,
+    progress_min: usize,
+    received: usize,
 }
 
-impl Patience {
+impl StallTimer {
     /// Returns whether the timeout has expired. Otherwise the task is woken when it does.
     fn poll(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(limit) = self.limit else {
             return false;
         };
-        let until = self.until.get_or_insert_with(|| Box::pin(sleep(limit)));
-        until.as_mut().poll(cx).is_ready()
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(limit)));
+        timer.as_mut().poll(cx).is_ready()
     }
 
     /// Records progress, and restarts the timeout once there has been enough.
-    fn renew(&mut self, len: usize) {
-        self.came += len;
-        if self.came >= self.least {
-            (self.until, self.came) = (None, 0);
+    fn on_progress(&mut self, len: usize) {
+        self.received += len;
+        if self.received >= self.progress_min {
+            (self.timer, self.received) = (None, 0);
         }
     }
 }
@@ -53,9 +53,9 @@ pub struct BodyReader {
     /// Keeps the connection open while a response is being read.
     owner: Option<Arc<Owner>>,
     id: u64,
-    is_answer: bool,
+    is_response: bool,
     current: Bytes,
-    patience: Patience,
+    timeout: StallTimer,
 }
 
 impl BodyReader {
@@ -65,33 +65,33 @@ impl BodyReader {
             link: None,
             owner: None,
             id: 0,
-            is_answer: false,
+            is_response: false,
             current: body,
-            patience: Patience::default(),
+            timeout: StallTimer::default(),
         }
     }
 
     /// Creates a reader for a streamed body. The link must already have a buffer for call `id`.
-    pub(super) fn flowing(link: Arc<Link>, id: u64, is_answer: bool) -> Self {
+    pub(super) fn streamed(link: Arc<Link>, id: u64, is_response: bool) -> Self {
         BodyReader {
             link: Some(link),
             owner: None,
             id,
-            is_answer,
+            is_response,
             current: Bytes::new(),
-            patience: Patience::default(),
+            timeout: StallTimer::default(),
         }
     }
 
     /// Keeps the connection open until this reader is dropped.
-    pub(super) fn held_by(mut self, owner: Arc<Owner>) -> Self {
+    pub(super) fn with_owner(mut self, owner: Arc<Owner>) -> Self {
         self.owner = Some(owner);
         self
     }
 
     /// Sets how long to wait for each chunk.
-    pub(super) fn with_patience(mut self, patience: Duration) -> Self {
-        self.patience.limit = Some(patience);
+    pub(super) fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout.limit = Some(timeout);
         self
     }
 
@@ -121,17 +121,17 @@ impl BodyReader {
         }
         // Restart the timeout only after a full chunk's worth of data. Otherwise a peer could
         // occupy the handler forever by trickling bytes.
-        self.patience.least = CHUNK_BYTES;
+        self.timeout.progress_min = CHUNK_BYTES;
         let mut whole = Vec::new();
-        while let Some(piece) = self.next_piece().await? {
-            if whole.len() + piece.len() > max {
-                let maybe_executed = self.is_answer;
+        while let Some(chunk) = self.next_piece().await? {
+            if whole.len() + chunk.len() > max {
+                let maybe_executed = self.is_response;
                 return Err(RpcError::TooLarge {
                     max,
                     maybe_executed,
                 });
             }
-            whole.extend_from_slice(&piece);
+            whole.extend_from_slice(&chunk);
         }
         Ok(whole.into())
     }
@@ -144,7 +144,7 @@ impl BodyReader {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn next_piece(&mut self) -> Result<Option<Bytes>, RpcError> {
-        poll_fn(|cx| self.poll_piece(cx)).await
+        poll_fn(|cx| self.poll_chunk(cx)).await
     }
 
     /// Like [`BodyReader::next_piece`], but returns at most `max` bytes.
@@ -153,14 +153,14 @@ impl BodyReader {
     /// This method is cancel safe.
     #[doc(hidden)]
     pub async fn next_upto(&mut self, max: usize) -> Result<Option<Bytes>, RpcError> {
-        let Some(piece) = self.next_piece().await? else {
+        let Some(chunk) = self.next_piece().await? else {
             return Ok(None);
         };
-        self.current = piece;
+        self.current = chunk;
         Ok(Some(self.current.split_to(self.current.len().min(max))))
     }
 
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, RpcError>> {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, RpcError>> {
         if !self.current.is_empty() {
             return Poll::Ready(Ok(Some(std::mem::take(&mut self.current))));
         }
@@ -168,23 +168,23 @@ impl BodyReader {
             return Poll::Ready(Ok(None));
         };
         let mut state = link.lock();
-        let Some(inflow) = state.core.inflows.get_mut(&self.id) else {
+        let Some(buffer) = state.core.recv_buffers.get_mut(&self.id) else {
             return Poll::Ready(Ok(None));
         };
-        match inflow.next() {
-            Next::Piece(piece, counted) => {
+        match buffer.next() {
+            Next::Chunk(chunk, counted) => {
                 drop(state);
                 let id = self.id;
                 link.with(|core, _| core.session.consumed(id, counted));
-                self.patience.renew(piece.len());
-                Poll::Ready(Ok(Some(piece)))
+                self.timeout.on_progress(chunk.len());
+                Poll::Ready(Ok(Some(chunk)))
             }
-            Next::End(how) => Poll::Ready(how.map(|()| None)),
+            Next::End(result) => Poll::Ready(result.map(|()| None)),
             Next::Wait => {
-                state.on_reader_waits(self.id, cx);
+                state.register_reader(self.id, cx);
                 drop(state);
-                if self.patience.poll(cx) {
-                    return Poll::Ready(Err(out_of_patience()));
+                if self.timeout.poll(cx) {
+                    return Poll::Ready(Err(stall_error()));
                 }
                 Poll::Pending
             }
@@ -193,7 +193,7 @@ impl BodyReader {
 }
 
 /// Returns the error for a body whose sender has stalled.
-fn out_of_patience() -> RpcError {
+fn stall_error() -> RpcError {
     RpcError::Deadline {
         maybe_executed: true,
     }
@@ -206,7 +206,7 @@ impl AsyncRead for BodyReader {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.current.is_empty() {
-            let next = ready!(self.poll_piece(cx)).map_err(io::Error::other)?;
+            let next = ready!(self.poll_chunk(cx)).map_err(io::Error::other)?;
             self.current = next.unwrap_or_default();
         }
         let len = self.current.len().min(buf.remaining());
@@ -220,9 +220,9 @@ impl Drop for BodyReader {
         let Some(link) = self.link.take() else {
             return;
         };
-        let (id, is_answer) = (self.id, self.is_answer);
-        link.lock().on_reader_leaves(id);
-        link.with(|core, _| core.on_reader_gone(id, is_answer));
+        let (id, is_response) = (self.id, self.is_response);
+        link.lock().unregister_reader(id);
+        link.with(|core, _| core.on_reader_dropped(id, is_response));
         drop(self.owner.take());
     }
 }
@@ -235,33 +235,33 @@ pub struct BodyWriter {
     /// Keeps the connection open while a request is being written.
     owner: Option<Arc<Owner>>,
     id: u64,
-    is_answer: bool,
+    is_response: bool,
     is_finished: bool,
-    patience: Patience,
+    timeout: StallTimer,
 }
 
 impl BodyWriter {
-    pub(super) fn new(link: Arc<Link>, id: u64, is_answer: bool) -> Self {
+    pub(super) fn new(link: Arc<Link>, id: u64, is_response: bool) -> Self {
         BodyWriter {
             link,
             owner: None,
             id,
-            is_answer,
+            is_response,
             is_finished: false,
-            patience: Patience::default(),
+            timeout: StallTimer::default(),
         }
     }
 
     /// Keeps the connection open until this writer is dropped.
-    pub(super) fn held_by(mut self, owner: Arc<Owner>) -> Self {
+    pub(super) fn with_owner(mut self, owner: Arc<Owner>) -> Self {
         self.owner = Some(owner);
         self
     }
 
     /// Sets how long to wait for buffer space before a write fails with `TimedOut`.
     #[doc(hidden)]
-    pub fn with_patience(mut self, patience: Duration) -> Self {
-        self.patience.limit = Some(patience);
+    pub fn with_patience(mut self, timeout: Duration) -> Self {
+        self.timeout.limit = Some(timeout);
         self
     }
 
@@ -275,8 +275,8 @@ impl BodyWriter {
     pub async fn send(&mut self, mut data: Bytes) -> io::Result<()> {
         while !data.is_empty() {
             let room = poll_fn(|cx| self.poll_room(cx)).await?;
-            let piece = data.split_to(data.len().min(room));
-            self.push(piece);
+            let chunk = data.split_to(data.len().min(room));
+            self.push(chunk);
         }
         Ok(())
     }
@@ -288,15 +288,15 @@ impl BodyWriter {
 
     fn end(&mut self) {
         if !std::mem::replace(&mut self.is_finished, true) {
-            let (id, is_answer) = (self.id, self.is_answer);
-            self.link.with(|core, _| core.end_body(id, is_answer));
+            let (id, is_response) = (self.id, self.is_response);
+            self.link.with(|core, _| core.end_body(id, is_response));
         }
     }
 
-    fn push(&mut self, piece: Bytes) {
-        let (id, len) = (self.id, piece.len());
-        self.link.with(|core, _| core.session.push_body(id, piece));
-        self.patience.renew(len);
+    fn push(&mut self, chunk: Bytes) {
+        let (id, len) = (self.id, chunk.len());
+        self.link.with(|core, _| core.session.push_body(id, chunk));
+        self.timeout.on_progress(len);
     }
 
     /// Polls for buffer space, and returns how many bytes may be queued (at least 1).
@@ -305,9 +305,9 @@ impl BodyWriter {
         match state.core.session.body_room(self.id) {
             None => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
             Some(0) => {
-                state.on_writer_waits(self.id, cx);
+                state.register_writer(self.id, cx);
                 drop(state);
-                if self.patience.poll(cx) {
+                if self.timeout.poll(cx) {
                     return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
                 }
                 Poll::Pending
@@ -324,9 +324,9 @@ impl AsyncWrite for BodyWriter {
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
         let room = ready!(self.poll_room(cx))?;
-        let piece = Bytes::copy_from_slice(&data[..data.len().min(room)]);
-        let len = piece.len();
-        self.push(piece);
+        let chunk = Bytes::copy_from_slice(&data[..data.len().min(room)]);
+        let len = chunk.len();
+        self.push(chunk);
         Poll::Ready(Ok(len))
     }
 
@@ -344,10 +344,11 @@ impl AsyncWrite for BodyWriter {
 
 impl Drop for BodyWriter {
     fn drop(&mut self) {
-        let (id, is_answer) = (self.id, self.is_answer);
-        self.link.lock().on_writer_leaves(id);
+        let (id, is_response) = (self.id, self.is_response);
+        self.link.lock().unregister_writer(id);
         if !self.is_finished {
-            self.link.with(|core, _| core.on_writer_gone(id, is_answer));
+            self.link
+                .with(|core, _| core.on_writer_dropped(id, is_response));
         }
         drop(self.owner.take());
     }

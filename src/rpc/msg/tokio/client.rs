@@ -18,8 +18,8 @@ use tokio::time::timeout;
 use super::body::{BodyReader, BodyWriter};
 use super::driver;
 use super::link::{Link, Owner};
-use crate::msg::calls::STALL;
-use crate::msg::client::{CallOptions, ClientConfig, check};
+use crate::msg::calls::WRITE_TIMEOUT;
+use crate::msg::client::{CallOptions, ClientConfig, check_hello};
 use crate::msg::codec::Codec;
 use crate::msg::error::RpcError;
 use crate::msg::ext::Ext;
@@ -94,9 +94,9 @@ impl RpcClient {
         hello: Hello,
         config: ClientConfig,
     ) -> Result<Self, RpcError> {
-        let probe = stream.blocking().try_clone();
-        let probe = probe.map_err(|error| not_sent(&error))?;
-        RpcClient::start(stream, Some(probe), hello, config).await
+        let transport = stream.blocking().try_clone();
+        let transport = transport.map_err(|error| not_sent(&error))?;
+        RpcClient::start(stream, Some(transport), hello, config).await
     }
 
     /// Like [`RpcClient::over`], for any stream, such as TLS.
@@ -119,15 +119,15 @@ impl RpcClient {
 
     async fn start(
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        probe: Option<aqueduct_net::Stream>,
+        transport: Option<aqueduct_net::Stream>,
         hello: Hello,
         config: ClientConfig,
     ) -> Result<Self, RpcError> {
-        check(&hello)?;
+        check_hello(&hello)?;
         let begin = |now: Time| config.session(now, hello);
-        let link = driver::spawn(Link::new(probe, begin, None), io, STALL);
+        let link = driver::spawn(Link::new(transport, begin, None), io, WRITE_TIMEOUT);
         let owner = Arc::new(Owner(link));
-        owner.0.greeted().await?;
+        owner.0.handshake().await?;
         Ok(RpcClient { owner, config })
     }
 
@@ -169,7 +169,7 @@ impl RpcClient {
         body: Bytes,
         options: &CallOptions,
     ) -> Result<Bytes, RpcError> {
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         let timeout: Option<Duration> = options.timeout.or(self.config.call_timeout);
         let limits = (timeout, self.config.answer_max);
         let call = (method, options.ext(), body);
@@ -177,13 +177,13 @@ impl RpcClient {
             let done = |result| drop(done.send(result));
             core.call(now, call, limits, Box::new(done))
         });
-        let mut waiting = Waiting {
+        let mut guard = CancelOnDrop {
             link: self.link(),
             id: begun.map_err(|(error, _)| error)?,
             is_over: false,
         };
-        let result = answer.await;
-        waiting.is_over = true;
+        let result = response.await;
+        guard.is_over = true;
         result.unwrap_or_else(|_| Err(RpcError::Unknown("the connection's task has ended".into())))
     }
 
@@ -220,10 +220,13 @@ impl RpcClient {
         let id = link.with(|core, now| core.call_streaming(now, (method, ext), timeout))?;
         let (writer, reader) = (
             BodyWriter::new(link.clone(), id, false),
-            BodyReader::flowing(link.clone(), id, true),
+            BodyReader::streamed(link.clone(), id, true),
         );
         let owner = &self.owner;
-        Ok((writer.held_by(owner.clone()), reader.held_by(owner.clone())))
+        Ok((
+            writer.with_owner(owner.clone()),
+            reader.with_owner(owner.clone()),
+        ))
     }
 
     /// Queues a one-way message.
@@ -243,16 +246,17 @@ impl RpcClient {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn ping(&self) -> Result<Duration, RpcError> {
-        let (say, said) = oneshot::channel();
-        let timed = move |rtt| _ = say.send(rtt);
+        let (sender, receiver) = oneshot::channel();
+        let on_pong = move |rtt| _ = sender.send(rtt);
         self.link()
-            .with(|core, now| core.ping(now, Box::new(timed)))?;
-        let most = self.config.call_timeout.unwrap_or(Duration::MAX);
-        let said = timeout(most, said).await;
-        said.map_err(|_| RpcError::Deadline {
-            maybe_executed: false,
-        })?
-        .map_err(|_| self.link().lock().core.no_pong())
+            .with(|core, now| core.ping(now, Box::new(on_pong)))?;
+        let limit = self.config.call_timeout.unwrap_or(Duration::MAX);
+        let receiver = timeout(limit, receiver).await;
+        receiver
+            .map_err(|_| RpcError::Deadline {
+                maybe_executed: false,
+            })?
+            .map_err(|_| self.link().lock().core.ping_error())
     }
 
     /// Sends a ping without waiting for the pong. [`RpcClient::health`] shows when the peer last
@@ -298,13 +302,13 @@ fn not_sent(error: &io::Error) -> RpcError {
 }
 
 /// Cancels a call if its future is dropped before the response arrives.
-struct Waiting<'c> {
+struct CancelOnDrop<'c> {
     link: &'c Arc<Link>,
     id: u64,
     is_over: bool,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if !self.is_over {
             let id = self.id;

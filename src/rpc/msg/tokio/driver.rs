@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::link::Link;
-use crate::msg::calls::goodbye;
+use crate::msg::calls::linger;
 
 /// The buffer space reserved for each read.
 const READ_BYTES: usize = 64 << 10;
@@ -23,14 +23,15 @@ const WRITE_BYTES: usize = 128 << 10;
 /// take a few milliseconds to process.
 const ROUNDS_MAX: usize = 2;
 
-/// Spawns the task that drives `link`. It fails the connection if `io` accepts no data for `stall`.
+/// Spawns the task that drives `link`. It fails the connection if `io` accepts no data for
+/// `write_timeout`.
 pub(super) fn spawn(
     link: Link,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    stall: Duration,
+    write_timeout: Duration,
 ) -> Arc<Link> {
     let link = Arc::new(link);
-    tokio::spawn(Driver::new(link.clone(), io, stall));
+    tokio::spawn(Driver::new(link.clone(), io, write_timeout));
     link
 }
 
@@ -47,13 +48,13 @@ pub(super) struct Driver<S> {
     input: BytesMut,
     timer: Timer,
     /// How long a write may make no progress.
-    stall: Duration,
+    write_timeout: Duration,
     /// The timer that runs while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
     /// The timer that limits how long the last frames of either side may take.
-    goodbye: Option<Pin<Box<Sleep>>>,
+    linger: Option<Pin<Box<Sleep>>>,
     /// Writing has failed. The peer's last frames may still be readable.
-    is_mute: bool,
+    is_unwritable: bool,
     /// The stream has failed in both directions.
     is_broken: bool,
 }
@@ -71,11 +72,11 @@ impl Timer {
             self.armed_for = Some(at);
             self.sleep.as_mut().reset(instant);
         }
-        let has_come = self.sleep.as_mut().poll(cx).is_ready();
-        if has_come {
+        let has_expired = self.sleep.as_mut().poll(cx).is_ready();
+        if has_expired {
             self.armed_for = None;
         }
-        has_come
+        has_expired
     }
 }
 
@@ -84,7 +85,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     ///
     /// # Panics
     /// In a runtime without a timer.
-    pub(super) fn new(link: Arc<Link>, io: S, stall: Duration) -> Self {
+    pub(super) fn new(link: Arc<Link>, io: S, write_timeout: Duration) -> Self {
         Driver {
             link,
             io,
@@ -96,10 +97,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 sleep: Box::pin(sleep(Duration::ZERO)),
                 armed_for: None,
             },
-            stall,
+            write_timeout,
             stalled: None,
-            goodbye: None,
-            is_mute: false,
+            linger: None,
+            is_unwritable: false,
             is_broken: false,
         }
     }
@@ -108,7 +109,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     fn round(&mut self, cx: &mut Context<'_>) -> bool {
         let wrote = self.write(cx);
         let read = self.read(cx);
-        let fired = self.look_after_deadlines(cx);
+        let fired = self.handle_deadlines(cx);
         wrote || read || fired
     }
 
@@ -117,7 +118,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         if self.written == self.batch.len() && !self.next_batch() {
             return self.flush(cx);
         }
-        if self.is_mute {
+        if self.is_unwritable {
             self.written = self.batch.len();
             return true;
         }
@@ -130,16 +131,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 self.stalled = None;
             }
             Poll::Ready(Err(error)) => self.on_unwritable(&error.to_string()),
-            Poll::Pending => return self.is_given_up(cx),
+            Poll::Pending => return self.poll_write_timeout(cx),
         }
         true
     }
 
     /// Polls the timer of a blocked write. If it has expired, aborts the connection and returns
     /// true.
-    fn is_given_up(&mut self, cx: &mut Context<'_>) -> bool {
-        let stall = self.stall;
-        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(stall)));
+    fn poll_write_timeout(&mut self, cx: &mut Context<'_>) -> bool {
+        let write_timeout = self.write_timeout;
+        let stalled = self
+            .stalled
+            .get_or_insert_with(|| Box::pin(sleep(write_timeout)));
         let is_over = stalled.as_mut().poll(cx).is_ready();
         if is_over {
             self.link.abort();
@@ -176,7 +179,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         }
         // Taking output may have resumed input processing, which produces events, and may have
         // freed buffer space for bodies.
-        self.link.settle(state);
+        self.link.unlock_and_dispatch(state);
         true
     }
 
@@ -200,22 +203,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         true
     }
 
-    fn look_after_deadlines(&mut self, cx: &mut Context<'_>) -> bool {
+    fn handle_deadlines(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(at) = self.link.lock().core.session.poll_timeout() else {
             return false;
         };
-        let has_come = self.timer.poll(at, self.link.clock().instant(at), cx);
-        if has_come {
+        let has_expired = self.timer.poll(at, self.link.clock().instant(at), cx);
+        if has_expired {
             self.link.on_deadline(at);
         }
-        has_come
+        has_expired
     }
 
     /// Handles a write error. Reading continues until the stream ends, so that responses already
     /// sent are not lost.
     fn on_unwritable(&mut self, why: &str) {
         self.written = self.batch.len();
-        self.is_mute = true;
+        self.is_unwritable = true;
         (self.link).with(|core, _| core.session.handle_unwritable(why));
     }
 
@@ -232,11 +235,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             return true;
         }
         let is_closed = self.link.lock().core.session.is_closed();
-        if !is_closed && !self.is_mute {
+        if !is_closed && !self.is_unwritable {
             return false;
         }
-        let most = goodbye(self.stall);
-        let over = self.goodbye.get_or_insert_with(|| Box::pin(sleep(most)));
+        let limit = linger(self.write_timeout);
+        let over = self.linger.get_or_insert_with(|| Box::pin(sleep(limit)));
         if over.as_mut().poll(cx).is_ready() {
             self.link.abort();
             self.fail("the stream no longer accepts writes, and the peer has not closed it");
@@ -255,13 +258,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Driver<S> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let driver = &mut *self;
-        driver.link.on_driver_waits(cx);
+        driver.link.register_driver(cx);
         for _ in 0..ROUNDS_MAX {
-            let has_done = driver.round(cx);
+            let made_progress = driver.round(cx);
             if driver.is_over(cx) {
                 return Poll::Ready(());
             }
-            if !has_done {
+            if !made_progress {
                 return Poll::Pending;
             }
         }
@@ -272,6 +275,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Driver<S> {
 
 impl<S> Drop for Driver<S> {
     fn drop(&mut self) {
-        self.link.on_driver_gone();
+        self.link.on_driver_dropped();
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
 use crate::detect::Evidence;
-use crate::msg::calls::{Act, Calls, Signal};
+use crate::msg::calls::{Action, Calls, Signal};
 use crate::msg::error::RpcError;
 use crate::msg::error::unknown_method;
 use crate::msg::ext::Ext;
@@ -60,7 +60,7 @@ pub(super) struct State {
     waiters: Waiters,
     /// A handle for querying and aborting the stream. It is `None` for other transports, and after
     /// the driver has ended.
-    probe: Option<Stream>,
+    transport: Option<Stream>,
 }
 
 /// The locked state. It drops replaced wakers after unlocking, because their destructors may take
@@ -89,7 +89,7 @@ impl DerefMut for Guard<'_> {
 struct Waiters {
     readers: BTreeMap<u64, Waker>,
     writers: BTreeMap<u64, Waker>,
-    greeted: Option<Waker>,
+    handshake: Option<Waker>,
     idle: Option<Waker>,
 }
 
@@ -97,12 +97,12 @@ impl Waiters {
     /// Removes and returns the wakers of the tasks that can make progress.
     fn due(&mut self, core: &Core) -> Vec<Waker> {
         let mut due = Vec::new();
-        let is_readable = |id: &u64| core.inflows.get(id).is_none_or(|it| it.is_readable());
+        let is_readable = |id: &u64| core.recv_buffers.get(id).is_none_or(|it| it.is_readable());
         let is_writable = |id: &u64| core.session.body_room(*id) != Some(0);
         take(&mut self.readers, is_readable, &mut due);
         take(&mut self.writers, is_writable, &mut due);
         if core.peer.is_some() || core.closed.is_some() {
-            due.extend(self.greeted.take());
+            due.extend(self.handshake.take());
         }
         if !core.session.is_serving() {
             due.extend(self.idle.take());
@@ -124,18 +124,18 @@ fn take(waiters: &mut BTreeMap<u64, Waker>, is_due: impl Fn(&u64) -> bool, due: 
 impl Link {
     /// Creates the shared state of a connection. Nothing is sent until a driver runs.
     pub(super) fn new(
-        probe: Option<Stream>,
+        transport: Option<Stream>,
         begin: impl FnOnce(Time) -> Session,
         handler: Option<Arc<dyn Handler>>,
     ) -> Self {
-        probe.iter().for_each(shorten_user_timeout);
+        transport.iter().for_each(shorten_user_timeout);
         let clock = TaskClock::start();
-        let peer_key = probe.as_ref().and_then(Stream::peer_key);
+        let peer_key = transport.as_ref().and_then(Stream::peer_key);
         let state = State {
             core: Core::new(begin(clock.now())),
             driver: None,
             waiters: Waiters::default(),
-            probe,
+            transport,
         };
         Link {
             state: Mutex::new(state),
@@ -156,32 +156,36 @@ impl Link {
         self.clock
     }
 
-    /// Runs `act` under the lock, then wakes the tasks that it affects and dispatches its events.
-    pub(super) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut Core, Time) -> T) -> T {
+    /// Runs `action` under the lock, then wakes the tasks that it affects and dispatches its
+    /// events.
+    pub(super) fn with<T>(self: &Arc<Self>, action: impl FnOnce(&mut Core, Time) -> T) -> T {
         let mut state = self.lock();
-        let answer = act(&mut state.core, self.clock.now());
-        self.settle(state);
-        answer
+        let result = action(&mut state.core, self.clock.now());
+        self.unlock_and_dispatch(state);
+        result
     }
 
     /// Handles the expiry of the deadline `at`.
     pub(super) fn on_deadline(self: &Arc<Self>, at: Time) {
         let mut state = self.lock();
         let now = self.clock.now().max(at);
-        let heard = state.probe.as_ref().map(|stream| stream.info().since_heard);
+        let heard = state
+            .transport
+            .as_ref()
+            .map(|stream| stream.info().since_heard);
         let session = &mut state.core.session;
         // Any packet that the transport has received counts as a sign of life.
         heard
             .into_iter()
             .for_each(|ago| session.on_heard(now - ago));
         session.handle_timeout(now);
-        self.settle(state);
+        self.unlock_and_dispatch(state);
     }
 
     /// Takes the session's events, releases the lock, wakes waiting tasks and dispatches the
     /// events.
-    pub(super) fn settle(self: &Arc<Self>, mut state: Guard<'_>) {
-        let acts = state.core.take_events();
+    pub(super) fn unlock_and_dispatch(self: &Arc<Self>, mut state: Guard<'_>) {
+        let actions = state.core.take_events();
         let State { core, waiters, .. } = &mut *state;
         let mut due = waiters.due(core);
         if core.session.has_output() || core.session.is_closed() {
@@ -189,27 +193,27 @@ impl Link {
         }
         drop(state);
         due.into_iter().for_each(Waker::wake);
-        for act in acts {
-            self.run(act);
+        for action in actions {
+            self.run(action);
         }
     }
 
-    fn run(self: &Arc<Self>, act: Act<CancellationToken>) {
-        match (act, &self.handler) {
-            (Act::Done(done, result), _) => done(result),
-            (Act::Timed(timed, rtt), _) => timed(rtt),
-            (Act::Request(request, cancelled), Some(handler)) => {
+    fn run(self: &Arc<Self>, action: Action<CancellationToken>) {
+        match (action, &self.handler) {
+            (Action::Done(done, result), _) => done(result),
+            (Action::Pong(on_pong, rtt), _) => on_pong(rtt),
+            (Action::Request(request, cancelled), Some(handler)) => {
                 handler.on_request(self, request, cancelled);
             }
-            (Act::Oneway(method, ext, body), Some(handler)) => {
+            (Action::Oneway(method, ext, body), Some(handler)) => {
                 handler.on_oneway(self, method, ext, body);
             }
-            (Act::Request(request, _), None) => {
+            (Action::Request(request, _), None) => {
                 let status = unknown_method(request.method);
                 self.with(|core, _| core.refuse_unread(request.id, &status));
             }
-            (Act::Oneway(..), None) => {}
-            (Act::Raise(signal), _) => signal.raise(),
+            (Action::Oneway(..), None) => {}
+            (Action::Raise(signal), _) => signal.raise(),
         }
     }
 
@@ -226,14 +230,14 @@ impl Link {
     /// Resets the stream and discards its unsent data, because the peer has stopped reading.
     pub(super) fn abort(&self) {
         // Aborting wakes tasks, so it must not happen under the lock.
-        let probe = self.lock().probe.as_ref().map(Stream::try_clone);
-        if let Some(Ok(stream)) = probe {
+        let transport = self.lock().transport.as_ref().map(Stream::try_clone);
+        if let Some(Ok(stream)) = transport {
             stream.abort(0);
         }
     }
 
     /// Registers the driver's waker, which is woken when there is output.
-    pub(super) fn on_driver_waits(&self, cx: &Context<'_>) {
+    pub(super) fn register_driver(&self, cx: &Context<'_>) {
         let mut state = self.lock();
         let replaced = state.driver.replace(cx.waker().clone());
         drop(state);
@@ -241,22 +245,22 @@ impl Link {
     }
 
     /// Closes the session after the driver task has ended.
-    pub(super) fn on_driver_gone(self: &Arc<Self>) {
+    pub(super) fn on_driver_dropped(self: &Arc<Self>) {
         // Drop the stream handle first, because a task that is woken by the close may query it at
         // once.
-        let probe = self.lock().probe.take();
-        drop(probe);
+        let transport = self.lock().transport.take();
+        drop(transport);
         self.close("the connection's task has ended");
     }
 
     /// Waits for the peer's HELLO.
-    pub(super) async fn greeted(&self) -> Result<(), RpcError> {
+    pub(super) async fn handshake(&self) -> Result<(), RpcError> {
         poll_fn(|cx| {
             let mut state = self.lock();
-            if let Some(greeted) = state.core.greeted() {
-                return Poll::Ready(greeted);
+            if let Some(handshake) = state.core.handshake() {
+                return Poll::Ready(handshake);
             }
-            let replaced = state.waiters.greeted.replace(cx.waker().clone());
+            let replaced = state.waiters.handshake.replace(cx.waker().clone());
             state.replaced.extend(replaced);
             Poll::Pending
         })
@@ -280,34 +284,34 @@ impl Link {
     pub(super) fn health(&self) -> Health {
         let state = self.lock();
         let session = &state.core.session;
-        let probe = state.probe.as_ref();
+        let transport = state.transport.as_ref();
         Health {
             is_open: session.is_open(),
             leaves: session.peer_leaves().map(str::to_owned),
             calls: session.calls(),
-            evidence: probe.map(|stream| Evidence::of(&stream.info(), stream.failure())),
+            evidence: transport.map(|stream| Evidence::of(&stream.info(), stream.failure())),
         }
     }
 }
 
 impl Guard<'_> {
     /// Registers the task to be woken when the body has data or has ended.
-    pub(super) fn on_reader_waits(&mut self, id: u64, cx: &Context<'_>) {
+    pub(super) fn register_reader(&mut self, id: u64, cx: &Context<'_>) {
         let replaced = self.state.waiters.readers.insert(id, cx.waker().clone());
         self.replaced.extend(replaced);
     }
 
     /// Registers the task to be woken when the body has buffer space or its call has ended.
-    pub(super) fn on_writer_waits(&mut self, id: u64, cx: &Context<'_>) {
+    pub(super) fn register_writer(&mut self, id: u64, cx: &Context<'_>) {
         let replaced = self.state.waiters.writers.insert(id, cx.waker().clone());
         self.replaced.extend(replaced);
     }
 
-    pub(super) fn on_reader_leaves(&mut self, id: u64) {
+    pub(super) fn unregister_reader(&mut self, id: u64) {
         self.replaced.extend(self.state.waiters.readers.remove(&id));
     }
 
-    pub(super) fn on_writer_leaves(&mut self, id: u64) {
+    pub(super) fn unregister_writer(&mut self, id: u64) {
         self.replaced.extend(self.state.waiters.writers.remove(&id));
     }
 }
@@ -316,7 +320,7 @@ impl std::fmt::Debug for Link {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let state = self.lock();
         f.debug_struct("Link")
-            .field("stream", &state.probe)
+            .field("stream", &state.transport)
             .finish_non_exhaustive()
     }
 }

@@ -21,14 +21,14 @@ use crate::msg::client::{CallOptions, ClientConfig};
 use crate::msg::error::RpcError;
 use crate::msg::hello::Hello;
 use crate::msg::pool::seed;
+use crate::msg::pool_core::{Choice, Class, PoolConfig, PoolCore, PoolState, PooledClient};
 use crate::msg::retry::{Retry, check_no_key};
-use crate::msg::roster::{Choice, Class, Member, PoolConfig, PoolState, Roster};
 use crate::task_clock::TaskClock;
 
 type Opening = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
 type Connect = Box<dyn Fn(Class) -> Opening + Send + Sync>;
 
-impl Member for RpcClient {
+impl PooledClient for RpcClient {
     fn failure(&self) -> Option<RpcError> {
         RpcClient::failure(self)
     }
@@ -67,8 +67,8 @@ impl Member for RpcClient {
 ///     async move { endpoint.connect(address).await }
 /// };
 /// let pool = Pool::new(connect, Hello::default(), ClientConfig::default(), 1);
-/// let answer = pool.call(Class::CONTROL, 1, "quick".into(), &CallOptions::default()).await?;
-/// assert_eq!(answer, "quick");
+/// let response = pool.call(Class::CONTROL, 1, "quick".into(), &CallOptions::default()).await?;
+/// assert_eq!(response, "quick");
 /// # Ok(())
 /// # }
 /// ```
@@ -83,10 +83,10 @@ struct Shared {
     hello: Hello,
     config: PoolConfig,
     clock: TaskClock,
-    roster: Mutex<Roster<RpcClient>>,
+    core: Mutex<PoolCore<RpcClient>>,
     changed: Notify,
     /// Whether the task that closes idle connections has been spawned.
-    is_swept: AtomicBool,
+    is_sweeper_running: AtomicBool,
 }
 
 impl Pool {
@@ -126,10 +126,10 @@ impl Pool {
             connect: Box::new(move |class| Box::pin(connect(class))),
             hello,
             clock: TaskClock::start(),
-            roster: Mutex::new(Roster::new(config.clone(), seed())),
+            core: Mutex::new(PoolCore::new(config.clone(), seed())),
             config,
             changed: Notify::new(),
-            is_swept: AtomicBool::new(false),
+            is_sweeper_running: AtomicBool::new(false),
         };
         Pool {
             shared: Arc::new(shared),
@@ -158,9 +158,10 @@ impl Pool {
     /// # let listener = Listener::bind("127.0.0.1:0").await?;
     /// # let port = listener.local_addr()?.port();
     /// # tokio::spawn(async move { server.serve(&listener).await });
-    /// let pool = Pool::to(("localhost", port), Config::default(), Hello::default(), PoolConfig::default());
-    /// let answer = pool.call(Class::NORMAL, 1, "hello".into(), &CallOptions::default()).await?;
-    /// assert_eq!(answer, "hello");
+    /// let target = ("localhost", port);
+    /// let pool = Pool::to(target, Config::default(), Hello::default(), PoolConfig::default());
+    /// let response = pool.call(Class::NORMAL, 1, "hello".into(), &CallOptions::default()).await?;
+    /// assert_eq!(response, "hello");
     /// assert_eq!(pool.state(Class::NORMAL).open, 1);
     /// # Ok(())
     /// # }
@@ -220,20 +221,20 @@ impl Pool {
     async fn client_until(&self, class: Class, end: Time) -> Result<RpcClient, RpcError> {
         let shared = &self.shared;
         let (until, failures) =
-            shared.with(|roster, now| (roster.patience(now, end), roster.failures(now, class)));
-        let mut place: Option<Place<'_>> = None;
+            shared.with(|core, now| (core.wait_deadline(now, end), core.failures(now, class)));
+        let mut waiter: Option<Waiter<'_>> = None;
         loop {
             let mut changed = pin!(shared.changed.notified());
             // Register before checking the state, so that no notification is missed.
             changed.as_mut().enable();
             let now = shared.clock.now();
-            let verdict = |_: &Place<'_>| {
-                shared.with(|roster, now| roster.verdict(now, class, (failures, until)))
+            let wait_error = |_: &Waiter<'_>| {
+                shared.with(|core, now| core.wait_error(now, class, (failures, until)))
             };
-            if let Some(error) = place.as_ref().and_then(verdict) {
+            if let Some(error) = waiter.as_ref().and_then(wait_error) {
                 return Err(error);
             }
-            let wake = match shared.with(|roster, now| roster.choose(now, class)) {
+            let wake = match shared.with(|core, now| core.choose(now, class)) {
                 Choice::Take(client) => return Ok(client),
                 Choice::Connect(again) => {
                     tokio::spawn(shared.clone().open(class));
@@ -241,8 +242,8 @@ impl Pool {
                 }
                 Choice::Wait(at) => at.map_or(until, |at| at.min(until)),
             };
-            if place.is_none() {
-                place = Some(Place::take(shared, class)?);
+            if waiter.is_none() {
+                waiter = Some(Waiter::take(shared, class)?);
             }
             let _ = timeout(wake - now, changed).await;
         }
@@ -299,22 +300,22 @@ impl Pool {
 
     /// Returns the status of a class.
     pub fn state(&self, class: Class) -> PoolState {
-        self.shared.with(|roster, now| roster.state(now, class))
+        self.shared.with(|core, now| core.state(now, class))
     }
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Roster<RpcClient>> {
-        self.roster.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, PoolCore<RpcClient>> {
+        self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut Roster<RpcClient>, Time) -> T) -> T {
-        let mut roster = self.lock();
-        let answer = act(&mut roster, self.clock.now());
-        let gone = roster.take_gone();
-        drop(roster);
-        drop(gone);
-        answer
+    fn with<T>(&self, act: impl FnOnce(&mut PoolCore<RpcClient>, Time) -> T) -> T {
+        let mut core = self.lock();
+        let result = act(&mut core, self.clock.now());
+        let removed = core.take_removed();
+        drop(core);
+        drop(removed);
+        result
     }
 
     /// Opens a connection and records the result.
@@ -328,7 +329,7 @@ impl Shared {
             Err(error) => Err(RpcError::NotSent(error.to_string())),
         };
         attempt.end(opened);
-        let has_sweeper = || self.is_swept.swap(true, Ordering::AcqRel);
+        let has_sweeper = || self.is_sweeper_running.swap(true, Ordering::AcqRel);
         if self.config.idle_timeout.is_some() && !has_sweeper() {
             tokio::spawn(sweep(Arc::downgrade(&self)));
         }
@@ -339,7 +340,7 @@ impl Shared {
 async fn sweep(pool: std::sync::Weak<Shared>) {
     while let Some(shared) = pool.upgrade() {
         let now = shared.clock.now();
-        let at = shared.with(|roster, now| roster.sweep(now));
+        let at = shared.with(|core, now| core.sweep(now));
         let idle_timeout = shared.config.idle_timeout.unwrap_or(Duration::MAX);
         drop(shared);
         sleep(at.map_or(idle_timeout, |at| at - now)).await;
@@ -347,24 +348,24 @@ async fn sweep(pool: std::sync::Weak<Shared>) {
 }
 
 /// Counts a caller as waiting until it is dropped.
-struct Place<'p> {
+struct Waiter<'p> {
     shared: &'p Shared,
     class: Class,
 }
 
-impl<'p> Place<'p> {
+impl<'p> Waiter<'p> {
     fn take(shared: &'p Shared, class: Class) -> Result<Self, RpcError> {
-        if shared.lock().begin_to_wait(class) {
-            Ok(Place { shared, class })
+        if shared.lock().begin_wait(class) {
+            Ok(Waiter { shared, class })
         } else {
             Err(RpcError::Overloaded)
         }
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.shared.lock().end_to_wait(self.class);
+        self.shared.lock().end_wait(self.class);
     }
 }
 
@@ -376,15 +377,15 @@ struct Attempt<'p> {
 
 impl Attempt<'_> {
     fn end(self, opened: Result<RpcClient, RpcError>) {
-        self.tell(opened);
+        self.report(opened);
         std::mem::forget(self);
     }
 
-    fn tell(&self, opened: Result<RpcClient, RpcError>) {
+    fn report(&self, opened: Result<RpcClient, RpcError>) {
         let class = self.class;
-        self.shared.with(|roster, now| match opened {
-            Ok(client) => roster.on_opened(now, class, client),
-            Err(error) => roster.on_failed(now, class, error),
+        self.shared.with(|core, now| match opened {
+            Ok(client) => core.on_opened(now, class, client),
+            Err(error) => core.on_failed(now, class, error),
         });
         self.shared.changed.notify_waiters();
     }
@@ -392,7 +393,7 @@ impl Attempt<'_> {
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        self.tell(Err(RpcError::NotSent(
+        self.report(Err(RpcError::NotSent(
             "the connection attempt was cancelled".into(),
         )));
     }

@@ -19,19 +19,19 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
 use super::body::{BodyReader, BodyWriter};
-use super::gate::{self, Gate};
 use super::link::{Handler, Link};
+use super::workers::{self, Workers};
 use crate::msg::calls::Signal;
-use crate::msg::error::outlived;
+use crate::msg::connections::Connections;
+use crate::msg::error::expired_in_queue;
 use crate::msg::error::{Status, code};
 use crate::msg::ext::Ext;
 use crate::msg::flow::CHUNK_BYTES;
-use crate::msg::guests::Guests;
 use crate::msg::hello::{Hello, NAME_BYTES_MAX};
 use crate::msg::reply_cache::{Admission, AtMostOnceConfig, Owner, Registration, ReplyCache};
 use crate::msg::server::ServerConfig;
 use crate::msg::session::Request;
-use service::{AnyService, Whole};
+use service::{AnyService, FnService};
 
 use super::driver;
 pub use service::{CallCx, Reply, Service};
@@ -44,13 +44,13 @@ pub struct RpcServer {
     hello: Hello,
     config: ServerConfig,
     shared: Arc<Shared>,
-    guests: Mutex<Guests<Link>>,
+    accepted: Mutex<Connections<Link>>,
     cache: Option<ReplyCache>,
 }
 
 struct Shared {
     service: Box<dyn AnyService>,
-    gate: Arc<Gate<Job>>,
+    workers: Arc<Workers<Job>>,
     body_timeout: Duration,
 }
 
@@ -68,7 +68,7 @@ impl RpcServer {
         A: Future<Output = Result<Bytes, Status>> + Send + 'static,
     {
         let request_max = config.request_max;
-        let service = Whole {
+        let service = FnService {
             function,
             request_max,
         };
@@ -83,14 +83,14 @@ impl RpcServer {
         hello.assert_valid();
         let shared = Shared {
             service: Box::new(service),
-            gate: Gate::new(config.threads, config.waiting),
+            workers: Workers::new(config.threads, config.waiting),
             body_timeout: config.body_timeout,
         };
         RpcServer {
             hello,
             config,
             shared: Arc::new(shared),
-            guests: Mutex::default(),
+            accepted: Mutex::default(),
             cache: None,
         }
     }
@@ -149,8 +149,8 @@ impl RpcServer {
     /// # Panics
     /// If called outside a tokio runtime, or in one without timers enabled.
     pub fn serve_stream(&self, stream: Stream) -> io::Result<()> {
-        let probe = stream.blocking().try_clone()?;
-        self.start(stream, Some(probe), &self.hello)
+        let transport = stream.blocking().try_clone()?;
+        self.start(stream, Some(transport), &self.hello)
     }
 
     /// Like [`RpcServer::serve_stream`], for any stream, such as TLS.
@@ -195,33 +195,33 @@ impl RpcServer {
     fn start(
         &self,
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        probe: Option<aqueduct_net::Stream>,
+        transport: Option<aqueduct_net::Stream>,
         hello: &Hello,
     ) -> io::Result<()> {
-        self.guests()
-            .admit(self.config.connections, |number, leaves| {
+        self.accepted()
+            .admit(self.config.connections, |number, refusal| {
                 let owner = Owner {
-                    key: probe.as_ref().and_then(aqueduct_net::Stream::peer_key),
+                    key: transport.as_ref().and_then(aqueduct_net::Stream::peer_key),
                     node: hello.expect_node.clone(),
                 };
                 let registration = self.cache.as_ref().map(|cache| cache.register(owner));
                 let registration = registration.transpose()?;
                 let offer = registration.as_deref().map(Registration::id);
                 let begin = |now: Time| {
-                    let mut session = self.config.session(now, hello, leaves);
+                    let mut session = self.config.session(now, hello, refusal);
                     session.offer = offer;
                     session
                 };
-                let handler = Arc::new(Front {
+                let handler = Arc::new(Dispatcher {
                     shared: self.shared.clone(),
                     number,
                     registration,
                 });
-                let stall = self.config.body_timeout;
+                let write_timeout = self.config.body_timeout;
                 Ok(driver::spawn(
-                    Link::new(probe, begin, Some(handler)),
+                    Link::new(transport, begin, Some(handler)),
                     io,
-                    stall,
+                    write_timeout,
                 ))
             })
     }
@@ -229,7 +229,7 @@ impl RpcServer {
     /// Starts a graceful shutdown. Running calls finish, and new calls and connections are refused
     /// with `why`.
     pub fn go_away(&self, why: &str) {
-        self.guests().leave(why);
+        self.accepted().refuse_new(why);
         for link in self.links() {
             link.with(|core, _| core.session.go_away(why));
         }
@@ -252,12 +252,12 @@ impl RpcServer {
         self.links().iter().filter(is_open).count()
     }
 
-    fn guests(&self) -> MutexGuard<'_, Guests<Link>> {
-        self.guests.lock().unwrap_or_else(PoisonError::into_inner)
+    fn accepted(&self) -> MutexGuard<'_, Connections<Link>> {
+        self.accepted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn links(&self) -> Vec<Arc<Link>> {
-        self.guests().links()
+        self.accepted().links()
     }
 }
 
@@ -268,7 +268,7 @@ impl Drop for RpcServer {
             link.close("the server has ended");
             detached.iter().for_each(Signal::raise);
         }
-        self.shared.gate.stop();
+        self.shared.workers.stop();
     }
 }
 
@@ -281,13 +281,13 @@ impl fmt::Debug for RpcServer {
 }
 
 /// Submits the calls of one connection to the handler tasks, under the connection's number.
-struct Front {
+struct Dispatcher {
     shared: Arc<Shared>,
     number: u64,
     registration: Option<Arc<Registration>>,
 }
 
-impl Handler for Front {
+impl Handler for Dispatcher {
     fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: CancellationToken) {
         self.run(link, Task::Call(request, cancelled));
     }
@@ -297,7 +297,7 @@ impl Handler for Front {
     }
 }
 
-impl Front {
+impl Dispatcher {
     fn run(&self, link: &Arc<Link>, task: Task) {
         let job = Job {
             shared: self.shared.clone(),
@@ -305,7 +305,7 @@ impl Front {
             link: link.clone(),
             task,
         };
-        if let Some(refused) = self.shared.gate.run(self.number, job) {
+        if let Some(refused) = self.shared.workers.run(self.number, job) {
             refused.refuse();
         }
     }
@@ -324,13 +324,13 @@ enum Task {
     Oneway(u16, Ext, Bytes),
 }
 
-impl gate::Job for Job {
+impl workers::Job for Job {
     async fn run(self) {
         match self.task {
             Task::Call(request, cancelled) => {
                 let registration = self.registration.as_deref();
                 self.shared
-                    .answer(&self.link, registration, request, cancelled)
+                    .handle_call(&self.link, registration, request, cancelled)
                     .await;
             }
             Task::Oneway(method, ext, body) => {
@@ -377,7 +377,7 @@ fn context(
 
 impl Shared {
     /// Runs the handler of a call and sends its response.
-    async fn answer(
+    async fn handle_call(
         &self,
         link: &Arc<Link>,
         registration: Option<&Registration>,
@@ -387,19 +387,19 @@ impl Shared {
         let id = request.id;
         if cancelled.is_cancelled() {
             // The call was cancelled or timed out while it was queued.
-            return link.with(|core, _| core.refuse_unread(id, &outlived()));
+            return link.with(|core, _| core.refuse_unread(id, &expired_in_queue()));
         }
         let execution = match Registration::admit(registration, &request) {
             Admission::Execute(execution) => execution,
             Admission::Replay(result) => {
-                link.with(|core, _| core.throw_away(id));
+                link.with(|core, _| core.discard_body(id));
                 return self
                     .reply(link, id, result.map(Reply::Whole), cancelled)
                     .await;
             }
         };
         let body = if request.more {
-            BodyReader::flowing(link.clone(), id, false).with_patience(self.body_timeout)
+            BodyReader::streamed(link.clone(), id, false).with_timeout(self.body_timeout)
         } else {
             BodyReader::whole(request.body)
         };
@@ -449,7 +449,7 @@ impl Shared {
                 // Stop on cancellation, or a body that never yields data would hold the handler
                 // slot forever.
                 let sent = pin!(copy(self.writer(link, id), body));
-                first(sent, pin!(cancelled.cancelled())).await;
+                race(sent, pin!(cancelled.cancelled())).await;
             }
             Err(status) => link.with(|core, _| core.refuse(id, &status)),
         }
@@ -457,14 +457,14 @@ impl Shared {
 
     /// Starts a streamed response and returns its writer, or `None` if the call has been cancelled.
     fn writer(&self, link: &Arc<Link>, id: u64) -> Option<BodyWriter> {
-        let is_wanted = link.with(|core, _| core.begin_answer(id));
+        let is_wanted = link.with(|core, _| core.begin_response(id));
         let writer = || BodyWriter::new(link.clone(), id, true).with_patience(self.body_timeout);
         is_wanted.then(writer)
     }
 }
 
 /// Polls both futures until either completes.
-async fn first(
+async fn race(
     mut one: Pin<&mut impl Future<Output = ()>>,
     mut other: Pin<&mut impl Future<Output = ()>>,
 ) {
@@ -486,22 +486,22 @@ async fn send(writer: Option<BodyWriter>, body: Bytes) {
 /// Streams a response from a reader. If that fails, dropping the writer aborts the call.
 async fn copy(writer: Option<BodyWriter>, mut body: Pin<Box<dyn AsyncRead + Send>>) {
     let Some(mut writer) = writer else { return };
-    while let Ok(piece) = read_piece(&mut body).await {
-        if piece.is_empty() {
+    while let Ok(chunk) = read_chunk(&mut body).await {
+        if chunk.is_empty() {
             return writer.finish();
         }
-        if writer.send(piece).await.is_err() {
+        if writer.send(chunk).await.is_err() {
             return;
         }
     }
 }
 
 /// Reads the next chunk, which is empty at the end of the body.
-async fn read_piece(body: &mut Pin<Box<dyn AsyncRead + Send>>) -> io::Result<Bytes> {
-    let mut piece = vec![0; CHUNK_BYTES];
-    let mut buffer = ReadBuf::new(&mut piece);
+async fn read_chunk(body: &mut Pin<Box<dyn AsyncRead + Send>>) -> io::Result<Bytes> {
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut buffer = ReadBuf::new(&mut chunk);
     poll_fn(|cx| body.as_mut().poll_read(cx, &mut buffer)).await?;
     let len = buffer.filled().len();
-    piece.truncate(len);
-    Ok(piece.into())
+    chunk.truncate(len);
+    Ok(chunk.into())
 }

@@ -131,12 +131,12 @@ pub trait Service: Send + Sync + 'static {
 }
 
 /// Adapts a function of complete bodies to [`Service`].
-pub(super) struct Whole<F> {
+pub(super) struct FnService<F> {
     pub(super) function: F,
     pub(super) request_max: usize,
 }
 
-impl<F, A> Service for Whole<F>
+impl<F, A> Service for FnService<F>
 where
     F: Fn(CallCx, Bytes) -> A + Send + Sync + 'static,
     A: Future<Output = Result<Bytes, Status>> + Send,

@@ -15,13 +15,13 @@ use super::node::Evidence;
 
 /// The number of polls per heartbeat interval. A datagram is noticed within a quarter of an
 /// interval.
-const LOOKS: u32 = 4;
+const POLLS_PER_INTERVAL: u32 = 4;
 /// The most datagrams read from one stream per poll, so that a flood cannot starve other streams.
 const DATAGRAMS_MAX: usize = 64;
 
 /// The monitored nodes and their streams.
 #[derive(Debug)]
-pub(super) struct Watch<N> {
+pub(super) struct MonitorCore<N> {
     heartbeats: Heartbeats<N>,
     links: BTreeMap<N, Link>,
     interval: Duration,
@@ -40,7 +40,7 @@ pub(super) struct Link {
     has_ended: bool,
 }
 
-impl<N: Ord + Clone> Watch<N> {
+impl<N: Ord + Clone> MonitorCore<N> {
     /// Creates the state with a random incarnation.
     ///
     /// # Errors
@@ -48,7 +48,7 @@ impl<N: Ord + Clone> Watch<N> {
     pub(super) fn new(config: HeartbeatsConfig) -> io::Result<Self> {
         let mut incarnation = [0; 8];
         getrandom::fill(&mut incarnation).map_err(io::Error::other)?;
-        Ok(Watch {
+        Ok(MonitorCore {
             heartbeats: Heartbeats::new(config),
             links: BTreeMap::new(),
             interval: config.interval.max(Duration::from_millis(1)),
@@ -72,20 +72,20 @@ impl<N: Ord + Clone> Watch<N> {
     }
 
     /// Returns the time between two polls.
-    pub(super) fn pause(&self) -> Duration {
-        self.interval / LOOKS
+    pub(super) fn poll_interval(&self) -> Duration {
+        self.interval / POLLS_PER_INTERVAL
     }
 
     /// Receives heartbeats, sends those that are due, and returns the status changes.
-    pub(super) fn look(&mut self, now: Time) -> Vec<PeerEvent<N>> {
-        let is_beat = now >= self.next_beat;
-        if is_beat {
+    pub(super) fn poll(&mut self, now: Time) -> Vec<PeerEvent<N>> {
+        let is_beat_due = now >= self.next_beat;
+        if is_beat_due {
             self.next_beat = now + self.interval;
         }
         for (node, link) in self.links.iter_mut().filter(|(_, link)| !link.has_ended) {
             link.receive(now, node, &mut self.heartbeats);
-            if is_beat {
-                link.beat(self.interval, self.incarnation);
+            if is_beat_due {
+                link.send_beat(self.interval, self.incarnation);
             }
         }
         std::iter::from_fn(|| self.heartbeats.poll(now)).collect()
@@ -98,12 +98,12 @@ impl Link {
     /// # Errors
     /// `Unsupported` if the stream is open and the peer accepts no datagrams.
     pub(super) fn new(stream: &Stream) -> io::Result<Self> {
-        let room = stream.datagram_len_max();
+        let len_max = stream.datagram_len_max();
         // A closed stream also reports no datagram size. Reading the size first ensures that a
         // concurrent failure is not mistaken for missing datagram support.
         let was_closed = stream.failure().is_some()
             || matches!(stream.info().state, TcpState::Closed | TcpState::TimeWait);
-        if !was_closed && room.is_none_or(|room| room < BEAT_BYTES) {
+        if !was_closed && len_max.is_none_or(|len_max| len_max < BEAT_BYTES) {
             return Err(io::ErrorKind::Unsupported.into());
         }
         Ok(Link {
@@ -138,7 +138,7 @@ impl Link {
         heartbeats.observe(now, node, &Evidence::of(&self.stream.info(), failure));
     }
 
-    fn beat(&mut self, interval: Duration, incarnation: u64) {
+    fn send_beat(&mut self, interval: Duration, incarnation: u64) {
         self.beats += 1;
         let number = self.beats;
         let beat = Beat {

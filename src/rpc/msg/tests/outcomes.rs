@@ -6,9 +6,9 @@ use serde::{Serialize, Serializer};
 use super::*;
 
 /// A value whose serialization fails.
-struct Unwritable;
+struct Unserializable;
 
-impl Serialize for Unwritable {
+impl Serialize for Unserializable {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
         Err(S::Error::custom("no such thing on the wire"))
     }
@@ -18,31 +18,31 @@ impl Serialize for Unwritable {
 fn handler(codec: &impl Codec, body: &[u8]) -> Result<Bytes, Status> {
     let _: u32 = codec.decode(body).map_err(CodecError::refuse)?;
     // A real handler would have its side effect here.
-    Ok(codec.encode(&Unwritable)?)
+    Ok(codec.encode(&Unserializable)?)
 }
 
 #[test]
 fn response_encoding_error_reports_possible_execution() {
     let maybe_executed = |status: Status| RpcError::Remote(status).maybe_executed();
     let written = Json.encode(&7).expect("a number");
-    let status = handler(&Json, &written).expect_err("no answer");
+    let status = handler(&Json, &written).expect_err("encoding fails");
     assert!(status.text.contains("no such thing"), "{status}");
     assert!(maybe_executed(status));
-    let status = handler(&Json, b"seven").expect_err("no number");
+    let status = handler(&Json, b"seven").expect_err("decoding fails");
     assert!(!maybe_executed(status));
 
     let written = Postcard.encode(&7_u32).expect("a number");
     assert!(maybe_executed(
-        handler(&Postcard, &written).expect_err("no answer")
+        handler(&Postcard, &written).expect_err("encoding fails")
     ));
     assert!(!maybe_executed(
-        handler(&Postcard, b"").expect_err("no number")
+        handler(&Postcard, b"").expect_err("decoding fails")
     ));
     // A decoding error later in a handler does not rule out earlier side effects.
-    let later = Json.decode::<u32>(b"seven").expect_err("no number");
+    let later = Json.decode::<u32>(b"seven").expect_err("decoding fails");
     assert!(maybe_executed(later.into()));
     // If the caller cannot encode its request, nothing is sent.
-    let error = Json.encode(&Unwritable).expect_err("unwritable");
+    let error = Json.encode(&Unserializable).expect_err("unwritable");
     assert!(!RpcError::from(error).maybe_executed());
 }
 
@@ -67,10 +67,10 @@ fn write_error_fails_only_unsent_calls() {
     while let Some(frame) = pair.server.poll_output() {
         pair.client.handle_bytes(pair.now, &frame);
     }
-    let answer = pair.client.poll_event();
+    let response = pair.client.poll_event();
     assert!(
-        matches!(answer, Some(Event::Response { id, .. }) if id == sent),
-        "{answer:?}"
+        matches!(response, Some(Event::Response { id, .. }) if id == sent),
+        "{response:?}"
     );
     pair.client
         .handle_lost("the peer has closed the connection");

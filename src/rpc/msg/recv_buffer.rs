@@ -9,9 +9,9 @@ use super::flow::CHUNK_BYTES;
 
 /// The received but unread part of a body. The body's flow-control window bounds its size.
 #[derive(Debug, Default)]
-pub(super) struct Inflow {
+pub(super) struct RecvBuffer {
     /// Small chunks are coalesced, so any two neighbors together exceed [`CHUNK_BYTES`].
-    pub(super) pieces: VecDeque<BytesMut>,
+    pub(super) chunks: VecDeque<BytesMut>,
     end: Option<Result<(), RpcError>>,
     /// The unread bytes from the first frame, which do not count against the windows.
     inline: usize,
@@ -20,46 +20,46 @@ pub(super) struct Inflow {
 /// The result of reading from a body's buffer.
 pub(super) enum Next {
     /// Data, and how many of its bytes count against the windows.
-    Piece(Bytes, usize),
+    Chunk(Bytes, usize),
     /// The body is complete or has failed.
     End(Result<(), RpcError>),
     /// No data is available yet.
     Wait,
 }
 
-impl Inflow {
-    pub(super) fn begun(first: Bytes) -> Self {
-        let mut inflow = Inflow::default();
-        inflow.push_inline(first);
-        inflow
+impl RecvBuffer {
+    pub(super) fn new(first: Bytes) -> Self {
+        let mut buffer = RecvBuffer::default();
+        buffer.push_inline(first);
+        buffer
     }
 
     /// Appends data that counts against the windows.
     pub(super) fn push(&mut self, data: Bytes) {
-        self.push_piece(data);
+        self.append(data);
     }
 
     /// Appends data from the first frame, which does not count against the windows.
     pub(super) fn push_inline(&mut self, data: Bytes) {
         self.inline += data.len();
-        self.push_piece(data);
+        self.append(data);
     }
 
-    fn push_piece(&mut self, data: Bytes) {
-        match self.pieces.back_mut() {
+    fn append(&mut self, data: Bytes) {
+        match self.chunks.back_mut() {
             _ if data.is_empty() => {}
             Some(last) if last.len() + data.len() <= CHUNK_BYTES => last.extend_from_slice(&data),
-            _ => self.pieces.push_back(data.into()),
+            _ => self.chunks.push_back(data.into()),
         }
     }
 
     /// Takes the next chunk.
     pub(super) fn next(&mut self) -> Next {
-        if let Some(piece) = self.pieces.pop_front() {
-            let uncounted = self.inline.min(piece.len());
+        if let Some(chunk) = self.chunks.pop_front() {
+            let uncounted = self.inline.min(chunk.len());
             self.inline -= uncounted;
-            let counted = piece.len() - uncounted;
-            return Next::Piece(piece.freeze(), counted);
+            let counted = chunk.len() - uncounted;
+            return Next::Chunk(chunk.freeze(), counted);
         }
         self.end.clone().map_or(Next::Wait, Next::End)
     }
@@ -67,7 +67,7 @@ impl Inflow {
     /// Returns whether data or the end of the body is available.
     #[cfg(feature = "tokio")]
     pub(super) fn is_readable(&self) -> bool {
-        !self.pieces.is_empty() || self.end.is_some()
+        !self.chunks.is_empty() || self.end.is_some()
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -76,12 +76,12 @@ impl Inflow {
 
     /// Returns the number of buffered bytes that count against the windows.
     pub(super) fn unread(&self) -> usize {
-        let held: usize = self.pieces.iter().map(BytesMut::len).sum();
+        let held: usize = self.chunks.iter().map(BytesMut::len).sum();
         held.saturating_sub(self.inline)
     }
 
     /// Ends the body. Only the first result is kept.
-    pub(super) fn end(&mut self, how: Result<(), RpcError>) {
-        self.end.get_or_insert(how);
+    pub(super) fn end(&mut self, result: Result<(), RpcError>) {
+        self.end.get_or_insert(result);
     }
 }

@@ -62,17 +62,17 @@ fn with_limits(body: &Bytes, up_max: usize, down_max: usize) -> (Cut, usize, usi
 }
 
 impl Cut {
-    fn check(&self, place: &str) {
+    fn check(&self, context: &str) {
         match &self.error {
             None => assert!(
                 self.answered && self.executed,
-                "{place}: no answer and no error"
+                "{context}: no answer and no error"
             ),
             Some(error) => {
-                assert!(!self.answered, "{place}: answered, and {error}");
+                assert!(!self.answered, "{context}: answered, and {error}");
                 assert!(
                     !self.executed || error.maybe_executed(),
-                    "{place}: executed, but {error}"
+                    "{context}: executed, but {error}"
                 );
             }
         }
@@ -81,7 +81,7 @@ impl Cut {
 
 /// Returns the offsets at which to cut: every byte near both ends, where the frame boundaries are,
 /// and a sample in between.
-fn places(len: usize) -> impl Iterator<Item = usize> {
+fn cut_offsets(len: usize) -> impl Iterator<Item = usize> {
     let ends = 300;
     (0..len).filter(move |at| *at < ends || *at + ends >= len || at % 311 == 0)
 }
@@ -97,20 +97,20 @@ fn truncated_stream_never_misreports_execution() {
         assert!(whole.answered && whole.error.is_none());
         let (mut certain, mut unknown) = (0, 0);
         // A cut after the response may lose only a CREDIT frame, so the call can still succeed.
-        let mut judge = |seen: Cut| match seen.error.map(|error| error.maybe_executed()) {
+        let mut count = |seen: Cut| match seen.error.map(|error| error.maybe_executed()) {
             Some(true) => unknown += 1,
             Some(false) => certain += 1,
             None => {}
         };
-        for cut in places(up) {
+        for cut in cut_offsets(up) {
             let (seen, ..) = with_limits(&body, cut, usize::MAX);
             seen.check(&format!("cut after {cut} of {up} bytes up"));
-            judge(seen);
+            count(seen);
         }
-        for cut in places(down) {
+        for cut in cut_offsets(down) {
             let (seen, ..) = with_limits(&body, usize::MAX, cut);
             seen.check(&format!("cut after {cut} of {down} bytes down"));
-            judge(seen);
+            count(seen);
         }
         println!(
             "{} bytes: of {up} and {down} cuts {certain} certainly not executed, {unknown} unknown",

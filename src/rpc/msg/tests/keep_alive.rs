@@ -30,7 +30,7 @@ fn local_pause_does_not_close_the_session() {
         let mut pair = Pair::new();
         pair.client = Session::new(Role::Connector, Hello::default()).with_pings(pinger.clone());
         pair.run();
-        let ask = |pair: &mut Pair| {
+        let handle_timeout = |pair: &mut Pair| {
             if pair.client.poll_timeout().is_some_and(|at| at <= pair.now) {
                 pair.client.handle_timeout(pair.now);
             }
@@ -38,16 +38,16 @@ fn local_pause_does_not_close_the_session() {
         for _ in 0..busy_ms / 10 {
             pair.now += Duration::from_millis(10);
             pair.client.on_heard(pair.now);
-            ask(&mut pair);
+            handle_timeout(&mut pair);
         }
-        ask(&mut pair);
+        handle_timeout(&mut pair);
         pair.now += seconds(60);
-        ask(&mut pair);
+        handle_timeout(&mut pair);
         assert!(pair.client.is_open(), "busy for {busy_ms} ms before");
         // Silence that continues after the pause closes the session.
         for _ in 0..1_000 {
             pair.now += Duration::from_millis(10);
-            ask(&mut pair);
+            handle_timeout(&mut pair);
         }
         assert!(pair.client.is_closed());
     }

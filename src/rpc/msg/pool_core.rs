@@ -23,21 +23,21 @@ use super::session::CALLS_MAX;
 
 /// How often waiting callers poll for a usable connection, because a finished call wakes none of
 /// them.
-const LOOK: Duration = Duration::from_millis(20);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often to check whether the calls of draining connections have finished.
-const LEAVING_LOOK: Duration = Duration::from_secs(1);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a call waits for an additional connection before it shares a busy one.
 const SHARE_AFTER: Duration = Duration::from_millis(250);
 
 /// A connection that fails sooner than this counts as a failed attempt, even if the maximum backoff
 /// is shorter.
-const PROVEN_AFTER: Duration = Duration::from_secs(1);
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// The time allowed for a connection attempt even if its caller waits less. It covers a few RTTs of
 /// a long path and one loss.
-const ATTEMPT: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// The most draining connections, which are kept only for their outstanding responses. This bounds
 /// the cost of a server that keeps sending GOAWAY and never responds.
-const LEAVING_MAX: usize = 64;
+const DRAINING_MAX: usize = 64;
 
 /// Settings for a connection pool.
 #[derive(Clone, Debug)]
@@ -96,7 +96,7 @@ impl PoolConfig {
         if self.wait.is_zero() {
             own
         } else {
-            own.min(self.wait.max(ATTEMPT))
+            own.min(self.wait.max(ATTEMPT_TIMEOUT_MIN))
         }
     }
 
@@ -141,7 +141,7 @@ pub struct PoolState {
 }
 
 /// What the pool needs to know about a connection.
-pub(super) trait Member: Clone {
+pub(super) trait PooledClient: Clone {
     /// Returns the reason why the connection accepts no more calls, if any.
     fn failure(&self) -> Option<RpcError>;
     /// Returns the number of calls awaiting a response.
@@ -161,7 +161,7 @@ pub(super) enum Choice<C> {
 }
 
 #[derive(Debug)]
-struct Row<C> {
+struct Connection<C> {
     client: C,
     /// When the connection was opened, or `None` once it has lasted long enough to reset the
     /// backoff.
@@ -171,15 +171,15 @@ struct Row<C> {
 }
 
 #[derive(Debug)]
-struct Rows<C> {
-    rows: Vec<Row<C>>,
+struct Group<C> {
+    connections: Vec<Connection<C>>,
     connecting: usize,
     /// When the current connection attempts began.
     began: Time,
     waiting: usize,
     backoff: Backoff,
     /// The earliest time for the next attempt.
-    pause_until: Time,
+    retry_at: Time,
     last_error: Option<RpcError>,
     /// The total number of failed attempts.
     failures: u64,
@@ -187,48 +187,48 @@ struct Rows<C> {
 
 /// The connections of all classes.
 #[derive(Debug)]
-pub(super) struct Roster<C> {
+pub(super) struct PoolCore<C> {
     config: PoolConfig,
-    classes: BTreeMap<Class, Rows<C>>,
+    classes: BTreeMap<Class, Group<C>>,
     seed: u64,
     /// The connections that accept no new calls but still await responses, oldest first.
-    leaving: Vec<C>,
+    draining: Vec<C>,
     /// The removed connections. They must be dropped outside the lock, because that runs the
     /// callbacks of their calls.
-    gone: Vec<C>,
+    removed: Vec<C>,
 }
 
-impl<C: Member> Roster<C> {
+impl<C: PooledClient> PoolCore<C> {
     pub(super) fn new(config: PoolConfig, seed: u64) -> Self {
-        Roster {
+        PoolCore {
             config,
             classes: BTreeMap::new(),
             seed,
-            leaving: Vec::new(),
-            gone: Vec::new(),
+            draining: Vec::new(),
+            removed: Vec::new(),
         }
     }
 
     /// Returns the connections removed since the last call, for the driver to drop outside the
     /// lock.
-    pub(super) fn take_gone(&mut self) -> Vec<C> {
-        std::mem::take(&mut self.gone)
+    pub(super) fn take_removed(&mut self) -> Vec<C> {
+        std::mem::take(&mut self.removed)
     }
 
-    fn rows(&mut self, class: Class) -> &mut Rows<C> {
+    fn group(&mut self, class: Class) -> &mut Group<C> {
         let PoolConfig {
             pause_min,
             pause_max,
             ..
         } = self.config;
         let seed = self.seed ^ u64::from(class.0);
-        self.classes.entry(class).or_insert_with(|| Rows {
-            rows: Vec::new(),
+        self.classes.entry(class).or_insert_with(|| Group {
+            connections: Vec::new(),
             connecting: 0,
             began: Time::ZERO,
             waiting: 0,
             backoff: Backoff::new(pause_min, pause_max, seed),
-            pause_until: Time::ZERO,
+            retry_at: Time::ZERO,
             last_error: None,
             failures: 0,
         })
@@ -240,47 +240,54 @@ impl<C: Member> Roster<C> {
         let per_class = self.config.per_class.max(1);
         let may_open = self.make_room(class);
         let may_wait = !self.config.wait.is_zero();
-        let rows = self.rows(class);
-        let is_full = rows.rows.len() + rows.connecting >= per_class;
-        let is_paused = now < rows.pause_until;
-        let is_slow = rows.connecting > 0 && now >= rows.began + SHARE_AFTER;
-        let has_one = !rows.rows.is_empty();
-        let idlest = rows.rows.iter_mut().min_by_key(|row| row.client.calls());
+        let group = self.group(class);
+        let is_full = group.connections.len() + group.connecting >= per_class;
+        let is_backing_off = now < group.retry_at;
+        let is_slow = group.connecting > 0 && now >= group.began + SHARE_AFTER;
+        let has_one = !group.connections.is_empty();
+        let least_loaded = group
+            .connections
+            .iter_mut()
+            .min_by_key(|connection| connection.client.calls());
         // Skip a connection at its call limit, unless the pool never waits.
-        let has_room = |row: &&mut Row<C>| row.client.calls() < CALLS_MAX || !may_wait;
-        if let Some(row) = idlest.filter(has_room) {
-            if row.client.calls() == 0 || is_full || is_paused || is_slow || !may_open {
-                row.used = now;
-                return Choice::Take(row.client.clone());
+        let has_room =
+            |connection: &&mut Connection<C>| connection.client.calls() < CALLS_MAX || !may_wait;
+        if let Some(connection) = least_loaded.filter(has_room) {
+            if connection.client.calls() == 0 || is_full || is_backing_off || is_slow || !may_open {
+                connection.used = now;
+                return Choice::Take(connection.client.clone());
             }
         } else if is_full && !has_one {
             return Choice::Wait(None);
         } else if is_full || !may_open {
-            return Choice::Wait(Some(now + LOOK));
-        } else if is_paused {
-            return Choice::Wait(Some(rows.pause_until));
+            return Choice::Wait(Some(now + IDLE_POLL_INTERVAL));
+        } else if is_backing_off {
+            return Choice::Wait(Some(group.retry_at));
         }
-        if rows.connecting == 0 {
-            rows.began = now;
+        if group.connecting == 0 {
+            group.began = now;
         }
-        rows.connecting += 1;
+        group.connecting += 1;
         Choice::Connect(has_one.then(|| now + SHARE_AFTER))
     }
 
     /// Returns whether the total limit allows another connection. If the class has none, an idle
     /// connection of another class is closed to make room.
     fn make_room(&mut self, class: Class) -> bool {
-        let most = self.config.connections.max(1);
-        let all = |rows: &Rows<C>| rows.rows.len() + rows.connecting;
-        if self.classes.values().map(all).sum::<usize>() < most {
+        let limit = self.config.connections.max(1);
+        let all = |group: &Group<C>| group.connections.len() + group.connecting;
+        if self.classes.values().map(all).sum::<usize>() < limit {
             return true;
         }
-        let has_some = self.classes.get(&class).is_some_and(|rows| all(rows) > 0);
+        let has_some = self.classes.get(&class).is_some_and(|group| all(group) > 0);
         let others = self.classes.iter_mut().filter(|(of, _)| **of != class);
-        for (_, rows) in others.filter(|_| !has_some) {
-            let idle = rows.rows.iter().position(|row| row.client.calls() == 0);
+        for (_, group) in others.filter(|_| !has_some) {
+            let idle = group
+                .connections
+                .iter()
+                .position(|connection| connection.client.calls() == 0);
             if let Some(at) = idle {
-                self.gone.push(rows.rows.remove(at).client);
+                self.removed.push(group.connections.remove(at).client);
                 return true;
             }
         }
@@ -289,10 +296,10 @@ impl<C: Member> Roster<C> {
 
     /// Records a successful connection attempt.
     pub(super) fn on_opened(&mut self, now: Time, class: Class, client: C) {
-        let rows = self.rows(class);
-        rows.connecting = rows.connecting.saturating_sub(1);
-        rows.last_error = None;
-        rows.rows.push(Row {
+        let group = self.group(class);
+        group.connecting = group.connecting.saturating_sub(1);
+        group.last_error = None;
+        group.connections.push(Connection {
             client,
             is_new_since: Some(now),
             used: now,
@@ -301,19 +308,19 @@ impl<C: Member> Roster<C> {
 
     /// Records a failed connection attempt.
     pub(super) fn on_failed(&mut self, now: Time, class: Class, error: RpcError) {
-        let rows = self.rows(class);
-        rows.connecting = rows.connecting.saturating_sub(1);
-        rows.on_failed(now, error);
+        let group = self.group(class);
+        group.connecting = group.connecting.saturating_sub(1);
+        group.on_failed(now, error);
     }
 
     /// Returns the number of failed attempts so far. Callers compare it to detect a new failure.
     pub(super) fn failures(&mut self, now: Time, class: Class) -> u64 {
         self.sweep(now);
-        self.rows(class).failures
+        self.group(class).failures
     }
 
     /// Returns until when a caller may wait for a connection, given the call's deadline `end`.
-    pub(super) fn patience(&self, now: Time, end: Time) -> Time {
+    pub(super) fn wait_deadline(&self, now: Time, end: Time) -> Time {
         let wait = self.config.wait;
         if wait.is_zero() {
             // The caller waits for the result of one attempt.
@@ -328,7 +335,7 @@ impl<C: Member> Roster<C> {
     /// Returns the error with which a waiting caller must give up, or `None` if it may continue.
     /// `failures` is the failure count when it began waiting, and `until` is its deadline. A caller
     /// never gives up while a connection has capacity.
-    pub(super) fn verdict(
+    pub(super) fn wait_error(
         &mut self,
         now: Time,
         class: Class,
@@ -336,39 +343,42 @@ impl<C: Member> Roster<C> {
     ) -> Option<RpcError> {
         // Remove failed connections first, so that they do not count as having capacity.
         self.sweep(now);
-        let rows = &self.rows(class).rows;
-        let is_crowded = !rows.is_empty();
-        if rows.iter().any(|row| row.client.calls() < CALLS_MAX) {
+        let open = &self.group(class).connections;
+        let is_overloaded = !open.is_empty();
+        if open
+            .iter()
+            .any(|connection| connection.client.calls() < CALLS_MAX)
+        {
             return None;
         }
-        let is_patient = !self.config.wait.is_zero();
-        let has_failed = self.rows(class).failures > failures;
-        let error = if is_crowded {
+        let may_wait = !self.config.wait.is_zero();
+        let has_failed = self.group(class).failures > failures;
+        let error = if is_overloaded {
             RpcError::Overloaded
         } else {
             self.failure(class)
         };
-        let is_hopeless = has_failed && !(is_patient && may_pass(&error));
-        (is_hopeless || now >= until).then_some(error)
+        let is_final = has_failed && !(may_wait && is_transient(&error));
+        (is_final || now >= until).then_some(error)
     }
 
     /// Counts a waiting caller. Returns false if the limit is reached.
-    pub(super) fn begin_to_wait(&mut self, class: Class) -> bool {
-        let most = self.config.waiting;
-        let rows = self.rows(class);
-        let may_wait = rows.waiting < most;
-        rows.waiting += usize::from(may_wait);
+    pub(super) fn begin_wait(&mut self, class: Class) -> bool {
+        let limit = self.config.waiting;
+        let group = self.group(class);
+        let may_wait = group.waiting < limit;
+        group.waiting += usize::from(may_wait);
         may_wait
     }
 
-    pub(super) fn end_to_wait(&mut self, class: Class) {
-        let rows = self.rows(class);
-        rows.waiting = rows.waiting.saturating_sub(1);
+    pub(super) fn end_wait(&mut self, class: Class) {
+        let group = self.group(class);
+        group.waiting = group.waiting.saturating_sub(1);
     }
 
     /// Returns the error for a caller that gives up without a connection.
     fn failure(&mut self, class: Class) -> RpcError {
-        let last = self.rows(class).last_error.clone();
+        let last = self.group(class).last_error.clone();
         last.unwrap_or_else(|| RpcError::NotSent("connecting timed out".into()))
     }
 
@@ -379,28 +389,30 @@ impl<C: Member> Roster<C> {
             pause_max,
             ..
         } = self.config;
-        let proven_after = pause_max.max(PROVEN_AFTER);
-        let (mut next, mut left): (Option<Time>, _) = (None, std::mem::take(&mut self.leaving));
-        for rows in self.classes.values_mut() {
+        let stable_after = pause_max.max(STABLE_AFTER);
+        let (mut next, mut ended): (Option<Time>, _) = (None, std::mem::take(&mut self.draining));
+        for group in self.classes.values_mut() {
             let mut early = None;
-            rows.rows.retain_mut(|row| {
-                if row.client.calls() > 0 {
-                    row.used = now;
+            group.connections.retain_mut(|connection| {
+                if connection.client.calls() > 0 {
+                    connection.used = now;
                 }
-                let is_proven = row.is_new_since.is_some_and(|at| now >= at + proven_after);
-                if is_proven {
-                    row.is_new_since = None;
-                    rows.backoff.reset();
+                let is_stable = connection
+                    .is_new_since
+                    .is_some_and(|at| now >= at + stable_after);
+                if is_stable {
+                    connection.is_new_since = None;
+                    group.backoff.reset();
                 }
-                let failure = row.client.failure();
-                let idle_at = idle_timeout.map(|timeout| row.used + timeout);
+                let failure = connection.client.failure();
+                let idle_at = idle_timeout.map(|timeout| connection.used + timeout);
                 let stays = failure.is_none() && idle_at.is_none_or(|at| now < at);
                 if stays {
                     next = idle_at.into_iter().chain(next).min();
                 } else {
-                    left.push(row.client.clone());
+                    ended.push(connection.client.clone());
                     early = failure
-                        .filter(|_| row.is_new_since.is_some())
+                        .filter(|_| connection.is_new_since.is_some())
                         .or(early.take());
                 }
                 stays
@@ -408,58 +420,63 @@ impl<C: Member> Roster<C> {
             // Back off from a server that accepts connections and closes them at once, as from one
             // that refuses them.
             if let Some(error) = early {
-                rows.on_failed(now, error);
+                group.on_failed(now, error);
             }
         }
-        self.part_with(left);
-        let leaving = (!self.leaving.is_empty()).then(|| now + LEAVING_LOOK);
-        leaving.into_iter().chain(next).min()
+        self.drain_or_remove(ended);
+        let draining = (!self.draining.is_empty()).then(|| now + DRAIN_POLL_INTERVAL);
+        draining.into_iter().chain(next).min()
     }
 
     /// Removes connections, but keeps those with open calls until the calls finish, because their
     /// callers may hold no handle.
-    fn part_with(&mut self, left: Vec<C>) {
+    fn drain_or_remove(&mut self, ended: Vec<C>) {
         let is_busy = |client: &C| client.calls() > 0;
-        let (mut leaving, gone): (Vec<C>, Vec<C>) = left.into_iter().partition(is_busy);
-        let excess = leaving.len().saturating_sub(LEAVING_MAX);
-        self.gone.extend(gone);
-        self.gone.extend(leaving.drain(..excess));
-        self.leaving = leaving;
+        let (mut draining, removed): (Vec<C>, Vec<C>) = ended.into_iter().partition(is_busy);
+        let excess = draining.len().saturating_sub(DRAINING_MAX);
+        self.removed.extend(removed);
+        self.removed.extend(draining.drain(..excess));
+        self.draining = draining;
     }
 
     pub(super) fn state(&mut self, now: Time, class: Class) -> PoolState {
         self.sweep(now);
-        let Some(rows) = self.classes.get(&class) else {
+        let Some(group) = self.classes.get(&class) else {
             return PoolState::default();
         };
         PoolState {
-            open: rows.rows.len(),
-            connecting: rows.connecting,
-            calls: rows.rows.iter().map(|row| row.client.calls()).sum(),
-            waiting: rows.waiting,
-            pause: (now < rows.pause_until).then(|| rows.pause_until - now),
-            last_error: rows.last_error.clone(),
+            open: group.connections.len(),
+            connecting: group.connecting,
+            calls: group
+                .connections
+                .iter()
+                .map(|connection| connection.client.calls())
+                .sum(),
+            waiting: group.waiting,
+            pause: (now < group.retry_at).then(|| group.retry_at - now),
+            last_error: group.last_error.clone(),
         }
     }
 
     /// Returns the number of open connections.
     pub(super) fn open(&self) -> usize {
-        let rows = self.classes.values().flat_map(|rows| &rows.rows);
-        rows.filter(|row| row.client.failure().is_none()).count()
+        let all = self.classes.values().flat_map(|group| &group.connections);
+        all.filter(|connection| connection.client.failure().is_none())
+            .count()
     }
 }
 
-impl<C> Rows<C> {
+impl<C> Group<C> {
     /// Records a failure, and increases the backoff before the next attempt.
     fn on_failed(&mut self, now: Time, error: RpcError) {
-        self.pause_until = now + self.backoff.next_pause();
+        self.retry_at = now + self.backoff.next_pause();
         self.last_error = Some(error);
         self.failures += 1;
     }
 }
 
 /// Returns whether a connection error may be transient.
-fn may_pass(error: &RpcError) -> bool {
+fn is_transient(error: &RpcError) -> bool {
     !matches!(error, RpcError::WrongPeer(_) | RpcError::Protocol(_))
 }
 

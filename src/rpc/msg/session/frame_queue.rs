@@ -8,7 +8,7 @@ use crate::msg::frame::{Frame, Kind};
 
 /// The limit on queued replies, at which the session stops reading. It applies separately to frames
 /// that this side initiates, where it rejects further one-way messages.
-const ROW_MAX: usize = 1_024;
+const FRAMES_MAX: usize = 1_024;
 /// The maximum number of queued PONG frames. Further pings are ignored.
 const PONGS_MAX: usize = 8;
 
@@ -17,76 +17,80 @@ const PONGS_MAX: usize = 8;
 /// Replies to the peer (RESPONSE, ERROR and PONG) are counted separately, and only they pause
 /// reading. If a side's own messages did so too, both sides could stop reading and deadlock.
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
-    rows: VecDeque<Row>,
+pub(super) struct FrameQueue {
+    frames: VecDeque<QueuedFrame>,
     /// The number of queued replies.
-    drawn: usize,
+    replies: usize,
 }
 
 /// An encoded frame in the queue.
 #[derive(Debug)]
-pub(super) struct Row {
+pub(super) struct QueuedFrame {
     pub(super) bytes: Bytes,
     pub(super) kind: Kind,
     pub(super) id: u64,
 }
 
-impl Row {
-    fn is_drawn(&self) -> bool {
+impl QueuedFrame {
+    fn is_reply(&self) -> bool {
         matches!(self.kind, Kind::Response | Kind::Error | Kind::Pong)
     }
 }
 
-impl Waiting {
+impl FrameQueue {
     pub(super) fn push(&mut self, frame: &Frame) {
-        let row = Row {
+        let queued = QueuedFrame {
             bytes: frame.encode(),
             kind: frame.kind,
             id: frame.id,
         };
-        self.drawn += usize::from(row.is_drawn());
-        self.rows.push_back(row);
+        self.replies += usize::from(queued.is_reply());
+        self.frames.push_back(queued);
     }
 
-    pub(super) fn pop(&mut self) -> Option<Row> {
-        let row = self.rows.pop_front()?;
-        self.drawn -= usize::from(row.is_drawn());
-        Some(row)
+    pub(super) fn pop(&mut self) -> Option<QueuedFrame> {
+        let queued = self.frames.pop_front()?;
+        self.replies -= usize::from(queued.is_reply());
+        Some(queued)
     }
 
     /// Removes the queued frames of an outgoing call.
     pub(super) fn withdraw(&mut self, id: u64) {
-        self.rows.retain(|row| row.id != id || row.is_drawn());
+        self.frames
+            .retain(|queued| queued.id != id || queued.is_reply());
     }
 
     /// Empties the queue, and returns a queue with only its one-way messages.
     pub(super) fn take_messages(&mut self) -> Self {
-        let mut rows = std::mem::take(self).rows;
-        rows.retain(|row| row.kind == Kind::Oneway);
-        Waiting { rows, drawn: 0 }
+        let mut frames = std::mem::take(self).frames;
+        frames.retain(|queued| queued.kind == Kind::Oneway);
+        FrameQueue { frames, replies: 0 }
     }
 
     pub(super) fn clear(&mut self) {
-        *self = Waiting::default();
+        *self = FrameQueue::default();
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.rows.is_empty()
+        self.frames.is_empty()
     }
 
     /// Returns whether so many replies are queued that reading must pause.
-    pub(super) fn is_overdrawn(&self) -> bool {
-        self.drawn >= ROW_MAX
+    pub(super) fn has_too_many_replies(&self) -> bool {
+        self.replies >= FRAMES_MAX
     }
 
     /// Returns whether the frames that this side initiated have reached their limit.
     pub(super) fn is_full(&self) -> bool {
-        self.rows.len() - self.drawn >= ROW_MAX
+        self.frames.len() - self.replies >= FRAMES_MAX
     }
 
     /// Returns whether another PONG may be queued.
-    pub(super) fn takes_pong(&self) -> bool {
-        let pongs = self.rows.iter().filter(|row| row.kind == Kind::Pong);
+    pub(super) fn accepts_pong(&self) -> bool {
+        let pongs = self
+            .frames
+            .iter()
+            .filter(|queued| queued.kind == Kind::Pong);
         pongs.count() < PONGS_MAX
     }
 }

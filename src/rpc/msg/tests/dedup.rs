@@ -46,7 +46,11 @@ fn full_table_refuses_instead_of_evicting() {
     assert_eq!(table.begin(&key(1, 4, 2)), Seen::New);
     assert_eq!(table.begin(&key(2, 1, 1)), Seen::New);
     table.finish(&key(2, 1, 1), vec![0; 100]);
-    assert_eq!(table.begin(&key(2, 2, 1)), Seen::Full, "of bytes");
+    assert_eq!(
+        table.begin(&key(2, 2, 1)),
+        Seen::Full,
+        "the byte limit is reached"
+    );
     table.expire(2);
     assert_eq!(table.begin(&key(2, 1, 1)), Seen::Expired);
     assert!(table.open(3));
@@ -80,7 +84,7 @@ fn full_table_admits_the_oldest_open_call() {
         assert_eq!(
             table.begin(&next),
             Seen::Full,
-            "the client has said nothing"
+            "the client has not acknowledged yet"
         );
         assert_eq!(table.begin(&calls.next_key()), Seen::New);
         assert_eq!(table.begin(&next), Seen::New);
@@ -128,20 +132,20 @@ impl Store {
         match self.table.begin(key) {
             Seen::New => {
                 *self.effects.entry((key.client, key.seq)).or_insert(0) += 1;
-                let answer = key.seq.to_be_bytes().to_vec();
-                self.table.finish(key, answer.clone());
-                Some(answer.into())
+                let response = key.seq.to_be_bytes().to_vec();
+                self.table.finish(key, response.clone());
+                Some(response.into())
             }
-            Seen::Done(answer) => Some(answer),
+            Seen::Done(response) => Some(response),
             Seen::Running | Seen::Stale | Seen::Full => None,
-            Seen::Expired => panic!("it was opened"),
+            Seen::Expired => panic!("the client is registered"),
         }
     }
 
     /// Simulates a restart by serializing and restoring the table.
     fn restart(&mut self) {
-        let bytes = Postcard.encode(&self.table).expect("it can be written");
-        self.table = Postcard.decode(&bytes).expect("as it was written");
+        let bytes = Postcard.encode(&self.table).expect("serializable");
+        self.table = Postcard.decode(&bytes).expect("deserializable");
     }
 }
 
@@ -150,39 +154,41 @@ impl Store {
 fn retried_calls_execute_once_across_restarts() {
     for seed in 0..20 {
         println!("seed {seed}");
-        let mut dice = Random::new(seed);
+        let mut rng = Random::new(seed);
         let mut store = Store::default();
         let clients = 5_u128;
         (0..clients).for_each(|client| assert!(store.table.open(client)));
         let mut next = [1_u64; 5];
         let mut open: Vec<BTreeMap<u64, bool>> = vec![BTreeMap::new(); 5];
         for _ in 0..5_000 {
-            let who = dice.below(5);
-            if open[who].len() < 20 && dice.below(2) == 0 {
-                open[who].insert(next[who], false);
-                next[who] += 1;
+            let client_index = rng.below(5);
+            if open[client_index].len() < 20 && rng.below(2) == 0 {
+                open[client_index].insert(next[client_index], false);
+                next[client_index] += 1;
             }
-            if open[who].is_empty() {
+            if open[client_index].is_empty() {
                 continue;
             }
-            let at = dice.below(open[who].len());
-            let seq = *open[who].keys().nth(at).expect("it is there");
-            let ack_below = *open[who].keys().next().expect("not empty");
-            let key = key(u128::try_from(who).expect("small"), seq, ack_below);
-            let answer = store.call(&key).expect("answers that are awaited are kept");
-            assert_eq!(&answer[..], seq.to_be_bytes());
+            let at = rng.below(open[client_index].len());
+            let seq = *open[client_index].keys().nth(at).expect("it is there");
+            let ack_below = *open[client_index].keys().next().expect("not empty");
+            let key = key(u128::try_from(client_index).expect("small"), seq, ack_below);
+            let response = store
+                .call(&key)
+                .expect("unacknowledged responses are stored");
+            assert_eq!(&response[..], seq.to_be_bytes());
             // Half of the responses are lost.
-            if dice.below(2) == 0 {
-                open[who].remove(&seq);
+            if rng.below(2) == 0 {
+                open[client_index].remove(&seq);
             }
-            if dice.below(100) == 0 {
+            if rng.below(100) == 0 {
                 store.restart();
             }
         }
         assert!(store.effects.len() > 1_000);
         assert!(
             store.effects.values().all(|times| *times == 1),
-            "an effect twice"
+            "a call was executed twice"
         );
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::FutureExt;
 
-use crate::msg::fair::Fair;
+use crate::msg::scheduler::Scheduler;
 
 /// A unit of work for a handler task.
 pub(super) trait Job: Send + 'static {
@@ -14,47 +14,53 @@ pub(super) trait Job: Send + 'static {
 }
 
 /// Limits the number of jobs that run concurrently.
-pub(super) struct Gate<J> {
+pub(super) struct Workers<J> {
     state: Mutex<State<J>>,
 }
 
 struct State<J> {
-    fair: Fair<J>,
+    scheduler: Scheduler<J>,
     has_stopped: bool,
 }
 
-impl<J: Job> Gate<J> {
+impl<J: Job> Workers<J> {
     pub(super) fn new(running_max: usize, waiting_max: usize) -> Arc<Self> {
         let state = State {
-            fair: Fair::new(running_max, waiting_max),
+            scheduler: Scheduler::new(running_max, waiting_max),
             has_stopped: false,
         };
-        Arc::new(Gate {
+        Arc::new(Workers {
             state: Mutex::new(state),
         })
     }
 
     /// Queues a connection's job to run in the current runtime. Returns a rejected job if there is
     /// no capacity, which may be this one or an earlier one of another connection.
-    pub(super) fn run(self: &Arc<Self>, of: u64, job: J) -> Option<J> {
+    pub(super) fn run(self: &Arc<Self>, connection: u64, job: J) -> Option<J> {
         let mut state = self.lock();
         if state.has_stopped {
             return Some(job);
         }
-        state.fair.push(of, job);
-        let begun = state.begin();
-        let refused = state.fair.trim();
+        state.scheduler.push(connection, job);
+        let ready = state.begin();
+        let refused = state.scheduler.trim();
         drop(state);
-        self.spawn(begun);
+        self.spawn(ready);
         refused
     }
 
     /// Spawns a task for each job. The lock must not be held, because a runtime that is shutting
     /// down drops the task at once, and releasing its slot takes the lock.
-    fn spawn(self: &Arc<Self>, begun: Vec<(u64, J)>) {
-        for (of, job) in begun {
-            let gate = self.clone();
-            tokio::spawn(Place { gate, of: Some(of) }.work(job));
+    fn spawn(self: &Arc<Self>, ready: Vec<(u64, J)>) {
+        for (connection, job) in ready {
+            let workers = self.clone();
+            tokio::spawn(
+                Permit {
+                    workers,
+                    connection: Some(connection),
+                }
+                .work(job),
+            );
         }
     }
 
@@ -62,7 +68,7 @@ impl<J: Job> Gate<J> {
     pub(super) fn stop(&self) {
         let mut state = self.lock();
         state.has_stopped = true;
-        let jobs = state.fair.clear();
+        let jobs = state.scheduler.clear();
         drop(state);
         drop(jobs);
     }
@@ -71,23 +77,23 @@ impl<J: Job> Gate<J> {
 impl<J> State<J> {
     /// Assigns slots to queued jobs, and returns those jobs.
     fn begin(&mut self) -> Vec<(u64, J)> {
-        std::iter::from_fn(|| self.fair.begin()).collect()
+        std::iter::from_fn(|| self.scheduler.begin()).collect()
     }
 }
 
-impl<J> Gate<J> {
+impl<J> Workers<J> {
     fn lock(&self) -> MutexGuard<'_, State<J>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A handler slot, with the connection whose job holds it. Dropping it frees the slot.
-struct Place<J> {
-    gate: Arc<Gate<J>>,
-    of: Option<u64>,
+struct Permit<J> {
+    workers: Arc<Workers<J>>,
+    connection: Option<u64>,
 }
 
-impl<J: Job> Place<J> {
+impl<J: Job> Permit<J> {
     async fn work(mut self, first: J) {
         let mut job = Some(first);
         while let Some(current) = job {
@@ -102,21 +108,21 @@ impl<J: Job> Place<J> {
     /// Returns the next job for this task. If there is none, the slot is freed under the same lock,
     /// so that no job is left waiting for it.
     fn next(&mut self) -> Option<J> {
-        let mut state = self.gate.lock();
-        state.fair.end(self.of.take()?);
-        let (of, job) = state.fair.begin()?;
-        self.of = Some(of);
+        let mut state = self.workers.lock();
+        state.scheduler.end(self.connection.take()?);
+        let (connection, job) = state.scheduler.begin()?;
+        self.connection = Some(connection);
         let others = state.begin();
         drop(state);
-        self.gate.spawn(others);
+        self.workers.spawn(others);
         Some(job)
     }
 }
 
-impl<J> Drop for Place<J> {
+impl<J> Drop for Permit<J> {
     fn drop(&mut self) {
-        if let Some(of) = self.of {
-            self.gate.lock().fair.end(of);
+        if let Some(connection) = self.connection {
+            self.workers.lock().scheduler.end(connection);
         }
     }
 }

@@ -16,31 +16,34 @@ const PINGS_MAX: usize = 8;
 
 /// The keep-alive state of a session.
 #[derive(Debug, Default)]
-pub(super) struct Pulse {
+pub(super) struct KeepAlive {
     pinger: Option<Pinger<Deadline>>,
     heard_at: Time,
-    awaited: VecDeque<(u64, Time)>,
+    outstanding: VecDeque<(u64, Time)>,
     last_number: u64,
 }
 
-impl Pulse {
+impl KeepAlive {
     /// Returns when the next ping or liveness check is due.
     pub(super) fn next_check(&self, now: Time) -> Option<Time> {
         self.pinger.as_ref()?.next_check(now)
     }
 
     fn begin_ping(&mut self, now: Time) -> Option<u64> {
-        if self.awaited.len() >= PINGS_MAX {
+        if self.outstanding.len() >= PINGS_MAX {
             return None;
         }
         self.last_number += 1;
-        self.awaited.push_back((self.last_number, now));
+        self.outstanding.push_back((self.last_number, now));
         Some(self.last_number)
     }
 
     fn on_pong(&mut self, now: Time, number: u64) -> Option<Duration> {
-        let at = self.awaited.iter().position(|(sent, _)| *sent == number)?;
-        let (_, sent) = self.awaited.remove(at)?;
+        let at = self
+            .outstanding
+            .iter()
+            .position(|(sent, _)| *sent == number)?;
+        let (_, sent) = self.outstanding.remove(at)?;
         Some(now - sent)
     }
 }
@@ -49,14 +52,14 @@ impl Session {
     /// Pings a silent peer, and ends the session if it is dead.
     #[must_use]
     pub fn with_pings(mut self, pinger: Pinger<Deadline>) -> Self {
-        self.pulse.pinger = Some(pinger);
+        self.keep_alive.pinger = Some(pinger);
         self
     }
 
     /// Records that the transport received something from the peer.
     pub fn on_heard(&mut self, at: Time) {
-        self.pulse.heard_at = self.pulse.heard_at.max(at);
-        if let Some(pinger) = &mut self.pulse.pinger {
+        self.keep_alive.heard_at = self.keep_alive.heard_at.max(at);
+        if let Some(pinger) = &mut self.keep_alive.pinger {
             pinger.evidence(at);
         }
     }
@@ -67,16 +70,16 @@ impl Session {
         if !self.is_open() {
             return None;
         }
-        let number = self.pulse.begin_ping(now)?;
+        let number = self.keep_alive.begin_ping(now)?;
         let payload = [number.to_be_bytes(), now.as_nanos().to_be_bytes()].concat();
-        self.waiting
+        self.frame_queue
             .push(&Frame::new(Kind::Ping, 0).with_payload(payload.into()));
         Some(number)
     }
 
     pub(super) fn on_ping(&mut self, payload: Bytes) {
-        if self.waiting.takes_pong() && payload.len() <= 16 {
-            self.waiting
+        if self.frame_queue.accepts_pong() && payload.len() <= 16 {
+            self.frame_queue
                 .push(&Frame::new(Kind::Pong, 0).with_payload(payload));
         }
     }
@@ -85,20 +88,20 @@ impl Session {
         let Ok(number) = payload.try_get_u64() else {
             return;
         };
-        if let Some(rtt) = self.pulse.on_pong(self.latest, number) {
+        if let Some(rtt) = self.keep_alive.on_pong(self.latest, number) {
             self.events.push_back(Event::Pong { number, rtt });
         }
     }
 
     /// Sends a ping if one is due, and ends the session if the peer has been silent for too long.
-    pub(super) fn look_after_pulse(&mut self, now: Time) {
+    pub(super) fn poll_keep_alive(&mut self, now: Time) {
         while self.is_open() {
-            let event = self.pulse.pinger.as_mut().and_then(|it| it.poll(now));
+            let event = self.keep_alive.pinger.as_mut().and_then(|it| it.poll(now));
             match event {
                 None => return,
                 Some(PingEvent::Ping(_)) => _ = self.ping(now),
                 Some(PingEvent::Down) => {
-                    let silence = now - self.pulse.heard_at;
+                    let silence = now - self.keep_alive.heard_at;
                     let why = format!("the peer has been silent for {silence:.1?}");
                     self.fail(&RpcError::NotSent(why));
                 }

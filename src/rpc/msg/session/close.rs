@@ -8,10 +8,11 @@ use crate::msg::frame::{Frame, Kind};
 impl Session {
     /// Sends GOAWAY. New calls from the peer are refused, and running ones finish.
     pub fn go_away(&mut self, text: &str) {
-        if self.is_closed() || std::mem::replace(&mut self.is_leaving, true) {
+        if self.is_closed() || std::mem::replace(&mut self.has_sent_go_away, true) {
             return;
         }
-        self.waiting.push(&go_away_frame(self.last_peer_id, text));
+        self.frame_queue
+            .push(&go_away_frame(self.last_peer_id, text));
     }
 
     /// Closes the session and abandons its calls. Queued one-way messages are still sent if the
@@ -20,9 +21,9 @@ impl Session {
         if !self.is_open() {
             return self.handle_lost(why);
         }
-        let messages = self.waiting.take_messages();
+        let messages = self.frame_queue.take_messages();
         self.handle_lost(why);
-        self.waiting = messages;
+        self.frame_queue = messages;
     }
 
     /// Reports that writing has failed. Unsent and new calls fail. Keep reading responses, and call
@@ -42,7 +43,7 @@ impl Session {
 
     /// Ends the session because its stream has ended or failed.
     pub fn handle_lost(&mut self, why: &str) {
-        let error = match (&self.peer_leaves, &self.unwritable) {
+        let error = match (&self.peer_go_away, &self.unwritable) {
             (Some(text), _) => RpcError::Closed(text.clone()),
             (None, Some(why)) => RpcError::NotSent(why.clone()),
             (None, None) => RpcError::NotSent(why.to_owned()),
@@ -52,7 +53,7 @@ impl Session {
 
     /// Returns the peer's reason for refusing new calls, if it has sent GOAWAY.
     pub fn peer_leaves(&self) -> Option<&str> {
-        self.peer_leaves.as_deref()
+        self.peer_go_away.as_deref()
     }
 
     /// Returns an error if the session has ended, the peer has sent GOAWAY or writing has failed.
@@ -60,7 +61,7 @@ impl Session {
         if let Phase::Closed(error) = &self.phase {
             return Err(before_sending(error));
         }
-        match (&self.peer_leaves, &self.unwritable) {
+        match (&self.peer_go_away, &self.unwritable) {
             (Some(text), _) => Err(RpcError::Closed(text.clone())),
             (None, Some(why)) => Err(RpcError::NotSent(why.clone())),
             (None, None) => Ok(()),
@@ -86,8 +87,8 @@ impl Session {
                 self.events.push_back(Event::Cancelled { id: *id });
             }
         }
-        self.waiting.clear();
-        self.outbox.clear();
+        self.frame_queue.clear();
+        self.body_queue.clear();
         self.unsent.clear();
         self.grants.clear();
         self.events.push_back(Event::Closed(error.clone()));
