@@ -6,6 +6,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod clock;
+mod deprecated;
 pub mod detect;
 pub mod discovery;
 pub mod msg;

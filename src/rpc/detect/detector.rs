@@ -28,12 +28,14 @@ pub enum Liveness {
 /// A failure detector, which derives a suspicion level from a peer's heartbeats and traffic.
 pub trait Detector {
     /// Records a periodic heartbeat.
+    #[doc(alias("on_heartbeat"))]
     fn heard(&mut self, now: Time);
 
     /// Records other traffic at `at`, which proves life but is not an interval sample.
     fn evidence(&mut self, at: Time);
 
     /// Discounts a period during which this process was paused.
+    #[doc(alias("on_local_pause"))]
     fn forgive(&mut self, now: Time, paused: Duration);
 
     /// Returns the suspicion level, which is 0 just after a sign of life and grows without bound.

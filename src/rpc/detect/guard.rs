@@ -16,9 +16,10 @@ use aqueduct_proto::time::Time;
 /// use std::time::Duration;
 ///
 /// let mut guard = PauseGuard::new(Duration::from_millis(100));
-/// assert_eq!(guard.awake(Time::from_millis(1_000)), None);
-/// assert_eq!(guard.awake(Time::from_millis(1_110)), None, "late, but not by half an interval");
-/// assert_eq!(guard.awake(Time::from_millis(3_210)), Some(Duration::from_secs(2)));
+/// assert_eq!(guard.on_wakeup(Time::from_millis(1_000)), None);
+/// // This wakeup is late, but by less than half an interval.
+/// assert_eq!(guard.on_wakeup(Time::from_millis(1_110)), None);
+/// assert_eq!(guard.on_wakeup(Time::from_millis(3_210)), Some(Duration::from_secs(2)));
 /// ```
 #[derive(Clone, Copy, Debug)]
 pub struct PauseGuard {
@@ -41,7 +42,7 @@ impl PauseGuard {
     }
 
     /// Records a wakeup. Returns the length of the pause if it was more than half an interval late.
-    pub fn awake(&mut self, now: Time) -> Option<Duration> {
+    pub fn on_wakeup(&mut self, now: Time) -> Option<Duration> {
         let late = self.due.map_or(Duration::ZERO, |due| now - due);
         self.due = Some(now + self.interval);
         (late > self.interval / 2).then_some(late)

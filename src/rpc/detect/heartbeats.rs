@@ -70,7 +70,7 @@ pub enum PeerEvent<N> {
 /// nodes.watch("b");
 /// let mut now = Time::from_millis(1);
 /// for _ in 0..20 {
-///     nodes.heard(now, &"b", 0xb0b);
+///     nodes.on_heartbeat(now, &"b", 0xb0b);
 ///     while let Some(event) = nodes.poll(now) {
 ///         assert_eq!(event, PeerEvent::Up("b"));
 ///     }
@@ -123,7 +123,7 @@ impl<N: Ord + Clone> Heartbeats<N> {
     }
 
     /// Records a heartbeat. Returns false for an unknown node or an old incarnation.
-    pub fn heard(&mut self, now: Time, node: &N, incarnation: u64) -> bool {
+    pub fn on_heartbeat(&mut self, now: Time, node: &N, incarnation: u64) -> bool {
         let Some(state) = self.nodes.get_mut(node) else {
             return false;
         };
@@ -150,7 +150,7 @@ impl<N: Ord + Clone> Heartbeats<N> {
     ///
     /// A much later call counts as a pause of this process, and that time is discounted.
     pub fn poll(&mut self, now: Time) -> Option<PeerEvent<N>> {
-        if let Some(paused) = self.guard.awake(now) {
+        if let Some(paused) = self.guard.on_wakeup(now) {
             for node in self.nodes.values_mut() {
                 node.forgive(now, paused);
             }

@@ -122,7 +122,7 @@ impl Link {
                 Ok(_) if self.was_closed => {}
                 Ok(len) => {
                     if let Some(beat) = Beat::decode(&bytes[..len]) {
-                        heartbeats.heard(now, node, beat.incarnation);
+                        heartbeats.on_heartbeat(now, node, beat.incarnation);
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,

@@ -40,6 +40,7 @@ impl Evidence {
 
 /// The reason why a node is considered down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(alias("DownReason"))]
 pub enum Verdict {
     /// Its port is closed, it does not know the connection, or it closed the connection.
     ProcessDead,

@@ -99,7 +99,7 @@ impl<D: Detector> Pinger<D> {
 
     /// Returns the next event. Call it until it returns `None`.
     pub fn poll(&mut self, now: Time) -> Option<PingEvent> {
-        if let Some(paused) = self.guard.awake(now) {
+        if let Some(paused) = self.guard.on_wakeup(now) {
             self.detector.forgive(now, paused);
         }
         if let Some(event) = self.status_change(now) {

@@ -197,7 +197,7 @@ impl Harness {
         let mut events = Vec::new();
         for step in 0..time / 10 {
             if let Some(incarnation) = incarnation.filter(|_| step % 10 == 0) {
-                self.nodes.heard(self.now, &'b', incarnation);
+                self.nodes.on_heartbeat(self.now, &'b', incarnation);
             }
             events.extend(std::iter::from_fn(|| self.nodes.poll(self.now)));
             self.now += Duration::from_millis(10);
@@ -242,7 +242,7 @@ fn restart_is_reported_and_old_incarnation_ignored() {
     harness.advance(1_000, Some(1));
     assert_eq!(harness.advance(500, Some(2)), [PeerEvent::Restarted('b')]);
     assert!(
-        !harness.nodes.heard(harness.now, &'b', 1),
+        !harness.nodes.on_heartbeat(harness.now, &'b', 1),
         "a late heartbeat of the old incarnation"
     );
     assert_eq!(harness.advance(500, Some(2)), []);
@@ -259,7 +259,7 @@ fn restart_is_reported_and_old_incarnation_ignored() {
     assert_eq!(harness.advance(500, Some(3)), [PeerEvent::Up('b')]);
     // Many restarts queue only one event.
     for incarnation in 4..10_000 {
-        harness.nodes.heard(harness.now, &'b', incarnation);
+        harness.nodes.on_heartbeat(harness.now, &'b', incarnation);
     }
     assert_eq!(
         std::iter::from_fn(|| harness.nodes.poll(harness.now)).count(),
@@ -270,7 +270,7 @@ fn restart_is_reported_and_old_incarnation_ignored() {
 #[test]
 fn heartbeats_from_unmonitored_nodes_are_ignored() {
     let mut harness = Harness::new();
-    assert!(!harness.nodes.heard(harness.now, &'x', 1));
+    assert!(!harness.nodes.on_heartbeat(harness.now, &'x', 1));
     assert_eq!(harness.nodes.level(harness.now, &'x'), None);
     harness.advance(500, Some(1));
     harness.nodes.forget(&'b');

@@ -10,11 +10,11 @@ use std::time::Duration;
 /// use std::time::Duration;
 ///
 /// let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1), 7);
-/// let pauses: Vec<u128> = (0..6).map(|_| backoff.next_pause().as_millis()).collect();
-/// assert!((40..=60).contains(&pauses[0]) && (80..=120).contains(&pauses[1]));
-/// assert!((800..=1_200).contains(&pauses[5]));
+/// let delays: Vec<u128> = (0..6).map(|_| backoff.next_delay().as_millis()).collect();
+/// assert!((40..=60).contains(&delays[0]) && (80..=120).contains(&delays[1]));
+/// assert!((800..=1_200).contains(&delays[5]));
 /// backoff.reset();
-/// assert!(backoff.next_pause() <= Duration::from_millis(60));
+/// assert!(backoff.next_delay() <= Duration::from_millis(60));
 /// ```
 #[derive(Clone, Debug)]
 pub struct Backoff {
@@ -36,7 +36,7 @@ impl Backoff {
     }
 
     /// Returns the delay after another failure.
-    pub fn next_pause(&mut self) -> Duration {
+    pub fn next_delay(&mut self) -> Duration {
         let doubled = self.min.saturating_mul(1 << self.failures.min(20));
         self.failures = self.failures.saturating_add(1);
         let thousandths = 800 + self.next_number() % 401;

@@ -103,7 +103,7 @@ impl BodyReader {
     ///
     /// # Errors
     /// The call's error.
-    pub fn next_piece(&mut self) -> Result<Option<Bytes>, RpcError> {
+    pub fn next_chunk(&mut self) -> Result<Option<Bytes>, RpcError> {
         self.next_chunk_until(self.deadline())
     }
 
@@ -148,7 +148,7 @@ fn stall_error() -> RpcError {
 impl Read for BodyReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if self.current.is_empty() {
-            let next = self.next_piece().map_err(io::Error::other)?;
+            let next = self.next_chunk().map_err(io::Error::other)?;
             self.current = next.unwrap_or_default();
         }
         let len = self.current.len().min(buf.len());
@@ -222,7 +222,7 @@ impl BodyWriter {
         let deadline = self.timeout.map(|timeout| system_clock::now() + timeout);
         let mut core = self.link.lock();
         loop {
-            match core.session.body_room(self.id) {
+            match core.session.body_capacity(self.id) {
                 None => return Err(io::ErrorKind::BrokenPipe.into()),
                 Some(0) => {
                     let waited = self.link.wait_until(core, deadline);

@@ -106,7 +106,7 @@ impl<S: Signal> Calls<S> {
         if let Some(error) = &self.closed {
             return Some(Err(error.clone()));
         }
-        if let Some(why) = self.session.peer_leaves() {
+        if let Some(why) = self.session.go_away_reason() {
             return Some(Err(RpcError::Closed(why.to_owned())));
         }
         self.peer.is_some().then_some(Ok(()))

@@ -31,6 +31,7 @@ pub struct ClientConfig {
     /// [`CallOptions::timeout`].
     pub call_timeout: Option<Duration>,
     /// The largest response that is read into memory, in bytes. Default 16 MiB.
+    #[doc(alias("response_max", "max_response_size"))]
     pub answer_max: usize,
     /// Detects a dead server. By default it pings after 3 s of silence and disconnects after 10 s.
     pub pings: Option<Pinger<Deadline>>,
@@ -69,10 +70,18 @@ pub(super) fn check_hello(hello: &Hello) -> Result<(), RpcError> {
 }
 
 impl ClientConfig {
+    /// Sets [`answer_max`](ClientConfig::answer_max), the largest response that is read into
+    /// memory, in bytes.
+    #[must_use]
+    pub fn with_response_max(mut self, bytes: usize) -> Self {
+        self.answer_max = bytes;
+        self
+    }
+
     /// Creates the session for a connection that starts at `now`.
     pub(super) fn session(&self, now: Time, hello: Hello) -> Session {
         let mut session = Session::new(Role::Connector, hello);
-        session = session.with_greeting_by(now + self.hello_timeout);
+        session = session.with_hello_deadline(now + self.hello_timeout);
         if let Some(pings) = &self.pings {
             session = session.with_pings(pings.clone());
         }
@@ -296,7 +305,7 @@ impl RpcClient {
         let core = self.link().lock();
         Health {
             is_open: core.session.is_open(),
-            leaves: core.session.peer_leaves().map(str::to_owned),
+            leaves: core.session.go_away_reason().map(str::to_owned),
             calls: core.session.calls(),
             evidence: Some(self.evidence()),
         }

@@ -17,9 +17,10 @@ use super::ext::IdemKey;
 pub struct DedupLimits {
     /// The maximum number of clients.
     pub clients: usize,
-    /// Unacknowledged responses per client.
+    /// The maximum number of unacknowledged responses per client.
+    #[doc(alias("responses"))]
     pub answers: usize,
-    /// Bytes of unacknowledged responses per client.
+    /// The maximum total size of a client's unacknowledged responses, in bytes.
     pub bytes: usize,
 }
 
@@ -48,7 +49,7 @@ pub enum Seen {
     /// The client is unknown or expired, so the call may or may not have been executed.
     Expired,
     /// The client has too many unacknowledged responses. Retry its oldest call with
-    /// [`Sequencer::again`].
+    /// [`Sequencer::retry_key`].
     Full,
 }
 
@@ -182,9 +183,9 @@ impl Client {
 ///
 /// let mut calls = Sequencer::new(7);
 /// let (first, second) = (calls.next_key(), calls.next_key());
-/// calls.on_answer(&second);
+/// calls.on_response(&second);
 /// assert_eq!(calls.next_key().ack_below, 1, "the first is still open");
-/// calls.on_answer(&first);
+/// calls.on_response(&first);
 /// assert_eq!(calls.next_key().ack_below, 3);
 /// ```
 #[derive(Clone, Debug)]
@@ -204,7 +205,7 @@ impl Sequencer {
         }
     }
 
-    /// Returns the key for a new call. Use [`Sequencer::again`] for a retry.
+    /// Returns the key for a new call. Use [`Sequencer::retry_key`] for a retry.
     pub fn next_key(&mut self) -> IdemKey {
         let seq = self.next;
         self.next += 1;
@@ -219,7 +220,7 @@ impl Sequencer {
 
     /// Returns the key for a retry, with an up-to-date acknowledgement that can free space at the
     /// server.
-    pub fn again(&self, key: &IdemKey) -> IdemKey {
+    pub fn retry_key(&self, key: &IdemKey) -> IdemKey {
         let oldest = self.open.first().copied().unwrap_or(key.seq);
         IdemKey {
             ack_below: oldest.min(key.seq),
@@ -228,7 +229,7 @@ impl Sequencer {
     }
 
     /// Marks a call as answered or abandoned. It must not be retried afterwards.
-    pub fn on_answer(&mut self, key: &IdemKey) {
+    pub fn on_response(&mut self, key: &IdemKey) {
         self.open.remove(&key.seq);
     }
 }

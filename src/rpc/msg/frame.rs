@@ -215,7 +215,7 @@ impl Parser {
     }
 
     /// Returns the number of buffered bytes.
-    pub fn held(&self) -> usize {
+    pub fn buffered_len(&self) -> usize {
         self.buffer.len()
     }
 

@@ -8,6 +8,7 @@ pub struct Health {
     /// Whether the connection is ready for calls.
     pub is_open: bool,
     /// The peer's reason for refusing new calls, if it has sent GOAWAY.
+    #[doc(alias("go_away_reason", "draining"))]
     pub leaves: Option<String>,
     /// The number of outgoing calls awaiting a response.
     pub calls: usize,

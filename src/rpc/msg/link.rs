@@ -356,7 +356,8 @@ impl Link {
 
     fn handle_deadlines(&self, core: &mut Core, now: Time) {
         // Any packet that the transport has received counts as a sign of life.
-        core.session.on_heard(now - self.stream.info().since_heard);
+        core.session
+            .on_peer_activity(now - self.stream.info().since_heard);
         core.session.handle_timeout(now);
     }
 

@@ -54,12 +54,15 @@ pub struct PoolConfig {
     /// Callers per class that may wait. Further ones get [`RpcError::Overloaded`]. Default 1,024.
     pub waiting: usize,
     /// The maximum number of retries of a call that was not executed or has an idempotency key,
-    /// within its timeout. Default [`PoolConfig::AUTO_REPEATS`].
+    /// within its timeout. Default [`PoolConfig::AUTO_RETRIES`].
+    #[doc(alias("retries_max", "max_retries"))]
     pub repeats: u32,
     /// The first delay before reconnecting or retrying. It doubles up to `pause_max`, with ±20%
     /// jitter. Default 50 ms.
+    #[doc(alias("backoff_min"))]
     pub pause_min: Duration,
     /// The maximum delay before reconnecting or retrying. Default 1 s.
+    #[doc(alias("backoff_max"))]
     pub pause_max: Duration,
     /// How long a connection may carry no calls before it is closed, or `None` for no limit.
     /// Default 5 min.
@@ -74,7 +77,7 @@ impl Default for PoolConfig {
             connections: 64,
             wait: PoolConfig::AUTO_WAIT,
             waiting: 1_024,
-            repeats: PoolConfig::AUTO_REPEATS,
+            repeats: PoolConfig::AUTO_RETRIES,
             pause_min: Duration::from_millis(50),
             pause_max: Duration::from_secs(1),
             idle_timeout: Some(Duration::from_secs(300)),
@@ -88,7 +91,22 @@ impl PoolConfig {
     pub const AUTO_WAIT: Duration = Duration::new(10, 1);
     /// The value of [`repeats`](PoolConfig::repeats) that retries until the call's deadline, or 3
     /// times if there is none.
-    pub const AUTO_REPEATS: u32 = u32::MAX - 1;
+    pub const AUTO_RETRIES: u32 = u32::MAX - 1;
+
+    /// Sets [`repeats`](PoolConfig::repeats), the maximum number of retries of a call.
+    #[must_use]
+    pub fn with_retries_max(mut self, retries: u32) -> Self {
+        self.repeats = retries;
+        self
+    }
+
+    /// Sets [`pause_min`](PoolConfig::pause_min) and [`pause_max`](PoolConfig::pause_max), the
+    /// first and the longest delay before reconnecting or retrying.
+    #[must_use]
+    pub fn with_backoff(mut self, min: Duration, max: Duration) -> Self {
+        (self.pause_min, self.pause_max) = (min, max);
+        self
+    }
 
     /// Limits the timeout `own` of a connection attempt to the time that its caller waits, but
     /// leaves enough for the attempt to succeed for later callers.
@@ -135,6 +153,7 @@ pub struct PoolState {
     /// Callers waiting for a connection.
     pub waiting: usize,
     /// The remaining backoff before the next connection attempt.
+    #[doc(alias("backoff"))]
     pub pause: Option<Duration>,
     /// The error of the last connection attempt. It is cleared when an attempt succeeds.
     pub last_error: Option<RpcError>,
@@ -469,7 +488,7 @@ impl<C: PooledClient> PoolCore<C> {
 impl<C> Group<C> {
     /// Records a failure, and increases the backoff before the next attempt.
     fn on_failed(&mut self, now: Time, error: RpcError) {
-        self.retry_at = now + self.backoff.next_pause();
+        self.retry_at = now + self.backoff.next_delay();
         self.last_error = Some(error);
         self.failures += 1;
     }

@@ -38,7 +38,7 @@ impl Retry {
         let timeout = options.timeout.or(config.client.call_timeout);
         let deadline = timeout.map_or(Time::MAX, |timeout| now + timeout);
         let retries_max = match config.repeats {
-            PoolConfig::AUTO_REPEATS => (deadline == Time::MAX).then_some(FAST_RETRIES),
+            PoolConfig::AUTO_RETRIES => (deadline == Time::MAX).then_some(FAST_RETRIES),
             repeats => Some(repeats),
         };
         Retry {
@@ -110,8 +110,8 @@ impl Retry {
         let has_key = self.options.idem.is_some() || self.slot.is_some();
         let delay = match remedy(error, has_key)? {
             Remedy::Reconnect if self.retries < FAST_RETRIES => return Some(Duration::ZERO),
-            _ if self.retries_max.is_some() => self.backoff.next_pause(),
-            _ => self.backoff.next_pause().max(DELAY_MIN),
+            _ if self.retries_max.is_some() => self.backoff.next_delay(),
+            _ => self.backoff.next_delay().max(DELAY_MIN),
         };
         // Shorten the delay near the deadline, so that the call can use all of its time. Skip an
         // attempt whose response could not arrive in time, because it would turn "not executed"

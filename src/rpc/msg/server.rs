@@ -72,7 +72,7 @@ impl ServerConfig {
     /// client with that reason.
     pub(super) fn session(&self, now: Time, hello: &Hello, refusal: Option<&str>) -> Session {
         let mut session = Session::new(Role::Acceptor, hello.clone());
-        session = session.with_greeting_by(now + self.hello_timeout);
+        session = session.with_hello_deadline(now + self.hello_timeout);
         if let Some(pings) = &self.pings {
             session = session.with_pings(pings.clone());
         }
@@ -80,7 +80,7 @@ impl ServerConfig {
             session = session.with_clock(clock.clone());
         }
         if let Some(why) = refusal {
-            session = session.turning_away(why);
+            session = session.with_refusal(why);
         }
         session
     }

@@ -201,14 +201,14 @@ impl Session {
 
     /// Sets the deadline for the peer's HELLO.
     #[must_use]
-    pub fn with_greeting_by(mut self, at: Time) -> Self {
+    pub fn with_hello_deadline(mut self, at: Time) -> Self {
         self.hello_deadline = Some(at);
         self
     }
 
     /// Makes the session send GOAWAY with this reason after the peer's HELLO, and close.
     #[must_use]
-    pub fn turning_away(mut self, why: &str) -> Self {
+    pub fn with_refusal(mut self, why: &str) -> Self {
         self.refusal = Some(why.to_owned());
         self
     }
@@ -284,8 +284,8 @@ impl Session {
     }
 
     /// Returns the number of buffered bytes that belong to incomplete frames.
-    pub fn held(&self) -> usize {
-        self.parser.held()
+    pub fn buffered_len(&self) -> usize {
+        self.parser.buffered_len()
     }
 
     /// Returns the deadline of an incoming call.
@@ -429,7 +429,7 @@ impl Session {
     }
 
     /// Returns how many more bytes of a body should be queued now, or `None` if the call has ended.
-    pub fn body_room(&self, id: u64) -> Option<usize> {
+    pub fn body_capacity(&self, id: u64) -> Option<usize> {
         self.body_queue.room(id)
     }
 

@@ -35,6 +35,7 @@ pub trait Stamping: Debug + Send + Sync {
     ///
     /// # Errors
     /// An invalid timestamp ends the connection.
+    #[doc(alias("merge"))]
     fn hear(&self, ext: &Ext) -> Result<(), &'static str>;
 }
 

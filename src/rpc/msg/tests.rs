@@ -239,7 +239,7 @@ fn unread_body_does_not_block_other_bodies() {
     }
     assert_eq!(got, 3 << 20);
     assert_eq!(
-        pair.client.body_room(stuck),
+        pair.client.body_capacity(stuck),
         None,
         "the body was queued completely"
     );

@@ -69,13 +69,10 @@ fn default_retries_back_off_until_the_deadline() {
 
 #[test]
 fn explicit_retry_limit_is_respected() {
-    for repeats in [0, 3, 20] {
-        let config = PoolConfig {
-            repeats,
-            ..PoolConfig::default()
-        };
+    for retries in [0, 3, 20] {
+        let config = PoolConfig::default().with_retries_max(retries);
         let starts = attempts(&config, &refused(code::IN_PROGRESS), Duration::ZERO);
-        assert_eq!(starts.len() - 1, usize::try_from(repeats).unwrap());
+        assert_eq!(starts.len() - 1, usize::try_from(retries).unwrap());
     }
 }
 
@@ -91,11 +88,7 @@ fn call_without_deadline_retries_three_times() {
 
 #[test]
 fn zero_backoff_does_not_spin() {
-    let config = PoolConfig {
-        pause_min: Duration::ZERO,
-        pause_max: Duration::ZERO,
-        ..PoolConfig::default()
-    };
+    let config = PoolConfig::default().with_backoff(Duration::ZERO, Duration::ZERO);
     assert!(attempts(&config, &not_sent(), Duration::ZERO).len() <= 6_004);
 }
 

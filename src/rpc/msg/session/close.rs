@@ -52,7 +52,7 @@ impl Session {
     }
 
     /// Returns the peer's reason for refusing new calls, if it has sent GOAWAY.
-    pub fn peer_leaves(&self) -> Option<&str> {
+    pub fn go_away_reason(&self) -> Option<&str> {
         self.peer_go_away.as_deref()
     }
 

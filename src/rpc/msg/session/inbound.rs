@@ -25,7 +25,7 @@ impl Session {
         if self.is_closed() {
             return;
         }
-        self.on_heard(now);
+        self.on_peer_activity(now);
         self.parser.push(bytes);
         self.process();
     }

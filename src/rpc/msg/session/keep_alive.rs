@@ -57,7 +57,7 @@ impl Session {
     }
 
     /// Records that the transport received something from the peer.
-    pub fn on_heard(&mut self, at: Time) {
+    pub fn on_peer_activity(&mut self, at: Time) {
         self.keep_alive.heard_at = self.keep_alive.heard_at.max(at);
         if let Some(pinger) = &mut self.keep_alive.pinger {
             pinger.evidence(at);

@@ -74,13 +74,13 @@ fn full_table_admits_the_oldest_open_call() {
             let key = calls.next_key();
             assert_eq!(table.begin(&key), Seen::New);
             table.finish(&key, vec![0; len]);
-            calls.on_answer(&key);
+            calls.on_response(&key);
         }
         let next = calls.next_key();
         assert_eq!(table.begin(&next), Seen::Full);
         assert_eq!(table.begin(&lost), Seen::New, "{answers} answers");
         table.finish(&lost, vec![0; len]);
-        calls.on_answer(&lost);
+        calls.on_response(&lost);
         assert_eq!(
             table.begin(&next),
             Seen::Full,
@@ -114,9 +114,9 @@ fn retry_key_carries_the_current_acknowledgement() {
             }
         );
         table.abort(&keys[2]);
-        calls.on_answer(key);
+        calls.on_response(key);
     }
-    assert_eq!(table.begin(&calls.again(&keys[2])), Seen::New);
+    assert_eq!(table.begin(&calls.retry_key(&keys[2])), Seen::New);
 }
 
 /// A server that counts the executions of each call, and has a persistent deduplication table.

@@ -159,7 +159,7 @@ proptest! {
             }
         }
         prop_assert_eq!(got, frames);
-        prop_assert_eq!(parser.held(), 0);
+        prop_assert_eq!(parser.buffered_len(), 0);
     }
 
     #[test]
@@ -228,7 +228,7 @@ fn random_frames_cause_no_panic_or_memory_growth() {
             frames += 1;
             let bytes = random_frame(&mut rng);
             session.handle_bytes(Time::from_millis(frames), &bytes);
-            assert!(session.served() <= CALLS_MAX && session.held() <= (1 << 20) + 70_000);
+            assert!(session.served() <= CALLS_MAX && session.buffered_len() <= (1 << 20) + 70_000);
             if frames % 3 == 0 {
                 output(&mut session);
             }

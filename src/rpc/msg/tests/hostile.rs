@@ -37,7 +37,7 @@ fn paused_input_resumes_after_a_cancelled_call() {
     assert_eq!(server.0.cancel(own), Some(false));
     let frames = output(&mut server.0).len() / "too many calls at once".len();
     assert!(frames >= 2_000 - CALLS_MAX, "about {frames} refusals");
-    assert_eq!(server.0.held(), 0);
+    assert_eq!(server.0.buffered_len(), 0);
 }
 
 #[test]

@@ -37,7 +37,7 @@ fn local_pause_does_not_close_the_session() {
         };
         for _ in 0..busy_ms / 10 {
             pair.now += Duration::from_millis(10);
-            pair.client.on_heard(pair.now);
+            pair.client.on_peer_activity(pair.now);
             handle_timeout(&mut pair);
         }
         handle_timeout(&mut pair);

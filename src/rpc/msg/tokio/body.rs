@@ -97,7 +97,7 @@ impl BodyReader {
 
     /// Returns whether the whole body arrived in its first frame, and thus has at most 64 KiB.
     #[doc(hidden)]
-    pub fn is_here(&self) -> bool {
+    pub fn is_buffered(&self) -> bool {
         self.link.is_none()
     }
 
@@ -123,7 +123,7 @@ impl BodyReader {
         // occupy the handler forever by trickling bytes.
         self.timeout.progress_min = CHUNK_BYTES;
         let mut whole = Vec::new();
-        while let Some(chunk) = self.next_piece().await? {
+        while let Some(chunk) = self.next_chunk().await? {
             if whole.len() + chunk.len() > max {
                 let maybe_executed = self.is_response;
                 return Err(RpcError::TooLarge {
@@ -143,17 +143,17 @@ impl BodyReader {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn next_piece(&mut self) -> Result<Option<Bytes>, RpcError> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, RpcError> {
         poll_fn(|cx| self.poll_chunk(cx)).await
     }
 
-    /// Like [`BodyReader::next_piece`], but returns at most `max` bytes.
+    /// Like [`BodyReader::next_chunk`], but returns at most `max` bytes.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     #[doc(hidden)]
     pub async fn next_upto(&mut self, max: usize) -> Result<Option<Bytes>, RpcError> {
-        let Some(chunk) = self.next_piece().await? else {
+        let Some(chunk) = self.next_chunk().await? else {
             return Ok(None);
         };
         self.current = chunk;
@@ -260,7 +260,7 @@ impl BodyWriter {
 
     /// Sets how long to wait for buffer space before a write fails with `TimedOut`.
     #[doc(hidden)]
-    pub fn with_patience(mut self, timeout: Duration) -> Self {
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout.limit = Some(timeout);
         self
     }
@@ -302,7 +302,7 @@ impl BodyWriter {
     /// Polls for buffer space, and returns how many bytes may be queued (at least 1).
     fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let mut state = self.link.lock();
-        match state.core.session.body_room(self.id) {
+        match state.core.session.body_capacity(self.id) {
             None => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
             Some(0) => {
                 state.register_writer(self.id, cx);

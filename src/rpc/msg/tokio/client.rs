@@ -262,7 +262,7 @@ impl RpcClient {
     /// Sends a ping without waiting for the pong. [`RpcClient::health`] shows when the peer last
     /// sent anything.
     #[doc(hidden)]
-    pub fn prod(&self) {
+    pub fn send_ping(&self) {
         self.link().with(|core, now| core.session.ping(now));
     }
 

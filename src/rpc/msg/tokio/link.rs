@@ -98,7 +98,7 @@ impl Waiters {
     fn due(&mut self, core: &Core) -> Vec<Waker> {
         let mut due = Vec::new();
         let is_readable = |id: &u64| core.recv_buffers.get(id).is_none_or(|it| it.is_readable());
-        let is_writable = |id: &u64| core.session.body_room(*id) != Some(0);
+        let is_writable = |id: &u64| core.session.body_capacity(*id) != Some(0);
         take(&mut self.readers, is_readable, &mut due);
         take(&mut self.writers, is_writable, &mut due);
         if core.peer.is_some() || core.closed.is_some() {
@@ -177,7 +177,7 @@ impl Link {
         // Any packet that the transport has received counts as a sign of life.
         heard
             .into_iter()
-            .for_each(|ago| session.on_heard(now - ago));
+            .for_each(|ago| session.on_peer_activity(now - ago));
         session.handle_timeout(now);
         self.unlock_and_dispatch(state);
     }
@@ -287,7 +287,7 @@ impl Link {
         let transport = state.transport.as_ref();
         Health {
             is_open: session.is_open(),
-            leaves: session.peer_leaves().map(str::to_owned),
+            leaves: session.go_away_reason().map(str::to_owned),
             calls: session.calls(),
             evidence: transport.map(|stream| Evidence::of(&stream.info(), stream.failure())),
         }

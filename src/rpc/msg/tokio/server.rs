@@ -458,7 +458,7 @@ impl Shared {
     /// Starts a streamed response and returns its writer, or `None` if the call has been cancelled.
     fn writer(&self, link: &Arc<Link>, id: u64) -> Option<BodyWriter> {
         let is_wanted = link.with(|core, _| core.begin_response(id));
-        let writer = || BodyWriter::new(link.clone(), id, true).with_patience(self.body_timeout);
+        let writer = || BodyWriter::new(link.clone(), id, true).with_timeout(self.body_timeout);
         is_wanted.then(writer)
     }
 }
