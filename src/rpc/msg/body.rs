@@ -8,10 +8,11 @@ use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
 use bytes::{Buf, Bytes};
 
-use super::error::RpcError;
+use super::error::{RpcError, stall_error};
 use super::flow::CHUNK_BYTES;
-use super::link::{Link, Owner};
-use super::recv_buffer::Next;
+use super::link::Link;
+use super::link_core::{CloseOnDrop, LinkCore};
+use super::recv_buffer::{Next, append_within};
 
 /// Reads a request or response body. Dropping it discards the rest, and cancels the call if it is
 /// an unfinished response.
@@ -19,7 +20,7 @@ use super::recv_buffer::Next;
 pub struct BodyReader {
     link: Option<Arc<Link>>,
     /// Keeps the connection open while a response is being read.
-    owner: Option<Arc<Owner>>,
+    owner: Option<Arc<CloseOnDrop<Link>>>,
     id: u64,
     is_response: bool,
     current: Bytes,
@@ -53,7 +54,7 @@ impl BodyReader {
     }
 
     /// Keeps the connection open until this reader is dropped.
-    pub(super) fn with_owner(mut self, owner: Arc<Owner>) -> Self {
+    pub(super) fn with_owner(mut self, owner: Arc<CloseOnDrop<Link>>) -> Self {
         self.owner = Some(owner);
         self
     }
@@ -87,14 +88,7 @@ impl BodyReader {
             if received >= CHUNK_BYTES {
                 (deadline, received) = (self.deadline(), 0);
             }
-            if whole.len() + chunk.len() > max {
-                let maybe_executed = self.is_response;
-                return Err(RpcError::TooLarge {
-                    max,
-                    maybe_executed,
-                });
-            }
-            whole.extend_from_slice(&chunk);
+            append_within(&mut whole, &chunk, max, self.is_response)?;
         }
         Ok(whole.into())
     }
@@ -138,13 +132,6 @@ impl BodyReader {
     }
 }
 
-/// Returns the error for a body whose sender has stalled.
-fn stall_error() -> RpcError {
-    RpcError::Deadline {
-        maybe_executed: true,
-    }
-}
-
 impl Read for BodyReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if self.current.is_empty() {
@@ -173,7 +160,7 @@ impl Drop for BodyReader {
 pub struct BodyWriter {
     link: Arc<Link>,
     /// Keeps the connection open while a request is being written.
-    owner: Option<Arc<Owner>>,
+    owner: Option<Arc<CloseOnDrop<Link>>>,
     id: u64,
     is_response: bool,
     is_finished: bool,
@@ -194,7 +181,7 @@ impl BodyWriter {
     }
 
     /// Keeps the connection open until this writer is dropped.
-    pub(super) fn with_owner(mut self, owner: Arc<Owner>) -> Self {
+    pub(super) fn with_owner(mut self, owner: Arc<CloseOnDrop<Link>>) -> Self {
         self.owner = Some(owner);
         self
     }

@@ -12,10 +12,12 @@ use bytes::{Bytes, BytesMut};
 use super::error::{RpcError, Status, code};
 use super::ext::Ext;
 use super::flow::{CONNECTION_WINDOW, len_u64};
+use super::health::Health;
 use super::hello::Hello;
 use super::recv_buffer::RecvBuffer;
 use super::session::{Event, INLINE_BYTES_MAX, Request, Session};
 use super::slots::Slots;
+use crate::detect::Evidence;
 
 /// The most bytes of large responses that may be queued after their handlers have returned. It
 /// equals what the peer accepts at once.
@@ -110,6 +112,16 @@ impl<S: Signal> Calls<S> {
             return Some(Err(RpcError::Closed(why.to_owned())));
         }
         self.peer.is_some().then_some(Ok(()))
+    }
+
+    /// Returns the status of the connection, with what its transport knows.
+    pub(super) fn health(&self, evidence: Option<Evidence>) -> Health {
+        Health {
+            is_open: self.session.is_open(),
+            leaves: self.session.go_away_reason().map(str::to_owned),
+            calls: self.session.calls(),
+            evidence,
+        }
     }
 
     // --- Outgoing calls ---

@@ -16,7 +16,8 @@ use super::error::RpcError;
 use super::ext::{Ext, IdemKey};
 use super::health::Health;
 use super::hello::Hello;
-use super::link::{Link, Owner, connect};
+use super::link::{Link, connect};
+use super::link_core::{CloseOnDrop, LinkCore};
 use super::session::{Role, Session};
 use super::slots::Slots;
 use super::stamping::Stamping;
@@ -141,7 +142,7 @@ impl CallOptions {
 /// ```
 #[derive(Clone, Debug)]
 pub struct RpcClient {
-    owner: Arc<Owner>,
+    owner: Arc<CloseOnDrop<Link>>,
     config: ClientConfig,
 }
 
@@ -155,7 +156,7 @@ impl RpcClient {
         check_hello(&hello)?;
         let session = config.session(system_clock::now(), hello);
         let link = connect(stream, session)?;
-        let owner = Arc::new(Owner(link));
+        let owner = Arc::new(CloseOnDrop(link));
         Ok(RpcClient { owner, config })
     }
 
@@ -302,13 +303,7 @@ impl RpcClient {
 
     /// Returns the status of the connection.
     pub fn health(&self) -> Health {
-        let core = self.link().lock();
-        Health {
-            is_open: core.session.is_open(),
-            leaves: core.session.go_away_reason().map(str::to_owned),
-            calls: core.session.calls(),
-            evidence: Some(self.evidence()),
-        }
+        self.link().lock().health(Some(self.evidence()))
     }
 
     /// Returns transport-level information about the peer, for a failure detector.

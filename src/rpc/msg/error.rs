@@ -173,3 +173,15 @@ pub(super) fn expired_in_queue() -> Status {
 pub(super) fn unknown_method(method: u16) -> Status {
     Status::refused(code::UNKNOWN_METHOD, format!("unknown method {method}"))
 }
+
+/// Returns the error for a body whose sender has stalled.
+pub(super) fn stall_error() -> RpcError {
+    RpcError::Deadline {
+        maybe_executed: true,
+    }
+}
+
+/// Returns the error response for a call whose handler has panicked.
+pub(super) fn handler_panicked() -> Status {
+    Status::new(code::PANICKED, "the handler panicked")
+}

@@ -12,45 +12,22 @@ use std::thread;
 use std::time::Duration;
 
 use aqueduct_net::{Stream, system_clock};
-
-use super::user_timeout::shorten_user_timeout;
 use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
-use super::calls::{Action, Calls, Done, Signal, WRITE_TIMEOUT, linger};
+use super::calls::{Action, Calls, Done, WRITE_TIMEOUT, linger};
 use super::error::RpcError;
 use super::ext::Ext;
-use super::session::{Request, Session};
+use super::link_core::{Handler, LinkCore, READ_BYTES, WRITE_BYTES, fill_batch};
+use super::session::Session;
+use super::user_timeout::shorten_user_timeout;
 
-/// The most bytes per read.
-const READ_BYTES: usize = 64 << 10;
-/// The target size of a write, which is two full GSO batches. An urgent frame waits only for this
-/// much, plus the stream's send buffer.
-const WRITE_BYTES: usize = 128 << 10;
 /// How often a blocked writer checks deadlines.
 const DEADLINE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The connection state, with atomic flags as cancellation signals.
 pub(super) type Core = Calls<Arc<AtomicBool>>;
-
-/// Dispatches incoming calls and one-way messages.
-pub(super) trait Handler: Send + Sync + 'static {
-    /// Handles an incoming call. `cancelled` is set when the caller stops waiting for the response.
-    fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: Arc<AtomicBool>);
-    /// Handles a one-way message.
-    fn on_oneway(&self, link: &Arc<Link>, method: u16, ext: Ext, body: Bytes);
-}
-
-/// Closes the connection when dropped. The client's clones and the bodies of its calls share it.
-#[derive(Debug)]
-pub(super) struct Owner(pub(super) Arc<Link>);
-
-impl Drop for Owner {
-    fn drop(&mut self) {
-        self.0.finish();
-    }
-}
 
 /// A session with its stream, and the condition variables of the threads that use it.
 pub(super) struct Link {
@@ -66,7 +43,7 @@ pub(super) struct Link {
     input: Condvar,
     /// Wakes threads that wait for a body, for the peer's HELLO or for the connection to be idle.
     bodies: Condvar,
-    handler: Option<Arc<dyn Handler>>,
+    handler: Option<Handler<Link>>,
     /// How long a write may make no progress.
     write_timeout: Duration,
 }
@@ -77,7 +54,7 @@ impl Link {
     pub(super) fn start(
         stream: Stream,
         session: Session,
-        handler: Option<Arc<dyn Handler>>,
+        handler: Option<Handler<Link>>,
         write_timeout: Duration,
     ) -> io::Result<Arc<Self>> {
         stream.set_write_timeout(Some(DEADLINE_POLL_INTERVAL))?;
@@ -156,15 +133,6 @@ impl Link {
         true
     }
 
-    /// Runs `action` under the lock, then wakes the threads that it affects and dispatches its
-    /// events.
-    pub(super) fn with<T>(self: &Arc<Self>, action: impl FnOnce(&mut Core, Time) -> T) -> T {
-        let mut core = self.lock();
-        let result = action(&mut core, system_clock::now());
-        self.unlock_and_dispatch(core);
-        result
-    }
-
     /// Takes the session's events, releases the lock, wakes waiting threads and dispatches the
     /// events.
     fn unlock_and_dispatch(self: &Arc<Self>, mut core: MutexGuard<'_, Core>) {
@@ -179,30 +147,13 @@ impl Link {
         }
         self.bodies.notify_all();
         for action in actions {
-            self.run(action);
-        }
-    }
-
-    fn run(self: &Arc<Self>, action: Action<Arc<AtomicBool>>) {
-        match (action, &self.handler) {
-            // A panicking callback must not end the connection's thread. The panic hook has already
-            // reported it.
-            (Action::Done(done, result), _) => {
-                let _ = catch_unwind(AssertUnwindSafe(|| done(result)));
+            if matches!(action, Action::Done(..)) {
+                // A panicking callback must not end the connection's thread. The panic hook has
+                // already reported it.
+                let _ = catch_unwind(AssertUnwindSafe(|| self.dispatch(action)));
+            } else {
+                self.dispatch(action);
             }
-            (Action::Pong(on_pong, rtt), _) => on_pong(rtt),
-            (Action::Request(request, cancelled), Some(handler)) => {
-                handler.on_request(self, request, cancelled);
-            }
-            (Action::Oneway(method, ext, body), Some(handler)) => {
-                handler.on_oneway(self, method, ext, body);
-            }
-            (Action::Request(request, _), None) => {
-                let status = super::error::unknown_method(request.method);
-                self.with(|core, _| core.refuse_unread(request.id, &status));
-            }
-            (Action::Oneway(..), None) => {}
-            (Action::Raise(signal), _) => signal.raise(),
         }
     }
 
@@ -221,18 +172,6 @@ impl Link {
         if let Err((error, done)) = begun {
             done(Err(error));
         }
-    }
-
-    /// Closes the session gracefully. Open calls fail, but queued one-way messages are still sent.
-    fn finish(self: &Arc<Self>) {
-        self.with(|core, _| core.session.finish("this side has closed the connection"));
-        self.input.notify_all();
-    }
-
-    /// Ends the session and fails its open calls.
-    pub(super) fn close(self: &Arc<Self>, why: &str) {
-        self.with(|core, _| core.session.handle_lost(why));
-        self.input.notify_all();
     }
 
     fn read(self: &Arc<Self>) {
@@ -325,7 +264,7 @@ impl Link {
             // Check deadlines in every iteration, so that continuous output cannot delay them.
             let now = system_clock::now();
             core = self.handle_due_deadlines(core, now);
-            while batch.len() < WRITE_BYTES && core.session.poll_output_into(batch) {}
+            fill_batch(&mut core.session, batch);
             if !batch.is_empty() {
                 self.input.notify_all();
                 // Taking output may have resumed input processing, which produces events, and may
@@ -377,6 +316,29 @@ impl Link {
         };
         *self.waits_until() = None;
         core
+    }
+}
+
+impl LinkCore for Link {
+    type Signal = Arc<AtomicBool>;
+
+    fn with<T>(self: &Arc<Self>, change: impl FnOnce(&mut Core, Time) -> T) -> T {
+        let mut core = self.lock();
+        let result = change(&mut core, system_clock::now());
+        self.unlock_and_dispatch(core);
+        result
+    }
+
+    fn inspect<T>(&self, read: impl FnOnce(&Core) -> T) -> T {
+        read(&self.lock())
+    }
+
+    fn handler(&self) -> Option<&Handler<Self>> {
+        self.handler.as_ref()
+    }
+
+    fn on_closed(&self) {
+        self.input.notify_all();
     }
 }
 

@@ -85,3 +85,20 @@ impl RecvBuffer {
         self.end.get_or_insert(result);
     }
 }
+
+/// Appends a chunk to a body that is collected in memory, unless that would exceed `max` bytes.
+pub(super) fn append_within(
+    body: &mut Vec<u8>,
+    chunk: &[u8],
+    max: usize,
+    is_response: bool,
+) -> Result<(), RpcError> {
+    if body.len() + chunk.len() > max {
+        return Err(RpcError::TooLarge {
+            max,
+            maybe_executed: is_response,
+        });
+    }
+    body.extend_from_slice(chunk);
+    Ok(())
+}

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::{Listener, Stream, system_clock};
@@ -13,15 +13,14 @@ use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
 use super::body::{BodyReader, BodyWriter};
-use super::calls::Signal;
 use super::client::pings;
-use super::connections::Connections;
-use super::error::{Status, code};
-use super::error::{body_refused, expired_in_queue};
+use super::error::{Status, body_refused, handler_panicked};
 use super::ext::Ext;
 use super::hello::Hello;
-use super::link::{Handler, Link};
-use super::reply_cache::{Admission, AtMostOnceConfig, Owner, Registration, ReplyCache};
+use super::link::Link;
+use super::link_core::{Incoming, LinkCore};
+use super::reply_cache::{AtMostOnceConfig, Registration, ReplyCache};
+use super::server_core::{Executor, Job, RunningCall, ServerCore, Start};
 use super::session::{Request, Role, Session};
 use super::stamping::Stamping;
 use super::workers::{self, Workers};
@@ -168,16 +167,12 @@ where
 
 /// A blocking RPC server. Dropping it closes its connections.
 pub struct RpcServer {
-    hello: Hello,
-    config: ServerConfig,
-    shared: Arc<Shared>,
-    accepted: Mutex<Connections<Link>>,
-    cache: Option<ReplyCache>,
+    core: ServerCore<Shared>,
 }
 
 struct Shared {
     service: Box<dyn Service>,
-    workers: Workers<Job>,
+    workers: Workers<Job<Shared>>,
     body_timeout: Duration,
 }
 
@@ -207,28 +202,23 @@ impl RpcServer {
     /// # Panics
     /// If `hello` is invalid. See [`Hello::is_valid`].
     pub fn with_service(hello: Hello, config: ServerConfig, service: impl Service) -> Self {
-        hello.assert_valid();
         let shared = Shared {
             service: Box::new(service),
             workers: Workers::new(config.threads, config.waiting),
             body_timeout: config.body_timeout,
         };
-        RpcServer {
-            hello,
-            config,
-            shared: Arc::new(shared),
-            accepted: Mutex::default(),
-            cache: None,
-        }
+        let core = ServerCore::new(hello, config, shared);
+        RpcServer { core }
     }
 
     /// Executes each call with an idempotency key at most once, for pools that use
     /// [`Pool::with_at_most_once`](super::Pool::with_at_most_once). Call it before serving.
     ///
     /// A retry gets the stored response or error of the first execution. If that was evicted or
-    /// streamed, or the server has restarted, it fails with [`code::SESSION_EXPIRED`]. So does a
-    /// key that this server did not issue, such as one from a [`Sequencer`](crate::msg::Sequencer).
-    /// Calls without a key are unaffected.
+    /// streamed, or the server has restarted, it fails with
+    /// [`code::SESSION_EXPIRED`](crate::msg::code::SESSION_EXPIRED). So does a key that this server
+    /// did not issue, such as one from a [`Sequencer`](crate::msg::Sequencer). Calls without a key
+    /// are unaffected.
     ///
     /// If such a call has a deadline, a broken connection does not cancel its handler. A handler
     /// that returns [`Status::refused`] declares that it had no effect, and may run again.
@@ -253,7 +243,7 @@ impl RpcServer {
     /// ```
     #[must_use]
     pub fn with_at_most_once(mut self, config: AtMostOnceConfig) -> Self {
-        self.cache = Some(ReplyCache::new(config));
+        self.core.cache = Some(ReplyCache::new(config));
         self
     }
 
@@ -277,147 +267,67 @@ impl RpcServer {
     /// If the [`ServerConfig::connections`] limit is reached or a thread cannot be spawned. The
     /// stream is then closed.
     pub fn serve_stream(&self, stream: Stream) -> io::Result<()> {
-        self.accepted()
-            .admit(self.config.connections, |number, refusal| {
-                let owner = Owner {
-                    key: stream.peer_key(),
-                    node: self.hello.expect_node.clone(),
-                };
-                let registration = self.cache.as_ref().map(|cache| cache.register(owner));
-                let registration = registration.transpose()?;
-                let mut session = self
-                    .config
-                    .session(system_clock::now(), &self.hello, refusal);
-                session.offer = registration.as_deref().map(Registration::id);
-                let front = Dispatcher {
-                    shared: self.shared.clone(),
-                    number,
-                    registration,
-                };
-                let write_timeout = self.config.body_timeout;
-                Link::start(stream, session, Some(Arc::new(front)), write_timeout)
-            })
+        let core = &self.core;
+        core.admit(&core.hello, stream.peer_key(), |new_session, handler| {
+            let session = new_session(system_clock::now());
+            Link::start(stream, session, Some(handler), core.config.body_timeout)
+        })
     }
 
     /// Starts a graceful shutdown. Running calls finish, and new calls and connections are refused
     /// with `why`.
     pub fn go_away(&self, why: &str) {
-        self.accepted().refuse_new(why);
-        for link in self.links() {
-            link.with(|core, _| core.session.go_away(why));
-        }
+        self.core.go_away(why);
     }
 
     /// Waits until all accepted calls have been answered. Returns false on timeout. Use it after
     /// [`RpcServer::go_away`].
     pub fn wait_idle(&self, timeout: Duration) -> bool {
         let until = system_clock::now() + timeout;
-        self.links().iter().all(|link| link.wait_idle(until))
+        self.core.links().iter().all(|link| link.wait_idle(until))
     }
 
     /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
-        self.links()
-            .iter()
-            .filter(|link| link.lock().session.is_open())
-            .count()
-    }
-
-    fn accepted(&self) -> MutexGuard<'_, Connections<Link>> {
-        self.accepted.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn links(&self) -> Vec<Arc<Link>> {
-        self.accepted().links()
+        self.core.open_connections()
     }
 }
 
 impl Drop for RpcServer {
     fn drop(&mut self) {
-        for link in self.links() {
-            let detached = link.with(|core, _| core.take_detached());
-            link.close("the server has ended");
-            detached.iter().for_each(Signal::raise);
-        }
-        self.shared.workers.stop();
+        self.core.close_all();
+        self.core.executor.workers.stop();
     }
 }
 
 impl fmt::Debug for RpcServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RpcServer")
-            .field("hello", &self.hello)
+            .field("hello", &self.core.hello)
             .finish_non_exhaustive()
     }
 }
 
-/// Submits the calls of one connection to the worker pool, under the connection's number.
-struct Dispatcher {
-    shared: Arc<Shared>,
-    number: u64,
-    registration: Option<Arc<Registration>>,
-}
+impl Executor for Shared {
+    type Link = Link;
 
-impl Handler for Dispatcher {
-    fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: Arc<AtomicBool>) {
-        self.run(link, Task::Call(request, cancelled));
-    }
-
-    fn on_oneway(&self, link: &Arc<Link>, method: u16, ext: Ext, body: Bytes) {
-        self.run(link, Task::Oneway(method, ext, body));
+    fn submit(&self, connection: u64, job: Job<Self>) -> Option<Job<Self>> {
+        self.workers.run(connection, job)
     }
 }
 
-impl Dispatcher {
-    fn run(&self, link: &Arc<Link>, task: Task) {
-        let job = Job {
-            shared: self.shared.clone(),
-            registration: self.registration.clone(),
-            link: link.clone(),
-            task,
-        };
-        if let Some(refused) = self.shared.workers.run(self.number, job) {
-            refused.refuse();
-        }
-    }
-}
-
-/// An incoming call or one-way message that needs a handler.
-struct Job {
-    shared: Arc<Shared>,
-    registration: Option<Arc<Registration>>,
-    link: Arc<Link>,
-    task: Task,
-}
-
-enum Task {
-    Call(Request, Arc<AtomicBool>),
-    Oneway(u16, Ext, Bytes),
-}
-
-impl workers::Job for Job {
+impl workers::Job for Job<Shared> {
     fn run(self) {
-        match self.task {
-            Task::Call(request, cancelled) => {
+        match self.incoming {
+            Incoming::Call(request, cancelled) => {
                 let registration = self.registration.as_deref();
-                self.shared
+                self.executor
                     .handle_call(&self.link, registration, request, cancelled);
             }
-            Task::Oneway(method, ext, body) => {
+            Incoming::Oneway(method, ext, body) => {
                 let cx = context(&self.link, (method, ext), None, Arc::default());
-                self.shared.service.notify(&cx, body);
+                self.executor.service.notify(&cx, body);
             }
-        }
-    }
-}
-
-impl Job {
-    /// Rejects a job because the server is overloaded. One-way messages are dropped silently.
-    fn refuse(self) {
-        if let Task::Call(request, _) = self.task {
-            let status = Status::refused(code::OVERLOADED, "too many calls wait for a handler");
-            self.link
-                .with(|core, _| core.refuse_unread(request.id, &status));
         }
     }
 }
@@ -449,40 +359,29 @@ impl Shared {
         cancelled: Arc<AtomicBool>,
     ) {
         let id = request.id;
-        if cancelled.load(Ordering::Acquire) {
-            // The call was cancelled or timed out while it was queued.
-            return link.with(|core, _| core.refuse_unread(id, &expired_in_queue()));
-        }
-        let execution = match Registration::admit(registration, &request) {
-            Admission::Execute(execution) => execution,
-            Admission::Replay(result) => {
-                link.with(|core, _| core.discard_body(id));
-                return self.reply(link, id, result.map(Reply::Whole));
-            }
+        let is_cancelled = cancelled.load(Ordering::Acquire);
+        let running = match RunningCall::start(link, registration, &request, is_cancelled) {
+            Start::Run(running) => running,
+            Start::Replay(result) => return self.reply(link, id, result.map(Reply::Whole)),
+            Start::Skip => return,
         };
         let body = if request.more {
             BodyReader::streamed(link.clone(), id, false).with_timeout(self.body_timeout)
         } else {
             BodyReader::whole(request.body)
         };
-        let deadline = link.lock().session.deadline(id);
-        let mut cx = context(link, (request.method, request.ext), deadline, cancelled);
-        if execution.is_some() && deadline.is_some() {
-            link.with(|core, _| core.detached.insert(id));
-            cx.is_detached = true;
-        }
+        let method = (request.method, request.ext);
+        let mut cx = context(link, method, running.deadline, cancelled);
+        cx.is_detached = running.is_detached;
         // Turn a panic into an error response, so that the caller does not wait forever.
         let call = AssertUnwindSafe(|| self.service.call(&cx, body));
-        let reply = catch_unwind(call)
-            .unwrap_or_else(|_| Err(Status::new(code::PANICKED, "the handler panicked")));
-        if let Some(execution) = execution {
-            link.with(|core, _| core.detached.remove(&id));
-            match &reply {
-                Ok(Reply::Whole(body)) => execution.finish(Ok(body)),
-                Ok(Reply::Stream(_)) => drop(execution),
-                Err(status) => execution.finish(Err(status)),
-            }
-        }
+        let reply = catch_unwind(call).unwrap_or_else(|_| Err(handler_panicked()));
+        let result = match &reply {
+            Ok(Reply::Whole(body)) => Some(Ok(body)),
+            Ok(Reply::Stream(_)) => None,
+            Err(status) => Some(Err(status)),
+        };
+        running.finish(link, result);
         self.reply(link, id, reply);
     }
 

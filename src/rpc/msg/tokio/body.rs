@@ -11,10 +11,11 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-use super::link::{Link, Owner};
-use crate::msg::error::RpcError;
+use super::link::Link;
+use crate::msg::error::{RpcError, stall_error};
 use crate::msg::flow::CHUNK_BYTES;
-use crate::msg::recv_buffer::Next;
+use crate::msg::link_core::{CloseOnDrop, LinkCore};
+use crate::msg::recv_buffer::{Next, append_within};
 
 /// A timeout for the peer's progress on a body. It starts when the task first has to wait.
 #[derive(Debug, Default)]
@@ -51,7 +52,7 @@ impl StallTimer {
 pub struct BodyReader {
     link: Option<Arc<Link>>,
     /// Keeps the connection open while a response is being read.
-    owner: Option<Arc<Owner>>,
+    owner: Option<Arc<CloseOnDrop<Link>>>,
     id: u64,
     is_response: bool,
     current: Bytes,
@@ -84,7 +85,7 @@ impl BodyReader {
     }
 
     /// Keeps the connection open until this reader is dropped.
-    pub(super) fn with_owner(mut self, owner: Arc<Owner>) -> Self {
+    pub(super) fn with_owner(mut self, owner: Arc<CloseOnDrop<Link>>) -> Self {
         self.owner = Some(owner);
         self
     }
@@ -124,14 +125,7 @@ impl BodyReader {
         self.timeout.progress_min = CHUNK_BYTES;
         let mut whole = Vec::new();
         while let Some(chunk) = self.next_chunk().await? {
-            if whole.len() + chunk.len() > max {
-                let maybe_executed = self.is_response;
-                return Err(RpcError::TooLarge {
-                    max,
-                    maybe_executed,
-                });
-            }
-            whole.extend_from_slice(&chunk);
+            append_within(&mut whole, &chunk, max, self.is_response)?;
         }
         Ok(whole.into())
     }
@@ -192,13 +186,6 @@ impl BodyReader {
     }
 }
 
-/// Returns the error for a body whose sender has stalled.
-fn stall_error() -> RpcError {
-    RpcError::Deadline {
-        maybe_executed: true,
-    }
-}
-
 impl AsyncRead for BodyReader {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -233,7 +220,7 @@ impl Drop for BodyReader {
 pub struct BodyWriter {
     link: Arc<Link>,
     /// Keeps the connection open while a request is being written.
-    owner: Option<Arc<Owner>>,
+    owner: Option<Arc<CloseOnDrop<Link>>>,
     id: u64,
     is_response: bool,
     is_finished: bool,
@@ -253,7 +240,7 @@ impl BodyWriter {
     }
 
     /// Keeps the connection open until this writer is dropped.
-    pub(super) fn with_owner(mut self, owner: Arc<Owner>) -> Self {
+    pub(super) fn with_owner(mut self, owner: Arc<CloseOnDrop<Link>>) -> Self {
         self.owner = Some(owner);
         self
     }

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::body::{BodyReader, BodyWriter};
 use super::driver;
-use super::link::{Link, Owner};
+use super::link::Link;
 use crate::msg::calls::WRITE_TIMEOUT;
 use crate::msg::client::{CallOptions, ClientConfig, check_hello};
 use crate::msg::codec::Codec;
@@ -25,6 +25,7 @@ use crate::msg::error::RpcError;
 use crate::msg::ext::Ext;
 use crate::msg::health::Health;
 use crate::msg::hello::Hello;
+use crate::msg::link_core::{CloseOnDrop, LinkCore};
 use crate::msg::slots::Slots;
 
 /// An RPC client on one stream.
@@ -32,7 +33,7 @@ use crate::msg::slots::Slots;
 /// Clones share the connection, which closes when the last clone and the last body are dropped.
 #[derive(Clone, Debug)]
 pub struct RpcClient {
-    owner: Arc<Owner>,
+    owner: Arc<CloseOnDrop<Link>>,
     config: ClientConfig,
 }
 
@@ -126,7 +127,7 @@ impl RpcClient {
         check_hello(&hello)?;
         let begin = |now: Time| config.session(now, hello);
         let link = driver::spawn(Link::new(transport, begin, None), io, WRITE_TIMEOUT);
-        let owner = Arc::new(Owner(link));
+        let owner = Arc::new(CloseOnDrop(link));
         owner.0.handshake().await?;
         Ok(RpcClient { owner, config })
     }

@@ -13,12 +13,8 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::link::Link;
 use crate::msg::calls::linger;
+use crate::msg::link_core::{LinkCore, READ_BYTES, WRITE_BYTES, fill_batch};
 
-/// The buffer space reserved for each read.
-const READ_BYTES: usize = 64 << 10;
-/// The target size of a write, which is two full GSO batches. An urgent frame waits only for this
-/// much, plus the stream's send buffer.
-const WRITE_BYTES: usize = 128 << 10;
 /// The number of I/O rounds before the task yields. One round can read 4,096 minimal frames, which
 /// take a few milliseconds to process.
 const ROUNDS_MAX: usize = 2;
@@ -172,8 +168,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         self.batch.clear();
         self.written = 0;
         let mut state = self.link.lock();
-        let session = &mut state.core.session;
-        while self.batch.len() < WRITE_BYTES && session.poll_output_into(&mut self.batch) {}
+        fill_batch(&mut state.core.session, &mut self.batch);
         if self.batch.is_empty() {
             return false;
         }

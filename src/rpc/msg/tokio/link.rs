@@ -9,47 +9,26 @@ use std::task::{Context, Poll, Waker};
 use aqueduct_net::Stream;
 use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
-use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
 use crate::detect::Evidence;
-use crate::msg::calls::{Action, Calls, Signal};
+use crate::msg::calls::{Calls, Signal};
 use crate::msg::error::RpcError;
-use crate::msg::error::unknown_method;
-use crate::msg::ext::Ext;
 use crate::msg::health::Health;
-use crate::msg::session::{Request, Session};
+use crate::msg::link_core::{Handler, LinkCore};
+use crate::msg::session::Session;
 use crate::msg::user_timeout::shorten_user_timeout;
 use crate::task_clock::TaskClock;
 
 /// The connection state, with tokens as cancellation signals.
 pub(super) type Core = Calls<CancellationToken>;
 
-/// Dispatches incoming calls and one-way messages. It is called inside the runtime.
-pub(super) trait Handler: Send + Sync + 'static {
-    /// Handles an incoming call. `cancelled` is raised when the caller stops waiting for the
-    /// response.
-    fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: CancellationToken);
-    /// Handles a one-way message.
-    fn on_oneway(&self, link: &Arc<Link>, method: u16, ext: Ext, body: Bytes);
-}
-
-/// Closes the connection when dropped. The client's clones and the bodies of its calls share it.
-#[derive(Debug)]
-pub(super) struct Owner(pub(super) Arc<Link>);
-
-impl Drop for Owner {
-    fn drop(&mut self) {
-        self.0.finish();
-    }
-}
-
 /// A session with the wakers of the tasks that use it. The driver owns the stream.
 pub(super) struct Link {
     state: Mutex<State>,
     pub(super) peer_key: Option<PeerKey>,
     clock: TaskClock,
-    handler: Option<Arc<dyn Handler>>,
+    handler: Option<Handler<Link>>,
 }
 
 /// The state behind the link's mutex.
@@ -126,7 +105,7 @@ impl Link {
     pub(super) fn new(
         transport: Option<Stream>,
         begin: impl FnOnce(Time) -> Session,
-        handler: Option<Arc<dyn Handler>>,
+        handler: Option<Handler<Link>>,
     ) -> Self {
         transport.iter().for_each(shorten_user_timeout);
         let clock = TaskClock::start();
@@ -154,15 +133,6 @@ impl Link {
 
     pub(super) fn clock(&self) -> TaskClock {
         self.clock
-    }
-
-    /// Runs `action` under the lock, then wakes the tasks that it affects and dispatches its
-    /// events.
-    pub(super) fn with<T>(self: &Arc<Self>, action: impl FnOnce(&mut Core, Time) -> T) -> T {
-        let mut state = self.lock();
-        let result = action(&mut state.core, self.clock.now());
-        self.unlock_and_dispatch(state);
-        result
     }
 
     /// Handles the expiry of the deadline `at`.
@@ -194,37 +164,8 @@ impl Link {
         drop(state);
         due.into_iter().for_each(Waker::wake);
         for action in actions {
-            self.run(action);
+            self.dispatch(action);
         }
-    }
-
-    fn run(self: &Arc<Self>, action: Action<CancellationToken>) {
-        match (action, &self.handler) {
-            (Action::Done(done, result), _) => done(result),
-            (Action::Pong(on_pong, rtt), _) => on_pong(rtt),
-            (Action::Request(request, cancelled), Some(handler)) => {
-                handler.on_request(self, request, cancelled);
-            }
-            (Action::Oneway(method, ext, body), Some(handler)) => {
-                handler.on_oneway(self, method, ext, body);
-            }
-            (Action::Request(request, _), None) => {
-                let status = unknown_method(request.method);
-                self.with(|core, _| core.refuse_unread(request.id, &status));
-            }
-            (Action::Oneway(..), None) => {}
-            (Action::Raise(signal), _) => signal.raise(),
-        }
-    }
-
-    /// Closes the session gracefully. Open calls fail, but queued one-way messages are still sent.
-    fn finish(self: &Arc<Self>) {
-        self.with(|core, _| core.session.finish("this side has closed the connection"));
-    }
-
-    /// Ends the session and fails its open calls.
-    pub(super) fn close(self: &Arc<Self>, why: &str) {
-        self.with(|core, _| core.session.handle_lost(why));
     }
 
     /// Resets the stream and discards its unsent data, because the peer has stopped reading.
@@ -283,14 +224,27 @@ impl Link {
 
     pub(super) fn health(&self) -> Health {
         let state = self.lock();
-        let session = &state.core.session;
-        let transport = state.transport.as_ref();
-        Health {
-            is_open: session.is_open(),
-            leaves: session.go_away_reason().map(str::to_owned),
-            calls: session.calls(),
-            evidence: transport.map(|stream| Evidence::of(&stream.info(), stream.failure())),
-        }
+        let evidence = |stream: &Stream| Evidence::of(&stream.info(), stream.failure());
+        state.core.health(state.transport.as_ref().map(evidence))
+    }
+}
+
+impl LinkCore for Link {
+    type Signal = CancellationToken;
+
+    fn with<T>(self: &Arc<Self>, change: impl FnOnce(&mut Core, Time) -> T) -> T {
+        let mut state = self.lock();
+        let result = change(&mut state.core, self.clock.now());
+        self.unlock_and_dispatch(state);
+        result
+    }
+
+    fn inspect<T>(&self, read: impl FnOnce(&Core) -> T) -> T {
+        read(&self.lock().core)
+    }
+
+    fn handler(&self) -> Option<&Handler<Self>> {
+        self.handler.as_ref()
     }
 }
 

@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -19,17 +19,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
 use super::body::{BodyReader, BodyWriter};
-use super::link::{Handler, Link};
+use super::link::Link;
 use super::workers::{self, Workers};
-use crate::msg::calls::Signal;
-use crate::msg::connections::Connections;
-use crate::msg::error::expired_in_queue;
-use crate::msg::error::{Status, code};
+use crate::msg::error::{Status, handler_panicked};
 use crate::msg::ext::Ext;
 use crate::msg::flow::CHUNK_BYTES;
 use crate::msg::hello::{Hello, NAME_BYTES_MAX};
-use crate::msg::reply_cache::{Admission, AtMostOnceConfig, Owner, Registration, ReplyCache};
+use crate::msg::link_core::{Incoming, LinkCore};
+use crate::msg::reply_cache::{AtMostOnceConfig, Registration, ReplyCache};
 use crate::msg::server::ServerConfig;
+use crate::msg::server_core::{Executor, Job, RunningCall, ServerCore, Start};
 use crate::msg::session::Request;
 use service::{AnyService, FnService};
 
@@ -41,16 +40,12 @@ pub use service::{CallCx, Reply, Service};
 /// [`ServerConfig::threads`] limits the number of handler tasks. See the [module](super) for an
 /// example.
 pub struct RpcServer {
-    hello: Hello,
-    config: ServerConfig,
-    shared: Arc<Shared>,
-    accepted: Mutex<Connections<Link>>,
-    cache: Option<ReplyCache>,
+    core: ServerCore<Shared>,
 }
 
 struct Shared {
     service: Box<dyn AnyService>,
-    workers: Arc<Workers<Job>>,
+    workers: Arc<Workers<Job<Shared>>>,
     body_timeout: Duration,
 }
 
@@ -80,28 +75,23 @@ impl RpcServer {
     /// # Panics
     /// If `hello` is invalid. See [`Hello::is_valid`].
     pub fn with_service(hello: Hello, config: ServerConfig, service: impl Service) -> Self {
-        hello.assert_valid();
         let shared = Shared {
             service: Box::new(service),
             workers: Workers::new(config.threads, config.waiting),
             body_timeout: config.body_timeout,
         };
-        RpcServer {
-            hello,
-            config,
-            shared: Arc::new(shared),
-            accepted: Mutex::default(),
-            cache: None,
-        }
+        let core = ServerCore::new(hello, config, shared);
+        RpcServer { core }
     }
 
     /// Executes each call with an idempotency key at most once, for pools that use
     /// [`Pool::with_at_most_once`](super::Pool::with_at_most_once). Call it before serving.
     ///
     /// A retry gets the stored response or error of the first execution. If that was evicted or
-    /// streamed, or the server has restarted, it fails with [`code::SESSION_EXPIRED`]. So does a
-    /// key that this server did not issue, such as one from a [`Sequencer`](crate::msg::Sequencer).
-    /// Calls without a key are unaffected.
+    /// streamed, or the server has restarted, it fails with
+    /// [`code::SESSION_EXPIRED`](crate::msg::code::SESSION_EXPIRED). So does a key that this server
+    /// did not issue, such as one from a [`Sequencer`](crate::msg::Sequencer). Calls without a key
+    /// are unaffected.
     ///
     /// If such a call has a deadline, a broken connection does not cancel its handler. A handler
     /// that returns [`Status::refused`] declares that it had no effect, and may run again.
@@ -117,7 +107,7 @@ impl RpcServer {
     /// ```
     #[must_use]
     pub fn with_at_most_once(mut self, config: AtMostOnceConfig) -> Self {
-        self.cache = Some(ReplyCache::new(config));
+        self.core.cache = Some(ReplyCache::new(config));
         self
     }
 
@@ -150,7 +140,7 @@ impl RpcServer {
     /// If called outside a tokio runtime, or in one without timers enabled.
     pub fn serve_stream(&self, stream: Stream) -> io::Result<()> {
         let transport = stream.blocking().try_clone()?;
-        self.start(stream, Some(transport), &self.hello)
+        self.start(stream, Some(transport), &self.core.hello)
     }
 
     /// Like [`RpcServer::serve_stream`], for any stream, such as TLS.
@@ -164,7 +154,7 @@ impl RpcServer {
         &self,
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> io::Result<()> {
-        self.start(io, None, &self.hello)
+        self.start(io, None, &self.core.hello)
     }
 
     /// Like [`RpcServer::serve_io`], for a peer authenticated as `node`. A HELLO with another name
@@ -187,7 +177,7 @@ impl RpcServer {
         }
         let hello = Hello {
             expect_node: node,
-            ..self.hello.clone()
+            ..self.core.hello.clone()
         };
         self.start(io, None, &hello)
     }
@@ -198,41 +188,17 @@ impl RpcServer {
         transport: Option<aqueduct_net::Stream>,
         hello: &Hello,
     ) -> io::Result<()> {
-        self.accepted()
-            .admit(self.config.connections, |number, refusal| {
-                let owner = Owner {
-                    key: transport.as_ref().and_then(aqueduct_net::Stream::peer_key),
-                    node: hello.expect_node.clone(),
-                };
-                let registration = self.cache.as_ref().map(|cache| cache.register(owner));
-                let registration = registration.transpose()?;
-                let offer = registration.as_deref().map(Registration::id);
-                let begin = |now: Time| {
-                    let mut session = self.config.session(now, hello, refusal);
-                    session.offer = offer;
-                    session
-                };
-                let handler = Arc::new(Dispatcher {
-                    shared: self.shared.clone(),
-                    number,
-                    registration,
-                });
-                let write_timeout = self.config.body_timeout;
-                Ok(driver::spawn(
-                    Link::new(transport, begin, Some(handler)),
-                    io,
-                    write_timeout,
-                ))
-            })
+        let key = transport.as_ref().and_then(aqueduct_net::Stream::peer_key);
+        self.core.admit(hello, key, |new_session, handler| {
+            let link = Link::new(transport, new_session, Some(handler));
+            Ok(driver::spawn(link, io, self.core.config.body_timeout))
+        })
     }
 
     /// Starts a graceful shutdown. Running calls finish, and new calls and connections are refused
     /// with `why`.
     pub fn go_away(&self, why: &str) {
-        self.accepted().refuse_new(why);
-        for link in self.links() {
-            link.with(|core, _| core.session.go_away(why));
-        }
+        self.core.go_away(why);
     }
 
     /// Waits until all accepted calls have been answered. Use it after [`RpcServer::go_away`], from
@@ -241,118 +207,58 @@ impl RpcServer {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn idle(&self) {
-        for link in self.links() {
+        for link in self.core.links() {
             link.idle().await;
         }
     }
 
     /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
-        let is_open = |link: &&Arc<Link>| link.lock().core.session.is_open();
-        self.links().iter().filter(is_open).count()
-    }
-
-    fn accepted(&self) -> MutexGuard<'_, Connections<Link>> {
-        self.accepted.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn links(&self) -> Vec<Arc<Link>> {
-        self.accepted().links()
+        self.core.open_connections()
     }
 }
 
 impl Drop for RpcServer {
     fn drop(&mut self) {
-        for link in self.links() {
-            let detached = link.with(|core, _| core.take_detached());
-            link.close("the server has ended");
-            detached.iter().for_each(Signal::raise);
-        }
-        self.shared.workers.stop();
+        self.core.close_all();
+        self.core.executor.workers.stop();
     }
 }
 
 impl fmt::Debug for RpcServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RpcServer")
-            .field("hello", &self.hello)
+            .field("hello", &self.core.hello)
             .finish_non_exhaustive()
     }
 }
 
-/// Submits the calls of one connection to the handler tasks, under the connection's number.
-struct Dispatcher {
-    shared: Arc<Shared>,
-    number: u64,
-    registration: Option<Arc<Registration>>,
-}
+impl Executor for Shared {
+    type Link = Link;
 
-impl Handler for Dispatcher {
-    fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: CancellationToken) {
-        self.run(link, Task::Call(request, cancelled));
-    }
-
-    fn on_oneway(&self, link: &Arc<Link>, method: u16, ext: Ext, body: Bytes) {
-        self.run(link, Task::Oneway(method, ext, body));
+    fn submit(&self, connection: u64, job: Job<Self>) -> Option<Job<Self>> {
+        self.workers.run(connection, job)
     }
 }
 
-impl Dispatcher {
-    fn run(&self, link: &Arc<Link>, task: Task) {
-        let job = Job {
-            shared: self.shared.clone(),
-            registration: self.registration.clone(),
-            link: link.clone(),
-            task,
-        };
-        if let Some(refused) = self.shared.workers.run(self.number, job) {
-            refused.refuse();
-        }
-    }
-}
-
-/// An incoming call or one-way message that needs a handler.
-struct Job {
-    shared: Arc<Shared>,
-    registration: Option<Arc<Registration>>,
-    link: Arc<Link>,
-    task: Task,
-}
-
-enum Task {
-    Call(Request, CancellationToken),
-    Oneway(u16, Ext, Bytes),
-}
-
-impl workers::Job for Job {
+impl workers::Job for Job<Shared> {
     async fn run(self) {
-        match self.task {
-            Task::Call(request, cancelled) => {
+        match self.incoming {
+            Incoming::Call(request, cancelled) => {
                 let registration = self.registration.as_deref();
-                self.shared
+                self.executor
                     .handle_call(&self.link, registration, request, cancelled)
                     .await;
             }
-            Task::Oneway(method, ext, body) => {
+            Incoming::Oneway(method, ext, body) => {
                 let cx = context(
                     &self.link,
                     (method, ext),
                     None,
                     CancellationToken::default(),
                 );
-                self.shared.service.notify(cx, body).await;
+                self.executor.service.notify(cx, body).await;
             }
-        }
-    }
-}
-
-impl Job {
-    /// Rejects a job because the server is overloaded. One-way messages are dropped silently.
-    fn refuse(self) {
-        if let Task::Call(request, _) = self.task {
-            let status = Status::refused(code::OVERLOADED, "too many calls wait for a handler");
-            self.link
-                .with(|core, _| core.refuse_unread(request.id, &status));
         }
     }
 }
@@ -385,33 +291,26 @@ impl Shared {
         cancelled: CancellationToken,
     ) {
         let id = request.id;
-        if cancelled.is_cancelled() {
-            // The call was cancelled or timed out while it was queued.
-            return link.with(|core, _| core.refuse_unread(id, &expired_in_queue()));
-        }
-        let execution = match Registration::admit(registration, &request) {
-            Admission::Execute(execution) => execution,
-            Admission::Replay(result) => {
-                link.with(|core, _| core.discard_body(id));
+        let is_cancelled = cancelled.is_cancelled();
+        let running = match RunningCall::start(link, registration, &request, is_cancelled) {
+            Start::Run(running) => running,
+            Start::Replay(result) => {
                 return self
                     .reply(link, id, result.map(Reply::Whole), cancelled)
                     .await;
             }
+            Start::Skip => return,
         };
         let body = if request.more {
             BodyReader::streamed(link.clone(), id, false).with_timeout(self.body_timeout)
         } else {
             BodyReader::whole(request.body)
         };
-        let deadline = link.lock().core.session.deadline(id);
         let method = (request.method, request.ext);
-        let mut cx = context(link, method, deadline, cancelled.clone());
-        if execution.is_some() && deadline.is_some() {
-            link.with(|core, _| core.detached.insert(id));
-            cx.is_detached = true;
-        }
+        let mut cx = context(link, method, running.deadline, cancelled.clone());
+        cx.is_detached = running.is_detached;
         // Turn a panic into an error response, so that the caller does not wait forever.
-        let panicked = |()| Err(Status::new(code::PANICKED, "the handler panicked"));
+        let panicked = |()| Err(handler_panicked());
         let begun = catch_unwind(AssertUnwindSafe(|| self.service.call(cx, body)));
         let reply = match begun {
             Ok(call) => AssertUnwindSafe(call)
@@ -421,14 +320,12 @@ impl Shared {
                 .unwrap_or_else(panicked),
             Err(_) => panicked(()),
         };
-        if let Some(execution) = execution {
-            link.with(|core, _| core.detached.remove(&id));
-            match &reply {
-                Ok(Reply::Whole(body)) => execution.finish(Ok(body)),
-                Ok(Reply::Stream(_)) => drop(execution),
-                Err(status) => execution.finish(Err(status)),
-            }
-        }
+        let result = match &reply {
+            Ok(Reply::Whole(body)) => Some(Ok(body)),
+            Ok(Reply::Stream(_)) => None,
+            Err(status) => Some(Err(status)),
+        };
+        running.finish(link, result);
         self.reply(link, id, reply, cancelled).await;
     }
 
