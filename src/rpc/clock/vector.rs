@@ -1,4 +1,5 @@
-//! [`VectorClock`]: how many events of each process led here (Fidge 1988, Mattern 1989).
+//! Vector clocks: a count of the causally earlier events of each process (Fidge 1988, Mattern
+//! 1989).
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::STAMP_MAX;
-use super::lamport::{after, moved};
+use super::lamport::{increment, merge_bounded};
 
 /// The maximum number of processes in a vector clock.
 pub const ENTRIES_MAX: usize = 256;
@@ -39,7 +40,7 @@ pub const ENTRIES_MAX: usize = 256;
 /// ```
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct VectorClock<N: Ord> {
-    /// Invariant: no zeros, at most [`ENTRIES_MAX`].
+    /// Invariant: no count is zero, and there are at most [`ENTRIES_MAX`] entries.
     pub(super) counts: BTreeMap<N, u64>,
 }
 
@@ -111,7 +112,7 @@ impl<N: Ord + Clone> VectorClock<N> {
             return Err(ClockError::Full);
         }
         let count = self.counts.entry(node).or_insert(0);
-        *count = after(*count);
+        *count = increment(*count);
         Ok(*count)
     }
 
@@ -129,7 +130,7 @@ impl<N: Ord + Clone> VectorClock<N> {
         }
         for (node, count) in &other.counts {
             let known = self.counts.entry(node.clone()).or_insert(0);
-            *known = moved(*known, *count);
+            *known = merge_bounded(*known, *count);
         }
         Ok(())
     }
@@ -202,7 +203,8 @@ impl<'de, N: Ord + Deserialize<'de>> Deserialize<'de> for VectorClock<N> {
     }
 }
 
-/// Takes entries one by one: no more memory than what has come, and nothing of a clock that breaks a rule.
+/// Deserializes and validates one entry at a time, so that a false length prefix cannot cause a
+/// large allocation.
 struct Entries<N>(PhantomData<N>);
 
 impl<'de, N: Ord + Deserialize<'de>> Visitor<'de> for Entries<N> {

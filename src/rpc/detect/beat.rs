@@ -1,4 +1,4 @@
-//! [`Beat`]: one heartbeat as a datagram.
+//! The format of a heartbeat datagram.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ pub const BEAT_BYTES: usize = 24;
 const MAGIC: [u8; 4] = *b"AQHB";
 const VERSION: u8 = 1;
 
-/// A heartbeat message.
+/// A heartbeat message. Integers are in network byte order.
 ///
 /// ```text
-/// "AQHB" | version 1 | 0 | interval, ms, 2 bytes | incarnation, 8 bytes | number, 8 bytes       network byte order
+/// "AQHB" | version 1 | 0 | interval, ms, 2 bytes | incarnation, 8 bytes | number, 8 bytes
 /// ```
 ///
 /// ```
@@ -60,7 +60,7 @@ impl Beat {
             incarnation: u64::from_be_bytes(*incarnation),
             number: u64::from_be_bytes(*number),
         };
-        let is_one = *magic == MAGIC && kind[0] == VERSION && interval > 0 && beat.number > 0;
-        is_one.then_some(beat)
+        let is_valid = *magic == MAGIC && kind[0] == VERSION && interval > 0 && beat.number > 0;
+        is_valid.then_some(beat)
     }
 }

@@ -1,4 +1,4 @@
-//! What every detector says, and the simplest one.
+//! The failure detector trait, and a detector with a fixed timeout.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use aqueduct_proto::time::Time;
 /// A detector's assessment of a peer.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Liveness {
-    /// Nothing has been received from it yet.
+    /// Nothing has been received from the peer yet.
     Unknown,
     /// The peer was heard from recently.
     Alive,
@@ -28,13 +28,15 @@ pub enum Liveness {
 /// A failure detector, which derives a suspicion level from a peer's heartbeats and traffic.
 pub trait Detector {
     /// Records a periodic heartbeat.
+    #[doc(alias("on_heartbeat"))]
     fn heard(&mut self, now: Time);
 
     /// Records other traffic at `at`, which proves life but is not an interval sample.
     fn evidence(&mut self, at: Time);
 
     /// Discounts a period during which this process was paused.
-    fn forgive(&mut self, now: Time, held_up: Duration);
+    #[doc(alias("on_local_pause"))]
+    fn forgive(&mut self, now: Time, paused: Duration);
 
     /// Returns the suspicion level, which is 0 just after a sign of life and grows without bound.
     /// The unit depends on the detector.
@@ -60,7 +62,8 @@ pub trait Detector {
 /// peer.heard(Time::from_millis(100));
 /// assert_eq!(peer.liveness(Time::from_millis(200)), Liveness::Alive);
 /// assert!(matches!(peer.liveness(Time::from_millis(400)), Liveness::Suspect { .. }));
-/// assert_eq!(peer.liveness(Time::from_millis(600)), Liveness::Dead { since: Time::from_millis(600) });
+/// let since = Time::from_millis(600);
+/// assert_eq!(peer.liveness(since), Liveness::Dead { since });
 /// ```
 #[derive(Clone, Copy, Debug)]
 pub struct Deadline {
@@ -88,11 +91,11 @@ impl Detector for Deadline {
         self.heard_at = self.heard_at.max(Some(at));
     }
 
-    fn forgive(&mut self, now: Time, held_up: Duration) {
-        self.heard_at = self.heard_at.map(|at| (at + held_up).min(now));
+    fn forgive(&mut self, now: Time, paused: Duration) {
+        self.heard_at = self.heard_at.map(|at| (at + paused).min(now));
     }
 
-    /// The silence in units of the timeout: 1 is death.
+    /// Returns the silence as a fraction of the timeout. At 1, the peer is considered dead.
     fn level(&self, now: Time) -> f64 {
         let silence = self.heard_at.map_or(Duration::ZERO, |at| now - at);
         silence.as_secs_f64() / self.timeout.as_secs_f64().max(f64::MIN_POSITIVE)
@@ -103,17 +106,17 @@ impl Detector for Deadline {
             return Liveness::Unknown;
         };
         let (suspect, dead) = (at + self.timeout / 2, at + self.timeout);
-        judge(now, suspect, dead, self.level(now))
+        liveness_at(now, suspect, dead, self.level(now))
     }
 
     fn next_check(&self, now: Time) -> Option<Time> {
         let at = self.heard_at?;
-        next_of(now, at + self.timeout / 2, at + self.timeout)
+        next_transition(now, at + self.timeout / 2, at + self.timeout)
     }
 }
 
-/// What a peer is that is suspect and dead from these times on.
-pub(super) fn judge(now: Time, suspect: Time, dead: Time, level: f64) -> Liveness {
+/// Returns the liveness at `now` of a peer that becomes suspect at `suspect` and dead at `dead`.
+pub(super) fn liveness_at(now: Time, suspect: Time, dead: Time, level: f64) -> Liveness {
     if now >= dead {
         Liveness::Dead { since: dead }
     } else if now >= suspect {
@@ -126,7 +129,7 @@ pub(super) fn judge(now: Time, suspect: Time, dead: Time, level: f64) -> Livenes
     }
 }
 
-/// The first of both times that is still to come.
-pub(super) fn next_of(now: Time, suspect: Time, dead: Time) -> Option<Time> {
+/// Returns the first of the two times that is after `now`.
+pub(super) fn next_transition(now: Time, suspect: Time, dead: Time) -> Option<Time> {
     [suspect, dead].into_iter().find(|at| *at > now)
 }

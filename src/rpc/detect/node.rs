@@ -1,4 +1,4 @@
-//! One watched node: what is known of it, and what that means.
+//! Derives the status of one monitored node from its heartbeats and its transport.
 
 use std::time::Duration;
 
@@ -40,6 +40,7 @@ impl Evidence {
 
 /// The reason why a node is considered down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(alias("DownReason"))]
 pub enum Verdict {
     /// Its port is closed, it does not know the connection, or it closed the connection.
     ProcessDead,
@@ -47,9 +48,9 @@ pub enum Verdict {
     PathDead,
 }
 
-/// What was last said of a node.
+/// The status that was last reported for a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Standing {
+pub(super) enum Reported {
     Unknown,
     Up,
     Suspect,
@@ -57,93 +58,101 @@ pub(super) enum Standing {
     Down,
 }
 
-/// What a node is taken for now.
+/// The current assessment of a node.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) enum Finding {
+pub(super) enum Assessment {
     Unknown,
     Up,
     Suspect(f64),
-    /// It lives, but its application does nothing.
+    /// The node's transport responds, but its application makes no progress.
     Stalled,
     Down(Verdict),
 }
 
-/// Incarnations of a node that ended: late packets of theirs are no sign of life.
-const ENDED_MAX: usize = 4;
+/// The number of previous incarnations remembered per node, so that their late heartbeats are
+/// ignored.
+const OLD_INCARNATIONS_MAX: usize = 4;
 
-/// What a heartbeat says of the node's life.
+/// How a heartbeat's incarnation relates to those already seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Life {
-    /// The life that was known, or the first one.
+pub(super) enum Incarnation {
+    /// The current incarnation, or the first one seen.
     Same,
-    /// A new one: the node was started again.
+    /// A new incarnation, which means that the node has restarted.
     New,
-    /// One that has ended.
+    /// An incarnation that has been replaced.
     Old,
 }
 
 #[derive(Debug)]
 pub(super) struct Node {
-    /// Judges by everything that comes.
+    /// The detector that counts every packet as a sign of life.
     transport: PhiAccrual,
-    /// Judges by heartbeats alone.
+    /// The detector that counts only heartbeats.
     beats: PhiAccrual,
     incarnation: Option<u64>,
-    ended: Vec<u64>,
+    old_incarnations: Vec<u64>,
     /// The process is known to be gone.
     is_gone: bool,
-    /// A connection to it has failed. For a node that was never heard, no silence would show that.
+    /// A connection to the node has failed. The detectors cannot report this for a node that has
+    /// never sent anything.
     has_failed: bool,
-    /// How much its application had read, and since when it has read no more.
+    /// The bytes that the node's application had read at the last observation.
     read: u64,
     stuck_since: Option<Time>,
-    /// Its heartbeats had stopped when the transport was last heard without a pause.
+    /// Whether heartbeats had already stopped while the transport was still responding normally.
     was_stalled: bool,
-    pub(super) standing: Standing,
+    pub(super) reported: Reported,
 }
 
 impl Node {
-    pub(super) fn new(fresh: PhiAccrual) -> Self {
+    pub(super) fn new(new_detector: PhiAccrual) -> Self {
         Node {
-            transport: fresh.clone(),
-            beats: fresh,
+            transport: new_detector.clone(),
+            beats: new_detector,
             incarnation: None,
-            ended: Vec::new(),
+            old_incarnations: Vec::new(),
             is_gone: false,
             has_failed: false,
             read: 0,
             stuck_since: None,
             was_stalled: false,
-            standing: Standing::Unknown,
+            reported: Reported::Unknown,
         }
     }
 
-    /// A heartbeat of this incarnation came.
-    pub(super) fn on_beat(&mut self, now: Time, incarnation: u64, fresh: &PhiAccrual) -> Life {
-        if self.ended.contains(&incarnation) {
-            return Life::Old;
+    /// Records a heartbeat. A new incarnation resets the detectors.
+    pub(super) fn on_beat(
+        &mut self,
+        now: Time,
+        incarnation: u64,
+        new_detector: &PhiAccrual,
+    ) -> Incarnation {
+        if self.old_incarnations.contains(&incarnation) {
+            return Incarnation::Old;
         }
-        let life = match self.incarnation {
+        let relation = match self.incarnation {
             Some(known) if known != incarnation => {
-                if self.ended.len() >= ENDED_MAX {
-                    self.ended.remove(0);
+                if self.old_incarnations.len() >= OLD_INCARNATIONS_MAX {
+                    self.old_incarnations.remove(0);
                 }
-                self.ended.push(known);
-                let (ended, standing) = (std::mem::take(&mut self.ended), self.standing);
-                *self = Node::new(fresh.clone());
-                (self.ended, self.standing) = (ended, standing);
-                Life::New
+                self.old_incarnations.push(known);
+                let (old_incarnations, reported) =
+                    (std::mem::take(&mut self.old_incarnations), self.reported);
+                *self = Node::new(new_detector.clone());
+                (self.old_incarnations, self.reported) = (old_incarnations, reported);
+                Incarnation::New
             }
-            _ => Life::Same,
+            _ => Incarnation::Same,
         };
         self.incarnation = Some(incarnation);
         self.is_gone = false;
         self.transport.heard(now);
         self.beats.heard(now);
-        life
+        relation
     }
 
-    /// What the transport says.
+    /// Records what the transport knows about the node.
     pub(super) fn on_evidence(&mut self, now: Time, evidence: &Evidence) {
         if let Some(reason) = &evidence.failure {
             self.is_gone |= is_gone(reason);
@@ -155,13 +164,13 @@ impl Node {
                 self.transport.liveness(now),
                 Liveness::Suspect { .. } | Liveness::Dead { .. }
             );
-            self.transport.evidence(back(now, since_heard));
+            self.transport.evidence(time_before(now, since_heard));
             if !was_silent {
-                let beats = self.beats.liveness(back(now, since_heard));
+                let beats = self.beats.liveness(time_before(now, since_heard));
                 self.was_stalled = matches!(beats, Liveness::Dead { .. });
             }
             if was_silent && !self.was_stalled && self.transport.liveness(now) == Liveness::Alive {
-                // It is back: its next heartbeat has as long as always.
+                // The node is reachable again, so give its next heartbeat the full timeout.
                 self.beats.forgive(now, now - Time::ZERO);
             }
         }
@@ -170,39 +179,40 @@ impl Node {
         self.read = evidence.read;
     }
 
-    pub(super) fn forgive(&mut self, now: Time, held_up: Duration) {
-        self.transport.forgive(now, held_up);
-        self.beats.forgive(now, held_up);
-        self.stuck_since = self.stuck_since.map(|at| (at + held_up).min(now));
+    pub(super) fn forgive(&mut self, now: Time, paused: Duration) {
+        self.transport.forgive(now, paused);
+        self.beats.forgive(now, paused);
+        self.stuck_since = self.stuck_since.map(|at| (at + paused).min(now));
     }
 
-    /// What the node is taken for.
-    pub(super) fn find(&self, now: Time, stall_after: Duration) -> Finding {
+    /// Returns the node's status at `now`.
+    pub(super) fn assess(&self, now: Time, stall_after: Duration) -> Assessment {
         if self.is_gone {
-            return Finding::Down(Verdict::ProcessDead);
+            return Assessment::Down(Verdict::ProcessDead);
         }
         match self.transport.liveness(now) {
-            Liveness::Unknown if self.has_failed => Finding::Down(Verdict::PathDead),
-            Liveness::Unknown => Finding::Unknown,
-            Liveness::Dead { .. } => Finding::Down(Verdict::PathDead),
-            // Who is down is up when he is heard, and not when the suspicion has become less.
-            Liveness::Suspect { .. } if self.standing == Standing::Down => {
-                Finding::Down(Verdict::PathDead)
+            Liveness::Unknown if self.has_failed => Assessment::Down(Verdict::PathDead),
+            Liveness::Unknown => Assessment::Unknown,
+            Liveness::Dead { .. } => Assessment::Down(Verdict::PathDead),
+            // A node that is down stays down until it is alive again. A lower suspicion level is
+            // not enough.
+            Liveness::Suspect { .. } if self.reported == Reported::Down => {
+                Assessment::Down(Verdict::PathDead)
             }
-            Liveness::Suspect { level, .. } => Finding::Suspect(level),
+            Liveness::Suspect { level, .. } => Assessment::Suspect(level),
             Liveness::Alive => {
                 let silent = matches!(self.beats.liveness(now), Liveness::Dead { .. });
                 let stuck = self.stuck_since.is_some_and(|at| now - at >= stall_after);
                 if silent || stuck {
-                    Finding::Stalled
+                    Assessment::Stalled
                 } else {
-                    Finding::Up
+                    Assessment::Up
                 }
             }
         }
     }
 
-    /// When that will change if nothing is heard.
+    /// Returns when the node's status may next change if nothing is received.
     pub(super) fn next_check(&self, now: Time, stall_after: Duration) -> Option<Time> {
         let stuck = self
             .stuck_since
@@ -216,7 +226,7 @@ impl Node {
         checks.into_iter().flatten().min()
     }
 
-    /// How strong the suspicion is.
+    /// Returns the suspicion level (`phi`).
     pub(super) fn level(&self, now: Time) -> f64 {
         self.transport.level(now)
     }
@@ -226,11 +236,11 @@ impl Node {
     }
 }
 
-fn back(now: Time, by: Duration) -> Time {
+fn time_before(now: Time, by: Duration) -> Time {
     Time::ZERO + (now - Time::ZERO).saturating_sub(by)
 }
 
-/// Whether a connection that ended so proves that the process behind it is gone, or has done with it.
+/// Returns whether `reason` proves that the peer's process has exited or has closed the connection.
 fn is_gone(reason: &CloseReason) -> bool {
     matches!(
         reason,

@@ -1,18 +1,20 @@
-//! [`PhiAccrual`]: how unusual a silence is (Hayashibara et al., "The phi accrual failure detector", 2004).
+//! The phi accrual failure detector (Hayashibara et al., 2004).
 //!
-//! The intervals between heartbeats are taken for normally distributed. `phi` is minus the decimal logarithm of the
-//! probability that a heartbeat is still to come after this much silence: at 8 one in a hundred million.
+//! Heartbeat intervals are assumed to be normally distributed. `phi` is `-log10(p)`, where `p` is
+//! the probability that a heartbeat still arrives after the current silence. A `phi` of 8 means one
+//! in a hundred million.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use super::detector::{Detector, Liveness, judge, next_of};
+use super::detector::{Detector, Liveness, liveness_at, next_transition};
 
-/// Intervals that are remembered at most, whatever the configuration says.
+/// The upper bound on [`PhiConfig::window`].
 const WINDOW_MAX: usize = 10_000;
-/// No silence is more standard deviations beyond the usual than this; where the search for a level ends.
+/// The bound on a silence's distance from the mean, in standard deviations. It also bounds the
+/// search in [`deviations_of`].
 const DEVIATIONS_MAX: f64 = 64.0;
 
 /// Settings for a [`PhiAccrual`] detector.
@@ -78,16 +80,16 @@ impl PhiConfig {
 #[derive(Clone, Debug)]
 pub struct PhiAccrual {
     config: PhiConfig,
-    /// Intervals, nanoseconds.
+    /// The most recent heartbeat intervals, in nanoseconds.
     intervals: VecDeque<u64>,
     sum: u128,
     sum_of_squares: u128,
-    /// The latest heartbeat.
+    /// The time of the latest heartbeat.
     beat_at: Option<Time>,
-    /// The latest sign of life.
+    /// The time of the latest sign of life.
     heard_at: Option<Time>,
-    /// The interval that ends with the next heartbeat says nothing.
-    is_disturbed: bool,
+    /// This process was paused, so the current interval must not be used as a sample.
+    skips_sample: bool,
 }
 
 impl PhiAccrual {
@@ -100,7 +102,7 @@ impl PhiAccrual {
             sum_of_squares: 0,
             beat_at: None,
             heard_at: None,
-            is_disturbed: false,
+            skips_sample: false,
         }
     }
 
@@ -135,7 +137,7 @@ impl PhiAccrual {
         }
     }
 
-    fn learn(&mut self, interval: Duration) {
+    fn add_sample(&mut self, interval: Duration) {
         let interval = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
         let wide = u128::from(interval);
         self.intervals.push_back(interval);
@@ -148,8 +150,8 @@ impl PhiAccrual {
         }
     }
 
-    /// When the peer becomes suspect, and when it dies, if nothing is heard.
-    fn crossings(&self, heard_at: Time) -> (Time, Time) {
+    /// Returns the times at which the peer becomes suspect and dead if nothing is received.
+    fn transitions(&self, heard_at: Time) -> (Time, Time) {
         let at = |phi| heard_at + self.silence_of(phi);
         (at(self.config.suspect), at(self.config.threshold))
     }
@@ -157,11 +159,11 @@ impl PhiAccrual {
 
 impl Detector for PhiAccrual {
     fn heard(&mut self, now: Time) {
-        // The end of an outage is not an interval: it would make the detector blind for the next one.
+        // Do not sample an outage as an interval, because that would delay detecting the next one.
         let was_dead = matches!(self.liveness(now), Liveness::Dead { .. });
-        let disturbed = std::mem::take(&mut self.is_disturbed) || was_dead;
-        if let Some(before) = self.beat_at.filter(|_| !disturbed) {
-            self.learn(now - before);
+        let skip = std::mem::take(&mut self.skips_sample) || was_dead;
+        if let Some(before) = self.beat_at.filter(|_| !skip) {
+            self.add_sample(now - before);
         }
         self.beat_at = Some(now);
         self.evidence(now);
@@ -171,12 +173,12 @@ impl Detector for PhiAccrual {
         self.heard_at = self.heard_at.max(Some(at));
     }
 
-    fn forgive(&mut self, now: Time, held_up: Duration) {
-        self.is_disturbed = true;
-        self.heard_at = self.heard_at.map(|at| (at + held_up).min(now));
+    fn forgive(&mut self, now: Time, paused: Duration) {
+        self.skips_sample = true;
+        self.heard_at = self.heard_at.map(|at| (at + paused).min(now));
     }
 
-    /// `phi`.
+    /// Returns `phi`.
     fn level(&self, now: Time) -> f64 {
         let Some(heard_at) = self.heard_at else {
             return 0.0;
@@ -190,13 +192,13 @@ impl Detector for PhiAccrual {
         let Some(heard_at) = self.heard_at else {
             return Liveness::Unknown;
         };
-        let (suspect, dead) = self.crossings(heard_at);
-        judge(now, suspect, dead, self.level(now))
+        let (suspect, dead) = self.transitions(heard_at);
+        liveness_at(now, suspect, dead, self.level(now))
     }
 
     fn next_check(&self, now: Time) -> Option<Time> {
-        let (suspect, dead) = self.crossings(self.heard_at?);
-        next_of(now, suspect, dead)
+        let (suspect, dead) = self.transitions(self.heard_at?);
+        next_transition(now, suspect, dead)
     }
 }
 
@@ -204,16 +206,17 @@ fn nanoseconds(nanos: u128) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// The logistic approximation of the normal distribution: its tail beyond `deviations`, as `phi`.
+/// Returns `phi` for the tail of the normal distribution beyond `deviations`, using the logistic
+/// approximation.
 fn phi_of(deviations: f64) -> f64 {
     let deviations = deviations.clamp(-DEVIATIONS_MAX, DEVIATIONS_MAX);
     let exponent = deviations * (1.5976 + 0.070_566 * deviations * deviations);
-    // ln(1 + e^x) without overflow, in decimal digits.
+    // Compute ln(1 + e^x) without overflow, then convert it to base 10.
     let digits = exponent.max(0.0) + (-exponent.abs()).exp().ln_1p();
     digits / std::f64::consts::LN_10
 }
 
-/// The inverse of [`phi_of`], which grows with its argument: found by halving.
+/// Inverts the monotonic function [`phi_of`] by bisection.
 fn deviations_of(phi: f64) -> f64 {
     let (mut low, mut high) = (-DEVIATIONS_MAX, DEVIATIONS_MAX);
     for _ in 0..64 {

@@ -1,4 +1,4 @@
-//! The detectors alone, told the time by hand. Over networks and processes: `tests/sim/detect.rs`, `tests/real/detect.rs`.
+//! Tests of the detectors in virtual time. The integration tests cover networks and real processes.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn at(millis: u64) -> Time {
     Time::from_millis(millis)
 }
 
-/// A detector that has heard a steady peer until this time.
+/// Returns a detector that has received a heartbeat every 100 ms up to `until` ms.
 fn steady(config: PhiConfig, until: u64) -> PhiAccrual {
     let mut peer = PhiAccrual::new(config);
     for beat in 1..=until / 100 {
@@ -23,7 +23,7 @@ fn steady(config: PhiConfig, until: u64) -> PhiAccrual {
 }
 
 #[test]
-fn suspicion_grows_without_bound_and_never_falls_while_silent() {
+fn suspicion_grows_monotonically_during_silence() {
     for config in [PhiConfig::default(), PhiConfig::for_interval(BEAT)] {
         let peer = steady(config, 5_000);
         let mut last = -1.0;
@@ -40,7 +40,7 @@ fn suspicion_grows_without_bound_and_never_falls_while_silent() {
 }
 
 #[test]
-fn level_and_silence_are_each_others_inverse() {
+fn silence_for_phi_inverts_the_suspicion_level() {
     let peer = steady(PhiConfig::for_interval(BEAT), 5_000);
     for phi in [0.1, 0.5, 1.0, 3.0, 8.0, 16.0, 50.0] {
         let silence = peer.silence_of(phi);
@@ -49,9 +49,10 @@ fn level_and_silence_are_each_others_inverse() {
     }
 }
 
-/// One standard deviation is phi 0.8, two are 1.64, three 2.87; the approximation is off by less than 0.05.
+/// One, two and three standard deviations are a `phi` of 0.8, 1.64 and 2.87. The approximation's
+/// error is below 0.05.
 #[test]
-fn phi_is_the_tail_of_the_normal_distribution() {
+fn phi_matches_the_normal_distribution_tail() {
     let mut peer = PhiAccrual::new(PhiConfig::default());
     for beat in 1..=200 {
         peer.heard(at(100 * beat));
@@ -68,7 +69,7 @@ fn phi_is_the_tail_of_the_normal_distribution() {
 }
 
 #[test]
-fn a_jittery_path_is_given_more_time() {
+fn jitter_lengthens_the_detection_timeout() {
     let calm = steady(PhiConfig::default(), 20_000);
     let mut rough = PhiAccrual::new(PhiConfig::default());
     let mut now = at(0);
@@ -82,7 +83,7 @@ fn a_jittery_path_is_given_more_time() {
 }
 
 #[test]
-fn only_the_window_is_remembered() {
+fn statistics_cover_only_the_sample_window() {
     let mut peer = PhiAccrual::new(PhiConfig {
         window: 10,
         ..PhiConfig::default()
@@ -99,7 +100,7 @@ fn only_the_window_is_remembered() {
 }
 
 #[test]
-fn an_outage_does_not_blunt_the_detector() {
+fn outage_does_not_lengthen_the_detection_timeout() {
     let mut peer = steady(PhiConfig::for_interval(BEAT), 5_000);
     let before = peer.silence_of(8.0);
     assert!(matches!(peer.liveness(at(65_000)), Liveness::Dead { .. }));
@@ -109,7 +110,7 @@ fn an_outage_does_not_blunt_the_detector() {
 }
 
 #[test]
-fn a_check_at_the_time_it_asked_for_finds_the_change() {
+fn liveness_changes_at_the_next_check_time() {
     let mut deadline = Deadline::new(Duration::from_millis(500));
     deadline.heard(at(5_000));
     let phi = steady(PhiConfig::for_interval(BEAT), 5_000);
@@ -127,7 +128,7 @@ fn a_check_at_the_time_it_asked_for_finds_the_change() {
 }
 
 #[test]
-fn a_peer_that_was_never_heard_is_unknown_for_ever() {
+fn peer_that_never_sent_anything_stays_unknown() {
     let deadline = Deadline::new(BEAT);
     let phi = PhiAccrual::new(PhiConfig::default());
     for detector in [&deadline as &dyn Detector, &phi] {
@@ -137,11 +138,11 @@ fn a_peer_that_was_never_heard_is_unknown_for_ever() {
 }
 
 #[test]
-fn a_pinger_asks_only_when_nothing_else_is_heard() {
+fn pings_are_sent_only_to_idle_peers() {
     let mut pinger = Pinger::new(BEAT, Deadline::new(Duration::from_millis(500)));
     let mut pings = 0;
     for millis in 0..10_000 {
-        // The peer talks for five seconds, then stops.
+        // The peer sends traffic for five seconds, then stops.
         if millis < 5_000 && millis % 20 == 0 {
             pinger.evidence(at(millis));
         }
@@ -149,10 +150,7 @@ fn a_pinger_asks_only_when_nothing_else_is_heard() {
             match event {
                 PingEvent::Ping(_) => {
                     pings += 1;
-                    assert!(
-                        millis >= 5_000,
-                        "a ping at {millis} ms to a peer that talks"
-                    );
+                    assert!(millis >= 5_000, "a ping at {millis} ms to an active peer");
                 }
                 PingEvent::Up => assert_eq!(millis, 0),
                 PingEvent::Suspect(_) => assert_eq!(millis, 4_980 + 250),
@@ -166,39 +164,40 @@ fn a_pinger_asks_only_when_nothing_else_is_heard() {
 }
 
 #[test]
-fn pongs_that_nobody_waits_for_prove_nothing() {
+fn unexpected_and_duplicate_pongs_are_ignored() {
     let mut pinger = Pinger::new(BEAT, Deadline::new(Duration::from_millis(500)));
     assert_eq!(pinger.poll(at(1)), Some(PingEvent::Ping(1)));
     assert_eq!(pinger.on_pong(at(2), 9), None);
     assert_eq!(pinger.poll(at(2)), None);
     assert_eq!(pinger.on_pong(at(3), 1), Some(Duration::from_millis(2)));
-    assert_eq!(pinger.on_pong(at(4), 1), None, "a copy");
-    // Only the latest few are awaited.
+    assert_eq!(pinger.on_pong(at(4), 1), None, "a duplicate");
+    // Only the most recent pings are remembered.
     for second in 1..100 {
         while pinger.poll(at(1_000 * second)).is_some() {}
     }
     assert_eq!(pinger.on_pong(at(100_000), 2), None);
 }
 
-/// A watcher of one node, looked at each ten milliseconds.
-struct Watch {
+/// A detector that monitors one node and is polled every 10 ms.
+struct Harness {
     nodes: Heartbeats<char>,
     now: Time,
 }
 
-impl Watch {
+impl Harness {
     fn new() -> Self {
         let mut nodes = Heartbeats::new(HeartbeatsConfig::default());
         nodes.watch('b');
-        Watch { nodes, now: at(1) }
+        Harness { nodes, now: at(1) }
     }
 
-    /// Lets time pass, with heartbeats of this incarnation, or none.
-    fn pass(&mut self, time: u64, incarnation: Option<u64>) -> Vec<PeerEvent<char>> {
+    /// Advances by `time` ms and returns the events. The node sends heartbeats if `incarnation` is
+    /// set.
+    fn advance(&mut self, time: u64, incarnation: Option<u64>) -> Vec<PeerEvent<char>> {
         let mut events = Vec::new();
         for step in 0..time / 10 {
             if let Some(incarnation) = incarnation.filter(|_| step % 10 == 0) {
-                self.nodes.heard(self.now, &'b', incarnation);
+                self.nodes.on_heartbeat(self.now, &'b', incarnation);
             }
             events.extend(std::iter::from_fn(|| self.nodes.poll(self.now)));
             self.now += Duration::from_millis(10);
@@ -208,95 +207,95 @@ impl Watch {
 }
 
 #[test]
-fn d1_a_silent_node_is_down_within_a_second_of_its_last_heartbeat() {
-    let mut watch = Watch::new();
-    assert_eq!(watch.pass(5_000, Some(1)), [PeerEvent::Up('b')]);
-    let silent_from = watch.now;
-    let events = watch.pass(900, None);
-    println!("{events:?} after {:?}", watch.now - silent_from);
+fn silent_node_is_down_within_a_second() {
+    let mut harness = Harness::new();
+    assert_eq!(harness.advance(5_000, Some(1)), [PeerEvent::Up('b')]);
+    let silent_from = harness.now;
+    let events = harness.advance(900, None);
+    println!("{events:?} after {:?}", harness.now - silent_from);
     let down = PeerEvent::Down('b', Verdict::PathDead);
     assert!(matches!(&events[..], [PeerEvent::Suspect('b', _), last] if *last == down));
 }
 
 #[test]
-fn d4_whoever_was_stopped_himself_suspects_nobody() {
-    let mut watch = Watch::new();
-    watch.pass(5_000, Some(1));
+fn local_pause_causes_no_false_suspicion() {
+    let mut harness = Harness::new();
+    harness.advance(5_000, Some(1));
     for pause in [200, 2_000, 60_000] {
-        watch.now += Duration::from_millis(pause);
-        // Nothing has come yet when he looks first; then it does.
-        assert_eq!(watch.nodes.poll(watch.now), None, "after {pause} ms");
-        assert_eq!(watch.pass(2_000, Some(1)), []);
+        harness.now += Duration::from_millis(pause);
+        // The first poll after the pause happens before any heartbeat is received.
+        assert_eq!(harness.nodes.poll(harness.now), None, "after {pause} ms");
+        assert_eq!(harness.advance(2_000, Some(1)), []);
     }
-    // But silence that goes on after the pause is silence.
-    watch.now += Duration::from_secs(2);
+    // Silence that continues after the pause is still detected.
+    harness.now += Duration::from_secs(2);
     assert!(
-        watch
-            .pass(1_000, None)
+        harness
+            .advance(1_000, None)
             .contains(&PeerEvent::Down('b', Verdict::PathDead))
     );
 }
 
 #[test]
-fn d5_a_new_incarnation_is_a_restart_and_the_old_one_is_heard_no_more() {
-    let mut watch = Watch::new();
-    watch.pass(1_000, Some(1));
-    assert_eq!(watch.pass(500, Some(2)), [PeerEvent::Restarted('b')]);
+fn restart_is_reported_and_old_incarnation_ignored() {
+    let mut harness = Harness::new();
+    harness.advance(1_000, Some(1));
+    assert_eq!(harness.advance(500, Some(2)), [PeerEvent::Restarted('b')]);
     assert!(
-        !watch.nodes.heard(watch.now, &'b', 1),
-        "a late packet of the dead"
+        !harness.nodes.on_heartbeat(harness.now, &'b', 1),
+        "a late heartbeat of the old incarnation"
     );
-    assert_eq!(watch.pass(500, Some(2)), []);
-    assert_eq!(watch.nodes.incarnation(&'b'), Some(2));
-    // Down, and then back as another.
+    assert_eq!(harness.advance(500, Some(2)), []);
+    assert_eq!(harness.nodes.incarnation(&'b'), Some(2));
+    // The node goes down and returns with a new incarnation.
     assert!(
-        watch
-            .pass(1_000, None)
+        harness
+            .advance(1_000, None)
             .contains(&PeerEvent::Down('b', Verdict::PathDead))
     );
-    assert_eq!(watch.pass(500, Some(3)), [PeerEvent::Restarted('b')]);
-    // Down, and then back as the same.
-    watch.pass(1_000, None);
-    assert_eq!(watch.pass(500, Some(3)), [PeerEvent::Up('b')]);
-    // However often it is started, little is remembered.
+    assert_eq!(harness.advance(500, Some(3)), [PeerEvent::Restarted('b')]);
+    // The node goes down and returns with the same incarnation.
+    harness.advance(1_000, None);
+    assert_eq!(harness.advance(500, Some(3)), [PeerEvent::Up('b')]);
+    // Many restarts queue only one event.
     for incarnation in 4..10_000 {
-        watch.nodes.heard(watch.now, &'b', incarnation);
+        harness.nodes.on_heartbeat(harness.now, &'b', incarnation);
     }
     assert_eq!(
-        std::iter::from_fn(|| watch.nodes.poll(watch.now)).count(),
+        std::iter::from_fn(|| harness.nodes.poll(harness.now)).count(),
         1
     );
 }
 
 #[test]
-fn strangers_are_not_heard() {
-    let mut watch = Watch::new();
-    assert!(!watch.nodes.heard(watch.now, &'x', 1));
-    assert_eq!(watch.nodes.level(watch.now, &'x'), None);
-    watch.pass(500, Some(1));
-    watch.nodes.forget(&'b');
-    assert_eq!(watch.pass(5_000, Some(1)), []);
+fn heartbeats_from_unmonitored_nodes_are_ignored() {
+    let mut harness = Harness::new();
+    assert!(!harness.nodes.on_heartbeat(harness.now, &'x', 1));
+    assert_eq!(harness.nodes.level(harness.now, &'x'), None);
+    harness.advance(500, Some(1));
+    harness.nodes.forget(&'b');
+    assert_eq!(harness.advance(5_000, Some(1)), []);
 }
 
 #[test]
-fn the_transport_tells_a_dead_process_from_a_stalled_one() {
+fn transport_distinguishes_dead_from_stalled_process() {
     let heard = Evidence {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()
     };
 
-    // It acknowledges, but its heartbeats have stopped.
-    let mut watch = Watch::new();
-    watch.pass(2_000, Some(1));
+    // The node acknowledges packets, but its heartbeats have stopped.
+    let mut harness = Harness::new();
+    harness.advance(2_000, Some(1));
     let mut events = Vec::new();
     for _ in 0..20 {
-        watch.nodes.observe(watch.now, &'b', &heard);
-        events.extend(watch.pass(100, None));
+        harness.nodes.observe(harness.now, &'b', &heard);
+        events.extend(harness.advance(100, None));
     }
     assert_eq!(events, [PeerEvent::Stalled('b')]);
-    assert_eq!(watch.pass(100, Some(1)), [PeerEvent::Up('b')]);
+    assert_eq!(harness.advance(100, Some(1)), [PeerEvent::Up('b')]);
 
-    // It beats, but its application reads nothing of what lies there.
+    // The node sends heartbeats, but its application does not read the data that it has received.
     let stuck = Evidence {
         unread: 70,
         read: 30,
@@ -304,12 +303,12 @@ fn the_transport_tells_a_dead_process_from_a_stalled_one() {
     };
     let mut events = Vec::new();
     for _ in 0..60 {
-        watch.nodes.observe(watch.now, &'b', &stuck);
-        events.extend(watch.pass(100, Some(1)));
+        harness.nodes.observe(harness.now, &'b', &stuck);
+        events.extend(harness.advance(100, Some(1)));
     }
     assert_eq!(events, [PeerEvent::Stalled('b')]);
-    watch.nodes.observe(
-        watch.now,
+    harness.nodes.observe(
+        harness.now,
         &'b',
         &Evidence {
             unread: 70,
@@ -317,51 +316,51 @@ fn the_transport_tells_a_dead_process_from_a_stalled_one() {
             ..heard.clone()
         },
     );
-    assert_eq!(watch.pass(100, Some(1)), [PeerEvent::Up('b')]);
+    assert_eq!(harness.advance(100, Some(1)), [PeerEvent::Up('b')]);
 
-    // Its host says that nobody is there.
+    // The node's host reports that the port is closed.
     let gone = Evidence {
         failure: Some(CloseReason::Gone),
         ..heard.clone()
     };
-    watch.nodes.observe(watch.now, &'b', &gone);
+    harness.nodes.observe(harness.now, &'b', &gone);
     assert_eq!(
-        watch.nodes.poll(watch.now),
+        harness.nodes.poll(harness.now),
         Some(PeerEvent::Down('b', Verdict::ProcessDead))
     );
 
-    // A connection that timed out says nothing of the process.
+    // A connection timeout does not prove that the process is dead.
     let after = Duration::from_secs(60);
     let cut = Evidence {
         failure: Some(CloseReason::TimedOut { after }),
         ..heard
     };
-    let mut watch = Watch::new();
-    watch.pass(1_000, Some(1));
-    watch.nodes.observe(watch.now, &'b', &cut);
-    assert_eq!(watch.nodes.poll(watch.now), None);
+    let mut harness = Harness::new();
+    harness.advance(1_000, Some(1));
+    harness.nodes.observe(harness.now, &'b', &cut);
+    assert_eq!(harness.nodes.poll(harness.now), None);
 }
 
-/// A process that was stopped and goes on acknowledges before its next heartbeat is due.
+/// A paused process that resumes sends ACKs before its next heartbeat is due.
 #[test]
-fn who_is_back_is_up_and_stalls_only_if_no_heartbeat_follows() {
+fn resumed_node_stalls_only_without_heartbeats() {
     let heard = Evidence {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()
     };
-    // How long is just enough for a suspicion depends on the detector: all around it.
+    // Try silences on both sides of the detector's suspicion threshold.
     let silences = (200..1_000).step_by(10).chain([5_000]);
     for (beats, silence) in silences.flat_map(|silence| [(Some(1), silence), (None, silence)]) {
-        let mut watch = Watch::new();
-        watch.pass(2_000, Some(1));
-        if watch.pass(silence, None).is_empty() {
+        let mut harness = Harness::new();
+        harness.advance(2_000, Some(1));
+        if harness.advance(silence, None).is_empty() {
             continue;
         }
         let mut events = Vec::new();
         for _ in 0..20 {
-            watch.nodes.observe(watch.now, &'b', &heard);
-            events.extend(watch.nodes.poll(watch.now));
-            events.extend(watch.pass(100, beats));
+            harness.nodes.observe(harness.now, &'b', &heard);
+            events.extend(harness.nodes.poll(harness.now));
+            events.extend(harness.advance(100, beats));
         }
         let stalls = beats.is_none().then_some(PeerEvent::Stalled('b'));
         let expected: Vec<_> = [PeerEvent::Up('b')].into_iter().chain(stalls).collect();
@@ -370,22 +369,22 @@ fn who_is_back_is_up_and_stalls_only_if_no_heartbeat_follows() {
 }
 
 #[test]
-fn an_application_that_hangs_is_not_up_because_the_path_was_silent() {
+fn hung_application_stays_stalled_after_an_outage() {
     let heard = Evidence {
         since_heard: Some(Duration::from_millis(5)),
         ..Evidence::default()
     };
     for silence in (0..1_000).step_by(50).chain([5_000]) {
-        let mut watch = Watch::new();
-        watch.pass(2_000, Some(1));
+        let mut harness = Harness::new();
+        harness.advance(2_000, Some(1));
         let mut events = Vec::new();
         for part in [Some(&heard), None, Some(&heard)] {
             let time = if part.is_some() { 5_000 } else { silence };
             for _ in 0..time / 10 {
                 if let Some(heard) = part {
-                    watch.nodes.observe(watch.now, &'b', heard);
+                    harness.nodes.observe(harness.now, &'b', heard);
                 }
-                events.extend(watch.pass(10, None));
+                events.extend(harness.advance(10, None));
             }
         }
         assert_eq!(events.last(), Some(&PeerEvent::Stalled('b')));
@@ -394,7 +393,7 @@ fn an_application_that_hangs_is_not_up_because_the_path_was_silent() {
 }
 
 #[test]
-fn beats_that_are_none_are_refused() {
+fn malformed_heartbeats_are_rejected() {
     let beat = Beat {
         interval: BEAT,
         incarnation: 0x0102_0304_0506_0708,

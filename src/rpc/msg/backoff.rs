@@ -1,4 +1,4 @@
-//! [`Backoff`]: how long to wait before the next attempt, longer each time, and never as long as everybody else.
+//! Exponential backoff, with jitter so that clients do not retry in lockstep.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use std::time::Duration;
 /// use std::time::Duration;
 ///
 /// let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1), 7);
-/// let pauses: Vec<u128> = (0..6).map(|_| backoff.next_pause().as_millis()).collect();
-/// assert!((40..=60).contains(&pauses[0]) && (80..=120).contains(&pauses[1]));
-/// assert!((800..=1_200).contains(&pauses[5]));
+/// let delays: Vec<u128> = (0..6).map(|_| backoff.next_delay().as_millis()).collect();
+/// assert!((40..=60).contains(&delays[0]) && (80..=120).contains(&delays[1]));
+/// assert!((800..=1_200).contains(&delays[5]));
 /// backoff.reset();
-/// assert!(backoff.next_pause() <= Duration::from_millis(60));
+/// assert!(backoff.next_delay() <= Duration::from_millis(60));
 /// ```
 #[derive(Clone, Debug)]
 pub struct Backoff {
     min: Duration,
     max: Duration,
     failures: u32,
-    chance: u64,
+    rng_state: u64,
 }
 
 impl Backoff {
@@ -31,12 +31,12 @@ impl Backoff {
             min,
             max: max.max(min),
             failures: 0,
-            chance: seed,
+            rng_state: seed,
         }
     }
 
     /// Returns the delay after another failure.
-    pub fn next_pause(&mut self) -> Duration {
+    pub fn next_delay(&mut self) -> Duration {
         let doubled = self.min.saturating_mul(1 << self.failures.min(20));
         self.failures = self.failures.saturating_add(1);
         let thousandths = 800 + self.next_number() % 401;
@@ -49,10 +49,10 @@ impl Backoff {
         self.failures = 0;
     }
 
-    /// SplitMix64.
+    /// Returns the next pseudorandom number (SplitMix64).
     fn next_number(&mut self) -> u64 {
-        self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.chance;
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.rng_state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)

@@ -1,4 +1,4 @@
-//! Bodies that are read and written piece by piece.
+//! Blocking readers and writers for streamed bodies.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -8,59 +8,60 @@ use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
 use bytes::{Buf, Bytes};
 
-use super::error::RpcError;
+use super::error::{RpcError, stall_error};
 use super::flow::CHUNK_BYTES;
-use super::inflow::Next;
-use super::link::{Link, Owner};
+use super::link::Link;
+use super::link_core::{CloseOnDrop, LinkCore};
+use super::recv_buffer::{Next, append_within};
 
 /// Reads a request or response body. Dropping it discards the rest, and cancels the call if it is
 /// an unfinished response.
 #[derive(Debug)]
 pub struct BodyReader {
     link: Option<Arc<Link>>,
-    /// Of an answer: the connection stays as long as somebody reads it.
-    owner: Option<Arc<Owner>>,
+    /// Keeps the connection open while a response is being read.
+    owner: Option<Arc<CloseOnDrop<Link>>>,
     id: u64,
-    is_answer: bool,
+    is_response: bool,
     current: Bytes,
-    /// How long to wait for the next piece; `None`: as long as the call lasts.
-    patience: Option<Duration>,
+    /// How long to wait for the next chunk. `None` waits until the call ends.
+    timeout: Option<Duration>,
 }
 
 impl BodyReader {
-    /// A body that is here already.
+    /// Creates a reader for a body that is already in memory.
     pub(super) fn whole(body: Bytes) -> Self {
         BodyReader {
             link: None,
             owner: None,
             id: 0,
-            is_answer: false,
+            is_response: false,
             current: body,
-            patience: None,
+            timeout: None,
         }
     }
 
-    /// A body that comes in pieces, into an [`Inflow`] that is there.
-    pub(super) fn flowing(link: Arc<Link>, id: u64, is_answer: bool) -> Self {
+    /// Creates a reader for a streamed body. The link must already have a buffer for call `id`.
+    pub(super) fn streamed(link: Arc<Link>, id: u64, is_response: bool) -> Self {
         BodyReader {
             link: Some(link),
             owner: None,
             id,
-            is_answer,
+            is_response,
             current: Bytes::new(),
-            patience: None,
+            timeout: None,
         }
     }
 
-    /// Keeps the connection open.
-    pub(super) fn held_by(mut self, owner: Arc<Owner>) -> Self {
+    /// Keeps the connection open until this reader is dropped.
+    pub(super) fn with_owner(mut self, owner: Arc<CloseOnDrop<Link>>) -> Self {
         self.owner = Some(owner);
         self
     }
 
-    /// Waits no longer than this for a piece.
-    pub(super) fn with_patience(mut self, patience: Duration) -> Self {
-        self.patience = Some(patience);
+    /// Sets how long to wait for each chunk.
+    pub(super) fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
         self
     }
 
@@ -79,21 +80,15 @@ impl BodyReader {
         if self.link.is_none() && self.current.len() <= max {
             return Ok(std::mem::take(&mut self.current));
         }
-        let (mut whole, mut until, mut came) = (Vec::new(), self.until(), 0);
-        while let Some(piece) = self.next_piece_until(until)? {
-            came += piece.len();
-            // A byte now and then would keep the handler for ever.
-            if came >= CHUNK_BYTES {
-                (until, came) = (self.until(), 0);
+        let (mut whole, mut deadline, mut received) = (Vec::new(), self.deadline(), 0);
+        while let Some(chunk) = self.next_chunk_until(deadline)? {
+            received += chunk.len();
+            // Restart the timeout only after a full chunk's worth of data. Otherwise a peer could
+            // occupy the handler forever by trickling bytes.
+            if received >= CHUNK_BYTES {
+                (deadline, received) = (self.deadline(), 0);
             }
-            if whole.len() + piece.len() > max {
-                let maybe_executed = self.is_answer;
-                return Err(RpcError::TooLarge {
-                    max,
-                    maybe_executed,
-                });
-            }
-            whole.extend_from_slice(&piece);
+            append_within(&mut whole, &chunk, max, self.is_response)?;
         }
         Ok(whole.into())
     }
@@ -102,16 +97,16 @@ impl BodyReader {
     ///
     /// # Errors
     /// The call's error.
-    pub fn next_piece(&mut self) -> Result<Option<Bytes>, RpcError> {
-        self.next_piece_until(self.until())
+    pub fn next_chunk(&mut self) -> Result<Option<Bytes>, RpcError> {
+        self.next_chunk_until(self.deadline())
     }
 
-    /// When whoever waits from now on gives up.
-    fn until(&self) -> Option<Time> {
-        self.patience.map(|patience| system_clock::now() + patience)
+    /// Returns the deadline of a wait that starts now.
+    fn deadline(&self) -> Option<Time> {
+        self.timeout.map(|timeout| system_clock::now() + timeout)
     }
 
-    fn next_piece_until(&mut self, until: Option<Time>) -> Result<Option<Bytes>, RpcError> {
+    fn next_chunk_until(&mut self, deadline: Option<Time>) -> Result<Option<Bytes>, RpcError> {
         if !self.current.is_empty() {
             return Ok(Some(std::mem::take(&mut self.current)));
         }
@@ -120,34 +115,27 @@ impl BodyReader {
         };
         let mut core = link.lock();
         loop {
-            let Some(inflow) = core.inflows.get_mut(&self.id) else {
+            let Some(buffer) = core.recv_buffers.get_mut(&self.id) else {
                 return Ok(None);
             };
-            match inflow.next() {
-                Next::Piece(piece, counted) => {
+            match buffer.next() {
+                Next::Chunk(chunk, counted) => {
                     drop(core);
                     let id = self.id;
                     link.with(|core, _| core.session.consumed(id, counted));
-                    return Ok(Some(piece));
+                    return Ok(Some(chunk));
                 }
-                Next::End(how) => return how.map(|()| None),
-                Next::Wait => core = link.wait_until(core, until).ok_or_else(out_of_patience)?,
+                Next::End(result) => return result.map(|()| None),
+                Next::Wait => core = link.wait_until(core, deadline).ok_or_else(stall_error)?,
             }
         }
-    }
-}
-
-/// The other side has not gone on with a body for too long.
-fn out_of_patience() -> RpcError {
-    RpcError::Deadline {
-        maybe_executed: true,
     }
 }
 
 impl Read for BodyReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if self.current.is_empty() {
-            let next = self.next_piece().map_err(io::Error::other)?;
+            let next = self.next_chunk().map_err(io::Error::other)?;
             self.current = next.unwrap_or_default();
         }
         let len = self.current.len().min(buf.len());
@@ -161,8 +149,8 @@ impl Drop for BodyReader {
         let Some(link) = self.link.take() else {
             return;
         };
-        let (id, is_answer) = (self.id, self.is_answer);
-        link.with(|core, _| core.on_reader_gone(id, is_answer));
+        let (id, is_response) = (self.id, self.is_response);
+        link.with(|core, _| core.on_reader_dropped(id, is_response));
         drop(self.owner.take());
     }
 }
@@ -171,36 +159,36 @@ impl Drop for BodyReader {
 #[derive(Debug)]
 pub struct BodyWriter {
     link: Arc<Link>,
-    /// Of a request: the connection stays as long as somebody writes it.
-    owner: Option<Arc<Owner>>,
+    /// Keeps the connection open while a request is being written.
+    owner: Option<Arc<CloseOnDrop<Link>>>,
     id: u64,
-    is_answer: bool,
+    is_response: bool,
     is_finished: bool,
-    /// How long to wait for room; `None`: as long as the call lasts.
-    patience: Option<Duration>,
+    /// How long to wait for buffer space. `None` waits until the call ends.
+    timeout: Option<Duration>,
 }
 
 impl BodyWriter {
-    pub(super) fn new(link: Arc<Link>, id: u64, is_answer: bool) -> Self {
+    pub(super) fn new(link: Arc<Link>, id: u64, is_response: bool) -> Self {
         BodyWriter {
             link,
             owner: None,
             id,
-            is_answer,
+            is_response,
             is_finished: false,
-            patience: None,
+            timeout: None,
         }
     }
 
-    /// Keeps the connection open.
-    pub(super) fn held_by(mut self, owner: Arc<Owner>) -> Self {
+    /// Keeps the connection open until this writer is dropped.
+    pub(super) fn with_owner(mut self, owner: Arc<CloseOnDrop<Link>>) -> Self {
         self.owner = Some(owner);
         self
     }
 
-    /// Waits no longer than this for room.
-    pub(super) fn with_patience(mut self, patience: Duration) -> Self {
-        self.patience = Some(patience);
+    /// Sets how long to wait for buffer space.
+    pub(super) fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
         self
     }
 
@@ -216,15 +204,15 @@ impl BodyWriter {
         Ok(())
     }
 
-    /// How many bytes may be handed over, at least one.
+    /// Waits for buffer space, and returns how many bytes may be queued (at least 1).
     fn wait_for_room(&self) -> io::Result<usize> {
-        let until = self.patience.map(|patience| system_clock::now() + patience);
+        let deadline = self.timeout.map(|timeout| system_clock::now() + timeout);
         let mut core = self.link.lock();
         loop {
-            match core.session.body_room(self.id) {
+            match core.session.body_capacity(self.id) {
                 None => return Err(io::ErrorKind::BrokenPipe.into()),
                 Some(0) => {
-                    let waited = self.link.wait_until(core, until);
+                    let waited = self.link.wait_until(core, deadline);
                     core = waited.ok_or(io::ErrorKind::TimedOut)?;
                 }
                 Some(room) => return Ok(room),
@@ -232,26 +220,26 @@ impl BodyWriter {
         }
     }
 
-    fn push(&self, piece: Bytes) {
+    fn push(&self, chunk: Bytes) {
         let id = self.id;
-        self.link.with(|core, _| core.session.push_body(id, piece));
+        self.link.with(|core, _| core.session.push_body(id, chunk));
     }
 
     /// Ends the body.
     pub fn finish(mut self) {
         self.is_finished = true;
-        let (id, is_answer) = (self.id, self.is_answer);
-        self.link.with(|core, _| core.end_body(id, is_answer));
+        let (id, is_response) = (self.id, self.is_response);
+        self.link.with(|core, _| core.end_body(id, is_response));
     }
 }
 
 impl Write for BodyWriter {
-    /// Waits while the other side reads slower than this one writes.
+    /// Queues part of `data`, blocking while the body's send buffer is full.
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let room = self.wait_for_room()?;
-        let piece = Bytes::copy_from_slice(&data[..data.len().min(room)]);
-        let len = piece.len();
-        self.push(piece);
+        let chunk = Bytes::copy_from_slice(&data[..data.len().min(room)]);
+        let len = chunk.len();
+        self.push(chunk);
         Ok(len)
     }
 
@@ -263,8 +251,9 @@ impl Write for BodyWriter {
 impl Drop for BodyWriter {
     fn drop(&mut self) {
         if !self.is_finished {
-            let (id, is_answer) = (self.id, self.is_answer);
-            self.link.with(|core, _| core.on_writer_gone(id, is_answer));
+            let (id, is_response) = (self.id, self.is_response);
+            self.link
+                .with(|core, _| core.on_writer_dropped(id, is_response));
         }
         drop(self.owner.take());
     }

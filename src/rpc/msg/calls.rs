@@ -1,5 +1,5 @@
-//! [`Calls`]: a session, and what its driver keeps of it: answers as they come, bodies that somebody reads, handlers that are to
-//! hear when nobody waits any more. The same for threads and for tasks.
+//! The per-connection state that the blocking and async drivers share: the session, partial
+//! responses, buffered bodies and the handlers' cancellation signals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,31 +12,34 @@ use bytes::{Bytes, BytesMut};
 use super::error::{RpcError, Status, code};
 use super::ext::Ext;
 use super::flow::{CONNECTION_WINDOW, len_u64};
+use super::health::Health;
 use super::hello::Hello;
-use super::inflow::Inflow;
+use super::recv_buffer::RecvBuffer;
 use super::session::{Event, INLINE_BYTES_MAX, Request, Session};
 use super::slots::Slots;
+use crate::detect::Evidence;
 
-/// Bytes of long answers that wait here without their handlers: what the other side takes at once.
+/// The most bytes of large responses that may be queued after their handlers have returned. It
+/// equals what the peer accepts at once.
 const UNSENT_MAX: u64 = CONNECTION_WINDOW;
 
-/// So long a peer may take nothing of what is written to it, unless a server says otherwise.
-pub(super) const STALL: Duration = Duration::from_secs(30);
-/// So long the last frames of a session that has ended may take to leave.
-const GOODBYE: Duration = Duration::from_secs(5);
+/// How long a client's write may make no progress. Servers use their `body_timeout` instead.
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a closed session may take to send its last frames.
+const LINGER: Duration = Duration::from_secs(5);
 
-/// How long the last frames may take where others may take `stall`.
-pub(super) fn goodbye(stall: Duration) -> Duration {
-    stall.min(GOODBYE)
+/// Returns the time allowed for a closed session's last frames, given the write timeout.
+pub(super) fn linger(write_timeout: Duration) -> Duration {
+    write_timeout.min(LINGER)
 }
 
-/// What gets the answer of a call.
+/// The callback that receives the result of a call.
 pub(super) type Done = Box<dyn FnOnce(Result<Bytes, RpcError>) + Send>;
 
-/// What gets the round trip of a ping.
-pub(super) type Timed = Box<dyn FnOnce(Duration) + Send>;
+/// The callback that receives the RTT of a ping.
+pub(super) type OnPong = Box<dyn FnOnce(Duration) + Send>;
 
-/// How a handler hears that nobody waits for its answer any more.
+/// A signal that tells a handler that its call has been cancelled.
 pub(super) trait Signal: Clone + Default {
     fn raise(&self);
 }
@@ -47,40 +50,40 @@ impl Signal for Arc<AtomicBool> {
     }
 }
 
-/// A session, and who waits for what.
+/// A session, with the callbacks, buffers and signals of its open calls.
 pub(super) struct Calls<S> {
     pub(super) session: Session,
     pub(super) peer: Option<Hello>,
     pub(super) closed: Option<RpcError>,
-    /// Bodies that somebody reads piece by piece.
-    pub(super) inflows: BTreeMap<u64, Inflow>,
-    /// Calls of this side whose answer is wanted whole.
-    pub(super) answers: BTreeMap<u64, Answer>,
-    /// Calls of the other side whose handlers are to hear when nobody waits any more.
+    /// The receive buffers of streamed bodies, by call ID.
+    pub(super) recv_buffers: BTreeMap<u64, RecvBuffer>,
+    /// The outgoing calls whose response is collected in memory.
+    pub(super) responses: BTreeMap<u64, PartialResponse>,
+    /// The cancellation signals of incoming calls.
     pub(super) cancels: BTreeMap<u64, S>,
-    /// Those of `cancels` that the loss of the connection does not cancel, because a retry can
-    /// fetch their response.
+    /// The calls in `cancels` that survive the loss of the connection, because a retry can fetch
+    /// their response.
     pub(super) detached: BTreeSet<u64>,
     /// The keys for at-most-once calls, if the peer offers that.
     pub(super) slots: Option<Slots>,
-    /// Who waits for the answer to a ping; dropped when none comes any more.
-    pings: BTreeMap<u64, Timed>,
+    /// The callbacks of outstanding pings. They are dropped when the session closes.
+    pings: BTreeMap<u64, OnPong>,
 }
 
-/// The answer of a call as it comes.
-pub(super) struct Answer {
+/// A response that is being collected in memory.
+pub(super) struct PartialResponse {
     pub(super) body: BytesMut,
     pub(super) max: usize,
     pub(super) done: Done,
 }
 
-/// What is to be done once nobody holds the lock.
-pub(super) enum Act<S> {
+/// Work that the driver must do after releasing the lock.
+pub(super) enum Action<S> {
     Done(Done, Result<Bytes, RpcError>),
-    Timed(Timed, Duration),
+    Pong(OnPong, Duration),
     Request(Request, S),
     Oneway(u16, Ext, Bytes),
-    /// Raising a signal may wake tasks.
+    /// Deferred because raising a signal may wake tasks.
     Raise(S),
 }
 
@@ -90,8 +93,8 @@ impl<S: Signal> Calls<S> {
             session,
             peer: None,
             closed: None,
-            inflows: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            recv_buffers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             cancels: BTreeMap::new(),
             detached: BTreeSet::new(),
             slots: None,
@@ -99,21 +102,32 @@ impl<S: Signal> Calls<S> {
         }
     }
 
-    /// Whether calls can be made, once the other side has said who it is; `None`: it has said nothing yet.
-    pub(super) fn greeted(&self) -> Option<Result<(), RpcError>> {
-        // First, for HELLO and the end may have come together.
+    /// Returns the result of the handshake, or `None` if the peer's HELLO has not arrived yet.
+    pub(super) fn handshake(&self) -> Option<Result<(), RpcError>> {
+        // Check this first, because HELLO and the end of the stream may have arrived together.
         if let Some(error) = &self.closed {
             return Some(Err(error.clone()));
         }
-        if let Some(why) = self.session.peer_leaves() {
+        if let Some(why) = self.session.go_away_reason() {
             return Some(Err(RpcError::Closed(why.to_owned())));
         }
         self.peer.is_some().then_some(Ok(()))
     }
 
-    // --- calls of this side -------------------------------------------------------------------------
+    /// Returns the status of the connection, with what its transport knows.
+    pub(super) fn health(&self, evidence: Option<Evidence>) -> Health {
+        Health {
+            is_open: self.session.is_open(),
+            leaves: self.session.go_away_reason().map(str::to_owned),
+            calls: self.session.calls(),
+            evidence,
+        }
+    }
 
-    /// Calls a method; `done` gets the answer whole, of `max` bytes at most. It is given back if nothing was begun.
+    // --- Outgoing calls ---
+
+    /// Starts a call. `done` receives the complete response, of at most `max` bytes. If the call
+    /// cannot start, `done` is returned with the error.
     pub(super) fn call(
         &mut self,
         now: Time,
@@ -124,14 +138,15 @@ impl<S: Signal> Calls<S> {
         match self.session.call(now, method, ext, body, timeout) {
             Ok(id) => {
                 let body = BytesMut::new();
-                self.answers.insert(id, Answer { body, max, done });
+                self.responses
+                    .insert(id, PartialResponse { body, max, done });
                 Ok(id)
             }
             Err(error) => Err((error, done)),
         }
     }
 
-    /// Calls a method whose request and answer flow.
+    /// Starts a call whose request and response are streamed.
     pub(super) fn call_streaming(
         &mut self,
         now: Time,
@@ -139,76 +154,79 @@ impl<S: Signal> Calls<S> {
         timeout: Option<Duration>,
     ) -> Result<u64, RpcError> {
         let id = self.session.call_streaming(now, method, ext, timeout)?;
-        self.inflows.insert(id, Inflow::begun(Bytes::new()));
+        self.recv_buffers.insert(id, RecvBuffer::new(Bytes::new()));
         Ok(id)
     }
 
-    /// Asks the other side for a sign of life; `timed` gets the round trip, and is dropped if there is none.
+    /// Sends a ping. The callback receives the RTT, or is dropped if the session closes first.
     ///
     /// # Errors
-    /// Nothing was sent: why.
-    pub(super) fn ping(&mut self, now: Time, timed: Timed) -> Result<(), RpcError> {
+    /// If the session is closed or too many pings are outstanding. Nothing was sent.
+    pub(super) fn ping(&mut self, now: Time, on_pong: OnPong) -> Result<(), RpcError> {
         if let Some(error) = &self.closed {
             return Err(error.clone());
         }
         let number = self.session.ping(now).ok_or(RpcError::Overloaded)?;
-        self.pings.insert(number, timed);
+        self.pings.insert(number, on_pong);
         Ok(())
     }
 
-    /// Why a ping has no answer.
-    pub(super) fn no_pong(&self) -> RpcError {
+    /// Returns the error for a ping whose callback was dropped.
+    pub(super) fn ping_error(&self) -> RpcError {
         let ended = || RpcError::NotSent("the connection has ended".into());
         self.closed.clone().unwrap_or_else(ended)
     }
 
-    /// Nobody waits for the answer any more.
+    /// Cancels a call and drops its callback.
     #[cfg(feature = "tokio")]
     pub(super) fn forget(&mut self, id: u64) {
-        self.answers.remove(&id);
+        self.responses.remove(&id);
         self.session.cancel(id);
     }
 
-    // --- calls of the other side --------------------------------------------------------------------
+    // --- Incoming calls ---
 
-    /// Answers a call of the other side by a failure.
+    /// Sends an error response to an incoming call.
     pub(super) fn refuse(&mut self, id: u64, status: &Status) {
-        self.on_answered(id);
+        self.on_responded(id);
         self.session.refuse(id, status);
     }
 
-    /// The same for a call that no handler has seen: nobody reads its body.
+    /// Sends an error response to a call that never reached a handler, and discards its body.
     pub(super) fn refuse_unread(&mut self, id: u64, status: &Status) {
-        self.throw_away(id);
+        self.discard_body(id);
         self.refuse(id, status);
     }
 
-    /// Answers a call of the other side. Gives a long answer back if too much waits already: its handler keeps its place then, and
-    /// sends it as it is taken, so that whoever takes nothing has no more handlers than others.
+    /// Queues the response to an incoming call.
+    ///
+    /// Returns a large response as `Err` if too much is already queued. The handler must then keep
+    /// its slot and stream the response, so that a peer that reads nothing is held to its share of
+    /// handlers.
     pub(super) fn respond(&mut self, id: u64, body: Bytes) -> Result<(), Bytes> {
-        let waits = len_u64(self.session.queued()) + len_u64(body.len());
-        if body.len() > INLINE_BYTES_MAX && waits > UNSENT_MAX {
+        let queued = len_u64(self.session.queued()) + len_u64(body.len());
+        if body.len() > INLINE_BYTES_MAX && queued > UNSENT_MAX {
             return Err(body);
         }
-        self.on_answered(id);
+        self.on_responded(id);
         self.session.respond(id, Ext::default(), body);
         Ok(())
     }
 
-    /// Begins an answer that follows piece by piece; false if nobody wants it any more.
-    pub(super) fn begin_answer(&mut self, id: u64) -> bool {
+    /// Starts a streamed response. Returns false if the call has been cancelled.
+    pub(super) fn begin_response(&mut self, id: u64) -> bool {
         let is_wanted = self.session.respond_streaming(id, Ext::default());
         if !is_wanted {
-            self.on_answered(id);
+            self.on_responded(id);
         }
         is_wanted
     }
 
-    /// The writer of a body has said all of it.
-    pub(super) fn end_body(&mut self, id: u64, is_answer: bool) {
+    /// Marks an outgoing body as complete.
+    pub(super) fn end_body(&mut self, id: u64, is_response: bool) {
         self.session.end_body(id);
-        if is_answer {
-            self.on_answered(id);
+        if is_response {
+            self.on_responded(id);
         }
     }
 
@@ -219,57 +237,58 @@ impl<S: Signal> Calls<S> {
             .collect()
     }
 
-    /// A call of the other side has its answer: nobody asks any more whether somebody waits, and no more of its body comes.
-    pub(super) fn on_answered(&mut self, id: u64) {
+    /// Drops the cancellation signal of an answered call, and ends its request body.
+    pub(super) fn on_responded(&mut self, id: u64) {
         self.cancels.remove(&id);
-        self.end_inflow(id, Err(cancelled()));
+        self.end_recv_buffer(id, Err(cancelled()));
     }
 
-    // --- bodies ---------------------------------------------------------------------------------------
+    // --- Bodies ---
 
-    fn end_inflow(&mut self, id: u64, how: Result<(), RpcError>) {
-        if let Some(inflow) = self.inflows.get_mut(&id) {
-            inflow.end(how);
+    fn end_recv_buffer(&mut self, id: u64, result: Result<(), RpcError>) {
+        if let Some(buffer) = self.recv_buffers.get_mut(&id) {
+            buffer.end(result);
         }
     }
 
-    /// Nobody reads the body any more: its bytes count as read. Whether it had ended; `None` if there is none.
-    pub(super) fn throw_away(&mut self, id: u64) -> Option<bool> {
-        let inflow = self.inflows.remove(&id)?;
-        self.session.consumed(id, inflow.unread());
-        Some(inflow.has_ended())
+    /// Discards an incoming body and returns its flow-control credit. Returns whether the body had
+    /// ended, or `None` if it has no buffer.
+    pub(super) fn discard_body(&mut self, id: u64) -> Option<bool> {
+        let buffer = self.recv_buffers.remove(&id)?;
+        self.session.consumed(id, buffer.unread());
+        Some(buffer.has_ended())
     }
 
-    /// The reader of a body has gone. Of an answer that has not ended this cancels the call.
-    pub(super) fn on_reader_gone(&mut self, id: u64, is_answer: bool) {
-        let has_ended = self.throw_away(id);
-        if is_answer && has_ended == Some(false) {
+    /// Handles a dropped body reader. Dropping an unfinished response cancels the call.
+    pub(super) fn on_reader_dropped(&mut self, id: u64, is_response: bool) {
+        let has_ended = self.discard_body(id);
+        if is_response && has_ended == Some(false) {
             self.session.cancel(id);
         }
     }
 
-    /// The writer of a body has gone before its end: the call is given up.
-    pub(super) fn on_writer_gone(&mut self, id: u64, is_answer: bool) {
-        if is_answer {
+    /// Aborts a call whose body writer was dropped before it finished.
+    pub(super) fn on_writer_dropped(&mut self, id: u64, is_response: bool) {
+        if is_response {
             let why = "the handler abandoned its response";
             self.refuse(id, &Status::new(code::PANICKED, why));
         } else {
             self.session.cancel(id);
-            self.end_inflow(id, Err(cancelled()));
+            self.end_recv_buffer(id, Err(cancelled()));
         }
     }
 
-    // --- events -----------------------------------------------------------------------------------------
+    // --- Events ---
 
-    pub(super) fn take_events(&mut self) -> Vec<Act<S>> {
-        let mut acts = Vec::new();
+    pub(super) fn take_events(&mut self) -> Vec<Action<S>> {
+        let mut actions = Vec::new();
         while let Some(event) = self.session.poll_event() {
-            self.on_event(event, &mut acts);
+            self.on_event(event, &mut actions);
         }
-        acts
+        actions
     }
 
-    pub(super) fn on_event(&mut self, event: Event, acts: &mut Vec<Act<S>>) {
+    pub(super) fn on_event(&mut self, event: Event, actions: &mut Vec<Action<S>>) {
         match event {
             Event::Ready(hello) => {
                 self.peer = Some(hello);
@@ -277,79 +296,79 @@ impl<S: Signal> Calls<S> {
             }
             Event::Request(request) => {
                 if request.more {
-                    self.inflows
-                        .insert(request.id, Inflow::begun(request.body.clone()));
+                    self.recv_buffers
+                        .insert(request.id, RecvBuffer::new(request.body.clone()));
                 }
                 let cancelled = S::default();
                 self.cancels.insert(request.id, cancelled.clone());
-                acts.push(Act::Request(request, cancelled));
+                actions.push(Action::Request(request, cancelled));
             }
-            Event::Oneway { method, ext, body } => acts.push(Act::Oneway(method, ext, body)),
-            Event::Response { id, body, more, .. } => self.on_response(id, body, more, acts),
-            Event::Chunk { id, data } => self.on_chunk(id, data, acts),
+            Event::Oneway { method, ext, body } => actions.push(Action::Oneway(method, ext, body)),
+            Event::Response { id, body, more, .. } => self.on_response(id, body, more, actions),
+            Event::Chunk { id, data } => self.on_chunk(id, data, actions),
             Event::End { id } => {
-                if let Some(answer) = self.answers.remove(&id) {
-                    let whole = within(answer.body.freeze(), answer.max);
-                    acts.push(Act::Done(answer.done, whole));
+                if let Some(response) = self.responses.remove(&id) {
+                    let whole = check_size(response.body.freeze(), response.max);
+                    actions.push(Action::Done(response.done, whole));
                 } else {
-                    self.end_inflow(id, Ok(()));
+                    self.end_recv_buffer(id, Ok(()));
                 }
             }
             Event::Failed { id, error } => {
-                if let Some(answer) = self.answers.remove(&id) {
-                    acts.push(Act::Done(answer.done, Err(error)));
+                if let Some(response) = self.responses.remove(&id) {
+                    actions.push(Action::Done(response.done, Err(error)));
                 } else {
-                    self.end_inflow(id, Err(error));
+                    self.end_recv_buffer(id, Err(error));
                 }
             }
             Event::Cancelled { id } => {
                 if !(self.session.is_closed() && self.detached.contains(&id)) {
-                    acts.extend(self.cancels.get(&id).cloned().map(Act::Raise));
+                    actions.extend(self.cancels.get(&id).cloned().map(Action::Raise));
                 }
-                self.end_inflow(id, Err(cancelled()));
+                self.end_recv_buffer(id, Err(cancelled()));
             }
             Event::Closed(error) => {
                 self.closed = Some(error);
                 self.pings.clear();
             }
             Event::Pong { number, rtt } => {
-                let timed = self.pings.remove(&number);
-                acts.extend(timed.map(|timed| Act::Timed(timed, rtt)));
+                let on_pong = self.pings.remove(&number);
+                actions.extend(on_pong.map(|on_pong| Action::Pong(on_pong, rtt)));
             }
             Event::GoAway { .. } => {}
         }
     }
 
-    fn on_response(&mut self, id: u64, body: Bytes, more: bool, acts: &mut Vec<Act<S>>) {
-        if let Some(inflow) = self.inflows.get_mut(&id) {
-            inflow.push_inline(body);
+    fn on_response(&mut self, id: u64, body: Bytes, more: bool, actions: &mut Vec<Action<S>>) {
+        if let Some(buffer) = self.recv_buffers.get_mut(&id) {
+            buffer.push_inline(body);
             if !more {
-                inflow.end(Ok(()));
+                buffer.end(Ok(()));
             }
         } else if more {
-            // The first frame of a long answer has a part of it, too.
-            if let Some(answer) = self.answers.get_mut(&id) {
-                answer.body.extend_from_slice(&body);
+            // The first frame of a streamed response may already carry data.
+            if let Some(response) = self.responses.get_mut(&id) {
+                response.body.extend_from_slice(&body);
             }
-        } else if let Some(answer) = self.answers.remove(&id) {
-            acts.push(Act::Done(answer.done, within(body, answer.max)));
+        } else if let Some(response) = self.responses.remove(&id) {
+            actions.push(Action::Done(response.done, check_size(body, response.max)));
         }
     }
 
-    fn on_chunk(&mut self, id: u64, data: Bytes, acts: &mut Vec<Act<S>>) {
-        if let Some(inflow) = self.inflows.get_mut(&id) {
-            return inflow.push(data);
+    fn on_chunk(&mut self, id: u64, data: Bytes, actions: &mut Vec<Action<S>>) {
+        if let Some(buffer) = self.recv_buffers.get_mut(&id) {
+            return buffer.push(data);
         }
         self.session.consumed(id, data.len());
-        let Some(answer) = self.answers.get_mut(&id) else {
+        let Some(response) = self.responses.get_mut(&id) else {
             return;
         };
-        answer.body.extend_from_slice(&data);
-        if answer.body.len() > answer.max {
-            let max = answer.max;
+        response.body.extend_from_slice(&data);
+        if response.body.len() > response.max {
+            let max = response.max;
             self.session.cancel(id);
-            if let Some(answer) = self.answers.remove(&id) {
-                acts.push(Act::Done(answer.done, Err(too_large(max))));
+            if let Some(response) = self.responses.remove(&id) {
+                actions.push(Action::Done(response.done, Err(too_large(max))));
             }
         }
     }
@@ -361,7 +380,7 @@ fn cancelled() -> RpcError {
     }
 }
 
-fn within(body: Bytes, max: usize) -> Result<Bytes, RpcError> {
+fn check_size(body: Bytes, max: usize) -> Result<Bytes, RpcError> {
     if body.len() > max {
         Err(too_large(max))
     } else {

@@ -1,4 +1,4 @@
-//! [`RpcClient`]: calls over one stream, blocking or with a callback.
+//! The blocking RPC client.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -16,7 +16,8 @@ use super::error::RpcError;
 use super::ext::{Ext, IdemKey};
 use super::health::Health;
 use super::hello::Hello;
-use super::link::{Link, Owner, greet};
+use super::link::{Link, connect};
+use super::link_core::{CloseOnDrop, LinkCore};
 use super::session::{Role, Session};
 use super::slots::Slots;
 use super::stamping::Stamping;
@@ -31,6 +32,7 @@ pub struct ClientConfig {
     /// [`CallOptions::timeout`].
     pub call_timeout: Option<Duration>,
     /// The largest response that is read into memory, in bytes. Default 16 MiB.
+    #[doc(alias("response_max", "max_response_size"))]
     pub answer_max: usize,
     /// Detects a dead server. By default it pings after 3 s of silence and disconnects after 10 s.
     pub pings: Option<Pinger<Deadline>>,
@@ -50,14 +52,15 @@ impl Default for ClientConfig {
     }
 }
 
-/// Pings after so many seconds of silence; after so many it is death.
+/// Returns a pinger that pings after `after` seconds of silence, and reports the peer dead after
+/// `dead_after` seconds.
 pub(super) fn pings(after: u64, dead_after: u64) -> Pinger<Deadline> {
     let detector = Deadline::new(Duration::from_secs(dead_after));
     Pinger::new(Duration::from_secs(after), detector)
 }
 
-/// Who connects with a HELLO out of range hears of it, rather than panic where the session begins.
-pub(super) fn check(hello: &Hello) -> Result<(), RpcError> {
+/// Returns an error for an invalid HELLO, which would make [`Session::new`] panic.
+pub(super) fn check_hello(hello: &Hello) -> Result<(), RpcError> {
     let error = || {
         RpcError::NotSent(
             "invalid HELLO: names are limited to 64 bytes, and max_frame to 64 KiB ..= 16 MiB"
@@ -68,10 +71,18 @@ pub(super) fn check(hello: &Hello) -> Result<(), RpcError> {
 }
 
 impl ClientConfig {
-    /// The session of a connection that begins now.
+    /// Sets [`answer_max`](ClientConfig::answer_max), the largest response that is read into
+    /// memory, in bytes.
+    #[must_use]
+    pub fn with_response_max(mut self, bytes: usize) -> Self {
+        self.answer_max = bytes;
+        self
+    }
+
+    /// Creates the session for a connection that starts at `now`.
     pub(super) fn session(&self, now: Time, hello: Hello) -> Session {
         let mut session = Session::new(Role::Connector, hello);
-        session = session.with_greeting_by(now + self.hello_timeout);
+        session = session.with_hello_deadline(now + self.hello_timeout);
         if let Some(pings) = &self.pings {
             session = session.with_pings(pings.clone());
         }
@@ -116,19 +127,22 @@ impl CallOptions {
 /// use aqueduct::{Listener, Stream};
 /// use bytes::Bytes;
 ///
-/// let shout = |_: &CallCx, body: Bytes| -> Result<Bytes, Status> { Ok(body.to_ascii_uppercase().into()) };
+/// let shout = |_: &CallCx, body: Bytes| -> Result<Bytes, Status> {
+///     Ok(body.to_ascii_uppercase().into())
+/// };
 /// let server = RpcServer::new(Hello::default(), ServerConfig::default(), shout);
 /// let listener = Listener::bind("127.0.0.1:0")?;
 /// let address = listener.local_addr()?;
 /// std::thread::spawn(move || server.serve(&listener));
 ///
-/// let client = RpcClient::over(Stream::connect(address)?, Hello::default(), ClientConfig::default())?;
+/// let stream = Stream::connect(address)?;
+/// let client = RpcClient::over(stream, Hello::default(), ClientConfig::default())?;
 /// assert_eq!(client.call(1, "hello".into())?, "HELLO");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct RpcClient {
-    owner: Arc<Owner>,
+    owner: Arc<CloseOnDrop<Link>>,
     config: ClientConfig,
 }
 
@@ -139,10 +153,10 @@ impl RpcClient {
     /// [`RpcError::WrongPeer`] on a mismatch, or [`RpcError::NotSent`] if the stream fails or
     /// `hello` is invalid.
     pub fn over(stream: Stream, hello: Hello, config: ClientConfig) -> Result<Self, RpcError> {
-        check(&hello)?;
+        check_hello(&hello)?;
         let session = config.session(system_clock::now(), hello);
-        let link = greet(stream, session)?;
-        let owner = Arc::new(Owner(link));
+        let link = connect(stream, session)?;
+        let owner = Arc::new(CloseOnDrop(link));
         Ok(RpcClient { owner, config })
     }
 
@@ -173,12 +187,12 @@ impl RpcClient {
         body: Bytes,
         options: &CallOptions,
     ) -> Result<Bytes, RpcError> {
-        let (done, answer) = mpsc::sync_channel(1);
+        let (done, response) = mpsc::sync_channel(1);
         self.call_then(method, body, options, move |result| {
-            // Who waits is there until he has it.
+            // This cannot fail, because the caller blocks until it has the result.
             let _ = done.send(result);
         });
-        answer.recv().unwrap_or_else(|_| {
+        response.recv().unwrap_or_else(|_| {
             Err(RpcError::Unknown(
                 "the connection's thread has ended".into(),
             ))
@@ -231,10 +245,13 @@ impl RpcClient {
         let id = link.with(|core, now| core.call_streaming(now, (method, ext), timeout))?;
         let (writer, reader) = (
             BodyWriter::new(link.clone(), id, false),
-            BodyReader::flowing(link.clone(), id, true),
+            BodyReader::streamed(link.clone(), id, true),
         );
         let owner = &self.owner;
-        Ok((writer.held_by(owner.clone()), reader.held_by(owner.clone())))
+        Ok((
+            writer.with_owner(owner.clone()),
+            reader.with_owner(owner.clone()),
+        ))
     }
 
     /// Queues a one-way message.
@@ -251,13 +268,13 @@ impl RpcClient {
     /// # Errors
     /// If the connection closes or the call timeout expires.
     pub fn ping(&self) -> Result<Duration, RpcError> {
-        let (say, said) = mpsc::sync_channel(1);
-        let timed = move |rtt| _ = say.send(rtt);
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let on_pong = move |rtt| _ = sender.send(rtt);
         self.link()
-            .with(|core, now| core.ping(now, Box::new(timed)))?;
-        let most = self.config.call_timeout.unwrap_or(Duration::MAX);
-        said.recv_timeout(most).map_err(|error| match error {
-            RecvTimeoutError::Disconnected => self.link().lock().no_pong(),
+            .with(|core, now| core.ping(now, Box::new(on_pong)))?;
+        let limit = self.config.call_timeout.unwrap_or(Duration::MAX);
+        receiver.recv_timeout(limit).map_err(|error| match error {
+            RecvTimeoutError::Disconnected => self.link().lock().ping_error(),
             RecvTimeoutError::Timeout => RpcError::Deadline {
                 maybe_executed: false,
             },
@@ -279,20 +296,14 @@ impl RpcClient {
         self.link().lock().slots.clone()
     }
 
-    /// Why no calls can be made any more.
+    /// Returns the reason why no more calls can be made, if any.
     pub(super) fn failure(&self) -> Option<RpcError> {
         self.link().lock().session.may_send().err()
     }
 
     /// Returns the status of the connection.
     pub fn health(&self) -> Health {
-        let core = self.link().lock();
-        Health {
-            is_open: core.session.is_open(),
-            leaves: core.session.peer_leaves().map(str::to_owned),
-            calls: core.session.calls(),
-            evidence: Some(self.evidence()),
-        }
+        self.link().lock().health(Some(self.evidence()))
     }
 
     /// Returns transport-level information about the peer, for a failure detector.

@@ -1,8 +1,9 @@
-//! [`DedupTable`]: a call that is repeated has its effect once.
+//! Deduplication of retried calls.
 //!
-//! The server keeps the answer of each call until the client says that it has it; whoever repeats the call gets that answer.
-//! Clients are opened, and closed only by a decision of the owner (a lease that has run out): forgetting one because there
-//! are many would turn a late repetition into a second effect, so it is told that its session has expired instead.
+//! The server stores each response until the client acknowledges it, and replays it to a retry.
+//! Clients are registered explicitly, and only the table's owner removes them, for example when a
+//! lease expires. Evicting a client to make room could execute a late retry twice. For the same
+//! reason, a call from an unknown client is reported as expired and is not executed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,9 +17,10 @@ use super::ext::IdemKey;
 pub struct DedupLimits {
     /// The maximum number of clients.
     pub clients: usize,
-    /// Unacknowledged responses per client.
+    /// The maximum number of unacknowledged responses per client.
+    #[doc(alias("responses"))]
     pub answers: usize,
-    /// Bytes of unacknowledged responses per client.
+    /// The maximum total size of a client's unacknowledged responses, in bytes.
     pub bytes: usize,
 }
 
@@ -47,15 +49,15 @@ pub enum Seen {
     /// The client is unknown or expired, so the call may or may not have been executed.
     Expired,
     /// The client has too many unacknowledged responses. Retry its oldest call with
-    /// [`Sequencer::again`].
+    /// [`Sequencer::retry_key`].
     Full,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Client {
-    /// The client has all answers below.
+    /// The client has received all responses below this sequence number.
     ack_below: u64,
-    /// `None`: the call runs.
+    /// The responses by sequence number. `None` marks a call that is still running.
     answers: BTreeMap<u64, Option<Vec<u8>>>,
     bytes: usize,
 }
@@ -83,7 +85,7 @@ pub struct DedupTable {
 }
 
 impl DedupTable {
-    /// An empty table.
+    /// Creates an empty table.
     pub fn new(limits: DedupLimits) -> Self {
         DedupTable {
             limits,
@@ -124,10 +126,11 @@ impl DedupTable {
             return Seen::Stale;
         }
         let is_full = client.answers.len() >= limits.answers || client.bytes >= limits.bytes;
-        // Until that one has its answer, the client cannot acknowledge those of the others, and nothing would ever be freed.
+        // The oldest open call is exempt from the limits. Until it completes, the client cannot
+        // acknowledge later responses, so no space would ever be freed.
         let is_oldest = key.seq == client.ack_below;
         match client.answers.get(&key.seq) {
-            Some(Some(answer)) => Seen::Done(Bytes::copy_from_slice(answer)),
+            Some(Some(response)) => Seen::Done(Bytes::copy_from_slice(response)),
             Some(None) => Seen::Running,
             None if is_full && !is_oldest => Seen::Full,
             None => {
@@ -138,13 +141,13 @@ impl DedupTable {
     }
 
     /// Stores the response of a call that was [`Seen::New`].
-    pub fn finish(&mut self, key: &IdemKey, answer: Vec<u8>) {
+    pub fn finish(&mut self, key: &IdemKey, response: Vec<u8>) {
         let client = self.clients.get_mut(&key.client);
         let Some(client) = client.filter(|client| key.seq >= client.ack_below) else {
             return;
         };
-        client.bytes = client.bytes.saturating_add(answer.len());
-        if let Some(Some(before)) = client.answers.insert(key.seq, Some(answer)) {
+        client.bytes = client.bytes.saturating_add(response.len());
+        if let Some(Some(before)) = client.answers.insert(key.seq, Some(response)) {
             client.bytes = client.bytes.saturating_sub(before.len());
         }
     }
@@ -166,8 +169,8 @@ impl Client {
         }
         self.ack_below = below;
         let kept = self.answers.split_off(&below);
-        let gone = std::mem::replace(&mut self.answers, kept);
-        let freed: usize = gone.values().flatten().map(Vec::len).sum();
+        let removed = std::mem::replace(&mut self.answers, kept);
+        let freed: usize = removed.values().flatten().map(Vec::len).sum();
         self.bytes = self.bytes.saturating_sub(freed);
     }
 }
@@ -180,9 +183,9 @@ impl Client {
 ///
 /// let mut calls = Sequencer::new(7);
 /// let (first, second) = (calls.next_key(), calls.next_key());
-/// calls.on_answer(&second);
+/// calls.on_response(&second);
 /// assert_eq!(calls.next_key().ack_below, 1, "the first is still open");
-/// calls.on_answer(&first);
+/// calls.on_response(&first);
 /// assert_eq!(calls.next_key().ack_below, 3);
 /// ```
 #[derive(Clone, Debug)]
@@ -202,7 +205,7 @@ impl Sequencer {
         }
     }
 
-    /// Returns the key for a new call. Use [`Sequencer::again`] for a retry.
+    /// Returns the key for a new call. Use [`Sequencer::retry_key`] for a retry.
     pub fn next_key(&mut self) -> IdemKey {
         let seq = self.next;
         self.next += 1;
@@ -217,7 +220,7 @@ impl Sequencer {
 
     /// Returns the key for a retry, with an up-to-date acknowledgement that can free space at the
     /// server.
-    pub fn again(&self, key: &IdemKey) -> IdemKey {
+    pub fn retry_key(&self, key: &IdemKey) -> IdemKey {
         let oldest = self.open.first().copied().unwrap_or(key.seq);
         IdemKey {
             ack_below: oldest.min(key.seq),
@@ -226,7 +229,7 @@ impl Sequencer {
     }
 
     /// Marks a call as answered or abandoned. It must not be retried afterwards.
-    pub fn on_answer(&mut self, key: &IdemKey) {
+    pub fn on_response(&mut self, key: &IdemKey) {
         self.open.remove(&key.seq);
     }
 }
@@ -235,7 +238,7 @@ impl Serialize for DedupTable {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut done = self.clients.clone();
         for client in done.values_mut() {
-            client.answers.retain(|_, answer| answer.is_some());
+            client.answers.retain(|_, response| response.is_some());
         }
         (self.limits, done).serialize(serializer)
     }

@@ -1,7 +1,7 @@
-//! One session on one stream: a thread that reads, one that writes, and what waits for them.
+//! The blocking driver, which runs one session on one stream with a reader and a writer thread.
 //!
-//! The session lies behind a lock that nobody holds while he reads, writes, or runs the program's code. Whoever has given it
-//! something to say wakes the writer.
+//! A mutex guards the session. It is never held while reading, writing or running application code.
+//! A thread that queues output wakes the writer.
 
 use std::io::{self, Write};
 use std::net::Shutdown;
@@ -12,72 +12,52 @@ use std::thread;
 use std::time::Duration;
 
 use aqueduct_net::{Stream, system_clock};
-
-use super::user_timeout::shorten_user_timeout;
 use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
-use super::calls::{Act, Calls, Done, STALL, Signal, goodbye};
+use super::calls::{Action, Calls, Done, WRITE_TIMEOUT, linger};
 use super::error::RpcError;
 use super::ext::Ext;
-use super::session::{Request, Session};
+use super::link_core::{Handler, LinkCore, READ_BYTES, WRITE_BYTES, fill_batch};
+use super::session::Session;
+use super::user_timeout::shorten_user_timeout;
 
-/// Bytes read at once.
-const READ_BYTES: usize = 64 << 10;
-/// Bytes written at once: two full trains of packets. What is urgent waits for no more than that, and for what the stream holds.
-const WRITE_BYTES: usize = 128 << 10;
-/// A writer that is held up looks after deadlines as often.
-const LOOK: Duration = Duration::from_millis(20);
+/// How often a blocked writer checks deadlines.
+const DEADLINE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A session that threads wait for.
+/// The connection state, with atomic flags as cancellation signals.
 pub(super) type Core = Calls<Arc<AtomicBool>>;
 
-/// Who serves the calls of the other side.
-pub(super) trait Handler: Send + Sync + 'static {
-    /// A call came; `cancelled` turns true when nobody waits for its answer any more.
-    fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: Arc<AtomicBool>);
-    /// A one-way message came.
-    fn on_oneway(&self, link: &Arc<Link>, method: u16, ext: Ext, body: Bytes);
-}
-
-/// Closes the connection when nobody holds it any more: no client, and no body of its calls.
-#[derive(Debug)]
-pub(super) struct Owner(pub(super) Arc<Link>);
-
-impl Drop for Owner {
-    fn drop(&mut self) {
-        self.0.finish();
-    }
-}
-
-/// A session, its stream, and who waits for what.
+/// A session with its stream, and the condition variables of the threads that use it.
 pub(super) struct Link {
     stream: Stream,
     pub(super) peer_key: Option<PeerKey>,
     core: Mutex<Core>,
-    /// The writer waits for something to say.
+    /// Wakes the writer when there is output or an earlier deadline.
     output: Condvar,
-    /// Until when, if it waits: it looks after deadlines, too.
+    /// The time until which the writer sleeps, or `None` if it is running. The writer also handles
+    /// deadlines.
     waits_until: Mutex<Option<Time>>,
-    /// The reader waits until answers have left.
+    /// Wakes the reader, which pauses while too many responses are queued.
     input: Condvar,
-    /// Readers and writers of bodies wait, and whoever waits for the other side's HELLO.
+    /// Wakes threads that wait for a body, for the peer's HELLO or for the connection to be idle.
     bodies: Condvar,
-    handler: Option<Arc<dyn Handler>>,
-    /// So long the other side may take nothing.
-    stall: Duration,
+    handler: Option<Handler<Link>>,
+    /// How long a write may make no progress.
+    write_timeout: Duration,
 }
 
 impl Link {
-    /// Starts the threads of a session, whose other side may take nothing for so long.
+    /// Starts the reader and writer threads. The connection fails if a write makes no progress for
+    /// `write_timeout`.
     pub(super) fn start(
         stream: Stream,
         session: Session,
-        handler: Option<Arc<dyn Handler>>,
-        stall: Duration,
+        handler: Option<Handler<Link>>,
+        write_timeout: Duration,
     ) -> io::Result<Arc<Self>> {
-        stream.set_write_timeout(Some(LOOK))?;
+        stream.set_write_timeout(Some(DEADLINE_POLL_INTERVAL))?;
         shorten_user_timeout(&stream);
         let link = Arc::new(Link {
             peer_key: stream.peer_key(),
@@ -88,7 +68,7 @@ impl Link {
             input: Condvar::new(),
             bodies: Condvar::new(),
             handler,
-            stall,
+            write_timeout,
         });
         let (reader, writer) = (link.clone(), link.clone());
         let spawn = |name: &str| thread::Builder::new().name(name.to_owned());
@@ -105,26 +85,26 @@ impl Link {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Only for a moment, and while the core is locked.
+    /// Locks the writer's wakeup time. Hold it only briefly, and only while the core is locked.
     fn waits_until(&self) -> MutexGuard<'_, Option<Time>> {
         self.waits_until
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The stream, for questions.
+    /// Returns the stream, for querying its status.
     pub(super) fn stream(&self) -> &Stream {
         &self.stream
     }
 
-    /// Waits until something happens to a body or to the connection.
+    /// Waits until the state of a body or of the connection changes.
     pub(super) fn wait<'c>(&self, core: MutexGuard<'c, Core>) -> MutexGuard<'c, Core> {
         self.bodies
             .wait(core)
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As [`Link::wait`], but not beyond a time; `None` when that has come.
+    /// Like [`Link::wait`], but returns `None` if `until` has passed.
     pub(super) fn wait_until<'c>(
         &self,
         core: MutexGuard<'c, Core>,
@@ -141,7 +121,7 @@ impl Link {
         Some(waited.unwrap_or_else(PoisonError::into_inner).0)
     }
 
-    /// Waits until the other side has all answers; false when `until` has come.
+    /// Waits until all responses have been sent. Returns false if `until` passes first.
     pub(super) fn wait_idle(&self, until: Time) -> bool {
         let mut core = self.lock();
         while core.session.is_serving() {
@@ -153,17 +133,10 @@ impl Link {
         true
     }
 
-    /// Changes the session, lets the writer say what follows, and does what follows elsewhere.
-    pub(super) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut Core, Time) -> T) -> T {
-        let mut core = self.lock();
-        let answer = act(&mut core, system_clock::now());
-        self.settle(core);
-        answer
-    }
-
-    /// Takes the events, lets the lock go, and does what they ask.
-    fn settle(self: &Arc<Self>, mut core: MutexGuard<'_, Core>) {
-        let acts = core.take_events();
+    /// Takes the session's events, releases the lock, wakes waiting threads and dispatches the
+    /// events.
+    fn unlock_and_dispatch(self: &Arc<Self>, mut core: MutexGuard<'_, Core>) {
+        let actions = core.take_events();
         let has_output = core.session.has_output() || core.session.is_closed();
         let due = core.session.poll_timeout();
         let waits_until = *self.waits_until();
@@ -173,34 +146,19 @@ impl Link {
             self.output.notify_one();
         }
         self.bodies.notify_all();
-        for act in acts {
-            self.run(act);
+        for action in actions {
+            if matches!(action, Action::Done(..)) {
+                // A panicking callback must not end the connection's thread. The panic hook has
+                // already reported it.
+                let _ = catch_unwind(AssertUnwindSafe(|| self.dispatch(action)));
+            } else {
+                self.dispatch(action);
+            }
         }
     }
 
-    fn run(self: &Arc<Self>, act: Act<Arc<AtomicBool>>) {
-        match (act, &self.handler) {
-            // A callback that panics must not take a thread of the connection with it; the hook has told of it.
-            (Act::Done(done, result), _) => {
-                let _ = catch_unwind(AssertUnwindSafe(|| done(result)));
-            }
-            (Act::Timed(timed, rtt), _) => timed(rtt),
-            (Act::Request(request, cancelled), Some(handler)) => {
-                handler.on_request(self, request, cancelled);
-            }
-            (Act::Oneway(method, ext, body), Some(handler)) => {
-                handler.on_oneway(self, method, ext, body);
-            }
-            (Act::Request(request, _), None) => {
-                let status = super::error::unknown_method(request.method);
-                self.with(|core, _| core.refuse_unread(request.id, &status));
-            }
-            (Act::Oneway(..), None) => {}
-            (Act::Raise(signal), _) => signal.raise(),
-        }
-    }
-
-    /// Calls a method; `done` gets the answer whole, on a thread of this link or of whoever changes it.
+    /// Starts a call. `done` receives the complete response, on one of the link's threads or on any
+    /// other thread that modifies the session.
     pub(super) fn call(
         self: &Arc<Self>,
         method: u16,
@@ -214,18 +172,6 @@ impl Link {
         if let Err((error, done)) = begun {
             done(Err(error));
         }
-    }
-
-    /// This side needs the connection no more: what waits fails, messages that nobody answers still leave.
-    fn finish(self: &Arc<Self>) {
-        self.with(|core, _| core.session.finish("this side has closed the connection"));
-        self.input.notify_all();
-    }
-
-    /// Ends the session: what waits fails.
-    pub(super) fn close(self: &Arc<Self>, why: &str) {
-        self.with(|core, _| core.session.handle_lost(why));
-        self.input.notify_all();
     }
 
     fn read(self: &Arc<Self>) {
@@ -260,13 +206,14 @@ impl Link {
             } else {
                 Ok(())
             };
-            // What the other side said last may still lie in the stream: the reader finds its end, and ends the session.
+            // The peer's last frames may still be unread, so leave it to the reader to end the
+            // session at the end of the stream.
             if let Err(error) = written {
                 is_writable = false;
                 self.with(|core, _| core.session.handle_unwritable(&error.to_string()));
             }
         }
-        // The reader may wait in the stream.
+        // Wake the reader, which may be blocked in a read.
         let _ = self.stream.shutdown(Shutdown::Both);
         self.input.notify_all();
     }
@@ -277,24 +224,26 @@ impl Link {
             match stream.write(rest) {
                 Ok(len) => {
                     rest = &rest[len..];
-                    // To the last frames there is an end, however slowly they are taken.
+                    // Progress resets the stall timer, unless the session is closed. Its last
+                    // frames have a fixed time limit.
                     stalled_since = stalled_since.filter(|_| self.lock().session.is_closed());
-                    // A slow path takes a little at a time, and all of it may take longer than calls have.
-                    drop(self.keep_time(self.lock(), system_clock::now()));
+                    // Check deadlines after each partial write, because on a slow path the batch
+                    // may take longer than a call's timeout.
+                    drop(self.handle_due_deadlines(self.lock(), system_clock::now()));
                 }
-                // Held up by the peer: deadlines come all the same.
+                // Deadlines must also expire while the peer is not reading.
                 Err(error) if is_timeout(&error) => {
                     let now = system_clock::now();
                     let is_closed = self.with(|core, now| {
-                        self.look_after_deadlines(core, now);
+                        self.handle_deadlines(core, now);
                         core.session.is_closed()
                     });
-                    let most = if is_closed {
-                        goodbye(self.stall)
+                    let limit = if is_closed {
+                        linger(self.write_timeout)
                     } else {
-                        self.stall
+                        self.write_timeout
                     };
-                    if now - *stalled_since.get_or_insert(now) >= most {
+                    if now - *stalled_since.get_or_insert(now) >= limit {
                         self.close("the peer has stopped reading");
                         self.stream.abort(0);
                         return Err(error);
@@ -306,19 +255,21 @@ impl Link {
         stream.flush()
     }
 
-    /// Waits for something to write; false when all is said and the session has ended.
+    /// Waits for frames and fills `batch`. Returns false once the session is closed and has no more
+    /// output.
     fn next_batch(self: &Arc<Self>, batch: &mut Vec<u8>) -> bool {
         batch.clear();
         let mut core = self.lock();
         loop {
-            // Also while there is always something to write, or deadlines would wait for a pause.
+            // Check deadlines in every iteration, so that continuous output cannot delay them.
             let now = system_clock::now();
-            core = self.keep_time(core, now);
-            while batch.len() < WRITE_BYTES && core.session.poll_output_into(batch) {}
+            core = self.handle_due_deadlines(core, now);
+            fill_batch(&mut core.session, batch);
             if !batch.is_empty() {
                 self.input.notify_all();
-                // What was read only now, because answers had to leave first, has events too; and bodies have room.
-                self.settle(core);
+                // Taking output may have resumed input processing, which produces events, and may
+                // have freed buffer space for bodies.
+                self.unlock_and_dispatch(core);
                 return true;
             }
             if core.session.is_closed() {
@@ -328,8 +279,8 @@ impl Link {
         }
     }
 
-    /// Looks after deadlines that have come.
-    fn keep_time<'c>(
+    /// Handles expired deadlines, if there are any. This releases the lock temporarily.
+    fn handle_due_deadlines<'c>(
         self: &'c Arc<Self>,
         mut core: MutexGuard<'c, Core>,
         now: Time,
@@ -337,18 +288,19 @@ impl Link {
         if core.session.poll_timeout().is_none_or(|at| at > now) {
             return core;
         }
-        self.look_after_deadlines(&mut core, now);
-        self.settle(core);
+        self.handle_deadlines(&mut core, now);
+        self.unlock_and_dispatch(core);
         self.lock()
     }
 
-    fn look_after_deadlines(&self, core: &mut Core, now: Time) {
-        // What the stream has heard is a sign of life, too.
-        core.session.on_heard(now - self.stream.info().since_heard);
+    fn handle_deadlines(&self, core: &mut Core, now: Time) {
+        // Any packet that the transport has received counts as a sign of life.
+        core.session
+            .on_peer_activity(now - self.stream.info().since_heard);
         core.session.handle_timeout(now);
     }
 
-    /// Waits until somebody has something to say, or a deadline comes.
+    /// Waits until there is output or the next deadline expires.
     fn wait_for_output<'c>(&self, core: MutexGuard<'c, Core>, now: Time) -> MutexGuard<'c, Core> {
         let due = core.session.poll_timeout();
         *self.waits_until() = Some(due.unwrap_or(Time::MAX));
@@ -367,6 +319,29 @@ impl Link {
     }
 }
 
+impl LinkCore for Link {
+    type Signal = Arc<AtomicBool>;
+
+    fn with<T>(self: &Arc<Self>, change: impl FnOnce(&mut Core, Time) -> T) -> T {
+        let mut core = self.lock();
+        let result = change(&mut core, system_clock::now());
+        self.unlock_and_dispatch(core);
+        result
+    }
+
+    fn inspect<T>(&self, read: impl FnOnce(&Core) -> T) -> T {
+        read(&self.lock())
+    }
+
+    fn handler(&self) -> Option<&Handler<Self>> {
+        self.handler.as_ref()
+    }
+
+    fn on_closed(&self) {
+        self.input.notify_all();
+    }
+}
+
 fn is_timeout(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -374,22 +349,22 @@ fn is_timeout(error: &io::Error) -> bool {
     )
 }
 
-/// Starts a session on a stream and waits until the other side has said who it is.
-pub(super) fn greet(stream: Stream, session: Session) -> Result<Arc<Link>, RpcError> {
-    let link = Link::start(stream, session, None, STALL);
+/// Starts a session on a stream, and waits for the peer's HELLO.
+pub(super) fn connect(stream: Stream, session: Session) -> Result<Arc<Link>, RpcError> {
+    let link = Link::start(stream, session, None, WRITE_TIMEOUT);
     let link = link.map_err(|error| RpcError::NotSent(error.to_string()))?;
     let mut core = link.lock();
-    let greeted = loop {
-        if let Some(greeted) = core.greeted() {
-            break greeted;
+    let handshake = loop {
+        if let Some(handshake) = core.handshake() {
+            break handshake;
         }
         core = link.wait(core);
     };
     drop(core);
-    if greeted.is_err() {
+    if handshake.is_err() {
         link.close("the peer is shutting down");
     }
-    greeted.map(|()| link)
+    handshake.map(|()| link)
 }
 
 impl std::fmt::Debug for Link {

@@ -1,4 +1,5 @@
-//! When a pool retries a call, and after what delay. Both pools drive this state machine.
+//! Decides whether a pool retries a call, and after what delay. Both pools drive this state
+//! machine.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use super::backoff::Backoff;
 use super::client::CallOptions;
 use super::error::{RpcError, code};
 use super::hello::Mismatch;
-use super::roster::PoolConfig;
+use super::pool_core::PoolConfig;
 use super::slots::{Slot, Slots};
 
 /// Retries that may follow a lost connection without a delay. It is also the default limit of a
@@ -22,7 +23,7 @@ const DELAY_MIN: Duration = Duration::from_millis(5);
 pub(super) struct Retry {
     options: CallOptions,
     deadline: Time,
-    /// `None` leaves the deadline as the only limit.
+    /// The retry limit. `None` leaves the deadline as the only limit.
     retries_max: Option<u32>,
     retries: u32,
     backoff: Backoff,
@@ -37,7 +38,7 @@ impl Retry {
         let timeout = options.timeout.or(config.client.call_timeout);
         let deadline = timeout.map_or(Time::MAX, |timeout| now + timeout);
         let retries_max = match config.repeats {
-            PoolConfig::AUTO_REPEATS => (deadline == Time::MAX).then_some(FAST_RETRIES),
+            PoolConfig::AUTO_RETRIES => (deadline == Time::MAX).then_some(FAST_RETRIES),
             repeats => Some(repeats),
         };
         Retry {
@@ -109,11 +110,12 @@ impl Retry {
         let has_key = self.options.idem.is_some() || self.slot.is_some();
         let delay = match remedy(error, has_key)? {
             Remedy::Reconnect if self.retries < FAST_RETRIES => return Some(Duration::ZERO),
-            _ if self.retries_max.is_some() => self.backoff.next_pause(),
-            _ => self.backoff.next_pause().max(DELAY_MIN),
+            _ if self.retries_max.is_some() => self.backoff.next_delay(),
+            _ => self.backoff.next_delay().max(DELAY_MIN),
         };
-        // Attempts get closer towards the deadline, so that the call can use all of its time. One
-        // that is too late for its response would turn "not executed" into an unknown outcome.
+        // Shorten the delay near the deadline, so that the call can use all of its time. Skip an
+        // attempt whose response could not arrive in time, because it would turn "not executed"
+        // into an unknown outcome.
         let half = (self.deadline - now) / 2;
         let needed = match self.maybe_executed || error.maybe_executed() {
             true => DELAY_MIN,

@@ -1,12 +1,13 @@
-//! Frames, sessions and the table of calls, without I/O. Over networks: `tests/sim/calls.rs`; over sockets: `tests/real/calls.rs`.
+//! Tests of frames, sessions and deduplication without I/O. The integration tests cover simulated
+//! networks and real sockets.
 
 mod bounds;
-mod cuts;
+mod dedup;
 mod frames;
 mod hostile;
-mod pulse;
-mod repeats;
-mod verdicts;
+mod keep_alive;
+mod outcomes;
+mod truncation;
 mod windows;
 
 use std::time::Duration;
@@ -17,17 +18,17 @@ use bytes::Bytes;
 
 use super::*;
 
-/// Bytes in which every misplacement shows.
+/// Returns pseudorandom bytes, so that misplaced data is detected.
 fn pattern(seed: u64, len: usize) -> Bytes {
     Random::quiet(seed).bytes(len).into()
 }
 
-/// Two sessions and the bytes between them.
+/// A client and a server session that are connected in memory.
 struct Pair {
     now: Time,
     client: Session,
     server: Session,
-    /// What each said happened, in order.
+    /// The events that each session has reported, in order.
     at_client: Vec<Event>,
     at_server: Vec<Event>,
 }
@@ -47,7 +48,7 @@ impl Pair {
         }
     }
 
-    /// A pair that knows each other.
+    /// Returns a pair that has completed the handshake.
     fn open() -> Self {
         let mut pair = Pair::new();
         pair.run();
@@ -57,7 +58,7 @@ impl Pair {
         pair
     }
 
-    /// Carries everything to and fro until both are quiet.
+    /// Exchanges frames until both sides are idle.
     fn run(&mut self) {
         loop {
             let (up, down) = (output(&mut self.client), output(&mut self.server));
@@ -88,7 +89,7 @@ impl Pair {
     }
 }
 
-/// Everything that a session has to say now.
+/// Takes all pending output of a session.
 fn output(session: &mut Session) -> Vec<u8> {
     std::iter::from_fn(|| session.poll_output())
         .flatten()
@@ -103,7 +104,7 @@ fn request(event: &Event) -> &Request {
 }
 
 #[test]
-fn a_call_is_answered_in_both_directions() {
+fn calls_work_in_both_directions() {
     let mut pair = Pair::open();
     let id = pair.call("ping?".into());
     let back = pair
@@ -121,13 +122,13 @@ fn a_call_is_answered_in_both_directions() {
     assert_eq!(request(&pair.client_events()[0]).id, back);
     assert!(pair.client.refuse(back, &Status::new(300, "no")));
     pair.run();
-    let answer = Event::Response {
+    let response = Event::Response {
         id,
         ext: Ext::default(),
         body: "yes".into(),
         more: false,
     };
-    assert_eq!(pair.client_events(), [answer]);
+    assert_eq!(pair.client_events(), [response]);
     let error = RpcError::Remote(Status::new(300, "no"));
     assert!(error.maybe_executed());
     assert_eq!(pair.server_events(), [Event::Failed { id: back, error }]);
@@ -143,7 +144,7 @@ fn a_call_is_answered_in_both_directions() {
 }
 
 #[test]
-fn long_bodies_come_in_pieces_within_their_windows() {
+fn large_bodies_are_chunked_within_their_windows() {
     let mut pair = Pair::open();
     let body = pattern(1, 5 << 20);
     let id = pair.call(body.clone());
@@ -168,7 +169,7 @@ fn long_bodies_come_in_pieces_within_their_windows() {
             unread <= usize::try_from(BODY_WINDOW).expect("small"),
             "{unread} bytes at once"
         );
-        assert!(unread > 0 || has_ended, "it stands still at {}", got.len());
+        assert!(unread > 0 || has_ended, "stalled at {}", got.len());
         pair.server.consumed(id, unread);
     }
     assert_eq!(got, body);
@@ -177,7 +178,7 @@ fn long_bodies_come_in_pieces_within_their_windows() {
             .respond(id, Ext::default(), body.slice(..300_000))
     );
     pair.run();
-    let answer: Vec<u8> = pair
+    let response: Vec<u8> = pair
         .client_events()
         .iter()
         .filter_map(|event| {
@@ -189,18 +190,18 @@ fn long_bodies_come_in_pieces_within_their_windows() {
         })
         .flatten()
         .collect();
-    assert_eq!(answer, body[..300_000]);
+    assert_eq!(response, body[..300_000]);
     assert_eq!((pair.client.calls(), pair.server.served()), (0, 0));
 }
 
 #[test]
-fn bodies_take_turns_and_small_calls_go_first() {
+fn bodies_interleave_and_small_calls_go_first() {
     let mut pair = Pair::open();
     let long = [
         pair.call(pattern(1, 400_000)),
         pair.call(pattern(2, 400_000)),
     ];
-    // Some of both has left when a small call comes.
+    // Send part of both bodies before making a small call.
     let mut first = Vec::new();
     for _ in 0..10 {
         first.extend(pair.client.poll_output().expect("much to send"));
@@ -219,17 +220,17 @@ fn bodies_take_turns_and_small_calls_go_first() {
 }
 
 #[test]
-fn a_body_that_nobody_reads_holds_up_no_other() {
+fn unread_body_does_not_block_other_bodies() {
     let mut pair = Pair::open();
     let stuck = pair.call(pattern(1, 3 << 20));
     pair.run();
-    let flowing = pair.call(pattern(2, 3 << 20));
+    let streamed = pair.call(pattern(2, 3 << 20));
     let mut got = 0;
     for _ in 0..100 {
         pair.run();
         for event in pair.server_events() {
             if let Event::Chunk { id, data } = event {
-                if id == flowing {
+                if id == streamed {
                     got += data.len();
                     pair.server.consumed(id, data.len());
                 }
@@ -237,12 +238,17 @@ fn a_body_that_nobody_reads_holds_up_no_other() {
         }
     }
     assert_eq!(got, 3 << 20);
-    assert_eq!(pair.client.body_room(stuck), None, "it was given whole");
+    assert_eq!(
+        pair.client.body_capacity(stuck),
+        None,
+        "the body was queued completely"
+    );
 }
 
-/// One handler reads one body after the other, and all of them are more than the connection's window.
+/// A single handler reads the bodies one after another. Together they exceed the connection's
+/// window.
 #[test]
-fn bodies_that_wait_for_a_handler_leave_room_for_the_one_that_is_read() {
+fn queued_requests_do_not_starve_the_active_one() {
     for lens in [vec![1 << 20; 20], vec![6 << 20, 3 << 20, 9 << 20, 1 << 20]] {
         let mut pair = Pair::open();
         let calls: Vec<u64> = lens.iter().map(|len| pair.call(pattern(1, *len))).collect();
@@ -261,7 +267,7 @@ fn bodies_that_wait_for_a_handler_leave_room_for_the_one_that_is_read() {
                 let read = unread.remove(&id);
                 assert!(
                     read.is_some() || ended.contains(&id),
-                    "call {id} stands still"
+                    "call {id} is stalled"
                 );
                 pair.server.consumed(id, read.unwrap_or_default());
             }
@@ -270,7 +276,7 @@ fn bodies_that_wait_for_a_handler_leave_room_for_the_one_that_is_read() {
 }
 
 #[test]
-fn cancelling_tells_the_handler_and_frees_the_window() {
+fn cancellation_notifies_handler_and_frees_the_window() {
     let mut pair = Pair::open();
     for round in 0..20 {
         let id = pair.call(pattern(round, 900_000));
@@ -288,11 +294,11 @@ fn cancelling_tells_the_handler_and_frees_the_window() {
         });
         pair.server.consumed(id, unread.sum());
         assert_eq!(events.last(), Some(&Event::Cancelled { id }));
-        assert_eq!(pair.server.served(), 1, "its handler runs still");
+        assert_eq!(pair.server.served(), 1, "the handler is still running");
         assert!(!pair.server.respond(id, Ext::default(), "late".into()));
         assert_eq!(pair.server.served(), 0);
     }
-    // Of what was never sent nothing is told.
+    // The server never learns of a call that is cancelled before it is sent.
     let mut pair = Pair::new();
     let id = pair.call("x".into());
     assert_eq!(pair.client.cancel(id), Some(false));
@@ -334,14 +340,14 @@ fn deadlines_end_calls_on_both_sides() {
 }
 
 #[test]
-fn who_goes_away_answers_what_he_took() {
+fn accepted_calls_finish_after_goaway() {
     let mut pair = Pair::open();
     let taken = pair.call("taken".into());
     pair.run();
     pair.server.go_away("maintenance");
-    // This one crosses the GOAWAY.
+    // This call crosses the GOAWAY in flight.
     let crossing = pair.call("crossing".into());
-    let _lost_sight_of = pair
+    let _delivered = pair
         .client
         .poll_output()
         .map(|bytes| pair.server.handle_bytes(pair.now, &bytes));
@@ -363,7 +369,7 @@ fn who_goes_away_answers_what_he_took() {
 }
 
 #[test]
-fn every_call_and_answer_is_stamped_where_a_clock_is_given() {
+fn requests_and_responses_carry_lamport_timestamps() {
     use crate::clock::Lamport;
     use std::sync::Arc;
     let clocks = [
@@ -390,7 +396,7 @@ fn every_call_and_answer_is_stamped_where_a_clock_is_given() {
 }
 
 #[test]
-fn c3_stamps_survive_answers_that_overtake_each_other() {
+fn reordered_responses_keep_causal_timestamps() {
     use crate::clock::Lamport;
     use std::sync::Arc;
     let mut pair = Pair::new();
@@ -402,12 +408,12 @@ fn c3_stamps_survive_answers_that_overtake_each_other() {
     let calls: Vec<u64> = (0..20).map(|_| pair.call("x".into())).collect();
     pair.run();
     let events = pair.server_events();
-    let asked = events.iter().filter_map(|event| match event {
+    let request_stamps = events.iter().filter_map(|event| match event {
         Event::Request(request) => Some((request.id, request.ext.lamport.expect("stamped"))),
         _ => None,
     });
-    let asked: std::collections::BTreeMap<u64, u64> = asked.collect();
-    // The last one first.
+    let request_stamps: std::collections::BTreeMap<u64, u64> = request_stamps.collect();
+    // Respond in reverse order.
     for id in calls.iter().rev() {
         assert!(pair.server.respond(*id, Ext::default(), "y".into()));
     }
@@ -416,18 +422,22 @@ fn c3_stamps_survive_answers_that_overtake_each_other() {
     for event in pair.client_events() {
         if let Event::Response { id, ext, .. } = event {
             let stamp = ext.lamport.expect("stamped");
-            assert!(asked[&id] < stamp, "a question comes before its answer");
+            assert!(
+                request_stamps[&id] < stamp,
+                "a request must precede its response"
+            );
             answered.push((id, stamp));
         }
     }
     assert!(answered.iter().map(|(id, _)| id).eq(calls.iter().rev()));
     assert!(
         answered.is_sorted_by_key(|(_, stamp)| *stamp),
-        "and the order of the answers shows"
+        "timestamps must follow the order of the responses"
     );
 }
 
-/// The order of events as it shows in the stamps of calls alone: a calls b, b calls c, and d has nothing to do with it.
+/// Process a calls b, and b calls c. Their timestamps must show that order, and that d is
+/// concurrent.
 #[test]
 fn vector_clocks_travel_with_calls() {
     use crate::clock::{OwnClock, VectorClock};
@@ -451,7 +461,7 @@ fn vector_clocks_travel_with_calls() {
     a.tick();
     assert!(a.now().is_concurrent(&c.now()), "nothing was answered");
 
-    // Bytes that are no clock are a breach.
+    // An invalid vector clock is a protocol violation.
     let session = Session::new(Role::Acceptor, Hello::default()).with_clock(a.clone());
     let mut pair = Pair::new();
     pair.server = session;
@@ -468,7 +478,7 @@ fn vector_clocks_travel_with_calls() {
 }
 
 #[test]
-fn m5_the_wrong_node_cluster_or_version_is_refused_before_anything_is_executed() {
+fn hello_mismatch_is_refused_before_any_call_runs() {
     let me = Hello {
         cluster: 5,
         node: "a".into(),
@@ -531,7 +541,7 @@ fn m5_the_wrong_node_cluster_or_version_is_refused_before_anything_is_executed()
         let failed = |event: &Event| matches!(event, Event::Failed { id: of, error } if *of == id && !error.maybe_executed());
         assert!(pair.at_client.iter().any(failed));
     }
-    // Who speaks something else altogether is told nothing but that.
+    // A peer that speaks another protocol causes a protocol mismatch.
     let mut server = Session::new(Role::Acceptor, Hello::default());
     let strange = Frame::new(Kind::Hello, 0).with_payload("GET / HTTP/1.1".into());
     server.handle_bytes(Time::ZERO, &strange.encode());

@@ -1,26 +1,26 @@
-//! Executions of a few processes that send each other messages, and what happened before what in them, found the naive way:
-//! by walking back along every edge.
+//! Generates executions of a few processes that exchange messages, and computes their
+//! happened-before relation by graph search.
 
 use aqueduct_testkit::random::Random;
 
-/// One event.
+/// A local, send or receive event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Event {
     pub(super) process: usize,
-    /// It sends a message to this process.
+    /// The destination process of a send event.
     pub(super) to: Option<usize>,
     pub(super) sends: bool,
-    /// It receives the message of that event.
+    /// For a receive event, the index of the matching send event.
     pub(super) receives: Option<usize>,
 }
 
-/// Events in an order in which they may have taken place.
+/// A sequence of events in a causally valid order.
 #[derive(Clone, Debug)]
 pub(super) struct Execution {
     pub(super) processes: usize,
     pub(super) events: Vec<Event>,
-    /// Sends whose message is still under way.
-    under_way: Vec<usize>,
+    /// The indexes of send events whose messages are still in flight.
+    in_flight: Vec<usize>,
 }
 
 impl Execution {
@@ -28,11 +28,11 @@ impl Execution {
         Execution {
             processes,
             events: Vec::new(),
-            under_way: Vec::new(),
+            in_flight: Vec::new(),
         }
     }
 
-    /// Everything that may happen next.
+    /// Returns all events that may happen next.
     fn choices(&self) -> Vec<Event> {
         let mut choices = Vec::new();
         for process in 0..self.processes {
@@ -50,7 +50,7 @@ impl Execution {
                 receives: None,
             }));
         }
-        for sent in &self.under_way {
+        for sent in &self.in_flight {
             let to = self.events[*sent].to.expect("a send");
             choices.push(Event {
                 process: to,
@@ -62,17 +62,17 @@ impl Execution {
         choices
     }
 
-    fn happen(&mut self, event: Event) {
+    fn push(&mut self, event: Event) {
         if let Some(sent) = event.receives {
-            self.under_way.retain(|other| *other != sent);
+            self.in_flight.retain(|other| *other != sent);
         }
         if event.sends {
-            self.under_way.push(self.events.len());
+            self.in_flight.push(self.events.len());
         }
         self.events.push(event);
     }
 
-    /// Whether there is a way from `a` to `b`: along one process, and from a send to its receive.
+    /// Returns whether a path leads from event `a` to event `b`, along processes and messages.
     pub(super) fn happened_before(&self, a: usize, b: usize) -> bool {
         let mut todo = vec![b];
         let mut seen = vec![false; self.events.len()];
@@ -93,7 +93,7 @@ impl Execution {
         false
     }
 
-    /// Messages that came before an earlier one of the same pair of processes.
+    /// Counts the messages that overtook an earlier one between the same two processes.
     pub(super) fn overtaken(&self) -> usize {
         let received: Vec<(usize, usize, usize)> = self
             .events
@@ -114,7 +114,7 @@ impl Execution {
     }
 }
 
-/// Every execution of so many events.
+/// Calls `check` for every possible execution with this number of events.
 pub(super) fn every_execution(processes: usize, events: usize, check: &mut impl FnMut(&Execution)) {
     fn extend(execution: &Execution, left: usize, check: &mut impl FnMut(&Execution)) {
         if left == 0 {
@@ -122,21 +122,21 @@ pub(super) fn every_execution(processes: usize, events: usize, check: &mut impl 
         }
         for choice in execution.choices() {
             let mut longer = execution.clone();
-            longer.happen(choice);
+            longer.push(choice);
             extend(&longer, left - 1, check);
         }
     }
     extend(&Execution::new(processes), events, check);
 }
 
-/// A long execution, by a seed.
+/// Generates a random execution from a seed.
 pub(super) fn random_execution(seed: u64, processes: usize, events: usize) -> Execution {
     let mut random = Random::new(seed);
     let mut execution = Execution::new(processes);
     for _ in 0..events {
         let choices = execution.choices();
         let at = random.below(choices.len());
-        execution.happen(choices[at]);
+        execution.push(choices[at]);
     }
     execution
 }

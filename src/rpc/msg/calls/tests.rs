@@ -1,11 +1,11 @@
-//! What a driver keeps of a session: nothing that nobody reads.
+//! Tests that the drivers' shared state retains no data that will never be read.
 
 use super::*;
 use crate::msg::session::Role;
 
 type Core = Calls<Arc<AtomicBool>>;
 
-/// A driver without its stream, and a peer.
+/// A driver's state without a stream, connected to a peer session.
 struct Pair {
     core: Core,
     peer: Session,
@@ -21,22 +21,22 @@ impl Pair {
         pair
     }
 
-    /// Carries everything to and fro; what the driver is asked to do.
-    fn run(&mut self) -> Vec<Act<Arc<AtomicBool>>> {
-        let mut acts = Vec::new();
+    /// Exchanges frames until both sides are idle, and returns the driver's pending actions.
+    fn run(&mut self) -> Vec<Action<Arc<AtomicBool>>> {
+        let mut actions = Vec::new();
         loop {
             let mut is_quiet = true;
             while let Some(frame) = self.peer.poll_output() {
                 self.core.session.handle_bytes(Time::ZERO, &frame);
                 is_quiet = false;
             }
-            acts.extend(self.core.take_events());
+            actions.extend(self.core.take_events());
             while let Some(frame) = self.core.session.poll_output() {
                 self.peer.handle_bytes(Time::ZERO, &frame);
                 is_quiet = false;
             }
             if is_quiet {
-                return acts;
+                return actions;
             }
         }
     }
@@ -48,26 +48,31 @@ impl Pair {
     }
 }
 
-/// The connection's window is 8 MiB: were their bodies not given back, the ninth would stand still.
+/// The connection's window is 8 MiB, so the ninth call would stall if refused bodies did not return
+/// their credit.
 #[test]
-fn refused_calls_leave_no_body_and_no_hole_in_the_window() {
+fn refused_calls_release_their_buffers_and_credit() {
     let mut pair = Pair::open();
     for _ in 0..20 {
         let id = pair.long_call(1 << 20);
-        assert!(matches!(&pair.run()[..], [Act::Request(..)]));
+        assert!(matches!(&pair.run()[..], [Action::Request(..)]));
         pair.core.refuse_unread(id, &Status::refused(1, "no"));
         pair.run();
         assert_eq!(pair.peer.calls(), 0);
-        assert!(pair.core.inflows.is_empty() && pair.core.cancels.is_empty());
+        assert!(pair.core.recv_buffers.is_empty() && pair.core.cancels.is_empty());
     }
     let id = pair.long_call(1 << 20);
     pair.run();
-    assert_eq!(pair.core.throw_away(id), Some(true), "all of it came");
+    assert_eq!(
+        pair.core.discard_body(id),
+        Some(true),
+        "the whole body must have arrived"
+    );
 }
 
-/// A reader that outlives its handler is told, and does not wait for what nobody sends any more.
+/// A reader that outlives its handler must see the body end, instead of waiting forever.
 #[test]
-fn the_body_of_a_call_that_has_its_answer_ends() {
+fn responding_ends_the_request_body() {
     for is_refused in [false, true] {
         let mut pair = Pair::open();
         let call = pair
@@ -80,69 +85,71 @@ fn the_body_of_a_call_that_has_its_answer_ends() {
         } else {
             pair.core.respond(id, Bytes::new()).expect("short");
         }
-        assert_eq!(pair.core.throw_away(id), Some(true));
+        assert_eq!(pair.core.discard_body(id), Some(true));
     }
 }
 
 #[test]
-fn pieces_of_a_byte_are_kept_as_few() {
-    let mut inflow = Inflow::begun("x".into());
+fn one_byte_chunks_are_coalesced() {
+    let mut buffer = RecvBuffer::new("x".into());
     for _ in 0..100_000 {
-        inflow.push("y".into());
+        buffer.push("y".into());
     }
     assert!(
-        inflow.pieces.len() <= 2 * 100_000 / (16 << 10) + 2,
+        buffer.chunks.len() <= 2 * 100_000 / (16 << 10) + 2,
         "{}",
-        inflow.pieces.len()
+        buffer.chunks.len()
     );
 }
 
-/// An answer of one frame and an END is no longer than another.
+/// The size limit also applies to a response that consists of one frame followed by END.
 #[test]
-fn a_short_answer_that_goes_on_is_measured_too() {
+fn size_limit_covers_first_frame_of_streamed_response() {
     let mut pair = Pair::open();
     let call = pair
         .core
         .session
         .call(Time::ZERO, 1, Ext::default(), Bytes::new(), None);
     let id = call.expect("open");
-    let answer = Answer {
+    let response = PartialResponse {
         body: BytesMut::zeroed(1_000),
         max: 999,
         done: Box::new(|_| ()),
     };
-    pair.core.answers.insert(id, answer);
-    let mut acts = Vec::new();
-    pair.core.on_event(Event::End { id }, &mut acts);
-    let [Act::Done(_, Err(RpcError::TooLarge { max: 999, .. }))] = &acts[..] else {
+    pair.core.responses.insert(id, response);
+    let mut actions = Vec::new();
+    pair.core.on_event(Event::End { id }, &mut actions);
+    let [Action::Done(_, Err(RpcError::TooLarge { max: 999, .. }))] = &actions[..] else {
         panic!("too large")
     };
 }
 
-/// What a peer does not take is kept up to a bound; the rest of its long answers stays with their handlers, and short ones leave.
+/// Responses that the peer does not read are queued up to a limit. Further large ones stay with
+/// their handlers, while small ones are still sent.
 #[test]
-fn long_answers_that_nobody_takes_stay_with_their_handlers() {
+fn unread_large_responses_apply_backpressure_to_handlers() {
     let mut pair = Pair::open();
-    let answer = Bytes::from(vec![0; 3 << 20]);
+    let response = Bytes::from(vec![0; 3 << 20]);
     let mut kept = Vec::new();
     for _ in 0..100 {
         pair.long_call(0);
-        let [Act::Request(request, _)] = &pair.run()[..] else {
+        let [Action::Request(request, _)] = &pair.run()[..] else {
             panic!("a request")
         };
         let id = request.id;
-        if let Err(body) = pair.core.respond(id, answer.clone()) {
-            assert_eq!(body, answer);
+        if let Err(body) = pair.core.respond(id, response.clone()) {
+            assert_eq!(body, response);
             kept.push(id);
         }
         pair.run();
     }
-    // 1 MiB of each is under way, and 2 MiB wait: with a fourth there were more than 8.
+    // Each accepted response has 1 MiB in flight and 2 MiB queued. A fourth would exceed the limit
+    // of 8 MiB.
     assert_eq!(kept.len(), 97);
     assert!(pair.core.session.queued() <= 8 << 20);
 
     pair.long_call(0);
-    let [Act::Request(request, _)] = &pair.run()[..] else {
+    let [Action::Request(request, _)] = &pair.run()[..] else {
         panic!("a request")
     };
     let id = request.id;
@@ -153,13 +160,13 @@ fn long_answers_that_nobody_takes_stay_with_their_handlers() {
     assert_eq!(answered.count(), 1);
 }
 
-/// HELLO and the end of the connection came together: nobody can call there.
+/// If HELLO and the end of the stream arrive together, the handshake must fail.
 #[test]
-fn who_greets_and_ends_at_once_has_not_greeted() {
+fn close_right_after_hello_fails_the_handshake() {
     let mut pair = Pair::open();
-    assert_eq!(pair.core.greeted(), Some(Ok(())));
+    assert_eq!(pair.core.handshake(), Some(Ok(())));
     pair.core.session.handle_lost("gone");
     pair.core.take_events();
-    let gone = RpcError::NotSent("gone".into());
-    assert_eq!(pair.core.greeted(), Some(Err(gone)));
+    let lost = RpcError::NotSent("gone".into());
+    assert_eq!(pair.core.handshake(), Some(Err(lost)));
 }

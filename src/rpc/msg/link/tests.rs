@@ -1,4 +1,4 @@
-//! The writer against a stream that a test writes.
+//! Tests the writer with a mock stream.
 
 use std::sync::atomic::Ordering;
 
@@ -8,27 +8,27 @@ use super::*;
 use crate::msg::hello::Hello;
 use crate::msg::session::Role;
 
-/// A link whose threads do not run.
+/// Returns a link whose threads are not running.
 fn idle_link() -> Arc<Link> {
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let addr = listener.local_addr().expect("bound");
     Arc::new(Link {
         peer_key: None,
-        stream: Stream::connect(addr).expect("somebody listens"),
+        stream: Stream::connect(addr).expect("the listener is bound"),
         core: Mutex::new(Core::new(Session::new(Role::Connector, Hello::default()))),
         output: Condvar::new(),
         waits_until: Mutex::new(None),
         input: Condvar::new(),
         bodies: Condvar::new(),
         handler: None,
-        stall: STALL,
+        write_timeout: WRITE_TIMEOUT,
     })
 }
 
-/// A slow path: there is always room for one byte more.
+/// A slow stream that accepts one byte per write.
 struct Trickle {
     is_late: Arc<AtomicBool>,
-    /// Bytes that it took before the caller was told.
+    /// The bytes accepted before the call timed out.
     before: usize,
 }
 
@@ -44,18 +44,18 @@ impl Write for Trickle {
 }
 
 #[test]
-fn a_deadline_does_not_wait_until_a_slow_stream_has_all_of_a_batch() {
+fn deadline_expires_during_a_slow_write() {
     let link = idle_link();
     let is_late = Arc::new(AtomicBool::new(false));
-    let told = is_late.clone();
+    let flag = is_late.clone();
     let done = move |result| {
         assert!(matches!(result, Err(RpcError::Deadline { .. })));
-        told.store(true, Ordering::Release);
+        flag.store(true, Ordering::Release);
     };
     let limits = (Some(Duration::ZERO), 0);
     link.call(1, Ext::default(), Bytes::new(), limits, Box::new(done));
     let mut path = Trickle { is_late, before: 0 };
     let written = link.write_batch(&mut path, &[0; 1_000]);
-    written.expect("it takes all");
+    written.expect("the mock accepts every byte");
     assert_eq!(path.before, 1);
 }

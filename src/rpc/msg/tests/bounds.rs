@@ -1,49 +1,49 @@
-//! What a peer cannot make a session do.
+//! Tests the limits that a session enforces on its peer.
 
 use std::sync::Arc;
 
 use super::*;
 use crate::clock::{OwnClock, VectorClock};
 
-/// A server that has greeted, and a way to send it any frame.
-pub(super) struct Victim(pub(super) Session);
+/// A server session that has completed the handshake, and to which a test can send any frame.
+pub(super) struct Server(pub(super) Session);
 
-impl Victim {
+impl Server {
     pub(super) fn new() -> Self {
         let mut session = Session::new(Role::Acceptor, Hello::default());
         let hello = Frame::new(Kind::Hello, 0).with_payload(Hello::default().encode());
         session.handle_bytes(Time::ZERO, &hello.encode());
         output(&mut session);
         assert!(matches!(session.poll_event(), Some(Event::Ready(_))));
-        Victim(session)
+        Server(session)
     }
 
     pub(super) fn send(&mut self, frame: &Frame) {
         self.0.handle_bytes(Time::from_millis(1), &frame.encode());
     }
 
-    /// The breach that ended the session.
+    /// Asserts that a protocol violation ended the session, and returns its description.
     #[track_caller]
-    pub(super) fn breach(mut self) -> String {
+    pub(super) fn violation(mut self) -> String {
         let events: Vec<Event> = std::iter::from_fn(|| self.0.poll_event()).collect();
         let Some(Event::Closed(RpcError::Protocol(what))) = events.last() else {
-            panic!("no breach in {} events", events.len())
+            panic!("no protocol violation in {} events", events.len())
         };
         let mut parser = Parser::new(1 << 20);
         parser.push(&output(&mut self.0));
         let last = parser.next().expect("valid").expect("a frame");
-        assert_eq!(last.kind, Kind::GoAway, "the other side is told");
+        assert_eq!(last.kind, Kind::GoAway, "the peer must get GOAWAY");
         what.clone()
     }
 }
 
 #[track_caller]
-pub(super) fn breach_of(frames: &[Frame]) -> String {
-    let mut victim = Victim::new();
+pub(super) fn violation_of(frames: &[Frame]) -> String {
+    let mut server = Server::new();
     for frame in frames {
-        victim.send(frame);
+        server.send(frame);
     }
-    victim.breach()
+    server.violation()
 }
 
 pub(super) fn long_request(id: u64) -> Frame {
@@ -54,7 +54,7 @@ pub(super) fn long_request(id: u64) -> Frame {
 }
 
 #[test]
-fn what_nobody_may_do_ends_the_session() {
+fn protocol_violations_end_the_session() {
     let frame = Frame::new;
     let cases = [
         vec![frame(Kind::Hello, 0)],
@@ -73,7 +73,7 @@ fn what_nobody_may_do_ends_the_session() {
         vec![frame(Kind::GoAway, 0)],
     ];
     for frames in cases {
-        println!("{frames:?}: {}", breach_of(&frames));
+        println!("{frames:?}: {}", violation_of(&frames));
     }
 }
 
@@ -88,30 +88,30 @@ fn a_frame_before_hello_ends_the_session() {
 }
 
 #[test]
-fn more_than_a_window_ends_the_session() {
+fn exceeding_a_window_ends_the_session() {
     let chunk = |id| Frame::new(Kind::Chunk, id).with_payload(vec![0; 1 << 19].into());
-    let text = breach_of(&[long_request(1), chunk(1), chunk(1), chunk(1)]);
+    let text = violation_of(&[long_request(1), chunk(1), chunk(1), chunk(1)]);
     assert_eq!(text, "body flow-control window exceeded");
     let mut frames: Vec<Frame> = (0..9).map(|n| long_request(2 * n + 1)).collect();
     frames.extend((0..18).map(|n| chunk(2 * (n / 2) + 1)));
     assert_eq!(
-        breach_of(&frames),
+        violation_of(&frames),
         "connection flow-control window exceeded"
     );
 }
 
 #[test]
-fn too_many_calls_are_refused_and_cost_little() {
-    let mut victim = Victim::new();
+fn excess_calls_are_refused_in_bounded_memory() {
+    let mut server = Server::new();
     for id in 0..10_000_u64 {
-        victim.send(&Frame::new(Kind::Request, 2 * id + 1).with_payload("call".into()));
+        server.send(&Frame::new(Kind::Request, 2 * id + 1).with_payload("call".into()));
     }
-    assert_eq!(victim.0.served(), CALLS_MAX);
-    // Refusals wait to be sent, and as long as nobody takes them nothing more is read.
-    assert!(!victim.0.wants_input());
+    assert_eq!(server.0.served(), CALLS_MAX);
+    // The session stops reading until the queued refusals have been sent.
+    assert!(!server.0.wants_input());
     let mut parser = Parser::new(1 << 20);
     let mut refused = 0;
-    while let Some(bytes) = victim.0.poll_output() {
+    while let Some(bytes) = server.0.poll_output() {
         parser.push(&bytes);
         while let Some(frame) = parser.next().expect("valid") {
             let overloaded =
@@ -121,13 +121,14 @@ fn too_many_calls_are_refused_and_cost_little() {
         }
     }
     assert_eq!(refused, 10_000 - CALLS_MAX);
-    assert!(victim.0.wants_input());
+    assert!(server.0.wants_input());
 }
 
-/// The buffer that a stream is read into goes back and forth with what is not whole yet, or must wait.
+/// Passing the read buffer to the session must have the same result as copying from it, even with
+/// incomplete frames and paused input.
 #[cfg(feature = "tokio")]
 #[test]
-fn a_buffer_that_is_handed_over_says_what_its_bytes_say() {
+fn zero_copy_input_matches_copied_input() {
     let mut calls = Vec::new();
     for id in 0..3_000_u64 {
         let body = pattern(id, usize::try_from(id % 50).unwrap());
@@ -138,51 +139,59 @@ fn a_buffer_that_is_handed_over_says_what_its_bytes_say() {
         );
     }
     for len in [1, 17, 333, 64 << 10] {
-        let (mut plain, mut lent) = (Victim::new().0, Victim::new().0);
+        let (mut plain, mut zero_copy) = (Server::new().0, Server::new().0);
         let mut input = bytes::BytesMut::new();
         for (number, part) in calls.chunks(len).enumerate() {
             let now = Time::from_millis(1);
             plain.handle_bytes(now, part);
             input.extend_from_slice(part);
-            lent.handle_input(now, &mut input);
+            zero_copy.handle_input(now, &mut input);
             if number % 5 == 0 {
-                assert_eq!(plain.poll_output(), lent.poll_output());
+                assert_eq!(plain.poll_output(), zero_copy.poll_output());
             }
         }
-        assert_eq!(output(&mut plain), output(&mut lent), "pieces of {len}");
+        assert_eq!(
+            output(&mut plain),
+            output(&mut zero_copy),
+            "reads of {len} bytes"
+        );
         let events = |session: &mut Session| {
             let events = std::iter::from_fn(|| session.poll_event());
             events.map(|event| format!("{event:?}")).collect::<Vec<_>>()
         };
-        assert_eq!(events(&mut plain), events(&mut lent), "pieces of {len}");
+        assert_eq!(
+            events(&mut plain),
+            events(&mut zero_copy),
+            "reads of {len} bytes"
+        );
     }
 }
 
 #[test]
 fn cancelled_calls_count_until_their_handlers_are_done() {
-    let mut victim = Victim::new();
+    let mut server = Server::new();
     for id in 0..1_000_u64 {
-        victim.send(&Frame::new(Kind::Request, 2 * id + 1));
+        server.send(&Frame::new(Kind::Request, 2 * id + 1));
         if id < 256 {
-            victim.send(&Frame::new(Kind::Cancel, 2 * id + 1));
+            server.send(&Frame::new(Kind::Cancel, 2 * id + 1));
         }
     }
-    assert_eq!(victim.0.served(), CALLS_MAX);
-    assert!(!victim.0.respond(1, Ext::default(), Bytes::new()));
-    assert_eq!(victim.0.served(), CALLS_MAX - 1);
+    assert_eq!(server.0.served(), CALLS_MAX);
+    assert!(!server.0.respond(1, Ext::default(), Bytes::new()));
+    assert_eq!(server.0.served(), CALLS_MAX - 1);
 }
 
 #[test]
-fn a_flood_of_pings_draws_few_pongs() {
-    let mut victim = Victim::new();
+fn ping_flood_queues_few_pongs() {
+    let mut server = Server::new();
     for _ in 0..100_000 {
-        victim.send(&Frame::new(Kind::Ping, 0).with_payload(vec![1; 16].into()));
+        server.send(&Frame::new(Kind::Ping, 0).with_payload(vec![1; 16].into()));
     }
-    assert!(output(&mut victim.0).len() <= 8 * 32);
+    assert!(output(&mut server.0).len() <= 8 * 32);
 }
 
 #[test]
-fn this_side_makes_no_more_calls_than_allowed() {
+fn outgoing_calls_respect_count_and_size_limits() {
     let mut pair = Pair::open();
     for _ in 0..CALLS_MAX {
         pair.call(Bytes::new());
@@ -206,19 +215,20 @@ fn this_side_makes_no_more_calls_than_allowed() {
     ));
 }
 
-/// Both sides have so much to say that neither would read what the other says.
+/// Otherwise two sides with full send queues would both stop reading and deadlock.
 #[test]
-fn what_this_side_says_of_its_own_never_keeps_it_from_reading() {
-    let mut session = Victim::new().0;
-    let says = |session: &mut Session| session.notify(1, Ext::default(), Bytes::new());
-    let said = (0..10_000)
-        .take_while(|_| says(&mut session).is_ok())
+fn queued_notifications_never_pause_reading() {
+    let mut session = Server::new().0;
+    let notify = |session: &mut Session| session.notify(1, Ext::default(), Bytes::new());
+    let queued = (0..10_000)
+        .take_while(|_| notify(&mut session).is_ok())
         .count();
-    assert!(said < 10_000, "it has a bound");
+    assert!(queued < 10_000, "the queue must be bounded");
     assert!(session.wants_input());
 }
 
-/// How much of an answer gets through that is read at once, beside `unread` ones, and `idle` ones that say nothing.
+/// Returns how many bytes of a promptly read response arrive, while `unread` other responses are
+/// not read and `idle` ones send nothing.
 fn read_beside(unread: usize, idle: usize) -> usize {
     let mut pair = Pair::open();
     let ids: Vec<u64> = (0..=unread + idle)
@@ -243,17 +253,17 @@ fn read_beside(unread: usize, idle: usize) -> usize {
             Event::Chunk { id, data } if id == last => data.len(),
             _ => 0,
         };
-        let came: usize = pair.client_events().into_iter().map(of_last).sum();
-        if came == 0 {
+        let received: usize = pair.client_events().into_iter().map(of_last).sum();
+        if received == 0 {
             return got;
         }
-        got += came;
-        pair.client.consumed(last, came);
+        got += received;
+        pair.client.consumed(last, received);
     }
 }
 
 #[test]
-fn unread_answers_and_idle_ones_hold_up_none_that_is_read() {
+fn unread_and_idle_responses_do_not_block_others() {
     for (unread, idle) in [(0, 0), (9, 0), (60, 0), (0, 200), (9, 60), (60, 100)] {
         assert_eq!(
             read_beside(unread, idle),
@@ -263,42 +273,43 @@ fn unread_answers_and_idle_ones_hold_up_none_that_is_read() {
     }
 }
 
-/// What a side with this clock calls with: the stamps of a call, of a message and of an answer.
-fn stamps(clock: &Arc<OwnClock<String>>, heard: &[Bytes]) -> [Option<Bytes>; 3] {
-    let mut victim = Victim(Victim::new().0.with_clock(clock.clone()));
-    for (vector, id) in heard.iter().zip((1..).step_by(2)) {
+/// Feeds the given vector clocks to a session, and returns the timestamps on its next request,
+/// one-way message and response.
+fn stamps(clock: &Arc<OwnClock<String>>, received_clocks: &[Bytes]) -> [Option<Bytes>; 3] {
+    let mut server = Server(Server::new().0.with_clock(clock.clone()));
+    for (vector, id) in received_clocks.iter().zip((1..).step_by(2)) {
         let mut frame = Frame::new(Kind::Request, id);
         frame.ext.vector = Some(vector.clone());
-        victim.send(&frame);
-        victim.0.refuse(id, &Status::new(300, "no"));
+        server.send(&frame);
+        server.0.refuse(id, &Status::new(300, "no"));
     }
-    victim.send(&Frame::new(Kind::Request, 999));
-    output(&mut victim.0);
+    server.send(&Frame::new(Kind::Request, 999));
+    output(&mut server.0);
     let (now, ext) = (Time::from_millis(1), Ext::default());
-    let call = victim.0.call(now, 1, ext.clone(), Bytes::new(), None);
-    call.expect("a call leaves, whatever a peer has said");
-    let said = victim.0.notify(1, ext.clone(), Bytes::new());
-    said.expect("a message leaves, whatever a peer has said");
-    assert!(victim.0.respond(999, ext, Bytes::new()));
+    let call = server.0.call(now, 1, ext.clone(), Bytes::new(), None);
+    call.expect("the peer's timestamps must not prevent a call");
+    let queued = server.0.notify(1, ext.clone(), Bytes::new());
+    queued.expect("the peer's timestamps must not prevent a message");
+    assert!(server.0.respond(999, ext, Bytes::new()));
     let mut parser = Parser::new(1 << 20);
-    parser.push(&output(&mut victim.0));
+    parser.push(&output(&mut server.0));
     [(); 3].map(|()| parser.next().expect("valid").expect("whole").ext.vector)
 }
 
 fn vector_of(name: String) -> Bytes {
     let mut clock = VectorClock::new();
     clock.tick(name).expect("one");
-    clock.to_bytes().expect("it can be written").into()
+    clock.to_bytes().expect("serializable").into()
 }
 
-/// Names that fill a frame were kept, and from then on no call of the whole process found room beside them.
+/// If the clock stored names that fill a frame, no later call of the process would fit.
 #[test]
-fn no_stamp_of_a_peer_keeps_this_side_from_calling() {
+fn large_peer_timestamps_do_not_prevent_calls() {
     let long = [8_180, 8_100, 4_000, 4_000].map(|len| vector_of("x".repeat(len)));
     let many: Vec<Bytes> = (0..200).map(|at| vector_of(format!("{at:064}"))).collect();
-    for heard in [&long[..], &many] {
+    for received_clocks in [&long[..], &many] {
         let clock = Arc::new(OwnClock::new("me".to_owned()));
-        for stamp in stamps(&clock, heard) {
+        for stamp in stamps(&clock, received_clocks) {
             let stamp = VectorClock::from_bytes(&stamp.expect("stamped")).expect("valid");
             assert!(stamp.get(&"me".to_owned()) > 0 && stamp.len() > 1);
         }
@@ -306,7 +317,7 @@ fn no_stamp_of_a_peer_keeps_this_side_from_calling() {
 }
 
 #[test]
-fn a_stamp_that_fits_no_frame_is_left_out() {
+fn oversized_timestamp_is_omitted() {
     let clock = Arc::new(OwnClock::new("me".repeat(EXT_BYTES_MAX)));
     assert_eq!(stamps(&clock, &[]), [None, None, None]);
 }

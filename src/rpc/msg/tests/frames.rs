@@ -1,4 +1,4 @@
-//! Frames: there and back, and nothing else.
+//! Tests of frame encoding and parsing.
 
 use aqueduct_testkit::tier;
 use proptest::prelude::*;
@@ -11,9 +11,9 @@ fn whole(bytes: &[u8]) -> Result<Option<Frame>, FrameError> {
     parser.next()
 }
 
-/// The layout of docs/RPC.md, byte by byte.
+/// Checks the layout in docs/RPC.md byte by byte.
 #[test]
-fn golden_bytes() {
+fn frame_encoding_matches_the_documented_layout() {
     let mut frame = Frame::new(Kind::Request, 0x0102_0304_0506_0708).with_payload("body".into());
     (frame.method, frame.more) = (0x0a0b, true);
     frame.ext.deadline_ms = Some(1_000);
@@ -47,7 +47,7 @@ fn golden_bytes() {
 }
 
 #[test]
-fn a_frame_that_is_too_long_is_refused_by_its_head_alone() {
+fn oversized_frame_is_rejected_from_its_header() {
     let mut parser = Parser::new(1 << 16);
     let head = [4_u8, 0, 0, 0, 0, 1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1];
     parser.push(&head);
@@ -64,7 +64,7 @@ fn a_frame_that_is_too_long_is_refused_by_its_head_alone() {
 }
 
 #[test]
-fn unknown_kinds_are_skipped_unless_they_must_not_be() {
+fn unknown_frame_kinds_are_skipped_unless_critical() {
     let mut bytes = Frame::new(Kind::Chunk, 3)
         .with_payload("later version".into())
         .encode()
@@ -81,7 +81,7 @@ fn unknown_kinds_are_skipped_unless_they_must_not_be() {
 }
 
 #[test]
-fn extensions_are_skipped_if_unknown_and_refused_if_malformed() {
+fn unknown_extensions_are_skipped_and_malformed_ones_rejected() {
     let with = |ext: &[u8]| {
         let mut bytes = vec![1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
         bytes.extend(u16::try_from(ext.len()).expect("small").to_be_bytes());
@@ -148,22 +148,22 @@ fn any_frame() -> impl Strategy<Value = Frame> {
 
 proptest! {
     #[test]
-    fn frames_survive_the_wire_in_any_pieces(frames in prop::collection::vec(any_frame(), 1..6), piece in 1..50_usize) {
+    fn frames_round_trip_with_any_read_size(frames in prop::collection::vec(any_frame(), 1..6), read_size in 1..50_usize) {
         let bytes: Vec<u8> = frames.iter().flat_map(Frame::encode).collect();
         let mut parser = Parser::new(1 << 20);
         let mut got = Vec::new();
-        for part in bytes.chunks(piece) {
+        for part in bytes.chunks(read_size) {
             parser.push(part);
             while let Some(frame) = parser.next().expect("valid") {
                 got.push(frame);
             }
         }
         prop_assert_eq!(got, frames);
-        prop_assert_eq!(parser.held(), 0);
+        prop_assert_eq!(parser.buffered_len(), 0);
     }
 
     #[test]
-    fn a_hello_survives_the_wire(numbers in any::<(u32, u128, u64, u16)>(), names in any::<([u8; 9], [u8; 3])>()) {
+    fn hello_encoding_round_trips(numbers in any::<(u32, u128, u64, u16)>(), names in any::<([u8; 9], [u8; 3])>()) {
         let hello = Hello {
             features: numbers.0,
             cluster: numbers.1,
@@ -177,43 +177,44 @@ proptest! {
     }
 }
 
-/// A frame whose every field is drawn, some of them absurd.
-fn random_frame(dice: &mut Random) -> Vec<u8> {
-    let len = match dice.below(8) {
-        0 => dice.below(70_000),
+/// Returns a frame with random fields, some of them invalid.
+fn random_frame(rng: &mut Random) -> Vec<u8> {
+    let len = match rng.below(8) {
+        0 => rng.below(70_000),
         1 => 0,
-        _ => dice.below(200),
+        _ => rng.below(200),
     };
-    let said = if dice.below(20) == 0 {
-        dice.next()
+    let declared_len = if rng.below(20) == 0 {
+        rng.next()
     } else {
         u64::try_from(len).expect("small")
     };
-    let id = if dice.below(4) == 0 {
-        dice.next()
+    let id = if rng.below(4) == 0 {
+        rng.next()
     } else {
-        dice.next() % 40
+        rng.next() % 40
     };
     let mut bytes = vec![
-        u8::try_from(dice.below(14)).expect("small"),
-        u8::try_from(dice.below(16)).expect("small"),
+        u8::try_from(rng.below(14)).expect("small"),
+        u8::try_from(rng.below(16)).expect("small"),
     ];
-    bytes.extend(&dice.next().to_be_bytes()[..2]);
-    bytes.extend(&said.to_be_bytes()[4..]);
+    bytes.extend(&rng.next().to_be_bytes()[..2]);
+    bytes.extend(&declared_len.to_be_bytes()[4..]);
     bytes.extend(id.to_be_bytes());
     if bytes[1] & 1 != 0 {
-        let ext = dice.below(30);
+        let ext = rng.below(30);
         bytes.extend(&u64::try_from(ext).expect("small").to_be_bytes()[6..]);
-        bytes.extend((0..ext).map(|_| dice.next().to_be_bytes()[0] % 9));
+        bytes.extend((0..ext).map(|_| rng.next().to_be_bytes()[0] % 9));
     }
     bytes.resize(bytes.len() + len, 7);
     bytes
 }
 
-/// A million frames, most of them nonsense, to sessions that are open: nothing panics, and nothing grows.
+/// Sends up to a million mostly invalid frames to open sessions, which must not panic or exceed
+/// their memory limits.
 #[test]
-fn m1_a_million_random_frames_cost_neither_a_panic_nor_memory() {
-    let mut dice = Random::new(11);
+fn random_frames_cause_no_panic_or_memory_growth() {
+    let mut rng = Random::new(11);
     let mut frames = 0;
     let mut sessions = 0;
     while frames < tier(30_000, 1_000_000) {
@@ -225,9 +226,9 @@ fn m1_a_million_random_frames_cost_neither_a_panic_nor_memory() {
         session.handle_bytes(Time::ZERO, &hello);
         for _ in 0..50 {
             frames += 1;
-            let bytes = random_frame(&mut dice);
+            let bytes = random_frame(&mut rng);
             session.handle_bytes(Time::from_millis(frames), &bytes);
-            assert!(session.served() <= CALLS_MAX && session.held() <= (1 << 20) + 70_000);
+            assert!(session.served() <= CALLS_MAX && session.buffered_len() <= (1 << 20) + 70_000);
             if frames % 3 == 0 {
                 output(&mut session);
             }

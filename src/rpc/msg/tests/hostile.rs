@@ -1,12 +1,13 @@
-//! What a peer that means harm can take: memory, turns, the clock. Each bound of docs/RPC.md that the peer pushes against.
+//! Tests the limits in docs/RPC.md against a hostile peer that targets memory, handlers and the
+//! logical clock.
 
 use std::sync::Arc;
 
-use super::bounds::{Victim, breach_of, long_request};
+use super::bounds::{Server, long_request, violation_of};
 use super::*;
 use crate::clock::Lamport;
 
-/// A frame of a kind that nobody knows, which is skipped.
+/// Returns a frame of an unknown kind, which the parser skips.
 fn skipped(len: usize) -> Vec<u8> {
     let mut bytes = Frame::new(Kind::Chunk, 3)
         .with_payload(vec![0; len].into())
@@ -20,45 +21,46 @@ fn chunk(id: u64, len: usize) -> Frame {
     Frame::new(Kind::Chunk, id).with_payload(vec![0; len].into())
 }
 
-/// Refusals wait, requests are held back; then the queue shrinks by a call that is given up, not by a frame that leaves.
+/// Queued refusals pause the input. The queue then shrinks because a call is cancelled, not because
+/// a frame is sent. The buffered requests must still be processed.
 #[test]
-fn what_was_held_back_is_handled_although_a_call_is_given_up_meanwhile() {
-    let mut victim = Victim::new();
-    let own = victim
+fn paused_input_resumes_after_a_cancelled_call() {
+    let mut server = Server::new();
+    let own = server
         .0
         .call(Time::ZERO, 1, Ext::default(), Bytes::new(), None)
         .expect("open");
     for id in 0..2_000_u64 {
-        victim.send(&Frame::new(Kind::Request, 2 * id + 1));
+        server.send(&Frame::new(Kind::Request, 2 * id + 1));
     }
-    assert!(!victim.0.wants_input());
-    assert_eq!(victim.0.cancel(own), Some(false));
-    let frames = output(&mut victim.0).len() / "too many calls at once".len();
+    assert!(!server.0.wants_input());
+    assert_eq!(server.0.cancel(own), Some(false));
+    let frames = output(&mut server.0).len() / "too many calls at once".len();
     assert!(frames >= 2_000 - CALLS_MAX, "about {frames} refusals");
-    assert_eq!(victim.0.held(), 0);
+    assert_eq!(server.0.buffered_len(), 0);
 }
 
 #[test]
-fn a_first_frame_with_more_than_its_share_ends_the_session() {
+fn oversized_first_frame_ends_the_session() {
     let long = Bytes::from(vec![0; INLINE_BYTES_MAX + 1]);
     for kind in [Kind::Request, Kind::Oneway] {
         let id = u64::from(kind == Kind::Request);
-        breach_of(&[Frame::new(kind, id).with_payload(long.clone())]);
-        let mut victim = Victim::new();
-        victim.send(&Frame::new(kind, id).with_payload(long.slice(1..)));
-        assert!(victim.0.is_open(), "{kind:?} of just so much");
+        violation_of(&[Frame::new(kind, id).with_payload(long.clone())]);
+        let mut server = Server::new();
+        server.send(&Frame::new(kind, id).with_payload(long.slice(1..)));
+        assert!(server.0.is_open(), "{kind:?} at the limit");
     }
-    let mut victim = Victim::new();
-    let call = victim
+    let mut server = Server::new();
+    let call = server
         .0
         .call(Time::ZERO, 1, Ext::default(), Bytes::new(), None);
-    output(&mut victim.0);
-    victim.send(&Frame::new(Kind::Response, call.expect("open")).with_payload(long));
-    victim.breach();
+    output(&mut server.0);
+    server.send(&Frame::new(Kind::Response, call.expect("open")).with_payload(long));
+    server.violation();
 }
 
 #[test]
-fn a_long_text_is_cut() {
+fn long_error_and_goaway_texts_are_truncated() {
     let text = Bytes::from(vec![0xff; 200_000]);
     let mut pair = Pair::open();
     let id = pair.call(Bytes::new());
@@ -66,7 +68,7 @@ fn a_long_text_is_cut() {
     let error = Frame::new(Kind::Error, id).with_payload(text.clone());
     pair.client.handle_bytes(pair.now, &error.encode());
     let Some(Event::Failed { error, .. }) = pair.client.poll_event() else {
-        panic!("it failed")
+        panic!("expected a failed call")
     };
     let RpcError::Remote(status) = error else {
         panic!("{error}")
@@ -74,53 +76,53 @@ fn a_long_text_is_cut() {
     assert!(!status.text.is_empty() && status.text.len() <= 1_024);
 
     let payload = [&[0; 8][..], &text].concat();
-    let leave = Frame::new(Kind::GoAway, 0).with_payload(payload.into());
-    pair.client.handle_bytes(pair.now, &leave.encode());
+    let go_away = Frame::new(Kind::GoAway, 0).with_payload(payload.into());
+    pair.client.handle_bytes(pair.now, &go_away.encode());
     let Some(Event::GoAway { text }) = pair.client.poll_event() else {
-        panic!("it leaves")
+        panic!("expected GOAWAY")
     };
     assert!(!text.is_empty() && text.len() <= 1_024);
 }
 
-/// Otherwise it could go on for ever without reading a word of what this side says.
+/// Otherwise a peer could send forever without reading anything.
 #[test]
-fn what_was_read_may_be_sent_again_only_once_the_credit_has_left() {
+fn window_reopens_only_after_credit_is_sent() {
     let mut frames = vec![long_request(1), chunk(1, 1 << 19), chunk(1, 1 << 19)];
-    let half_way = |told: bool| {
-        let mut victim = Victim::new();
-        frames.iter().for_each(|frame| victim.send(frame));
-        victim.0.consumed(1, 1 << 20);
-        if told {
-            assert!(!output(&mut victim.0).is_empty());
+    let half_way = |sends_credit: bool| {
+        let mut server = Server::new();
+        frames.iter().for_each(|frame| server.send(frame));
+        server.0.consumed(1, 1 << 20);
+        if sends_credit {
+            assert!(!output(&mut server.0).is_empty());
         }
-        victim.send(&chunk(1, 1));
-        victim
+        server.send(&chunk(1, 1));
+        server
     };
     assert!(half_way(true).0.is_open());
-    let text = half_way(false).breach();
+    let text = half_way(false).violation();
     assert_eq!(text, "body flow-control window exceeded");
 
-    // The connection's window, with bodies that nobody wants.
+    // The same holds for the connection's window, with the body of a cancelled call.
     frames.truncate(1);
-    let mut victim = Victim::new();
-    victim.send(&frames[0]);
-    victim.send(&Frame::new(Kind::Cancel, 1));
+    let mut server = Server::new();
+    server.send(&frames[0]);
+    server.send(&Frame::new(Kind::Cancel, 1));
     for _ in 0..16 {
-        victim.send(&chunk(1, 1 << 19));
+        server.send(&chunk(1, 1 << 19));
     }
-    assert!(victim.0.is_open());
-    victim.send(&chunk(1, 1));
-    let text = victim.breach();
+    assert!(server.0.is_open());
+    server.send(&chunk(1, 1));
+    let text = server.violation();
     assert_eq!(text, "connection flow-control window exceeded");
 }
 
-/// A byte that is kept must not keep the megabyte that came with it.
+/// Keeping a one-byte payload must not retain the megabyte that was read with it.
 #[test]
-fn a_small_payload_keeps_no_large_buffer() {
+fn small_payload_does_not_retain_large_buffer() {
     let mut parser = Parser::new(1 << 20);
-    for piece in skipped(1 << 20).chunks(1 << 16) {
+    for part in skipped(1 << 20).chunks(1 << 16) {
         assert_eq!(parser.next(), Ok(None));
-        parser.push(piece);
+        parser.push(part);
     }
     parser.push(
         &Frame::new(Kind::Request, 1)
@@ -128,7 +130,10 @@ fn a_small_payload_keeps_no_large_buffer() {
             .encode(),
     );
     let frame = parser.next().expect("valid").expect("whole");
-    let kept = frame.payload.try_into_mut().expect("nobody else has it");
+    let kept = frame
+        .payload
+        .try_into_mut()
+        .expect("the payload is not shared");
     assert!(kept.capacity() < 100, "{} bytes", kept.capacity());
 
     let hello = [
@@ -145,14 +150,14 @@ fn a_small_payload_keeps_no_large_buffer() {
     assert!(bytes.is_unique() && hello.node == "n");
 }
 
-/// Who is not known yet gets little room.
+/// Until the peer is accepted, frames are limited to the size of a HELLO.
 #[test]
-fn a_stranger_is_not_waited_for_beyond_a_hello() {
+fn oversized_hello_is_rejected_from_its_header() {
     let hello = |padding: usize| {
         let payload = [&Hello::default().encode()[..], &vec![0; padding]].concat();
         let frame = Frame::new(Kind::Hello, 0).with_payload(payload.into());
         let mut session = Session::new(Role::Acceptor, Hello::default());
-        // Its head alone.
+        // Send only the frame header.
         session.handle_bytes(Time::ZERO, &frame.encode()[..HEAD_BYTES]);
         session
     };
@@ -161,14 +166,14 @@ fn a_stranger_is_not_waited_for_beyond_a_hello() {
 }
 
 #[test]
-fn who_is_refused_moves_no_clock() {
+fn refused_peer_does_not_advance_the_clock() {
     let clock = Arc::new(Lamport::new());
     let mut session = Session::new(Role::Acceptor, Hello::default()).with_clock(clock.clone());
-    let stranger = Hello {
+    let wrong_cluster = Hello {
         cluster: 9,
         ..Hello::default()
     };
-    let mut frame = Frame::new(Kind::Hello, 0).with_payload(stranger.encode());
+    let mut frame = Frame::new(Kind::Hello, 0).with_payload(wrong_cluster.encode());
     frame.ext.lamport = Some(1 << 40);
     session.handle_bytes(Time::ZERO, &frame.encode());
     assert!(session.is_closed());
@@ -176,7 +181,7 @@ fn who_is_refused_moves_no_clock() {
 }
 
 #[test]
-fn names_have_a_bound() {
+fn hello_names_are_limited_to_64_bytes() {
     let hello = |len: usize| Hello {
         node: vec![b'n'; len].into(),
         service: "s".repeat(len),
@@ -184,21 +189,21 @@ fn names_have_a_bound() {
     };
     assert_eq!(Hello::decode(hello(64).encode()), Some(hello(64)));
     assert!(!hello(65).is_valid());
-    // The same, said by somebody who does not keep to it.
+    // A received HELLO with a name that is too long is rejected.
     let mut bytes = hello(64).encode().to_vec();
     let at = bytes.iter().position(|byte| *byte == 64).expect("a length");
     bytes[at] = 65;
     bytes.insert(at + 1, b'n');
     assert_eq!(Hello::decode(&bytes[..]), None);
-    // One that ends in the middle, at every byte.
+    // A truncated HELLO is rejected at every length.
     let bytes = hello(64).encode();
     assert!((0..bytes.len()).all(|len| Hello::decode(bytes.slice(..len)).is_none()));
 }
 
-/// Not only once somebody connects.
+/// The constructor must panic, rather than the first connection.
 #[test]
 #[should_panic(expected = "a HELLO with values out of range")]
-fn a_server_with_a_hello_out_of_range_is_none() {
+fn server_constructor_panics_on_invalid_hello() {
     let hello = Hello {
         node: vec![b'n'; 65].into(),
         ..Hello::default()
@@ -207,41 +212,41 @@ fn a_server_with_a_hello_out_of_range_is_none() {
     let _ = RpcServer::new(hello, ServerConfig::default(), echo);
 }
 
-/// A peer that asks and takes no answers, or reads them and never gives CREDIT for the rest.
+/// The peer sends requests, and either reads no responses or reads them without granting credit.
 #[test]
-fn answers_that_nobody_takes_count_as_calls() {
+fn unsent_responses_count_toward_the_call_limit() {
     let long = Bytes::from(vec![0; 2 << 20]);
-    for (answer, does_read) in [(long.clone(), true), (long, false), ("short".into(), false)] {
-        let mut victim = Victim::new();
-        let answer_all = |session: &mut Session| {
+    for (response, does_read) in [(long.clone(), true), (long, false), ("short".into(), false)] {
+        let mut server = Server::new();
+        let respond_to_all = |session: &mut Session| {
             let ids: Vec<u64> = std::iter::from_fn(|| session.poll_event())
                 .map(|event| request(&event).id)
                 .collect();
             for id in &ids {
-                assert!(session.respond(*id, Ext::default(), answer.clone()));
+                assert!(session.respond(*id, Ext::default(), response.clone()));
             }
             ids.len()
         };
         let mut answered = 0;
         for id in 0..2_000_u64 {
-            victim.send(&Frame::new(Kind::Request, 2 * id + 1));
-            answered += answer_all(&mut victim.0);
+            server.send(&Frame::new(Kind::Request, 2 * id + 1));
+            answered += respond_to_all(&mut server.0);
             if does_read {
-                output(&mut victim.0);
+                output(&mut server.0);
             }
         }
-        // Eight megabytes have left in the first case: four answers, but for their ends.
-        assert_eq!(answered, CALLS_MAX, "{} bytes each", answer.len());
+        // In the first case, 8 MiB have been sent, but no response is complete.
+        assert_eq!(answered, CALLS_MAX, "{} bytes each", response.len());
 
-        // Who reads and cancels them has room for others.
-        while !output(&mut victim.0).is_empty() {
-            answer_all(&mut victim.0);
+        // Reading and cancelling the responses makes room for new calls.
+        while !output(&mut server.0).is_empty() {
+            respond_to_all(&mut server.0);
         }
         for id in 0..2_000_u64 {
-            victim.send(&Frame::new(Kind::Cancel, 2 * id + 1));
+            server.send(&Frame::new(Kind::Cancel, 2 * id + 1));
         }
-        assert_eq!(victim.0.queued(), 0);
-        victim.send(&Frame::new(Kind::Request, 5_001));
-        assert_eq!(answer_all(&mut victim.0), 1);
+        assert_eq!(server.0.queued(), 0);
+        server.send(&Frame::new(Kind::Request, 5_001));
+        assert_eq!(respond_to_all(&mut server.0), 1);
     }
 }

@@ -1,10 +1,10 @@
-//! Windows that a reader has widened.
+//! Tests of flow-control windows that the reader has enlarged.
 
 use super::{Pair, pattern};
 use crate::msg::flow::len_u64;
 use crate::msg::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW, Event};
 
-/// What comes of all bodies until the client has to wait.
+/// Returns the body data that the server receives before flow control blocks the client.
 fn flight(pair: &mut Pair) -> Vec<u8> {
     pair.run();
     let mut bytes = Vec::new();
@@ -17,29 +17,33 @@ fn flight(pair: &mut Pair) -> Vec<u8> {
 }
 
 #[test]
-fn a_body_has_as_much_under_way_as_its_reader_allows() {
+fn bytes_in_flight_follow_the_enlarged_window() {
     let mut pair = Pair::open();
     let body = pattern(1, 60 << 20);
     let id = pair.call(body.clone());
     let mut got = Vec::new();
-    for (asked, window) in [
+    for (requested, window) in [
         (0, BODY_WINDOW),
         (12 << 20, 12 << 20),
         (2 << 20, 12 << 20),
         (u64::MAX, BODY_WINDOW_MAX),
     ] {
-        pair.server.widen(id, asked);
-        let came = flight(&mut pair);
-        assert_eq!(len_u64(came.len()), window, "{asked} were asked for");
-        pair.server.consumed(id, came.len());
-        got.extend(came);
+        pair.server.widen(id, requested);
+        let received = flight(&mut pair);
+        assert_eq!(
+            len_u64(received.len()),
+            window,
+            "{requested} bytes were requested"
+        );
+        pair.server.consumed(id, received.len());
+        got.extend(received);
     }
     got.extend(flight(&mut pair));
     assert!(got == body);
 }
 
 #[test]
-fn a_wide_body_that_nobody_reads_holds_up_no_other() {
+fn unread_body_with_large_window_blocks_no_others() {
     let mut pair = Pair::open();
     let id = pair.call(pattern(1, 40 << 20));
     pair.run();
@@ -51,7 +55,7 @@ fn a_wide_body_that_nobody_reads_holds_up_no_other() {
 }
 
 #[test]
-fn many_wide_bodies_share_the_room_of_one_and_leave_the_reserve() {
+fn enlarged_body_windows_preserve_the_connection_reserve() {
     let mut pair = Pair::open();
     let body = pattern(1, 40 << 20);
     let ids = [(); 3].map(|()| pair.call(body.clone()));
@@ -63,6 +67,6 @@ fn many_wide_bodies_share_the_room_of_one_and_leave_the_reserve() {
     assert!((BODY_WINDOW_MAX..BODY_WINDOW_MAX + CONNECTION_WINDOW).contains(&unread));
     let other = pattern(2, 1 << 20);
     pair.call(other.clone());
-    let came = flight(&mut pair);
-    assert!(!came.is_empty() && other.starts_with(&came));
+    let received = flight(&mut pair);
+    assert!(!received.is_empty() && other.starts_with(&received));
 }

@@ -1,4 +1,4 @@
-//! [`RpcClient`]: calls over one stream, for tasks.
+//! The async RPC client.
 
 use std::io;
 use std::sync::Arc;
@@ -17,14 +17,15 @@ use tokio::time::timeout;
 
 use super::body::{BodyReader, BodyWriter};
 use super::driver;
-use super::link::{Link, Owner};
-use crate::msg::calls::STALL;
-use crate::msg::client::{CallOptions, ClientConfig, check};
+use super::link::Link;
+use crate::msg::calls::WRITE_TIMEOUT;
+use crate::msg::client::{CallOptions, ClientConfig, check_hello};
 use crate::msg::codec::Codec;
 use crate::msg::error::RpcError;
 use crate::msg::ext::Ext;
 use crate::msg::health::Health;
 use crate::msg::hello::Hello;
+use crate::msg::link_core::{CloseOnDrop, LinkCore};
 use crate::msg::slots::Slots;
 
 /// An RPC client on one stream.
@@ -32,7 +33,7 @@ use crate::msg::slots::Slots;
 /// Clones share the connection, which closes when the last clone and the last body are dropped.
 #[derive(Clone, Debug)]
 pub struct RpcClient {
-    owner: Arc<Owner>,
+    owner: Arc<CloseOnDrop<Link>>,
     config: ClientConfig,
 }
 
@@ -94,9 +95,9 @@ impl RpcClient {
         hello: Hello,
         config: ClientConfig,
     ) -> Result<Self, RpcError> {
-        let probe = stream.blocking().try_clone();
-        let probe = probe.map_err(|error| not_sent(&error))?;
-        RpcClient::start(stream, Some(probe), hello, config).await
+        let transport = stream.blocking().try_clone();
+        let transport = transport.map_err(|error| not_sent(&error))?;
+        RpcClient::start(stream, Some(transport), hello, config).await
     }
 
     /// Like [`RpcClient::over`], for any stream, such as TLS.
@@ -119,15 +120,15 @@ impl RpcClient {
 
     async fn start(
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        probe: Option<aqueduct_net::Stream>,
+        transport: Option<aqueduct_net::Stream>,
         hello: Hello,
         config: ClientConfig,
     ) -> Result<Self, RpcError> {
-        check(&hello)?;
+        check_hello(&hello)?;
         let begin = |now: Time| config.session(now, hello);
-        let link = driver::spawn(Link::new(probe, begin, None), io, STALL);
-        let owner = Arc::new(Owner(link));
-        owner.0.greeted().await?;
+        let link = driver::spawn(Link::new(transport, begin, None), io, WRITE_TIMEOUT);
+        let owner = Arc::new(CloseOnDrop(link));
+        owner.0.handshake().await?;
         Ok(RpcClient { owner, config })
     }
 
@@ -169,7 +170,7 @@ impl RpcClient {
         body: Bytes,
         options: &CallOptions,
     ) -> Result<Bytes, RpcError> {
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         let timeout: Option<Duration> = options.timeout.or(self.config.call_timeout);
         let limits = (timeout, self.config.answer_max);
         let call = (method, options.ext(), body);
@@ -177,13 +178,13 @@ impl RpcClient {
             let done = |result| drop(done.send(result));
             core.call(now, call, limits, Box::new(done))
         });
-        let mut waiting = Waiting {
+        let mut guard = CancelOnDrop {
             link: self.link(),
             id: begun.map_err(|(error, _)| error)?,
             is_over: false,
         };
-        let result = answer.await;
-        waiting.is_over = true;
+        let result = response.await;
+        guard.is_over = true;
         result.unwrap_or_else(|_| Err(RpcError::Unknown("the connection's task has ended".into())))
     }
 
@@ -220,10 +221,13 @@ impl RpcClient {
         let id = link.with(|core, now| core.call_streaming(now, (method, ext), timeout))?;
         let (writer, reader) = (
             BodyWriter::new(link.clone(), id, false),
-            BodyReader::flowing(link.clone(), id, true),
+            BodyReader::streamed(link.clone(), id, true),
         );
         let owner = &self.owner;
-        Ok((writer.held_by(owner.clone()), reader.held_by(owner.clone())))
+        Ok((
+            writer.with_owner(owner.clone()),
+            reader.with_owner(owner.clone()),
+        ))
     }
 
     /// Queues a one-way message.
@@ -243,21 +247,23 @@ impl RpcClient {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn ping(&self) -> Result<Duration, RpcError> {
-        let (say, said) = oneshot::channel();
-        let timed = move |rtt| _ = say.send(rtt);
+        let (sender, receiver) = oneshot::channel();
+        let on_pong = move |rtt| _ = sender.send(rtt);
         self.link()
-            .with(|core, now| core.ping(now, Box::new(timed)))?;
-        let most = self.config.call_timeout.unwrap_or(Duration::MAX);
-        let said = timeout(most, said).await;
-        said.map_err(|_| RpcError::Deadline {
-            maybe_executed: false,
-        })?
-        .map_err(|_| self.link().lock().core.no_pong())
+            .with(|core, now| core.ping(now, Box::new(on_pong)))?;
+        let limit = self.config.call_timeout.unwrap_or(Duration::MAX);
+        let receiver = timeout(limit, receiver).await;
+        receiver
+            .map_err(|_| RpcError::Deadline {
+                maybe_executed: false,
+            })?
+            .map_err(|_| self.link().lock().core.ping_error())
     }
 
-    /// Pings, and does not wait: [`RpcClient::health`] shows whether anything came.
+    /// Sends a ping without waiting for the pong. [`RpcClient::health`] shows when the peer last
+    /// sent anything.
     #[doc(hidden)]
-    pub fn prod(&self) {
+    pub fn send_ping(&self) {
         self.link().with(|core, now| core.session.ping(now));
     }
 
@@ -276,7 +282,7 @@ impl RpcClient {
         self.link().lock().core.slots.clone()
     }
 
-    /// Why no calls can be made any more.
+    /// Returns the reason why no more calls can be made, if any.
     pub(super) fn failure(&self) -> Option<RpcError> {
         self.link().lock().core.session.may_send().err()
     }
@@ -296,14 +302,14 @@ fn not_sent(error: &io::Error) -> RpcError {
     RpcError::NotSent(error.to_string())
 }
 
-/// A call whose answer somebody waits for; dropped before, it is cancelled.
-struct Waiting<'c> {
+/// Cancels a call if its future is dropped before the response arrives.
+struct CancelOnDrop<'c> {
     link: &'c Arc<Link>,
     id: u64,
     is_over: bool,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if !self.is_over {
             let id = self.id;

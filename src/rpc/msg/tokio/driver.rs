@@ -1,5 +1,5 @@
-//! [`Driver`]: the task of one connection. It writes what the session says, reads what the other side says, and looks after
-//! deadlines.
+//! The task that drives one connection: it writes the session's output, reads its input and handles
+//! its deadlines.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -12,47 +12,46 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::link::Link;
-use crate::msg::calls::goodbye;
+use crate::msg::calls::linger;
+use crate::msg::link_core::{LinkCore, READ_BYTES, WRITE_BYTES, fill_batch};
 
-/// Bytes read at once.
-const READ_BYTES: usize = 64 << 10;
-/// Bytes written at once: two full trains of packets. What is urgent waits for no more than that, and for what the stream holds.
-const WRITE_BYTES: usize = 128 << 10;
-/// Rounds without giving other tasks a turn: of the smallest frames one has 4,096, which take some milliseconds.
+/// The number of I/O rounds before the task yields. One round can read 4,096 minimal frames, which
+/// take a few milliseconds to process.
 const ROUNDS_MAX: usize = 2;
 
-/// Spawns the task that drives `link`. It fails the connection if `io` accepts no data for `stall`.
+/// Spawns the task that drives `link`. It fails the connection if `io` accepts no data for
+/// `write_timeout`.
 pub(super) fn spawn(
     link: Link,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    stall: Duration,
+    write_timeout: Duration,
 ) -> Arc<Link> {
     let link = Arc::new(link);
-    tokio::spawn(Driver::new(link.clone(), io, stall));
+    tokio::spawn(Driver::new(link.clone(), io, write_timeout));
     link
 }
 
-/// What runs a session on a stream.
+/// The future that runs a session on a stream.
 pub(super) struct Driver<S> {
     link: Arc<Link>,
     io: S,
-    /// Frames on their way into the stream, and how much of them is in it.
+    /// The encoded frames being written. The stream has accepted the first `written` bytes.
     batch: Vec<u8>,
     written: usize,
     /// Something was written since the last flush.
     is_unflushed: bool,
-    /// What was read of a frame that is not whole yet, and room for more.
+    /// The read buffer, which may start with an incomplete frame.
     input: BytesMut,
     timer: Timer,
-    /// So long the other side may take nothing.
-    stall: Duration,
-    /// Ends such a time, while it takes nothing.
+    /// How long a write may make no progress.
+    write_timeout: Duration,
+    /// The timer that runs while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
-    /// Ends the time that the last frames have, of this side or of the other.
-    goodbye: Option<Pin<Box<Sleep>>>,
-    /// Nothing can be written any more. What the other side said last may still lie in the stream.
-    is_mute: bool,
-    /// The stream carries nothing any more.
+    /// The timer that limits how long the last frames of either side may take.
+    linger: Option<Pin<Box<Sleep>>>,
+    /// Writing has failed. The peer's last frames may still be readable.
+    is_unwritable: bool,
+    /// The stream has failed in both directions.
     is_broken: bool,
 }
 
@@ -63,24 +62,26 @@ struct Timer {
 }
 
 impl Timer {
-    /// Whether `at` has come; the task is woken when it does.
+    /// Returns whether `at` has passed. Otherwise the task is woken when it does.
     fn poll(&mut self, at: Time, instant: Instant, cx: &mut Context<'_>) -> bool {
         if self.armed_for != Some(at) {
             self.armed_for = Some(at);
             self.sleep.as_mut().reset(instant);
         }
-        let has_come = self.sleep.as_mut().poll(cx).is_ready();
-        if has_come {
+        let has_expired = self.sleep.as_mut().poll(cx).is_ready();
+        if has_expired {
             self.armed_for = None;
         }
-        has_come
+        has_expired
     }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
+    /// Creates the driver.
+    ///
     /// # Panics
     /// In a runtime without a timer.
-    pub(super) fn new(link: Arc<Link>, io: S, stall: Duration) -> Self {
+    pub(super) fn new(link: Arc<Link>, io: S, write_timeout: Duration) -> Self {
         Driver {
             link,
             io,
@@ -92,28 +93,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 sleep: Box::pin(sleep(Duration::ZERO)),
                 armed_for: None,
             },
-            stall,
+            write_timeout,
             stalled: None,
-            goodbye: None,
-            is_mute: false,
+            linger: None,
+            is_unwritable: false,
             is_broken: false,
         }
     }
 
-    /// One round; whether anything was done.
+    /// Writes, reads and checks deadlines once. Returns whether there was any progress.
     fn round(&mut self, cx: &mut Context<'_>) -> bool {
         let wrote = self.write(cx);
         let read = self.read(cx);
-        let fired = self.look_after_deadlines(cx);
+        let fired = self.handle_deadlines(cx);
         wrote || read || fired
     }
 
-    /// Writes, if there is something to write; whether the stream took any.
+    /// Writes pending output. Returns whether there was any progress.
     fn write(&mut self, cx: &mut Context<'_>) -> bool {
         if self.written == self.batch.len() && !self.next_batch() {
             return self.flush(cx);
         }
-        if self.is_mute {
+        if self.is_unwritable {
             self.written = self.batch.len();
             return true;
         }
@@ -126,15 +127,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 self.stalled = None;
             }
             Poll::Ready(Err(error)) => self.on_unwritable(&error.to_string()),
-            Poll::Pending => return self.is_given_up(cx),
+            Poll::Pending => return self.poll_write_timeout(cx),
         }
         true
     }
 
-    /// Whether the other side has taken nothing for too long.
-    fn is_given_up(&mut self, cx: &mut Context<'_>) -> bool {
-        let stall = self.stall;
-        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(stall)));
+    /// Polls the timer of a blocked write. If it has expired, aborts the connection and returns
+    /// true.
+    fn poll_write_timeout(&mut self, cx: &mut Context<'_>) -> bool {
+        let write_timeout = self.write_timeout;
+        let stalled = self
+            .stalled
+            .get_or_insert_with(|| Box::pin(sleep(write_timeout)));
         let is_over = stalled.as_mut().poll(cx).is_ready();
         if is_over {
             self.link.abort();
@@ -143,7 +147,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         is_over
     }
 
-    /// What is written is to leave, also through what holds it back (TLS). Of no use to the caller: it never asks for a round.
+    /// Flushes streams that buffer writes, such as TLS. Always returns false, because a flush needs
+    /// no further round.
     fn flush(&mut self, cx: &mut Context<'_>) -> bool {
         if self.is_unflushed {
             match Pin::new(&mut self.io).poll_flush(cx) {
@@ -158,28 +163,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         false
     }
 
-    /// Takes frames to write; false if there are none.
+    /// Fills the batch with frames. Returns false if there are none.
     fn next_batch(&mut self) -> bool {
         self.batch.clear();
         self.written = 0;
         let mut state = self.link.lock();
-        let session = &mut state.core.session;
-        while self.batch.len() < WRITE_BYTES && session.poll_output_into(&mut self.batch) {}
+        fill_batch(&mut state.core.session, &mut self.batch);
         if self.batch.is_empty() {
             return false;
         }
-        // What was read only now, because answers had to leave first, has events too; and bodies have room.
-        self.link.settle(state);
+        // Taking output may have resumed input processing, which produces events, and may have
+        // freed buffer space for bodies.
+        self.link.unlock_and_dispatch(state);
         true
     }
 
-    /// Reads, if the session wants it; whether anything came.
+    /// Reads if the session accepts input. Returns whether there was any progress.
     fn read(&mut self, cx: &mut Context<'_>) -> bool {
         if self.is_broken || !self.link.lock().core.session.wants_input() {
             return false;
         }
         self.input.reserve(READ_BYTES);
-        // Polled once: between two rounds such a future keeps nothing.
+        // The future can be dropped after one poll, because `read_buf` is cancel safe.
         match pin!(self.io.read_buf(&mut self.input)).poll(cx) {
             Poll::Ready(Ok(0)) => self.link.close("the peer has closed the connection"),
             Poll::Ready(Ok(_)) => {
@@ -193,41 +198,43 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         true
     }
 
-    fn look_after_deadlines(&mut self, cx: &mut Context<'_>) -> bool {
+    fn handle_deadlines(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(at) = self.link.lock().core.session.poll_timeout() else {
             return false;
         };
-        let has_come = self.timer.poll(at, self.link.clock().instant(at), cx);
-        if has_come {
+        let has_expired = self.timer.poll(at, self.link.clock().instant(at), cx);
+        if has_expired {
             self.link.on_deadline(at);
         }
-        has_come
+        has_expired
     }
 
-    /// Answers that have come are still read: the end of the stream, or its failure, ends the session.
+    /// Handles a write error. Reading continues until the stream ends, so that responses already
+    /// sent are not lost.
     fn on_unwritable(&mut self, why: &str) {
         self.written = self.batch.len();
-        self.is_mute = true;
+        self.is_unwritable = true;
         (self.link).with(|core, _| core.session.handle_unwritable(why));
     }
 
-    /// The stream has failed.
+    /// Ends the session because the stream has failed.
     fn fail(&mut self, why: &str) {
         self.is_broken = true;
         self.link.close(why);
     }
 
-    /// Whether the session has ended, and its last frames are written or will never be.
+    /// Returns whether the task can exit: the session has ended, and its last frames are written or
+    /// can no longer be.
     fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
         if self.is_broken {
             return true;
         }
         let is_closed = self.link.lock().core.session.is_closed();
-        if !is_closed && !self.is_mute {
+        if !is_closed && !self.is_unwritable {
             return false;
         }
-        let most = goodbye(self.stall);
-        let over = self.goodbye.get_or_insert_with(|| Box::pin(sleep(most)));
+        let limit = linger(self.write_timeout);
+        let over = self.linger.get_or_insert_with(|| Box::pin(sleep(limit)));
         if over.as_mut().poll(cx).is_ready() {
             self.link.abort();
             self.fail("the stream no longer accepts writes, and the peer has not closed it");
@@ -246,13 +253,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Driver<S> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let driver = &mut *self;
-        driver.link.on_driver_waits(cx);
+        driver.link.register_driver(cx);
         for _ in 0..ROUNDS_MAX {
-            let has_done = driver.round(cx);
+            let made_progress = driver.round(cx);
             if driver.is_over(cx) {
                 return Poll::Ready(());
             }
-            if !has_done {
+            if !made_progress {
                 return Poll::Pending;
             }
         }
@@ -263,6 +270,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Driver<S> {
 
 impl<S> Drop for Driver<S> {
     fn drop(&mut self) {
-        self.link.on_driver_gone();
+        self.link.on_driver_dropped();
     }
 }

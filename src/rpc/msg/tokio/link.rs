@@ -1,4 +1,4 @@
-//! One session, as tasks share it: the lock around it, and who waits for what.
+//! The state of one connection, shared by its driver and the tasks that use it.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -9,59 +9,41 @@ use std::task::{Context, Poll, Waker};
 use aqueduct_net::Stream;
 use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
-use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
 use crate::detect::Evidence;
-use crate::msg::calls::{Act, Calls, Signal};
+use crate::msg::calls::{Calls, Signal};
 use crate::msg::error::RpcError;
-use crate::msg::error::unknown_method;
-use crate::msg::ext::Ext;
 use crate::msg::health::Health;
-use crate::msg::session::{Request, Session};
+use crate::msg::link_core::{Handler, LinkCore};
+use crate::msg::session::Session;
 use crate::msg::user_timeout::shorten_user_timeout;
 use crate::task_clock::TaskClock;
 
-/// A session that tasks wait for.
+/// The connection state, with tokens as cancellation signals.
 pub(super) type Core = Calls<CancellationToken>;
 
-/// Who serves the calls of the other side. It is called within the runtime.
-pub(super) trait Handler: Send + Sync + 'static {
-    /// A call came; `cancelled` is raised when nobody waits for its answer any more.
-    fn on_request(&self, link: &Arc<Link>, request: Request, cancelled: CancellationToken);
-    /// A one-way message came.
-    fn on_oneway(&self, link: &Arc<Link>, method: u16, ext: Ext, body: Bytes);
-}
-
-/// Closes the connection when nobody holds it any more: no client, and no body of its calls.
-#[derive(Debug)]
-pub(super) struct Owner(pub(super) Arc<Link>);
-
-impl Drop for Owner {
-    fn drop(&mut self) {
-        self.0.finish();
-    }
-}
-
-/// A session, and who waits for what. The stream is the driver's.
+/// A session with the wakers of the tasks that use it. The driver owns the stream.
 pub(super) struct Link {
     state: Mutex<State>,
     pub(super) peer_key: Option<PeerKey>,
     clock: TaskClock,
-    handler: Option<Arc<dyn Handler>>,
+    handler: Option<Handler<Link>>,
 }
 
-/// What the lock guards.
+/// The state behind the link's mutex.
 pub(super) struct State {
     pub(super) core: Core,
-    /// The task that reads and writes, when it waits.
+    /// The waker of the driver task, while it is waiting.
     driver: Option<Waker>,
     waiters: Waiters,
-    /// The stream, for questions; until the driver has ended.
-    probe: Option<Stream>,
+    /// A handle for querying and aborting the stream. It is `None` for other transports, and after
+    /// the driver has ended.
+    transport: Option<Stream>,
 }
 
-/// The locked state. It drops replaced wakers after the lock, because their destructors may take it.
+/// The locked state. It drops replaced wakers after unlocking, because their destructors may take
+/// the lock.
 pub(super) struct Guard<'l> {
     state: MutexGuard<'l, State>,
     replaced: Vec<Waker>,
@@ -81,25 +63,25 @@ impl DerefMut for Guard<'_> {
     }
 }
 
-/// Tasks that wait; at most one for each end of a body.
+/// The wakers of waiting tasks. Each body has at most one reader and one writer.
 #[derive(Default)]
 struct Waiters {
     readers: BTreeMap<u64, Waker>,
     writers: BTreeMap<u64, Waker>,
-    greeted: Option<Waker>,
+    handshake: Option<Waker>,
     idle: Option<Waker>,
 }
 
 impl Waiters {
-    /// Takes those that need not wait any more.
+    /// Removes and returns the wakers of the tasks that can make progress.
     fn due(&mut self, core: &Core) -> Vec<Waker> {
         let mut due = Vec::new();
-        let is_readable = |id: &u64| core.inflows.get(id).is_none_or(|it| it.is_readable());
-        let is_writable = |id: &u64| core.session.body_room(*id) != Some(0);
+        let is_readable = |id: &u64| core.recv_buffers.get(id).is_none_or(|it| it.is_readable());
+        let is_writable = |id: &u64| core.session.body_capacity(*id) != Some(0);
         take(&mut self.readers, is_readable, &mut due);
         take(&mut self.writers, is_writable, &mut due);
         if core.peer.is_some() || core.closed.is_some() {
-            due.extend(self.greeted.take());
+            due.extend(self.handshake.take());
         }
         if !core.session.is_serving() {
             due.extend(self.idle.take());
@@ -121,18 +103,18 @@ fn take(waiters: &mut BTreeMap<u64, Waker>, is_due: impl Fn(&u64) -> bool, due: 
 impl Link {
     /// Creates the shared state of a connection. Nothing is sent until a driver runs.
     pub(super) fn new(
-        probe: Option<Stream>,
+        transport: Option<Stream>,
         begin: impl FnOnce(Time) -> Session,
-        handler: Option<Arc<dyn Handler>>,
+        handler: Option<Handler<Link>>,
     ) -> Self {
-        probe.iter().for_each(shorten_user_timeout);
+        transport.iter().for_each(shorten_user_timeout);
         let clock = TaskClock::start();
-        let peer_key = probe.as_ref().and_then(Stream::peer_key);
+        let peer_key = transport.as_ref().and_then(Stream::peer_key);
         let state = State {
             core: Core::new(begin(clock.now())),
             driver: None,
             waiters: Waiters::default(),
-            probe,
+            transport,
         };
         Link {
             state: Mutex::new(state),
@@ -153,31 +135,27 @@ impl Link {
         self.clock
     }
 
-    /// Changes the session, lets the driver say what follows, and does what follows elsewhere.
-    pub(super) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut Core, Time) -> T) -> T {
-        let mut state = self.lock();
-        let answer = act(&mut state.core, self.clock.now());
-        self.settle(state);
-        answer
-    }
-
-    /// The deadline `at` has come.
+    /// Handles the expiry of the deadline `at`.
     pub(super) fn on_deadline(self: &Arc<Self>, at: Time) {
         let mut state = self.lock();
         let now = self.clock.now().max(at);
-        let heard = state.probe.as_ref().map(|stream| stream.info().since_heard);
+        let heard = state
+            .transport
+            .as_ref()
+            .map(|stream| stream.info().since_heard);
         let session = &mut state.core.session;
-        // What the stream has heard is a sign of life, too.
+        // Any packet that the transport has received counts as a sign of life.
         heard
             .into_iter()
-            .for_each(|ago| session.on_heard(now - ago));
+            .for_each(|ago| session.on_peer_activity(now - ago));
         session.handle_timeout(now);
-        self.settle(state);
+        self.unlock_and_dispatch(state);
     }
 
-    /// Takes the events, lets the lock go, and does what they ask.
-    pub(super) fn settle(self: &Arc<Self>, mut state: Guard<'_>) {
-        let acts = state.core.take_events();
+    /// Takes the session's events, releases the lock, wakes waiting tasks and dispatches the
+    /// events.
+    pub(super) fn unlock_and_dispatch(self: &Arc<Self>, mut state: Guard<'_>) {
+        let actions = state.core.take_events();
         let State { core, waiters, .. } = &mut *state;
         let mut due = waiters.due(core);
         if core.session.has_output() || core.session.is_closed() {
@@ -185,80 +163,52 @@ impl Link {
         }
         drop(state);
         due.into_iter().for_each(Waker::wake);
-        for act in acts {
-            self.run(act);
+        for action in actions {
+            self.dispatch(action);
         }
     }
 
-    fn run(self: &Arc<Self>, act: Act<CancellationToken>) {
-        match (act, &self.handler) {
-            (Act::Done(done, result), _) => done(result),
-            (Act::Timed(timed, rtt), _) => timed(rtt),
-            (Act::Request(request, cancelled), Some(handler)) => {
-                handler.on_request(self, request, cancelled);
-            }
-            (Act::Oneway(method, ext, body), Some(handler)) => {
-                handler.on_oneway(self, method, ext, body);
-            }
-            (Act::Request(request, _), None) => {
-                let status = unknown_method(request.method);
-                self.with(|core, _| core.refuse_unread(request.id, &status));
-            }
-            (Act::Oneway(..), None) => {}
-            (Act::Raise(signal), _) => signal.raise(),
-        }
-    }
-
-    /// This side needs the connection no more: what waits fails, messages that nobody answers still leave.
-    fn finish(self: &Arc<Self>) {
-        self.with(|core, _| core.session.finish("this side has closed the connection"));
-    }
-
-    /// Ends the session: what waits fails.
-    pub(super) fn close(self: &Arc<Self>, why: &str) {
-        self.with(|core, _| core.session.handle_lost(why));
-    }
-
-    /// The other side takes nothing: what is on its way to it is given up.
+    /// Resets the stream and discards its unsent data, because the peer has stopped reading.
     pub(super) fn abort(&self) {
         // Aborting wakes tasks, so it must not happen under the lock.
-        let probe = self.lock().probe.as_ref().map(Stream::try_clone);
-        if let Some(Ok(stream)) = probe {
+        let transport = self.lock().transport.as_ref().map(Stream::try_clone);
+        if let Some(Ok(stream)) = transport {
             stream.abort(0);
         }
     }
 
-    /// The driver waits: it is woken when there is something to say.
-    pub(super) fn on_driver_waits(&self, cx: &Context<'_>) {
+    /// Registers the driver's waker, which is woken when there is output.
+    pub(super) fn register_driver(&self, cx: &Context<'_>) {
         let mut state = self.lock();
         let replaced = state.driver.replace(cx.waker().clone());
         drop(state);
         drop(replaced);
     }
 
-    /// The driver has ended: nothing is sent or heard any more.
-    pub(super) fn on_driver_gone(self: &Arc<Self>) {
-        // First, as whoever is told of the end may ask at once what is known of the stream.
-        let probe = self.lock().probe.take();
-        drop(probe);
+    /// Closes the session after the driver task has ended.
+    pub(super) fn on_driver_dropped(self: &Arc<Self>) {
+        // Drop the stream handle first, because a task that is woken by the close may query it at
+        // once.
+        let transport = self.lock().transport.take();
+        drop(transport);
         self.close("the connection's task has ended");
     }
 
-    /// Waits until the other side has said who it is.
-    pub(super) async fn greeted(&self) -> Result<(), RpcError> {
+    /// Waits for the peer's HELLO.
+    pub(super) async fn handshake(&self) -> Result<(), RpcError> {
         poll_fn(|cx| {
             let mut state = self.lock();
-            if let Some(greeted) = state.core.greeted() {
-                return Poll::Ready(greeted);
+            if let Some(handshake) = state.core.handshake() {
+                return Poll::Ready(handshake);
             }
-            let replaced = state.waiters.greeted.replace(cx.waker().clone());
+            let replaced = state.waiters.handshake.replace(cx.waker().clone());
             state.replaced.extend(replaced);
             Poll::Pending
         })
         .await
     }
 
-    /// Waits until the other side has all answers.
+    /// Waits until all responses have been sent.
     pub(super) async fn idle(&self) {
         poll_fn(|cx| {
             let mut state = self.lock();
@@ -274,35 +224,48 @@ impl Link {
 
     pub(super) fn health(&self) -> Health {
         let state = self.lock();
-        let session = &state.core.session;
-        let probe = state.probe.as_ref();
-        Health {
-            is_open: session.is_open(),
-            leaves: session.peer_leaves().map(str::to_owned),
-            calls: session.calls(),
-            evidence: probe.map(|stream| Evidence::of(&stream.info(), stream.failure())),
-        }
+        let evidence = |stream: &Stream| Evidence::of(&stream.info(), stream.failure());
+        state.core.health(state.transport.as_ref().map(evidence))
+    }
+}
+
+impl LinkCore for Link {
+    type Signal = CancellationToken;
+
+    fn with<T>(self: &Arc<Self>, change: impl FnOnce(&mut Core, Time) -> T) -> T {
+        let mut state = self.lock();
+        let result = change(&mut state.core, self.clock.now());
+        self.unlock_and_dispatch(state);
+        result
+    }
+
+    fn inspect<T>(&self, read: impl FnOnce(&Core) -> T) -> T {
+        read(&self.lock().core)
+    }
+
+    fn handler(&self) -> Option<&Handler<Self>> {
+        self.handler.as_ref()
     }
 }
 
 impl Guard<'_> {
-    /// Wakes this task when the body has something to read, or its end.
-    pub(super) fn on_reader_waits(&mut self, id: u64, cx: &Context<'_>) {
+    /// Registers the task to be woken when the body has data or has ended.
+    pub(super) fn register_reader(&mut self, id: u64, cx: &Context<'_>) {
         let replaced = self.state.waiters.readers.insert(id, cx.waker().clone());
         self.replaced.extend(replaced);
     }
 
-    /// Wakes this task when there is room for more of the body, or nobody wants it.
-    pub(super) fn on_writer_waits(&mut self, id: u64, cx: &Context<'_>) {
+    /// Registers the task to be woken when the body has buffer space or its call has ended.
+    pub(super) fn register_writer(&mut self, id: u64, cx: &Context<'_>) {
         let replaced = self.state.waiters.writers.insert(id, cx.waker().clone());
         self.replaced.extend(replaced);
     }
 
-    pub(super) fn on_reader_leaves(&mut self, id: u64) {
+    pub(super) fn unregister_reader(&mut self, id: u64) {
         self.replaced.extend(self.state.waiters.readers.remove(&id));
     }
 
-    pub(super) fn on_writer_leaves(&mut self, id: u64) {
+    pub(super) fn unregister_writer(&mut self, id: u64) {
         self.replaced.extend(self.state.waiters.writers.remove(&id));
     }
 }
@@ -311,7 +274,7 @@ impl std::fmt::Debug for Link {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let state = self.lock();
         f.debug_struct("Link")
-            .field("stream", &state.probe)
+            .field("stream", &state.transport)
             .finish_non_exhaustive()
     }
 }

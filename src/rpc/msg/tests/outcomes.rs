@@ -1,54 +1,55 @@
-//! Whether a call may have been executed, as its failure says.
+//! Tests that errors report correctly whether the call may have been executed.
 
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
 
 use super::*;
 
-/// A value that cannot be written.
-struct Unwritable;
+/// A value whose serialization fails.
+struct Unserializable;
 
-impl Serialize for Unwritable {
+impl Serialize for Unserializable {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
         Err(S::Error::custom("no such thing on the wire"))
     }
 }
 
-/// Answers as handlers do.
+/// Decodes a request and encodes a response, as a typical handler does.
 fn handler(codec: &impl Codec, body: &[u8]) -> Result<Bytes, Status> {
     let _: u32 = codec.decode(body).map_err(CodecError::refuse)?;
-    // Here it has its effect.
-    Ok(codec.encode(&Unwritable)?)
+    // A real handler would have its side effect here.
+    Ok(codec.encode(&Unserializable)?)
 }
 
 #[test]
-fn an_answer_that_cannot_be_written_is_one_of_a_call_that_was_executed() {
+fn response_encoding_error_reports_possible_execution() {
     let maybe_executed = |status: Status| RpcError::Remote(status).maybe_executed();
     let written = Json.encode(&7).expect("a number");
-    let status = handler(&Json, &written).expect_err("no answer");
+    let status = handler(&Json, &written).expect_err("encoding fails");
     assert!(status.text.contains("no such thing"), "{status}");
     assert!(maybe_executed(status));
-    let status = handler(&Json, b"seven").expect_err("no number");
+    let status = handler(&Json, b"seven").expect_err("decoding fails");
     assert!(!maybe_executed(status));
 
     let written = Postcard.encode(&7_u32).expect("a number");
     assert!(maybe_executed(
-        handler(&Postcard, &written).expect_err("no answer")
+        handler(&Postcard, &written).expect_err("encoding fails")
     ));
     assert!(!maybe_executed(
-        handler(&Postcard, b"").expect_err("no number")
+        handler(&Postcard, b"").expect_err("decoding fails")
     ));
-    // What cannot be read later on says nothing of what was done before.
-    let later = Json.decode::<u32>(b"seven").expect_err("no number");
+    // A decoding error later in a handler does not rule out earlier side effects.
+    let later = Json.decode::<u32>(b"seven").expect_err("decoding fails");
     assert!(maybe_executed(later.into()));
-    // Of the caller's own value nothing was sent.
-    let error = Json.encode(&Unwritable).expect_err("unwritable");
+    // If the caller cannot encode its request, nothing is sent.
+    let error = Json.encode(&Unserializable).expect_err("unwritable");
     assert!(!RpcError::from(error).maybe_executed());
 }
 
-/// One call was sent, the other not, when the stream took nothing more; the answer to the first was on its way.
+/// Writing fails after one call is sent and before another is. The first call must still get its
+/// response.
 #[test]
-fn when_nothing_can_be_written_only_what_was_not_sent_fails() {
+fn write_error_fails_only_unsent_calls() {
     let mut pair = Pair::open();
     let sent = pair.call("question".into());
     pair.run();
@@ -66,10 +67,10 @@ fn when_nothing_can_be_written_only_what_was_not_sent_fails() {
     while let Some(frame) = pair.server.poll_output() {
         pair.client.handle_bytes(pair.now, &frame);
     }
-    let answer = pair.client.poll_event();
+    let response = pair.client.poll_event();
     assert!(
-        matches!(answer, Some(Event::Response { id, .. }) if id == sent),
-        "{answer:?}"
+        matches!(response, Some(Event::Response { id, .. }) if id == sent),
+        "{response:?}"
     );
     pair.client
         .handle_lost("the peer has closed the connection");
@@ -77,9 +78,9 @@ fn when_nothing_can_be_written_only_what_was_not_sent_fails() {
     assert_eq!(pair.client.poll_event(), Some(closed));
 }
 
-/// The repetition was refused; the call itself runs, or ran.
+/// The retry was refused, but the original call may be running or may have run.
 #[test]
-fn a_refusal_because_of_the_key_says_nothing_of_the_call_that_had_it_first() {
+fn idempotency_key_refusal_reports_possible_execution() {
     for code in [code::IN_PROGRESS, code::STALE, code::SESSION_EXPIRED] {
         let error = RpcError::Remote(Status::refused(code, "as you know"));
         assert!(error.maybe_executed() && !error.is_retry_safe(), "{error}");

@@ -1,8 +1,8 @@
-//! The stream is cut at every byte: what the caller is told of his call is never wrong.
+//! Cuts the stream at many offsets, and checks that the caller's result is never wrong.
 
 use super::*;
 
-/// What happened to one call whose stream carried so many bytes each way and no more.
+/// The outcome of a call whose stream was cut after a given number of bytes in each direction.
 struct Cut {
     executed: bool,
     answered: bool,
@@ -62,31 +62,32 @@ fn with_limits(body: &Bytes, up_max: usize, down_max: usize) -> (Cut, usize, usi
 }
 
 impl Cut {
-    fn check(&self, place: &str) {
+    fn check(&self, context: &str) {
         match &self.error {
             None => assert!(
                 self.answered && self.executed,
-                "{place}: no answer and no error"
+                "{context}: no answer and no error"
             ),
             Some(error) => {
-                assert!(!self.answered, "{place}: answered, and {error}");
+                assert!(!self.answered, "{context}: answered, and {error}");
                 assert!(
                     !self.executed || error.maybe_executed(),
-                    "{place}: executed, but {error}"
+                    "{context}: executed, but {error}"
                 );
             }
         }
     }
 }
 
-/// Every byte of a stream where frames begin and end: in the middle of a long body one is as the next.
-fn places(len: usize) -> impl Iterator<Item = usize> {
+/// Returns the offsets at which to cut: every byte near both ends, where the frame boundaries are,
+/// and a sample in between.
+fn cut_offsets(len: usize) -> impl Iterator<Item = usize> {
     let ends = 300;
     (0..len).filter(move |at| *at < ends || *at + ends >= len || at % 311 == 0)
 }
 
 #[test]
-fn m4_a_cut_at_every_byte_never_makes_the_verdict_wrong() {
+fn truncated_stream_never_misreports_execution() {
     for body in [
         Bytes::new(),
         pattern(1, 90),
@@ -95,21 +96,21 @@ fn m4_a_cut_at_every_byte_never_makes_the_verdict_wrong() {
         let (whole, up, down) = with_limits(&body, usize::MAX, usize::MAX);
         assert!(whole.answered && whole.error.is_none());
         let (mut certain, mut unknown) = (0, 0);
-        // Behind the last byte of the answer there may be a CREDIT, which is no loss.
-        let mut judge = |seen: Cut| match seen.error.map(|error| error.maybe_executed()) {
+        // A cut after the response may lose only a CREDIT frame, so the call can still succeed.
+        let mut count = |seen: Cut| match seen.error.map(|error| error.maybe_executed()) {
             Some(true) => unknown += 1,
             Some(false) => certain += 1,
             None => {}
         };
-        for cut in places(up) {
+        for cut in cut_offsets(up) {
             let (seen, ..) = with_limits(&body, cut, usize::MAX);
             seen.check(&format!("cut after {cut} of {up} bytes up"));
-            judge(seen);
+            count(seen);
         }
-        for cut in places(down) {
+        for cut in cut_offsets(down) {
             let (seen, ..) = with_limits(&body, usize::MAX, cut);
             seen.check(&format!("cut after {cut} of {down} bytes down"));
-            judge(seen);
+            count(seen);
         }
         println!(
             "{} bytes: of {up} and {down} cuts {certain} certainly not executed, {unknown} unknown",

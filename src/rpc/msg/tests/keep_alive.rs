@@ -1,4 +1,4 @@
-//! Whether the other side lives: pings, and silence that says something or nothing.
+//! Tests of keep-alive pings and dead peer detection.
 
 use super::*;
 use crate::detect::{Deadline, Pinger};
@@ -20,33 +20,34 @@ fn pings_are_answered() {
     );
 }
 
-/// A driver that asks when it is told to, a peer that is heard all the time, and then a minute in which this process was stopped.
+/// The peer sends traffic continuously, and the driver handles timeouts when they are due. Then
+/// this process is paused for a minute.
 #[test]
-fn who_was_stopped_takes_nobody_for_dead() {
+fn local_pause_does_not_close_the_session() {
     let seconds = Duration::from_secs;
     let pinger = Pinger::new(seconds(3), Deadline::new(seconds(10)));
     for busy_ms in [0, 500, 2_900, 3_100, 20_000] {
         let mut pair = Pair::new();
         pair.client = Session::new(Role::Connector, Hello::default()).with_pings(pinger.clone());
         pair.run();
-        let ask = |pair: &mut Pair| {
+        let handle_timeout = |pair: &mut Pair| {
             if pair.client.poll_timeout().is_some_and(|at| at <= pair.now) {
                 pair.client.handle_timeout(pair.now);
             }
         };
         for _ in 0..busy_ms / 10 {
             pair.now += Duration::from_millis(10);
-            pair.client.on_heard(pair.now);
-            ask(&mut pair);
+            pair.client.on_peer_activity(pair.now);
+            handle_timeout(&mut pair);
         }
-        ask(&mut pair);
+        handle_timeout(&mut pair);
         pair.now += seconds(60);
-        ask(&mut pair);
+        handle_timeout(&mut pair);
         assert!(pair.client.is_open(), "busy for {busy_ms} ms before");
-        // The silence that follows is the other side's.
+        // Silence that continues after the pause closes the session.
         for _ in 0..1_000 {
             pair.now += Duration::from_millis(10);
-            ask(&mut pair);
+            handle_timeout(&mut pair);
         }
         assert!(pair.client.is_closed());
     }

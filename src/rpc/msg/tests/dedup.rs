@@ -1,4 +1,4 @@
-//! Calls that are repeated: each effect once.
+//! Tests that the deduplication table executes each retried call once.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ fn key(client: u128, seq: u64, ack_below: u64) -> IdemKey {
 }
 
 #[test]
-fn answers_are_kept_until_they_are_acknowledged() {
+fn responses_are_stored_until_acknowledged() {
     let mut table = DedupTable::default();
     table.open(1);
     for seq in 1..=5 {
@@ -30,7 +30,7 @@ fn answers_are_kept_until_they_are_acknowledged() {
 }
 
 #[test]
-fn nobody_is_forgotten_for_lack_of_room() {
+fn full_table_refuses_instead_of_evicting() {
     let mut table = DedupTable::new(DedupLimits {
         clients: 2,
         answers: 3,
@@ -46,15 +46,20 @@ fn nobody_is_forgotten_for_lack_of_room() {
     assert_eq!(table.begin(&key(1, 4, 2)), Seen::New);
     assert_eq!(table.begin(&key(2, 1, 1)), Seen::New);
     table.finish(&key(2, 1, 1), vec![0; 100]);
-    assert_eq!(table.begin(&key(2, 2, 1)), Seen::Full, "of bytes");
+    assert_eq!(
+        table.begin(&key(2, 2, 1)),
+        Seen::Full,
+        "the byte limit is reached"
+    );
     table.expire(2);
     assert_eq!(table.begin(&key(2, 1, 1)), Seen::Expired);
     assert!(table.open(3));
 }
 
-/// A call is lost on the way, and answers of later ones fill the table: only its own answer lets the client acknowledge them.
+/// A call is lost, and the responses of later calls fill the table. The client cannot acknowledge
+/// them until the lost call completes.
 #[test]
-fn the_oldest_open_call_finds_room_in_a_full_table() {
+fn full_table_admits_the_oldest_open_call() {
     let limits = DedupLimits {
         clients: 1,
         answers: 3,
@@ -69,26 +74,27 @@ fn the_oldest_open_call_finds_room_in_a_full_table() {
             let key = calls.next_key();
             assert_eq!(table.begin(&key), Seen::New);
             table.finish(&key, vec![0; len]);
-            calls.on_answer(&key);
+            calls.on_response(&key);
         }
         let next = calls.next_key();
         assert_eq!(table.begin(&next), Seen::Full);
         assert_eq!(table.begin(&lost), Seen::New, "{answers} answers");
         table.finish(&lost, vec![0; len]);
-        calls.on_answer(&lost);
+        calls.on_response(&lost);
         assert_eq!(
             table.begin(&next),
             Seen::Full,
-            "the client has said nothing"
+            "the client has not acknowledged yet"
         );
         assert_eq!(table.begin(&calls.next_key()), Seen::New);
         assert_eq!(table.begin(&next), Seen::New);
     }
 }
 
-/// What a key says of answers is true when it is made: a call that was not the oldest then may be by now.
+/// A key's acknowledgement is fixed when it is created, so a retry must update it to be recognized
+/// as the oldest call.
 #[test]
-fn a_call_that_has_become_the_oldest_says_so_when_it_is_repeated() {
+fn retry_key_carries_the_current_acknowledgement() {
     let mut table = DedupTable::new(DedupLimits {
         answers: 2,
         ..DedupLimits::default()
@@ -108,12 +114,12 @@ fn a_call_that_has_become_the_oldest_says_so_when_it_is_repeated() {
             }
         );
         table.abort(&keys[2]);
-        calls.on_answer(key);
+        calls.on_response(key);
     }
-    assert_eq!(table.begin(&calls.again(&keys[2])), Seen::New);
+    assert_eq!(table.begin(&calls.retry_key(&keys[2])), Seen::New);
 }
 
-/// A server with an effect, its table beside it, and the state that survives it.
+/// A server that counts the executions of each call, and has a persistent deduplication table.
 #[derive(Default)]
 struct Store {
     table: DedupTable,
@@ -121,66 +127,68 @@ struct Store {
 }
 
 impl Store {
-    /// Executes a call, unless it was; the answer, if there is one.
+    /// Executes a call unless it is a duplicate, and returns its response if there is one.
     fn call(&mut self, key: &IdemKey) -> Option<Bytes> {
         match self.table.begin(key) {
             Seen::New => {
                 *self.effects.entry((key.client, key.seq)).or_insert(0) += 1;
-                let answer = key.seq.to_be_bytes().to_vec();
-                self.table.finish(key, answer.clone());
-                Some(answer.into())
+                let response = key.seq.to_be_bytes().to_vec();
+                self.table.finish(key, response.clone());
+                Some(response.into())
             }
-            Seen::Done(answer) => Some(answer),
+            Seen::Done(response) => Some(response),
             Seen::Running | Seen::Stale | Seen::Full => None,
-            Seen::Expired => panic!("it was opened"),
+            Seen::Expired => panic!("the client is registered"),
         }
     }
 
-    /// Dies and comes back from what it had written down.
+    /// Simulates a restart by serializing and restoring the table.
     fn restart(&mut self) {
-        let bytes = Postcard.encode(&self.table).expect("it can be written");
-        self.table = Postcard.decode(&bytes).expect("as it was written");
+        let bytes = Postcard.encode(&self.table).expect("serializable");
+        self.table = Postcard.decode(&bytes).expect("deserializable");
     }
 }
 
-/// Every call is sent again and again, overtaken, cut off, and across restarts of the server.
+/// Calls are retried and reordered, responses are lost, and the server restarts.
 #[test]
-fn m6_a_storm_of_repetitions_has_each_effect_once_across_restarts() {
+fn retried_calls_execute_once_across_restarts() {
     for seed in 0..20 {
         println!("seed {seed}");
-        let mut dice = Random::new(seed);
+        let mut rng = Random::new(seed);
         let mut store = Store::default();
         let clients = 5_u128;
         (0..clients).for_each(|client| assert!(store.table.open(client)));
         let mut next = [1_u64; 5];
         let mut open: Vec<BTreeMap<u64, bool>> = vec![BTreeMap::new(); 5];
         for _ in 0..5_000 {
-            let who = dice.below(5);
-            if open[who].len() < 20 && dice.below(2) == 0 {
-                open[who].insert(next[who], false);
-                next[who] += 1;
+            let client_index = rng.below(5);
+            if open[client_index].len() < 20 && rng.below(2) == 0 {
+                open[client_index].insert(next[client_index], false);
+                next[client_index] += 1;
             }
-            if open[who].is_empty() {
+            if open[client_index].is_empty() {
                 continue;
             }
-            let at = dice.below(open[who].len());
-            let seq = *open[who].keys().nth(at).expect("it is there");
-            let ack_below = *open[who].keys().next().expect("not empty");
-            let key = key(u128::try_from(who).expect("small"), seq, ack_below);
-            let answer = store.call(&key).expect("answers that are awaited are kept");
-            assert_eq!(&answer[..], seq.to_be_bytes());
-            // Half of the answers are lost on the way.
-            if dice.below(2) == 0 {
-                open[who].remove(&seq);
+            let at = rng.below(open[client_index].len());
+            let seq = *open[client_index].keys().nth(at).expect("it is there");
+            let ack_below = *open[client_index].keys().next().expect("not empty");
+            let key = key(u128::try_from(client_index).expect("small"), seq, ack_below);
+            let response = store
+                .call(&key)
+                .expect("unacknowledged responses are stored");
+            assert_eq!(&response[..], seq.to_be_bytes());
+            // Half of the responses are lost.
+            if rng.below(2) == 0 {
+                open[client_index].remove(&seq);
             }
-            if dice.below(100) == 0 {
+            if rng.below(100) == 0 {
                 store.restart();
             }
         }
         assert!(store.effects.len() > 1_000);
         assert!(
             store.effects.values().all(|times| *times == 1),
-            "an effect twice"
+            "a call was executed twice"
         );
     }
 }

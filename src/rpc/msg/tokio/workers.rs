@@ -1,0 +1,128 @@
+//! Runs a limited number of handlers as tasks, with a bounded queue that is fair to all
+//! connections.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::FutureExt;
+
+use crate::msg::scheduler::Scheduler;
+
+/// A unit of work for a handler task.
+pub(super) trait Job: Send + 'static {
+    fn run(self) -> impl Future<Output = ()> + Send;
+}
+
+/// Limits the number of jobs that run concurrently.
+pub(super) struct Workers<J> {
+    state: Mutex<State<J>>,
+}
+
+struct State<J> {
+    scheduler: Scheduler<J>,
+    has_stopped: bool,
+}
+
+impl<J: Job> Workers<J> {
+    pub(super) fn new(running_max: usize, waiting_max: usize) -> Arc<Self> {
+        let state = State {
+            scheduler: Scheduler::new(running_max, waiting_max),
+            has_stopped: false,
+        };
+        Arc::new(Workers {
+            state: Mutex::new(state),
+        })
+    }
+
+    /// Queues a connection's job to run in the current runtime. Returns a rejected job if there is
+    /// no capacity, which may be this one or an earlier one of another connection.
+    pub(super) fn run(self: &Arc<Self>, connection: u64, job: J) -> Option<J> {
+        let mut state = self.lock();
+        if state.has_stopped {
+            return Some(job);
+        }
+        state.scheduler.push(connection, job);
+        let ready = state.begin();
+        let refused = state.scheduler.trim();
+        drop(state);
+        self.spawn(ready);
+        refused
+    }
+
+    /// Spawns a task for each job. The lock must not be held, because a runtime that is shutting
+    /// down drops the task at once, and releasing its slot takes the lock.
+    fn spawn(self: &Arc<Self>, ready: Vec<(u64, J)>) {
+        for (connection, job) in ready {
+            let workers = self.clone();
+            tokio::spawn(
+                Permit {
+                    workers,
+                    connection: Some(connection),
+                }
+                .work(job),
+            );
+        }
+    }
+
+    /// Drops the queued jobs. Running jobs finish normally.
+    pub(super) fn stop(&self) {
+        let mut state = self.lock();
+        state.has_stopped = true;
+        let jobs = state.scheduler.clear();
+        drop(state);
+        drop(jobs);
+    }
+}
+
+impl<J> State<J> {
+    /// Assigns slots to queued jobs, and returns those jobs.
+    fn begin(&mut self) -> Vec<(u64, J)> {
+        std::iter::from_fn(|| self.scheduler.begin()).collect()
+    }
+}
+
+impl<J> Workers<J> {
+    fn lock(&self) -> MutexGuard<'_, State<J>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A handler slot, with the connection whose job holds it. Dropping it frees the slot.
+struct Permit<J> {
+    workers: Arc<Workers<J>>,
+    connection: Option<u64>,
+}
+
+impl<J: Job> Permit<J> {
+    async fn work(mut self, first: J) {
+        let mut job = Some(first);
+        while let Some(current) = job {
+            // A panic ends only the job. The panic hook has already reported it.
+            let _ = AssertUnwindSafe(Box::pin(current.run()))
+                .catch_unwind()
+                .await;
+            job = self.next();
+        }
+    }
+
+    /// Returns the next job for this task. If there is none, the slot is freed under the same lock,
+    /// so that no job is left waiting for it.
+    fn next(&mut self) -> Option<J> {
+        let mut state = self.workers.lock();
+        state.scheduler.end(self.connection.take()?);
+        let (connection, job) = state.scheduler.begin()?;
+        self.connection = Some(connection);
+        let others = state.begin();
+        drop(state);
+        self.workers.spawn(others);
+        Some(job)
+    }
+}
+
+impl<J> Drop for Permit<J> {
+    fn drop(&mut self) {
+        if let Some(connection) = self.connection {
+            self.workers.lock().scheduler.end(connection);
+        }
+    }
+}
