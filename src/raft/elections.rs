@@ -11,6 +11,7 @@
 mod view;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_rpc::msg::Backoff;
@@ -20,6 +21,7 @@ use openraft::{Raft, RaftTypeConfig, ServerState};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::view::is_quorum;
 use self::view::{Times, View};
 
 /// A transport for pre-vote requests, such as [`RaftNet`](super::RaftNet).
@@ -32,6 +34,16 @@ pub trait Electorate<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
         node: C::Node,
         request: VoteRequest<C::NodeId>,
     ) -> impl Future<Output = Option<VoteResponse<C::NodeId>>> + Send;
+
+    /// Returns what to add to the election timeouts for slow disks and long paths. The default is
+    /// zero. A wrapper around [`RaftNet`](super::RaftNet) should forward it.
+    fn election_extension(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Names the Raft that late votes are for.
+    #[doc(hidden)]
+    fn attach(&self, _raft: &Arc<Raft<C>>) {}
 }
 
 /// Answers a pre-vote request without changing any state.
@@ -49,7 +61,16 @@ pub async fn would_vote<C: RaftTypeConfig>(
     raft: &Raft<C>,
     request: &VoteRequest<C::NodeId>,
 ) -> Result<VoteResponse<C::NodeId>, Fatal<C::NodeId>> {
-    let view = View::of(raft).await?;
+    answer_pre_vote(raft, request, || Duration::ZERO).await
+}
+
+/// As [`would_vote`], with timeouts that are longer by `extension`.
+pub(crate) async fn answer_pre_vote<C: RaftTypeConfig>(
+    raft: &Raft<C>,
+    request: &VoteRequest<C::NodeId>,
+    extension: impl FnOnce() -> Duration,
+) -> Result<VoteResponse<C::NodeId>, Fatal<C::NodeId>> {
+    let view = View::of(raft).await?.extended(extension());
     let grants = view.would_vote_for(request);
     Ok(VoteResponse::new(&view.vote, view.last_log, grants))
 }
@@ -89,6 +110,8 @@ pub async fn elections<C: RaftTypeConfig>(
     electorate: impl Electorate<C>,
     seed: u64,
 ) {
+    let raft = Arc::new(raft);
+    electorate.attach(&raft);
     let _stead = Stead::take(&raft);
     let times = Times::of(raft.config());
     let mut asks = Backoff::new(times.turn, times.lease, seed);
@@ -98,11 +121,13 @@ pub async fn elections<C: RaftTypeConfig>(
         sleep(times.turn * view.place()).await;
     }
     while let Ok(view) = View::of(&raft).await {
+        let view = view.extended(electorate.election_extension());
         let left = view.due().saturating_sub(view.quiet_for());
         if !left.is_zero() || !view.may_stand() {
             asks.reset();
             // Who may not stand looks again as often as one whose leader speaks.
-            sleep(left.max(times.turn)).await;
+            // The extension may end during the wait.
+            sleep(left.min(times.lease).max(times.turn)).await;
         } else if !is_wanted(&view, &electorate).await {
             let soon = times.turn / 2;
             let pause = if view.is_its_turn() {

@@ -67,11 +67,21 @@ impl QuorumGuard {
     /// assert!(guard.may_speak(begin + ms(1_202), Some(ms(20))), "a quorum answers");
     /// ```
     pub fn may_speak(&mut self, now: Time, since_quorum: Option<Duration>) -> bool {
-        if since_quorum.is_none_or(|since| since <= self.patience) {
+        self.may_speak_extended(now, since_quorum, Duration::ZERO)
+    }
+
+    /// As [`QuorumGuard::may_speak`], with every period longer by `extension`.
+    pub(crate) fn may_speak_extended(
+        &mut self,
+        now: Time,
+        since_quorum: Option<Duration>,
+        extension: Duration,
+    ) -> bool {
+        if since_quorum.is_none_or(|since| since <= self.patience + extension) {
             self.phase = Phase::Trusted;
             return true;
         }
-        let until = now + self.period;
+        let until = now + self.period + extension;
         self.phase = match self.phase {
             Phase::Trusted => Phase::Silent { until },
             Phase::Silent { until: end } if end <= now => Phase::Speaks { until },

@@ -3,7 +3,7 @@
 //!
 //! * [`RedbLog`] stores the log and vote, with checksums.
 //! * [`RaftNet`] calls other nodes, and [`RaftService`] and [`RaftServer`] respond.
-//! * [`RaftProfile`] sets the timeouts.
+//! * [`RaftProfile`] sets the shortest timeouts. They grow on slow disks and long paths.
 //! * [`elections`] adds pre-vote, and [`QuorumGuard`] silences a leader without a quorum.
 //! * [`ReadBatcher`] batches linearizable reads.
 //! * [`PeerIdentity`] ties files and connections to one cluster and node.
@@ -25,6 +25,7 @@ mod guard;
 mod identify;
 mod identity;
 mod keys;
+mod latency;
 mod ledger;
 mod log;
 mod net;

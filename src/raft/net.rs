@@ -6,9 +6,11 @@
 //! refused before anything is said.
 
 mod alike;
+mod ballot;
 mod budget;
 mod client;
 mod commit;
+mod confirm;
 mod connection;
 mod founding;
 mod handover;
@@ -24,7 +26,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use openraft::{BasicNode, LogId, Raft, RaftNetworkFactory, RaftTypeConfig};
@@ -32,6 +34,7 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::task::JoinSet;
 
 use self::alike::service;
+use self::ballot::Ballot;
 pub use self::client::RaftPeer;
 use self::connection::Target;
 pub use self::health::{ClassHealth, PeerHealth};
@@ -40,6 +43,7 @@ use self::quorum::Quorum;
 use super::gate::{Gate, IDENTIFIES};
 use super::identify::Identifier;
 use super::keys::NodeKeys;
+use super::latency::Latency;
 use super::log::{LogLink, RedbLog, Unflushed};
 use super::wire::{Head, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
@@ -109,9 +113,10 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         self
     }
 
-    /// Sets the timeouts for the quorum guard and reconnection. The default is
-    /// [`RaftProfile::lan`].
+    /// Sets the timeouts for the quorum guard and reconnection, and the latency above which
+    /// timeouts are extended. The default is [`RaftProfile::lan`].
     pub fn profile(mut self, profile: &RaftProfile) -> Self {
+        self.settings.heartbeat = profile.heartbeat;
         self.settings.election_max = profile.election_max;
         self.settings.pause_max = pause_max(profile);
         self
@@ -194,6 +199,9 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         let shared = Shared {
             identifier: gate.map(|gate| Arc::new(Identifier::new(gate, head, clock, timeout))),
             unflushed,
+            latency: Arc::new(Latency::new(clock, self.settings.heartbeat)),
+            raft: Mutex::default(),
+            ballot: Mutex::new(None),
             addresses: Mutex::new(BTreeMap::new()),
             guard: Mutex::new(QuorumGuard::new(self.settings.election_max)),
             quorum: Mutex::new(None),
@@ -255,6 +263,10 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     /// Both are present if the network is connected to a log.
     identifier: Option<Arc<Identifier>>,
     unflushed: Option<Unflushed>,
+    latency: Arc<Latency>,
+    /// Weak, because Raft owns the network.
+    raft: Mutex<Weak<Raft<C>>>,
+    ballot: Mutex<Option<Ballot<C>>>,
 }
 
 fn head<C: RaftTypeConfig>(settings: &Settings) -> Head {
@@ -294,6 +306,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
                 connect_timeout: Duration::from_secs(5),
                 snapshot_idle: Duration::from_secs(10),
                 snapshot_install: Duration::from_secs(60),
+                heartbeat: lan.heartbeat,
                 election_max: lan.election_max,
                 pause_max: pause_max(&lan),
                 seed: u64::from_ne_bytes(seed),
@@ -337,7 +350,14 @@ impl<C: RaftTypeConfig> RaftNet<C> {
             ));
             (identifier, task)
         });
-        RaftService::new(self.shared.settings.clone(), raft, protection)
+        let (raft, shared) = (Arc::new(raft), &self.shared);
+        *lock(&shared.raft) = Arc::downgrade(&raft);
+        RaftService::new(
+            shared.settings.clone(),
+            shared.latency.clone(),
+            raft,
+            protection,
+        )
     }
 
     /// Serves Raft requests on a listener until the returned server is dropped.
@@ -361,6 +381,12 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     pub fn has_quorum(&self) -> bool {
         self.shared.may_speak();
         lock(&self.shared.guard).has_quorum()
+    }
+
+    /// Returns how much longer than its profile this node waits for a quorum, because it has
+    /// measured a slow disk or a long path. Add it to your own timeouts for the cluster.
+    pub fn timeout_extension(&self) -> Duration {
+        self.shared.latency.quorum_extension()
     }
 
     /// Returns the status of the connections to a peer, or `None` if openraft has not contacted it
@@ -414,7 +440,8 @@ impl<C: RaftTypeConfig> Shared<C> {
             let quorum = quorum.as_mut();
             quorum.and_then(|quorum| quorum.since(self.clock.now()))
         };
-        lock(&self.guard).may_speak(self.clock.now(), since_quorum)
+        let extension = self.latency.quorum_extension();
+        lock(&self.guard).may_speak_extended(self.clock.now(), since_quorum, extension)
     }
 
     /// The connections to a node; those to an address where it is no more are dropped.
@@ -447,7 +474,12 @@ impl<C: RaftTypeConfig> Shared<C> {
             last_found: Arc::default(),
         };
         let seed = self.settings.seed ^ u64::from(crc32c::crc32c(&target.hello.expect_node));
-        let peer = Peer::new(target, self.clock, seed, self.settings.append_bytes_max);
+        let peer = Peer::new(
+            target,
+            self.latency.clone(),
+            seed,
+            self.settings.append_bytes_max,
+        );
         let peer = Arc::new(peer);
         peers.insert(id.clone(), peer.clone());
         peer

@@ -11,10 +11,10 @@ const FSYNC: Duration = Duration::from_millis(10);
 /// The least time for a snapshot to be installed.
 const INSTALL_MIN: Duration = Duration::from_secs(10);
 
-/// The timeouts of a cluster, which all nodes should share.
+/// The shortest timeouts of a cluster. [`RaftNet`](super::RaftNet) extends them when one RTT plus an
+/// `fsync` exceeds the heartbeat interval.
 ///
-/// The heartbeat interval is also the deadline of `AppendEntries`, so it must exceed one RTT plus
-/// an `fsync`. By default, openraft starts an election after `election_max` plus a random time
+/// By default, openraft starts an election after `election_max` plus a random time
 /// between `election_min` and `election_max`, checked every 1.5 heartbeats.
 ///
 /// ```

@@ -5,6 +5,7 @@
 //! the same one.
 
 use std::fmt;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::error::{CheckIsLeaderError, Fatal, RaftError};
@@ -18,7 +19,11 @@ pub type ReadError<C> = RaftError<
     CheckIsLeaderError<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>,
 >;
 
-type Confirmed<C> = Result<Option<LogId<<C as RaftTypeConfig>::NodeId>>, ReadError<C>>;
+pub(crate) type Confirmed<C> = Result<Option<LogId<<C as RaftTypeConfig>::NodeId>>, ReadError<C>>;
+
+/// Confirms leadership once.
+type Confirm<C> =
+    Arc<dyn Fn(Raft<C>) -> Pin<Box<dyn Future<Output = Confirmed<C>> + Send>> + Send + Sync>;
 
 /// A batcher that confirms leadership once for many concurrent reads. Clones share the
 /// confirmations.
@@ -28,14 +33,24 @@ type Confirmed<C> = Result<Option<LogId<<C as RaftTypeConfig>::NodeId>>, ReadErr
 /// and then reads its own state.
 pub struct ReadBatcher<C: RaftTypeConfig> {
     raft: Raft<C>,
+    confirm: Confirm<C>,
     rounds: Arc<Rounds<Confirmed<C>>>,
 }
 
 impl<C: RaftTypeConfig> ReadBatcher<C> {
-    /// Creates a batcher for this node.
+    /// Creates a batcher for this node, whose reads fail unless a quorum responds within one
+    /// heartbeat interval. [`RaftNet::read_batcher`](crate::RaftNet::read_batcher) has no such limit.
     pub fn new(raft: Raft<C>) -> Self {
+        let confirm: Confirm<C> = Arc::new(|raft| {
+            Box::pin(async move { raft.get_read_log_id().await.map(|(read, _)| read) })
+        });
+        ReadBatcher::with_confirmation(raft, confirm)
+    }
+
+    pub(crate) fn with_confirmation(raft: Raft<C>, confirm: Confirm<C>) -> Self {
         ReadBatcher {
             raft,
+            confirm,
             rounds: Arc::default(),
         }
     }
@@ -49,11 +64,8 @@ impl<C: RaftTypeConfig> ReadBatcher<C> {
     /// # Cancel safety
     /// Cancelling does not affect other readers.
     pub async fn read_log_id(&self) -> Confirmed<C> {
-        let raft = self.raft.clone();
-        let confirm = move || {
-            let raft = raft.clone();
-            async move { raft.get_read_log_id().await.map(|(read, _)| read) }
-        };
+        let (raft, confirm) = (self.raft.clone(), self.confirm.clone());
+        let confirm = move || confirm(raft.clone());
         let stopped = || Err(RaftError::Fatal(Fatal::Stopped));
         self.rounds.join(confirm).await.unwrap_or_else(stopped)
     }
@@ -86,6 +98,7 @@ impl<C: RaftTypeConfig> Clone for ReadBatcher<C> {
     fn clone(&self) -> Self {
         ReadBatcher {
             raft: self.raft.clone(),
+            confirm: self.confirm.clone(),
             rounds: self.rounds.clone(),
         }
     }

@@ -24,7 +24,8 @@ use tokio::task::JoinHandle;
 
 use self::group::{Group, Protection};
 use super::admission::Card;
-use super::elections::would_vote;
+use super::elections::answer_pre_vote;
+use super::latency::{Latency, Source};
 use super::roster::Name;
 use super::settings::Settings;
 use super::wire::is_torn;
@@ -66,16 +67,23 @@ const LONG_MAX: usize = 16;
 /// ```
 pub struct RaftService<C: RaftTypeConfig> {
     settings: Settings,
+    latency: Arc<Latency>,
     groups: Arc<RwLock<BTreeMap<u64, Arc<Group<C>>>>>,
     /// Places for requests that are long.
     long: Arc<Semaphore>,
 }
 
 impl<C: RaftTypeConfig> RaftService<C> {
-    pub(super) fn new(settings: Settings, raft: Raft<C>, protection: Option<Protection>) -> Self {
+    pub(super) fn new(
+        settings: Settings,
+        latency: Arc<Latency>,
+        raft: Arc<Raft<C>>,
+        protection: Option<Protection>,
+    ) -> Self {
         let groups = BTreeMap::from([(settings.group, Group::new(raft, protection))]);
         RaftService {
             settings,
+            latency,
             groups: Arc::new(RwLock::new(groups)),
             long: Arc::new(Semaphore::new(LONG_MAX)),
         }
@@ -93,7 +101,7 @@ impl<C: RaftTypeConfig> RaftService<C> {
     /// mode, that group's [node keys](super::RaftNetBuilder::node_keys) apply to all groups.
     pub fn add_group(&self, group: u64, raft: Raft<C>) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
-        groups.insert(group, Group::new(raft, None));
+        groups.insert(group, Group::new(Arc::new(raft), None));
     }
 
     /// Stops serving a group.
@@ -191,7 +199,12 @@ where
             ids.find(|id| Some(id.index) == applied),
         ];
         group.check_history(peer, &request.vote, ids).await?;
+        let (begun, has_entries) = (self.latency.clock.now(), !request.entries.is_empty());
         let response = group.raft.append_entries(request).await.map_err(fatal)?;
+        if has_entries && response.is_success() {
+            self.latency
+                .record(Source::Disk, self.latency.clock.now() - begun);
+        }
         let is_current = !matches!(response, AppendEntriesResponse::HigherVote(_));
         if let Some(identifier) = group.identifier().filter(|_| is_current) {
             identifier.on_leader_heard();
@@ -202,13 +215,27 @@ where
     async fn vote(&self, peer: &Hello, body: Bytes) -> Result<VoteResponse<C::NodeId>, Fault> {
         let (group, request) = self.request::<VoteRequest<C::NodeId>>(peer, body, |it| &it.vote)?;
         group.check_may_vote()?;
-        group.raft.vote(request).await.map_err(fatal)
+        let begun = self.latency.clock.now();
+        let response = group.raft.vote(request).await.map_err(fatal)?;
+        if response.vote_granted {
+            self.latency
+                .record(Source::Disk, self.latency.clock.now() - begun);
+        }
+        Ok(response)
     }
 
     async fn pre_vote(&self, peer: &Hello, body: Bytes) -> Result<VoteResponse<C::NodeId>, Fault> {
         let (group, request) = self.request::<VoteRequest<C::NodeId>>(peer, body, |it| &it.vote)?;
         group.check_may_vote()?;
-        would_vote(&group.raft, &request).await.map_err(fatal)
+        let begun = self.latency.clock.now();
+        // A candidate learns that its disk is slow from requests that wait behind its own vote.
+        let extension = || {
+            self.latency.record_stall(self.latency.clock.now() - begun);
+            self.latency.election_extension()
+        };
+        answer_pre_vote(&group.raft, &request, extension)
+            .await
+            .map_err(fatal)
     }
 
     async fn identify(&self, peer: &Hello, mut body: Bytes) -> Result<Option<Card>, Fault> {
@@ -313,6 +340,7 @@ impl<C: RaftTypeConfig> Clone for RaftService<C> {
     fn clone(&self) -> Self {
         RaftService {
             settings: self.settings.clone(),
+            latency: self.latency.clone(),
             groups: self.groups.clone(),
             long: self.long.clone(),
         }

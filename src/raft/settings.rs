@@ -13,6 +13,7 @@ pub(super) struct Settings {
     pub(super) connect_timeout: Duration,
     pub(super) snapshot_idle: Duration,
     pub(super) snapshot_install: Duration,
+    pub(super) heartbeat: Duration,
     pub(super) election_max: Duration,
     pub(super) pause_max: Duration,
     pub(super) seed: u64,

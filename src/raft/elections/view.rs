@@ -8,6 +8,8 @@ use openraft::error::Fatal;
 use openraft::raft::VoteRequest;
 use openraft::{Config, EffectiveMembership, Instant, LogId, Raft, RaftTypeConfig, Vote};
 
+use crate::latency::FACTOR;
+
 /// The times of a cluster, as its elections use them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Times {
@@ -27,6 +29,17 @@ impl Times {
             turn: Duration::from_millis(config.heartbeat_interval) / 2,
         }
     }
+}
+
+/// Whether these nodes include a majority of each configuration of the membership.
+pub(crate) fn is_quorum<C: RaftTypeConfig>(
+    membership: &EffectiveMembership<C::NodeId, C::Node>,
+    ids: &BTreeSet<C::NodeId>,
+) -> bool {
+    membership.get_joint_config().iter().all(|voters| {
+        let count = voters.iter().filter(|id| ids.contains(id)).count();
+        count * 2 > voters.len()
+    })
 }
 
 /// A node at one moment.
@@ -64,6 +77,14 @@ impl<C: RaftTypeConfig> View<C> {
             membership,
             times: Times::of(raft.config()),
         })
+    }
+
+    /// Lengthens the timeouts, and each election slot by the latency that caused the extension.
+    pub(super) fn extended(mut self, extension: Duration) -> Self {
+        self.times.lease += extension;
+        self.times.campaign += extension;
+        self.times.turn += extension / FACTOR;
+        self
     }
 
     /// For how long nobody has led or stood.
@@ -164,11 +185,7 @@ impl<C: RaftTypeConfig> View<C> {
 
     /// Whether these can elect: a majority of each of the memberships that count.
     pub(super) fn is_quorum(&self, ids: &BTreeSet<C::NodeId>) -> bool {
-        let configs = self.membership.get_joint_config();
-        configs.iter().all(|voters| {
-            let count = voters.iter().filter(|id| ids.contains(id)).count();
-            count * 2 > voters.len()
-        })
+        is_quorum::<C>(&self.membership, ids)
     }
 
     /// What this node would ask the others.

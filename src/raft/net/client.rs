@@ -1,14 +1,13 @@
 //! Implements openraft's `RaftNetwork` for one peer.
 
 mod append;
+mod beats;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_rpc::msg;
-use aqueduct_rpc::msg::CodecError;
-use bytes::Bytes;
 use openraft::error::{
     Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed,
     SnapshotMismatch, StreamingError, Timeout, Unreachable,
@@ -22,16 +21,16 @@ use openraft::{
     AnyError, LogId, OptionalSend, RPCTypes, RaftLogId, RaftNetwork, RaftTypeConfig, Snapshot,
     SnapshotSegmentId, Vote,
 };
-use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 
 use self::append::Underway;
+use self::beats::Beats;
 use super::commit::Confirmed;
 use super::peer::{Class, Peer};
 use super::snapshot::{self, Sending, Stopped};
 use super::verdict::{Answer, Failure, Verdict};
 use super::{NodeAddr, PAUSE_MIN, Shared, lock};
-use crate::wire::{APPEND, Fault, FaultKind, INSTALL_CHUNK, VOTE};
+use crate::wire::{Fault, FaultKind, INSTALL_CHUNK};
 
 /// A client for one node, which implements openraft's `RaftNetwork`.
 ///
@@ -48,6 +47,7 @@ pub struct RaftPeer<C: RaftTypeConfig> {
 struct Progress<C: RaftTypeConfig> {
     /// The entries on their way.
     underway: Option<Underway<C>>,
+    beats: Beats<C>,
     confirmed: Option<Confirmed<C>>,
     /// The last entry that the peer has acknowledged to this leader.
     matched: Option<LogId<C::NodeId>>,
@@ -68,23 +68,23 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
             peer,
             progress: Mutex::new(Progress {
                 underway: None,
+                beats: Beats::new(),
                 confirmed: None,
                 matched: None,
             }),
         }
     }
 
-    /// Calls, and says what openraft is to be told if it fails.
-    async fn call<T: DeserializeOwned, E: std::error::Error>(
+    /// What openraft is told of a control call that continues after its deadline.
+    fn pending<E: std::error::Error>(
         &self,
-        (class, action): (Class, RPCTypes),
-        method: u16,
-        body: Result<Bytes, CodecError>,
+        action: RPCTypes,
         patience: Duration,
-    ) -> Outcome<C, T, E> {
-        let body = body.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
-        let called = self.peer.call(class, method, body, patience).await;
-        called.map_err(|failed| self.failed((class, action), failed, patience))
+    ) -> RPCError<C::NodeId, C::Node, E> {
+        match self.peer.is_silent(Class::Control, patience) {
+            true => RPCError::Unreachable(unreachable(&Failure::Late { heard: false })),
+            false => RPCError::Timeout(self.timeout(action, patience)),
+        }
     }
 
     /// What openraft is told of a failed call.
@@ -146,6 +146,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
+        self.progress().beats.retain_for(&rpc);
         // openraft counts this node towards the quorum before its disk has the entries.
         if let (Some(unflushed), Some(committed)) = (&self.shared.unflushed, &rpc.leader_commit) {
             let flushed = unflushed.wait(committed.index).await;
@@ -169,8 +170,15 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
             self.peer.tell::<C>(body.clone(), timeout);
             return Ok(AppendEntriesResponse::Success);
         }
-        let kind = (Class::Control, RPCTypes::AppendEntries);
-        let answer = self.call(kind, APPEND, body, timeout).await;
+        let body = body.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
+        let (peer, action) = (self.peer.clone(), RPCTypes::AppendEntries);
+        let beats = &mut self.progress().beats;
+        beats.send(&peer, body, timeout);
+        let answer = match beats.newest(timeout).await {
+            Some(Ok(response)) => Ok(response),
+            Some(Err((failure, verdict))) => Err(self.told(action, &failure, verdict, timeout)),
+            None => Err(self.pending(action, timeout)),
+        };
         self.note_answer(&answer, Confirmed::by(&rpc, now), timeout);
         answer
     }
@@ -282,7 +290,11 @@ where
         let body = self.shared.head().request(&rpc);
         let body = body.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
         let patience = option.soft_ttl();
-        let asked = self.peer.ask(VOTE, body, patience).await;
+        let voter = (self.target.clone(), self.peer.clone());
+        let voted = self.shared.request_vote(voter, (rpc, body), patience);
+        let Ok(Ok(asked)) = tokio::time::timeout(patience, voted).await else {
+            return Err(self.pending(RPCTypes::Vote, patience));
+        };
         asked.map_err(|(failure, verdict)| self.told(RPCTypes::Vote, &failure, verdict, patience))
     }
 

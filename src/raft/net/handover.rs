@@ -10,7 +10,6 @@ use std::time::Duration;
 use openraft::{Instant, Raft, RaftMetrics, RaftTypeConfig, ServerState};
 use tokio::time::timeout;
 
-use super::peer::Class;
 use super::{NodeAddr, RaftNet};
 use crate::wire::CAMPAIGN;
 
@@ -24,8 +23,8 @@ where
     ///
     /// Stop proposing entries first, and keep serving Raft requests until this returns. The result
     /// is `None` if this node is not the leader, or no successor is elected within twice the
-    /// maximum election timeout. A leader that was elected less than one such timeout ago first
-    /// waits for the rest of it.
+    /// maximum election timeout and [its extension](RaftNet::timeout_extension). A leader that was
+    /// elected less than one election timeout ago first waits for the rest of it.
     ///
     /// # Cancel safety
     /// An election that has started continues.
@@ -47,7 +46,7 @@ where
                 () = self.nominate_while_leading(raft) => None,
             }
         };
-        let limit = self.shared.settings.election_max * 2;
+        let limit = (self.shared.settings.election_max + self.timeout_extension()) * 2;
         timeout(limit, elected).await.ok().flatten()
     }
 
@@ -118,9 +117,7 @@ where
         let request = self.shared.head().request(&(&metrics.vote, rounds)).ok()?;
         let peer = self.shared.peer(id, &node.addr());
         let limit = self.shared.settings.election_max / 2;
-        peer.call(Class::Control, CAMPAIGN, request, limit)
-            .await
-            .ok()
+        peer.call_while_alive(CAMPAIGN, request, limit).await.ok()
     }
 }
 

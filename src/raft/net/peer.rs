@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use aqueduct_rpc::msg::CallOptions;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::task_clock::TaskClock;
@@ -15,12 +16,18 @@ use super::connection::{Connection, Target};
 use super::health::{ClassHealth, PeerHealth};
 use super::verdict::Failure;
 use crate::identify::REFUSED;
+use crate::latency::{Latency, Source};
 use crate::wire::read_answer;
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesResponse;
 
 use super::lock;
 use crate::wire::APPEND;
+
+/// How long a peer that acknowledges packets may take to respond on the control connection.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection is not silent before this many RTTs have passed, which allows a retransmission.
+const SILENT_RTTS: u32 = 4;
 
 /// What a call is like: each class has a connection of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,11 +52,12 @@ pub(super) struct Peer {
     pub(super) has_lost_entries: AtomicBool,
     pub(super) clock: TaskClock,
     pub(super) seed: u64,
+    latency: Arc<Latency>,
 }
 
 impl Peer {
-    pub(super) fn new(target: Target, clock: TaskClock, seed: u64, append_max: usize) -> Self {
-        let addr = target.addr.clone();
+    pub(super) fn new(target: Target, latency: Arc<Latency>, seed: u64, append_max: usize) -> Self {
+        let (addr, clock) = (target.addr.clone(), latency.clock);
         let connection = |class: u64| {
             let seed = seed.wrapping_add(class);
             Arc::new(Connection::new(target.clone(), clock, seed))
@@ -63,6 +71,7 @@ impl Peer {
             has_lost_entries: AtomicBool::new(false),
             clock,
             seed,
+            latency,
         }
     }
 
@@ -101,12 +110,30 @@ impl Peer {
         }
     }
 
+    /// Returns the smoothed RTT of a connection, or zero if it is not open.
+    pub(super) fn srtt(&self, class: Class) -> Duration {
+        let health = self.connection(class).health();
+        let srtt = health.and_then(|(health, _)| health.evidence?.srtt);
+        srtt.unwrap_or_default()
+    }
+
+    /// Returns `silence`, or more if the path is too long for it.
+    pub(super) fn silence_limit(&self, class: Class, silence: Duration) -> Duration {
+        silence.max(self.srtt(class) * SILENT_RTTS)
+    }
+
+    /// Records that the peer has stored what was sent at `sent`.
+    pub(super) fn record_write(&self, sent: Time) {
+        let source = Source::Write(self.addr.clone());
+        self.latency.record(source, self.clock.now() - sent);
+    }
+
     /// Whether nothing has come on this connection for so long, or it is not open.
     pub(super) fn is_silent(&self, class: Class, time: Duration) -> bool {
         let health = self.connection(class).health();
         let evidence = health.and_then(|(health, _)| health.evidence);
         let since_heard = evidence.and_then(|evidence| evidence.since_heard);
-        since_heard.is_none_or(|since| since > time)
+        since_heard.is_none_or(|since| since > self.silence_limit(class, time))
     }
 
     pub(super) fn connection(&self, class: Class) -> &Arc<Connection> {
@@ -141,6 +168,37 @@ impl Peer {
             (Failure::of(error, heard), Some(number))
         })?;
         self.read(class, number, answer)
+    }
+
+    /// Calls on the control connection, and waits while the peer's transport responds, because its
+    /// Raft may be waiting for the disk. `silence` also limits the wait for a connection.
+    pub(super) async fn call_while_alive<T: DeserializeOwned>(
+        &self,
+        method: u16,
+        body: Bytes,
+        silence: Duration,
+    ) -> Result<T, (Failure, Option<u64>)> {
+        let opened = self.connection(Class::Control).client(silence).await;
+        let (client, number) = opened.map_err(|failure| (failure, None))?;
+        let options = CallOptions {
+            timeout: Some(RESPONSE_TIMEOUT.max(silence)),
+            ..CallOptions::default()
+        };
+        let called = self.clock.now();
+        let mut call = std::pin::pin!(client.call_with(method, body, &options));
+        let answered = loop {
+            let limit = self.silence_limit(Class::Control, silence);
+            match tokio::time::timeout(limit, &mut call).await {
+                Ok(answered) => break answered,
+                Err(_) if was_heard(&client, limit) => client.prod(),
+                Err(_) => return Err((Failure::Late { heard: false }, Some(number))),
+            }
+        };
+        let answer = answered.map_err(|error| (Failure::of(error, true), Some(number)))?;
+        // The call includes waits for the disk, and the smoothed RTT lags when a path gets shorter.
+        let rtt = self.srtt(Class::Control).min(self.clock.now() - called);
+        self.latency.record(Source::Path(self.addr.clone()), rtt);
+        self.read(Class::Control, number, answer)
     }
 
     /// Reads an answer, and takes note of it.

@@ -1,15 +1,16 @@
 //! Questions for a vote, and for whether there would be one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::RaftTypeConfig;
 use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::{Raft, RaftTypeConfig};
 use serde::de::DeserializeOwned;
 
 use super::peer::{Class, Peer};
 use super::verdict::{Answer, Failure, Verdict};
-use super::{NodeAddr, RaftNet};
+use super::{NodeAddr, RaftNet, lock};
 use crate::elections::Electorate;
 use crate::wire::PRE_VOTE;
 
@@ -25,7 +26,7 @@ impl Peer {
         let begun = self.clock.now();
         loop {
             let left = patience.saturating_sub(self.clock.now() - begun);
-            let called = self.call(Class::Control, method, body.clone(), left);
+            let called = self.call_while_alive(method, body.clone(), patience);
             let (failure, number) = match called.await {
                 Ok(response) => return Ok(response),
                 Err(failed) => failed,
@@ -54,11 +55,24 @@ where
         let peer = self.shared.peer(&target, &node.addr());
         // Who asks waits no longer than an election: a connection that stands still has to be given up before, or it never is.
         let patience = self.shared.settings.election_max / 4;
-        let asked = peer.ask(PRE_VOTE, body, patience).await;
+        // A response that is too late for the caller still measures the path.
+        let asked = tokio::spawn(async move { peer.ask(PRE_VOTE, body, patience).await });
+        let asked = asked.await.ok()?;
         asked
             .inspect_err(
                 |(failure, _)| tracing::debug!(%target, %failure, "the pre-vote was not sent"),
             )
             .ok()
+    }
+
+    fn election_extension(&self) -> Duration {
+        self.shared.latency.election_extension()
+    }
+
+    fn attach(&self, raft: &Arc<Raft<C>>) {
+        let mut attached = lock(&self.shared.raft);
+        if attached.strong_count() == 0 {
+            *attached = Arc::downgrade(raft);
+        }
     }
 }

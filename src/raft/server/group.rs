@@ -16,13 +16,13 @@ use crate::wire::{Fault, FaultKind};
 pub(crate) type Protection = (Arc<Identifier>, JoinSet<()>);
 
 pub(super) struct Group<C: RaftTypeConfig> {
-    pub(super) raft: Raft<C>,
+    pub(super) raft: Arc<Raft<C>>,
     data: watch::Receiver<RaftDataMetrics<C::NodeId>>,
     protection: Option<Protection>,
 }
 
 impl<C: RaftTypeConfig> Group<C> {
-    pub(super) fn new(raft: Raft<C>, protection: Option<Protection>) -> Arc<Self> {
+    pub(super) fn new(raft: Arc<Raft<C>>, protection: Option<Protection>) -> Arc<Self> {
         Arc::new(Group {
             data: raft.data_metrics(),
             raft,

@@ -30,6 +30,7 @@ struct Image {
     faults: Faults,
     /// The next sync waits until this channel closes.
     stall: Option<mpsc::Receiver<()>>,
+    sync_time: std::time::Duration,
     /// Changes and syncs that still take effect; `None`: all of them. One count for all files of a machine.
     power: Arc<Mutex<Option<usize>>>,
 }
@@ -83,6 +84,11 @@ impl Change {
 impl FaultyDisk {
     pub(crate) fn set_faults(&self, faults: Faults) {
         self.0.lock().unwrap().faults = faults;
+    }
+
+    /// Makes each sync block for this long.
+    pub(crate) fn set_sync_time(&self, time: std::time::Duration) {
+        self.0.lock().unwrap().sync_time = time;
     }
 
     /// Blocks the next sync until the returned sender is dropped.
@@ -214,6 +220,8 @@ impl StorageBackend for FaultyDisk {
     fn sync_data(&self) -> io::Result<()> {
         let stall = self.0.lock().unwrap().stall.take();
         stall.into_iter().flatten().for_each(drop);
+        let sync_time = self.0.lock().unwrap().sync_time;
+        std::thread::sleep(sync_time);
         let mut image = self.0.lock().unwrap();
         image.syncs += 1;
         if image.faults.syncs_fail {

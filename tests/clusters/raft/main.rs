@@ -21,6 +21,7 @@ mod machine;
 mod network;
 mod node;
 mod protection;
+mod slow;
 mod snapshots;
 mod store;
 

@@ -137,7 +137,7 @@ fn r2_another_node_cluster_or_version_is_refused_before_anything_is_said() {
 }
 
 #[test]
-fn r2_a_slow_peer_is_a_timeout_keeps_its_connection_and_loses_it_at_the_third() {
+fn r2_slow_peer_times_out_but_keeps_its_connection() {
     block_on(async {
         let net = net(identity(1)).await;
         let addr = fake(hello_of(2).await, |cx, _| async move {
@@ -145,15 +145,11 @@ fn r2_a_slow_peer_is_a_timeout_keeps_its_connection_and_loses_it_at_the_third() 
             Err(Status::new(256, "too late"))
         });
         let mut peer = peer_at(&net, addr.await).await;
-        for round in 0..2 {
-            for missed in 1..=3_u32 {
-                let error = heartbeat(&mut peer).await.expect_err("it does not answer");
-                assert!(matches!(error, RPCError::Timeout(_)), "{error:?}");
-                let health = net.peer_health(&2).unwrap();
-                assert_eq!(health.control.opened, round + 1);
-                assert_eq!(health.control.missed, missed % 3);
-                assert_eq!(health.control.is_open, missed < 3);
-            }
+        for _ in 0..4 {
+            let error = heartbeat(&mut peer).await.expect_err("it does not answer");
+            assert!(matches!(error, RPCError::Timeout(_)), "{error:?}");
+            let health = net.peer_health(&2).unwrap();
+            assert_eq!((health.control.opened, health.control.is_open), (1, true));
         }
     });
 }

@@ -37,11 +37,11 @@ pub(crate) fn profile() -> RaftProfile {
     RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(120))
 }
 
-pub(crate) fn config() -> Arc<Config> {
+fn config(profile: &RaftProfile) -> Arc<Config> {
     Arc::new(Config {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
-        ..profile().config("test").unwrap()
+        ..profile.config("test").unwrap()
     })
 }
 
@@ -102,6 +102,10 @@ impl Electorate<Types> for CutNet {
     ) -> Option<VoteResponse<u64>> {
         self.cuts.check(self.me, target).ok()?;
         self.net.ask(target, node, request).await
+    }
+
+    fn election_extension(&self) -> Duration {
+        self.net.election_extension()
     }
 }
 
@@ -181,10 +185,21 @@ impl Node {
         cuts: &Cuts,
         is_protected: bool,
     ) -> Node {
+        Node::start_with_profile(id, addr, disk, cuts, is_protected, &profile()).await
+    }
+
+    pub(crate) async fn start_with_profile(
+        id: u64,
+        addr: Option<SocketAddr>,
+        disk: FaultyDisk,
+        cuts: &Cuts,
+        is_protected: bool,
+        profile: &RaftProfile,
+    ) -> Node {
         let endpoint = bind(addr).await;
         let addr = endpoint.local_addr().unwrap();
         let listener = endpoint.listen().unwrap();
-        let builder = RaftNet::<Types>::builder(endpoint, identity(id)).profile(&profile());
+        let builder = RaftNet::<Types>::builder(endpoint, identity(id)).profile(profile);
         let log = RedbLog::open_backend(disk.clone(), None, &identity(id), &LogConfig::default());
         let log = log.unwrap();
         let builder = if is_protected {
@@ -200,7 +215,7 @@ impl Node {
             cuts: cuts.clone(),
         };
         let electorate = cut_net.clone();
-        let raft = Raft::new(id, config(), cut_net, log, machine.clone());
+        let raft = Raft::new(id, config(profile), cut_net, log, machine.clone());
         let raft = raft.await.unwrap();
         let server = net.serve(listener, raft.clone());
         let mut standing = JoinSet::new();

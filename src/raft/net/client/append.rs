@@ -15,11 +15,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use openraft::error::{PayloadTooLarge, RPCError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{LogId, RPCTypes, RaftLogId, RaftTypeConfig, Vote};
 
+use super::beats::Beaten;
 use super::{Outcome, RaftFailure, RaftPeer, network, unreachable};
 use crate::net::lock;
 use crate::net::peer::{Class, Peer};
@@ -43,13 +45,22 @@ pub(super) struct Underway<C: RaftTypeConfig> {
     entries: usize,
     bytes: usize,
     call: Call<C>,
-    /// The heartbeat that goes beside it.
-    beat: Option<Call<C>>,
+    begun: Time,
 }
 
-fn begin<C: RaftTypeConfig>(peer: &Arc<Peer>, class: Class, body: Bytes) -> Call<C> {
+fn begin<C: RaftTypeConfig>(peer: &Arc<Peer>, body: Bytes) -> Call<C> {
     let peer = Arc::clone(peer);
-    Box::pin(async move { peer.call(class, APPEND, body, PATIENCE).await })
+    Box::pin(async move {
+        // Connecting is not part of the sample.
+        let opened = peer.connection(Class::Log).client(PATIENCE).await;
+        opened.map_err(|failure| (failure, None))?;
+        let sent = peer.clock.now();
+        let answered: Answered<C> = peer.call(Class::Log, APPEND, body, PATIENCE).await;
+        if answered.as_ref().is_ok_and(|it| it.is_success()) {
+            peer.record_write(sent);
+        }
+        answered
+    })
 }
 
 fn last_of<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> Option<LogId<C::NodeId>> {
@@ -88,22 +99,22 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         if let Ok(answered) = tokio::time::timeout(half, &mut underway.call).await {
             return self.on_answer(&underway, last, answered, patience);
         }
-        let beat = match underway.beat.take() {
-            Some(beat) => {
-                // A peer whose disk stalls has acknowledged all by now: asked nothing, it would be as silent as one that is gone.
-                self.peer.connection(Class::Log).prod();
-                beat
-            }
-            None => self.beat(&underway, committed)?,
-        };
-        let beat = underway.beat.insert(beat);
+        let (peer, body) = (self.peer.clone(), self.beat(&underway, committed)?);
+        let beats = &mut self.progress().beats;
+        if beats.is_waiting() {
+            // A peer whose disk stalls has acknowledged all by now: asked nothing, it would be as silent as one that is gone.
+            peer.connection(Class::Log).prod();
+        }
+        beats.send(&peer, body, patience * 2);
         tokio::select! {
             biased;
             answered = &mut underway.call => {
                 self.on_answer(&underway, last, answered, patience)
             }
-            beaten = beat => self.on_beat(underway, beaten, patience),
-            () = tokio::time::sleep(half) => self.on_late(underway, patience),
+            beaten = beats.newest(half) => match beaten {
+                Some(beaten) => self.on_beat(underway, beaten, patience),
+                None => self.on_late(underway, patience),
+            }
         }
     }
 
@@ -120,8 +131,8 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
             last: last_of(rpc),
             entries,
             bytes,
-            call: begin::<C>(&self.peer, Class::Log, body),
-            beat: None,
+            call: begin::<C>(&self.peer, body),
+            begun: self.peer.clock.now(),
         })
     }
 
@@ -130,15 +141,14 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         &self,
         underway: &Underway<C>,
         committed: Option<LogId<C::NodeId>>,
-    ) -> Outcome<C, Call<C>, RaftFailure<C>> {
+    ) -> Outcome<C, Bytes, RaftFailure<C>> {
         let rpc = AppendEntriesRequest::<C> {
             vote: underway.vote.clone(),
             prev_log_id: underway.prev.clone(),
             entries: Vec::new(),
             leader_commit: committed,
         };
-        let body = self.request(&rpc)?;
-        Ok(begin::<C>(&self.peer, Class::Control, body))
+        self.request(&rpc)
     }
 
     fn request(&self, rpc: &AppendEntriesRequest<C>) -> Outcome<C, Bytes, RaftFailure<C>> {
@@ -169,17 +179,17 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
     /// The peer lives, and the entries are still on their way.
     fn on_beat(
         &mut self,
-        mut underway: Underway<C>,
-        beaten: Answered<C>,
+        underway: Underway<C>,
+        beaten: Beaten<C>,
         patience: Duration,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
-        underway.beat = None;
-        let kind = (Class::Control, RPCTypes::AppendEntries);
-        match beaten.map_err(|failed| self.failed(kind, failed, patience))? {
+        let action = RPCTypes::AppendEntries;
+        match beaten.map_err(|(failure, verdict)| self.told(action, &failure, verdict, patience))? {
             AppendEntriesResponse::Success => {}
             response => return Ok(response),
         }
-        if self.peer.is_silent(Class::Log, patience * 2) {
+        let is_open = self.peer.connection(Class::Log).open_number().is_some();
+        if is_open && self.is_overdue(&underway) && self.peer.is_silent(Class::Log, patience * 2) {
             // It answers there and acknowledges nothing here: what was on its way is lost.
             return Err(self.give_up(Class::Log, patience));
         }
@@ -202,7 +212,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         patience: Duration,
     ) -> Outcome<C, AppendEntriesResponse<C::NodeId>, RaftFailure<C>> {
         let is_silent = |class| self.peer.is_silent(class, patience);
-        if is_silent(Class::Log) && is_silent(Class::Control) {
+        if self.is_overdue(&underway) && is_silent(Class::Log) && is_silent(Class::Control) {
             self.give_up(Class::Control, patience);
             return Err(self.give_up(Class::Log, patience));
         }
@@ -210,6 +220,12 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         self.progress().underway = Some(underway);
         let timeout = self.timeout(RPCTypes::AppendEntries, patience);
         Err(RPCError::Timeout(timeout))
+    }
+
+    /// Whether the entries have taken longer than the path explains.
+    fn is_overdue(&self, underway: &Underway<C>) -> bool {
+        let limit = |class| self.peer.silence_limit(class, Duration::ZERO);
+        self.peer.clock.now() - underway.begun > limit(Class::Log).max(limit(Class::Control))
     }
 
     /// Nothing comes on this connection any more.
@@ -229,7 +245,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
 
     /// What follows should take less time, if it can be cut.
     fn shorten(&self, underway: &Underway<C>) {
-        if underway.entries > 1 {
+        if underway.entries > 1 && self.is_overdue(underway) {
             lock(&self.peer.budget).on_late(underway.bytes);
         }
     }

@@ -7,8 +7,11 @@ use aqueduct_testkit::relay::{Impairments, Relay};
 use openraft::error::RPCError;
 use openraft::raft::AppendEntriesResponse;
 use openraft::testing::log_id;
+use tokio::sync::Semaphore;
 
-use super::{TTL, append, fake, hello_of, is_heartbeat, large, net, peer_at, success, unreachable};
+use super::{
+    TTL, append, fake, heartbeat, hello_of, is_heartbeat, large, net, peer_at, success, unreachable,
+};
 use crate::{block_on, identity};
 
 /// An entry that takes longer than openraft gives it gets there all the same, once, while heartbeats go beside it.
@@ -96,5 +99,29 @@ fn a_peer_whose_disk_stalls_keeps_its_connections_as_long_as_it_is_there() {
         // What was on its way may still be heard.
         let _ = append(&mut peer, large(), TTL / 4).await;
         unreachable(append(&mut peer, large(), TTL / 4).await);
+    });
+}
+
+/// openraft confirms each read through a new client.
+#[test]
+fn late_heartbeats_count_only_for_their_own_client() {
+    block_on(async {
+        let net = net(identity(1)).await;
+        let responses = Arc::new(Semaphore::new(0));
+        let allowed = responses.clone();
+        let addr = fake(hello_of(2).await, move |_, _| {
+            let allowed = allowed.clone();
+            async move {
+                allowed.acquire().await.unwrap().forget();
+                Ok(success())
+            }
+        });
+        let addr = addr.await;
+        let mut stream = peer_at(&net, addr).await;
+        heartbeat(&mut stream).await.unwrap_err();
+        responses.add_permits(1);
+        heartbeat(&mut peer_at(&net, addr).await).await.unwrap_err();
+        assert!(heartbeat(&mut stream).await.unwrap().is_success());
+        heartbeat(&mut stream).await.unwrap_err();
     });
 }

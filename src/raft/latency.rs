@@ -1,0 +1,150 @@
+//! Measures disks and paths, and derives how much longer than the profile's timeouts to wait.
+//!
+//! The extension only delays decisions to give up, so no safety property depends on it, and nodes
+//! need not agree on it.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use aqueduct_proto::time::Time;
+use aqueduct_rpc::task_clock::TaskClock;
+
+/// A voter hears the winner after two writes and one RTT. The rest is a margin.
+pub(crate) const FACTOR: u32 = 4;
+/// Longer samples count as this, which bounds what a paused process can add.
+const SAMPLE_MAX: Duration = Duration::from_secs(5);
+/// An idle cluster writes nothing, so it would never notice that its disks are fast again.
+const ELECTION_MEMORY: Duration = Duration::from_secs(3);
+/// A leader must not doubt its quorum during the first write after a pause.
+const QUORUM_MEMORY: Duration = Duration::from_secs(300);
+
+/// What a sample measures. A peer is identified by its address.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Source {
+    /// This node storing a vote or entries.
+    Disk,
+    /// The RTT to a peer.
+    Path(String),
+    /// A peer storing a vote or entries, including the RTT.
+    Write(String),
+}
+
+/// The latest sample of each source.
+#[derive(Debug)]
+pub(crate) struct Latency {
+    pub(crate) clock: TaskClock,
+    /// The latency that the profile allows for.
+    heartbeat: Duration,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Only the samples that exceed the heartbeat interval.
+    slow: BTreeMap<Source, (Duration, Time)>,
+    /// For the disk, paths and remote writes.
+    is_logged: [bool; 3],
+}
+
+impl Latency {
+    pub(crate) fn new(clock: TaskClock, heartbeat: Duration) -> Self {
+        Latency {
+            clock,
+            heartbeat,
+            state: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn record(&self, source: Source, sample: Duration) {
+        let (mut state, now) = (self.lock(), self.clock.now());
+        if sample <= self.heartbeat {
+            state.slow.remove(&source);
+            return;
+        }
+        let (kind, what, address) = match &source {
+            Source::Disk => (0, "a write to this node's disk", ""),
+            Source::Path(address) => (1, "the round trip to ", address.as_str()),
+            Source::Write(address) => (2, "a write to the disk of ", address.as_str()),
+        };
+        if !std::mem::replace(&mut state.is_logged[kind], true) {
+            let (address, millis) = (address.escape_debug(), sample.as_millis());
+            tracing::warn!("{what}{address} took {millis} ms, so Raft extends its timeouts");
+        }
+        state.slow.retain(|_, (_, at)| now - *at <= QUORUM_MEMORY);
+        state.slow.insert(source, (sample.min(SAMPLE_MAX), now));
+    }
+
+    /// Records a wait behind other work, which cannot show that the disk is fast.
+    pub(crate) fn record_stall(&self, stall: Duration) {
+        if stall > self.heartbeat {
+            self.record(Source::Disk, stall);
+        }
+    }
+
+    /// Returns what to add to the election timeouts.
+    pub(crate) fn election_extension(&self) -> Duration {
+        self.extension(ELECTION_MEMORY)
+    }
+
+    /// Returns what to add to the time after which a quorum or leader counts as lost.
+    pub(crate) fn quorum_extension(&self) -> Duration {
+        self.extension(QUORUM_MEMORY)
+    }
+
+    fn extension(&self, memory: Duration) -> Duration {
+        let (state, now) = (self.lock(), self.clock.now());
+        let (mut disk, mut path, mut write) = Default::default();
+        for (source, (sample, at)) in &state.slow {
+            let longest: &mut Duration = match source {
+                Source::Disk => &mut disk,
+                Source::Path(_) => &mut path,
+                Source::Write(_) => &mut write,
+            };
+            if now - *at <= memory.max(*sample * FACTOR) {
+                *longest = (*longest).max(*sample);
+            }
+        }
+        write.max(disk + path).saturating_sub(self.heartbeat) * FACTOR
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ms(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_fast_sample_ends_the_extension() {
+        let latency = Latency::new(TaskClock::start(), ms(50));
+        latency.record(Source::Disk, ms(150));
+        latency.record_stall(ms(1));
+        assert_eq!(latency.election_extension(), ms(400));
+        latency.record(Source::Path("a".into()), ms(80));
+        latency.record(Source::Path("b".into()), ms(1));
+        assert_eq!(latency.election_extension(), ms(720));
+        latency.record(Source::Disk, ms(50));
+        latency.record(Source::Path("a".into()), ms(1));
+        assert_eq!(latency.quorum_extension(), ms(0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn samples_are_capped_and_expire() {
+        let latency = Latency::new(TaskClock::start(), ms(50));
+        latency.record(Source::Write("a".into()), ms(3_600_000));
+        assert_eq!(latency.election_extension(), ms(19_800));
+        latency.record(Source::Write("a".into()), ms(150));
+        tokio::time::advance(ELECTION_MEMORY + ms(1)).await;
+        assert_eq!(latency.election_extension(), ms(0));
+        assert_eq!(latency.quorum_extension(), ms(400));
+        tokio::time::advance(QUORUM_MEMORY).await;
+        assert_eq!(latency.quorum_extension(), ms(0));
+    }
+}

@@ -1,0 +1,124 @@
+//! Counts the votes that arrive after openraft has stopped waiting for them.
+//!
+//! openraft waits `election_timeout_min` for a vote, which a slow disk or a long path exceeds in
+//! every term. A vote is a durable promise for its term, so it is valid however late it arrives.
+//! Once a quorum has granted one, the candidate passes the committed vote to its own Raft. That
+//! makes it the leader, unless it has seen a higher vote.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::{Raft, RaftTypeConfig, Vote};
+use tokio::sync::oneshot;
+
+use super::peer::{Class, Peer};
+use super::verdict::{Failure, Verdict};
+use super::{Shared, lock};
+use crate::elections::is_quorum;
+use crate::wire::VOTE;
+
+type Voted<C> = Result<VoteResponse<<C as RaftTypeConfig>::NodeId>, (Failure, Verdict)>;
+
+/// The votes for this node's latest candidacy.
+pub(super) struct Ballot<C: RaftTypeConfig> {
+    vote: Vote<C::NodeId>,
+    granted: BTreeSet<C::NodeId>,
+    has_late_votes: bool,
+}
+
+impl<C: RaftTypeConfig> Shared<C> {
+    /// Requests a vote in the background. It is counted here if the receiver has been dropped.
+    pub(super) fn request_vote(
+        self: &Arc<Self>,
+        (voter, peer): (C::NodeId, Arc<Peer>),
+        (request, body): (VoteRequest<C::NodeId>, Bytes),
+        silence: Duration,
+    ) -> oneshot::Receiver<Voted<C>> {
+        let (shared, (done, result)) = (self.clone(), oneshot::channel());
+        tokio::spawn(async move {
+            let control = peer.connection(Class::Control);
+            // The call reports a failure to connect.
+            let _ = control.client(shared.settings.connect_timeout).await;
+            let begun = peer.clock.now();
+            let voted: Voted<C> = peer.ask(VOTE, body, silence).await;
+            let response = voted.as_ref().ok().cloned();
+            if response.as_ref().is_some_and(|it| it.vote_granted) {
+                peer.record_write(begun);
+            }
+            let is_late = done.send(voted).is_err();
+            if let Some(response) = response {
+                shared.on_vote(voter, request, response, is_late).await;
+            }
+        });
+        result
+    }
+
+    async fn on_vote(
+        &self,
+        voter: C::NodeId,
+        mut request: VoteRequest<C::NodeId>,
+        response: VoteResponse<C::NodeId>,
+        is_late: bool,
+    ) {
+        let Some(raft) = lock(&self.raft).upgrade() else {
+            return;
+        };
+        if response.vote_granted && response.vote == request.vote {
+            let granted = self.count(&request.vote, voter, is_late);
+            if !has_won(&raft, request.vote.clone(), granted).await {
+                return;
+            }
+            request.vote.committed = true;
+        } else if is_late && response.vote.leader_id().get_term() > request.vote.leader_id().term {
+            // As in openraft, a refusal tells the candidate of a higher term.
+            request.vote = response.vote;
+            request.vote.committed = false;
+        } else {
+            return;
+        }
+        // It fails only if Raft has stopped.
+        let _ = raft.vote(request).await;
+    }
+
+    /// Returns the nodes that have granted `vote`, or `None` if openraft can count them itself.
+    fn count(
+        &self,
+        vote: &Vote<C::NodeId>,
+        voter: C::NodeId,
+        is_late: bool,
+    ) -> Option<BTreeSet<C::NodeId>> {
+        let mut ballot = lock(&self.ballot);
+        ballot.take_if(|it| it.vote < *vote);
+        // openraft stores its own vote before it requests others.
+        let ballot = ballot.get_or_insert_with(|| Ballot {
+            vote: vote.clone(),
+            granted: BTreeSet::from([self.id.clone()]),
+            has_late_votes: false,
+        });
+        if ballot.vote != *vote {
+            return None;
+        }
+        ballot.granted.insert(voter);
+        ballot.has_late_votes |= is_late;
+        ballot.has_late_votes.then(|| ballot.granted.clone())
+    }
+}
+
+/// Whether the node is still the candidate of `vote`, and `granted` is a quorum. Its log and
+/// membership cannot change while its vote stays the same.
+async fn has_won<C: RaftTypeConfig>(
+    raft: &Raft<C>,
+    vote: Vote<C::NodeId>,
+    granted: Option<BTreeSet<C::NodeId>>,
+) -> bool {
+    let Some(granted) = granted else {
+        return false;
+    };
+    let has_won = raft.with_raft_state(move |state| {
+        *state.vote_ref() == vote && is_quorum::<C>(state.membership_state.effective(), &granted)
+    });
+    has_won.await.unwrap_or(false)
+}

@@ -1,0 +1,88 @@
+//! Heartbeats that outlive openraft's deadline of one heartbeat interval.
+//!
+//! Each call sends a new heartbeat, so a follower hears its leader equally often on any path. If
+//! the response is late, the call returns that of an earlier heartbeat with the same vote and log
+//! position. openraft confirms each read through a new client, which has no earlier heartbeats.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::{LogId, RaftTypeConfig, Vote};
+use tokio::task::JoinSet;
+
+use crate::net::peer::{Class, Peer};
+use crate::net::verdict::{Failure, Verdict};
+use crate::wire::APPEND;
+
+/// Enough for an RTT of more than 1 s, and a bound on the calls that a hung peer holds.
+const IN_FLIGHT_MAX: usize = 32;
+
+pub(super) type Beaten<C> =
+    Result<AppendEntriesResponse<<C as RaftTypeConfig>::NodeId>, (Failure, Verdict)>;
+type Subject<N> = (Vote<N>, Option<LogId<N>>);
+
+/// The heartbeats in flight on one replication stream.
+pub(super) struct Beats<C: RaftTypeConfig> {
+    subject: Option<Subject<C::NodeId>>,
+    calls: JoinSet<(u64, Beaten<C>)>,
+    sent: u64,
+}
+
+impl<C: RaftTypeConfig> Beats<C> {
+    pub(super) fn new() -> Self {
+        Beats {
+            subject: None,
+            calls: JoinSet::new(),
+            sent: 0,
+        }
+    }
+
+    /// Discards the heartbeats whose responses would not apply to this request.
+    pub(super) fn retain_for(&mut self, rpc: &AppendEntriesRequest<C>) {
+        let subject = Some((rpc.vote.clone(), rpc.prev_log_id.clone()));
+        if self.subject != subject {
+            (self.subject, self.calls) = (subject, JoinSet::new());
+        }
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
+    /// Sends a heartbeat, which fails once the peer has been silent for `silence`.
+    pub(super) fn send(&mut self, peer: &Arc<Peer>, body: Bytes, silence: Duration) {
+        if self.calls.len() >= IN_FLIGHT_MAX {
+            return;
+        }
+        self.sent += 1;
+        let (peer, number) = (peer.clone(), self.sent);
+        self.calls.spawn(async move {
+            let result = peer.call_while_alive(APPEND, body, silence).await;
+            let judge = |(failure, connection)| {
+                let control = peer.connection(Class::Control);
+                let verdict = control.on_failure(&failure, connection);
+                (failure, verdict)
+            };
+            (number, result.map_err(judge))
+        });
+    }
+
+    /// Waits up to `timeout` for the last heartbeat, and returns the newest result.
+    pub(super) async fn newest(&mut self, timeout: Duration) -> Option<Beaten<C>> {
+        let mut newest: Option<(u64, Beaten<C>)> = None;
+        let collect = async {
+            while let Some(Ok((number, result))) = self.calls.join_next().await {
+                if newest.as_ref().is_none_or(|(known, _)| *known < number) {
+                    newest = Some((number, result));
+                }
+                if number == self.sent {
+                    self.calls = JoinSet::new();
+                }
+            }
+        };
+        let _ = tokio::time::timeout(timeout, collect).await;
+        newest.map(|(_, result)| result)
+    }
+}

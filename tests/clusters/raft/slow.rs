@@ -1,0 +1,165 @@
+//! Clusters with the default timeouts on slow disks and long paths.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aqueduct_raft::RaftProfile;
+use aqueduct_testkit::relay::{Impairments, Relay};
+use openraft::{BasicNode, ServerState};
+use tokio::time::{sleep, timeout};
+
+use crate::block_on;
+use crate::cluster::{leader, write};
+use crate::faulty_disk::FaultyDisk;
+use crate::node::{Cuts, Node, PATIENCE};
+
+/// A commit takes two of these, which is longer than openraft waits for a vote.
+const SLOW_SYNC: Duration = Duration::from_millis(80);
+
+async fn start(id: u64, profile: &RaftProfile, sync: Duration) -> Node {
+    let disk = FaultyDisk::default();
+    let node = Node::start_with_profile(id, None, disk, &Cuts::default(), true, profile).await;
+    node.disk.set_sync_time(sync);
+    node
+}
+
+async fn slow_nodes(count: u64) -> Vec<Node> {
+    let mut nodes = Vec::new();
+    for id in 1..=count {
+        nodes.push(start(id, &RaftProfile::lan(), SLOW_SYNC).await);
+    }
+    nodes
+}
+
+fn members(nodes: &[Node]) -> BTreeMap<u64, BasicNode> {
+    let member = |node: &Node| (node.id, BasicNode::new(node.addr));
+    nodes.iter().map(member).collect()
+}
+
+/// Puts a relay between each pair of nodes, and returns them by caller and target.
+fn separate(nodes: &[Node], rtt: Duration) -> BTreeMap<(u64, u64), Relay> {
+    let mut relays = BTreeMap::new();
+    for from in nodes {
+        for to in nodes.iter().filter(|to| to.id != from.id) {
+            let impairments = Impairments {
+                delay: rtt / 2,
+                ..Impairments::default()
+            };
+            let relay = Relay::start(to.addr, impairments);
+            let address = relay.local_addr().to_string();
+            from.net.override_address(to.id, Some(address));
+            relays.insert((from.id, to.id), relay);
+        }
+    }
+    relays
+}
+
+/// Writes one string, and checks that a linearizable read finds it.
+async fn write_and_read(nodes: &[Node], written: &mut Vec<String>) {
+    let served = async {
+        write(nodes, 1, written).await;
+        loop {
+            let node = &nodes[leader(nodes).await];
+            match node
+                .net
+                .read_batcher(node.raft.clone())
+                .linearizable()
+                .await
+            {
+                Ok(()) => return node.machine.strings(),
+                Err(error) => println!("reading again: {error}"),
+            }
+        }
+    };
+    let mut found = timeout(PATIENCE, served).await.expect("the cluster serves");
+    found.dedup();
+    assert_eq!(found, *written);
+}
+
+#[test]
+fn slow_disks_elect_serve_and_replace_a_leader() {
+    block_on(async {
+        let (mut nodes, mut written) = (slow_nodes(3).await, Vec::new());
+        let first = &nodes[0];
+        let created = first.net.initialize(&first.raft, members(&nodes)).await;
+        assert!(created.unwrap());
+        write_and_read(&nodes, &mut written).await;
+        let old = &nodes[leader(&nodes).await];
+        assert!(old.net.hand_over(&old.raft).await.is_some());
+        write_and_read(&nodes, &mut written).await;
+        nodes.remove(leader(&nodes).await).stop().await;
+        write_and_read(&nodes, &mut written).await;
+        for node in &nodes {
+            let term = node.raft.metrics().borrow().current_term;
+            assert!(term < 10, "three elections took {term} terms");
+            assert!(!node.net.timeout_extension().is_zero());
+        }
+    });
+}
+
+#[test]
+fn timeouts_shrink_when_the_disks_recover() {
+    block_on(async {
+        let (nodes, mut written) = (slow_nodes(2).await, Vec::new());
+        nodes[0].raft.initialize(members(&nodes)).await.unwrap();
+        write_and_read(&nodes, &mut written).await;
+        let is_extended = |node: &Node| !node.net.timeout_extension().is_zero();
+        assert!(nodes.iter().all(is_extended));
+        for node in &nodes {
+            node.disk.set_sync_time(Duration::ZERO);
+        }
+        while nodes.iter().any(is_extended) {
+            assert!(written.len() < 100, "the timeouts stay extended");
+            write(&nodes, 1, &mut written).await;
+        }
+    });
+}
+
+#[test]
+fn late_votes_of_a_minority_elect_no_leader() {
+    block_on(async {
+        let mut nodes = slow_nodes(4).await;
+        let members = members(&nodes);
+        for node in nodes.split_off(2) {
+            node.stop().await;
+        }
+        nodes[0].raft.initialize(members).await.unwrap();
+        // The candidate measures the voter's disk when the late vote arrives.
+        let arrived = async {
+            while nodes[0].net.timeout_extension().is_zero() {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(PATIENCE, arrived).await.expect("node 2 votes");
+        sleep(SLOW_SYNC).await;
+        let state = nodes[0].raft.with_raft_state(|state| state.server_state);
+        assert_eq!(state.await.unwrap(), ServerState::Candidate);
+    });
+}
+
+/// The old leader still believes in its quorum long after the others have replaced it.
+#[test]
+fn replaced_leader_with_longer_timeouts_serves_no_read() {
+    block_on(async {
+        let mut patient = RaftProfile::lan();
+        patient.election_max = PATIENCE;
+        let mut nodes = vec![start(1, &patient, Duration::ZERO).await];
+        for id in [2, 3] {
+            nodes.push(start(id, &RaftProfile::lan(), Duration::ZERO).await);
+        }
+        let (relays, mut written) = (separate(&nodes, Duration::from_millis(160)), Vec::new());
+        nodes[0].raft.initialize(members(&nodes)).await.unwrap();
+        write_and_read(&nodes, &mut written).await;
+        assert_eq!(leader(&nodes).await, 0);
+        let old = nodes.remove(0);
+        for ((from, to), relay) in &relays {
+            relay.cut(*from == old.id || *to == old.id);
+        }
+        write_and_read(&nodes, &mut written).await;
+        assert!(old.net.has_quorum());
+        assert_eq!(old.raft.metrics().borrow().state, ServerState::Leader);
+        let reads = old.net.read_batcher(old.raft.clone());
+        reads.linearizable().await.unwrap_err();
+        old.raft.ensure_linearizable().await.unwrap_err();
+    });
+}
