@@ -38,7 +38,7 @@ pub struct ClientConfig {
     /// The total timeout of a call, including retries. Default 10 s.
     pub timeout: Duration,
     /// The timeout of one attempt. Default 1 s. Early attempts that any node can serve get as
-    /// little as a quarter. It should be at least four RTTs between nodes.
+    /// little as a quarter. It doubles within a call whenever a node uses it up.
     pub attempt: Duration,
     /// The node to try first for reads and watches. The default is the last known leader. Every
     /// node can serve linearizable reads.

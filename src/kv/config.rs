@@ -21,7 +21,8 @@ pub struct NodeConfig {
     pub cluster: u128,
     /// The data directory.
     pub folder: PathBuf,
-    /// The timeouts. The default is [`RaftProfile::lan`].
+    /// The shortest timeouts, which grow on slow disks and long paths. The default is
+    /// [`RaftProfile::lan`].
     pub profile: RaftProfile,
     /// The store's limits, which must be equal on all nodes and cannot change.
     pub limits: Limits,

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Listener};
-use aqueduct_raft::{PeerHealth, PeerIdentity, RaftNet, RaftService, ReadBatcher, elections};
+use aqueduct_raft::{PeerHealth, PeerIdentity, RaftNet, RaftService, elections};
 use aqueduct_rpc::msg::tokio::RpcServer;
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard, ServerConfig};
 use openraft::{BasicNode, Raft, ServerState, SnapshotPolicy};
@@ -132,6 +132,12 @@ impl KvNode {
         self.shared.net.peer_health(&id)
     }
 
+    /// Returns how much longer than its profile the node waits, because of a slow disk or a long
+    /// path.
+    pub fn timeout_extension(&self) -> Duration {
+        self.shared.net.timeout_extension()
+    }
+
     /// Waits until the node stops by itself, and returns the cause.
     ///
     /// That happens when its disk fails, or when its data is [refused](NodeError::Refused).
@@ -235,7 +241,7 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     )
     .await
     .map_err(raft_failed)?;
-    let reads = ReadBatcher::new(raft.clone());
+    let reads = net.read_batcher(raft.clone());
     let proposer = Proposer::start(raft.clone());
     let (cut_off, is_cut_off) = watch::channel(false);
     let shared = Arc::new(NodeShared {
@@ -255,7 +261,11 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     let service = shared.net.service(shared.raft.clone());
     tasks.spawn(serve(Arc::clone(&shared), service, listener));
     tasks.spawn(lead(Arc::clone(&shared)));
-    tasks.spawn(hearing::run(shared.raft.clone(), cut_off));
+    tasks.spawn(hearing::run(
+        shared.raft.clone(),
+        shared.net.clone(),
+        cut_off,
+    ));
     tasks.spawn(elections(shared.raft.clone(), shared.net.clone(), chance()));
     tasks.spawn(purge::run(
         Arc::clone(&shared),

@@ -159,13 +159,14 @@ impl Nodes {
         })
     }
 
-    /// Asks until somebody answers, or the time is over. A single node has `attempt` for it.
+    /// Asks until somebody answers, or the time is over. A single node has `attempt` for it,
+    /// which doubles whenever a node uses it up, because the cluster may be that slow.
     pub(super) async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
         method: u16,
         question: &Q,
         who: Who,
-        attempt: Duration,
+        mut attempt: Duration,
     ) -> Result<A, KvError> {
         let body = Postcard.encode(question).map_err(|_| KvError::Nonsense)?;
         if body.len() > REQUEST_BYTES_MAX {
@@ -198,7 +199,7 @@ impl Nodes {
                 Who::Any => (attempt / 4 * tried).min(attempt),
                 Who::Watcher | Who::Leader => attempt,
             };
-            let wait = Wait { step, end };
+            let (wait, begun) = (Wait { step, end }, self.shared.clock.now());
             let failed = match self
                 .ask_one(&address, method, body.clone(), who, wait)
                 .await
@@ -207,6 +208,10 @@ impl Nodes {
                 Err(failed) => failed,
             };
             tracing::debug!(address, why = failed.why, "asking another node");
+            // A node gives up on a read after three quarters of the time.
+            if who != Who::Watcher && self.shared.clock.now() - begun >= attempt / 4 * 3 {
+                attempt = attempt.saturating_mul(2).min(self.patience()).max(attempt);
+            }
             is_unknown |= who == Who::Leader && !failed.is_certain;
             if failed.cause >= cause {
                 (cause, why) = (failed.cause, failed.why);

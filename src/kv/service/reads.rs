@@ -110,18 +110,20 @@ impl KvService {
     }
 
     async fn ask_leader(&self, address: &str) -> Outcome<u64> {
-        // It takes two round trips, and three behind another read's; the times of elections are made for the path.
         let lease = Duration::from_millis(self.node.raft.config().election_timeout_max);
-        let options = CallOptions {
-            timeout: Some(lease.max(LEADER_PATIENCE_MIN)),
-            ..CallOptions::default()
-        };
+        let timeout = lease.max(LEADER_PATIENCE_MIN) + self.node.net.timeout_extension();
         let asked = async {
             let client = self.leader_client(address).await?;
             if !self.node.net.admits(&client.peer()) {
                 // Another cluster's leader may have taken over the address.
                 return Err(RpcError::NotSent("the node there is not admitted".into()));
             }
+            // It takes two round trips, and three behind another read's.
+            let srtt = client.health().evidence.and_then(|it| it.srtt);
+            let options = CallOptions {
+                timeout: Some(timeout + srtt.unwrap_or_default() * 4),
+                ..CallOptions::default()
+            };
             client.call_with(READ_INDEX, Bytes::new(), &options).await
         };
         match asked.await {
