@@ -22,8 +22,10 @@ const QUORUM_MEMORY: Duration = Duration::from_secs(300);
 /// What a sample measures. A peer is identified by its address.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Source {
-    /// This node storing a vote or entries.
+    /// A commit of the log, if it is connected to the network.
     Disk,
+    /// This node storing a peer's vote or entries in any log, including the wait for other writes.
+    Request,
     /// The RTT to a peer.
     Path(String),
     /// A peer storing a vote or entries, including the RTT.
@@ -60,10 +62,14 @@ impl Latency {
         let (mut state, now) = (self.lock(), self.clock.now());
         if sample <= self.heartbeat {
             state.slow.remove(&source);
+            if source == Source::Disk {
+                // A node that has become the leader gets no more requests.
+                state.slow.remove(&Source::Request);
+            }
             return;
         }
         let (kind, what, address) = match &source {
-            Source::Disk => (0, "a write to this node's disk", ""),
+            Source::Disk | Source::Request => (0, "a write to this node's disk", ""),
             Source::Path(address) => (1, "the round trip to ", address.as_str()),
             Source::Write(address) => (2, "a write to the disk of ", address.as_str()),
         };
@@ -78,7 +84,7 @@ impl Latency {
     /// Records a wait behind other work, which cannot show that the disk is fast.
     pub(crate) fn record_stall(&self, stall: Duration) {
         if stall > self.heartbeat {
-            self.record(Source::Disk, stall);
+            self.record(Source::Request, stall);
         }
     }
 
@@ -97,7 +103,7 @@ impl Latency {
         let (mut disk, mut path, mut write) = Default::default();
         for (source, (sample, at)) in &state.slow {
             let longest: &mut Duration = match source {
-                Source::Disk => &mut disk,
+                Source::Disk | Source::Request => &mut disk,
                 Source::Path(_) => &mut path,
                 Source::Write(_) => &mut write,
             };
@@ -125,6 +131,7 @@ mod tests {
     async fn one_fast_sample_ends_the_extension() {
         let latency = Latency::new(TaskClock::start(), ms(50));
         latency.record(Source::Disk, ms(150));
+        latency.record_stall(ms(100));
         latency.record_stall(ms(1));
         assert_eq!(latency.election_extension(), ms(400));
         latency.record(Source::Path("a".into()), ms(80));

@@ -188,6 +188,10 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
             ));
         }
         let clock = TaskClock::start();
+        let latency = Arc::new(Latency::new(clock, self.settings.heartbeat));
+        if let Some(log) = &self.log {
+            log.report_commits(latency.clone());
+        }
         let unflushed = self.log.as_ref().map(|log| log.overlap_writes());
         let gate = self
             .log
@@ -199,7 +203,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         let shared = Shared {
             identifier: gate.map(|gate| Arc::new(Identifier::new(gate, head, clock, timeout))),
             unflushed,
-            latency: Arc::new(Latency::new(clock, self.settings.heartbeat)),
+            latency,
             raft: Mutex::default(),
             ballot: Mutex::new(None),
             addresses: Mutex::new(BTreeMap::new()),

@@ -203,7 +203,7 @@ where
         let response = group.raft.append_entries(request).await.map_err(fatal)?;
         if has_entries && response.is_success() {
             self.latency
-                .record(Source::Disk, self.latency.clock.now() - begun);
+                .record(Source::Request, self.latency.clock.now() - begun);
         }
         let is_current = !matches!(response, AppendEntriesResponse::HigherVote(_));
         if let Some(identifier) = group.identifier().filter(|_| is_current) {
@@ -219,7 +219,7 @@ where
         let response = group.raft.vote(request).await.map_err(fatal)?;
         if response.vote_granted {
             self.latency
-                .record(Source::Disk, self.latency.clock.now() - begun);
+                .record(Source::Request, self.latency.clock.now() - begun);
         }
         Ok(response)
     }

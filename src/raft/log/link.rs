@@ -11,6 +11,7 @@ use tokio::sync::{oneshot, watch};
 use super::disk::{self, Write};
 use super::seal::seal;
 use super::{RedbLog, Shared, State, lock, next};
+use crate::latency::Latency;
 use crate::ledger::Ledger;
 use crate::roster::Mark;
 
@@ -31,6 +32,8 @@ pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
     /// Lets a leader replicate entries while its own disk writes them (Ongaro's thesis, section
     /// 10.2.1). The caller must wait for [`Unflushed::wait`] before it tells a peer of a commit.
     fn overlap_writes(&self) -> Unflushed;
+    /// Reports the duration of each durable commit from now on.
+    fn report_commits(&self, latency: Arc<Latency>);
 }
 
 /// The first index of each append that openraft believes to be durable, but is not yet.
@@ -123,6 +126,12 @@ impl<C: RaftTypeConfig> LogLink for Link<C> {
             let result = result.await.map_err(|_| "the log is closed")?;
             result.map_err(|error| error.to_string())
         })
+    }
+
+    fn report_commits(&self, latency: Arc<Latency>) {
+        if let Some(log) = self.log.upgrade() {
+            log.times.latency.get_or_init(|| latency);
+        }
     }
 
     fn overlap_writes(&self) -> Unflushed {

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use aqueduct_net::system_clock;
 
 use super::disk::Write;
 use super::file::LogFile;
+use crate::latency::{Latency, Source};
 
 /// Entries of one transaction: more would keep the first of them waiting.
 pub(super) const BATCH_ENTRIES_MAX: usize = 4_096;
@@ -224,11 +225,18 @@ impl Core {
 
 /// How long durable commits took.
 #[derive(Debug, Default)]
-pub(super) struct Times(Mutex<VecDeque<Duration>>);
+pub(super) struct Times {
+    recent: Mutex<VecDeque<Duration>>,
+    /// Is told of each commit, once the log is connected to a network.
+    pub(super) latency: OnceLock<Arc<Latency>>,
+}
 
 impl Times {
     fn add(&self, time: Duration) {
-        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(latency) = self.latency.get() {
+            latency.record(Source::Disk, time);
+        }
+        let mut times = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         if times.len() == TIMES {
             times.pop_front();
         }
@@ -237,7 +245,7 @@ impl Times {
 
     /// The 99th percentile of the newest.
     pub(super) fn p99(&self) -> Option<Duration> {
-        let times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let times = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         let mut sorted: Vec<_> = times.iter().copied().collect();
         sorted.sort_unstable();
         let at = (sorted.len() * 99).div_ceil(100).checked_sub(1)?;
