@@ -13,8 +13,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args)]
 pub(crate) struct Timing {
-    /// The longest round-trip time between nodes, such as 80ms. Needed beyond one data center.
-    /// Replacing a failed leader takes about 20 times as long
+    /// The longest round-trip time between nodes, such as 80ms. Fixes the shortest timeouts, which
+    /// otherwise follow the measured latency. Replacing a failed leader takes about 20 times as long
     #[arg(long, value_name = "TIME", value_parser = rtt)]
     rtt: Option<Duration>,
 }
@@ -38,7 +38,7 @@ fn rtt(text: &str) -> Result<Duration, String> {
         .ok_or("expected at most 10s".into())
 }
 
-/// Warns once if the node has no working leader while a member is too far away for `heartbeat`.
+/// Names the cause, once each, when a long path or a slow disk extends the node's timeouts.
 ///
 /// `first_members` are those of a cluster that is still to be created.
 pub(crate) async fn warn_of_long_paths(
@@ -47,22 +47,35 @@ pub(crate) async fn warn_of_long_paths(
     heartbeat: Duration,
     out: Output,
 ) -> Infallible {
-    loop {
+    let (mut is_path_named, mut is_disk_named) = (false, false);
+    while !(is_path_named && is_disk_named) {
         tokio::time::sleep(CHECK_INTERVAL).await;
+        if node.timeout_extension().is_zero() {
+            continue;
+        }
         let report = node.report();
         let members = report.status.nodes.iter().map(|(id, _)| id);
         let rtt_to = |id: &u64| Some((node.peer_health(*id)?.control.rtt?, *id));
         let longest = members.chain(first_members).filter_map(rtt_to).max();
-        if let Some((rtt, id)) = longest.filter(|(rtt, _)| !report.is_serving && *rtt > heartbeat) {
+        let warn = |what: &str, time: Duration| {
             out.warn(&format!(
-                "the round trip to node {id} takes {0} ms, but Raft waits only {1} ms for an answer. \
-                 If that is normal for this path, restart every node with --rtt {0}ms",
-                rtt.as_millis(),
-                heartbeat.as_millis()
+                "{what} takes {} ms, so Raft waits longer, also to replace a failed leader",
+                time.as_millis()
             ));
-            return std::future::pending().await;
+        };
+        if let Some((rtt, id)) = longest.filter(|(rtt, _)| !is_path_named && *rtt > heartbeat) {
+            warn(&format!("the round trip to node {id}"), rtt);
+            is_path_named = true;
+        }
+        if let Some(commit) = report
+            .commit_p99
+            .filter(|it| !is_disk_named && *it > heartbeat * 2)
+        {
+            warn("a write to this node's disk", commit);
+            is_disk_named = true;
         }
     }
+    std::future::pending().await
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ pub(crate) async fn status(nodes: &Nodes, out: Output) -> Done {
     if leaderless > 1 && leaderless == nodes.nodes.len() {
         warnings.push(
             "all these nodes answer, but none has a working leader. \
-             If they are in different data centers, check that each was started with --rtt"
+             Check that they reach each other, and that their disks respond"
                 .to_owned(),
         );
     }

@@ -31,13 +31,17 @@ fn distant_nodes(
 }
 
 #[test]
-fn distant_nodes_name_the_flag_that_they_need() {
+fn distant_nodes_serve_with_default_settings() {
     let place = Place::new();
     let (nodes, _relays, addresses) = distant_nodes(&place, 18_000, "--insecure");
-    nodes[0].wait_for("start every node with --rtt ");
-    place
-        .run(&format!("kv status --nodes {addresses} --insecure"))
-        .expect(0, "started with --rtt");
+    let run = |command| {
+        place.run(&format!(
+            "kv {command} --nodes {addresses} --timeout 50 --insecure"
+        ))
+    };
+    run("put color red").expect(0, "");
+    assert_eq!(run("get color --raw").expect(0, ""), "red");
+    nodes[0].wait_for("the round trip to node 2 takes ");
 }
 
 #[test]
