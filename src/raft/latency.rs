@@ -88,6 +88,12 @@ impl Latency {
         }
     }
 
+    /// Discards what this node measured as a leader or candidate, which a follower never updates.
+    pub(crate) fn forget_peers(&self) {
+        let is_local = |source: &Source| matches!(source, Source::Disk | Source::Request);
+        self.lock().slow.retain(|source, _| is_local(source));
+    }
+
     /// Returns what to add to the election timeouts.
     pub(crate) fn election_extension(&self) -> Duration {
         self.extension(ELECTION_MEMORY)

@@ -202,6 +202,7 @@ where
         let (begun, has_entries) = (self.latency.clock.now(), !request.entries.is_empty());
         let response = group.raft.append_entries(request).await.map_err(fatal)?;
         if has_entries && response.is_success() {
+            self.latency.forget_peers();
             self.latency
                 .record(Source::Request, self.latency.clock.now() - begun);
         }

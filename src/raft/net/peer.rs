@@ -16,7 +16,7 @@ use super::connection::{Connection, Target};
 use super::health::{ClassHealth, PeerHealth};
 use super::verdict::Failure;
 use crate::identify::REFUSED;
-use crate::latency::{Latency, Source};
+use crate::latency::{FACTOR, Latency, Source};
 use crate::wire::read_answer;
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesResponse;
@@ -117,9 +117,10 @@ impl Peer {
         srtt.unwrap_or_default()
     }
 
-    /// Returns `silence`, or more if the path is too long for it.
+    /// Returns `silence`, or more on a long path. A slow disk adds to it, because reconnecting
+    /// waits for writes.
     pub(super) fn silence_limit(&self, class: Class, silence: Duration) -> Duration {
-        silence.max(self.srtt(class) * SILENT_RTTS)
+        silence.max(self.srtt(class) * SILENT_RTTS) + self.latency.election_extension() / FACTOR
     }
 
     /// Records that the peer has stored what was sent at `sent`.
@@ -186,13 +187,19 @@ impl Peer {
         };
         let called = self.clock.now();
         let mut call = std::pin::pin!(client.call_with(method, body, &options));
+        let mut is_late = false;
         let answered = loop {
             let limit = self.silence_limit(Class::Control, silence);
+            let asked = self.clock.now();
+            if is_late {
+                client.prod();
+            }
             match tokio::time::timeout(limit, &mut call).await {
                 Ok(answered) => break answered,
-                Err(_) if was_heard(&client, limit) => client.prod(),
+                Err(_) if was_heard(&client, self.clock.now() - asked) => {}
                 Err(_) => return Err((Failure::Late { heard: false }, Some(number))),
             }
+            is_late = true;
         };
         let answer = answered.map_err(|error| (Failure::of(error, true), Some(number)))?;
         // The call includes waits for the disk, and the smoothed RTT lags when a path gets shorter.

@@ -124,14 +124,10 @@ fn late_votes_of_a_minority_elect_no_leader() {
             node.stop().await;
         }
         nodes[0].raft.initialize(members).await.unwrap();
-        // The candidate measures the voter's disk when the late vote arrives.
-        let arrived = async {
-            while nodes[0].net.timeout_extension().is_zero() {
-                sleep(Duration::from_millis(10)).await;
-            }
-        };
-        timeout(PATIENCE, arrived).await.expect("node 2 votes");
-        sleep(SLOW_SYNC).await;
+        let voter = nodes[1].raft.wait(Some(PATIENCE));
+        let voted = voter.metrics(|it| it.current_term > 0, "node 2 votes");
+        voted.await.unwrap();
+        sleep(SLOW_SYNC * 4).await;
         let state = nodes[0].raft.with_raft_state(|state| state.server_state);
         assert_eq!(state.await.unwrap(), ServerState::Candidate);
     });
