@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use aqueduct_proto::time::Time;
 use aqueduct_rpc::msg;
 use openraft::error::{
     Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed,
@@ -79,9 +80,11 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
     fn pending<E: std::error::Error>(
         &self,
         action: RPCTypes,
+        begun: Time,
         patience: Duration,
     ) -> RPCError<C::NodeId, C::Node, E> {
-        match self.peer.is_silent(Class::Control, patience) {
+        let waited = self.peer.clock.now() - begun;
+        match self.peer.is_silent(Class::Control, waited) {
             true => RPCError::Unreachable(unreachable(&Failure::Late { heard: false })),
             false => RPCError::Timeout(self.timeout(action, patience)),
         }
@@ -177,7 +180,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         let answer = match beats.newest(timeout).await {
             Some(Ok(response)) => Ok(response),
             Some(Err((failure, verdict))) => Err(self.told(action, &failure, verdict, timeout)),
-            None => Err(self.pending(action, timeout)),
+            None => Err(self.pending(action, now, timeout)),
         };
         self.note_answer(&answer, Confirmed::by(&rpc, now), timeout);
         answer
@@ -289,11 +292,11 @@ where
         }
         let body = self.shared.head().request(&rpc);
         let body = body.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
-        let patience = option.soft_ttl();
+        let (patience, begun) = (option.soft_ttl(), self.peer.clock.now());
         let voter = (self.target.clone(), self.peer.clone());
         let voted = self.shared.request_vote(voter, (rpc, body), patience);
         let Ok(Ok(asked)) = tokio::time::timeout(patience, voted).await else {
-            return Err(self.pending(RPCTypes::Vote, patience));
+            return Err(self.pending(RPCTypes::Vote, begun, patience));
         };
         asked.map_err(|(failure, verdict)| self.told(RPCTypes::Vote, &failure, verdict, patience))
     }

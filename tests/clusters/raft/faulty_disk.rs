@@ -221,6 +221,7 @@ impl StorageBackend for FaultyDisk {
         let stall = self.0.lock().unwrap().stall.take();
         stall.into_iter().flatten().for_each(drop);
         let sync_time = self.0.lock().unwrap().sync_time;
+        #[expect(clippy::disallowed_methods, reason = "a slow disk blocks its caller")]
         std::thread::sleep(sync_time);
         let mut image = self.0.lock().unwrap();
         image.syncs += 1;
