@@ -80,7 +80,7 @@ impl Endpoint {
             return Some((handle, Eviction::Unconfirmed));
         }
         let stalled = &mut self.stalled;
-        let is_overdue = |since: Time| now - since >= LAST_RESORT_AFTER;
+        let is_overdue = |start: Time| super::since(now, start) >= LAST_RESORT_AFTER;
         // Once begun, the last resort continues until enough memory is free.
         let is_due = stalled.is_relieving && stalled.exhausted_since.is_some_and(is_overdue);
         let oldest = stalled.spared.first();
