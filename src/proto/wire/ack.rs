@@ -1,4 +1,4 @@
-//! The ACK block: what a receiver has, as validated ranges.
+//! Decodes and validates the ACK block, which reports the received packets as ranges.
 //!
 //! On the wire the ranges are distances, counted downwards from the largest number:
 //!
@@ -8,8 +8,8 @@
 //!        +-------------------------------------------------------------> packet numbers
 //! ```
 //!
-//! Invariant: nobody sees a range before [`AckBlock::expand`] has walked all of them with checked
-//! arithmetic; a block that would reach below the first number - 1 never becomes [`AckRanges`].
+//! Ranges are accessible only after [`AckBlock::expand`] has validated all of them with checked
+//! arithmetic. An [`AckRanges`] never reaches below the initial packet number minus 1.
 
 #![deny(
     clippy::unwrap_used,
@@ -41,44 +41,46 @@ pub struct EcnCounts {
     pub ce: u32,
 }
 
-/// All of an ACK block but its further ranges, as its sender gives it and its receiver gets it.
+/// The fields of an ACK block other than its packet numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AckFields {
-    /// Time from receiving the largest number to sending this; the wire has units of 8 µs.
+    /// The time from receiving the largest acknowledged packet to sending the ACK. It is encoded in
+    /// units of 8 µs.
     pub delay: Duration,
-    /// Something was dropped for lack of buffer since the last block.
+    /// Whether data was dropped for lack of buffer space since the previous ACK block.
     pub dropped: bool,
-    /// All stream bytes below are received; the final size + 1 once the FIN and all before it are.
+    /// The stream offset below which all data has been received. It is the final size plus 1 once
+    /// the FIN and all data have arrived.
     pub ack_offset: Offset,
     /// Bytes allowed beyond `ack_offset`.
     pub window: Window,
     /// In-order bytes that the application has not read yet.
     pub unread: u32,
-    /// ECN counters, where both sides agreed on them.
+    /// The ECN counters, if both sides negotiated them.
     pub ecn: Option<EcnCounts>,
 }
 
 impl AckFields {
-    /// The longest delay that the field can tell, 65,535 units: it may have been longer.
+    /// The largest encodable delay, 65,535 units. Longer delays are reported as this value.
     pub const DELAY_MAX: Duration = Duration::from_micros(524_280);
 }
 
 /// A decoded ACK block; its packet numbers are still truncated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AckBlock<'d> {
-    /// All but the packet numbers.
+    /// The fields other than the packet numbers.
     pub fields: AckFields,
     ack_pn: TruncatedNumber,
     run: u32,
     ranges: &'d [u8],
 }
 
-/// An ACK block names packet numbers below the first.
+/// The error for an ACK block that acknowledges packet numbers below the initial one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("ACK for packet numbers below the initial one")]
 pub struct InvalidAck;
 
-/// The packet numbers that a block acknowledges, highest range first, none below the first number - 1.
+/// The validated packet numbers of an ACK block. None is below the initial number minus 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AckRanges<'d> {
     largest: PacketNumber,
@@ -87,9 +89,9 @@ pub struct AckRanges<'d> {
 }
 
 impl<'d> AckBlock<'d> {
-    /// Takes a block, with its ranges and counters, from the front of `header`.
+    /// Reads an ACK block, including its ranges and ECN counters, from the front of `header`.
     ///
-    /// Always inlined: a call would copy the result twice, which makes a packet twice as dear to read.
+    /// Always inlined, because a call would copy the result twice and double the cost of decoding.
     #[inline(always)]
     pub(super) fn decode(header: &mut Reader<'d>) -> Result<Self, DecodeError> {
         let fixed = Fixed::read(header).ok_or(DecodeError::HeaderLength)?;
@@ -114,12 +116,14 @@ impl<'d> AckBlock<'d> {
         })
     }
 
-    /// The block's packet numbers: `ack_pn` becomes the number nearest to `largest_sent`.
+    /// Expands and validates the packet numbers. `ack_pn` becomes the number nearest to
+    /// `largest_sent`.
     ///
-    /// The result may name numbers above `largest_sent`: the caller knows which it has sent.
+    /// The result may include numbers above `largest_sent`. The caller must check for unsent
+    /// packets.
     ///
     /// # Errors
-    /// If a range reaches below `first` - 1, `first` being the first number that this side used.
+    /// Fails if a range reaches below `first - 1`, where `first` is this side's initial number.
     pub fn expand(
         &self,
         largest_sent: PacketNumber,
@@ -134,21 +138,21 @@ impl<'d> AckBlock<'d> {
         Ok(ranges)
     }
 
-    /// The largest number that is acknowledged, as it stands on the wire: for logs.
+    /// Returns the largest acknowledged packet number in its truncated wire form, for logging.
     pub fn ack_pn(&self) -> TruncatedNumber {
         self.ack_pn
     }
 }
 
 impl<'d> AckRanges<'d> {
-    /// The largest number that is acknowledged.
+    /// Returns the largest acknowledged packet number.
     pub fn largest(&self) -> PacketNumber {
         self.largest
     }
 
-    /// The ranges, highest first, disjoint, with a gap between any two.
+    /// Iterates over the ranges, highest first. They neither overlap nor adjoin.
     pub fn iter(&self) -> impl Iterator<Item = RangeInclusive<PacketNumber>> + Clone + use<'d> {
-        // `check` has seen every step, so none can fail here.
+        // `check` has validated every range, so no step can fail.
         self.walk().map_while(Result::ok)
     }
 
@@ -170,19 +174,19 @@ impl<'d> AckRanges<'d> {
     }
 }
 
-/// Goes down the ranges; an `Err` is the last item, if there is one.
+/// Iterates over the encoded ranges in descending order, and stops after an error.
 #[derive(Clone, Debug)]
 struct Walk<'d> {
-    /// Where the topmost range ends and how many more numbers it has, until that was given.
+    /// The end of the highest range and its length minus 1, until that range is returned.
     top: Option<(PacketNumber, u32)>,
-    /// Where the range given last begins.
+    /// The start of the range returned last.
     start: PacketNumber,
-    /// The ranges that are still to come.
+    /// The remaining encoded ranges.
     ranges: &'d [u8],
 }
 
 impl Walk<'_> {
-    /// End of the next range, and how many more numbers it has; an end below number 0 is `None`.
+    /// Returns the end of the next range, or `None` for an end below 0, and its length minus 1.
     fn next_end(&mut self) -> Option<(Option<PacketNumber>, u32)> {
         if let Some((largest, run)) = self.top.take() {
             return Some((Some(largest), run));
@@ -210,7 +214,7 @@ impl Iterator for Walk<'_> {
     }
 }
 
-/// A block without its ranges and counters, as it stands on the wire.
+/// The raw fixed-size part of an ACK block, without additional ranges and ECN counters.
 struct Fixed {
     ack_pn: TruncatedNumber,
     delay: u16,
@@ -255,7 +259,7 @@ impl Fixed {
 }
 
 impl EcnCounts {
-    /// Counts `packets` more, which arrived with this mark or with none.
+    /// Adds `packets` to the counter for `mark`. Unmarked packets are not counted.
     pub fn add(&mut self, mark: Option<Ecn>, packets: u32) {
         let counter = match mark {
             None => return,

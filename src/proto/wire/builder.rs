@@ -16,12 +16,14 @@ use crate::limits::{ACK_RANGES_ENCODE_MAX, COOKIE_BYTES_MAX, SYN_BYTES};
 
 /// A packet under construction. Order: header fields, opening, ack, options, payload, finish.
 ///
-/// What it writes can be decoded; a call that would break that (a payload in an ACK, an ACK block in a
-/// SYN, the parts in another order) is a mistake of the caller, which debug builds assert.
+/// Calls that would produce an undecodable packet, such as a payload in an ACK, an ACK block in a
+/// SYN, or parts in the wrong order, are bugs in the caller and panic in debug builds.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
-/// use aqueduct::wire::{AckFields, ConnectionId, Kind, Offset, PacketBuilder, PacketNumber, Window};
+/// use aqueduct::wire::{
+///     AckFields, ConnectionId, Kind, Offset, PacketBuilder, PacketNumber, Window,
+/// };
 ///
 /// let mut buffer = [0; 1200];
 /// let dcid = ConnectionId::new(42);
@@ -49,9 +51,9 @@ pub struct PacketBuilder<'b> {
     pn: TruncatedNumber,
     aux: u16,
     offset: u64,
-    /// Bytes written so far, the base header included, which `finish` fills.
+    /// The bytes written so far, including the space for the base header that `finish` fills in.
     len: usize,
-    /// Where the header ends; the end of what is written until there is a payload or padding.
+    /// The length of the header. It equals `len` until a payload or padding is written.
     header_len: usize,
     payload_len: usize,
     /// Bytes at the end that are kept free for an authentication tag.
@@ -59,12 +61,12 @@ pub struct PacketBuilder<'b> {
 }
 
 impl<'b> PacketBuilder<'b> {
-    /// Begins a packet of this kind in `buffer`, whose length is the most that the datagram may have.
+    /// Starts a packet in `buffer`, whose length is the maximum datagram size.
     ///
-    /// `pn` is a [`PacketNumber`], or a [`TruncatedNumber`] where an answer repeats one that it got.
+    /// `pn` is a [`PacketNumber`], or a [`TruncatedNumber`] if a reply echoes a received number.
     ///
     /// # Panics
-    /// If the buffer is shorter than what is written into it: here and in every method below.
+    /// This and every other method panics if the buffer is too short for what is written.
     pub fn new(
         buffer: &'b mut [u8],
         kind: Kind,
@@ -97,7 +99,7 @@ impl<'b> PacketBuilder<'b> {
         self.trailer = TAG_BYTES;
     }
 
-    /// Another version than this crate's: only for VERSIONS, which carries that of its SYN.
+    /// Overrides the protocol version. Only for VERSIONS, which echoes the version of the SYN.
     pub fn version(&mut self, version: u8) {
         debug_assert!(
             version == VERSION || self.kind == Kind::Versions,
@@ -107,7 +109,7 @@ impl<'b> PacketBuilder<'b> {
         self.version = version;
     }
 
-    /// Sets flags.
+    /// Sets the FIN, IMM, PSH and RETX flags.
     pub fn flags(&mut self, flags: Flags) {
         debug_assert!(
             self.kind == Kind::Data || !(flags.fin || flags.push),
@@ -119,12 +121,12 @@ impl<'b> PacketBuilder<'b> {
         self.set_flag(flag::RETX, flags.retransmitted);
     }
 
-    /// Sets the bit that receivers ignore; senders set it at random, so that they keep ignoring it.
+    /// Sets the reserved bit. Senders randomize it so that receivers cannot come to depend on it.
     pub fn reserved_bit(&mut self, set: bool) {
         self.set_flag(flag::RESERVED, set);
     }
 
-    /// Sets the field whose meaning depends on the kind.
+    /// Sets the `aux` field, whose meaning depends on the packet type.
     pub fn aux(&mut self, aux: u16) {
         self.aux = aux;
     }
@@ -134,7 +136,7 @@ impl<'b> PacketBuilder<'b> {
         self.offset = offset;
     }
 
-    /// The fixed part of SYN and SYNACK (own cid, datagram limit, window, clock, service).
+    /// Writes the fixed handshake fields of a SYN or SYNACK.
     pub fn opening(&mut self, opening: &Opening) {
         debug_assert!(self.kind.is_opening(), "only SYN and SYNACK open");
         debug_assert_eq!(self.len, BASE_LEN, "the opening follows the base header");
@@ -146,8 +148,10 @@ impl<'b> PacketBuilder<'b> {
         part[8..].copy_from_slice(&opening.service.to_be_bytes());
     }
 
-    /// An ACK block. `ranges`: the numbers received, highest range first, at least one; only as many of
-    /// the further ones are written as `ACK_RANGES_ENCODE_MAX` and the buffer allow, leaving `reserve` bytes.
+    /// Writes an ACK block for `ranges`, the received packet numbers in descending order.
+    ///
+    /// The first range is always written. Up to `ACK_RANGES_ENCODE_MAX` more follow, as long as
+    /// `reserve` bytes of the buffer remain free.
     ///
     /// # Panics
     /// If there is no range.
@@ -171,7 +175,7 @@ impl<'b> PacketBuilder<'b> {
         let spare = self.room().saturating_sub(ecn_len + reserve);
         let count = match is_whole {
             true => self.further_ranges(*top.start(), ranges, spare / RANGE_LEN),
-            // A run that is cut hides where it begins: nothing can follow.
+            // The next gap is relative to the start of this range, which was truncated.
             false => 0,
         };
         if let Some(counts) = fields.ecn {
@@ -189,7 +193,7 @@ impl<'b> PacketBuilder<'b> {
         block[24..].copy_from_slice(&run.to_be_bytes());
     }
 
-    /// Options.
+    /// Writes the options.
     ///
     /// # Panics
     /// If a cookie or token is longer than `COOKIE_BYTES_MAX`.
@@ -224,7 +228,7 @@ impl<'b> PacketBuilder<'b> {
         self.set_flag(flag::EXT, len > 0 && !self.kind.is_opening());
     }
 
-    /// Bytes that a payload may still have. The header is complete after this: no more options or ACK.
+    /// Returns the space left for the payload, in bytes. Write the ACK block and options first.
     pub fn room(&self) -> usize {
         self.buffer.len() - self.len - self.trailer
     }
@@ -245,7 +249,7 @@ impl<'b> PacketBuilder<'b> {
         self.payload_len += data.len();
     }
 
-    /// Zero padding up to a datagram of `len` bytes; nothing if it is longer already.
+    /// Pads the datagram with zeros to `len` bytes, unless it is already that long.
     pub fn pad_to(&mut self, len: usize) {
         if len > self.len {
             self.buffer[self.len..len].fill(0);
@@ -253,7 +257,8 @@ impl<'b> PacketBuilder<'b> {
         }
     }
 
-    /// Writes lengths and checksum; the length of the datagram. A SYN is padded to its least length.
+    /// Writes the base header and checksum, and returns the datagram's length. A SYN is padded to
+    /// its minimum size.
     ///
     /// # Panics
     /// If the payload is longer than a datagram can be.
@@ -280,7 +285,8 @@ impl<'b> PacketBuilder<'b> {
         self.len
     }
 
-    /// As [`PacketBuilder::finish`], for a payload that is checksummed where it is: its place behind the header is left as it was.
+    /// Like [`PacketBuilder::finish`], but for scatter-gather I/O. The `len` bytes of `payload` are
+    /// checksummed without being copied, and their space in the buffer is left untouched.
     ///
     /// # Panics
     /// If the payload is longer than [`PacketBuilder::room`].
@@ -300,7 +306,7 @@ impl<'b> PacketBuilder<'b> {
         self.len + len
     }
 
-    /// The base header, its checksum still zero.
+    /// Encodes the base header with a zero checksum.
     fn base(&self) -> [u8; BASE_LEN] {
         let words = u8::try_from(self.header_len / WORD).expect("all parts together fit a header");
         let payload_len = u16::try_from(self.payload_len).expect("a payload fits a datagram");
@@ -316,7 +322,7 @@ impl<'b> PacketBuilder<'b> {
         base
     }
 
-    /// Writes up to `max` ranges that lie below `start`; how many.
+    /// Writes up to `max` ranges below `start`, and returns how many were written.
     fn further_ranges(
         &mut self,
         mut start: PacketNumber,
@@ -330,7 +336,7 @@ impl<'b> PacketBuilder<'b> {
                 "ranges go down, with a gap between any two"
             );
             let gap = start.since(*range.end()).checked_sub(2).map(u32::try_from);
-            // Too far below to be said, and so is all that follows.
+            // The gap is too large to encode, so this range and all lower ones are omitted.
             let Some(Ok(gap)) = gap else { break };
             let (len, is_whole) = count_below(&range);
             let part = self.extend_header(RANGE_LEN);
@@ -367,7 +373,7 @@ impl<'b> PacketBuilder<'b> {
         part[2..].copy_from_slice(value);
     }
 
-    /// The next `len` bytes of the header.
+    /// Extends the header by `len` bytes, and returns them for writing.
     fn extend_header(&mut self, len: usize) -> &mut [u8] {
         debug_assert_eq!(
             self.len, self.header_len,
@@ -388,7 +394,7 @@ impl<'b> PacketBuilder<'b> {
     }
 }
 
-/// How many numbers of the range lie below its end, as far as the field can say, and whether that is all.
+/// Returns the range's length minus 1, saturated to `u32`, and whether that value is exact.
 fn count_below(range: &RangeInclusive<PacketNumber>) -> (u32, bool) {
     let count = u32::try_from(range.end().since(*range.start()));
     (count.unwrap_or(u32::MAX), count.is_ok())

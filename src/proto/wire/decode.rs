@@ -1,7 +1,7 @@
-//! Bytes to [`Packet`]: every rule by which a datagram is dropped, in the order of its cost.
+//! Decodes a datagram into a [`Packet`], making the cheapest checks first.
 //!
-//! Nothing here can panic or loop: fields are taken from the front of a slice that only gets shorter,
-//! and each taking says whether there was enough.
+//! Decoding cannot panic or loop forever, because every field is read with a bounds check from the
+//! front of a shrinking slice.
 
 #![deny(
     clippy::unwrap_used,
@@ -26,24 +26,25 @@ use crate::limits::SYN_BYTES;
 pub struct Glance {
     /// The packet's type.
     pub kind: Kind,
-    /// The connection id it is for; `None` in a SYN.
+    /// The destination connection ID, or `None` in a SYN.
     pub dcid: Option<ConnectionId>,
 }
 
-/// Length, version and type: the checks that come before the look-up of the connection.
+/// Peeks at the header, and makes the checks that precede the connection lookup.
 ///
 /// # Errors
-/// Shorter than a header, another version, an unknown type, a zero id, a SYN that is too short or has
-/// an id. A SYN of another version is [`DecodeError::ForeignSyn`]; check its checksum, then answer it.
+/// Fails for a truncated header, an unsupported version, an unknown type, a zero connection ID, or
+/// a SYN that is too short or has a destination ID. A SYN of another version gives
+/// [`DecodeError::ForeignSyn`]. The caller should verify its checksum and then reply.
 pub fn glance(datagram: &[u8]) -> Result<Glance, DecodeError> {
     let base = Base::read(&mut Reader(datagram)).ok_or(DecodeError::Truncated)?;
     base.glance(datagram.len())
 }
 
-/// The whole datagram, its checksum aside (see [`super::integrity::is_intact`]).
+/// Decodes a datagram without verifying its checksum (see [`super::integrity::is_intact`]).
 ///
 /// # Errors
-/// Whatever docs/WIRE.md calls malformed.
+/// Fails if the packet is malformed (docs/WIRE.md, "Malformed packets").
 pub fn decode(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
     let mut rest = Reader(datagram);
     let base = Base::read(&mut rest).ok_or(DecodeError::Truncated)?;
@@ -81,11 +82,11 @@ pub fn decode(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
     Ok(packet(options))
 }
 
-/// Type, receiver's id (`None` for a SYN) and number of a packet of ours that somebody quotes.
+/// Returns the type, destination ID (`None` for a SYN) and number of a packet quoted by ICMP.
 ///
-/// The quote may be cut short and its checksum cannot be trusted: what it says is believed only if a
-/// connection has such a packet outstanding. `None` for fewer than 20 bytes, another version, an
-/// unknown type, or an id that no packet of this type has.
+/// The quote may be truncated, so its checksum is not verified. Trust the result only if a
+/// connection has such a packet in flight. Returns `None` for fewer than 20 bytes, another version,
+/// an unknown type, or an ID that is invalid for the type.
 pub fn quoted(bytes: &[u8]) -> Option<(Kind, Option<ConnectionId>, TruncatedNumber)> {
     let mut reader = Reader(bytes);
     let [version_type] = *reader.take()?;
@@ -101,7 +102,7 @@ pub fn quoted(bytes: &[u8]) -> Option<(Kind, Option<ConnectionId>, TruncatedNumb
     is_possible.then_some((kind, dcid, pn))
 }
 
-/// The base header's fields as they stand there.
+/// The raw fields of the base header.
 pub(super) struct Base {
     pub(super) version: u8,
     pub(super) kind_bits: u8,
@@ -115,7 +116,7 @@ pub(super) struct Base {
     pub(super) offset: u64,
 }
 
-/// What follows the base header.
+/// The parts of a packet that follow the base header.
 struct Sections<'d> {
     /// The rest of the header.
     header: &'d [u8],
@@ -150,7 +151,7 @@ impl Base {
         self.flags & bit != 0
     }
 
-    /// `len`: of the datagram.
+    /// Checks the version, type and destination ID. `len` is the length of the datagram.
     #[inline]
     fn glance(&self, len: usize) -> Result<Glance, DecodeError> {
         if self.version != VERSION {
@@ -166,7 +167,7 @@ impl Base {
         Ok(Glance { kind, dcid })
     }
 
-    /// The rules for a SYN that hold in every version.
+    /// Checks the rules for a SYN that apply in every protocol version.
     fn check_syn(&self, len: usize) -> Result<(), DecodeError> {
         if self.dcid != 0 {
             return Err(DecodeError::AddressedSyn);
@@ -177,7 +178,7 @@ impl Base {
         Ok(())
     }
 
-    /// What is wrong with a packet of another version: a SYN is worth an answer.
+    /// Returns the error for a packet of another version. A valid SYN is singled out for a reply.
     #[cold]
     fn foreign(&self, len: usize) -> DecodeError {
         if Kind::from_bits(self.kind_bits) != Some(Kind::Syn) {
@@ -214,7 +215,7 @@ impl Base {
         })
     }
 
-    /// Cuts what follows the base header.
+    /// Splits the bytes after the base header into header and payload, and checks the padding.
     #[inline]
     fn sections<'d>(&self, kind: Kind, mut rest: Reader<'d>) -> Result<Sections<'d>, DecodeError> {
         let words = self.header_words.checked_sub(BASE_WORDS);
@@ -228,7 +229,7 @@ impl Base {
         if !payload.is_empty() && !kind.may_carry_payload() {
             return Err(DecodeError::UnexpectedPayload);
         }
-        // Without an early exit, so that the compiler may look at many bytes at once.
+        // The loop has no early exit, so that the compiler can vectorize it.
         let padding = rest.take_rest();
         if padding.iter().fold(0, |all, byte| all | byte) != 0 {
             return Err(DecodeError::Padding);
@@ -236,7 +237,7 @@ impl Base {
         Ok(Sections { header, payload })
     }
 
-    /// What the type adds. Takes the opening, if the type has one, off `header`.
+    /// Decodes the type-specific content. For a SYN or SYNACK, consumes its fields from `header`.
     #[inline]
     fn body<'d>(
         &self,
@@ -278,7 +279,7 @@ impl Base {
         })
     }
 
-    /// The fixed part of a SYN or SYNACK.
+    /// Decodes the fixed handshake fields of a SYN or SYNACK.
     fn opening(&self, header: &mut Reader<'_>) -> Result<Opening, DecodeError> {
         if self.pn.get() == 0 {
             return Err(DecodeError::FirstNumber);

@@ -1,4 +1,4 @@
-//! The opening of a connection: what SYN and SYNACK say, and the options of every packet.
+//! The handshake fields of SYN and SYNACK, and the options that any packet may carry.
 
 #![deny(
     clippy::unwrap_used,
@@ -23,11 +23,11 @@ pub struct Opening {
     pub cid: ConnectionId,
     /// The largest datagram that the sender accepts, bytes.
     pub max_datagram: u16,
-    /// The peer's right edge until the first ACK block.
+    /// The sender's initial receive window, which applies until its first ACK block.
     pub window: Window,
-    /// The sender's microsecond clock (SYNACK: the SYN's, echoed).
+    /// The sender's clock in microseconds. A SYNACK echoes the value from the SYN.
     pub clock: u32,
-    /// 0, or a rendezvous token (SYNACK: echoed).
+    /// A rendezvous token, or 0. A SYNACK echoes the value from the SYN.
     pub service: u64,
 }
 
@@ -38,24 +38,25 @@ pub struct Options<'d> {
     pub cookie: Option<&'d [u8]>,
     /// TOKEN: for early data.
     pub token: Option<&'d [u8]>,
-    /// MAX_ACK_DELAY: the longest that its sender delays an acknowledgement.
+    /// MAX_ACK_DELAY: the longest time by which the sender delays an ACK.
     pub max_ack_delay: Option<Duration>,
-    /// IDLE_TIMEOUT.
+    /// IDLE_TIMEOUT: the sender's idle timeout.
     pub idle_timeout: Option<Duration>,
     /// DGRAM_MAX: the largest DGRAM payload accepted.
     pub dgram_max: Option<u16>,
-    /// FEATURES: a set of bits.
+    /// FEATURES: a bit set of the features that the sender supports.
     pub features: Option<u32>,
-    /// INCARNATION: random at each start of the endpoint.
+    /// INCARNATION: a random number that changes each time the sender's endpoint starts.
     pub incarnation: Option<u64>,
-    /// Whether an unknown critical option was there (decoding only).
+    /// Whether the packet contained an unknown critical option (decoding only).
     pub unknown_critical: bool,
-    /// Whether to add the unknown option 0x2A, so that peers keep skipping (encoding only).
+    /// Whether to add the meaningless option 0x2A, which exercises the peer's skipping of unknown
+    /// options (encoding only).
     pub grease: bool,
 }
 
 impl Opening {
-    /// Takes the fixed part that follows the base header, whose `offset` is `cid`.
+    /// Reads the fields after the base header. `cid` and `max_datagram` come from the base header.
     pub(super) fn decode(
         cid: ConnectionId,
         max_datagram: u16,
@@ -72,11 +73,11 @@ impl Opening {
 }
 
 impl Options<'_> {
-    /// The bit of FEATURES that says: ACK blocks from here count ECN marks.
+    /// The FEATURES bit for a sender whose ACK blocks report ECN counts.
     pub const ECN_FEEDBACK: u32 = 1;
-    /// The bit of FEATURES that says: this side accepts only secure connections.
+    /// The FEATURES bit for a sender that accepts only secure connections.
     pub const SECURE: u32 = 2;
-    /// The bit of FEATURES that says: this side sends and accepts repair packets.
+    /// The FEATURES bit for a sender that sends and accepts FEC repair packets.
     pub const REPAIR: u32 = 4;
 
     /// Returns the FEATURES to announce.
@@ -87,14 +88,14 @@ impl Options<'_> {
 }
 
 impl<'d> Options<'d> {
-    /// All options of a header; `bytes` ends where the header ends.
+    /// Decodes all options. `bytes` must extend exactly to the end of the header.
     pub(super) fn decode(bytes: &'d [u8]) -> Result<Self, DecodeError> {
         let mut options = Options::default();
         let mut rest = Reader(bytes);
-        // Every turn takes at least the id.
+        // The loop terminates because each iteration consumes at least the ID byte.
         while let Some(&[id]) = rest.take() {
             if id == option::PAD && rest.is_empty() {
-                // The last byte of the padding to whole words has no room for a length.
+                // A single byte of padding at the end of the header has no length field.
                 break;
             }
             let len = rest.take().map(|&[len]| usize::from(len));
@@ -104,7 +105,7 @@ impl<'d> Options<'d> {
         Ok(options)
     }
 
-    /// Notes one option.
+    /// Decodes and stores one option.
     fn take(&mut self, id: u8, value: &'d [u8]) -> Result<(), DecodeError> {
         match id {
             option::PAD => {}
@@ -153,7 +154,7 @@ impl<'d> Options<'d> {
     }
 }
 
-/// Puts the value of an option into its place; `None` is a value of a wrong length.
+/// Stores an option's value, rejecting duplicates. A `value` of `None` means a wrong length.
 fn once<T>(id: u8, place: &mut Option<T>, value: Option<T>) -> Result<(), DecodeError> {
     let value = value.ok_or(DecodeError::OptionLength(id))?;
     match place.replace(value) {
@@ -162,12 +163,12 @@ fn once<T>(id: u8, place: &mut Option<T>, value: Option<T>) -> Result<(), Decode
     }
 }
 
-/// The bytes of a value that is a number of this width.
+/// Returns the value as an array if it is exactly `N` bytes long.
 fn number<const N: usize>(value: &[u8]) -> Option<[u8; N]> {
     value.try_into().ok()
 }
 
-/// A value that only its sender can read.
+/// Returns a cookie or token if it is within the size limit.
 fn opaque(value: &[u8]) -> Option<&[u8]> {
     (value.len() <= COOKIE_BYTES_MAX).then_some(value)
 }

@@ -1,7 +1,7 @@
-//! The checksum: CRC-32 (IEEE) over the whole datagram, its own field taken as zero.
+//! The packet checksum: CRC-32 (IEEE) over the whole datagram, with the checksum field as zero.
 //!
-//! It finds damage, not forgery: who can see packets can compute it. UDP's own 16-bit sum misses one
-//! damaged datagram in 65,536, and may be off.
+//! It detects corruption, not forgery. UDP's own 16-bit checksum is not enough, because it misses
+//! one corrupted datagram in 65,536 and may be disabled.
 
 #![deny(
     clippy::unwrap_used,
@@ -15,7 +15,7 @@
 use super::layout::{BASE_LEN, at};
 use super::reader::Reader;
 
-/// The checksum that belongs into bytes 4..8 of `datagram` (whatever stands there now).
+/// Computes the checksum for bytes 4..8 of `datagram`, ignoring their current value.
 ///
 /// # Panics
 /// If the datagram is shorter than a header.
@@ -27,12 +27,13 @@ pub fn checksum(datagram: &[u8]) -> u32 {
     split(datagram).map_or(0, |(_, computed)| computed)
 }
 
-/// The same for a datagram whose field is still zero: in one go, which spares a fifth of the time (1,472 bytes: 107 ns, not 135).
+/// Computes the checksum of a datagram whose checksum field is still zero. A single pass saves a
+/// fifth of the time (107 ns instead of 135 for 1,472 bytes).
 pub(super) fn checksum_of_new(datagram: &[u8]) -> u32 {
     crc32fast::hash(datagram)
 }
 
-/// The same for a new datagram whose payload lies elsewhere.
+/// Like [`checksum_of_new`], for a payload that is stored separately from the header.
 pub(super) fn checksum_of_parts<'p>(header: &[u8], payload: impl Iterator<Item = &'p [u8]>) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(header);
@@ -40,13 +41,13 @@ pub(super) fn checksum_of_parts<'p>(header: &[u8], payload: impl Iterator<Item =
     hasher.finalize()
 }
 
-/// Whether the datagram carries its right checksum; false for one that is too short for a header.
+/// Returns whether the checksum is correct. Returns false for a datagram shorter than a header.
 pub fn is_intact(datagram: &[u8]) -> bool {
     datagram.len() >= BASE_LEN
         && split(datagram).is_some_and(|(carried, computed)| carried == computed)
 }
 
-/// The checksum that a datagram carries, and the one that it should carry.
+/// Returns the checksum stored in the datagram, and the one computed from its contents.
 fn split(datagram: &[u8]) -> Option<(u32, u32)> {
     let mut reader = Reader(datagram);
     let before: &[u8; at::CHECKSUM] = reader.take()?;

@@ -1,18 +1,18 @@
-//! Where things stand on the wire, for the decoder and the builder alike (docs/WIRE.md, "Base header").
+//! The field offsets and constants shared by decoder and builder (docs/WIRE.md, "Base header").
 
-/// Bytes of the base header.
+/// The size of the base header in bytes.
 pub(super) const BASE_LEN: usize = 32;
 /// Length of the base header in the units of `header_words`.
 pub(super) const BASE_WORDS: u8 = 8;
-/// Bytes of a word of `header_words`.
+/// The unit of `header_words`, in bytes.
 pub(super) const WORD: usize = 4;
 /// Bytes that SYN and SYNACK add to the base header, before their options.
 pub(super) const OPENING_LEN: usize = 16;
-/// Bytes of an ACK block without further ranges and counters.
+/// The size of an ACK block without additional ranges and ECN counters, in bytes.
 pub(super) const ACK_LEN: usize = 28;
-/// Bytes of one further range.
+/// The size of each additional ACK range in bytes.
 pub(super) const RANGE_LEN: usize = 8;
-/// Bytes of the ECN counters.
+/// The size of the ECN counters in bytes.
 pub(super) const ECN_LEN: usize = 12;
 /// One unit of `ack_delay`, in microseconds.
 pub(super) const DELAY_UNIT: u16 = 8;
@@ -49,7 +49,7 @@ pub(super) mod ack_flag {
     pub(in crate::wire) const DROPPED: u8 = 0x02;
 }
 
-/// Ids of the options; bit 7 marks one that a receiver must understand.
+/// Option IDs. Bit 7 marks a critical option, which a receiver must understand.
 pub(super) mod option {
     pub(in crate::wire) const PAD: u8 = 0x00;
     pub(in crate::wire) const TOKEN: u8 = 0x02;
@@ -63,7 +63,7 @@ pub(super) mod option {
     pub(in crate::wire) const CRITICAL: u8 = 0x80;
 }
 
-/// `aux` of a PROBE and of a PATH.
+/// The values of `aux` in PROBE and PATH packets.
 pub(super) mod purpose {
     pub(in crate::wire) const LIVENESS: u16 = 0;
     pub(in crate::wire) const MTU: u16 = 1;
@@ -80,7 +80,7 @@ pub enum Kind {
     SynAck,
     /// Stream data.
     Data,
-    /// An acknowledgement alone.
+    /// An acknowledgement without data.
     Ack,
     /// An unreliable datagram.
     Dgram,
@@ -88,16 +88,16 @@ pub enum Kind {
     Rst,
     /// Asks for an acknowledgement.
     Probe,
-    /// Challenge or response of a path.
+    /// A path validation challenge or response.
     Path,
-    /// "I have no such connection."
+    /// Reports that the sender has no such connection.
     Unknown,
-    /// The versions that somebody speaks.
+    /// Lists the protocol versions that the sender supports.
     Versions,
 }
 
 impl Kind {
-    /// The four bits of the type.
+    /// Returns the 4-bit wire value of the type.
     pub(super) const fn bits(self) -> u8 {
         match self {
             Kind::Syn => 1,
@@ -113,7 +113,7 @@ impl Kind {
         }
     }
 
-    /// The type with these four bits.
+    /// Returns the type with this 4-bit wire value.
     pub(super) const fn from_bits(bits: u8) -> Option<Kind> {
         Some(match bits {
             1 => Kind::Syn,
@@ -130,22 +130,22 @@ impl Kind {
         })
     }
 
-    /// Whether a packet of this type consumes a packet number and asks to be acknowledged.
+    /// Returns whether a packet of this type consumes a packet number and is ack-eliciting.
     pub const fn is_numbered(self) -> bool {
         matches!(self, Kind::Data | Kind::Dgram | Kind::Probe | Kind::Path)
     }
 
-    /// Whether this type begins with the fixed part of an opening.
+    /// Returns whether this type carries the fixed handshake fields.
     pub(super) const fn is_opening(self) -> bool {
         matches!(self, Kind::Syn | Kind::SynAck)
     }
 
-    /// Whether an ACK block may ride in this type.
+    /// Returns whether this type may carry an ACK block.
     pub(super) const fn may_carry_ack(self) -> bool {
         self.is_numbered() || matches!(self, Kind::Ack)
     }
 
-    /// Whether this type may have a payload; that of a SYN is ignored.
+    /// Returns whether this type may have a payload. The payload of a SYN is ignored.
     pub(super) const fn may_carry_payload(self) -> bool {
         matches!(self, Kind::Syn | Kind::Data | Kind::Dgram | Kind::Versions)
     }

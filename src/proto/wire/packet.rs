@@ -1,52 +1,53 @@
-//! One datagram as a value: what it says, borrowed from its bytes.
+//! A decoded packet, which borrows from its datagram.
 //!
-//! [`decode`](super::decode) makes it, [`PacketBuilder`](super::PacketBuilder) writes its like.
+//! [`decode`](super::decode) reads packets, and [`PacketBuilder`](super::PacketBuilder) writes
+//! them.
 
 use super::layout::Kind;
 use super::{AckBlock, ConnectionId, Offset, Opening, Options, TruncatedNumber};
 use crate::error::ResetCode;
 
-/// The version of the protocol that this crate speaks.
+/// The protocol version that this crate implements.
 pub const VERSION: u8 = 1;
 
-/// The flag bits of the base header that a sender of any kind chooses; ACK and EXT follow from content.
+/// The header flags that a sender sets explicitly. ACK and EXT are derived from the contents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Flags {
     /// FIN: offset + payload is the final size of the stream. DATA only.
     pub fin: bool,
     /// IMM: acknowledge this packet at once.
     pub imm: bool,
-    /// PSH: ends an application write, or the sender's turn among many. DATA only.
+    /// PSH: the packet ends an application write or the sender's send quantum. DATA only.
     pub push: bool,
     /// RETX: the payload was sent before.
     pub retransmitted: bool,
 }
 
-/// A decoded datagram; usable as it is.
+/// A decoded and validated packet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Packet<'d> {
     /// The receiver's connection id; `None` only in a SYN.
     pub dcid: Option<ConnectionId>,
     /// The packet number's low bits.
     pub pn: TruncatedNumber,
-    /// Flags.
+    /// The header flags.
     pub flags: Flags,
     /// The piggybacked acknowledgement.
     pub ack: Option<AckBlock<'d>>,
     /// Options (TLVs).
     pub options: Options<'d>,
-    /// What the packet's type adds.
+    /// The type-specific content.
     pub body: Body<'d>,
 }
 
 impl Packet<'_> {
-    /// The packet's type.
+    /// Returns the packet's type.
     pub const fn kind(&self) -> Kind {
         self.body.kind()
     }
 }
 
-/// What a packet's type adds to it.
+/// The type-specific content of a packet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body<'d> {
     /// Opens a connection.
@@ -55,37 +56,38 @@ pub enum Body<'d> {
     SynAck(Opening),
     /// Stream data.
     Data(Data<'d>),
-    /// An acknowledgement alone, with its number, from 1.
+    /// An acknowledgement without data.
     Ack {
-        /// The acknowledgement number.
+        /// The sequence number of this ACK packet, starting at 1.
         number: u64,
     },
     /// An unreliable datagram.
     Dgram {
-        /// Its number, from 0.
+        /// The datagram's sequence number, starting at 0.
         id: u64,
-        /// Its content.
+        /// The datagram's contents.
         payload: &'d [u8],
     },
     /// Aborts the connection.
     Rst {
-        /// Why.
+        /// The reason for the reset.
         code: ResetCode,
-        /// The end of what its sender had sent.
+        /// The stream offset after the last byte that the sender had sent.
         highest: Offset,
     },
     /// Asks for an acknowledgement.
     Probe(ProbeKind),
-    /// Challenge or response of a path.
+    /// A path validation challenge or response.
     Path(PathMessage),
-    /// "I have no such connection": echoes `dcid` and `pn` of the packet that caused it.
+    /// Reports that the sender has no such connection. Echoes `dcid` and `pn` of the packet that
+    /// caused it.
     Unknown,
-    /// The versions that somebody speaks, one a byte.
+    /// The protocol versions that the sender supports, one per byte.
     Versions(&'d [u8]),
 }
 
 impl Body<'_> {
-    /// The type that this is the content of.
+    /// Returns the packet type.
     pub const fn kind(&self) -> Kind {
         match self {
             Body::Syn(_) => Kind::Syn,
@@ -102,14 +104,14 @@ impl Body<'_> {
     }
 }
 
-/// A piece of the stream.
+/// A segment of the stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Data<'d> {
-    /// Where its first byte stands.
+    /// The stream offset of the first byte.
     pub offset: Offset,
-    /// The bytes.
+    /// The stream data.
     pub payload: &'d [u8],
-    /// This packet's number minus the oldest number that its sender still tracks; 65,535 = that or more.
+    /// This packet's number minus the oldest number that its sender still tracks, capped at 65,535.
     pub tracked: u16,
 }
 
@@ -118,15 +120,15 @@ pub struct Data<'d> {
 pub enum ProbeKind {
     /// Liveness, keep-alive or window probe (`aux` 0).
     Liveness,
-    /// Path MTU: padded (`aux` 1).
+    /// A padded path MTU probe (`aux` 1).
     Mtu,
 }
 
 /// A PATH packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PathMessage {
-    /// Asks the receiver to repeat the nonce.
+    /// Asks the receiver to echo the nonce.
     Challenge(u64),
-    /// Repeats it.
+    /// Echoes the nonce of a challenge.
     Response(u64),
 }

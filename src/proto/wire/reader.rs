@@ -2,93 +2,93 @@
 
 use super::{ConnectionId, TruncatedNumber};
 
-/// Why a datagram is not a packet of this protocol; it is dropped without an answer.
+/// The reason why a datagram could not be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {
-    /// Shorter than a base header.
+    /// The datagram is shorter than the base header.
     #[error("datagram is shorter than the 32-byte header")]
     Truncated,
-    /// Another version of the protocol (and no SYN).
+    /// A packet other than a SYN has an unsupported version.
     #[error("unsupported protocol version {0}")]
     Version(u8),
-    /// A SYN of another version: the one packet of another version that is answered, with VERSIONS.
+    /// A SYN has an unsupported version. This is the only error that gets a reply (VERSIONS).
     #[error("SYN with unsupported protocol version {}", .0.version)]
     ForeignSyn(ForeignSyn),
-    /// A type that does not exist.
+    /// The packet type is unknown.
     #[error("unknown packet type {0}")]
     Kind(u8),
-    /// A connection id of 0 where one must stand.
+    /// A required connection ID is 0.
     #[error("packet has no connection ID")]
     ZeroId,
-    /// A SYN that names a connection of its receiver.
+    /// A SYN has a destination connection ID.
     #[error("SYN has a destination connection ID")]
     AddressedSyn,
-    /// A SYN that is not padded, and so could draw an answer longer than itself.
+    /// A SYN is not padded, so a reply could amplify an attack.
     #[error("SYN is shorter than 256 bytes")]
     ShortSyn,
-    /// A reserved channel.
+    /// The packet uses a reserved channel.
     #[error("packet uses reserved channel {0}")]
     Channel(u8),
-    /// A flag that the type does not have, or ACK missing in an ACK.
+    /// A flag is invalid for the packet type, or an ACK packet lacks the ACK flag.
     #[error("packet flags are invalid for its type")]
     Flags,
-    /// A header length below that of the base header.
+    /// The header length is less than the size of the base header.
     #[error("header length is below 32 bytes")]
     HeaderTooShort,
-    /// A header that is longer than the datagram.
+    /// The header is longer than the datagram.
     #[error("header is longer than the datagram")]
     HeaderBeyondEnd,
-    /// A header longer or shorter than type, flags and ACK block say.
+    /// The header length does not match the packet's type, flags and ACK block.
     #[error("header length does not match its contents")]
     HeaderLength,
     /// Header and payload together are longer than the datagram.
     #[error("payload is longer than the datagram")]
     PayloadBeyondEnd,
-    /// A payload in a packet whose type has none.
+    /// The packet has a payload, but its type allows none.
     #[error("packet type does not allow a payload")]
     UnexpectedPayload,
-    /// Something else than zeros behind the payload.
+    /// The padding after the payload is not all zeros.
     #[error("packet padding is not zero")]
     Padding,
-    /// A SYN or SYNACK whose first packet number is 0.
+    /// The initial packet number of a SYN or SYNACK is 0.
     #[error("initial packet number is 0")]
     FirstNumber,
-    /// A PROBE or PATH for an unknown purpose.
+    /// A PROBE or PATH has an unknown subtype.
     #[error("unknown PROBE or PATH subtype {0}")]
     Purpose(u16),
-    /// More ranges in an ACK block than allowed.
+    /// An ACK block has too many ranges.
     #[error("ACK block has {0} ranges; the limit is 64")]
     AckRanges(u8),
-    /// An ACK block that calls more bytes unread than it acknowledges.
+    /// An ACK block reports more unread bytes than it acknowledges.
     #[error("ACK block reports more bytes unread than received")]
     AckUnread,
-    /// An option that is longer than what is left of the header.
+    /// An option extends beyond the header.
     #[error("an option ends beyond the header")]
     OptionBeyondEnd,
-    /// A known option of a length that it cannot have.
+    /// A known option has an invalid length.
     #[error("option {0:#04x} has a wrong length")]
     OptionLength(u8),
-    /// A known option that stands there twice.
+    /// A known option appears twice.
     #[error("duplicate option {0:#04x}")]
     OptionTwice(u8),
-    /// An unknown critical option in a packet that opens no connection.
+    /// A packet other than a SYN or SYNACK has an unknown critical option.
     #[error("packet has an unknown critical option")]
     CriticalOption,
 }
 
-/// What the answer to a SYN of another version needs.
+/// The fields needed to reply to a SYN of an unsupported version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub struct ForeignSyn {
-    /// The SYN's version; the answer carries it too.
+    /// The SYN's version, which the reply echoes.
     pub version: u8,
-    /// The SYN's own connection id: where the answer goes.
+    /// The client's connection ID, to which the reply is addressed.
     pub cid: ConnectionId,
-    /// The SYN's packet number, which the answer repeats.
+    /// The SYN's packet number, which the reply echoes.
     pub pn: TruncatedNumber,
 }
 
-/// Bytes that have not been read; every method takes from the front, or nothing if there are too few.
+/// A cursor over unread bytes. A read that exceeds them returns `None` and consumes nothing.
 pub(super) struct Reader<'d>(pub(super) &'d [u8]);
 
 impl<'d> Reader<'d> {

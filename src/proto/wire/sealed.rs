@@ -24,13 +24,13 @@ pub(crate) fn destination(datagram: &[u8]) -> Option<ConnectionId> {
     glance(datagram).ok()?.dcid.filter(|_| is_sealed(datagram))
 }
 
-/// Returns its packet number, if it has one of its own.
+/// Returns the packet number of an encrypted datagram, if its type is numbered.
 pub(crate) fn number(datagram: &[u8]) -> Option<TruncatedNumber> {
     let (kind, _, number) = quoted(datagram)?;
     kind.is_numbered().then_some(number)
 }
 
-/// Returns the low half of its nonce counter.
+/// Returns the low half of an encrypted datagram's nonce counter.
 pub(crate) fn counter(datagram: &[u8]) -> Option<TruncatedNumber> {
     let field = datagram.get(at::CHECKSUM..)?.first_chunk()?;
     is_sealed(datagram).then(|| TruncatedNumber::new(u32::from_be_bytes(*field)))

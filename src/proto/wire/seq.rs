@@ -1,7 +1,7 @@
-//! The numbers of the wire as types: offsets, packet numbers, connection ids, windows.
+//! Newtypes for stream offsets, packet numbers, connection IDs and windows.
 //!
-//! Each type has only the arithmetic that means something for it, and all of it saturates: no peer can
-//! make a number wrap. This is the one file where a number changes its width with `as`.
+//! Each type offers only the arithmetic that is meaningful for it. All of it saturates, so a peer
+//! cannot make a number wrap. Integer casts with `as` are confined to this file.
 
 #![expect(
     clippy::as_conversions,
@@ -24,32 +24,32 @@ impl Offset {
     /// Above every offset that a stream can reach.
     pub const MAX: Offset = Offset(u64::MAX);
 
-    /// The offset `bytes` after the start of the stream.
+    /// Returns the offset `bytes` after the start of the stream.
     pub const fn new(bytes: u64) -> Self {
         Offset(bytes)
     }
 
-    /// Bytes from the start of the stream.
+    /// Returns the number of bytes from the start of the stream.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The offset `bytes` further on.
+    /// Adds `bytes`, saturating.
     pub const fn plus(self, bytes: u64) -> Self {
         Offset(self.0.saturating_add(bytes))
     }
 
-    /// The offset `len` further on, for lengths in memory.
+    /// Like [`Offset::plus`], for a `usize`.
     pub const fn plus_len(self, len: usize) -> Self {
         self.plus(len as u64)
     }
 
-    /// Bytes from `earlier` to here; 0 if `earlier` is later.
+    /// Returns the number of bytes from `earlier` to `self`, or 0 if `earlier` is greater.
     pub const fn since(self, earlier: Offset) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// Bytes from `earlier` to here as a length in memory; 0 if `earlier` is later.
+    /// Like [`Offset::since`], but saturates to a `usize`.
     pub const fn len_since(self, earlier: Offset) -> usize {
         let len = self.since(earlier);
         if len > usize::MAX as u64 {
@@ -66,7 +66,7 @@ impl fmt::Debug for Offset {
     }
 }
 
-/// Length of a range of offsets, in bytes; 0 if it is empty.
+/// Returns the length of a range in bytes, or 0 if it is empty.
 pub fn range_len(range: &Range<Offset>) -> usize {
     range.end.len_since(range.start)
 }
@@ -76,37 +76,37 @@ pub fn range_len(range: &Range<Offset>) -> usize {
 pub struct PacketNumber(u64);
 
 impl PacketNumber {
-    /// The packet number `number`.
+    /// Creates a packet number.
     pub const fn new(number: u64) -> Self {
         PacketNumber(number)
     }
 
-    /// The number itself.
+    /// Returns the value as an integer.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The following number.
+    /// Returns the next number, saturating.
     pub const fn next(self) -> Self {
         PacketNumber(self.0.saturating_add(1))
     }
 
-    /// The number before; 0 stays 0.
+    /// Returns the previous number, saturating at 0.
     pub const fn prev(self) -> Self {
         PacketNumber(self.0.saturating_sub(1))
     }
 
-    /// The number `count` further on.
+    /// Adds `count`, saturating.
     pub const fn plus(self, count: u64) -> Self {
         PacketNumber(self.0.saturating_add(count))
     }
 
-    /// The number `count` before; never below 0.
+    /// Subtracts `count`, saturating at 0.
     pub const fn minus(self, count: u64) -> Self {
         PacketNumber(self.0.saturating_sub(count))
     }
 
-    /// The number `count` before; `None` if that would be below 0.
+    /// Subtracts `count`, or returns `None` on underflow.
     pub const fn checked_minus(self, count: u64) -> Option<Self> {
         match self.0.checked_sub(count) {
             Some(number) => Some(PacketNumber(number)),
@@ -114,12 +114,12 @@ impl PacketNumber {
         }
     }
 
-    /// How many numbers after `earlier` this one is; 0 if `earlier` is later.
+    /// Returns `self - earlier`, or 0 if `earlier` is greater.
     pub const fn since(self, earlier: PacketNumber) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// The low 32 bits, as they stand on the wire.
+    /// Returns the low 32 bits, which are sent on the wire.
     pub const fn truncate(self) -> TruncatedNumber {
         TruncatedNumber(self.0 as u32)
     }
@@ -142,19 +142,19 @@ impl From<PacketNumber> for TruncatedNumber {
 }
 
 impl TruncatedNumber {
-    /// These 32 bits.
+    /// Creates a truncated number from its wire value.
     pub const fn new(bits: u32) -> Self {
         TruncatedNumber(bits)
     }
 
-    /// The 32 bits.
+    /// Returns the wire value.
     pub const fn get(self) -> u32 {
         self.0
     }
 
-    /// The packet number with these low bits that lies nearest to `expected` (RFC 9000 A.3).
+    /// Returns the packet number with these low bits that is nearest to `expected` (RFC 9000 A.3).
     ///
-    /// Of two equally near ones the higher is taken; the result is never below 0 nor beyond 2^64.
+    /// A tie goes to the higher number. The result never wraps around 0 or 2^64.
     pub const fn expand(self, expected: PacketNumber) -> PacketNumber {
         const HALF: u64 = 1 << 31;
         const FULL: u64 = 1 << 32;
@@ -172,12 +172,12 @@ impl TruncatedNumber {
     }
 }
 
-/// The name that the receiver of packets gave to a connection: 64 random bits, never 0.
+/// A connection ID: 64 random bits, never 0, chosen by the receiver of the packets that carry it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ConnectionId(NonZeroU64);
 
 impl ConnectionId {
-    /// The id with these bits; `None` for 0, which names no connection.
+    /// Creates an ID, or returns `None` for the invalid value 0.
     pub const fn new(bits: u64) -> Option<Self> {
         match NonZeroU64::new(bits) {
             Some(bits) => Some(ConnectionId(bits)),
@@ -185,7 +185,7 @@ impl ConnectionId {
         }
     }
 
-    /// The 64 bits.
+    /// Returns the value as an integer.
     pub const fn get(self) -> u64 {
         self.0.get()
     }
@@ -197,17 +197,17 @@ impl fmt::Debug for ConnectionId {
     }
 }
 
-/// Bytes that a receiver allows beyond what it has acknowledged.
+/// A receive window: the bytes that a receiver accepts beyond its acknowledged offset.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Window(u32);
 
 impl Window {
-    /// A window of `bytes`.
+    /// Creates a window of `bytes`.
     pub const fn new(bytes: u32) -> Self {
         Window(bytes)
     }
 
-    /// The widest window that fits the wire and is not wider than `bytes`.
+    /// Creates a window of `bytes`, capped at the largest encodable value.
     pub const fn saturating(bytes: u64) -> Self {
         if bytes > u32::MAX as u64 {
             Window(u32::MAX)
@@ -216,18 +216,18 @@ impl Window {
         }
     }
 
-    /// Bytes.
+    /// Returns the size in bytes.
     pub const fn get(self) -> u32 {
         self.0
     }
 }
 
-/// The low 32 bits of a number, for clocks that wrap.
+/// Returns the low 32 bits of a number, for clocks and counters that wrap.
 pub const fn low_u32(number: u64) -> u32 {
     number as u32
 }
 
-/// A length in memory as a number of the wire.
+/// Converts a length to `u64`.
 pub const fn len_u64(len: usize) -> u64 {
     len as u64
 }

@@ -1,10 +1,10 @@
-//! Memory that datagrams were received into, for whoever keeps parts of it instead of copies.
+//! A receive buffer that streams can reference instead of copying from it.
 
 use std::ops::Range;
 
 use crate::limits::SLAB_BYTES;
 
-/// What one receive call may fill: [`SLAB_BYTES`] bytes, shared by all that keep a part of them.
+/// A buffer of [`SLAB_BYTES`] bytes for one receive call, shared by all that reference its data.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -26,17 +26,18 @@ impl Default for Slab {
 }
 
 impl Slab {
-    /// A slab of zeros.
+    /// Allocates a zeroed slab.
     pub fn new() -> Self {
         Slab(vec![0; SLAB_BYTES].into())
     }
 
-    /// All of it, to be filled: by who has the slab for himself.
+    /// Returns the whole buffer for writing.
     pub fn space(&mut self) -> &mut [u8] {
         &mut self.0
     }
 
-    /// Where in the slab these bytes are, if they are there and not elsewhere.
+    /// Returns the position of `part` if it is a subslice of this slab. Compares addresses, not
+    /// contents.
     pub fn find(&self, part: &[u8]) -> Option<Range<usize>> {
         let start = part.as_ptr().addr().checked_sub(self.0.as_ptr().addr())?;
         let range = start..start.checked_add(part.len())?;

@@ -1,11 +1,14 @@
-//! [`steering_byte`]: for which of several sockets on one address a datagram is.
+//! Chooses the shard for a datagram when several sockets share one address.
 
 use super::layout::Kind;
 
-/// The byte of a datagram that names its receiver's shard, modulo their number: the first one of the receiver's connection id. A SYN
-/// has none; the second byte of its sender's id stands for it (the first names the sender's own shard), or the last byte of a rendezvous
-/// token, which both sides know.
-/// `None` for UNKNOWN, which repeats an id of the other side's; 0 for what is too short to be a packet.
+/// Returns the byte that, modulo the number of shards, selects the shard for a datagram.
+///
+/// This is normally the first byte of the destination connection ID. A SYN has no such ID, so the
+/// last byte of its rendezvous token is used, which both sides know. Without a token, the second
+/// byte of the sender's ID is used, because the first encodes the sender's own shard.
+///
+/// Returns `None` for UNKNOWN, which echoes the peer's ID, and 0 if the datagram is too short.
 pub fn steering_byte(datagram: &[u8]) -> Option<u8> {
     let at = |index: usize| datagram.get(index).copied().unwrap_or(0);
     match Kind::from_bits(at(0) & 0x0f) {

@@ -1,5 +1,6 @@
-//! Packets of data that continue each other, as nearly all of a bulk transfer do: the header of the one before,
-//! counted up.
+//! Runs of consecutive DATA packets, which make up nearly all of a bulk transfer.
+//!
+//! Each header in a run follows from the previous one:
 //!
 //! ```text
 //!             flags   payload_len   pn      aux     offset
@@ -7,8 +8,8 @@
 //!   the next      0         1,440   n + 1   t + 1   o + 1,440
 //! ```
 //!
-//! To both ends they are what segmentation offload makes of one large packet, and receive offload joins again: a
-//! sender builds them after one decision, and a receiver takes them as one.
+//! As with segmentation and receive offload, both ends treat a run as one large packet. The sender
+//! makes one decision to send it, and the receiver processes it in one step.
 
 #![deny(
     clippy::unwrap_used,
@@ -25,22 +26,22 @@ use super::reader::Reader;
 use super::{Kind, Offset, TruncatedNumber, VERSION, integrity};
 use crate::crypto::TAG_BYTES;
 
-/// A packet of data without a flag, an acknowledgement or an option: it says nothing but what it carries.
+/// The header of a DATA packet that has a payload but no flags, ACK block or options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PlainData {
     dcid: u64,
-    /// The low bits of its number.
+    /// The truncated packet number.
     pub pn: TruncatedNumber,
     /// See [`super::Data::tracked`].
     pub tracked: u16,
-    /// Where its bytes begin.
+    /// The stream offset of the payload.
     pub offset: Offset,
-    /// How many they are.
+    /// The length of the payload in bytes.
     pub payload_len: u16,
 }
 
 impl PlainData {
-    /// The datagram as such a packet, if it is one. Its checksum is not looked at.
+    /// Parses the header if the datagram is a plain DATA packet. Does not verify the checksum.
     pub fn read(datagram: &[u8]) -> Option<Self> {
         let mut rest = Reader(datagram);
         let base = Base::read(&mut rest)?;
@@ -58,12 +59,12 @@ impl PlainData {
         })
     }
 
-    /// The same for a datagram that ends with the place of a tag.
+    /// Like [`PlainData::read`], for a datagram that ends with space for an authentication tag.
     pub(crate) fn read_unsealed(datagram: &[u8]) -> Option<Self> {
         PlainData::read(datagram.split_last_chunk::<TAG_BYTES>()?.0)
     }
 
-    /// The one that continues it with as many bytes.
+    /// Returns the header of the next packet in a run, which has the same payload length.
     #[must_use]
     pub fn next(self) -> Self {
         PlainData {
@@ -77,7 +78,7 @@ impl PlainData {
 
 /// A run of consecutive DATA packets of one connection, which is processed as a unit.
 ///
-/// Datagrams behind each other in memory, each the next of the one before.
+/// The datagrams are contiguous in memory, and each header is [`PlainData::next`] of the previous.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -85,7 +86,9 @@ impl PlainData {
 ///
 /// let mut train = [0; 3 * 40];
 /// for (n, datagram) in (0..).zip(train.chunks_mut(40)) {
-///     let mut packet = PacketBuilder::new(datagram, Kind::Data, ConnectionId::new(42), PacketNumber::new(7 + n));
+///     let mut packet = PacketBuilder::new(
+///         datagram, Kind::Data, ConnectionId::new(42), PacketNumber::new(7 + n)
+///     );
 ///     packet.aux(3 + u16::try_from(n)?);
 ///     packet.offset(8 * n);
 ///     packet.payload(b"8 bytes.");
@@ -105,7 +108,8 @@ pub struct Succession<'d> {
 }
 
 impl<'d> Succession<'d> {
-    /// What of `rest` continues the datagram before it, with its checksums right; `None` if nothing does.
+    /// Returns the leading datagrams of `rest` that continue the packet `before` and have valid
+    /// checksums, or `None` if there are none.
     pub fn after(before: &[u8], rest: &'d [u8]) -> Option<Self> {
         let read = |datagram: &[u8], expected| {
             PlainData::read(datagram) == Some(expected) && integrity::is_intact(datagram)
@@ -113,7 +117,7 @@ impl<'d> Succession<'d> {
         Self::find(PlainData::read(before)?.next(), before.len(), rest, read)
     }
 
-    /// The same for datagrams that have been authenticated and decrypted.
+    /// Like [`Succession::after`], for datagrams that have been authenticated and decrypted.
     pub(crate) fn after_opened(before: &[u8], rest: &'d [u8]) -> Option<Self> {
         let read = |datagram: &[u8], expected| PlainData::read_unsealed(datagram) == Some(expected);
         Self::find(
@@ -148,27 +152,27 @@ impl<'d> Succession<'d> {
         })
     }
 
-    /// The first of them.
+    /// Returns the header of the first packet.
     pub fn first(&self) -> &PlainData {
         &self.first
     }
 
-    /// The last of them, which may be the first.
+    /// Returns the header of the last packet, which may also be the first.
     pub fn last(&self) -> &PlainData {
         &self.last
     }
 
-    /// All of them, one behind the other.
+    /// Returns all datagrams as one slice.
     pub fn bytes(&self) -> &'d [u8] {
         self.datagrams
     }
 
-    /// The datagrams, one by one.
+    /// Iterates over the datagrams.
     pub fn datagrams(&self) -> impl ExactSizeIterator<Item = &'d [u8]> + use<'d> {
         self.datagrams.chunks_exact(self.stride)
     }
 
-    /// What each of them carries, and where that begins.
+    /// Iterates over the stream offset and payload of each packet.
     pub fn payloads(&self) -> impl Iterator<Item = (Offset, &'d [u8])> + use<'d> {
         let mut next = self.first;
         self.datagrams().map(move |datagram| {
@@ -189,7 +193,7 @@ mod tests {
 
     const LEN: usize = 32 + 100;
 
-    /// Three datagrams that continue each other, the second changed by `change` before its checksum is made.
+    /// Builds three consecutive packets. `change` modifies the second before it is checksummed.
     fn train(change: impl Fn(&mut PacketBuilder<'_>)) -> Vec<u8> {
         let mut train = vec![0; 3 * LEN];
         for (n, datagram) in (0_u16..).zip(train.chunks_mut(LEN)) {
@@ -224,7 +228,7 @@ mod tests {
             .map(|(at, payload)| (at.get(), payload.len()))
             .collect();
         assert_eq!(payloads, [(100, 100), (200, 100)]);
-        // A datagram that was cut short is none.
+        // A truncated datagram is not part of the run.
         assert_eq!(following(&train[..3 * LEN - 1]), 1);
     }
 

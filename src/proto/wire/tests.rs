@@ -1,4 +1,4 @@
-//! The format as a whole: what is written is read, what is damaged is dropped.
+//! Tests of the wire format: valid packets round-trip, and corrupted ones are rejected.
 
 mod ack;
 mod batch;

@@ -1,4 +1,4 @@
-//! What leaves and what arrives beside the bytes: destinations, batches, metadata.
+//! Batches of outgoing datagrams, and the addresses and ECN marks that accompany datagrams.
 
 mod hollow;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Offset;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DATAGRAMS_MAX};
 
-/// The ECN field of an IP packet that is not Not-ECT (RFC 3168 s5).
+/// An ECN codepoint other than Not-ECT (RFC 3168 s5).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Ecn {
     /// ECT(0).
@@ -21,32 +21,32 @@ pub enum Ecn {
     Ce,
 }
 
-/// What the socket said about a datagram that arrived.
+/// The metadata of a received datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Meta {
-    /// Its source.
+    /// The source address.
     pub from: SocketAddr,
-    /// The local address that it was sent to, if the socket tells.
+    /// The local destination address, if the socket reports it.
     pub to_ip: Option<IpAddr>,
-    /// Its ECN mark, if any.
+    /// The ECN mark, if any.
     pub ecn: Option<Ecn>,
 }
 
-/// Where the datagrams of a [`Batch`] go.
+/// The addresses and ECN mark with which to send a [`Batch`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Transmit {
-    /// Their destination.
+    /// The destination address.
     pub to: SocketAddr,
-    /// The local address to send from, on a socket that is bound to all.
+    /// The source address, for a socket that is bound to the wildcard address.
     pub from_ip: Option<IpAddr>,
-    /// Their ECN mark.
+    /// The ECN mark.
     pub ecn: Option<Ecn>,
 }
 
-/// Datagrams for one destination in one buffer: all of one size but the last, which may be shorter.
+/// Equal-sized datagrams for one destination, in one buffer. The last may be shorter.
 ///
-/// That is the shape that UDP segmentation offload takes. The caller owns the batch and reuses it, so
-/// that no datagram allocates.
+/// This is the layout that UDP segmentation offload (GSO) requires. The caller reuses the batch, so
+/// that sending does not allocate.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -69,9 +69,9 @@ pub struct Batch {
     segment: usize,
     count: usize,
     ended: bool,
-    /// Whoever sends it can gather a datagram from several places.
+    /// Whether the driver supports scatter-gather sends.
     may_be_hollow: bool,
-    /// The bytes of the stream that belong at its end, and were not copied there.
+    /// The stream range of a payload that was left in the send buffer instead of being copied here.
     hollow: Option<Range<Offset>>,
     /// The datagrams are still plaintext, and must be encrypted.
     wants_seal: bool,
@@ -84,7 +84,7 @@ impl Default for Batch {
 }
 
 impl Batch {
-    /// An empty batch; allocates its buffer once.
+    /// Creates an empty batch, and allocates its buffer.
     pub fn new() -> Self {
         let buffer = vec![0; BATCH_BYTES_MAX];
         Batch {
@@ -99,15 +99,16 @@ impl Batch {
         }
     }
 
-    /// Forgets the datagrams, keeps the buffer.
+    /// Removes all datagrams, and keeps the buffer.
     pub fn clear(&mut self) {
         (self.used, self.segment, self.count, self.ended) = (0, 0, 0, false);
         (self.hollow, self.wants_seal) = (None, false);
     }
 
-    /// Room for one more datagram of at most `max` bytes, or `None` if the batch is full.
+    /// Returns the space for one more datagram of up to `max` bytes, or `None` if the batch is
+    /// full.
     ///
-    /// After the first datagram the room is never larger than that one was.
+    /// The space is never larger than the first datagram of the batch.
     pub fn room(&mut self, max: usize) -> Option<&mut [u8]> {
         let size = if self.count == 0 {
             max
@@ -121,7 +122,8 @@ impl Batch {
         self.buffer.get_mut(self.used..self.used + size)
     }
 
-    /// Takes the first `len` bytes of the room into the batch; a shorter datagram ends it.
+    /// Adds the first `len` bytes of the space from [`Batch::room`] as a datagram. A datagram
+    /// shorter than the first ends the batch.
     ///
     /// # Panics
     /// If `len` is 0 or exceeds the room that [`Batch::room`] gave.
@@ -139,7 +141,7 @@ impl Batch {
         self.count += 1;
     }
 
-    /// How many more datagrams there is room for that are `size` bytes long, as those before.
+    /// Returns how many more datagrams fit. `size` must be the size of the earlier datagrams.
     pub fn room_for_more(&self, size: usize) -> usize {
         if self.ended {
             return 0;
@@ -153,22 +155,23 @@ impl Batch {
         self.bytes().chunks(self.segment.max(1)).last()
     }
 
-    /// All bytes, datagram behind datagram. Of a [hollow](Batch::hollow) one the payload is stale until [`Batch::fill`].
+    /// Returns all datagrams as one slice. The payload of a [scatter-gather](Batch::hollow)
+    /// datagram is not valid until [`Batch::fill`] is called.
     pub fn bytes(&self) -> &[u8] {
         &self.buffer[..self.used]
     }
 
-    /// The size of all datagrams but perhaps the last; 0 if there is none.
+    /// Returns the size of every datagram except possibly the last, or 0 if the batch is empty.
     pub fn segment_size(&self) -> usize {
         self.segment
     }
 
-    /// How many datagrams there are.
+    /// Returns the number of datagrams.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there is no datagram.
+    /// Returns whether the batch has no datagrams.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -189,7 +192,7 @@ impl Batch {
         self.buffer[..self.used].chunks_mut(self.segment.max(1))
     }
 
-    /// The datagrams, one by one.
+    /// Iterates over the datagrams.
     pub fn datagrams(&self) -> impl Iterator<Item = &[u8]> {
         self.bytes().chunks(self.segment.max(1))
     }

@@ -7,7 +7,7 @@ use super::samples::{CLIENT, fields, number, packet, range};
 use crate::limits::{ACK_RANGES_DECODE_MAX, ACK_RANGES_ENCODE_MAX};
 use crate::wire::*;
 
-/// An ACK whose numbers are these bits, whatever they mean.
+/// Builds an ACK packet with these raw range fields, which need not be valid.
 fn raw(ack_pn: u32, run: u32, ranges: &[(u32, u32)]) -> Vec<u8> {
     let mut datagram = packet(Kind::Ack, CLIENT, 1, |p| {
         p.ack(&fields(), [range(1, 1)].into_iter(), 0);
@@ -30,7 +30,7 @@ fn expand(datagram: &[u8], largest_sent: u64, first: u64) -> Result<Vec<(u64, u6
     Ok(pairs.collect())
 }
 
-/// The same with numbers that cannot overflow; `None` for a block that is invalid.
+/// Expands ranges in `i128`, which cannot overflow, as a reference. Returns `None` if invalid.
 fn naive(largest: i128, run: u32, ranges: &[(u32, u32)], first: i128) -> Option<Vec<(u64, u64)>> {
     let mut all = vec![(largest - i128::from(run), largest)];
     for (gap, len) in ranges {
@@ -161,9 +161,9 @@ fn a_range_too_long_for_its_field_ends_the_block_where_it_is_still_true() {
     const FAR: u64 = 1 << 40;
     let reach = u64::from(u32::MAX);
     let cases = [
-        // The run is cut, and what lies below it is not said.
+        // The first range is truncated, and lower ranges are omitted.
         (vec![range(10, FAR), range(2, 4)], vec![(FAR - reach, FAR)]),
-        // It just fits.
+        // The first range has exactly the maximum length.
         (
             vec![
                 range(FAR - reach, FAR),
@@ -171,9 +171,9 @@ fn a_range_too_long_for_its_field_ends_the_block_where_it_is_still_true() {
             ],
             vec![(FAR - reach, FAR), (FAR - reach - 9, FAR - reach - 5)],
         ),
-        // A gap cannot be said.
+        // The gap is too large to encode.
         (vec![range(FAR, FAR), range(2, 4)], vec![(FAR, FAR)]),
-        // A further range is cut.
+        // The second range is truncated.
         (
             vec![range(FAR, FAR), range(10, FAR - 5), range(2, 4)],
             vec![(FAR, FAR), (FAR - 5 - reach, FAR - 5)],
@@ -190,7 +190,7 @@ fn a_range_too_long_for_its_field_ends_the_block_where_it_is_still_true() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(250, 2_000)))]
 
-    /// Steps down from a largest number: what is written is what is read, newest first.
+    /// Generates ranges in descending order, and checks that the highest ones round-trip.
     #[test]
     fn received_ranges_survive_the_wire(
         largest in 1u64 << 40..1 << 41,

@@ -1,7 +1,7 @@
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DATAGRAMS_MAX};
 use crate::wire::Batch;
 
-/// Pushes datagrams of this size until there is no room; how many.
+/// Pushes datagrams of `size` bytes until the batch is full, and returns their number.
 fn fill(batch: &mut Batch, size: usize) -> usize {
     let mut count = 0;
     while batch.room(size).is_some() {

@@ -1,4 +1,4 @@
-//! One packet of each kind to the last bit, and docs/WIRE.md shows the same ones.
+//! Checks the exact bytes of one packet of each type, and that docs/WIRE.md shows the same bytes.
 
 use super::samples::one_of_each;
 
@@ -79,7 +79,8 @@ fn one_packet_of_each_kind_is_written_to_the_last_bit() {
     }
 }
 
-/// The example below the heading `### Example: {name}`: hexadecimal up to a `|`, spaces ignored.
+/// Returns the hex digits of the example under the heading `### Example: {name}`. On each line,
+/// spaces and everything after a `|` are ignored.
 fn example(name: &str) -> String {
     let heading = format!("### Example: {name}\n");
     let (_, section) = SPECIFICATION.split_once(&heading).expect("an example");

@@ -1,11 +1,11 @@
-//! One datagram for each reason to drop one.
+//! Tests each reason for rejecting a datagram.
 
 use super::samples::{
     CLIENT, CLIENT_FIRST, SERVER, cid, fields, one_of_each, opening, packet, range,
 };
 use crate::wire::*;
 
-/// The sample of this kind with other bytes at one place.
+/// Returns the sample packet of type `kind`, with `bytes` written at position `at`.
 fn patched(kind: &str, at: usize, bytes: &[u8]) -> Vec<u8> {
     let samples = one_of_each();
     let sample = samples.into_iter().find(|(name, _)| *name == kind);
@@ -51,7 +51,7 @@ fn a_syn_of_another_version_tells_all_that_its_answer_needs() {
         let len = answer.finish();
         assert_eq!(len, 33);
         assert_eq!((buffer[0], buffer[32]), ((version << 4) | 15, VERSION));
-        // Whoever speaks that version reads the answer as we read one of ours.
+        // Switch the reply to our version to decode it, as the client would decode its own version.
         buffer[0] = (VERSION << 4) | 15;
         let answer = decode(&buffer[..len]).expect("VERSIONS");
         assert_eq!((answer.dcid, answer.pn.get()), (Some(cid(CLIENT)), 1_000));
@@ -151,7 +151,7 @@ fn flags_without_a_meaning_here_change_nothing() {
             continue;
         }
         let plain = decode(&datagram).expect("a sample");
-        // The key phase of the secure mode, and the reserved bit.
+        // Set the key phase bit of secure mode, and the reserved bit.
         let marked = patched(kind, 1, &[datagram[1] | 0x90]);
         assert_eq!(decode(&marked).as_ref(), Ok(&plain), "{kind}");
     }
@@ -177,9 +177,9 @@ fn lengths_agree_with_each_other() {
             patched("PROBE", 2, &[0, 16]),
             DecodeError::UnexpectedPayload,
         ),
-        // Words that neither the type nor a flag explains.
+        // The header is longer than its type and flags require.
         (patched("PROBE", 20, &[9]), DecodeError::HeaderLength),
-        // An ACK block that the header has no room for: of its fixed part, a range, the counters.
+        // The header is too short for the ACK block's fixed part, ranges or ECN counters.
         (patched("PROBE", 1, &[0x02]), DecodeError::HeaderLength),
         (patched("ACK", 38, &[3]), DecodeError::HeaderLength),
         (patched("ACK", 38, &[64]), DecodeError::HeaderLength),

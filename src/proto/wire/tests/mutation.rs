@@ -1,7 +1,7 @@
 use super::samples::{canonical, number};
 use crate::wire::*;
 
-/// Puts the right checksum in, as somebody who wants to do harm would.
+/// Recomputes the checksum, as an attacker would.
 fn repair(datagram: &mut [u8]) {
     if datagram.len() >= 32 {
         let sum = integrity::checksum(datagram);
@@ -9,7 +9,7 @@ fn repair(datagram: &mut [u8]) {
     }
 }
 
-/// Uses everything that decoding gives; nothing of it may panic, whatever the bytes were.
+/// Runs every decoder on the datagram. None may panic, whatever the input.
 fn exercise(datagram: &[u8]) {
     let glanced = glance(datagram);
     let _ = quoted(datagram);
@@ -58,7 +58,7 @@ fn no_damaged_byte_goes_unnoticed_and_none_panics() {
     assert!(cases > 200_000);
 }
 
-/// Every sample can be read, but for the one that answers a SYN of version 2.
+/// Asserts that a sample decodes, except for VERSIONS, which replies to a SYN of version 2.
 fn decode_or_versions(name: &str, datagram: &[u8]) {
     match decode(datagram) {
         Ok(_) => {}
@@ -78,7 +78,7 @@ fn no_datagram_that_is_cut_short_is_taken() {
             exercise(&cut);
             repair(&mut cut);
             exercise(&cut);
-            // Only padding may be missing, and of a SYN not even that.
+            // A truncated packet decodes only if just padding is missing. A SYN needs its padding.
             let is_whole = len >= contents && name != "VERSIONS" && !name.starts_with("SYN");
             assert_eq!(decode(&cut).is_ok(), is_whole, "{name}: cut to {len}");
             cases += 1;

@@ -1,7 +1,7 @@
 use super::samples::number;
 use crate::wire::*;
 
-/// Of all numbers with these low bits the nearest to `expected`; of two the higher.
+/// Returns the number with these low bits that is nearest to `expected`, or the higher on a tie.
 fn nearest(bits: u32, expected: u64) -> u64 {
     let epoch = expected >> 32;
     let epochs = epoch.saturating_sub(1)..=(epoch + 1).min(u32::MAX.into());
@@ -15,7 +15,7 @@ fn nearest(bits: u32, expected: u64) -> u64 {
 fn every_pair_of_leading_bytes_expands_to_the_nearest_number() {
     let mut cases = 0u32;
     for epoch in [0, 1, 2, 0x1234, (1 << 31) - 1, (1 << 32) - 1] {
-        // The low 24 bits decide only on which side of a boundary a pair falls.
+        // The low 24 bits matter only at a boundary, so a few values of them are enough.
         for (low_expected, low_bits) in [(0, 0), (0, 1), (1, 0), (0x00ff_ffff, 0), (7, 0xff_fff0)] {
             for pair in 0..=u16::MAX {
                 let [high, bits] = pair.to_be_bytes().map(u64::from);
@@ -40,7 +40,7 @@ fn a_number_survives_any_distance_below_half_the_range() {
     for base in [HALF, (1 << 32) - 1, 1 << 32, (1 << 32) + HALF, 1 << 62] {
         for distance in 0..=u64::from(u16::MAX) {
             let here = number(base);
-            // Near, far, and as far as it may be.
+            // Try a small distance, a large one, and one near the maximum.
             for distance in [distance, distance << 15, HALF - 1 - distance] {
                 let (below, above) = (here.minus(distance), here.plus(distance));
                 assert_eq!(here.truncate().expand(above), here, "{distance} below");

@@ -3,7 +3,7 @@ use std::time::Duration;
 use super::samples::{CLIENT, CLIENT_FIRST, SERVER, opening, packet};
 use crate::wire::*;
 
-/// A packet whose options are these bytes, padded to whole words.
+/// Builds a packet with these raw option bytes, padded to whole words.
 fn with_options(kind: Kind, bytes: &[u8]) -> Vec<u8> {
     let dcid = if kind == Kind::Syn { 0 } else { CLIENT };
     let mut datagram = packet(kind, dcid, CLIENT_FIRST, |p| {
@@ -75,7 +75,7 @@ fn what_is_not_known_and_not_critical_is_skipped() {
 
 #[test]
 fn what_is_critical_and_not_known_is_told_when_opening_and_dropped_otherwise() {
-    // The option that is reserved for the secure mode is one of them.
+    // This range includes the option that is reserved for secure mode.
     for id in (0x80..=0xff).filter(|id| *id != 0x81) {
         for kind in KINDS {
             let datagram = with_options(kind, &[id, 1, 7]);
@@ -94,7 +94,7 @@ fn what_is_critical_and_not_known_is_told_when_opening_and_dropped_otherwise() {
 #[test]
 fn padding_may_stand_anywhere_and_have_any_length() {
     let whole: [&[u8]; 4] = [&[], &[0, 0], &[0, 5, 1, 2, 3, 4, 5], &[0, 0, 0, 1, 9]];
-    // A byte at the very end has no room for a length.
+    // A single padding byte at the very end has no length field.
     let at_the_end: [&[u8]; 2] = [&[0], &[0, 0, 0]];
     for before in whole {
         for after in whole.iter().chain(&at_the_end) {
@@ -164,7 +164,7 @@ fn an_option_ends_within_the_header() {
         };
         assert_eq!(error, expected, "{bytes:?}");
     }
-    // Nothing but the last byte of all may be an id without a length, and only that of PAD.
+    // Only PAD may omit its length, and only as the last byte of the header.
     let datagram = with_options(Kind::Probe, &[0x2a, 1, 0, 0x2a]);
     assert_eq!(options(&datagram), Err(DecodeError::OptionBeyondEnd));
 }

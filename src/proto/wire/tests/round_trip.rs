@@ -1,4 +1,4 @@
-//! Whatever a packet says, its reader is told the same.
+//! Property tests that decoding returns exactly what was encoded.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::samples::{cid, number};
 use crate::error::ResetCode;
 use crate::wire::*;
 
-/// A packet as its sender means it.
+/// The fields from which a test packet is built.
 #[derive(Clone, Debug)]
 struct Meant {
     kind: Kind,
@@ -28,7 +28,7 @@ struct Meant {
     padding: usize,
 }
 
-/// Options that own what they say.
+/// An owned version of [`Options`].
 #[derive(Clone, Debug)]
 struct MeantOptions {
     cookie: Option<Vec<u8>>,
@@ -66,7 +66,7 @@ impl Meant {
         (self.kind != Kind::Syn).then_some(self.dcid)
     }
 
-    /// Takes away what a packet of this kind cannot say.
+    /// Clears the fields that this packet type cannot carry.
     fn possible(mut self) -> Self {
         let is_data = self.kind == Kind::Data;
         self.flags.fin &= is_data;
@@ -189,7 +189,7 @@ fn fields() -> impl Strategy<Value = AckFields> {
     })
 }
 
-/// Up to 33 ranges, highest first.
+/// Generates up to 32 ranges, highest first.
 fn ranges() -> impl Strategy<Value = Vec<RangeInclusive<PacketNumber>>> {
     let steps = proptest::collection::vec((0u64..9, 0u64..9), 1..33);
     (1_000u64..1 << 50, steps).prop_map(|(mut end, steps)| {
@@ -267,7 +267,7 @@ proptest! {
         prop_assert_eq!(packet.dcid, meant.dcid());
         prop_assert_eq!(packet.pn, meant.pn.truncate());
         prop_assert_eq!(packet.flags, meant.flags);
-        // The unknown option is there only to be skipped.
+        // The decoder skips the grease option.
         let options = Options { grease: false, ..meant.options.borrowed() };
         prop_assert_eq!(packet.options, options);
         prop_assert_eq!(&packet.body, &meant.body());
@@ -281,7 +281,7 @@ proptest! {
         }
     }
 
-    /// Random bytes behind a header that is nearly right reach deeper than wholly random ones.
+    /// Random bytes after a nearly valid header reach more of the decoder than fully random input.
     #[test]
     fn no_bytes_can_harm_the_reader(
         mut bytes in proptest::collection::vec(any::<u8>(), 0..400),
@@ -300,7 +300,7 @@ proptest! {
     }
 }
 
-/// Mistakes of a caller do not get onto the wire.
+/// The builder panics on misuse instead of producing a malformed packet.
 mod misuse {
     use super::super::samples::{CLIENT, fields, packet, range};
     use super::*;

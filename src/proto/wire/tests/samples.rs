@@ -1,17 +1,17 @@
-//! Datagrams of every kind, for the tests beside this file: the same bytes at every run.
+//! Deterministic sample datagrams of every type, shared by the wire tests.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::wire::*;
 
-/// The id that the client of the samples chose.
+/// The client's connection ID.
 pub(super) const CLIENT: u64 = 0xc11e_0000_0000_0001;
-/// The id that their server chose.
+/// The server's connection ID.
 pub(super) const SERVER: u64 = 0x5e17_0000_0000_0002;
 /// The client's first packet number.
 pub(super) const CLIENT_FIRST: u64 = 1_000;
-/// The server's.
+/// The server's first packet number.
 pub(super) const SERVER_FIRST: u64 = 2_000;
 
 pub(super) fn cid(bits: u64) -> ConnectionId {
@@ -26,14 +26,14 @@ pub(super) fn range(from: u64, to: u64) -> RangeInclusive<PacketNumber> {
     number(from)..=number(to)
 }
 
-/// Writes one packet of this kind; `fill` adds what it carries.
+/// Builds one packet, whose contents `fill` writes.
 pub(super) fn packet(
     kind: Kind,
     dcid: u64,
     pn: u64,
     fill: impl FnOnce(&mut PacketBuilder<'_>),
 ) -> Vec<u8> {
-    // Stale bytes must not get into the datagram.
+    // Start with nonzero bytes, to detect any that leak into the datagram.
     let mut buffer = [0xee; 1_500];
     let mut packet = PacketBuilder::new(&mut buffer, kind, ConnectionId::new(dcid), number(pn));
     fill(&mut packet);
@@ -62,7 +62,7 @@ pub(super) fn fields() -> AckFields {
     }
 }
 
-/// One datagram of each kind, in the order of the types: the worked examples of docs/WIRE.md.
+/// Returns one datagram of each type, in type order. These are the examples in docs/WIRE.md.
 pub(super) fn one_of_each() -> Vec<(&'static str, Vec<u8>)> {
     let mut all = handshake_examples();
     all.extend(other_examples());
@@ -180,7 +180,7 @@ fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Twenty datagrams that between them use every field, flag and option.
+/// Returns twenty datagrams that together use every field, flag and option.
 pub(super) fn canonical() -> Vec<(&'static str, Vec<u8>)> {
     let mut all = one_of_each();
     all.extend(handshake_samples());

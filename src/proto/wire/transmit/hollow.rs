@@ -1,11 +1,13 @@
-//! A datagram whose payload stays in the send buffer, from where the socket gathers it: one copy less.
+//! Scatter-gather ("hollow") datagrams, which save a copy: the socket reads the payload directly
+//! from the send buffer.
 //!
 //! ```text
-//!   batch         | header | ...... left as it was ...... |
+//!   batch         | header | ......... unwritten ........ |
 //!   send buffer            | piece        | piece         |
 //! ```
-//! Only a datagram that is a batch by itself is left hollow, as on loopback. For many small ones the kernel's walk over two
-//! slices each costs what the copy does (docs/BENCHMARKS.md).
+//!
+//! This is used only for a datagram that fills a batch by itself, as on loopback. For many small
+//! datagrams, the kernel's handling of two slices each costs as much as the copy.
 
 use std::ops::Range;
 
@@ -14,7 +16,8 @@ use crate::limits::BATCH_BYTES_MAX;
 use crate::wire::{Offset, range_len};
 
 impl Batch {
-    /// An empty batch for a driver that asks [`Batch::hollow`] before it sends.
+    /// Creates an empty batch for scatter-gather I/O. The driver must check [`Batch::hollow`]
+    /// before sending it.
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;
@@ -34,12 +37,14 @@ impl Batch {
         }
     }
 
-    /// Bytes of payload above which the next datagram is to be left hollow; `None` if it may not be.
+    /// Returns the payload size above which the next datagram should use scatter-gather, or `None`
+    /// if it cannot.
     pub fn hollow_above(&self) -> Option<usize> {
         (self.may_be_hollow && self.is_empty()).then_some(BATCH_BYTES_MAX / 2)
     }
 
-    /// As [`Batch::push`], for a datagram at whose end these bytes of the stream are missing. It ends the batch.
+    /// Like [`Batch::push`], for a datagram whose `payload` stays in the send buffer. Ends the
+    /// batch.
     ///
     /// # Panics
     /// As [`Batch::push`].
@@ -56,10 +61,10 @@ impl Batch {
         Some((&self.buffer[..self.used - range_len(&payload)], payload))
     }
 
-    /// Copies the payload of a hollow datagram to its place after all.
+    /// Copies the payload of a scatter-gather datagram into the batch, making it an ordinary one.
     ///
     /// # Panics
-    /// If the pieces are not as long as what is missing.
+    /// If the total length of `pieces` differs from that of the missing payload.
     pub fn fill<'p>(&mut self, pieces: impl IntoIterator<Item = &'p [u8]>) {
         let mut at = self.used - self.hollow.take().map_or(0, |payload| range_len(&payload));
         for piece in pieces {
