@@ -1,16 +1,16 @@
-//! Segments in any order become bytes in order, within fixed memory (RFC 9293 s3.10.7.4).
+//! Reassembles segments into an ordered byte stream in bounded memory (RFC 9293 s3.10.7.4).
 //!
 //! ```text
 //!   read_offset        rcv_nxt                       highest        limit
 //!       |   unread        |  gap  |  held  |  gap  |  held |          |
 //! ```
 //!
-//! What was taken is kept until it is read, so it may be acknowledged at once: there is no reneging. The
-//! first copy of a byte wins; a later one with other contents changes nothing. Memory is bounded by the
-//! window whatever the peer does: see [`Assembler::memory`].
+//! Accepted data is kept until it is read (there is no reneging), so it can be acknowledged
+//! immediately. If a byte arrives twice, the first copy is kept, even if the second differs. The
+//! window bounds memory use whatever the peer sends; see [`Assembler::memory`].
 //!
-//! Bytes are copied to their place in tiles; but those of a large train of datagrams in order stay in the slab
-//! where they were received, until they are read.
+//! Data is normally copied into fixed-size chunks. In-order data from a large GRO batch instead
+//! stays in its receive buffer (a [`Slab`]) until it is read.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,11 +24,11 @@ use crate::stream::linked::{KEPT_MIN, Linked};
 use crate::stream::tiles::Tiles;
 use crate::wire::{Offset, Slab, len_u64};
 
-/// The most that a read copies into memory of its own: an allocator keeps pieces of this size at hand, and gives
-/// larger ones back to the system each time.
+/// The most bytes that one read copies into a new allocation. Allocators cache blocks of this size,
+/// but return larger ones to the system each time.
 const COPIED_MAX: usize = 64 << 10;
 
-/// The receiving half's bytes.
+/// The receive buffer of a stream.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -54,10 +54,10 @@ pub struct Assembler {
     #[serde(skip)]
     linked: Linked,
     read_offset: Offset,
-    /// Bytes below it that nobody has read.
+    /// The number of bytes below `read_offset` that were discarded instead of read.
     discarded: u64,
     rcv_nxt: Offset,
-    /// What was received beyond the first gap: each range stands behind one gap.
+    /// The ranges received out of order. Each is preceded by one gap.
     early: RangeSet,
     keeps_history: bool,
     /// Bytes before `read_offset` that are still held, for forward error correction.
@@ -65,39 +65,40 @@ pub struct Assembler {
     history: usize,
 }
 
-/// What an accepted segment did.
+/// The effect of inserting a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Inserted {
-    /// Bytes of it that were new.
+    /// The number of bytes that had not been received before.
     pub new: usize,
     /// Bytes by which the in-order stream grew.
     pub advanced: usize,
-    /// It closed a gap, wholly or in part, that stood before it came.
+    /// Whether the segment filled all or part of an existing gap.
     pub filled_gap: bool,
-    /// It began beyond the first byte that was missing, new or not.
+    /// Whether the segment began beyond the first missing byte, even if it was a duplicate.
     pub out_of_order: bool,
 }
 
-/// Why a segment was not taken; nothing has changed, and its packet must not be acknowledged.
+/// The reason why a segment was rejected. Its packet must not be acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AssemblerError {
-    /// It would make one more gap than `GAPS_MAX`.
+    /// The segment would raise the number of gaps above `GAPS_MAX`.
     #[error("too many gaps in the received stream")]
     TooManyGaps,
-    /// It reaches beyond the limit that the peer was given.
+    /// The segment extends beyond the advertised window.
     #[error("data beyond the advertised window")]
     BeyondWindow,
 }
 
 impl Assembler {
-    /// An empty one; allocates nothing.
+    /// Creates an empty assembler without allocating.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The segments that are inserted from now on, until [`Assembler::end_train`], lie in this slab, of which `len`
-    /// bytes were received. If they are many they stay there, instead of being copied.
+    /// Starts a receive (GRO) batch of `len` bytes. The segments inserted until
+    /// [`Assembler::end_train`] lie in `slab`. If the batch is large, they are referenced there
+    /// instead of being copied.
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;
@@ -128,19 +129,20 @@ impl Assembler {
         }
     }
 
-    /// What comes next lies elsewhere. A slab of which this stream has less than half is given back, its bytes are
-    /// copied.
+    /// Ends the receive batch. If this stream's data fills less than half of the slab, the data is
+    /// copied and the slab is released.
     pub fn end_train(&mut self) {
         let tiles = &mut self.tiles;
         self.linked.end(|at, data| tiles.write(at, data));
     }
 
-    /// Takes a segment that ends at or below `limit` (the right edge). First copy of a byte wins.
+    /// Inserts a segment, which must end at or below `limit`, the right edge of the window.
     ///
-    /// An empty segment changes nothing, wherever it stands.
+    /// Bytes that were already received are not overwritten. An empty segment is ignored at any
+    /// offset.
     ///
     /// # Errors
-    /// See [`AssemblerError`]; the segment is then untouched.
+    /// See [`AssemblerError`]. Nothing is inserted on an error.
     pub fn insert(
         &mut self,
         at: Offset,
@@ -164,7 +166,7 @@ impl Assembler {
         Ok(self.insert_next(&data[known..], end))
     }
 
-    /// Takes bytes that begin at `rcv_nxt`.
+    /// Inserts in-order data, which begins at `rcv_nxt`.
     fn insert_next(&mut self, data: &[u8], end: Offset) -> Inserted {
         let start = self.rcv_nxt;
         if self.early.is_empty() {
@@ -197,7 +199,7 @@ impl Assembler {
         }
     }
 
-    /// Takes bytes that begin beyond `rcv_nxt`.
+    /// Inserts out-of-order data, which begins beyond `rcv_nxt`.
     fn insert_early(
         &mut self,
         at: Offset,
@@ -220,7 +222,7 @@ impl Assembler {
         })
     }
 
-    /// Writes what of `data` was not received before; how many bytes.
+    /// Stores the bytes of `data` that were not received before, and returns their number.
     fn write_missing(&mut self, at: Offset, data: &[u8], end: Offset) -> usize {
         let mut new = 0;
         for hole in self.early.missing(at.get()..end.get()) {
@@ -232,15 +234,15 @@ impl Assembler {
         new
     }
 
-    /// Copies in-order bytes out; how many.
+    /// Reads in-order bytes into `buf`, and returns their number.
     pub fn read(&mut self, buf: &mut [u8]) -> usize {
         let len = self.peek(buf);
         self.consume(len);
         len
     }
 
-    /// At most `max` in-order bytes, and at most 64 KiB, in memory of their own; fewer if those behind them can be
-    /// lent.
+    /// Reads up to `max` in-order bytes, and at most 64 KiB, into a new allocation. Stops early at
+    /// data that [`Assembler::lend`] can return without copying.
     pub fn read_bytes(&mut self, max: usize) -> Bytes {
         let start = self.read_offset;
         let end = start.plus_len(max.min(self.unread()).min(COPIED_MAX));
@@ -259,22 +261,24 @@ impl Assembler {
         bytes.into()
     }
 
-    /// At most `max` in-order bytes where they were received, if the next piece there is large enough. `share` makes
-    /// `Bytes` of a slab; slices of them are handed out until all of the slab is read.
+    /// Reads up to `max` in-order bytes without copying, if they are in a slab and long enough.
+    ///
+    /// `share` converts a slab to `Bytes`. It is called once per slab, and the results of this
+    /// method are slices of that value.
     pub fn lend(&mut self, max: usize, share: impl FnOnce(Arc<Slab>) -> Bytes) -> Option<Bytes> {
         let bytes = self.linked.lend(self.read_offset, max, share)?;
         self.consume(bytes.len());
         Some(bytes)
     }
 
-    /// Copies in-order bytes out and leaves them in place; how many.
+    /// Copies in-order bytes into `buf` without consuming them, and returns their number.
     pub fn peek(&self, buf: &mut [u8]) -> usize {
         let len = buf.len().min(self.unread());
         self.copy_held(self.read_offset, &mut buf[..len]);
         len
     }
 
-    /// Sets whether the bytes read last are kept, so that they can help to decode later ones.
+    /// Sets whether recently read bytes are retained for FEC decoding.
     #[doc(hidden)]
     pub fn keep_history(&mut self, keep: bool) {
         self.keeps_history = keep;
@@ -309,7 +313,7 @@ impl Assembler {
         );
     }
 
-    /// Throws the in-order bytes away; how many.
+    /// Discards the unread in-order bytes, and returns their number.
     pub fn discard(&mut self) -> usize {
         let len = self.unread();
         self.consume(len);
@@ -317,12 +321,13 @@ impl Assembler {
         len
     }
 
-    /// In-order bytes that the application has not read, thrown away or not. (It reads nothing behind what it threw away.)
+    /// Returns the number of in-order bytes that are unread or were discarded. They are contiguous,
+    /// because the application reads nothing after a discard.
     pub fn never_read(&self) -> u64 {
         self.discarded.saturating_add(len_u64(self.unread()))
     }
 
-    /// Throws away everything that was received and not read, and gives its memory back: the connection is given up.
+    /// Discards all unread data and frees its memory, for an aborted connection.
     pub fn clear(&mut self) {
         self.read_offset = self.rcv_nxt;
         self.early = RangeSet::new();
@@ -331,7 +336,7 @@ impl Assembler {
         self.linked.clear();
     }
 
-    /// The next `len` in-order bytes are read: their memory is free.
+    /// Marks the next `len` in-order bytes as read, and releases their memory.
     fn consume(&mut self, len: usize) {
         self.read_offset = self.read_offset.plus_len(len);
         self.history = match self.keeps_history {
@@ -352,43 +357,44 @@ impl Assembler {
         }
     }
 
-    /// The first byte that is missing.
+    /// Returns the offset of the first missing byte.
     pub fn rcv_nxt(&self) -> Offset {
         self.rcv_nxt
     }
 
-    /// The first byte that the application has not read.
+    /// Returns the offset of the first byte that the application has not read.
     pub fn read_offset(&self) -> Offset {
         self.read_offset
     }
 
-    /// In-order bytes that wait for the application.
+    /// Returns the number of in-order bytes that are ready to be read.
     pub fn unread(&self) -> usize {
         self.rcv_nxt.len_since(self.read_offset)
     }
 
-    /// Gaps in what was received.
+    /// Returns the number of gaps in the received data.
     pub fn gaps(&self) -> usize {
         self.early.len()
     }
 
-    /// One past the highest byte received, in order or not.
+    /// Returns the offset after the highest byte received, in order or not.
     pub fn highest(&self) -> Offset {
         self.early
             .last()
             .map_or(self.rcv_nxt, |range| Offset::new(range.end))
     }
 
-    /// Bytes of memory held.
+    /// Returns the allocated memory in bytes.
     ///
-    /// With segments that end within a window of `w` bytes beyond what was read, at most `w` and two chunks
-    /// for data, and for order 16 bytes per gap, 16 per chunk and 256: 279 KiB for a window of 256 KiB. Where trains
-    /// stay in their slabs, at most twice the window and a slab more.
+    /// For a window of `w` bytes, data takes at most `w` plus two chunks. Bookkeeping adds 16 bytes
+    /// per gap, 16 per chunk, and 256. A window of 256 KiB therefore needs at most 279 KiB.
+    /// Retained slabs add at most twice the window plus one slab.
     pub fn memory(&self) -> usize {
         self.tiles.memory() + self.early.memory() + self.linked.memory()
     }
 
-    /// Bytes of memory that a segment may take: none if it stays in a slab that is held already.
+    /// Returns the most memory that inserting a segment could allocate, in bytes. This is 0 if the
+    /// segment would stay in a slab that is already retained.
     pub fn room_for(&self, at: Offset, len: usize) -> usize {
         let is_next = at == self.rcv_nxt && self.early.is_empty();
         if len == 0 || (is_next && self.linked.has_room_for(len)) {
@@ -397,9 +403,9 @@ impl Assembler {
         len + 2 * CHUNK_BYTES + self.linked.room_for_next()
     }
 
-    /// Gives back the memory that no byte needs; for a connection that has been quiet for a while.
+    /// Frees spare memory. Call it when the connection has been idle for a while.
     ///
-    /// Until then up to 1 MiB that held data stays for the next data: a stream that flows does not allocate.
+    /// Until then, up to 1 MiB is kept for reuse, so that an active stream does not allocate.
     pub fn shrink(&mut self) {
         if std::mem::take(&mut self.history) > 0 {
             self.release();
@@ -409,7 +415,7 @@ impl Assembler {
         self.linked.shrink();
     }
 
-    /// Checks what must hold between any two calls.
+    /// Asserts the internal invariants.
     #[cfg(test)]
     pub(super) fn invariants(&self) {
         self.tiles.invariants(self.held_from());
@@ -429,7 +435,7 @@ impl Assembler {
     }
 }
 
-/// Has the first `len` bytes of a buffer filled, and leaves the rest.
+/// Passes the first `len` bytes of `rest` to `write`, and advances `rest` past them.
 fn fill(rest: &mut &mut [u8], len: usize, write: impl FnOnce(&mut [u8])) {
     let (now, later) = std::mem::take(rest).split_at_mut(len);
     write(now);

@@ -1,16 +1,17 @@
-//! Flow control: how far we may send, and how far we let the peer send (RFC 9293 s3.8.6).
+//! Flow control: the send window and the receive window (RFC 9293 s3.8.6).
 //!
-//! Both edges are absolute offsets. A late acknowledgement, or a peer that shrinks its window, moves
-//! nothing back (RFC 9293 s3.8.6), unless that peer reports that it is short of buffer.
+//! Both right edges are absolute stream offsets. A late ACK or a shrinking window does not move an
+//! edge back (RFC 9293 s3.8.6), unless the peer reports that it is out of buffer space.
 //!
-//! Both sides keep out of the silly window (RFC 9293 s3.8.6.2): the receiver does not offer crumbs, and the
-//! sender does not send into them. Data that no window holds back is never delayed here.
+//! Both sides avoid silly window syndrome (RFC 9293 s3.8.6.2): the receiver does not advertise
+//! small increments, and the sender does not fill them. Data that fits in the window is never
+//! delayed here.
 
 use serde::{Deserialize, Serialize};
 
 use crate::wire::{Offset, Window};
 
-/// How far the peer lets us send.
+/// The send window, as advertised by the peer.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -31,7 +32,7 @@ pub struct SendCredit {
 }
 
 impl SendCredit {
-    /// Before the first ACK block: the window of the peer's opening.
+    /// Creates the send window from the value in the peer's SYN or SYNACK.
     pub fn new(window: Window) -> Self {
         let bytes = u64::from(window.get());
         SendCredit {
@@ -41,7 +42,7 @@ impl SendCredit {
         }
     }
 
-    /// An ACK block says `window` beyond `ack_offset`; true if the right edge moved.
+    /// Applies the window from an ACK block. Returns true if the right edge advanced.
     pub fn update(&mut self, ack_offset: Offset, window: Window) -> bool {
         let bytes = u64::from(window.get());
         self.largest_window = self.largest_window.max(bytes);
@@ -54,25 +55,27 @@ impl SendCredit {
 
     /// Moves the right edge back for a peer that is short of buffer. Call it before `update`.
     ///
-    /// Only a block that advances `ack_offset` counts, because any other may have been overtaken.
+    /// Only an ACK that advances `ack_offset` counts, because any other may have been reordered.
     pub(crate) fn withdraw(&mut self, ack_offset: Offset, window: Window) {
         if ack_offset > self.acked {
             self.limit = self.limit.min(ack_offset.plus(window.get().into()));
         }
     }
 
-    /// The right edge: no byte at or beyond it may be sent.
+    /// Returns the right edge. No byte at or beyond it may be sent.
     pub fn limit(&self) -> Offset {
         self.limit
     }
 
-    /// The widest window seen, bytes: for the sender's silly-window rule.
+    /// Returns the largest window seen in bytes, which silly window avoidance needs.
     pub fn largest_window(&self) -> u64 {
         self.largest_window
     }
 
-    /// Whether the window leaves room worth a packet at `snd_nxt`, `unsent` bytes waiting and `mss` the
-    /// most that a packet carries: all that waits, or min(mss, half of the largest window) (RFC 9293 s3.8.6.2.1).
+    /// Returns whether enough of the window is open at `snd_nxt` to send a packet.
+    ///
+    /// It must fit all `unsent` bytes, a full payload of `mss` bytes, or half of the largest window
+    /// seen (RFC 9293 s3.8.6.2.1).
     pub fn is_worth_sending(&self, snd_nxt: Offset, unsent: u64, mss: u64) -> bool {
         let room = self.limit.since(snd_nxt);
         let enough = unsent.min(mss).min(self.largest_window / 2).max(1);
@@ -80,7 +83,7 @@ impl SendCredit {
     }
 }
 
-/// How far we let the peer send.
+/// The receive window that this side advertises.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -88,7 +91,7 @@ impl SendCredit {
 /// use aqueduct::wire::Offset;
 ///
 /// let mut credit = RecvCredit::new(10_000);
-/// assert_eq!(credit.advertise(Offset::new(100), 1_400), Offset::new(10_000), "100 are not worth it");
+/// assert_eq!(credit.advertise(Offset::new(100), 1_400), Offset::new(10_000), "too small");
 /// assert_eq!(credit.advertise(Offset::new(1_400), 1_400), Offset::new(11_400));
 /// ```
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -98,7 +101,7 @@ pub struct RecvCredit {
 }
 
 impl RecvCredit {
-    /// A window of `window` bytes beyond what the application has read, promised from the first byte on.
+    /// Creates a receive window of `window` bytes, which the handshake has already advertised.
     pub fn new(window: u32) -> Self {
         let window = u64::from(window);
         RecvCredit {
@@ -107,13 +110,16 @@ impl RecvCredit {
         }
     }
 
-    /// The right edge that the peer was last told.
+    /// Returns the right edge that was last advertised.
     pub fn edge(&self) -> Offset {
         self.edge
     }
 
-    /// The right edge to advertise now that the application has read up to `read_offset`: moves by at
-    /// least min(mss, half the window) or not at all, never back (RFC 9293 s3.8.6.2.2). Remembers it.
+    /// Updates and returns the right edge to advertise, given that the application has read up to
+    /// `read_offset`.
+    ///
+    /// The edge never moves back, and advances only in steps of at least `mss` or half the window,
+    /// whichever is less (RFC 9293 s3.8.6.2.2).
     pub fn advertise(&mut self, read_offset: Offset, mss: u64) -> Offset {
         if let Some(edge) = self.next_edge(read_offset, mss) {
             self.edge = edge;
@@ -121,35 +127,37 @@ impl RecvCredit {
         self.edge
     }
 
-    /// Whether the peer should be told at once: the edge it knows leaves less than a quarter of the
-    /// window, or less than a sender waits for, and [`RecvCredit::advertise`] would move it.
+    /// Returns whether to send a window update immediately.
     ///
-    /// The second condition matters where few packets fill the window: a sender that keeps out of the
-    /// silly window would stand still before a quarter of the window is reached.
+    /// That is so if [`RecvCredit::advertise`] would advance the edge, and the peer has less than a
+    /// quarter of the window left, or too little to send a packet.
+    ///
+    /// The last condition matters when the window holds only a few packets. Silly window avoidance
+    /// would then stall the sender while more than a quarter remains.
     pub fn wants_update(&self, rcv_nxt: Offset, read_offset: Offset, mss: u64) -> bool {
         let left = self.edge.since(rcv_nxt);
         let is_short = left < self.worth_telling(mss).max(self.window / 4);
         is_short && self.next_edge(read_offset, mss).is_some()
     }
 
-    /// Where the edge would move to, if that is worth telling.
+    /// Returns the new right edge, if it has advanced enough to be advertised.
     fn next_edge(&self, read_offset: Offset, mss: u64) -> Option<Offset> {
         let edge = read_offset.plus(self.window);
         (edge.since(self.edge) >= self.worth_telling(mss)).then_some(edge)
     }
 
-    /// The least step of the edge, bytes.
+    /// Returns the smallest step by which the edge advances, in bytes.
     fn worth_telling(&self, mss: u64) -> u64 {
         mss.min(self.window / 2).max(1)
     }
 
-    /// Makes the window wider or narrower, bytes. A narrower one takes nothing back: the edge stands until
-    /// the application has read enough (RFC 9293 s3.8.6, "shrinking the window").
+    /// Sets the window size in bytes. A smaller size does not move the right edge back. The edge
+    /// stays until the application has read enough (RFC 9293 s3.8.6, "shrinking the window").
     pub fn set_window(&mut self, window: u64) {
         self.window = window;
     }
 
-    /// The window's size in bytes.
+    /// Returns the window size in bytes.
     pub fn window(&self) -> u64 {
         self.window
     }

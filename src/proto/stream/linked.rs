@@ -1,12 +1,13 @@
-//! In-order bytes that stay where they were received, instead of being copied.
+//! Zero-copy receive: in-order data that stays in the slab into which it was received.
 //!
 //! ```text
 //!   parts   [ start, where in its slab ] [ .. ] [ .. ] | [ .. ] [ .. ]
 //!   slabs   [ slab, 3 parts ]                          | [ slab, 2 parts ]
 //! ```
 //!
-//! A part pins its whole slab. So a slab is kept only if half of it was bytes of this stream, and what is pinned
-//! is at most twice what was promised: see [`Linked::memory`].
+//! A part (the payload of one segment) pins its whole slab. A slab is therefore retained only if
+//! this stream's data fills half of it, which limits pinned memory to twice the window. See
+//! [`Linked::memory`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -17,42 +18,43 @@ use bytes::Bytes;
 use crate::limits::SLAB_BYTES;
 use crate::wire::{Offset, Slab};
 
-/// Fewer bytes in one segment are copied: to keep the part would cost as much, and small parts would be many.
+/// Shorter segments are copied, because tracking many small parts would cost as much as copying.
 const PART_MIN: usize = 512;
-/// Bytes of one train that a stream must keep for its slab to be kept.
+/// A slab is retained only if it holds at least this many bytes of the stream.
 pub(super) const KEPT_MIN: usize = SLAB_BYTES / 2;
-/// Fewer bytes in one piece are not worth a call of their own, nor that who keeps them pins a slab.
+/// The shortest slice that is returned without copying. A shorter one is not worth a separate read
+/// call, or letting the application pin a slab.
 const LENT_MIN: usize = 8 << 10;
 
-/// The parts of the stream that lie in slabs, in order.
+/// The parts of the stream that are stored in slabs, in stream order.
 #[derive(Default)]
 pub(super) struct Linked {
     parts: VecDeque<Part>,
     slabs: VecDeque<Held>,
-    /// The slab in which the segments lie that come now.
+    /// The slab of the receive batch that is being processed.
     arriving: Option<Arc<Slab>>,
 }
 
-/// Bytes of one segment; their slab is the one that counts the part.
+/// The payload of one segment. Its slab is found by summing the `parts` counts of the slabs.
 #[derive(Clone, Copy)]
 struct Part {
     start: Offset,
-    /// Where in the slab.
+    /// The start position within the slab.
     from: usize,
     len: usize,
 }
 
-/// A slab with parts that were not read yet.
+/// A slab that contains unread parts.
 struct Held {
     source: Source,
     parts: usize,
-    /// Bytes that were kept, read or not.
+    /// The total length of its parts, including those already read.
     kept: usize,
 }
 
 enum Source {
     Own(Arc<Slab>),
-    /// Slices of it were handed out, and keep it alive too.
+    /// A slab that is shared with the application, whose slices also keep it alive.
     Lent(Bytes),
 }
 
@@ -72,13 +74,13 @@ impl Part {
 }
 
 impl Linked {
-    /// The segments that come from now on lie in this slab.
+    /// Starts a receive batch whose segments lie in `slab`.
     pub(super) fn begin(&mut self, slab: &Arc<Slab>) {
         self.arriving = Some(Arc::clone(slab));
     }
 
-    /// Keeps the bytes of a segment, which begin at `start`, the end of all parts or behind it; false if they are to
-    /// be copied.
+    /// Retains a segment in the current slab. `start` must not precede the end of the last part.
+    /// Returns false if the caller must copy the segment instead.
     pub(super) fn keep(&mut self, start: Offset, data: &[u8]) -> bool {
         let Some(slab) = self.arriving.as_ref().filter(|_| data.len() >= PART_MIN) else {
             return false;
@@ -107,7 +109,7 @@ impl Linked {
         true
     }
 
-    /// Whether the newest slab is the one whose segments come now.
+    /// Returns whether the slab of the current batch is already retained.
     fn holds_arriving(&self) -> bool {
         match (&self.arriving, self.slabs.back().map(|held| &held.source)) {
             (Some(slab), Some(Source::Own(newest))) => Arc::ptr_eq(slab, newest),
@@ -115,12 +117,13 @@ impl Linked {
         }
     }
 
-    /// Whether a segment of `len` bytes that comes next stays in a slab that is held for those before it.
+    /// Returns whether the next segment, of `len` bytes, would stay in an already retained slab.
     pub(super) fn has_room_for(&self, len: usize) -> bool {
         len >= PART_MIN && self.holds_arriving()
     }
 
-    /// Memory that the next segment may take beside its own length: a slab, if it is the first of it.
+    /// Returns the extra memory that the next segment may pin: a whole slab, if it is the first
+    /// segment retained in that slab.
     pub(super) fn room_for_next(&self) -> usize {
         if self.arriving.is_some() && !self.holds_arriving() {
             SLAB_BYTES
@@ -129,7 +132,8 @@ impl Linked {
         }
     }
 
-    /// No more segments lie in the slab. If too little of it was kept, `copy` gets the bytes, and the slab goes.
+    /// Ends the batch. If too little of the slab is used, passes its parts to `copy` and releases
+    /// it.
     pub(super) fn end(&mut self, mut copy: impl FnMut(Offset, &[u8])) {
         let is_held = self.holds_arriving();
         self.arriving = None;
@@ -147,15 +151,16 @@ impl Linked {
         }
     }
 
-    /// Where, behind `from` and before `to`, the first part begins that is large enough to be handed out.
+    /// Returns the start of the first part between `from` and `to`, both exclusive, that is long
+    /// enough for [`Linked::lend`].
     pub(super) fn next_lendable(&self, from: Offset, to: Offset) -> Option<Offset> {
         let mut parts = self.parts.iter().take_while(|part| part.start < to);
         let part = parts.find(|part| part.start > from && part.len >= LENT_MIN)?;
         Some(part.start)
     }
 
-    /// The first part, at most `max` bytes of it, as it is, if it begins at `at` and is worth it. It stays.
-    /// `share` has slices of a slab keep it.
+    /// Returns up to `max` bytes of the first part without copying or consuming them, if the part
+    /// starts at `at` and is long enough. `share` converts the slab to `Bytes`.
     pub(super) fn lend(
         &mut self,
         at: Offset,
@@ -177,8 +182,8 @@ impl Linked {
         }
     }
 
-    /// The bytes `from..to`: `each` gets what lies in slabs, and where it begins, in order; `between` gets the
-    /// ranges that do not.
+    /// Visits `from..to` in order. Calls `each` with the data that is in slabs, and `between` with
+    /// the ranges that are not.
     pub(super) fn walk<T>(
         &self,
         from: Offset,
@@ -219,7 +224,7 @@ impl Linked {
         }
     }
 
-    /// Everything below `offset` was read: slabs without another part are free.
+    /// Drops the data below `offset`, and releases slabs that have no parts left.
     pub(super) fn release_below(&mut self, offset: Offset) {
         while let Some(part) = self.parts.front_mut() {
             if part.start >= offset {
@@ -241,7 +246,7 @@ impl Linked {
         }
     }
 
-    /// Forgets all parts.
+    /// Drops all parts.
     pub(super) fn clear(&mut self) {
         *self = Linked {
             arriving: self.arriving.take(),
@@ -249,20 +254,20 @@ impl Linked {
         };
     }
 
-    /// Gives back the memory that no part needs.
+    /// Frees unused capacity.
     pub(super) fn shrink(&mut self) {
         self.parts.shrink_to_fit();
         self.slabs.shrink_to_fit();
     }
 
-    /// Bytes of memory held: whole slabs.
+    /// Returns the allocated memory in bytes, counting each slab in full.
     pub(super) fn memory(&self) -> usize {
         self.slabs.len() * SLAB_BYTES
             + self.slabs.capacity() * size_of::<Held>()
             + self.parts.capacity() * size_of::<Part>()
     }
 
-    /// Checks what must hold between any two calls.
+    /// Asserts the internal invariants.
     #[cfg(test)]
     pub(super) fn invariants(&self, read_offset: Offset, rcv_nxt: Offset) {
         let mut at = read_offset;

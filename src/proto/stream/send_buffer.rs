@@ -1,12 +1,12 @@
-//! Bytes from `write` until they are acknowledged, and which of them to send next.
+//! Holds written data until it is acknowledged, and chooses the range to send next.
 //!
 //! ```text
 //!      snd_una            snd_nxt            end
 //!  acked  |  in flight, lost  |   not yet sent  |   room up to the capacity
 //! ```
 //!
-//! A byte leaves when it and all before it are acknowledged. Of the bytes in between, two disjoint sets
-//! say which are acknowledged already and which are lost; all others are in flight.
+//! A byte is freed once it and all earlier bytes are acknowledged. Between `snd_una` and `snd_nxt`,
+//! two disjoint sets record the acknowledged and the lost bytes. All others there are in flight.
 
 use std::fmt;
 use std::ops::Range;
@@ -21,7 +21,7 @@ use crate::wire::{Offset, range_len};
 /// Memory that an empty buffer keeps, so that a small write does not allocate each time.
 const IDLE_BYTES_MAX: usize = 2_048;
 
-/// The sending half's bytes.
+/// The send buffer of a stream.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -45,10 +45,10 @@ pub struct SendBuffer {
     bytes: Store,
     snd_una: Offset,
     snd_nxt: Offset,
-    /// Within `snd_una + 1..snd_nxt`: acknowledged before a byte below was. As many ranges as there are
-    /// packets in flight at most, and so of `lost`.
+    /// The ranges acknowledged out of order, within `snd_una + 1..snd_nxt`. Like `lost`, it has at
+    /// most one range per packet in flight.
     acked: RangeSet,
-    /// Within `snd_una..snd_nxt`, nothing of it in `acked`: to be sent again.
+    /// The ranges to retransmit, within `snd_una..snd_nxt` and disjoint from `acked`.
     lost: RangeSet,
     #[serde(skip)]
     bursts: Bursts,
@@ -68,7 +68,7 @@ enum Bursts {
 }
 
 impl SendBuffer {
-    /// An empty buffer that takes at most `capacity` bytes; allocates nothing yet.
+    /// Creates an empty buffer for up to `capacity` bytes, without allocating.
     pub fn new(capacity: usize) -> Self {
         SendBuffer {
             capacity,
@@ -81,15 +81,15 @@ impl SendBuffer {
         }
     }
 
-    /// Takes as much of `data` as fits; how much that was.
+    /// Copies as much of `data` as fits, and returns the number of bytes accepted.
     pub fn write(&mut self, data: &[u8]) -> usize {
         let taken = data.len().min(self.free());
         self.bytes.copy(&data[..taken], self.ring_for(taken));
         taken
     }
 
-    /// As [`SendBuffer::write`], but keeps the slice instead of a copy, if it is long enough to be worth it: the
-    /// caller's memory is pinned until all of it is acknowledged, and charged so long.
+    /// Like [`SendBuffer::write`], but references a long slice instead of copying it. The slice
+    /// stays pinned, and counts as memory used, until all of it is acknowledged.
     pub fn write_bytes(&mut self, data: &Bytes) -> usize {
         let taken = data.len().min(self.free());
         if !Store::links(taken) {
@@ -99,8 +99,8 @@ impl SendBuffer {
         taken
     }
 
-    /// Bytes for which the ring has memory once `more` were copied: at least doubled, but never beyond the
-    /// capacity.
+    /// Returns the ring capacity needed to copy `more` bytes. A ring that must grow at least
+    /// doubles, up to the buffer's capacity.
     fn ring_for(&self, more: usize) -> usize {
         let needed = self.bytes.ring_len() + more;
         let held = self.bytes.ring_capacity();
@@ -110,59 +110,59 @@ impl SendBuffer {
         needed.max(held.saturating_mul(2)).min(self.capacity)
     }
 
-    /// Bytes for which there is memory once `more` were written, of which no more than `free` count.
+    /// Returns the memory in bytes that the data would occupy after a write of `more` bytes.
     pub fn room_for(&self, more: usize) -> usize {
         self.ring_for(more.min(self.free())) + self.bytes.pinned()
     }
 
-    /// Bytes that `write` would take now.
+    /// Returns the number of bytes that `write` would accept now.
     pub fn free(&self) -> usize {
         self.capacity.saturating_sub(self.bytes.len())
     }
 
-    /// How many bytes the buffer takes in all.
+    /// Returns the most bytes that the buffer accepts.
     pub fn capacity(&self) -> usize {
         self.capacity
     }
 
-    /// Has the buffer take more or fewer bytes; what it holds stays, even if that is more.
+    /// Sets the capacity. Buffered data is kept even if it exceeds the new capacity.
     pub fn set_capacity(&mut self, capacity: usize) {
         self.capacity = capacity;
     }
 
-    /// The oldest byte that is not acknowledged.
+    /// Returns the offset of the oldest unacknowledged byte.
     pub fn snd_una(&self) -> Offset {
         self.snd_una
     }
 
-    /// The first byte that was never sent.
+    /// Returns the offset of the first unsent byte.
     pub fn snd_nxt(&self) -> Offset {
         self.snd_nxt
     }
 
-    /// One past the last byte written.
+    /// Returns the offset after the last byte written.
     pub fn end(&self) -> Offset {
         self.snd_una.plus_len(self.bytes.len())
     }
 
-    /// Whether bytes are marked lost and wait for their repetition.
+    /// Returns whether any lost data awaits retransmission.
     pub fn has_lost(&self) -> bool {
         !self.lost.is_empty()
     }
 
-    /// Bytes of the next lost range; 0 if nothing is lost.
+    /// Returns the length of the first lost range, or 0 if there is none.
     pub fn next_lost_len(&self) -> u64 {
         self.lost.first().map_or(0, |range| range.end - range.start)
     }
 
-    /// The next lost range of at most `max` bytes; it counts as in flight again.
+    /// Returns up to `max` bytes of the first lost range, and marks them as in flight again.
     pub fn take_lost(&mut self, max: usize) -> Option<Range<Offset>> {
         self.lost
             .take_first(Offset::ZERO.plus_len(max).get())
             .map(offsets)
     }
 
-    /// The next range never sent, of at most `max` bytes and not beyond `limit`; moves `snd_nxt`.
+    /// Returns the next unsent range, of up to `max` bytes and below `limit`. Advances `snd_nxt`.
     pub fn take_new(&mut self, max: usize, limit: Offset) -> Option<Range<Offset>> {
         let start = self.snd_nxt;
         let end = start.plus_len(max).min(limit).min(self.end());
@@ -173,8 +173,8 @@ impl SendBuffer {
         Some(start..end)
     }
 
-    /// The oldest sent and unacknowledged range of at most `max` bytes, for a probe; changes nothing but
-    /// that a lost mark on it is cleared.
+    /// Returns up to `max` of the oldest sent but unacknowledged bytes, for a probe. If they were
+    /// marked as lost, the mark is cleared.
     pub fn take_oldest(&mut self, max: usize) -> Option<Range<Offset>> {
         let start = self.snd_una;
         let acked = self
@@ -189,7 +189,7 @@ impl SendBuffer {
         Some(start..end)
     }
 
-    /// The bytes of a range that is sent and not wholly acknowledged, slice by slice.
+    /// Iterates over the slices that hold the data of `range`.
     ///
     /// # Panics
     /// If the range is not within `snd_una..end`.
@@ -205,7 +205,7 @@ impl SendBuffer {
         self.bytes.slices(from, to)
     }
 
-    /// The same slices in a list.
+    /// Collects [`SendBuffer::pieces`] into a vector.
     ///
     /// # Panics
     /// As [`SendBuffer::pieces`].
@@ -213,8 +213,8 @@ impl SendBuffer {
         self.pieces(range).collect()
     }
 
-    /// The range has arrived at the peer (acknowledged packet, or everything below its `ack_offset`);
-    /// parts beyond `snd_nxt` are ignored. How many bytes that were new.
+    /// Marks `range` as acknowledged, and returns the number of newly acknowledged bytes. Any part
+    /// beyond `snd_nxt` is ignored.
     pub fn on_acked(&mut self, range: Range<Offset>) -> usize {
         let range = self.in_flight_part(range);
         if range.is_empty() {
@@ -227,7 +227,7 @@ impl SendBuffer {
         self.ack_oldest(range.end)
     }
 
-    /// Notes a range that arrived before the oldest byte did.
+    /// Records a range that was acknowledged out of order. Returns the number of new bytes.
     fn ack_early(&mut self, range: &Range<Offset>) -> usize {
         let new = self
             .acked
@@ -238,7 +238,8 @@ impl SendBuffer {
         new
     }
 
-    /// Everything from the oldest byte up to `to` has arrived: it can go, and what follows if it is known.
+    /// Frees the data below `to`, and any adjoining data that was acknowledged earlier. Returns the
+    /// number of newly acknowledged bytes.
     fn ack_oldest(&mut self, to: Offset) -> usize {
         let mut counted = 0;
         let mut una = to;
@@ -269,7 +270,7 @@ impl SendBuffer {
         }
     }
 
-    /// Forgets all bytes and gives their memory back: the connection was reset.
+    /// Discards all data and frees its memory, after a reset.
     pub fn clear(&mut self) {
         self.snd_una = self.end();
         self.snd_nxt = self.snd_una;
@@ -278,7 +279,8 @@ impl SendBuffer {
         self.lost = RangeSet::new();
     }
 
-    /// Call before data is acknowledged, with whether the previous data was acknowledged recently.
+    /// Detects back-to-back bursts. Call it before acknowledging data, with `is_recent` set if the
+    /// previous data was acknowledged recently.
     pub(crate) fn before_ack(&mut self, is_recent: bool) {
         if self.bytes.len() > 0 && self.bursts == Bursts::Paused {
             self.bursts = if is_recent {
@@ -289,12 +291,12 @@ impl SendBuffer {
         }
     }
 
-    /// Bytes of memory held.
+    /// Returns the allocated memory in bytes.
     pub fn memory(&self) -> usize {
         self.bytes.memory() + self.acked.memory() + self.lost.memory()
     }
 
-    /// Gives back the memory of an empty buffer; for a connection that has been quiet for a while.
+    /// Frees the memory of an empty buffer. Call it when the connection has been idle for a while.
     ///
     /// Until then an empty buffer keeps 2 KiB, or its whole ring while large bursts follow closely.
     pub fn shrink(&mut self) {
@@ -304,12 +306,12 @@ impl SendBuffer {
         self.lost.shrink();
     }
 
-    /// The part of a range that was sent and is not below the oldest unacknowledged byte.
+    /// Clamps `range` to `snd_una..snd_nxt`.
     fn in_flight_part(&self, range: Range<Offset>) -> Range<Offset> {
         range.start.max(self.snd_una)..range.end.min(self.snd_nxt)
     }
 
-    /// Checks what must hold between any two calls.
+    /// Asserts the internal invariants.
     #[cfg(test)]
     fn invariants(&self) {
         self.acked.invariants();
@@ -337,7 +339,7 @@ impl SendBuffer {
         }
     }
 
-    /// Everything is acknowledged: keeps no more memory than an idle connection may cost.
+    /// Frees spare memory once all data is acknowledged. The ring is kept between close bursts.
     fn rest(&mut self) {
         let was_large = self.bytes.ring_capacity() > IDLE_BYTES_MAX;
         if self.bursts != Bursts::Continuing {

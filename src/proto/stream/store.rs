@@ -1,13 +1,14 @@
-//! The bytes of a stream between two offsets: copied into a ring, or linked where the caller had them.
+//! Storage for the send buffer. Data is either copied into a ring, or linked: referenced in the
+//! caller's `Bytes`.
 //!
 //! ```text
 //!   first                                              end
 //!     | copied | linked      | copied | linked | copied |
-//!     pieces, each with its start; none while all is copied
+//!     one piece per section; the list is empty while all data is in the ring
 //! ```
 //!
-//! A linked piece is charged with the whole slice that the caller handed over, until its last byte is gone:
-//! so long the caller's memory is pinned, whatever part of it was acknowledged.
+//! A linked piece pins the caller's whole slice until its last byte is dropped, so its full length
+//! counts as memory used even when part of it has been acknowledged.
 
 use std::collections::VecDeque;
 
@@ -15,39 +16,39 @@ use bytes::Bytes;
 
 use crate::wire::len_u64;
 
-/// Shorter slices are copied: to keep them would cost more than the copy.
+/// Shorter slices are copied, because tracking them would cost more than the copy.
 const LINKED_MIN: usize = 2_048;
 
-/// The bytes, in order.
+/// A queue of bytes, each either copied or linked.
 #[derive(Default)]
 pub(super) struct Store {
-    /// All copied bytes, of whatever piece.
+    /// The data of all copied pieces.
     ring: VecDeque<u8>,
-    /// Which bytes are where; none while all of them are in the ring.
+    /// The location of each run of bytes. Empty while all data is in the ring.
     pieces: VecDeque<Piece>,
-    /// The position of the first byte, and of the first byte of the ring among all that were ever copied.
+    /// The stream position of the first byte. `ring_first` counts the bytes dropped from the ring.
     first: u64,
     ring_first: u64,
-    /// Bytes that the store holds.
+    /// The number of bytes stored.
     len: usize,
-    /// Bytes of the slices that linked pieces pin.
+    /// The total length of the slices that linked pieces pin.
     pinned: usize,
 }
 
-/// Bytes that stand together; they end where the next piece begins.
+/// A run of bytes with one location. It ends where the next piece starts.
 struct Piece {
     start: u64,
     place: Place,
 }
 
 enum Place {
-    /// In the ring, from this one of all the bytes ever copied on.
+    /// In the ring, at this position among all bytes ever copied into it.
     Ring(u64),
     Linked(Bytes),
 }
 
 impl Store {
-    /// Copies bytes to the end; makes room for `room` bytes first, if there is less.
+    /// Appends a copy of `data`, first growing the ring to a capacity of `room` if it is smaller.
     pub(super) fn copy(&mut self, data: &[u8], room: usize) {
         if data.is_empty() {
             return;
@@ -70,12 +71,12 @@ impl Store {
         self.len += data.len();
     }
 
-    /// Whether a slice of this length is worth to be linked.
+    /// Returns whether a slice of `len` bytes should be linked instead of copied.
     pub(super) fn links(len: usize) -> bool {
         len >= LINKED_MIN
     }
 
-    /// Takes a slice to the end as it is.
+    /// Appends `data` without copying it.
     pub(super) fn link(&mut self, data: Bytes) {
         if self.pieces.is_empty() && self.len > 0 {
             self.pieces.push_back(Piece {
@@ -94,36 +95,37 @@ impl Store {
         self.pieces.push_back(Piece { start, place });
     }
 
-    /// How many bytes there are.
+    /// Returns the number of bytes stored.
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    /// Bytes that the ring has memory for.
+    /// Returns the capacity of the ring in bytes.
     pub(super) fn ring_capacity(&self) -> usize {
         self.ring.capacity()
     }
 
-    /// Copied bytes that are held.
+    /// Returns the number of bytes in the ring.
     pub(super) fn ring_len(&self) -> usize {
         self.ring.len()
     }
 
-    /// Bytes of the callers' memory that are pinned.
+    /// Returns the total length of the pinned slices.
     pub(super) fn pinned(&self) -> usize {
         self.pinned
     }
 
-    /// Bytes of memory held.
+    /// Returns the memory used in bytes, including pinned slices.
     pub(super) fn memory(&self) -> usize {
         self.ring.capacity() + self.pinned + self.pieces.capacity() * size_of::<Piece>()
     }
 
-    /// The bytes `from..to`, counted from the first, slice by slice.
+    /// Iterates over the slices that hold `from..to`, relative to the first stored byte.
     pub(super) fn slices(&self, from: usize, to: usize) -> impl Iterator<Item = &[u8]> {
         let position = self.first + len_u64(from);
         let next = self.pieces.partition_point(|piece| piece.start <= position);
-        // The piece that holds a byte is the one before the first that begins behind it.
+        // `next` is the first piece that starts after `from`, so the piece before it holds that
+        // byte.
         let (mut at, mut index) = (from, next);
         let mut back: &[u8] = &[];
         std::iter::from_fn(move || {
@@ -140,14 +142,15 @@ impl Store {
         })
     }
 
-    /// Where the piece before the one at `next` ends, counted from the first byte.
+    /// Returns the end of the piece before index `next`, relative to the first stored byte.
     fn piece_end(&self, next: usize) -> usize {
         self.pieces.get(next).map_or(self.len, |piece| {
             usize::try_from(piece.start - self.first).expect("pieces are in memory")
         })
     }
 
-    /// The bytes `from..to` of the piece before the one at `next`; of the ring they may be two slices.
+    /// Returns `from..to` of the piece before index `next`. The second slice is used if the ring
+    /// wraps.
     fn piece_slices(&self, next: usize, from: usize, to: usize) -> (&[u8], &[u8]) {
         let position = self.first + len_u64(from);
         let piece = next.checked_sub(1).and_then(|index| self.pieces.get(index));
@@ -180,7 +183,7 @@ impl Store {
         (&front[from..to.min(seam)], &back[..to.saturating_sub(seam)])
     }
 
-    /// Lets the first `count` bytes go, and the slices that are done with.
+    /// Drops the first `count` bytes, and releases linked slices that are fully dropped.
     pub(super) fn drop_front(&mut self, count: usize) {
         let mut left = count;
         while left > 0 {
@@ -215,12 +218,12 @@ impl Store {
         let front = self.pieces.front();
         let is_ring = front.is_some_and(|piece| matches!(piece.place, Place::Ring(_)));
         if self.pieces.len() == 1 && is_ring {
-            // What is left stands in the ring alone.
+            // All remaining data is in the ring, so the piece list is not needed.
             self.pieces.clear();
         }
     }
 
-    /// The first piece has lost bytes at its front.
+    /// Updates the start of the first piece after some of its bytes were dropped from the ring.
     fn trim_front(&mut self) {
         if let Some(Piece {
             start,
@@ -231,7 +234,7 @@ impl Store {
         }
     }
 
-    /// Gives back the memory of a ring without bytes, if it has more than `kept` bytes.
+    /// Frees the ring if it is empty and its capacity exceeds `kept` bytes.
     pub(super) fn shrink(&mut self, kept: usize) {
         if self.ring.is_empty() && self.ring.capacity() > kept {
             self.ring = VecDeque::new();

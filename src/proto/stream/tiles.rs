@@ -1,4 +1,4 @@
-//! Memory for received bytes: chunks of fixed size that tile the stream.
+//! Storage for received data, in fixed-size chunks aligned to stream offsets.
 //!
 //! ```text
 //!   offset   0         2048      4096      6144      8192
@@ -7,8 +7,8 @@
 //!                       ^ base, front of `chunks`
 //! ```
 //!
-//! Byte `n` of the stream has its place in chunk `n / CHUNK_BYTES` and nowhere else. So whatever the order,
-//! size and overlap of the segments, the chunks held are at most those that the window touches.
+//! Byte `n` of the stream is always stored in chunk `n / CHUNK_BYTES`. Whatever the order, size and
+//! overlap of segments, only chunks that overlap the window are allocated.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -18,13 +18,13 @@ use serde::{Deserialize, Serialize};
 use crate::limits::CHUNK_BYTES;
 use crate::wire::Offset;
 
-/// Free chunks that are kept for the data to come in any case: as much as one receive call can deliver (64 KiB).
+/// The lower bound on the limit of spare chunks: 64 KiB, which one receive call can deliver.
 ///
-/// A reader that keeps up empties all chunks after each batch. To allocate them anew each time would
-/// treble the cost of a segment (180 instead of 64 ns, measured). [`Tiles::shrink`] gives them back.
+/// A reader that keeps up empties all chunks after each batch. Reallocating them each time would
+/// triple the cost of a segment (measured: 180 ns instead of 64). [`Tiles::shrink`] frees them.
 const SPARE_MIN: usize = 32;
-/// The most that are kept, where more were held at one time: the window on one machine (1 MiB). A reader there finds
-/// 160 KiB at a time, and allocating them took a tenth of the receiver's time.
+/// The upper bound on spare chunks: 1 MiB, the window on loopback. A loopback reader consumes 160
+/// KiB at a time, and allocating that much costs a tenth of the receiver's CPU time.
 const SPARE_MAX: usize = 512;
 
 type Chunk = Box<[u8; CHUNK_BYTES]>;
@@ -32,20 +32,20 @@ type Chunk = Box<[u8; CHUNK_BYTES]>;
 /// The chunks of one stream, from the first that holds unread bytes.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Tiles {
-    /// Where the first chunk begins; a multiple of `CHUNK_BYTES`.
+    /// The offset of the first chunk, which is a multiple of `CHUNK_BYTES`.
     base: Offset,
     #[serde(skip)]
     chunks: VecDeque<Option<Chunk>>,
-    /// Chunks in `chunks`.
+    /// The number of allocated chunks in `chunks`.
     held: usize,
-    /// The most that `held` was since the memory was given back.
+    /// The peak of `held` since the last shrink.
     held_max: usize,
     #[serde(skip)]
     spare: Vec<Chunk>,
 }
 
 impl Tiles {
-    /// Puts bytes in their place, which is not below `base`.
+    /// Stores `data` at offset `at`, which must not be below `base`.
     pub(super) fn write(&mut self, at: Offset, mut data: &[u8]) {
         debug_assert!(at >= self.base, "written below what was read");
         let distance = at.len_since(self.base);
@@ -60,7 +60,7 @@ impl Tiles {
         }
     }
 
-    /// The chunk at this place, made when it is first touched.
+    /// Returns the chunk at `index`, allocating it on first use.
     fn chunk_mut(&mut self, index: usize) -> &mut [u8; CHUNK_BYTES] {
         if self.chunks.len() <= index {
             self.chunks.resize_with(index + 1, || None);
@@ -74,7 +74,7 @@ impl Tiles {
         })
     }
 
-    /// Copies bytes that were written out again; they stay.
+    /// Copies stored bytes into `buf` without consuming them.
     pub(super) fn copy_to(&self, from: Offset, buf: &mut [u8]) {
         let mut at = 0;
         for part in self.slices(from, buf.len()) {
@@ -83,14 +83,14 @@ impl Tiles {
         }
     }
 
-    /// Appends `len` bytes that were written; they stay.
+    /// Appends `len` stored bytes to `buf` without consuming them.
     pub(super) fn append_to(&self, from: Offset, len: usize, buf: &mut Vec<u8>) {
         for part in self.slices(from, len) {
             buf.extend_from_slice(part);
         }
     }
 
-    /// The `len` bytes from an offset on, chunk by chunk.
+    /// Iterates over `len` bytes starting at `from`, with one slice per chunk.
     fn slices(&self, from: Offset, len: usize) -> impl Iterator<Item = &[u8]> {
         let distance = from.len_since(self.base);
         let mut index = distance / CHUNK_BYTES;
@@ -108,7 +108,7 @@ impl Tiles {
         })
     }
 
-    /// Everything below `offset` was read: those chunks are free.
+    /// Releases the chunks that lie entirely below `offset`.
     pub(super) fn release_below(&mut self, offset: Offset) {
         while offset.len_since(self.base) >= CHUNK_BYTES {
             self.pop_front();
@@ -116,14 +116,14 @@ impl Tiles {
         }
     }
 
-    /// Everything that was written lies below `offset` and was read: all chunks are free.
+    /// Releases all chunks. All stored data must lie below `offset`.
     pub(super) fn release_all(&mut self, offset: Offset) {
         self.release_below(offset);
         self.pop_front();
         debug_assert!(self.chunks.is_empty(), "a chunk above all that was written");
     }
 
-    /// Everything is thrown away; the next byte to be written is at `offset` or above.
+    /// Discards all data. Later writes must be at or above `offset`.
     pub(super) fn clear(&mut self, offset: Offset) {
         let below = offset.len_since(Offset::ZERO) / CHUNK_BYTES * CHUNK_BYTES;
         *self = Tiles {
@@ -141,12 +141,12 @@ impl Tiles {
         }
     }
 
-    /// How many free chunks are kept: seven eighths of those that were needed at one time, within bounds.
+    /// Returns the limit on spare chunks: seven eighths of the peak in use, within fixed bounds.
     fn spare_max(&self) -> usize {
         (self.held_max - self.held_max / 8).clamp(SPARE_MIN, SPARE_MAX)
     }
 
-    /// Gives back all memory that no byte needs.
+    /// Frees the spare chunks.
     pub(super) fn shrink(&mut self) {
         self.spare = Vec::new();
         self.held_max = self.held;
@@ -155,7 +155,7 @@ impl Tiles {
         }
     }
 
-    /// Checks what must hold between any two calls; everything below `read_offset` was read.
+    /// Asserts the internal invariants, given that all data below `read_offset` was consumed.
     #[cfg(test)]
     pub(super) fn invariants(&self, read_offset: Offset) {
         assert!(self.base <= read_offset, "unread bytes were released");
@@ -183,7 +183,7 @@ impl Tiles {
         );
     }
 
-    /// Bytes of memory held.
+    /// Returns the allocated memory in bytes.
     pub(super) fn memory(&self) -> usize {
         (self.held + self.spare.len()) * CHUNK_BYTES
             + self.chunks.capacity() * size_of::<Option<Chunk>>()

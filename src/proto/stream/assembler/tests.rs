@@ -18,7 +18,7 @@ fn read_all(assembler: &mut Assembler) -> Vec<u8> {
     buf
 }
 
-/// Everything that can be seen from outside.
+/// Returns the externally observable state.
 fn state(assembler: &Assembler) -> (Offset, Offset, usize, Offset, usize) {
     (
         assembler.read_offset(),
@@ -169,11 +169,12 @@ fn five_segments_in_all_120_orders_give_one_stream() {
     }
 }
 
-/// Bytes of a grid unit: not a divisor of a chunk, so that seams fall everywhere.
+/// The unit of segment lengths. It does not divide the chunk size, so chunk boundaries fall at
+/// varying positions within segments.
 const UNIT: usize = 700;
 const UNITS: usize = 8;
 
-/// The stream as it must be: of each unit the first sender's copy.
+/// An assembler and its expected contents: the first copy received of each unit.
 #[derive(Default)]
 struct Overlap {
     assembler: Assembler,
@@ -237,7 +238,7 @@ fn the_first_copy_wins_in_all_46_656_overlaps_of_three() {
     assert_eq!(cases, 46_656);
 }
 
-/// What [`Assembler::memory`] promises for a window.
+/// Returns the bound that [`Assembler::memory`] documents for this window.
 fn memory_max(window: usize) -> usize {
     window + 2 * CHUNK_BYTES + 16 * GAPS_MAX + 16 * (window / CHUNK_BYTES + 2) + 256
 }
@@ -274,7 +275,7 @@ fn the_gap_beyond_the_most_is_refused_and_changes_nothing() {
 #[test]
 fn memory_is_bounded_whatever_the_peer_sends() {
     let window = 256 << 10;
-    // Neither reads nor the start of the window need fall on the seam of two chunks.
+    // The window need not start at a chunk boundary.
     for start in [0, 1, CHUNK_BYTES - 1] {
         let mut assembler = Assembler::new();
         assembler
@@ -381,12 +382,12 @@ fn debug_output_does_not_show_the_bytes() {
     assert!(text.len() < 300, "{text}");
 }
 
-/// The window of the model: a few chunks.
+/// The receive window in the model test, which spans a few chunks.
 const WINDOW: usize = 9_000;
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// At so many bytes after `rcv_nxt - 2,000`.
+    /// Inserts a segment `at` bytes after `rcv_nxt - 2,000`.
     Insert {
         at: usize,
         len: usize,
@@ -399,7 +400,7 @@ enum Op {
 fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         12 => (0..12_000_usize, 0..3_000_usize).prop_map(|(at, len)| Op::Insert { at, len }),
-        // Exactly the next bytes, as most segments are.
+        // An in-order segment, which is the common case.
         6 => (0..3_000_usize).prop_map(|len| Op::Insert { at: 2_000, len }),
         5 => (0..6_000_usize).prop_map(Op::Read),
         1 => Just(Op::Discard),
@@ -407,7 +408,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// The first copy of every byte.
+/// The reference model, which stores the first copy of every byte.
 #[derive(Default)]
 struct Model {
     bytes: Vec<Option<u8>>,
@@ -450,7 +451,7 @@ impl Model {
         result
     }
 
-    /// The next bytes that can be read, at most `max`.
+    /// Returns up to `max` of the next readable bytes.
     fn next(&self, max: usize) -> Vec<u8> {
         let to = self.rcv_nxt().min(self.read + max);
         self.bytes[self.read..to]

@@ -107,7 +107,7 @@ fn a_wide_open_window_needs_no_update() {
     assert!(credit.wants_update(Offset::new(7_501), read, 1_400));
 }
 
-/// A sender that fills every window and a reader that takes its time.
+/// Simulates a sender that fills every window, and a slow reader.
 struct Transfer {
     send: SendCredit,
     recv: RecvCredit,
@@ -119,8 +119,8 @@ struct Transfer {
 }
 
 impl Transfer {
-    /// Sends while that is worth a packet. Each is acknowledged before the reader looks at it: the worst
-    /// moment for the window.
+    /// Sends while the window allows it. Each packet is acknowledged before it is read, which is
+    /// the worst case for the advertised window.
     fn send(&mut self) {
         while self
             .send
@@ -150,7 +150,7 @@ impl Transfer {
         }
     }
 
-    /// An ACK block crosses; true if it moved the edge.
+    /// Delivers an ACK to the sender. Returns true if the right edge advanced.
     fn tell(&mut self) -> bool {
         let before = self.recv.edge();
         let edge = self.recv.advertise(self.read, self.mss);
@@ -169,7 +169,8 @@ impl Transfer {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(64, 512)))]
 
-    /// RFC 9293 s3.8.6.2: no silly segments, no crumbs, and above all no standstill.
+    /// Silly window avoidance (RFC 9293 s3.8.6.2) must prevent tiny segments and tiny window
+    /// updates, and must never stall the transfer.
     #[test]
     fn a_transfer_ends_whatever_the_window_and_the_reader(
         window in prop_oneof![1..20_u32, 1..200_000_u32],

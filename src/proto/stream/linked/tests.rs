@@ -1,4 +1,4 @@
-//! Trains that stay in their slabs, through the assembler that they belong to.
+//! Tests of zero-copy receive, through the assembler's API.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ fn offset(bytes: usize) -> Offset {
     Offset::ZERO.plus_len(bytes)
 }
 
-/// The byte of the stream at a place.
+/// Returns the test stream's byte at offset `at`.
 fn byte(at: usize) -> u8 {
     u8::try_from((at * 31 + at / 251) % 251).unwrap()
 }
@@ -28,7 +28,7 @@ fn pattern(at: usize, len: usize) -> Vec<u8> {
     (at..at + len).map(byte).collect()
 }
 
-/// A slab as slices of the application keep it.
+/// Lets `Bytes` own a slab.
 struct Owner(Arc<Slab>);
 
 impl AsRef<[u8]> for Owner {
@@ -41,7 +41,7 @@ fn share(slab: Arc<Slab>) -> Bytes {
     Bytes::from_owner(Owner(slab))
 }
 
-/// A stream, and the slabs that it was given.
+/// An assembler, and every slab that was passed to it.
 #[derive(Default)]
 struct Rig {
     assembler: Assembler,
@@ -51,7 +51,8 @@ struct Rig {
 }
 
 impl Rig {
-    /// Receives datagrams of `len` bytes behind their headers, from `at` on, as one train that fills its slab.
+    /// Receives one batch of up to `count` datagrams with `len` payload bytes each, from offset
+    /// `at`.
     fn train(&mut self, mut at: usize, len: usize, count: usize) {
         let mut slab = Slab::new();
         let stride = HEADER + len;
@@ -63,7 +64,7 @@ impl Rig {
         self.assembler.begin_train(&slab, SLAB_BYTES);
         for datagram in (*slab).as_ref().chunks(stride).take(count) {
             let limit = offset(self.read + WINDOW);
-            // Beyond the window, or one gap too many: not taken.
+            // A segment may be rejected for exceeding the window or the gap limit.
             let _refused = self
                 .assembler
                 .insert(offset(at), &datagram[HEADER..], limit);
@@ -111,7 +112,7 @@ impl Rig {
         Some(len)
     }
 
-    /// Slabs that the stream or a slice of it still keeps.
+    /// Returns the number of slabs that the assembler or a returned slice still references.
     fn kept(&self) -> usize {
         let kept = |slab: &&Arc<Slab>| Arc::strong_count(slab) > 1;
         self.slabs.iter().filter(kept).count()
@@ -119,7 +120,7 @@ impl Rig {
 
     fn check(&self) {
         self.assembler.invariants();
-        // Twice the window in slabs, once in chunks, used or free, and what it takes to keep count of them.
+        // The bound is twice the window in slabs, one window in chunks, and the bookkeeping.
         let counts =
             16 * GAPS_MAX + 16 * (WINDOW / CHUNK_BYTES + 2) + 48 * (WINDOW / PART_MIN + 128);
         let most = 3 * WINDOW + SLAB_BYTES + 2 * CHUNK_BYTES + counts;
@@ -176,14 +177,14 @@ fn a_large_piece_is_handed_out_and_keeps_its_slab() {
 #[test]
 fn a_slab_of_which_little_belongs_to_the_stream_is_not_kept() {
     let mut rig = Rig::default();
-    // A train of other datagrams, but for a few.
+    // Only a few datagrams of this batch belong to the stream.
     rig.train(0, 1_400, 5);
     assert_eq!(rig.kept(), 0);
     assert!(rig.assembler.memory() <= 7_000 + 2 * CHUNK_BYTES + 4_096);
     // Small segments are copied however many there are.
     rig.train(7_000, PART_MIN - 1, 120);
     assert_eq!(rig.kept(), 0);
-    // A repetition of what was received brings nothing to keep.
+    // A batch of duplicates has no data to retain.
     rig.train(7_000, PART_MIN - 1, 120);
     assert_eq!(rig.kept(), 0);
     while rig.read(10_000) > 0 {}
@@ -216,7 +217,7 @@ fn what_is_thrown_away_frees_its_slabs() {
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// At so many bytes after `rcv_nxt - 2,000`.
+    /// Receives a batch that starts `at` bytes after `rcv_nxt - 2,000`.
     Train {
         at: usize,
         len: usize,

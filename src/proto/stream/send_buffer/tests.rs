@@ -11,7 +11,7 @@ fn offsets(start: usize, end: usize) -> Range<Offset> {
     Offset::ZERO.plus_len(start)..Offset::ZERO.plus_len(end)
 }
 
-/// A buffer with these bytes, all of them sent.
+/// Returns a buffer in which all of `data` has been sent.
 fn sent(data: &[u8]) -> SendBuffer {
     let mut buffer = SendBuffer::new(1 << 20);
     assert_eq!(buffer.write(data), data.len());
@@ -197,7 +197,7 @@ fn debug_output_does_not_show_the_bytes() {
     assert!(text.len() < 200, "{text}");
 }
 
-/// Capacity of the model at first: small, so that the ring turns often.
+/// The initial capacity in the model test. It is small so that the ring wraps often.
 const CAPACITY: usize = 97;
 
 #[derive(Clone, Debug)]
@@ -213,7 +213,7 @@ enum Op {
     SetCapacity(usize),
 }
 
-/// A range beginning so many bytes after `snd_una - 20`.
+/// Generates a range relative to `snd_una - 20`.
 fn near() -> impl Strategy<Value = Range<usize>> {
     (0..140_usize, 0..50_usize).prop_map(|(start, len)| start..start + len)
 }
@@ -240,7 +240,7 @@ enum Byte {
     Acked,
 }
 
-/// Every byte ever written, and what became of it.
+/// The reference model, which stores every byte written and its state.
 struct Model {
     data: Vec<u8>,
     bytes: Vec<Byte>,
@@ -264,7 +264,7 @@ impl Model {
             .unwrap_or(self.bytes.len())
     }
 
-    /// How many bytes from `start` on, at most `max`, are in one of these states.
+    /// Counts up to `max` consecutive bytes from `start` whose state is in `of`.
     fn run(&self, start: usize, max: usize, of: &[Byte]) -> usize {
         self.bytes[start..]
             .iter()
@@ -273,14 +273,14 @@ impl Model {
             .count()
     }
 
-    /// Puts a run of bytes into flight.
+    /// Marks a run of bytes as in flight.
     fn take(&mut self, start: usize, max: usize, of: &[Byte]) -> Option<Range<Offset>> {
         let len = self.run(start, max, of);
         self.bytes[start..start + len].fill(Byte::InFlight);
         (len > 0).then(|| offsets(start, start + len))
     }
 
-    /// Changes the state of bytes in a range that are in one of `of`; how many.
+    /// Sets the bytes in `range` whose state is in `of` to `to`, and returns their number.
     fn mark(&mut self, range: &Range<usize>, of: &[Byte], to: Byte) -> usize {
         let marked = self.bytes.iter_mut().take(range.end).skip(range.start);
         marked

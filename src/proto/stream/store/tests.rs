@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::{LINKED_MIN, Store};
 
-/// What a caller does.
+/// An operation on the store.
 #[derive(Clone, Debug)]
 enum Op {
     Copy(usize),
@@ -21,7 +21,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     vec(op, 1..60)
 }
 
-/// Bytes that say where they stand.
+/// Returns test data in which each byte depends on its position.
 fn bytes_of(from: usize, len: usize) -> Vec<u8> {
     (from..from + len)
         .map(|at| (at * 7 + at / 251).to_le_bytes()[0])
