@@ -5,12 +5,12 @@
 //! is handled as follows:
 //!
 //! ```text
-//! SYN                        -> SYNACK with a cookie; nothing is kept
-//! numbered, with a cookie    -> the third packet of a handshake: an Arrival
-//! numbered, for TIME_WAIT    -> the last acknowledgement again
+//! SYN                        -> SYNACK with a cookie; no state is kept
+//! numbered, with a cookie    -> completes a handshake, and becomes an Arrival
+//! numbered, for TIME_WAIT    -> the final ACK is sent again
 //! numbered, anything else    -> UNKNOWN
 //! SYN of another version     -> VERSIONS
-//! everything else            -> nowhere
+//! everything else            -> dropped
 //! ```
 //!
 //! Unknown peers cost no memory. Every table is bounded and shrinks when it empties.
@@ -65,42 +65,42 @@ use crate::limits::SPENT_MAX;
 use crate::time::Time;
 use crate::wire::{self, Batch, ConnectionId, Kind, Meta, Packet, Transmit, TruncatedNumber};
 
-/// Names a connection of one endpoint; never reused while anybody may hold it.
+/// Identifies a connection within one endpoint. A handle is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, PartialOrd, Ord)]
 pub struct Handle {
-    /// Its slot: small, so that a driver may keep a vector.
+    /// The slot index. Indices are small, so a driver can use them to index a vector.
     pub index: u32,
-    /// How often the slot was used before.
+    /// The number of earlier connections that used the slot.
     pub generation: u32,
 }
 
-/// Whether strangers may open connections.
+/// Whether the endpoint accepts incoming connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Listening {
-    /// No listener: strangers are refused.
+    /// There is no listener, so incoming connections are refused.
     #[default]
     No,
-    /// A listener with room in its backlog.
+    /// There is a listener, and its backlog is not full.
     Yes,
-    /// A listener whose backlog is full: strangers are not answered, and try again.
+    /// The listener's backlog is full. Handshake packets are dropped, and clients retry.
     Full,
 }
 
-/// Where a datagram goes.
+/// What the driver must do with a received datagram.
 #[derive(Debug)]
 pub enum Route<'d> {
-    /// To this connection.
+    /// Pass the packet to this connection.
     Connection(Handle, Packet<'d>),
-    /// A third packet with a good cookie: [`Endpoint::accept`] it and hand it the packet, or drop it,
-    /// before the next datagram.
+    /// The packet completes a handshake with a valid cookie. Before handling the next datagram,
+    /// either call [`Endpoint::accept`] and pass the packet to the new connection, or drop it.
     Arrival(Arrival, Packet<'d>),
-    /// An answer was put into the batch: send it.
+    /// Send the response that was written to the batch.
     Reply(Transmit),
-    /// Nowhere.
+    /// The datagram was dropped.
     Drop(DropReason),
 }
 
-/// A connection that waits to be made.
+/// An incoming connection that has completed its handshake and can be accepted.
 #[derive(Debug)]
 pub struct Arrival {
     open: PassiveOpen,
@@ -113,18 +113,18 @@ impl Arrival {
     }
 }
 
-/// A quoted packet of ours that ICMP returned, found to belong to this connection.
+/// Identifies the sent packet that an ICMP error quotes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quoted {
-    /// The connection.
+    /// The connection that sent the packet.
     pub handle: Handle,
     /// The number of the quoted packet; `None` for a SYN.
     pub number: Option<TruncatedNumber>,
 }
 
-/// One UDP socket's worth of connections.
+/// The protocol state shared by the connections of one UDP socket.
 ///
-/// The first two packets of a handshake, with the network played by hand:
+/// This example exchanges the first two packets of a handshake without a network:
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -166,13 +166,13 @@ pub struct Endpoint {
     incarnation: u64,
     listening: Listening,
     offer: Offer,
-    /// Whether it has opened a secure connection, and so may be sent sealed packets.
+    /// Whether this endpoint has opened a secure connection, and so may receive encrypted packets.
     has_connected_securely: bool,
     cookies: Cookies,
     table: Table,
-    /// Whose the latest datagram was: those of a train are nearly always for one connection.
+    /// Caches the last lookup. The datagrams of a GRO batch nearly always share one connection.
     latest: Option<Handle>,
-    /// Live connections that a cookie opened: each will be spent one day.
+    /// The number of live accepted connections. Each needs an entry in `spent` when it closes.
     passive: usize,
     spent_max: usize,
     time_wait: TimeWait,
@@ -184,8 +184,10 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// An endpoint that does not listen. All its randomness comes from `seed`, which must come from the
-    /// operating system's generator wherever peers are not trusted.
+    /// Creates an endpoint that is not listening.
+    ///
+    /// All its randomness derives from `seed`. If peers are untrusted, the seed must come from the
+    /// operating system's random number generator.
     pub fn new(config: Arc<EndpointConfig>, seed: [u8; 32]) -> Self {
         let mut random = Random::new(&seed);
         let incarnation = random.bits();
@@ -211,9 +213,11 @@ impl Endpoint {
         }
     }
 
-    /// Endpoints that serve one address together, each with connections of its own: the first byte of a connection's id, modulo
-    /// their number, is the place of its endpoint ([`wire::steering_byte`] finds it). Each has an equal part of the memory, and they
-    /// are one to their peers. How many there are says the configuration ([`EndpointConfig::with_shards`]), a valid one.
+    /// Creates one endpoint for each shard of an address ([`EndpointConfig::with_shards`]).
+    ///
+    /// Each shard has its own connections and an equal part of the memory budget, but peers see a
+    /// single endpoint. The first byte of a connection ID, modulo the number of shards, is the
+    /// index of its shard (see [`wire::steering_byte`]). `config` must be valid.
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;
@@ -253,13 +257,14 @@ impl Endpoint {
         self.config = config;
     }
 
-    /// Tells whether strangers may open connections, and with which configuration (a valid one).
+    /// Sets whether incoming connections are accepted, and their configuration, which must be
+    /// valid.
     pub fn set_listening(&mut self, listening: Listening, config: &Config) {
         self.listening = listening;
         self.offer = Offer::new(config, self.incarnation);
     }
 
-    /// Begins a connection.
+    /// Starts connecting to `to`.
     ///
     /// # Errors
     /// See [`ConnectError`].
@@ -278,7 +283,7 @@ impl Endpoint {
         ))
     }
 
-    /// Begins a connection with a peer that does the same, both with `token`.
+    /// Starts a simultaneous open. The peer must do the same, with the same `token`.
     ///
     /// # Errors
     /// See [`ConnectError`].
@@ -301,7 +306,7 @@ impl Endpoint {
         ))
     }
 
-    /// Finds out whose the datagram is. An answer, if any, is written into the (empty) batch.
+    /// Routes a received datagram. Any response is written to `reply`, which must be empty.
     pub fn handle_datagram<'d>(
         &mut self,
         now: Time,
@@ -323,12 +328,12 @@ impl Endpoint {
         })
     }
 
-    /// A datagram came without its end, so that nobody can say whose it is.
+    /// Counts a datagram that the socket truncated, which cannot be routed.
     pub fn on_truncated(&mut self) {
         self.drops.count(DropReason::Truncated);
     }
 
-    /// Makes the connection of an arrival.
+    /// Creates the connection for a completed incoming handshake.
     pub fn accept(
         &mut self,
         now: Time,
@@ -350,15 +355,16 @@ impl Endpoint {
         self.find(wire::sealed::destination(datagram)?)
     }
 
-    /// Gives a TIME_WAIT entry the result of [`Connection::take_sealed_ack`].
+    /// Stores the result of [`Connection::take_sealed_ack`] in the connection's TIME_WAIT entry.
     pub fn set_sealed_ack(&mut self, local_cid: ConnectionId, ack: Box<[u8]>) {
         self.time_wait.set_sealed_ack(local_cid, ack);
     }
 
-    /// Finds the connection of a packet of ours that an ICMP error quotes (as much of it as there is).
+    /// Finds the connection that sent the packet quoted by an ICMP error. The quote may be partial.
     ///
-    /// The quote proves itself by the id in it, which only the two ends know: the peer's in a numbered
-    /// packet, ours in a SYN. The connection checks that the number is outstanding.
+    /// The quote is authenticated by a connection ID, which only the two peers know: the peer's ID
+    /// in a numbered packet, or the local ID in a SYN. The connection then checks that the packet
+    /// number is in flight.
     pub fn find_quoted(&self, to: SocketAddr, quoted: &[u8]) -> Option<Quoted> {
         match wire::quoted(quoted)? {
             (Kind::Syn, ..) => {
@@ -380,7 +386,7 @@ impl Endpoint {
         }
     }
 
-    /// The connection knows its peer's id now.
+    /// Records the peer's connection ID, once the handshake has revealed it.
     pub fn on_opened(&mut self, handle: Handle, peer_cid: ConnectionId) {
         self.table.set_peer(handle, peer_cid);
     }
@@ -391,7 +397,7 @@ impl Endpoint {
             return;
         };
         self.stalled.remove(handle);
-        // An id that was drawn here, not minted, is in no cookie: nothing can open it again.
+        // Only an accepted connection has a cookie that could be replayed to reopen it.
         if entry.is_passive {
             self.passive = self.passive.saturating_sub(1);
             self.spent.insert(now, entry.cid);
@@ -401,7 +407,7 @@ impl Endpoint {
         }
     }
 
-    /// When entries run out; at most once a second.
+    /// Returns when the next record of a closed connection expires, rounded up to a whole second.
     pub fn poll_timeout(&self) -> Option<Time> {
         match (self.time_wait.deadline(), self.spent.deadline()) {
             (Some(a), Some(b)) => Some(a.min(b)),
@@ -409,38 +415,38 @@ impl Endpoint {
         }
     }
 
-    /// Lets entries run out.
+    /// Removes expired TIME_WAIT entries and expired IDs of closed connections.
     pub fn handle_timeout(&mut self, now: Time) {
         self.time_wait.expire(now);
         self.spent.expire(now);
     }
 
-    /// How many connections there are.
+    /// Returns the number of live connections.
     pub fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Whether there is no connection.
+    /// Returns whether there are no live connections.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// How many closed connections are remembered because their peers may not know it.
+    /// Returns the number of connections in TIME_WAIT.
     pub fn time_wait_len(&self) -> usize {
         self.time_wait.len()
     }
 
-    /// How many datagrams were dropped for this reason.
+    /// Returns the number of datagrams dropped for `reason`.
     pub fn dropped(&self, reason: DropReason) -> u64 {
         self.drops.get(reason)
     }
 
-    /// Chosen at random when the endpoint was made; peers are told.
+    /// Returns the random number that identifies this run of the endpoint to its peers.
     pub fn incarnation(&self) -> u64 {
         self.incarnation
     }
 
-    /// Takes a connection to `to` into the table: what it needs, and the seed of its randomness.
+    /// Registers an outgoing connection. Returns its handle, parameters and RNG seed.
     fn open(
         &mut self,
         to: SocketAddr,
@@ -470,7 +476,7 @@ impl Endpoint {
         Ok((handle, open, self.random.bits()))
     }
 
-    /// Takes an arrival into the table: what its connection needs, and the seed of its randomness.
+    /// Registers an incoming connection. Returns its handle, parameters and RNG seed.
     fn admit(&mut self, arrival: Arrival) -> (Handle, PassiveOpen, u64) {
         let open = arrival.open;
         self.passive = self.passive.saturating_add(1);
@@ -484,7 +490,7 @@ impl Endpoint {
         (handle, open, self.random.bits())
     }
 
-    /// A random id that no connection has or had lately.
+    /// Returns a random ID that is used by no live connection and no TIME_WAIT entry.
     fn fresh_cid(&mut self) -> ConnectionId {
         loop {
             let cid = self.cookies.place.mark(connection_id(self.random.bits()));
@@ -495,7 +501,7 @@ impl Endpoint {
     }
 }
 
-/// Time from `earlier` to `now`; zero if it is later.
+/// Returns the time from `earlier` to `now`, or zero if `earlier` is later.
 #[cfg_attr(
     not(test),
     expect(clippy::arithmetic_side_effects, reason = "it saturates")
@@ -504,7 +510,7 @@ fn since(now: Time, earlier: Time) -> Duration {
     now - earlier
 }
 
-/// The instant `duration` after `now`.
+/// Returns `now + duration`, saturating.
 #[cfg_attr(
     not(test),
     expect(clippy::arithmetic_side_effects, reason = "it saturates")
@@ -513,7 +519,7 @@ fn after(now: Time, duration: Duration) -> Time {
     now + duration
 }
 
-/// Whole seconds since the origin of the clock.
+/// Returns the whole seconds since the origin of the clock.
 fn whole_seconds(now: Time) -> u64 {
     since(now, Time::ZERO).as_secs()
 }

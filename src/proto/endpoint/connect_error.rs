@@ -1,10 +1,10 @@
-//! Why no connection could be begun.
+//! The error for a connection attempt that cannot start.
 
 use std::net::SocketAddr;
 
 use crate::config::ConfigError;
 
-/// Why no connection could be begun; nothing has changed.
+/// The reason why a connection attempt could not start. The endpoint is unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
@@ -12,7 +12,7 @@ pub enum ConnectError {
     #[error("cannot connect to {0}: a unicast address and a nonzero port are required")]
     BadAddress(SocketAddr),
     /// A port used in reflection attacks, on an endpoint that has disabled
-    /// [`EndpointConfig::with_allow_reflector_ports`](crate::config::EndpointConfig::with_allow_reflector_ports).
+    /// [`with_allow_reflector_ports`](crate::EndpointConfig::with_allow_reflector_ports).
     #[error(
         "cannot connect to {0}: the port is used in reflection attacks; see `EndpointConfig::with_allow_reflector_ports`"
     )]

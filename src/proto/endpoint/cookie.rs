@@ -1,4 +1,4 @@
-//! Cookies: what a SYN said, signed, so that the listener need not remember it (RFC 4987 s3.6).
+//! SYN cookies, which carry a SYN's parameters so that a listener keeps no state (RFC 4987 s3.6).
 //!
 //! ```text
 //! at   0        1        2        3       11        15        23          27      31
@@ -7,9 +7,12 @@
 //!      max ack delay  idle timeout  dgram max  features  incarnation  hash, 16 bytes
 //! ```
 //!
-//! The hash also covers this side's connection id and the client's address. Its key is another one in
-//! every epoch of [`COOKIE_KEY_PERIOD`]; the last two are good, the cookie itself for [`COOKIE_LIFE`].
-//! This side's id and first number are a keyed hash of client and epoch: a repeated SYN gets them again.
+//! The keyed hash also covers the local connection ID and the client's address. The key changes
+//! every [`COOKIE_KEY_PERIOD`] (an epoch). The current and the previous key are accepted, and a
+//! cookie is valid for [`COOKIE_LIFE`].
+//!
+//! The local connection ID and initial packet number are a keyed hash of the client and the epoch,
+//! so a retransmitted SYN gets the same values.
 
 use std::fmt;
 use std::hint::black_box;
@@ -23,14 +26,14 @@ use crate::limits::{COOKIE_BYTES_MAX, COOKIE_KEY_PERIOD, COOKIE_LIFE};
 use crate::time::Time;
 use crate::wire::{ConnectionId, Opening, Packet, PacketNumber, Window};
 
-/// The layout above; another number whenever it changes.
+/// The version of the layout above. Increment it whenever the layout changes.
 const VERSION: u8 = 1;
 const BODY_BYTES: usize = 55;
-/// Bytes of a cookie.
+/// The size of a cookie in bytes.
 pub(super) const COOKIE_BYTES: usize = BODY_BYTES + 16;
 const _: () = assert!(COOKIE_BYTES <= COOKIE_BYTES_MAX);
 
-/// What a SYN said that its connection needs to know.
+/// The parameters from a client's SYN that its connection needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Said {
     pub(super) cid: ConnectionId,
@@ -61,7 +64,7 @@ impl Said {
     }
 }
 
-/// What the SYNACK promises.
+/// A new cookie, with the connection ID and initial packet number for the SYNACK.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Minted {
     pub(super) cid: ConnectionId,
@@ -69,34 +72,34 @@ pub(super) struct Minted {
     pub(super) cookie: [u8; COOKIE_BYTES],
 }
 
-/// What a good cookie proves.
+/// The handshake state recovered from a valid cookie.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Proof {
     pub(super) said: Said,
-    /// The window that the SYNACK promised.
+    /// The window advertised in the SYNACK.
     pub(super) promised: Window,
-    /// The first packet number that it promised.
+    /// The initial packet number announced in the SYNACK.
     pub(super) first: PacketNumber,
-    /// Time since then.
+    /// The time since the cookie was issued.
     pub(super) age: Duration,
 }
 
-/// Why a cookie proves nothing.
+/// The reason why a cookie was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum BadCookie {
-    /// Not made here, or for somebody else, or altered.
+    /// The cookie was not issued by this endpoint, was issued to another client, or was modified.
     Forged,
-    /// Too old, or of a key that is gone.
+    /// The cookie is too old, or its key is no longer accepted.
     Expired,
 }
 
-/// Makes cookies and checks them; keeps nothing but its keys.
+/// Issues and verifies cookies, without any per-client state.
 pub(super) struct Cookies {
-    /// From which the key of each epoch comes.
+    /// The key from which the key of each epoch is derived.
     root: Key,
-    /// For ids and first numbers.
+    /// The key from which connection IDs and initial packet numbers are derived.
     identity: Key,
-    /// The endpoint's: its ids say it.
+    /// The endpoint's shard, which is encoded in its connection IDs.
     pub(super) place: Place,
 }
 
@@ -109,7 +112,7 @@ impl Cookies {
         }
     }
 
-    /// The answer to a SYN from `from` that said this, promising `window`.
+    /// Issues a cookie for a SYN from `from`. `window` is the window that the SYNACK advertises.
     pub(super) fn mint(&self, now: Time, from: SocketAddr, said: &Said, window: Window) -> Minted {
         let epoch = epoch(now);
         let (cid, first) = self.identity(epoch, from, said.cid);
@@ -125,7 +128,7 @@ impl Cookies {
         Minted { cid, first, cookie }
     }
 
-    /// What the cookie proves of a client at `from` that writes to our id `cid`.
+    /// Verifies a cookie that the client at `from` sent to the local connection ID `cid`.
     pub(super) fn verify(
         &self,
         now: Time,
@@ -158,7 +161,7 @@ impl Cookies {
         })
     }
 
-    /// This side's id and first number for a client.
+    /// Derives the local connection ID and initial packet number for a client.
     fn identity(
         &self,
         epoch: u64,
@@ -174,7 +177,7 @@ impl Cookies {
         (self.place.mark(connection_id(cid)), first_number(first))
     }
 
-    /// The hash over body, address and id, under the epoch's key.
+    /// Hashes the cookie body, client address and connection ID with the key of `epoch`.
     fn hash(&self, epoch: u64, body: &[u8], from: SocketAddr, cid: ConnectionId) -> Key {
         let mut input = [0; BODY_BYTES + ADDRESS_BYTES + 8];
         let mut writer = Writer(&mut input);
@@ -187,19 +190,19 @@ impl Cookies {
 }
 
 impl fmt::Debug for Cookies {
-    /// Without the keys.
+    /// Omits the keys.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Cookies")
     }
 }
 
-/// The period of time whose key signs what is minted now.
+/// Returns the current key epoch.
 fn epoch(now: Time) -> u64 {
     const SECONDS: u64 = COOKIE_KEY_PERIOD.as_secs();
     whole_seconds(now) / SECONDS
 }
 
-/// The periods whose keys are good now.
+/// Returns the epochs whose keys are accepted: the current and the previous one.
 fn live_epochs(now: Time) -> impl Iterator<Item = u64> {
     let current = epoch(now);
     [Some(current), current.checked_sub(1)]
@@ -207,26 +210,26 @@ fn live_epochs(now: Time) -> impl Iterator<Item = u64> {
         .flatten()
 }
 
-/// What a cookie says of its epoch; enough to tell the live ones apart.
+/// Returns the low byte of the epoch, which is enough to distinguish the two accepted epochs.
 fn key_id(epoch: u64) -> u8 {
     let [.., low] = epoch.to_be_bytes();
     low
 }
 
-/// Whether the two are equal, in a time that does not depend on where they differ.
+/// Compares two slices in constant time.
 fn is_equal(a: &[u8], b: &[u8]) -> bool {
     let difference = a.iter().zip(b).fold(0, |all, (a, b)| all | (a ^ b));
     a.len() == b.len() && black_box(difference) == 0
 }
 
-/// What a cookie says, its hash and key id aside.
+/// The contents of a cookie, without its version, key ID and hash.
 struct Body {
     minted: Time,
     promised: Window,
     said: Said,
 }
 
-/// Bits of the byte that says which options the SYN had.
+/// The bits of the `present` byte, which records the options that the SYN contained.
 mod present {
     pub(super) const MAX_ACK_DELAY: u8 = 1;
     pub(super) const IDLE_TIMEOUT: u8 = 2;
@@ -260,7 +263,7 @@ impl Body {
         writer.put(&said.incarnation.unwrap_or_default().to_be_bytes());
     }
 
-    /// Reads what [`Body::encode`] wrote, version and key id aside.
+    /// Reads the output of [`Body::encode`], starting after the version and key ID.
     fn decode(reader: &mut Reader<'_>) -> Option<Body> {
         let [present] = reader.take()?;
         let has = |bit: u8| present & bit != 0;
@@ -284,15 +287,15 @@ impl Body {
     }
 }
 
-/// The number, or the largest that fits.
+/// Converts to `u32`, saturating.
 fn saturate(number: u128) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-/// Bytes of an address in a hash: IPv6 or mapped IPv4, and the port.
+/// The size of an address in a hash input: an IPv6 or IPv4-mapped address, and a port.
 const ADDRESS_BYTES: usize = 18;
 
-/// Room that has not been written.
+/// A cursor over the unwritten part of a buffer.
 struct Writer<'b>(&'b mut [u8]);
 
 impl Writer<'_> {
@@ -315,7 +318,7 @@ impl Writer<'_> {
     }
 }
 
-/// Bytes that have not been read.
+/// A cursor over the unread part of a buffer.
 struct Reader<'d>(&'d [u8]);
 
 impl Reader<'_> {

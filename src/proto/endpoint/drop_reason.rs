@@ -1,4 +1,4 @@
-//! Why datagrams went nowhere, and how many.
+//! The reasons for dropping a datagram, and their counters.
 
 /// The reason why an endpoint dropped a datagram. The endpoint keeps a counter for each reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
@@ -54,7 +54,7 @@ impl DropReason {
     ];
 }
 
-/// How many datagrams were dropped for each reason.
+/// The number of dropped datagrams for each reason.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Drops {
     counts: [u64; DropReason::ALL.len()],

@@ -11,19 +11,19 @@ use super::{Endpoint, Handle};
 use crate::connection::{Budget, Connection, Eviction};
 use crate::time::Time;
 
-/// How long both the exhaustion and a connection's stall must last before the last resort. A reader
-/// that pauses for a minute loses nothing.
+/// How long memory must be exhausted, and a connection stalled, before acknowledged data is
+/// discarded. A reader that pauses for a minute loses nothing.
 const LAST_RESORT_AFTER: Duration = Duration::from_secs(90);
 
 /// The stalled connections. Each is in at most one queue.
 #[derive(Debug, Default)]
 pub(super) struct Stalled {
     waiting: StallQueue,
-    /// Those that outlived [`Eviction::Unconfirmed`].
+    /// The connections that survived [`Eviction::Unconfirmed`].
     spared: StallQueue,
-    /// Memory was exhausted, and not enough of it is free again.
+    /// Whether eviction is in progress: memory was exhausted, and too little has been freed since.
     is_relieving: bool,
-    /// Since when memory has been exhausted without interruption.
+    /// The start of the current period of uninterrupted memory exhaustion.
     exhausted_since: Option<Time>,
 }
 
@@ -59,12 +59,14 @@ impl StallQueue {
 }
 
 impl Endpoint {
-    /// The memory that the connections share.
+    /// Returns the memory budget that the connections share.
     pub fn budget(&self) -> &Budget {
         &self.budget
     }
 
-    /// The connection holds data that has stood still since then ([`crate::connection::Event::Stalled`]).
+    /// Records that a connection's buffered data has made no progress since `since`.
+    ///
+    /// Call it on [`Event::Stalled`](crate::connection::Event::Stalled).
     pub fn on_stalled(&mut self, handle: Handle, since: Time) {
         if self.table.get(handle).is_some() {
             self.stalled.remove(handle);
@@ -108,7 +110,7 @@ impl Endpoint {
         Some(handle)
     }
 
-    /// The connection, with its share in the memory.
+    /// Attaches the connection to the endpoint's memory budget.
     pub(super) fn shared(&self, mut connection: Connection) -> Connection {
         connection.share(self.budget.clone());
         connection

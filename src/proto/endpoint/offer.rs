@@ -1,10 +1,10 @@
-//! What a SYNACK offers, the same to everybody but for the memory that there is.
+//! The transport parameters that a listener announces in its SYNACKs.
 
 use crate::config::Config;
 use crate::connection::SMALL_WINDOW;
 use crate::wire::{Options, Window};
 
-/// What a SYNACK offers to everybody.
+/// The parameters of a SYNACK. Only the window varies, with memory pressure.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Offer {
     pub(super) window: Window,
@@ -13,7 +13,7 @@ pub(super) struct Offer {
 }
 
 impl Offer {
-    /// What a listener with this configuration promises.
+    /// Creates the parameters for a listener with this configuration.
     pub(super) fn new(config: &Config, incarnation: u64) -> Self {
         Offer {
             window: Window::new(config.receive_window),
@@ -33,7 +33,7 @@ impl Offer {
         self.options.features.unwrap_or(0) & Options::SECURE != 0
     }
 
-    /// The offer to a newcomer, when memory `is_tight` or not.
+    /// Returns the parameters for a new connection, with a small window if memory `is_tight`.
     pub(super) fn narrowed(self, is_tight: bool) -> Self {
         let window = if is_tight {
             self.window.min(Window::new(SMALL_WINDOW))

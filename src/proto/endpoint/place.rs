@@ -1,10 +1,10 @@
-//! [`Place`]: which one an endpoint is among those that serve an address together.
+//! Encodes the shard of an endpoint in its connection IDs.
 
 use std::num::NonZeroU8;
 
 use crate::wire::ConnectionId;
 
-/// The place of an endpoint among others with the same address: its connection ids say it.
+/// The index of an endpoint among the shards that share one address.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     index: u8,
@@ -17,14 +17,16 @@ impl Place {
         count: NonZeroU8::MIN,
     };
 
-    /// All places of `count`, 1 to 255.
+    /// Returns all `count` shards. `count` must be 1 to 255.
     pub(super) fn all(count: usize) -> impl Iterator<Item = Place> {
         let count = u8::try_from(count).ok().and_then(NonZeroU8::new);
         let count = count.unwrap_or(NonZeroU8::MIN);
         (0..count.get()).map(move |index| Place { index, count })
     }
 
-    /// The id with a first byte that is `index` modulo `count`. (One whose other bytes are all 0 may stay as it is: 0 is no id.)
+    /// Adjusts the first byte of `id` so that it equals `index` modulo `count`.
+    ///
+    /// Returns `id` unchanged if the result would be 0, which is not a valid ID.
     #[cfg_attr(
         not(test),
         expect(clippy::arithmetic_side_effects, reason = "it stays between 0 and 255")

@@ -1,7 +1,8 @@
-//! Randomness that is a function of the endpoint's seed: SipHash-2-4-128 in counter mode.
+//! A deterministic random number generator: SipHash-2-4-128 in counter mode.
 //!
-//! The first half of the seed is the key and the second half part of every input, so that all 256 bits
-//! count. Who does not know the seed cannot tell the output from chance, nor compute one value from others.
+//! The first half of the seed is the key, and the second half is part of every input, so all 256
+//! bits affect the output. Without the seed, the output cannot be predicted or distinguished from
+//! random data.
 
 use std::fmt;
 
@@ -9,20 +10,20 @@ use siphasher::sip128::SipHasher24;
 
 use crate::wire::{ConnectionId, PacketNumber};
 
-/// A key of the hashes that protect the endpoint from guesses.
+/// A secret key for a keyed hash.
 pub(super) type Key = [u8; 16];
 
-/// SipHash-2-4-128 of `bytes` under `key`, as two words.
+/// Returns the SipHash-2-4-128 of `bytes` under `key`, as two words.
 pub(super) fn keyed_hash(key: &Key, bytes: &[u8]) -> (u64, u64) {
     SipHasher24::new_with_key(key).hash(bytes).as_u64()
 }
 
-/// The 128 bits of a hash as a key.
+/// Converts a 128-bit hash to a key.
 pub(super) fn key((high, low): (u64, u64)) -> Key {
     ((u128::from(high) << 64) | u128::from(low)).to_be_bytes()
 }
 
-/// The bits as a connection id. One in 2^64 draws is 0, which names nothing; it becomes 1.
+/// Converts random bits to a connection ID. The invalid ID 0 becomes 1.
 pub(super) fn connection_id(bits: u64) -> ConnectionId {
     const ONE: ConnectionId = match ConnectionId::new(1) {
         Some(one) => one,
@@ -31,7 +32,7 @@ pub(super) fn connection_id(bits: u64) -> ConnectionId {
     ConnectionId::new(bits).unwrap_or(ONE)
 }
 
-/// The bits as a first packet number: 1..2^30.
+/// Converts random bits to an initial packet number in `1..2^30`.
 pub(super) fn first_number(bits: u64) -> PacketNumber {
     const BELOW: u64 = (1 << 30) - 1;
     PacketNumber::new((bits & BELOW).max(1))
@@ -56,24 +57,24 @@ impl Random {
         }
     }
 
-    /// The next 128 bits.
+    /// Returns the next 128 bits.
     fn block(&mut self) -> (u64, u64) {
         self.input[16..].copy_from_slice(&self.counter.to_be_bytes());
         self.counter = self.counter.wrapping_add(1);
         keyed_hash(&self.key, &self.input)
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     pub(super) fn bits(&mut self) -> u64 {
         self.block().0
     }
 
-    /// A fresh key.
+    /// Returns a new random key.
     pub(super) fn key(&mut self) -> Key {
         key(self.block())
     }
 
-    /// What another source begins with.
+    /// Returns a seed for another generator.
     pub(super) fn seed(&mut self) -> [u8; 32] {
         let mut seed = [0; 32];
         let (one, other) = seed.split_at_mut(16);
@@ -84,7 +85,7 @@ impl Random {
 }
 
 impl fmt::Debug for Random {
-    /// Without the seed: who knows it knows every key.
+    /// Omits the seed, from which every key can be derived.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Random")
             .field("counter", &self.counter)
@@ -123,10 +124,10 @@ mod tests {
             .collect();
         for bit in 0..64 {
             let ones = ids.iter().filter(|id| **id >> bit & 1 == 1).count();
-            // Five standard deviations of 500 each.
+            // The tolerance is five standard deviations of 500.
             assert!(ones.abs_diff(COUNT / 2) < 2_500, "bit {bit}: {ones}");
         }
-        // Low bytes by chi-square: 255 degrees of freedom, far beyond the 99.99 % point of 347.
+        // Chi-square test of the low bytes. With 255 degrees of freedom, the 99.99% point is 347.
         let mut counts = [0_f64; 256];
         for id in &ids {
             counts[usize::try_from(id & 0xff).unwrap()] += 1.0;
@@ -137,7 +138,7 @@ mod tests {
             .map(|n| (n - expected).powi(2) / expected)
             .sum();
         assert!(chi < 360.0, "chi-square {chi}");
-        // No correlation with time: consecutive ids share half of their bits.
+        // Consecutive IDs are uncorrelated, so on average they differ in half of their bits.
         let shared: u64 = ids
             .windows(2)
             .map(|w| u64::from((w[0] ^ w[1]).count_ones()))

@@ -1,8 +1,9 @@
-//! Answers to packets that belong to no connection, and how many of them there may be.
+//! Stateless replies to packets that belong to no connection, and their rate limit.
 //!
-//! Nothing here is longer than what it answers. An answer goes to no address that could be a victim or
-//! an amplifier, and at a rate that is not worth an attack. RST, UNKNOWN, ACK, SYNACK and VERSIONS are
-//! never answered, so that two endpoints cannot keep each other busy (CVE-2024-2169).
+//! To prevent reflection attacks, a reply is never longer than the packet that caused it, is
+//! rate-limited, and is never sent to a broadcast or multicast address or a reflector port. RST,
+//! UNKNOWN, ACK, SYNACK and VERSIONS never get a reply, so that two endpoints cannot be made to
+//! reply to each other forever (CVE-2024-2169).
 
 use std::net::IpAddr;
 
@@ -13,29 +14,29 @@ use crate::limits::{ANSWER_SLOTS, ANSWERS_PER_NETWORK, ANSWERS_PER_SECOND};
 use crate::time::Time;
 use crate::wire::{ConnectionId, Kind, Meta, PacketBuilder, PacketNumber, VERSION};
 
-/// Bytes of the longest answer of this file: VERSIONS with one version.
+/// The size of the longest stateless reply, which is VERSIONS with one version.
 pub(super) const ANSWER_BYTES: usize = 33;
 
-/// UDP services that answer strangers with more than they got, or that answer each other for ever.
+/// The ports of UDP services that amplify traffic, or that can be made to loop with each other.
 ///
-/// <https://datatracker.ietf.org/doc/html/rfc9000#section-21.5> is about requests forged towards such.
+/// See <https://datatracker.ietf.org/doc/html/rfc9000#section-21.5> on request forgery.
 const REFLECTORS: [u16; 16] = [
     0, 7, 17, 19, 53, 111, 123, 137, 161, 389, 500, 1900, 3702, 5353, 5355, 11211,
 ];
 
-/// Whether a service that is known to reflect packets is usually found at this port.
+/// Returns whether `port` belongs to a service that is used in reflection attacks.
 pub fn is_reflector(port: u16) -> bool {
     REFLECTORS.contains(&port)
 }
 
-/// Whether an address stands for one host: it is not unspecified, broadcast or multicast.
+/// Returns whether `ip` is a unicast address: not unspecified, broadcast or multicast.
 pub(super) fn is_host(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     let is_broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
     !(ip.is_multicast() || ip.is_unspecified() || is_broadcast)
 }
 
-/// Whether a packet may be answered at all: it comes from one host that is no reflector, to one host.
+/// Checks that a packet may get a reply: it is unicast, and not from a reflector port.
 pub(super) fn may_answer(meta: &Meta) -> Result<(), DropReason> {
     if is_reflector(meta.from.port()) {
         return Err(DropReason::Unanswerable);
@@ -51,7 +52,7 @@ pub(super) fn check_unicast(meta: &Meta) -> Result<(), DropReason> {
     Err(DropReason::Unanswerable)
 }
 
-/// Answers of one second.
+/// The number of replies sent in one second.
 #[derive(Clone, Copy, Debug, Default)]
 struct Count {
     second: u64,
@@ -59,7 +60,7 @@ struct Count {
 }
 
 impl Count {
-    /// Begins a new second; whether there was an answer to spare.
+    /// Returns whether another reply fits within `limit`. Resets the count in a new second.
     fn has_room(&mut self, second: u64, limit: u32) -> bool {
         if self.second != second {
             *self = Count { second, answers: 0 };
@@ -72,14 +73,15 @@ impl Count {
     }
 }
 
-/// Counts the answers: [`ANSWERS_PER_SECOND`] in all, [`ANSWERS_PER_NETWORK`] to one /24 or /56, but for this host's own.
+/// Limits stateless replies to [`ANSWERS_PER_SECOND`] in total, and to [`ANSWERS_PER_NETWORK`] per
+/// /24 or /56. Loopback addresses are exempt from the second limit.
 ///
-/// Networks share the slots of a fixed table, so that no number of them costs memory; which ones share
-/// depends on a random key.
+/// Networks are hashed with a random key into a table of fixed size, so memory does not grow with
+/// their number.
 pub(super) struct AnswerLimit {
     key: Key,
     all: Count,
-    /// Empty until the first answer: most endpoints never give one.
+    /// Allocated on the first reply, because most endpoints never send one.
     networks: Vec<Count>,
 }
 
@@ -92,7 +94,7 @@ impl AnswerLimit {
         }
     }
 
-    /// Counts an answer, or says why there must be none.
+    /// Counts one reply, or returns the reason why it must not be sent.
     pub(super) fn take(&mut self, now: Time, meta: &Meta) -> Result<(), DropReason> {
         may_answer(meta)?;
         if self.networks.is_empty() {
@@ -101,7 +103,8 @@ impl AnswerLimit {
         let second = whole_seconds(now);
         let slot = self.slot(meta.from.ip());
         let network = self.networks.get_mut(slot).ok_or(DropReason::RateLimited)?;
-        // Nobody can forge packets of this host from elsewhere, and all its clients may have lost one server.
+        // Loopback is exempt from the per-network limit. Remote hosts cannot spoof it, and many
+        // local clients may need a reply at once after a server restarts.
         let is_here = meta.from.ip().to_canonical().is_loopback();
         if !self.all.has_room(second, ANSWERS_PER_SECOND)
             || !(is_here || network.has_room(second, ANSWERS_PER_NETWORK))
@@ -113,7 +116,7 @@ impl AnswerLimit {
         Ok(())
     }
 
-    /// The slot of an address's network.
+    /// Returns the table index for the network that contains `ip`.
     fn slot(&self, ip: IpAddr) -> usize {
         const SLOTS: u64 = 4_096;
         const _: () = assert!(ANSWER_SLOTS == 4_096);
@@ -129,7 +132,7 @@ impl AnswerLimit {
         usize::try_from(hash % SLOTS).unwrap_or_default()
     }
 
-    /// Bytes for which there is memory.
+    /// Returns the allocated size of the table in bytes.
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         self.networks.capacity() * size_of::<Count>()
@@ -144,14 +147,15 @@ impl std::fmt::Debug for AnswerLimit {
     }
 }
 
-/// An answer that says one thing.
+/// A stateless reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Answer {
-    /// "I have no such connection": repeats the packet's id and number.
+    /// Reports that the connection does not exist. Echoes the packet's ID and number.
     Unknown,
-    /// A RST towards the peer's id: who refuses a SYN repeats its number, otherwise it is our next.
+    /// A RST addressed to the peer's ID. It echoes the packet number of a refused SYN, and
+    /// otherwise carries this side's next packet number.
     Reset(ResetCode),
-    /// The versions spoken here, in answer to a SYN of another one.
+    /// Lists the supported versions, in reply to a SYN of an unsupported version.
     Versions {
         /// The SYN's version.
         of: u8,
@@ -159,7 +163,7 @@ pub(super) enum Answer {
 }
 
 impl Answer {
-    /// Writes the answer into the room; its length.
+    /// Writes the reply to `room` and returns its length.
     pub(super) fn write(self, room: &mut [u8], dcid: ConnectionId, pn: PacketNumber) -> usize {
         let kind = match self {
             Answer::Unknown => Kind::Unknown,
@@ -180,7 +184,7 @@ impl Answer {
     }
 }
 
-/// A bit that the peer drew at random.
+/// Returns the low bit of a connection ID, as a random bit that needs no state.
 pub(super) fn is_odd(cid: ConnectionId) -> bool {
     cid.get() & 1 == 1
 }

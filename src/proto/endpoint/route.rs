@@ -1,4 +1,4 @@
-//! Where one datagram goes: all decisions about strangers, in the order of docs/WIRE.md.
+//! Routes a datagram to its connection, or handles it statelessly, as docs/WIRE.md specifies.
 
 use super::cookie::{BadCookie, Proof, Said};
 use super::reset::{ANSWER_BYTES, Answer, check_unicast, is_odd, may_answer};
@@ -13,7 +13,7 @@ use crate::wire::{
     PacketBuilder, PacketNumber, Transmit, TruncatedNumber,
 };
 
-/// A datagram, and where an answer to it is written.
+/// A received datagram, and the batch for a reply to it.
 pub(super) struct Arrived<'a, 'd> {
     pub(super) now: Time,
     pub(super) meta: &'a Meta,
@@ -22,7 +22,7 @@ pub(super) struct Arrived<'a, 'd> {
 }
 
 impl<'d> Arrived<'_, 'd> {
-    /// The datagram as a packet, its checksum verified.
+    /// Verifies the checksum and decodes the datagram.
     fn packet(&self) -> Result<Packet<'d>, DropReason> {
         self.check_integrity()?;
         wire::decode(self.datagram).map_err(|_| DropReason::Malformed)
@@ -35,7 +35,7 @@ impl<'d> Arrived<'_, 'd> {
         Err(DropReason::Checksum)
     }
 
-    /// Puts a datagram of at most `max` bytes, which `write` writes, into the batch: the way back.
+    /// Builds a reply of at most `max` bytes with `write`, addressed to the datagram's source.
     fn answer(
         &mut self,
         max: usize,
@@ -63,7 +63,7 @@ impl<'d> Arrived<'_, 'd> {
 }
 
 impl Endpoint {
-    /// Where the datagram goes, or why nowhere.
+    /// Routes the datagram, or returns the reason for dropping it.
     pub(super) fn route<'d>(
         &mut self,
         arrived: &mut Arrived<'_, 'd>,
@@ -77,7 +77,7 @@ impl Endpoint {
             return self.syn(arrived);
         };
         let handle = match glance.kind {
-            // It repeats the id of a packet of ours.
+            // UNKNOWN echoes the ID from a packet that this side sent, which is the peer's ID.
             Kind::Unknown => self.table.find_by_peer(dcid),
             _ => self.find(dcid),
         };
@@ -91,14 +91,15 @@ impl Endpoint {
         if glance.kind.is_numbered() {
             return self.numbered(arrived, dcid);
         }
-        // A RST in TIME_WAIT is ignored (RFC 1337), and so is an ACK: two entries would answer each other.
+        // TIME_WAIT ignores a RST (RFC 1337). It also ignores an ACK, or two peers in TIME_WAIT
+        // would acknowledge each other forever.
         match self.time_wait.contains(arrived.now, dcid) {
             true => Err(DropReason::TimeWait),
             false => Err(DropReason::NoConnection),
         }
     }
 
-    /// The connection with this id.
+    /// Looks up a connection by its local ID.
     pub(super) fn find(&mut self, dcid: ConnectionId) -> Option<Handle> {
         let is_its = |handle: &Handle| {
             let entry = self.table.get(*handle);
@@ -112,7 +113,7 @@ impl Endpoint {
         self.latest
     }
 
-    /// A SYN of a version that is not spoken here.
+    /// Handles a SYN of an unsupported version.
     fn foreign_syn<'d>(
         &mut self,
         arrived: &mut Arrived<'_, 'd>,
@@ -163,10 +164,10 @@ impl Endpoint {
         }
     }
 
-    /// Answers a SYN without remembering it.
+    /// Replies to a SYN without keeping any state.
     ///
-    /// There is no limit by rate: it would let a flood of SYNs lock honest clients out, and the answer
-    /// is shorter than what it answers.
+    /// SYNACKs are not rate-limited, because a SYN flood could then lock out legitimate clients.
+    /// They cannot amplify an attack, since a SYNACK is shorter than its SYN.
     fn syn_ack<'d>(
         &mut self,
         arrived: &mut Arrived<'_, 'd>,
@@ -197,7 +198,7 @@ impl Endpoint {
         })
     }
 
-    /// Answers an encrypted packet for an ID that no connection has. It cannot be verified.
+    /// Handles an encrypted packet for which there is no connection, and so no key to verify it.
     fn sealed<'d>(
         &mut self,
         arrived: &mut Arrived<'_, 'd>,
@@ -229,7 +230,7 @@ impl Endpoint {
         Ok(arrived.reply_with(ack.len()))
     }
 
-    /// A numbered packet for an id that no connection has.
+    /// Handles a numbered packet for which there is no live connection.
     fn numbered<'d>(
         &mut self,
         arrived: &mut Arrived<'_, 'd>,
@@ -245,7 +246,7 @@ impl Endpoint {
         }
     }
 
-    /// A numbered packet for a connection in TIME_WAIT: the peer may have missed the last acknowledgement.
+    /// Handles a numbered packet in TIME_WAIT. The peer may have missed the final ACK.
     fn late<'d>(
         &mut self,
         arrived: &mut Arrived<'_, 'd>,
@@ -274,7 +275,7 @@ impl Endpoint {
         may_answer(meta)
     }
 
-    /// A packet with a cookie for an id that is not live: it may open a connection.
+    /// Handles a packet that carries a cookie and may complete a handshake.
     fn third_packet<'d>(
         &mut self,
         arrived: &mut Arrived<'_, 'd>,
@@ -289,7 +290,8 @@ impl Endpoint {
                 BadCookie::Forged => DropReason::CookieForged,
                 BadCookie::Expired => DropReason::CookieExpired,
             })?;
-        // It would open a ghost, and deliver its request twice. A client that has not heard that it was reset learns it so.
+        // A replayed cookie would reopen a closed connection and deliver its request twice. The
+        // UNKNOWN reply also informs a client that missed the reset.
         if self.spent.contains(dcid) {
             return self.answer(arrived, Answer::Unknown, dcid, widen(packet.pn));
         }
@@ -302,19 +304,20 @@ impl Endpoint {
             Listening::Yes if self.budget.is_exhausted() => return Err(DropReason::OutOfMemory),
             Listening::Yes => {}
         }
-        // Every connection that is taken in needs a place among the spent ones one day.
+        // Every accepted connection will need an entry in `spent` when it closes.
         if self.passive.saturating_add(self.spent.len()) >= self.spent_max {
             return Err(DropReason::SpentFull);
         }
         let mut open = passive_open(arrived.meta, dcid, &proof);
-        // A repeated packet may have been answered late because the first was lost, or found no room (Karn's problem).
+        // Take no RTT sample from a retransmission (Karn's algorithm). The client's first packet
+        // may have been lost, or dropped because the backlog was full.
         if packet.pn != open.peer_first.truncate() {
             open.rtt = None;
         }
         Ok(Route::Arrival(Arrival { open }, packet))
     }
 
-    /// Answers a stranger, within the limits.
+    /// Sends a stateless reply, subject to the rate limits.
     fn answer<'d>(
         &mut self,
         arrived: &mut Arrived<'_, 'd>,
@@ -327,7 +330,7 @@ impl Endpoint {
     }
 }
 
-/// What the cookie proves, as a connection needs it.
+/// Builds the parameters of an incoming connection from its verified cookie.
 fn passive_open(meta: &Meta, local_cid: ConnectionId, proof: &Proof) -> PassiveOpen {
     let said = &proof.said;
     PassiveOpen {
@@ -349,7 +352,7 @@ fn passive_open(meta: &Meta, local_cid: ConnectionId, proof: &Proof) -> PassiveO
     }
 }
 
-/// The low bits as a number of their own: what is echoed is truncated again.
+/// Zero-extends a packet number. This is enough for an echo, which is truncated again when sent.
 fn widen(number: TruncatedNumber) -> PacketNumber {
     PacketNumber::new(u64::from(number.get()))
 }

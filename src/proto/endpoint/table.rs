@@ -1,7 +1,7 @@
-//! Which connection a datagram belongs to: ids, peers' ids and rendezvous tokens to [`Handle`].
+//! The connection table, which maps local IDs, peer IDs and rendezvous tokens to a [`Handle`].
 //!
-//! The maps hash with a random key, so that nobody can choose ids that collide, and are never iterated.
-//! A slot is used again, its generation tells the connections apart.
+//! The maps use a random hash key, so that a peer cannot choose colliding IDs. They are never
+//! iterated. Slots are reused, and a generation number distinguishes the connections of one slot.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use super::Handle;
 use super::random::Key;
 use crate::wire::ConnectionId;
 
-/// Hashes under a key.
+/// Builds SipHash hashers with a secret key.
 #[derive(Clone)]
 pub(super) struct Keyed(Key);
 
@@ -37,8 +37,8 @@ impl fmt::Debug for Keyed {
     }
 }
 
-/// Gives memory back once seven eighths of a map are unused; half full afterwards, so that the next
-/// change of size is far away.
+/// Shrinks a map that is less than one eighth full. The map is left half full, so that it is not
+/// resized again soon.
 pub(super) fn shrink<K: Eq + Hash, V>(map: &mut HashMap<K, V, Keyed>) {
     const SMALL: usize = 64;
     if map.capacity() > SMALL && map.len() < map.capacity() / 8 {
@@ -46,18 +46,18 @@ pub(super) fn shrink<K: Eq + Hash, V>(map: &mut HashMap<K, V, Keyed>) {
     }
 }
 
-/// What the endpoint knows of a connection.
+/// The endpoint's record of one connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
-    /// This side's id.
+    /// The local connection ID.
     pub(super) cid: ConnectionId,
-    /// The peer's, once known.
+    /// The peer's connection ID, once it is known.
     pub(super) peer: Option<ConnectionId>,
     /// The peer's address when the connection began.
     pub(super) remote: SocketAddr,
     /// The rendezvous token, or 0.
     pub(super) token: u64,
-    /// Whether a cookie opened it: only such an id could be opened again.
+    /// Whether the connection was accepted, and so has a cookie that could be replayed.
     pub(super) is_passive: bool,
 }
 
@@ -88,27 +88,27 @@ impl Table {
         }
     }
 
-    /// How many connections there are.
+    /// Returns the number of connections.
     pub(super) fn len(&self) -> usize {
         self.by_cid.len()
     }
 
-    /// The connection with this id.
+    /// Looks up a connection by its local ID.
     pub(super) fn find(&self, cid: ConnectionId) -> Option<Handle> {
         self.handle(*self.by_cid.get(&cid)?)
     }
 
-    /// The connection whose peer has this id.
+    /// Looks up a connection by its peer's ID.
     pub(super) fn find_by_peer(&self, peer: ConnectionId) -> Option<Handle> {
         self.handle(*self.by_peer.get(&peer)?)
     }
 
-    /// The connection that waits for this rendezvous token, or was opened with it.
+    /// Looks up an opening or open connection by its rendezvous token.
     pub(super) fn find_by_token(&self, token: u64) -> Option<Handle> {
         self.handle(*self.by_token.get(&token)?)
     }
 
-    /// What is known of a connection; `None` once it was removed.
+    /// Returns the entry of a connection, or `None` if it was removed.
     pub(super) fn get(&self, handle: Handle) -> Option<&Entry> {
         let slot = self.slots.get(position(handle.index))?;
         slot.entry
@@ -116,7 +116,7 @@ impl Table {
             .filter(|_| slot.generation == handle.generation)
     }
 
-    /// Takes a connection in. Its id must not be live.
+    /// Adds a connection. Its ID must not be in use.
     pub(super) fn insert(&mut self, entry: Entry) -> Handle {
         debug_assert!(!self.by_cid.contains_key(&entry.cid), "an id is used once");
         let Handle { index, generation } = self.fill_slot(entry);
@@ -130,7 +130,7 @@ impl Table {
         Handle { index, generation }
     }
 
-    /// Puts the entry into a free slot, or a new one (memory ends long before their numbers do).
+    /// Stores the entry in a free or new slot. Memory runs out long before the index can overflow.
     fn fill_slot(&mut self, entry: Entry) -> Handle {
         let free = self.free.pop();
         let reused = free.and_then(|index| Some((index, self.slots.get_mut(position(index))?)));
@@ -148,8 +148,8 @@ impl Table {
         Handle { index, generation }
     }
 
-    /// The connection's peer has this id. Of two connections with one peer id, which no honest peer
-    /// makes, the earlier keeps it.
+    /// Records the peer's ID. If a misbehaving peer uses one ID for two connections, lookups find
+    /// the earlier connection.
     pub(super) fn set_peer(&mut self, handle: Handle, peer: ConnectionId) {
         let slot = self.slots.get_mut(position(handle.index));
         let slot = slot.filter(|slot| slot.generation == handle.generation);
@@ -162,14 +162,14 @@ impl Table {
         self.by_peer.entry(peer).or_insert(handle.index);
     }
 
-    /// Takes a connection out; what was known of it.
+    /// Removes a connection and returns its entry.
     pub(super) fn remove(&mut self, handle: Handle) -> Option<Entry> {
         let slot = self.slots.get_mut(position(handle.index))?;
         if slot.generation != handle.generation {
             return None;
         }
         let entry = slot.entry.take()?;
-        // A slot that has used up its generations stays empty for ever.
+        // A slot whose generation would overflow is never reused.
         if let Some(next) = slot.generation.checked_add(1) {
             slot.generation = next;
             self.free.push(handle.index);
@@ -189,7 +189,7 @@ impl Table {
         Some(Handle { index, generation })
     }
 
-    /// Slots and map entries for which there is memory.
+    /// Returns the number of allocated slots and map entries.
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         let maps = self.by_cid.capacity() + self.by_peer.capacity() + self.by_token.capacity();
@@ -197,7 +197,7 @@ impl Table {
     }
 }
 
-/// Takes the key out of the map if it leads to this slot.
+/// Removes `key` from the map if it refers to slot `index`.
 fn forget<K: Eq + Hash>(map: &mut HashMap<K, u32, Keyed>, key: &K, index: u32) {
     if map.get(key) == Some(&index) {
         map.remove(key);
@@ -205,7 +205,7 @@ fn forget<K: Eq + Hash>(map: &mut HashMap<K, u32, Keyed>, key: &K, index: u32) {
     }
 }
 
-/// A slot's place in the vector.
+/// Converts a slot index to `usize`.
 fn position(index: u32) -> usize {
     usize::try_from(index).unwrap_or(usize::MAX)
 }

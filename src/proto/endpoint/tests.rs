@@ -1,4 +1,4 @@
-//! The endpoint without connections: what strangers, late packets and spoofers get.
+//! Tests of how an endpoint handles unknown peers, late packets and spoofed packets.
 
 mod abuse;
 mod handshake;
@@ -35,7 +35,7 @@ fn meta(from: SocketAddr) -> Meta {
     }
 }
 
-/// What became of a datagram, owned.
+/// An owned version of [`Route`].
 #[derive(Debug)]
 enum Outcome {
     Connection(Handle, Kind),
@@ -67,7 +67,7 @@ impl Outcome {
     }
 }
 
-/// An endpoint and the batch of its driver.
+/// An endpoint and the batch for its replies.
 struct Host {
     endpoint: Endpoint,
     reply: Batch,
@@ -95,7 +95,7 @@ impl Host {
         self.receive_meta(now, &meta(from), datagram)
     }
 
-    /// Feeds a datagram; checks what holds for every answer.
+    /// Delivers a datagram, and checks the properties that every reply must have.
     fn receive_meta(&mut self, now: Time, meta: &Meta, datagram: &[u8]) -> Outcome {
         self.reply.clear();
         match self
@@ -119,12 +119,12 @@ impl Host {
         }
     }
 
-    /// The SYNACK to a SYN.
+    /// Delivers a SYN and returns the SYNACK.
     fn syn_ack(&mut self, now: Time, from: SocketAddr, syn: &[u8]) -> SynAck {
         SynAck::read(&self.receive(now, from, syn).reply())
     }
 
-    /// A whole handshake of the client with this id.
+    /// Performs a complete handshake for a client whose connection ID is `cid`.
     fn open(&mut self, now: Time, from: SocketAddr, cid: u64) -> (Handle, PassiveOpen) {
         let answer = self.syn_ack(now, from, &Syn::new(cid).bytes());
         let arrival = self.receive(now, from, &third(&answer)).arrival();
@@ -133,7 +133,7 @@ impl Host {
     }
 }
 
-/// What a test wants to see of a SYNACK.
+/// The fields of a SYNACK that tests inspect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct SynAck {
     dcid: ConnectionId,
@@ -161,7 +161,7 @@ impl SynAck {
     }
 }
 
-/// A SYN to be.
+/// A builder for a SYN.
 #[derive(Clone, Copy, Debug)]
 struct Syn {
     opening: Opening,
@@ -207,7 +207,7 @@ fn build(
     buffer
 }
 
-/// DATA with these payload bytes.
+/// Builds a DATA packet.
 fn data(dcid: ConnectionId, number: u64, payload: &[u8]) -> Vec<u8> {
     build(Kind::Data, Some(dcid), number, |packet| {
         packet.payload(payload)
@@ -223,7 +223,7 @@ fn fin(dcid: ConnectionId, number: u64) -> Vec<u8> {
     })
 }
 
-/// DATA with a cookie, for our id.
+/// Builds a DATA packet that carries a cookie.
 fn with_cookie(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
     build(Kind::Data, Some(dcid), 1_000, |packet| {
         packet.options(&Options {
@@ -234,12 +234,12 @@ fn with_cookie(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
     })
 }
 
-/// The third packet that a client sends upon a SYNACK.
+/// Builds the third packet of a handshake, which returns the cookie from the SYNACK.
 fn third(answer: &SynAck) -> Vec<u8> {
     with_cookie(answer.opening.cid, &answer.cookie)
 }
 
-/// A packet that is never answered, of each kind that there is.
+/// Builds one packet of each type that never gets a reply.
 fn answers(dcid: ConnectionId) -> Vec<Vec<u8>> {
     let fields = crate::wire::AckFields {
         delay: Duration::ZERO,
@@ -264,7 +264,7 @@ fn answers(dcid: ConnectionId) -> Vec<Vec<u8>> {
     ]
 }
 
-/// A numbered packet of each kind, without a cookie.
+/// Builds a numbered packet of each type, without a cookie.
 fn numbered(dcid: ConnectionId) -> Vec<Vec<u8>> {
     vec![
         data(dcid, 9, b""),

@@ -1,7 +1,7 @@
-//! Who left: TIME_WAIT entries that still answer, and spent ids that must not come alive again.
+//! State kept for closed connections: TIME_WAIT entries, and spent IDs that must not be reopened.
 //!
-//! Neither holds a port or stands in the way of a new connection (a new one has a new id). Entries run
-//! out by the second: one look a second is enough, however many connections close.
+//! Neither reserves a port or blocks a new connection, which has a new ID. Expiry times are rounded
+//! up to whole seconds, so the timer fires at most once per second however many connections close.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
@@ -15,54 +15,55 @@ use crate::limits::{SPENT_LIFE, TIME_WAIT_ANSWER_GAP, TIME_WAIT_MAX};
 use crate::time::Time;
 use crate::wire::{AckFields, ConnectionId, Kind, Offset, PacketBuilder, PacketNumber, Window};
 
-/// Bytes of the acknowledgement that an entry sends.
+/// The size of the ACK that a TIME_WAIT entry sends.
 pub(super) const ACK_BYTES: usize = 60;
 
 /// The application has read everything.
 const ALL_READ: u8 = 1;
-/// The peer's port is one whose unsolicited packets get no answer.
+/// The peer uses a reflector port, from which unsolicited packets get no reply.
 const AT_REFLECTOR: u8 = 2;
 
-/// Whole seconds of the clock.
+/// A time in whole seconds since the origin of the clock.
 type Second = u32;
 
-/// A connection that this side closed first (RFC 9293 s3.6.1). With its id, its key, 64 bytes.
+/// A connection that this side closed first (RFC 9293 s3.6.1). It takes 64 bytes with its map key.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     peer_cid: ConnectionId,
     ack_offset: Offset,
     ack_number: u64,
-    /// Without the port: a peer whose NAT gave it a new one is still answered.
+    /// The peer's address. The port is omitted so that replies survive NAT rebinding.
     ip: Ipv6Addr,
     largest: u32,
     next_number: u32,
-    /// Gone from this second on.
+    /// The second at which the entry expires.
     expires: Second,
-    /// Three probe timeouts, seconds: younger entries are the last to go when the table is full.
+    /// Three probe timeouts, in seconds. A full table avoids evicting entries younger than this.
     settle: u8,
     /// [`ALL_READ`] and [`AT_REFLECTOR`].
     flags: u8,
-    /// Low bits of the millisecond of the last answer.
+    /// The time of the last reply, as the low 16 bits of a count of milliseconds.
     answered: u16,
 }
 
-/// What a packet for an entry is, as far as the entry cares.
+/// The relevant properties of a packet received in TIME_WAIT.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Late {
-    /// Where it came from.
+    /// The source address.
     pub(super) from: IpAddr,
-    /// The length of its datagram.
+    /// The length of the datagram.
     pub(super) len: usize,
-    /// Whether it is a FIN.
+    /// Whether the FIN flag is set.
     pub(super) fin: bool,
 }
 
-/// What becomes of a packet for an entry.
+/// How to handle a packet received in TIME_WAIT.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// It is answered with [`TimeWait::write_ack`].
+    /// Reply with [`TimeWait::write_ack`].
     Answer,
-    /// It was answered a moment ago, or comes from elsewhere and is shorter than the answer.
+    /// Do not reply. Either a reply was just sent, or the packet is from another address and is
+    /// shorter than the reply.
     Ignore,
 }
 
@@ -73,7 +74,7 @@ pub(super) struct TimeWait {
     entries: HashMap<ConnectionId, Entry, Keyed>,
     /// The encrypted ACKs of the entries of secure connections.
     sealed_acks: HashMap<ConnectionId, Box<[u8]>, Keyed>,
-    /// Ids by the second in which to look at them. An entry that a FIN restarted moves when that comes.
+    /// IDs by expiry time. An entry that a FIN extended is requeued when its old time is reached.
     due: BTreeMap<Second, Vec<ConnectionId>>,
     max: usize,
 }
@@ -98,24 +99,24 @@ impl TimeWait {
         self.entries.len()
     }
 
-    /// Whether there is an entry that has not run out.
+    /// Returns whether `cid` has an unexpired entry.
     pub(super) fn contains(&self, now: Time, cid: ConnectionId) -> bool {
         let entry = self.entries.get(&cid);
         entry.is_some_and(|entry| second(now) < entry.expires)
     }
 
-    /// Whether there is an entry, run out or not.
+    /// Returns whether `cid` has an entry, even an expired one.
     pub(super) fn holds(&self, cid: ConnectionId) -> bool {
         self.entries.contains_key(&cid)
     }
 
-    /// Whether the entry's peer was at a reflector port of `ip`.
+    /// Returns whether the entry's peer was at a reflector port of `ip`.
     pub(super) fn was_at_reflector(&self, cid: ConnectionId, ip: IpAddr) -> bool {
         let entry = self.entries.get(&cid);
         entry.is_some_and(|entry| entry.flags & AT_REFLECTOR != 0 && entry.ip == mapped(ip))
     }
 
-    /// Remembers a connection; when the table is full, at the cost of an old one.
+    /// Adds an entry, evicting an old one if the table is full.
     pub(super) fn insert(&mut self, now: Time, cid: ConnectionId, last: &LastAck) {
         while self.entries.len() >= self.max && self.evict(now) {}
         let life = self.life.max(last.three_pto);
@@ -147,7 +148,7 @@ impl TimeWait {
         self.sealed_acks.get(&cid).map(|ack| &ack[..])
     }
 
-    /// A numbered packet came for the id of an entry.
+    /// Decides whether to reply to a numbered packet. A FIN also restarts the entry's timer.
     pub(super) fn on_late(&mut self, now: Time, cid: ConnectionId, late: Late) -> Verdict {
         let Some(entry) = self.entries.get_mut(&cid) else {
             return Verdict::Ignore;
@@ -169,12 +170,13 @@ impl TimeWait {
         Verdict::Answer
     }
 
-    /// Writes the entry's acknowledgement; its length, `None` if there is no entry.
+    /// Writes the entry's ACK and returns its length, or `None` if there is no entry.
     pub(super) fn write_ack(&mut self, cid: ConnectionId, room: &mut [u8]) -> Option<usize> {
         let entry = self.entries.get_mut(&cid)?;
         let largest = PacketNumber::new(u64::from(entry.largest));
         let next = PacketNumber::new(u64::from(entry.next_number));
-        // How much was read is not kept. What says less than an earlier acknowledgement is no news to the peer.
+        // The entry does not store how much was read. Reporting everything as unread is safe,
+        // because the peer ignores a report of less progress than an earlier ACK.
         let most = u32::try_from(entry.ack_offset.get().saturating_sub(1)).unwrap_or(u32::MAX);
         let fields = AckFields {
             delay: Duration::ZERO,
@@ -191,12 +193,12 @@ impl TimeWait {
         Some(packet.finish())
     }
 
-    /// When entries run out.
+    /// Returns when the next entries expire.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.due.keys().next().copied().map(start_of)
     }
 
-    /// Lets entries run out.
+    /// Removes expired entries.
     pub(super) fn expire(&mut self, now: Time) {
         let now = second(now);
         while let Some(first) = self.due.first_entry().filter(|first| *first.key() <= now) {
@@ -216,8 +218,8 @@ impl TimeWait {
         shrink(&mut self.sealed_acks);
     }
 
-    /// Takes out the oldest entry that is older than three probe timeouts, or the oldest of all if there
-    /// is none among the few that are looked at; false if there was nothing to take.
+    /// Evicts one of the entries that expire first, preferring one older than three probe timeouts.
+    /// Only a few are examined. Returns false if there is nothing to evict.
     fn evict(&mut self, now: Time) -> bool {
         const LOOKED_AT: usize = 16;
         let now = second(now);
@@ -248,18 +250,18 @@ impl TimeWait {
         true
     }
 
-    /// Entries for which there is memory.
+    /// Returns the number of allocated entries.
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         self.entries.capacity() + self.due.values().map(Vec::capacity).sum::<usize>()
     }
 }
 
-/// The ids of connections that closed lately and that a cookie could open again.
+/// The IDs of recently closed connections, which a replayed cookie could otherwise reopen.
 #[derive(Debug)]
 pub(super) struct Spent {
     ids: HashMap<ConnectionId, (), Keyed>,
-    /// By time of closing, which only grows.
+    /// The IDs with their closing times, oldest first.
     closed: VecDeque<(Time, ConnectionId)>,
 }
 
@@ -279,20 +281,20 @@ impl Spent {
         self.ids.contains_key(&cid)
     }
 
-    /// Remembers an id. The caller sees to it that there are never too many.
+    /// Adds an ID. The caller enforces the size limit.
     pub(super) fn insert(&mut self, now: Time, cid: ConnectionId) {
         if self.ids.insert(cid, ()).is_none() {
             self.closed.push_back((now, cid));
         }
     }
 
-    /// When to look again: in the second after the oldest ran out.
+    /// Returns when the oldest ID expires, rounded up to a whole second.
     pub(super) fn deadline(&self) -> Option<Time> {
         let (closed, _) = self.closed.front()?;
         Some(start_of(second_after(*closed, SPENT_LIFE)))
     }
 
-    /// Lets ids run out.
+    /// Removes expired IDs.
     pub(super) fn expire(&mut self, now: Time) {
         while let Some((closed, cid)) = self.closed.front() {
             if since(now, *closed) < SPENT_LIFE {
@@ -307,40 +309,40 @@ impl Spent {
         }
     }
 
-    /// Entries for which there is memory.
+    /// Returns the number of allocated entries.
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         self.ids.capacity() + self.closed.capacity()
     }
 }
 
-/// The second that `now` lies in.
+/// Returns `now` rounded down to a whole second.
 fn second(now: Time) -> Second {
     Second::try_from(whole_seconds(now)).unwrap_or(Second::MAX)
 }
 
-/// The first second that lies wholly at or after `now` + `life`.
+/// Returns `now + life` rounded up to a whole second.
 fn second_after(now: Time, life: Duration) -> Second {
     seconds_up(since(after(now, life), Time::ZERO))
 }
 
-/// The duration in seconds, rounded up.
+/// Returns the duration in seconds, rounded up.
 fn seconds_up(duration: Duration) -> Second {
     let up = u64::from(duration.subsec_nanos() > 0);
     Second::try_from(duration.as_secs().saturating_add(up)).unwrap_or(Second::MAX)
 }
 
-/// The beginning of a second.
+/// Returns the instant at which `second` begins.
 fn start_of(second: Second) -> Time {
     after(Time::ZERO, Duration::from_secs(u64::from(second)))
 }
 
-/// Low bits of the millisecond that `now` lies in.
+/// Returns the low 16 bits of `now` in milliseconds.
 fn millis(now: Time) -> u16 {
     u16::try_from(now.as_micros() / 1_000 % 0x1_0000).unwrap_or_default()
 }
 
-/// The address as IPv6, the shape that needs no tag.
+/// Converts an address to IPv6, which is smaller than `IpAddr` because it has no enum tag.
 fn mapped(ip: IpAddr) -> Ipv6Addr {
     match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),

@@ -103,11 +103,11 @@ fn keys_differ_by_epoch_and_by_endpoint() {
     let minted = one.mint(now, from(), &said(), Window::new(77));
     let verdict = cookies(2).verify(now, from(), minted.cid, &minted.cookie);
     assert_eq!(verdict, Err(BadCookie::Forged));
-    // 256 epochs later the key has the same name, but is another one.
+    // After 256 epochs the key ID repeats, but the key is different.
     let later = millis(256 * 60_000 + 1_000);
     let verdict = one.verify(later, from(), minted.cid, &minted.cookie);
     assert_eq!(verdict, Err(BadCookie::Forged));
-    // An id is the same throughout an epoch, and another one in the next.
+    // A client's connection ID is constant within an epoch, and changes in the next.
     let ids =
         [1_000, 59_999, 60_000].map(|at| one.mint(millis(at), from(), &said(), Window::new(7)).cid);
     assert_eq!(ids[0], ids[1]);
@@ -143,11 +143,11 @@ fn ids_depend_on_address_port_and_client() {
             assert_ne!(one.1, other.1);
         }
     }
-    // One host is one host, whichever socket it reached.
+    // An IPv4 address and its IPv4-mapped form are the same client.
     assert_eq!(mint("192.0.2.7:1", 1), mint("[::ffff:192.0.2.7]:1", 1));
 }
 
-/// A-06 for the ids that a server hands out.
+/// The connection IDs that a server issues must be unpredictable.
 #[test]
 fn a_million_minted_ids_do_not_repeat() {
     let cookies = cookies(3);

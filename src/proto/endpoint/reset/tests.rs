@@ -39,7 +39,7 @@ fn networks_share_a_bounded_table() {
             from: (ip, 4_000).into(),
             ..meta("192.0.2.1:1000")
         };
-        // Address 0.0.0.0 is no host.
+        // Network 0 gives the unspecified address, which never gets a reply.
         assert_eq!(
             limit.take(Time::from_millis(second * 1_000), &meta).is_ok(),
             network != 0
@@ -80,7 +80,7 @@ fn a_refused_answer_counts_for_nobody() {
         let taken = limit.take(now, &meta("192.0.2.1:4000"));
         assert_eq!(taken.is_ok(), count < 10);
     }
-    // The network's excess did not use up the socket's answers.
+    // The replies refused to that network did not count against the socket's total.
     let mut answered = 0;
     for network in 0..5_000_u32 {
         let ip = std::net::Ipv4Addr::from(0x0a00_0000 + (network << 8));
@@ -93,7 +93,7 @@ fn a_refused_answer_counts_for_nobody() {
     assert_eq!(answered, 990);
 }
 
-/// A server that restarts has a hundred clients on a developer's machine.
+/// On a developer's machine, a restarted server may have a hundred loopback clients.
 #[test]
 fn clients_on_this_host_are_all_answered() {
     for client in ["127.0.0.1:4000", "[::1]:4000", "[::ffff:127.0.0.1]:4000"] {

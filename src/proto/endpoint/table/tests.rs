@@ -29,7 +29,7 @@ enum Op {
         peer: Option<u64>,
         token: u64,
     },
-    /// Of the handles that were ever given out.
+    /// `handle` selects one of all handles issued so far, including stale ones.
     SetPeer {
         handle: prop::sample::Index,
         peer: u64,
@@ -48,11 +48,11 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     vec(prop_oneof![insert, set_peer, remove], 0..120)
 }
 
-/// The naive twin: a list of what is live, in the order in which ids and peers were claimed.
+/// The reference model: the live connections, in insertion order.
 #[derive(Default)]
 struct Model {
     live: Vec<(Handle, u64, u64)>,
-    /// Who claimed a peer's id, earliest first.
+    /// The connection that owns each peer ID, oldest first.
     peers: Vec<(Handle, u64)>,
 }
 
@@ -66,7 +66,7 @@ impl Model {
             return;
         }
         self.peers.retain(|claim| claim.0 != handle);
-        // The earlier keeps it; who comes later does not get it when the earlier leaves.
+        // The first connection keeps the ID. A later one does not inherit it when the first closes.
         let is_free = self.peers.iter().all(|claim| claim.1 != peer);
         if is_free {
             self.peers.push((handle, peer));
@@ -146,7 +146,7 @@ fn a_slot_that_has_used_up_its_generations_is_left_alone() {
     assert!(table.get(last).is_none() && table.find(id(2)).is_none());
 }
 
-/// ids that look alike do not share a place.
+/// Similar IDs must not collide, or a peer could flood one hash bucket.
 #[test]
 fn ids_with_equal_low_bits_spread() {
     let keyed = Keyed::new([9; 16]);
@@ -155,7 +155,7 @@ fn ids_with_equal_low_bits_spread() {
         let hash = keyed.hash_one(id((high << 48) | 1));
         buckets[usize::try_from(hash & 0xfff).expect("small")] += 1;
     }
-    // 16 each on average; with chance alone more than 45 does not happen.
+    // The mean is 16 per bucket. A uniform hash practically never reaches 45.
     assert!(
         buckets.iter().all(|count| *count < 45),
         "{:?}",

@@ -1,9 +1,9 @@
-//! Strangers that mean harm: forgers, floods, spoofers.
+//! Tests of forged, flooded and spoofed packets from unknown peers.
 
 use super::leaving::capacity;
 use super::*;
 
-/// 10^5 forgeries, all of which would open a connection if they were believed.
+/// Sends 100,000 packets that are valid except for their forged cookies.
 #[test]
 fn no_forged_cookie_opens_a_connection() {
     let mut host = Host::new(Listening::Yes);
@@ -13,7 +13,7 @@ fn no_forged_cookie_opens_a_connection() {
     let mut cookie = [0; 112];
     for round in 0..100_000 {
         let forged = match round % 4 {
-            // One or two bits of a good one.
+            // Flip one or two bits of a valid cookie.
             0 | 1 => {
                 let forged = &mut cookie[..answer.cookie.len()];
                 forged.copy_from_slice(&answer.cookie);
@@ -26,7 +26,7 @@ fn no_forged_cookie_opens_a_connection() {
                 }
                 forged
             }
-            // Random bytes behind a good beginning.
+            // Keep the version and key ID, and randomize the rest.
             2 => {
                 let forged = &mut cookie[..answer.cookie.len()];
                 chance.fill(forged);
@@ -52,7 +52,7 @@ fn no_forged_cookie_opens_a_connection() {
     host.receive(secs(100), from, &third(&answer)).arrival();
 }
 
-/// a million SYNs, each from another address, leave no memory, and honest clients connect.
+/// A million SYNs from 100,000 addresses allocate no memory, and legitimate clients still connect.
 #[test]
 fn a_flood_of_syns_costs_no_memory_and_locks_nobody_out() {
     let mut host = Host::new(Listening::Yes);
@@ -81,7 +81,7 @@ fn a_flood_of_syns_costs_no_memory_and_locks_nobody_out() {
     assert_eq!(host.endpoint.limit.capacity(), 0);
 }
 
-/// R05: UNKNOWN answers numbered packets and nothing else, and is not longer than they.
+/// Only numbered packets get an UNKNOWN reply, which is never longer than the packet.
 #[test]
 fn unknown_answers_numbered_packets_only() {
     for listening in [Listening::No, Listening::Yes, Listening::Full] {
@@ -120,7 +120,7 @@ fn answers_are_limited_by_network_and_by_socket() {
                 false
             }
         };
-    // Ten a second for one /24 and one /56, whoever asks.
+    // The hosts of one /24 or /56 share ten replies per second.
     let v4 = |host: u32| SocketAddr::from((std::net::Ipv4Addr::from(0xc000_0200 + host), 40_000));
     assert_eq!((0..256).filter(|host| answered(1, v4(*host))).count(), 10);
     assert_eq!((0..256).filter(|host| answered(2, v4(*host))).count(), 10);
@@ -129,7 +129,7 @@ fn answers_are_limited_by_network_and_by_socket() {
         SocketAddr::from((ip, 40_000))
     };
     assert_eq!((0..256).filter(|host| answered(3, v6(*host))).count(), 10);
-    // A thousand a second in all, however many networks there are.
+    // All networks together get a thousand replies per second.
     let spread = |host: u32| SocketAddr::from((std::net::Ipv4Addr::from(host << 8), 40_000));
     let count = |second, answered: &mut dyn FnMut(u64, SocketAddr) -> bool| {
         (0x1_0000..0x2_0000)
@@ -142,7 +142,7 @@ fn answers_are_limited_by_network_and_by_socket() {
     assert!(bytes <= 65_536, "{bytes}");
 }
 
-/// K19, and the same for SYNs.
+/// Neither DATA nor a SYN gets a reply if it involves a reflector port or a non-unicast address.
 #[test]
 fn reflectors_and_crowds_are_never_answered() {
     let mut host = Host::new(Listening::Yes);
@@ -192,7 +192,7 @@ fn reflectors_and_crowds_are_never_answered() {
     }
 }
 
-/// no first datagram, random or nearly right, draws more bytes than it has.
+/// No datagram from an unknown peer, whether random or nearly valid, gets a longer reply.
 #[test]
 fn nothing_is_amplified() {
     let mut chance = Random::new(17);
@@ -222,7 +222,7 @@ fn nothing_is_amplified() {
                 }
                 _ => {}
             }
-            // Half of them with a right checksum, or hardly any would get far.
+            // Give half of the packets a valid checksum, or almost all would fail that check.
             if round % 2 == 0 && packet.len() >= 32 {
                 packet[0] = 0x10 | (packet[0] & 0x0f);
                 let checksum = integrity::checksum(&packet).to_be_bytes();
@@ -243,7 +243,7 @@ fn nothing_is_amplified() {
     assert!(worst <= 1.0);
 }
 
-/// two endpoints, each made to believe that the other one spoke.
+/// A packet spoofed from one endpoint to another must not start an endless exchange.
 #[test]
 fn two_endpoints_do_not_keep_each_other_busy() {
     let from = [address("192.0.2.1:4000"), address("198.51.100.1:4000")];
@@ -257,7 +257,7 @@ fn two_endpoints_do_not_keep_each_other_busy() {
         let checksum = integrity::checksum(&foreign).to_be_bytes();
         foreign[4..8].copy_from_slice(&checksum);
         triggers.push(foreign);
-        // Late packets for connections that both think are in TIME_WAIT, each with the other.
+        // Also try late packets for a connection that is in TIME_WAIT at both endpoints.
         let mut hosts = [Host::new(listening), Host::new(listening)];
         let [one, two] = &mut hosts;
         let (a, open_a, _) = one.endpoint.open(from[1], 0).expect("opens");
@@ -283,7 +283,7 @@ fn two_endpoints_do_not_keep_each_other_busy() {
     }
 }
 
-/// Every one-byte change and every cut of packets that matter: no panic, no state.
+/// Corrupting one byte of a packet, or truncating it, must not cause a panic or create state.
 #[test]
 fn spoiled_packets_change_nothing() {
     let mut host = Host::new(Listening::Yes);

@@ -1,4 +1,4 @@
-//! SYN, SYNACK and the third packet.
+//! Tests of the handshake: SYN, SYNACK and the client's third packet.
 
 use super::*;
 
@@ -49,7 +49,7 @@ fn a_syn_draws_a_cookie_and_the_third_packet_opens_with_what_both_said() {
     assert_eq!(open.dgram_max, Some(1_100));
     assert_eq!((open.features, open.incarnation), (Some(5), Some(99)));
 
-    // From now on everything for the id is the connection's, a repeated third packet too.
+    // All later packets for this ID go to the connection, including a duplicate third packet.
     for packet in [third(&answer), data(open.local_cid, 1_001, b"more")] {
         match host.receive(later, from, &packet) {
             Outcome::Connection(to, Kind::Data) => assert_eq!(to, handle),
@@ -90,7 +90,6 @@ fn the_promise_of_a_syn_ack_outlives_a_change_of_the_configuration() {
     );
 }
 
-/// H03.
 #[test]
 fn a_repeated_syn_gets_the_same_answer_and_makes_one_connection() {
     let mut host = Host::new(Listening::Yes);
@@ -102,7 +101,7 @@ fn a_repeated_syn_gets_the_same_answer_and_makes_one_connection() {
         first,
         "byte for byte"
     );
-    // Later in the same epoch the cookie is fresher, all else is the same.
+    // Later in the same epoch, only the cookie differs.
     let later = host.syn_ack(secs(8), from, &syn);
     let first = SynAck::read(&first);
     assert_ne!(later.cookie, first.cookie);
@@ -121,16 +120,16 @@ fn a_repeated_syn_gets_the_same_answer_and_makes_one_connection() {
     assert_eq!(host.endpoint.len(), 1);
 }
 
-/// H08: RFC 5961 s4.
+/// See RFC 5961 s4.
 #[test]
 fn a_syn_never_touches_a_live_connection() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(5), from, 8);
-    // Again, exactly: answered as any SYN.
+    // A duplicate of the original SYN gets an ordinary SYNACK.
     let again = host.syn_ack(secs(6), from, &Syn::new(8).bytes());
     assert_eq!(again.opening.cid, open.local_cid);
-    // From a client that rebooted: another connection, beside the old one.
+    // A client that rebooted gets a second connection, and the old one is unaffected.
     let (other, _) = host.open(secs(7), from, 9);
     assert_ne!(other, handle);
     let old = host.receive(secs(7), from, &data(open.local_cid, 1_001, b"x"));
@@ -138,7 +137,6 @@ fn a_syn_never_touches_a_live_connection() {
     assert_eq!(host.endpoint.len(), 2);
 }
 
-/// H09.
 #[test]
 fn without_a_listener_syns_and_third_packets_are_refused() {
     let mut host = Host::new(Listening::Yes);
@@ -170,7 +168,7 @@ fn without_a_listener_syns_and_third_packets_are_refused() {
             ..
         }
     ));
-    // Our next number, which a client believes that holds a SYNACK.
+    // The RST carries the server's next packet number, which the client knows from the SYNACK.
     assert_eq!((packet.dcid, packet.pn.get()), (Some(id(8)), answer.pn));
 
     let mut cookie = answer.cookie.clone();
@@ -204,17 +202,16 @@ fn set_version(datagram: &mut [u8], version: u8) {
     datagram[4..8].copy_from_slice(&checksum);
 }
 
-/// H15.
 #[test]
 fn what_a_syn_may_and_may_not_say() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    // Unknown options are skipped, and a payload is ignored.
+    // Unknown options are skipped.
     let mut syn = Syn::new(8);
     syn.options.grease = true;
     host.syn_ack(secs(0), from, &syn.bytes());
 
-    // Unless they are critical.
+    // An unknown critical option causes a RST.
     let mut critical = Syn::new(8).bytes();
     critical[48] = 0x88;
     critical[20] = 13;
@@ -246,7 +243,7 @@ fn what_a_syn_may_and_may_not_say() {
         assert_eq!(is_refused, max_datagram < 1_200);
     }
 
-    // Too short to be answered.
+    // A SYN below the minimum size gets no reply.
     let mut short = Syn::new(8).bytes();
     short.truncate(255);
     let checksum = integrity::checksum(&short).to_be_bytes();
@@ -277,7 +274,7 @@ fn a_syn_of_another_version_draws_the_versions() {
             host.receive(secs(0), from, &syn).drop_reason(),
             DropReason::Checksum
         );
-        // Nothing but a SYN is answered.
+        // Other packet types of an unsupported version get no reply.
         let mut other = data(id(5), 1, &[0; 300]);
         set_version(&mut other, version);
         assert_eq!(
@@ -287,7 +284,6 @@ fn a_syn_of_another_version_draws_the_versions() {
     }
 }
 
-/// H16.
 #[test]
 fn a_cookie_is_good_for_its_client_and_its_time_only() {
     let mut host = Host::new(Listening::Yes);
@@ -307,9 +303,9 @@ fn a_cookie_is_good_for_its_client_and_its_time_only() {
     for (second, reason) in [
         (131, DropReason::CookieExpired),
         (179, DropReason::CookieExpired),
-        // The key is gone, too.
+        // By now the key has been retired too.
         (240, DropReason::CookieExpired),
-        // A clock that stood still or went back proves nothing.
+        // The cookie is also rejected if the clock has gone back to an earlier epoch.
         (3, DropReason::CookieExpired),
     ] {
         assert_eq!(
@@ -318,11 +314,11 @@ fn a_cookie_is_good_for_its_client_and_its_time_only() {
         );
     }
     assert!(host.endpoint.is_empty());
-    // The last moment, with the key of the epoch before.
+    // The cookie is still valid at the end of its lifetime, under the previous epoch's key.
     host.receive(secs(130), from, &packet).arrival();
 }
 
-/// H06, and everything else that a connection itself judges.
+/// The endpoint only verifies and decodes such packets. The connection makes all other checks.
 #[test]
 fn packets_for_a_live_id_reach_their_connection_and_spoiled_ones_do_not() {
     let mut host = Host::new(Listening::Yes);
@@ -337,7 +333,7 @@ fn packets_for_a_live_id_reach_their_connection_and_spoiled_ones_do_not() {
         if kind == Kind::Unknown {
             continue;
         }
-        // From any address: the connection decides about paths.
+        // The source address is not checked here, because the connection validates paths.
         for from in [from, stranger] {
             let outcome = host.receive(secs(0), from, packet);
             assert!(matches!(outcome, Outcome::Connection(to, k) if to == handle && k == kind));
@@ -433,7 +429,7 @@ fn answers_to_an_opening_connection_are_found_by_the_syns_id() {
         let outcome = host.receive(secs(0), from, packet);
         assert!(matches!(outcome, Outcome::Connection(to, _) if to == handle));
     }
-    // H14: gone means gone, and nothing is answered.
+    // Once the connection is removed, these packets are dropped without a reply.
     host.endpoint.remove(secs(0), handle, Farewell::Spent);
     for packet in [rst, versions, syn_ack] {
         let reason = host.receive(secs(0), from, packet).drop_reason();
@@ -461,7 +457,7 @@ fn a_rendezvous_token_leads_to_its_connection() {
         syn.opening.service = 0x70cc;
         let outcome = host.receive(secs(0), from, &syn.bytes());
         assert!(matches!(outcome, Outcome::Connection(to, Kind::Syn) if to == handle));
-        // It stays the connection's token once it is open.
+        // The token still maps to the connection after it has opened.
         host.endpoint.on_opened(handle, id(8));
         let outcome = host.receive(secs(0), from, &syn.bytes());
         assert!(matches!(outcome, Outcome::Connection(to, Kind::Syn) if to == handle));

@@ -1,4 +1,4 @@
-//! What is remembered of connections that are over.
+//! Tests of the state kept for closed connections: TIME_WAIT entries and spent IDs.
 
 use super::*;
 
@@ -35,7 +35,7 @@ fn time_wait_answers_numbered_packets_with_the_last_acknowledgement_only() {
         assert_eq!(ranges.largest(), PacketNumber::new(0x1_0000_0005));
         assert_eq!(ranges.iter().count(), 1);
     }
-    // RFC 1337, and no ping-pong between two entries.
+    // A RST is ignored (RFC 1337). So is an ACK, or two entries could reply to each other forever.
     for packet in answers(cid) {
         let reason = host.receive(secs(9), from, &packet).drop_reason();
         assert_eq!(reason, DropReason::TimeWait);
@@ -75,7 +75,7 @@ fn one_entry_answers_once_in_ten_milliseconds() {
         }
     }
     assert_eq!(replies, 10);
-    // The limit is each entry's own: nobody can use up another's answers.
+    // The rate limit is per entry, so a flood for one entry does not affect another.
     host.receive(secs(1), from, &fin(other.local_cid, 1))
         .reply();
 }
@@ -86,7 +86,7 @@ fn an_entry_answers_elsewhere_only_what_is_as_long_as_the_answer() {
     let (handle, open) = host.open(secs(0), address(CLIENT), 8);
     host.endpoint.remove(secs(1), handle, wait(address(CLIENT)));
     let short = fin(open.local_cid, 1);
-    // The peer behind another port of its NAT.
+    // The peer still gets a reply after its NAT changes the port.
     host.receive(secs(2), address("192.0.2.7:9"), &short)
         .reply();
     let elsewhere = address("203.0.113.5:9");
@@ -104,7 +104,7 @@ fn an_entry_lives_for_two_msl_and_a_fin_restarts_it() {
     host.endpoint.remove(secs(10), handle, wait(from));
     assert_eq!(host.endpoint.poll_timeout(), Some(secs(70)));
     let cid = open.local_cid;
-    // Data does not restart it, a FIN does.
+    // A FIN restarts the timer, but data does not.
     host.receive(secs(20), from, &data(cid, 9, b"x")).reply();
     host.receive(secs(40), from, &fin(cid, 10)).reply();
     host.endpoint.handle_timeout(secs(70));
@@ -112,7 +112,7 @@ fn an_entry_lives_for_two_msl_and_a_fin_restarts_it() {
     assert_eq!(host.endpoint.poll_timeout(), Some(secs(100)));
     let last = secs(100) - Duration::from_nanos(1);
     host.receive(last, from, &data(cid, 11, b"x")).reply();
-    // Run out, though nobody has taken it away yet: the peer is told that nobody knows it.
+    // The entry has expired but has not been removed yet. The peer gets UNKNOWN.
     let unknown = host.receive(secs(100), from, &data(cid, 12, b"x")).reply();
     assert_eq!(
         wire::glance(&unknown).expect("a packet").kind,
@@ -141,7 +141,7 @@ fn an_entry_lives_for_three_probe_timeouts_even_if_two_msl_is_shorter() {
     assert_eq!(host.endpoint.time_wait_len(), 0);
 }
 
-/// the replayed third packet always meets something that stops it.
+/// At any time, a live connection, TIME_WAIT, a spent ID or cookie expiry blocks the replay.
 #[test]
 fn a_third_packet_replayed_at_any_time_opens_nothing() {
     for farewell in [Farewell::Spent, wait(address(CLIENT))] {
@@ -202,7 +202,7 @@ fn a_full_spent_set_turns_arrivals_away_and_forgets_nobody() {
         handles.push(host.endpoint.admit(arrival).0);
         thirds.push(third(&answer));
     }
-    // Live ones count: each will need its place.
+    // Live connections count against the limit, because each will need an entry when it closes.
     let fourth = host.syn_ack(secs(0), from, &Syn::new(4).bytes());
     let reason = host.receive(secs(0), from, &third(&fourth)).drop_reason();
     assert_eq!(reason, DropReason::SpentFull);
@@ -231,7 +231,7 @@ fn a_handle_names_one_connection_for_ever() {
     let (new, open, _) = host.endpoint.open(from, 0).expect("opens");
     assert_eq!(new.index, old.index, "the slot is used again");
     assert_ne!(new.generation, old.generation);
-    // What is done with the old handle does not concern the new connection.
+    // Operations on the stale handle do not affect the new connection.
     host.endpoint.remove(secs(0), old, Farewell::Spent);
     host.endpoint.on_opened(old, id(8));
     let found = host.receive(secs(0), from, &data(open.local_cid, 1, b""));
@@ -243,7 +243,7 @@ fn a_handle_names_one_connection_for_ever() {
     );
 }
 
-/// and "memory flat under churn" at once: a minute of connections, closed at once.
+/// Memory stays flat while many connections are opened and closed immediately.
 #[test]
 fn churn_leaves_nothing_behind() {
     let mut host = Host::new(Listening::Yes);
@@ -293,7 +293,7 @@ fn churn_leaves_nothing_behind() {
     }
 }
 
-/// Entries for which the endpoint holds memory.
+/// Returns the number of table entries that the endpoint has allocated.
 pub(super) fn capacity(endpoint: &Endpoint) -> usize {
     endpoint.table.capacity() + endpoint.time_wait.capacity() + endpoint.spent.capacity()
 }

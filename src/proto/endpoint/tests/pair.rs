@@ -6,7 +6,7 @@ use super::*;
 use crate::connection::{Event, Linger, ReadError};
 use crate::error::CloseReason;
 
-/// One socket: an endpoint, its connections, and what they said.
+/// An endpoint, its connections, and the failures that they reported.
 struct Peer {
     address: SocketAddr,
     endpoint: Endpoint,
@@ -55,7 +55,7 @@ impl Peer {
         connection.handle_packet(now, meta, &packet, len);
     }
 
-    /// Takes out of the connections all that they have to say (C1).
+    /// Fires due timers, then collects all packets and events, as a driver must.
     fn drain(&mut self, now: Time, wire: &mut Wire) {
         let mut batch = Batch::new();
         for (handle, connection) in &mut self.live {
@@ -79,10 +79,10 @@ impl Peer {
     }
 }
 
-/// Datagrams under way: from, to, bytes.
+/// The datagrams in flight, as source, destination and bytes.
 type Wire = VecDeque<(SocketAddr, SocketAddr, Vec<u8>)>;
 
-/// Lets everything that is on its way arrive, at once and in order, for `millis` milliseconds.
+/// Runs both peers for `millis` milliseconds, delivering every datagram immediately and in order.
 fn run(start: Time, millis: u64, peers: &mut [Peer; 2]) -> Time {
     let mut wire = Wire::new();
     for milli in 0..millis {
@@ -172,7 +172,6 @@ fn a_connection_opens_carries_and_ends_in_time_wait_and_spent() {
     }
 }
 
-/// H09 with a client that listens, and its reason.
 #[test]
 fn a_connection_to_nobody_is_refused() {
     let mut peers = [
@@ -193,7 +192,6 @@ fn a_connection_to_nobody_is_refused() {
     assert_eq!(peers[1].endpoint.len(), 0);
 }
 
-/// H11.
 #[test]
 fn a_rendezvous_makes_one_connection_on_each_side() {
     let mut peers = [
@@ -220,7 +218,7 @@ fn a_rendezvous_makes_one_connection_on_each_side() {
     }
 }
 
-/// R07: a peer that restarted is found out in one round trip.
+/// A restarted peer is detected within one round trip.
 #[test]
 fn a_peer_that_lost_its_state_ends_the_stream() {
     let (now, mut peers) = opened();
@@ -237,14 +235,14 @@ fn a_peer_that_lost_its_state_ends_the_stream() {
     assert!(peers[1].live.is_empty() && peers[1].endpoint.is_empty());
 }
 
-/// C06 and C17: the last acknowledgement was lost, the FIN comes again.
+/// The final ACK is lost, so the server retransmits its FIN.
 #[test]
 fn a_fin_that_comes_again_is_answered_from_time_wait() {
     let (now, mut peers) = opened();
     peers[0].connection().release(now, Linger::Background);
     let now = run(now, 50, &mut peers);
     peers[1].connection().release(now, Linger::Background);
-    // The server's FIN arrives, what the client says to it does not.
+    // Deliver the server's FIN, and drop the client's ACK.
     let mut lost = Wire::new();
     let mut sent = Wire::new();
     peers[1].drain(now, &mut sent);

@@ -68,7 +68,7 @@ fn a_full_table_gives_up_its_oldest() {
 #[test]
 fn a_full_table_prefers_entries_beyond_three_probe_timeouts() {
     let mut table = table(3);
-    // The first still waits for its three probe timeouts, the others do not.
+    // Only the first entry is still younger than three probe timeouts when the table overflows.
     table.insert(secs(0), id(1), &last(Duration::from_secs(50)));
     table.insert(secs(0), id(2), &last(SHORT));
     table.insert(secs(0), id(3), &last(SHORT));
@@ -76,7 +76,7 @@ fn a_full_table_prefers_entries_beyond_three_probe_timeouts() {
     table.insert(secs(5), id(5), &last(SHORT));
     let there = [1, 2, 3, 4, 5].map(|bits| table.contains(secs(5), id(bits)));
     assert_eq!(there, [true, false, false, true, true]);
-    // If all are young, the oldest goes: it has had the most time.
+    // If all entries are younger than three probe timeouts, the oldest is evicted.
     let mut table = self::table(2);
     for bits in 1..=4 {
         table.insert(secs(bits), id(bits), &last(Duration::from_secs(50)));
@@ -130,7 +130,7 @@ fn spent_ids_are_forgotten_in_order() {
         spent.insert(Time::from_millis(count), id(count));
     }
     assert_eq!(spent.len(), 10_000);
-    // One look a second: the first runs out after 60.001 s.
+    // The first ID expires at 60.001 s, which is rounded up to a whole second.
     assert_eq!(spent.deadline(), Some(secs(61)));
     spent.expire(Time::from_millis(60_000 + 5_000));
     assert_eq!(spent.len(), 5_000);
