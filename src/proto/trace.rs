@@ -1,10 +1,10 @@
 //! Event traces of connections in qlog format.
 //!
 //! ```text
-//!   recovery, connection      note events in a Log, as values            the core: no file, no clock
+//!   recovery, connection      record events in a Log                     the core: no I/O or clock
 //!           |
 //!           v                 Connection::write_trace
-//!   runtime, sim              hand them to a Tracer after every drain    the drivers
+//!   runtime, sim              pass them to a Tracer after every flush    the drivers
 //!           |
 //!           v
 //!   Writer                    qlog 0.3 in JSON-SEQ                       any io::Write

@@ -1,4 +1,4 @@
-//! Where traces go: a file for each connection, or whatever the program opens.
+//! Trace destinations: one file per connection, or an output that the program supplies.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -83,7 +83,7 @@ impl About {
     }
 }
 
-/// What opens the output of one connection's trace.
+/// A callback that opens the output for one connection's trace.
 type Open = dyn Fn(&About) -> io::Result<Option<Box<dyn io::Write + Send>>>
     + Send
     + Sync

@@ -1,4 +1,4 @@
-//! What there is to tell: events as values.
+//! The events that a trace records.
 
 use std::net::SocketAddr;
 use std::ops::{Range, RangeInclusive};

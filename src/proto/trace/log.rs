@@ -1,4 +1,4 @@
-//! Where a connection notes its events until its driver takes them.
+//! Buffers a connection's events until its driver collects them.
 
 #[cfg(feature = "trace")]
 mod notes;
@@ -23,7 +23,7 @@ pub struct Log {
     notes: Option<Box<Notes>>,
 }
 
-/// Without the feature nothing is ever noted, and the compiler drops what would have been.
+/// Without the `trace` feature these methods do nothing, and the compiler removes their calls.
 #[cfg(not(feature = "trace"))]
 impl Log {
     #[inline(always)]
@@ -60,23 +60,23 @@ impl Log {
 
 #[cfg(feature = "trace")]
 impl Log {
-    /// From now on events are noted.
+    /// Starts recording events.
     pub(crate) fn start(&mut self) {
         self.notes.get_or_insert_default();
     }
 
-    /// From now on none are; what was noted is forgotten.
+    /// Stops recording, and discards the buffered events.
     pub(crate) fn stop(&mut self) {
         self.notes = None;
     }
 
-    /// Whether anybody wants to know.
+    /// Returns whether events are being recorded.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.notes.is_some()
     }
 
-    /// Notes an event, which is made only if somebody wants to know.
+    /// Records an event. The closure is called only while recording is on.
     #[inline]
     pub(crate) fn note(&mut self, at: Time, event: impl FnOnce() -> Event) {
         if let Some(notes) = &mut self.notes {
@@ -84,7 +84,7 @@ impl Log {
         }
     }
 
-    /// A packet was acknowledged for the first time; it joins those of the same block.
+    /// Records a newly acknowledged packet. The packets of one ACK block are merged into one event.
     #[inline]
     pub(crate) fn note_acked(&mut self, at: Time, number: PacketNumber, was_lost: bool) {
         if let Some(notes) = &mut self.notes {
@@ -92,33 +92,33 @@ impl Log {
         }
     }
 
-    /// What became of the packet that was noted last as received.
+    /// Sets the outcome in the most recent `Received` event.
     pub(crate) fn settle_arrival(&mut self, fate: Fate) {
         if let Some(notes) = &mut self.notes {
             notes.settle_arrival(fate);
         }
     }
 
-    /// Notes what of these numbers changed.
+    /// Records the metrics that have changed.
     pub(crate) fn note_metrics(&mut self, at: Time, present: &Metrics) {
         if let Some(notes) = &mut self.notes {
             notes.compare_metrics(at, present);
         }
     }
 
-    /// Notes what of the rest changed.
+    /// Records an event for each part of the connection's state that has changed.
     pub(crate) fn note_changes(&mut self, at: Time, present: Told) {
         if let Some(notes) = &mut self.notes {
             notes.compare(at, present);
         }
     }
 
-    /// Whether the terms of the connection were not noted yet.
+    /// Returns whether the transport parameters still need to be recorded.
     pub(crate) fn lacks_terms(&self) -> bool {
         self.notes.as_ref().is_some_and(|notes| !notes.has_terms)
     }
 
-    /// Notes what both sides told of themselves.
+    /// Records the transport parameters of both sides.
     pub(crate) fn note_terms(&mut self, at: Time, terms: [Parameters; 2]) {
         if let Some(notes) = &mut self.notes {
             notes.has_terms = true;
@@ -128,33 +128,33 @@ impl Log {
         }
     }
 
-    /// The packets from this number on have not left after all.
+    /// Removes the `Sent` events from packet number `from` on, because those packets were not sent.
     pub(crate) fn unsend(&mut self, from: PacketNumber) {
         if let Some(notes) = &mut self.notes {
             notes.unsend(from);
         }
     }
 
-    /// Takes what was noted.
+    /// Removes and returns the buffered events.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Record> + '_ {
         self.notes.iter_mut().flat_map(|notes| notes.drain())
     }
 }
 
-/// What a trace tells as soon as it changes, apart from numbers.
+/// The connection state, other than metrics, whose changes are traced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Told {
     pub(crate) stage: Stage,
-    /// The state of RFC 9293.
+    /// The name of the state in RFC 9293.
     pub(crate) state: &'static str,
     pub(crate) algorithm: &'static str,
-    /// What the congestion control is about.
+    /// The state of the congestion controller.
     pub(crate) congestion: &'static str,
     pub(crate) mtu: u16,
     pub(crate) ecn: &'static str,
-    /// What keeps the sender from sending more; empty while nothing does.
+    /// The factor that limits the sender, or an empty string if there is none.
     pub(crate) limit: &'static str,
     pub(crate) remote: SocketAddr,
-    /// Both sides had finished, and it is over.
+    /// Whether the connection has completed an orderly close.
     pub(crate) is_finished: bool,
 }

@@ -1,4 +1,4 @@
-//! Numbers of recovery and congestion control, of which a trace tells those that changed.
+//! Recovery and congestion control metrics. A trace records only their changes.
 
 use std::time::Duration;
 

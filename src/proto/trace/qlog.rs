@@ -1,7 +1,8 @@
-//! Events in the words of qlog 0.3: one JSON text for each, between a record separator and a line feed (RFC 7464).
+//! Serializes events as qlog 0.3, in a JSON text sequence (RFC 7464).
 //!
-//! Names are those of draft-ietf-quic-qlog-main-schema and draft-ietf-quic-qlog-quic-events. What QUIC does not have is
-//! told beside it, in fields of its own and in events of the category `aqueduct`: readers skip what they do not know.
+//! Names follow draft-ietf-quic-qlog-main-schema and draft-ietf-quic-qlog-quic-events. Information
+//! that QUIC lacks goes in extra fields and in events of the category `aqueduct`, which other
+//! readers ignore.
 
 mod data;
 mod packet;
@@ -13,10 +14,10 @@ use crate::trace::{About, Event, Record};
 
 use data::{Nothing, Word};
 
-/// RFC 7464 s2.2: before each text, so that a cut one harms no other.
+/// Precedes each record, so that a truncated record does not corrupt the next (RFC 7464 s2.2).
 const RECORD_SEPARATOR: u8 = 0x1e;
 
-/// The first record: what the trace is, and where it was taken.
+/// Appends the trace header and the `connection_started` event.
 pub(super) fn header(buffer: &mut Vec<u8>, about: &About) {
     push(buffer, &data::Header::new(about));
     let started = data::ConnectionStarted::new(about);
@@ -28,7 +29,7 @@ pub(super) fn header(buffer: &mut Vec<u8>, about: &About) {
     );
 }
 
-/// One event of a connection that began at `began`.
+/// Appends one event, with its time relative to `began`.
 pub(super) fn event(buffer: &mut Vec<u8>, began: Time, record: &Record) {
     let at = Millis::between(began, record.at);
     let mut line = |name, data: &dyn Tell| data.tell(buffer, at, name);
@@ -100,7 +101,7 @@ pub(super) fn event(buffer: &mut Vec<u8>, began: Time, record: &Record) {
     }
 }
 
-/// Something that an event can have as its data.
+/// The data of an event. Unlike `Serialize`, this can be used as a trait object.
 trait Tell {
     fn tell(&self, buffer: &mut Vec<u8>, at: Millis, name: &'static str);
 }
@@ -131,14 +132,14 @@ fn line(buffer: &mut Vec<u8>, at: Millis, name: &'static str, data: &impl Serial
 fn push(buffer: &mut Vec<u8>, text: &impl Serialize) {
     buffer.push(RECORD_SEPARATOR);
     let begin = buffer.len();
-    // A Vec takes everything, and no key here is anything but a string: nothing of this can fail.
+    // This cannot fail, because writing to a `Vec` always succeeds and all map keys are strings.
     if serde_json::to_writer(&mut *buffer, text).is_err() {
         buffer.truncate(begin);
     }
     buffer.push(b'\n');
 }
 
-/// Milliseconds, as a number with up to six decimals; the field is nanoseconds.
+/// A time in nanoseconds, which is serialized as milliseconds with up to six decimals.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Millis(u64);
 
@@ -153,8 +154,8 @@ impl Millis {
 }
 
 impl Serialize for Millis {
-    /// The double that is nearest to the decimal number, of which the shortest text is that number again: exact as
-    /// long as the nanoseconds are below 2^53, which are a hundred days.
+    /// Serializes the nearest `f64`, whose shortest representation is the exact decimal value as
+    /// long as the time is below 2^53 ns (about a hundred days).
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let [high, low] = [self.0 >> 32, self.0 & 0xffff_ffff]
             .map(|half| f64::from(u32::try_from(half).unwrap_or(u32::MAX)));

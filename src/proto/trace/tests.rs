@@ -133,7 +133,7 @@ fn the_fate_of_an_arrival_stands_where_it_came() {
     ));
 }
 
-/// Takes so many bytes, then none.
+/// An output that fails once a write would exceed its remaining capacity.
 struct Full<'o> {
     room: usize,
     calls: &'o mut usize,

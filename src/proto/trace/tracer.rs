@@ -1,4 +1,4 @@
-//! Where a driver writes the trace of one connection.
+//! The handle through which a driver writes the trace of one connection.
 
 #[cfg(feature = "trace")]
 use std::io;
@@ -17,7 +17,7 @@ pub struct Tracer {
 
 #[cfg(feature = "trace")]
 impl Tracer {
-    /// Opens the trace of a connection. That it cannot be opened is said, and harms nobody.
+    /// Opens the trace of a connection. On failure, logs a warning and returns a disabled tracer.
     pub(crate) fn open(traces: &Traces, about: &About) -> Self {
         let writer = match traces.open(about) {
             Ok(writer) => writer.map(|output| Box::new(Writer::new(output, about))),
@@ -29,7 +29,7 @@ impl Tracer {
         Tracer { writer }
     }
 
-    /// Whether there is anything to write to.
+    /// Returns whether the trace has an output.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.writer.is_some()
@@ -45,7 +45,7 @@ impl Tracer {
         }
     }
 
-    /// Nothing more comes for a while, or ever.
+    /// Writes the buffered events. Call it when the connection goes idle or closes.
     pub(crate) fn flush(&mut self) {
         if let Some(writer) = &mut self.writer {
             writer.flush();

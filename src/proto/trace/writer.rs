@@ -1,4 +1,4 @@
-//! Events to text, text to an output.
+//! Serializes events and writes them to an output in chunks.
 
 use std::fmt;
 use std::io;
@@ -8,9 +8,9 @@ use super::qlog;
 use crate::time::Time;
 use crate::trace::{About, Record};
 
-/// Bytes that are written at once.
+/// The buffer is flushed when it reaches this many bytes.
 const CHUNK: usize = 64 << 10;
-/// What is held back is written with the first event after this time.
+/// The buffer is also flushed by the first event that comes this long after the previous flush.
 const HELD_BACK: Duration = Duration::from_secs(1);
 
 /// A writer for one trace in qlog 0.3 format, as a JSON text sequence (RFC 7464).
@@ -37,7 +37,9 @@ const HELD_BACK: Duration = Duration::from_secs(1);
 /// drop(writer);
 /// let text = String::from_utf8(text).expect("JSON is UTF-8");
 /// assert!(text.starts_with("\u{1e}{\"qlog_version\":\"0.3\",\"qlog_format\":\"JSON-SEQ\""));
-/// assert!(text.ends_with("\u{1e}{\"time\":2.5,\"name\":\"aqueduct:reduction_undone\",\"data\":{}}\n"));
+/// assert!(text.ends_with(
+///     "\u{1e}{\"time\":2.5,\"name\":\"aqueduct:reduction_undone\",\"data\":{}}\n"
+/// ));
 /// ```
 pub struct Writer<W: io::Write> {
     /// `None` after an error.

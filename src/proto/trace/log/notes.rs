@@ -1,4 +1,4 @@
-//! Events that wait, and what was told last.
+//! The buffered events, and the last recorded state against which changes are detected.
 
 use super::Told;
 use crate::limits::TRACE_RECORDS_MAX;
@@ -11,11 +11,11 @@ pub(super) struct Notes {
     records: Vec<Record>,
     metrics: Metrics,
     told: Option<Told>,
-    /// Where the latest arrival stands, until it is known what became of it.
+    /// The index of the latest `Received` event, until its outcome is set.
     arrival: Option<usize>,
-    /// What both sides told of themselves was noted.
+    /// Whether the transport parameters have been recorded.
     pub(super) has_terms: bool,
-    /// Nobody took the records: nothing more is noted.
+    /// Whether the buffer overflowed, after which nothing more is recorded.
     is_cut: bool,
 }
 
@@ -86,7 +86,7 @@ impl Notes {
 
     pub(super) fn compare(&mut self, at: Time, mut present: Told) {
         if let Some(told) = self.told.filter(|_| present.limit.is_empty()) {
-            // A moment of sending between two of waiting for the same is no news.
+            // Keep the previous limit, so that a brief unlimited period does not produce events.
             present.limit = told.limit;
         }
         let told = self.told.replace(present);

@@ -1,4 +1,4 @@
-//! The `data` of events, and the header: structures that serialise to qlog's field names.
+//! The trace header and the `data` of events, as structs with qlog's field names.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Range, RangeInclusive};
@@ -11,7 +11,7 @@ use crate::time::Timer;
 use crate::trace::{self, About, LossTrigger, Stage};
 use crate::wire::{Offset, PacketNumber};
 
-/// Bits in a byte: qlog counts rates in bits.
+/// Bits per byte. qlog expresses rates in bits per second.
 const BITS: u64 = 8;
 
 /// The first record of the sequence (main schema, `QlogFileSeq`).
@@ -39,7 +39,7 @@ struct VantagePoint {
 
 #[derive(Serialize)]
 struct CommonFields {
-    /// The same in the traces of both ends (main schema, "group_id"; QUIC's name for it is ODCID).
+    /// An ID shared by the traces of both ends: "group_id" in the main schema, ODCID in QUIC.
     #[serde(rename = "ODCID")]
     id: String,
     protocol_type: [&'static str; 1],
@@ -71,7 +71,7 @@ impl Header {
     }
 }
 
-/// `ConnectivityConnectionStarted`.
+/// The qlog event `ConnectivityConnectionStarted`.
 #[derive(Serialize)]
 pub(super) struct ConnectionStarted {
     ip_version: &'static str,
@@ -96,7 +96,7 @@ impl ConnectionStarted {
     }
 }
 
-/// `TransportParametersSet`.
+/// The qlog event `TransportParametersSet`.
 #[derive(Serialize)]
 pub(super) struct Parameters {
     owner: &'static str,
@@ -120,7 +120,7 @@ impl Parameters {
     }
 }
 
-/// `TransportPacketsAcked`.
+/// The qlog event `TransportPacketsAcked`.
 #[derive(Serialize)]
 pub(super) struct Numbers<'r> {
     packet_numbers: Each<'r>,
@@ -134,7 +134,7 @@ impl<'r> Numbers<'r> {
     }
 }
 
-/// Every number of some ranges.
+/// Serializes ranges as a flat list of all their packet numbers.
 struct Each<'r>(&'r [RangeInclusive<PacketNumber>]);
 
 impl Serialize for Each<'_> {
@@ -144,7 +144,7 @@ impl Serialize for Each<'_> {
     }
 }
 
-/// `RecoveryPacketLost`.
+/// The qlog event `RecoveryPacketLost`.
 #[derive(Serialize)]
 pub(super) struct Lost {
     header: LostHeader,
@@ -172,7 +172,7 @@ impl Lost {
     }
 }
 
-/// Data of one word.
+/// Event data that consists of one string field.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Word<'w> {
@@ -181,11 +181,11 @@ pub(super) enum Word<'w> {
     New(&'w str),
 }
 
-/// No data.
+/// Empty event data.
 #[derive(Serialize)]
 pub(super) struct Nothing {}
 
-/// `RecoveryLossTimerUpdated`, or a deadline that QUIC does not have.
+/// The qlog event `RecoveryLossTimerUpdated`, also used for timers that QUIC does not have.
 #[derive(Serialize)]
 pub(super) struct TimerData {
     timer_type: &'static str,
@@ -193,7 +193,7 @@ pub(super) struct TimerData {
     event_type: Option<&'static str>,
 }
 
-/// A deadline that came: the name of its event, and the data.
+/// Returns the event name and data for an expired timer.
 pub(super) fn timer(timer: Timer) -> (&'static str, TimerData) {
     let own = |timer_type| {
         let data = TimerData {
@@ -229,7 +229,7 @@ pub(super) fn timer(timer: Timer) -> (&'static str, TimerData) {
     }
 }
 
-/// `RecoveryMetricsUpdated`, and how fast the path delivered.
+/// The qlog event `RecoveryMetricsUpdated`, extended with the delivery rate.
 #[derive(Serialize)]
 pub(super) struct Metrics {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -275,7 +275,7 @@ impl Metrics {
     }
 }
 
-/// `RecoveryCongestionStateUpdated`.
+/// The qlog event `RecoveryCongestionStateUpdated`.
 #[derive(Serialize)]
 pub(super) struct Congestion {
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -294,7 +294,7 @@ impl Congestion {
     }
 }
 
-/// `ConnectivityConnectionStateUpdated`.
+/// The qlog event `ConnectivityConnectionStateUpdated`.
 #[derive(Serialize)]
 pub(super) struct State {
     new: &'static str,
@@ -316,7 +316,7 @@ impl State {
     }
 }
 
-/// `ConnectivityMTUUpdated`.
+/// The qlog event `ConnectivityMTUUpdated`.
 #[derive(Serialize)]
 pub(super) struct Mtu {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -324,7 +324,7 @@ pub(super) struct Mtu {
     pub(super) new: u16,
 }
 
-/// Where packets go from now on.
+/// The peer's new address.
 #[derive(Serialize)]
 pub(super) struct Path {
     dst_ip: IpAddr,
@@ -340,7 +340,7 @@ impl Path {
     }
 }
 
-/// `ConnectivityConnectionClosed`.
+/// The qlog event `ConnectivityConnectionClosed`.
 #[derive(Serialize)]
 pub(super) struct Closed {
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! A packet in the words of QUIC: a header, its size, and what it carries as frames.
+//! Represents a packet in qlog's QUIC schema, as a header, a size and a list of frames.
 
 use std::ops::RangeInclusive;
 
@@ -9,23 +9,23 @@ use super::Millis;
 use crate::trace::{Acknowledgement, Fate, PacketSeen};
 use crate::wire::{Ecn, Kind, PacketNumber, PathMessage, ProbeKind, range_len};
 
-/// Frames in a packet at most: what its type adds, an acknowledgement, a window.
+/// The most frames in a packet: its type-specific content, an ACK and a window update.
 const FRAMES_MAX: usize = 3;
 
-/// `TransportPacketSent`, `TransportPacketReceived`, `TransportPacketDropped`.
+/// The qlog events `TransportPacketSent`, `TransportPacketReceived` and `TransportPacketDropped`.
 #[derive(Serialize)]
 pub(super) struct Packet<'p> {
     header: Header,
     raw: Raw,
     frames: Frames<'p>,
-    /// The type in the words of docs/WIRE.md.
+    /// The packet type as named in docs/WIRE.md.
     kind: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     ecn: Option<&'static str>,
-    /// The acknowledgement must not wait.
+    /// Whether the packet requests an immediate ACK.
     #[serde(skip_serializing_if = "is_false")]
     imm: bool,
-    /// The data was sent before.
+    /// Whether the data is a retransmission.
     #[serde(skip_serializing_if = "is_false")]
     retransmission: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,7 +49,7 @@ impl<'p> Packet<'p> {
         Self::new(seen, is_timeout_probe.then_some("pto_probe"))
     }
 
-    /// The name of the event, and its data.
+    /// Returns the event name and data for a received packet.
     pub(super) fn received(seen: &'p PacketSeen, fate: Fate) -> (&'static str, Self) {
         match fate {
             Fate::Taken => ("transport:packet_received", Self::new(seen, None)),
@@ -86,7 +86,7 @@ impl<'p> Packet<'p> {
     }
 }
 
-/// Returns a stand-in number for an unnumbered packet, which is the same in both peers' traces.
+/// Returns a synthetic number for an unnumbered packet, which is the same in both peers' traces.
 ///
 /// qvis draws an arrow only for packets that it can match by type and number.
 fn label(seen: &PacketSeen) -> Option<u64> {
@@ -103,7 +103,7 @@ fn label(seen: &PacketSeen) -> Option<u64> {
     }
 }
 
-/// The name of a type here, and the `PacketType` that comes nearest to it.
+/// Returns the name of a packet type, and the closest qlog `PacketType`.
 fn names(kind: Kind) -> (&'static str, &'static str) {
     match kind {
         Kind::Syn => ("SYN", "initial"),
@@ -119,7 +119,7 @@ fn names(kind: Kind) -> (&'static str, &'static str) {
     }
 }
 
-/// A part of a packet as `QuicFrame`.
+/// A part of a packet, represented as a qlog `QuicFrame`.
 #[derive(Serialize)]
 #[serde(tag = "frame_type", rename_all = "snake_case")]
 enum Frame<'p> {
@@ -139,9 +139,9 @@ enum Frame<'p> {
         ect1: Option<u32>,
         #[serde(skip_serializing_if = "Option::is_none")]
         ce: Option<u32>,
-        /// All bytes of the stream below have arrived.
+        /// The stream offset below which all data has been received.
         ack_offset: u64,
-        /// Of those, bytes that the application has not read.
+        /// The number of bytes below `ack_offset` that the application has not read.
         #[serde(skip_serializing_if = "is_zero")]
         unread: u32,
     },
@@ -164,7 +164,7 @@ enum Frame<'p> {
     },
 }
 
-/// The frames that there are.
+/// Serializes the frames that are present as a list.
 struct Frames<'p>([Option<Frame<'p>>; FRAMES_MAX]);
 
 impl Serialize for Frames<'_> {
@@ -181,7 +181,7 @@ fn frames(seen: &PacketSeen) -> [Option<Frame<'_>>; FRAMES_MAX] {
     [content(seen), ack.map(ack_frame), ack.map(edge)]
 }
 
-/// What the packet's type adds to it.
+/// Returns the frame for the packet's type-specific content.
 fn content(seen: &PacketSeen) -> Option<Frame<'_>> {
     if let Some(data) = &seen.data {
         return Some(Frame::Stream {
@@ -223,7 +223,7 @@ fn ack_frame(ack: &Acknowledgement) -> Frame<'_> {
     }
 }
 
-/// `[[1,2],[4]]`.
+/// Serializes ranges in qlog's format, such as `[[1,2],[4]]`.
 struct Ranges<'p>(&'p [RangeInclusive<PacketNumber>]);
 
 impl Serialize for Ranges<'_> {
