@@ -27,20 +27,20 @@ use crate::trace::Traces;
 /// The shortest timeout that a configuration may have.
 #[doc(hidden)]
 pub const TIMEOUT_MIN: Duration = Duration::from_millis(1);
-/// The longest timeout that a configuration may have: a year, so that no sum of times overflows.
+/// The longest configurable timeout. One year is short enough that sums of times cannot overflow.
 #[doc(hidden)]
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
-/// The longest idle timeout: what 32 bits of milliseconds say.
+/// The longest idle timeout, which is sent as a 32-bit number of milliseconds.
 const IDLE_MAX: Duration = Duration::from_millis(0xffff_ffff);
-/// The longest delay of an acknowledgement: less than half a second (RFC 9293 s3.8.6.3, MUST-40).
+/// The longest ACK delay, which must be below half a second (RFC 9293 s3.8.6.3, MUST-40).
 const ACK_DELAY_MAX: Duration = Duration::from_millis(499);
-/// More loss than this is no noise that a sender may ignore, thousandths.
+/// The highest loss rate, in thousandths, that a sender may treat as random.
 const LOSS_TOLERANCE_MAX: u16 = 150;
-/// The shortest burst: one datagram and the next, if the timer is late.
+/// The smallest burst limit. Two datagrams let the pacer catch up after a late timer.
 const BURST_MIN: u16 = 2;
-/// The smallest buffer or window: two base datagrams, below which no connection makes progress.
+/// The smallest buffer or window. A connection needs two minimum-size datagrams to make progress.
 const BUFFER_MIN: usize = 2 * DATAGRAM_MIN;
-/// The largest buffer or window, 1 GiB: the memory that a whole process should not exceed.
+/// The largest buffer or window, 1 GiB, which is also the default memory budget of an endpoint.
 const BUFFER_MAX: usize = 1 << 30;
 
 fn is_timeout(duration: Duration) -> bool {
@@ -296,8 +296,9 @@ impl Config {
     ///
     /// The probe keeps NAT mappings alive and detects a peer whose process has ended. It is sent
     /// sooner while a request awaits its response, and never if there is an idle timeout. Unlike
-    /// [keep-alive](Config::with_keepalive), it fails a connection only on an ICMP error or a reset,
-    /// not on silence. The default is 15 s, and the range is 1 ms to 365 days. Jitter adds up to 10%.
+    /// [keep-alive](Config::with_keepalive), it fails a connection only on an ICMP error or a
+    /// reset, not on silence. The default is 15 s, and the range is 1 ms to 365 days. Jitter adds
+    /// up to 10%.
     #[must_use]
     pub fn with_idle_probe(mut self, interval: Option<Duration>) -> Self {
         self.idle_probe = interval;
@@ -472,9 +473,9 @@ impl Config {
 
     /// Sets whether forward error correction (FEC) may be used. The default is `true`.
     ///
-    /// On a path with recent loss and an RTT of at least 5 ms, a sender that has run out of data then
-    /// spends spare congestion window on repair packets, so that a loss does not cost a round trip.
-    /// Turn it off where each byte is paid for. If either side does, neither sends repair packets.
+    /// On a path with recent loss and an RTT of at least 5 ms, a sender that has run out of data
+    /// then spends spare congestion window on repair packets, so that a loss does not cost a round
+    /// trip. Turn it off on metered links. If either side does, neither sends repair packets.
     #[must_use]
     pub fn with_fec(mut self, fec: bool) -> Self {
         self.fec = fec;

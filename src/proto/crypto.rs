@@ -13,10 +13,10 @@ pub const TAG_BYTES: usize = 16;
 
 /// A source of TLS sessions, which holds the local key and decides which peers are trusted.
 pub trait Provider: fmt::Debug + Send + Sync + 'static {
-    /// Starts a handshake that sends `parameters` to the peer under its protection.
+    /// Starts a handshake, which also delivers `parameters` to the peer, authenticated by TLS.
     ///
     /// # Errors
-    /// If it is not configured for this side.
+    /// Fails if the provider is not configured for `side`.
     fn start(&self, side: Side, parameters: Vec<u8>) -> Result<Box<dyn Session>, SecureError>;
 
     /// Returns the base 2 logarithm of the number of packets after which a key is updated.
@@ -30,17 +30,16 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
 pub enum Side {
     /// Sends the ClientHello.
     Client,
-    /// Answers it.
+    /// Responds to the ClientHello.
     Server,
 }
 
 /// One TLS handshake.
 pub trait Session: Send + Sync {
-    /// Consumes handshake bytes from the peer, in order. They were either all encrypted or all
-    /// in the clear.
+    /// Consumes handshake bytes from the peer, in order. `were_encrypted` applies to all of them.
     ///
     /// # Errors
-    /// The cause, and the TLS alert to send.
+    /// Returns the cause and the TLS alert to send.
     fn read(&mut self, bytes: &[u8], were_encrypted: bool) -> Result<(), (SecureError, u8)>;
 
     /// Appends handshake bytes to send. A returned key change applies to later bytes.
@@ -59,22 +58,22 @@ pub trait Session: Send + Sync {
 /// New keys from the handshake.
 #[derive(Debug)]
 pub enum KeyChange {
-    /// For the rest of the handshake.
+    /// The keys for the rest of the handshake.
     Handshake(Keys),
-    /// For all packets after the handshake.
+    /// The keys for all packets after the handshake.
     Application(Keys),
 }
 
 /// A key for each direction.
 #[derive(Debug)]
 pub struct Keys {
-    /// For what this side sends.
+    /// The key that encrypts outgoing packets.
     pub local: Box<dyn Key>,
-    /// For what it receives.
+    /// The key that decrypts incoming packets.
     pub remote: Box<dyn Key>,
 }
 
-/// An AEAD key. Its `Debug` output must not reveal it.
+/// An AEAD key. Its `Debug` output must not reveal the key material.
 pub trait Key: fmt::Debug + Send + Sync {
     /// Encrypts `body` in place, and overwrites its last [`TAG_BYTES`] with the tag. The caller
     /// never repeats a `counter`. Returns false if that failed.
@@ -86,10 +85,10 @@ pub trait Key: fmt::Debug + Send + Sync {
     /// Derives the key that follows an application key (RFC 9001 s6.1).
     fn next(&self) -> Option<Box<dyn Key>>;
 
-    /// Returns how many packets it may seal (RFC 9001 s6.6).
+    /// Returns how many packets this key may encrypt (RFC 9001 s6.6).
     fn confidentiality_limit(&self) -> u64;
 
-    /// Returns how many packets may fail to open in one connection.
+    /// Returns how many packets of one connection may fail authentication.
     fn integrity_limit(&self) -> u64;
 }
 
@@ -138,7 +137,7 @@ impl fmt::Debug for PeerKey {
 mod tests {
     use super::*;
 
-    /// RFC 4648 s10.
+    /// The test vectors are from RFC 4648 s10.
     #[test]
     fn a_key_is_displayed_as_base64() {
         let shown = ["f", "fo", "foobar"].map(|it| PeerKey::from_der(it.as_bytes()).to_string());

@@ -129,11 +129,11 @@ pub enum SecureError {
 }
 
 impl SecureError {
-    /// `decrypt_error`.
+    /// The TLS alert `decrypt_error`.
     pub(crate) const TAMPERED_ALERT: u8 = 51;
-    /// `internal_error`.
+    /// The TLS alert `internal_error`.
     pub(crate) const INTERNAL_ALERT: u8 = 80;
-    /// `user_canceled`.
+    /// The TLS alert `user_canceled`.
     pub(crate) const CANCELED_ALERT: u8 = 90;
 
     pub(crate) fn from_alert(alert: u8) -> Self {

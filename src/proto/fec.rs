@@ -1,8 +1,8 @@
 //! Protocol internals: forward error correction of stream data (`docs/WIRE.md`, "Repair packets").
 //!
-//! A *block* is a range of the stream. One that fits a packet is sent again as it is. A longer one is
-//! cut into symbols for a Reed-Solomon code. Symbols are much smaller than packets, so the code does
-//! not depend on how the block was divided into packets.
+//! A *block* is a range of the stream. A block that fits in one packet is protected by sending
+//! copies of it. A longer block is split into symbols for a Reed-Solomon code. Symbols are much
+//! smaller than packets, so the code does not depend on how the block was divided into packets.
 
 mod decoder;
 mod encoder;

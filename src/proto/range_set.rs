@@ -29,12 +29,12 @@ pub struct RangeSet {
 }
 
 impl RangeSet {
-    /// The empty set; allocates nothing.
+    /// Creates an empty set without allocating.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a range; true if it held any number that was not in the set.
+    /// Adds a range. Returns true if any of its numbers was new.
     pub fn insert(&mut self, range: Range<u64>) -> bool {
         if range.is_empty() {
             return false;
@@ -50,7 +50,7 @@ impl RangeSet {
             }
             _ => {
                 if self.ranges.is_empty() {
-                    // Most sets never have a second one.
+                    // Most sets never hold a second range.
                     self.ranges.reserve_exact(1);
                 }
                 self.ranges.push_back(range);
@@ -77,7 +77,7 @@ impl RangeSet {
         true
     }
 
-    /// Takes a range out; true if any number of it was in the set.
+    /// Removes a range. Returns true if any of its numbers was in the set.
     pub fn remove(&mut self, range: Range<u64>) -> bool {
         if self.ranges.is_empty() {
             return false;
@@ -107,7 +107,7 @@ impl RangeSet {
         true
     }
 
-    /// Takes everything below `limit` out.
+    /// Removes all numbers below `limit`.
     pub fn remove_below(&mut self, limit: u64) {
         while let Some(first) = self.ranges.front_mut() {
             if first.end > limit {
@@ -118,13 +118,14 @@ impl RangeSet {
         }
     }
 
-    /// Whether the number is in the set.
+    /// Returns whether `number` is in the set.
     pub fn contains(&self, number: u64) -> bool {
         let at = self.ranges.partition_point(|held| held.end <= number);
         self.ranges.get(at).is_some_and(|held| held.start <= number)
     }
 
-    /// Whether adding this range would make a held one longer, or change nothing, instead of making one more.
+    /// Returns whether `range` overlaps or adjoins a range in the set, so that inserting it would
+    /// not increase [`RangeSet::len`].
     pub fn touches(&self, range: &Range<u64>) -> bool {
         let at = self.ranges.partition_point(|held| held.end < range.start);
         self.ranges
@@ -132,7 +133,7 @@ impl RangeSet {
             .is_some_and(|held| held.start <= range.end)
     }
 
-    /// The parts of a range that are not in the set, in ascending order.
+    /// Returns the parts of `range` that are not in the set, in ascending order.
     pub fn missing(&self, range: Range<u64>) -> impl Iterator<Item = Range<u64>> + '_ {
         let end = range.end;
         let from = self.ranges.partition_point(|held| held.end <= range.start);
@@ -149,22 +150,23 @@ impl RangeSet {
             })
     }
 
-    /// The lowest range.
+    /// Returns the lowest range.
     pub fn first(&self) -> Option<Range<u64>> {
         self.ranges.front().cloned()
     }
 
-    /// The highest range.
+    /// Returns the highest range.
     pub fn last(&self) -> Option<Range<u64>> {
         self.ranges.back().cloned()
     }
 
-    /// Takes the lowest range out.
+    /// Removes and returns the lowest range.
     pub fn pop_first(&mut self) -> Option<Range<u64>> {
         self.ranges.pop_front()
     }
 
-    /// Takes out at most `max` numbers of the lowest range; `None` if the set is empty or `max` is 0.
+    /// Removes and returns up to `max` numbers from the start of the lowest range. Returns `None`
+    /// if the set is empty or `max` is 0.
     pub fn take_first(&mut self, max: u64) -> Option<Range<u64>> {
         if max == 0 {
             return None;
@@ -179,27 +181,27 @@ impl RangeSet {
         Some(taken)
     }
 
-    /// How many ranges there are.
+    /// Returns the number of ranges.
     pub fn len(&self) -> usize {
         self.ranges.len()
     }
 
-    /// Whether the set is empty.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    /// The ranges in ascending order; the iterator runs from both ends.
+    /// Iterates over the ranges in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Range<u64>> + Clone + '_ {
         self.ranges.iter().cloned()
     }
 
-    /// How many numbers are in the set; looks at every range.
+    /// Returns how many numbers are in the set, in time linear in the number of ranges.
     pub fn covered(&self) -> u64 {
         self.ranges.iter().map(|held| held.end - held.start).sum()
     }
 
-    /// Checks what must hold between any two calls.
+    /// Asserts that the ranges are nonempty, sorted and not adjacent.
     #[cfg(test)]
     pub(crate) fn invariants(&self) {
         assert!(
@@ -213,12 +215,12 @@ impl RangeSet {
         );
     }
 
-    /// Bytes of memory held.
+    /// Returns the allocated memory in bytes.
     pub fn memory(&self) -> usize {
         self.ranges.capacity() * size_of::<Range<u64>>()
     }
 
-    /// Gives back the memory of an empty set.
+    /// Frees the allocation if the set is empty.
     pub fn shrink(&mut self) {
         if self.ranges.is_empty() {
             self.ranges = VecDeque::new();

@@ -31,41 +31,41 @@ pub struct Time(u64);
 impl Time {
     /// The origin of the clock.
     pub const ZERO: Time = Time(0);
-    /// The end of time, about 584 years after the origin.
+    /// The latest representable instant, about 584 years after the origin.
     pub const MAX: Time = Time(u64::MAX);
 
-    /// The instant `nanos` nanoseconds after the origin.
+    /// Returns the instant `nanos` nanoseconds after the origin.
     pub const fn from_nanos(nanos: u64) -> Self {
         Time(nanos)
     }
 
-    /// The instant `micros` microseconds after the origin.
+    /// Returns the instant `micros` microseconds after the origin.
     pub const fn from_micros(micros: u64) -> Self {
         Time(micros.saturating_mul(1_000))
     }
 
-    /// The instant `millis` milliseconds after the origin.
+    /// Returns the instant `millis` milliseconds after the origin.
     pub const fn from_millis(millis: u64) -> Self {
         Time(millis.saturating_mul(MILLISECOND))
     }
 
-    /// Nanoseconds since the origin.
+    /// Returns the nanoseconds since the origin.
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// The first whole millisecond that is not before this instant.
+    /// Rounds up to a whole millisecond.
     pub const fn next_millisecond(self) -> Time {
         Time::from_millis(self.0.div_ceil(MILLISECOND))
     }
 
-    /// Whole microseconds since the origin.
+    /// Returns the whole microseconds since the origin.
     pub const fn as_micros(self) -> u64 {
         self.0 / 1_000
     }
 }
 
-/// Nanoseconds of `duration`, at most `u64::MAX`.
+/// Converts `duration` to nanoseconds, saturating at `u64::MAX`.
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -103,17 +103,17 @@ impl fmt::Debug for Time {
     }
 }
 
-/// When something must be looked at again, and why.
+/// The expiry time of a timer, and which timer it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadline {
     /// The instant at which the timeout is due.
     pub at: Time,
-    /// What is due then.
+    /// The timer that expires.
     pub why: Timer,
 }
 
 impl Deadline {
-    /// The earlier of two optional deadlines; the first one on a tie.
+    /// Returns the earlier of two optional deadlines, or `a` on a tie.
     pub fn earlier(a: Option<Deadline>, b: Option<Deadline>) -> Option<Deadline> {
         match (a, b) {
             (Some(a), Some(b)) => Some(if b.at < a.at { b } else { a }),
@@ -122,12 +122,12 @@ impl Deadline {
     }
 }
 
-/// Every reason for which a connection wants to be woken.
+/// The timers of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Timer {
-    /// Repeat the SYN (RFC 6298 s2.1).
+    /// The SYN must be retransmitted (RFC 6298 s2.1).
     Syn,
-    /// Opening the connection takes too long.
+    /// The connect timeout.
     Connect,
     /// A packet is old enough to count as lost (RFC 9002 s6.1.2).
     Loss,
@@ -137,7 +137,7 @@ pub enum Timer {
     Pacing,
     /// A delayed acknowledgement is due.
     AckDelay,
-    /// The peer's window is closed, or too small to use: ask (RFC 9293 s3.8.6.1).
+    /// The peer's window is closed or too small to use, and must be probed (RFC 9293 s3.8.6.1).
     ZeroWindow,
     /// Keep-alive (RFC 1122 s4.2.3.6).
     KeepAlive,
@@ -145,22 +145,24 @@ pub enum Timer {
     Idle,
     /// The peer left data unacknowledged for too long (RFC 5482).
     User,
-    /// A new path has not answered its challenge.
+    /// A path challenge has received no response.
     Path,
     /// A liveness probe after an ICMP error was not answered.
     Liveness,
-    /// The owner left, and its data was not delivered within the linger time.
+    /// The application dropped the stream, and its data was not delivered within the linger time.
     Linger,
-    /// FIN_WAIT_2 without an owner.
+    /// The FIN_WAIT_2 timeout of a connection that the application has dropped.
     FinWait2,
-    /// Data stopped in the midst of its flow: the peer is asked whether it knows where this side is.
+    /// Incoming data stopped mid-transfer. A probe checks that the peer still has this side's
+    /// current address.
     Silence,
-    /// Nothing happened for a while: memory is given back.
+    /// The connection has been idle for a while, and releases its spare memory.
     Rest,
 }
 
 impl Timer {
-    /// Whether the peer could have made it void: what it has sent must be heard before the timer may fire.
+    /// Returns whether a packet from the peer could cancel this timer. If so, the driver must
+    /// process pending packets before it fires the timer.
     pub fn awaits_peer(self) -> bool {
         !matches!(self, Timer::Pacing | Timer::AckDelay | Timer::Rest)
     }

@@ -1,4 +1,4 @@
-//! Whether threads and runtimes look again and again before they sleep.
+//! The busy-polling setting.
 
 /// Whether a blocked thread busy-polls before it sleeps.
 ///

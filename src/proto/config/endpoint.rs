@@ -1,14 +1,14 @@
-//! What a user may set for one UDP socket.
+//! Settings for one UDP socket.
 
 use std::time::Duration;
 
 use super::error::Value;
 use super::{BUFFER_MAX, BUFFER_MIN, ConfigError, check};
 
-/// The smallest budget, 1 MiB: some connections with the smallest window fit into it.
+/// The smallest memory budget, 1 MiB, which still fits several connections with minimum windows.
 const MEMORY_MIN: usize = 1 << 20;
 
-/// More than there are cores in most machines.
+/// The largest number of shards. Few machines have more cores than this.
 const SHARDS_MAX: usize = 64;
 
 /// Settings for a UDP socket and the resources that its connections share.

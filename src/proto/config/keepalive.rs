@@ -1,4 +1,4 @@
-//! [`Keepalive`]: when a silent peer is asked whether it is still there.
+//! Keep-alive settings.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub struct Keepalive {
 }
 
 impl Default for Keepalive {
-    /// Probes after 15 s of silence, 5 s apart; four unanswered ones end the connection.
+    /// Probes after 15 s of silence and then every 5 s. Four unanswered probes end the connection.
     fn default() -> Self {
         Keepalive {
             idle: Duration::from_secs(15),

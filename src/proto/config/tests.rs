@@ -1,4 +1,4 @@
-//! Ranges, defaults, and what the errors say.
+//! Tests of defaults, range checks and error messages.
 
 use super::*;
 
@@ -181,7 +181,7 @@ fn every_setter_is_seen_by_its_getter() {
     assert_eq!(config.keepalive(), Some(keepalive));
     assert_eq!(config.send_buffer(), 4_000);
     assert_eq!(config.receive_window(), 5_000);
-    // A value that is set is the whole range; the most is set after it.
+    // Setting a size also sets its maximum, so a higher maximum must be set afterwards.
     assert_eq!(config.send_buffer_max(), 4_000);
     assert_eq!(config.receive_window_max(), 5_000);
     let tuned = config

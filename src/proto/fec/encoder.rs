@@ -14,14 +14,14 @@ pub struct Encoder {
     block: Block,
     /// The block itself, or its recovery symbols.
     data: Vec<u8>,
-    /// Copies or symbols, already sent and in all.
+    /// How many of the `total` copies or symbols have been sent.
     sent: u16,
     total: u16,
 }
 
 impl Encoder {
     /// Encodes the bytes at `start`, for packets with payloads of `room` bytes and this loss rate.
-    /// Returns `None` if they need no protection, or are too many.
+    /// Returns `None` if the block needs no protection or is too large.
     pub fn new(start: Offset, mut data: Vec<u8>, room: usize, loss: f64) -> Option<Self> {
         if data.is_empty() || data.len() > REPAIR_BLOCK_BYTES_MAX {
             return None;
@@ -35,7 +35,7 @@ impl Encoder {
         let packets = u16::try_from(data.len().div_ceil(room)).ok()?;
         let mut total = Some(repair_packets(packets, loss)).filter(|it| *it > 0)?;
         if HEADER_BYTES + data.len() > room {
-            // A lost packet also spoils the symbols that it shares with its neighbors.
+            // Losing a packet also loses the symbols that it shares with its neighbors.
             let symbols = usize::from(total) * (room.div_ceil(SYMBOL_BYTES) + 1);
             total = u16::try_from(symbols.min(REPAIR_SYMBOLS_MAX)).ok()?;
             block.symbols = total;

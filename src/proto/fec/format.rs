@@ -7,7 +7,7 @@ use crate::wire::Offset;
 
 pub(super) const SYMBOL_BYTES: usize = 64;
 pub(super) const HEADER_BYTES: usize = 6;
-/// In the `offset` field of a DGRAM, it marks a repair packet.
+/// The bit in the `offset` field of a DGRAM that marks it as a repair packet.
 const MARK: u64 = 1 << 63;
 
 pub(super) type Symbol = [u8; SYMBOL_BYTES];

@@ -2,10 +2,11 @@
 
 /// The accepted probability that a block needs a retransmission despite its repair packets.
 const FAILURE_MAX: f64 = 0.001;
-/// More loss is unlikely to be random. Behind a policer, redundancy would only raise it.
+/// The highest loss rate at which FEC is used. Higher loss is unlikely to be random, and behind a
+/// policer, redundancy would only increase it.
 const LOSS_MAX: f64 = 0.15;
 
-/// Returns how many repair packets protect `packets` packets if each is lost with probability `loss`.
+/// Returns the number of repair packets needed to protect `packets` packets at loss rate `loss`.
 pub(crate) fn repair_packets(packets: u16, loss: f64) -> u16 {
     if loss > LOSS_MAX {
         return 0;

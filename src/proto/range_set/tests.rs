@@ -77,7 +77,7 @@ fn memory_is_taken_with_the_first_range_and_given_back_by_shrink() {
     assert_eq!(set.memory(), 0);
 }
 
-/// Numbers of the model: few, so that ranges meet.
+/// The bound on range starts. It is small so that random ranges often overlap.
 const NUMBERS: u64 = 48;
 
 #[derive(Clone, Debug)]
@@ -105,7 +105,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// The same set, number by number.
+/// The reference model, which stores each number individually.
 #[derive(Default)]
 struct Model {
     numbers: BTreeSet<u64>,
@@ -169,7 +169,7 @@ impl Model {
     }
 }
 
-/// The longest ranges of numbers within `of` that satisfy a condition.
+/// Returns the maximal ranges within `of` whose numbers satisfy `holds`.
 fn runs(holds: impl Fn(u64) -> bool, of: Range<u64>) -> Vec<Range<u64>> {
     let mut runs: Vec<Range<u64>> = Vec::new();
     for number in of.filter(|&number| holds(number)) {
