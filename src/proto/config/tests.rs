@@ -9,7 +9,7 @@ fn defaults_are_valid() {
 }
 
 #[test]
-fn each_value_is_checked_at_both_ends_of_its_range() {
+fn settings_are_checked_at_range_boundaries() {
     let ms = Duration::from_millis;
     let keepalive = |count| {
         Some(Keepalive {
@@ -83,7 +83,7 @@ fn each_value_is_checked_at_both_ends_of_its_range() {
 }
 
 #[test]
-fn each_buffer_is_checked_at_both_ends_of_its_range() {
+fn buffer_sizes_are_checked_at_range_boundaries() {
     let cases = [
         (
             "send_buffer",
@@ -132,7 +132,7 @@ fn check_all(cases: &[(&str, Config, Config)]) {
 }
 
 #[test]
-fn values_of_an_endpoint_are_checked() {
+fn endpoint_settings_are_range_checked() {
     let name = |config: EndpointConfig| config.validate().map_err(|error| error.name());
     assert_eq!(name(EndpointConfig::new().with_backlog(0)), Err("backlog"));
     assert_eq!(name(EndpointConfig::new().with_backlog(1)), Ok(()));
@@ -156,7 +156,7 @@ fn values_of_an_endpoint_are_checked() {
 }
 
 #[test]
-fn every_setter_is_seen_by_its_getter() {
+fn getters_return_the_configured_values() {
     let ms = Duration::from_millis;
     let keepalive = Keepalive {
         idle: ms(1),
@@ -211,7 +211,7 @@ fn every_setter_is_seen_by_its_getter() {
 }
 
 #[test]
-fn an_error_names_the_setting_its_value_and_its_range() {
+fn error_reports_setting_value_and_range() {
     let error = Config::new().with_send_buffer(7).validate().unwrap_err();
     assert_eq!(
         error.to_string(),

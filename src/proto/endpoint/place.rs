@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_byte_names_the_place_and_the_others_stay() {
+    fn shard_is_encoded_in_first_id_byte() {
         for count in 1..=64 {
             for place in Place::all(count.into()) {
                 for first in 0..=255_u64 {

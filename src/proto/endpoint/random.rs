@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_of_the_seed_changes_the_output() {
+    fn every_seed_byte_affects_the_output() {
         let first = |seed: &[u8; 32]| Random::new(seed).bits();
         let zero = first(&[0; 32]);
         for at in 0..32 {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_million_ids_do_not_repeat_and_each_bit_is_even() {
+    fn random_ids_are_unique_and_unbiased() {
         const COUNT: usize = 1_000_000;
         let mut random = Random::new(&[3; 32]);
         let mut ids: Vec<u64> = (0..COUNT)
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn edges_of_ids_and_first_numbers() {
+    fn ids_and_initial_numbers_stay_in_range() {
         assert_eq!(connection_id(0).get(), 1);
         assert_eq!(connection_id(u64::MAX).get(), u64::MAX);
         assert_eq!(first_number(0).get(), 1);

@@ -61,7 +61,7 @@ fn redundancy_grows_with_loss_and_block_size() {
 }
 
 #[test]
-fn as_many_packets_as_planned_are_recovered_at_any_alignment() {
+fn planned_losses_are_recovered_at_any_alignment() {
     for len in [20_000, 20_480, REPAIR_BLOCK_BYTES_MAX] {
         let data = content(len);
         let payloads = payloads(&data, 0.05);
@@ -77,7 +77,7 @@ fn as_many_packets_as_planned_are_recovered_at_any_alignment() {
 }
 
 #[test]
-fn a_block_that_fits_a_packet_is_repeated() {
+fn single_packet_block_is_sent_as_copies() {
     let data = content(200);
     let payloads = payloads(&data, 0.05);
     assert_eq!(
@@ -91,7 +91,7 @@ fn a_block_that_fits_a_packet_is_repeated() {
 }
 
 #[test]
-fn bytes_that_were_released_count_as_missing() {
+fn released_bytes_count_as_missing() {
     let data = content(20_000);
     let mut stream = stream_without(&data, std::slice::from_ref(&(19_000..20_000)));
     assert!(decode(&payloads(&data, 0.05), &stream) == Some(data.clone()));
@@ -110,7 +110,7 @@ fn recovery_symbols_are_stable() {
 }
 
 #[test]
-fn a_peer_cannot_make_the_decoder_large() {
+fn repair_header_validation_bounds_decoder_memory() {
     let parse = |fields: [usize; 3], data: usize| {
         let header = fields.map(|it| (it as u16).to_be_bytes()).concat();
         Repair::parse(0, &[header, vec![0; data]].concat()).map(|it| it.block())

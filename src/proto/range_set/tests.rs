@@ -23,14 +23,14 @@ fn assert_holds(set: &RangeSet, ranges: &str) {
 }
 
 #[test]
-fn touching_ranges_become_one() {
+fn adjacent_ranges_are_merged() {
     assert_holds(&set(&[0..5, 5..9]), "0..9");
     assert_holds(&set(&[5..9, 0..5]), "0..9");
     assert_holds(&set(&[0..2, 4..6, 2..4]), "0..6");
 }
 
 #[test]
-fn one_range_swallows_many() {
+fn insert_merges_all_covered_ranges() {
     let mut set = set(&[1..2, 4..5, 7..8, 10..11]);
     assert!(set.insert(3..9));
     assert_holds(&set, "1..2 3..9 10..11");
@@ -46,7 +46,7 @@ fn an_empty_range_changes_nothing() {
 }
 
 #[test]
-fn removal_splits_shortens_and_takes_whole_ranges() {
+fn remove_splits_trims_and_deletes_ranges() {
     let mut set = set(&[0..10, 20..30, 40..50]);
     assert!(set.remove(3..5));
     assert_holds(&set, "0..3 5..10 20..30 40..50");
@@ -58,7 +58,7 @@ fn removal_splits_shortens_and_takes_whole_ranges() {
 }
 
 #[test]
-fn the_highest_number_is_a_number_like_others() {
+fn range_ending_at_u64_max_does_not_overflow() {
     let mut set = RangeSet::new();
     set.insert(u64::MAX - 1..u64::MAX);
     assert_eq!(set.take_first(u64::MAX), Some(u64::MAX - 1..u64::MAX));
@@ -66,7 +66,7 @@ fn the_highest_number_is_a_number_like_others() {
 }
 
 #[test]
-fn memory_is_taken_with_the_first_range_and_given_back_by_shrink() {
+fn shrink_frees_memory_only_when_empty() {
     let mut set = RangeSet::new();
     assert_eq!(set.memory(), 0);
     set.insert(0..1);
@@ -185,7 +185,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(64, 512)))]
 
     #[test]
-    fn a_range_set_is_a_set_of_numbers(ops in vec((op(), range()), 1..60)) {
+    fn range_set_matches_reference_model(ops in vec((op(), range()), 1..60)) {
         let mut set = RangeSet::new();
         let mut model = Model::default();
         for (op, probe) in ops {

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_changed_is_news() {
+    fn only_changed_metrics_are_reported() {
         let mut told = Metrics::default();
         let first = Metrics {
             cwnd: Some(12_000),

@@ -47,7 +47,7 @@ fn started() -> Log {
 }
 
 #[test]
-fn nothing_is_made_that_nobody_wants_to_know() {
+fn disabled_log_constructs_no_events() {
     let mut log = Log::default();
     log.note(at(1), || panic!("made for nobody"));
     log.note_acked(at(1), number(1), false);
@@ -59,7 +59,7 @@ fn nothing_is_made_that_nobody_wants_to_know() {
 }
 
 #[test]
-fn a_log_that_nobody_empties_is_cut_at_its_limit_and_says_so_once() {
+fn overflowing_log_ends_with_one_cut_event() {
     let mut log = started();
     for _ in 0..TRACE_RECORDS_MAX + 1_000 {
         log.note(at(1), || Event::Undone);
@@ -77,7 +77,7 @@ fn a_log_that_nobody_empties_is_cut_at_its_limit_and_says_so_once() {
 }
 
 #[test]
-fn numbers_of_one_block_are_ranges_of_one_event() {
+fn acked_packets_merge_into_one_event() {
     let mut log = started();
     for acked in [10, 11, 12, 8, 7, 3] {
         log.note_acked(at(5), number(acked), false);
@@ -95,7 +95,7 @@ fn numbers_of_one_block_are_ranges_of_one_event() {
 }
 
 #[test]
-fn a_packet_that_has_not_left_is_not_told() {
+fn unsent_packets_are_removed_from_log() {
     let mut log = started();
     for sent in 5..9 {
         let is_timeout_probe = false;
@@ -114,7 +114,7 @@ fn a_packet_that_has_not_left_is_not_told() {
 }
 
 #[test]
-fn the_fate_of_an_arrival_stands_where_it_came() {
+fn outcome_is_set_on_the_received_event() {
     let mut log = started();
     log.note(at(1), || Event::Received {
         packet: packet(3),
@@ -155,7 +155,7 @@ impl io::Write for Full<'_> {
 }
 
 #[test]
-fn the_first_error_is_the_last_call() {
+fn writer_stops_after_first_error() {
     let mut calls = 0;
     let room = 100_000;
     let mut writer = Writer::new(
@@ -177,7 +177,7 @@ fn the_first_error_is_the_last_call() {
 }
 
 #[test]
-fn what_is_held_back_leaves_after_a_second() {
+fn buffered_events_are_flushed_after_one_second() {
     let mut calls = 0;
     let room = usize::MAX;
     let mut writer = Writer::new(
@@ -198,7 +198,7 @@ fn what_is_held_back_leaves_after_a_second() {
 }
 
 #[test]
-fn what_a_peer_causes_cannot_break_out_of_its_record() {
+fn close_reason_cannot_break_record_framing() {
     let mut text = Vec::new();
     let mut writer = Writer::new(&mut text, &about());
     let reasons = [

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_continues_the_first_is_found_whatever_the_reserved_bit_says() {
+    fn packet_run_ignores_the_reserved_bit() {
         let train = train(|_| {});
         assert_eq!(following(&train), 2);
         let packets = Succession::after(&train[..LEN], &train[LEN..]).unwrap();
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_more_than_he_carries_continues_nothing() {
+    fn flags_or_unexpected_fields_end_packet_run() {
         let flags = |flags: Flags| train(move |packet| packet.flags(flags));
         let none = Flags::default();
         assert_eq!(following(&flags(Flags { fin: true, ..none })), 0);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_datagram_ends_it() {
+    fn corrupted_datagram_ends_packet_run() {
         for at in 0..LEN {
             let mut train = train(|_| {});
             train[2 * LEN + at] ^= 0x02;

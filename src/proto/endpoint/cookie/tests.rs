@@ -27,7 +27,7 @@ fn millis(at: u64) -> Time {
 }
 
 #[test]
-fn a_cookie_gives_back_what_the_syn_said() {
+fn cookie_round_trips_syn_parameters() {
     let cookies = cookies(1);
     let bare = Said {
         max_ack_delay: None,
@@ -56,7 +56,7 @@ fn a_cookie_gives_back_what_the_syn_said() {
 }
 
 #[test]
-fn every_bit_of_a_cookie_counts() {
+fn modified_or_truncated_cookie_is_rejected() {
     let cookies = cookies(1);
     let minted = cookies.mint(millis(90_000), from(), &said(), Window::new(77));
     for bit in 0..COOKIE_BYTES * 8 {
@@ -72,7 +72,7 @@ fn every_bit_of_a_cookie_counts() {
 }
 
 #[test]
-fn a_cookie_lives_for_thirty_seconds_across_a_change_of_keys() {
+fn cookie_lasts_thirty_seconds_across_key_rotation() {
     let cookies = cookies(1);
     for minted_at in [
         0, 29_999, 30_000, 31_000, 59_999, 60_000, 100_000, 15_360_000,
@@ -149,7 +149,7 @@ fn ids_depend_on_address_port_and_client() {
 
 /// The connection IDs that a server issues must be unpredictable.
 #[test]
-fn a_million_minted_ids_do_not_repeat() {
+fn issued_connection_ids_are_unique_and_unbiased() {
     let cookies = cookies(3);
     let mut ids: Vec<u64> = (1..=1_000_000)
         .map(|cid| {
@@ -167,7 +167,7 @@ fn a_million_minted_ids_do_not_repeat() {
 }
 
 #[test]
-fn comparing_looks_at_every_byte_and_the_length() {
+fn comparison_checks_every_byte_and_length() {
     assert!(is_equal(b"abc", b"abc"));
     assert!(!is_equal(b"abc", b"abd"));
     assert!(!is_equal(b"xbc", b"abc"));
@@ -175,7 +175,7 @@ fn comparing_looks_at_every_byte_and_the_length() {
 }
 
 #[test]
-fn the_layout_fills_the_cookie() {
+fn encoded_body_fills_its_buffer_exactly() {
     let mut bytes = [0; BODY_BYTES];
     let mut writer = Writer(&mut bytes);
     let body = Body {

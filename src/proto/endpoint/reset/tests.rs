@@ -10,7 +10,7 @@ fn meta(from: &str) -> Meta {
 }
 
 #[test]
-fn answers_are_short_and_intact() {
+fn stateless_replies_are_short_with_valid_checksums() {
     let dcid = ConnectionId::new(0x77).expect("not 0");
     for answer in [
         Answer::Unknown,
@@ -30,7 +30,7 @@ fn answers_are_short_and_intact() {
 }
 
 #[test]
-fn networks_share_a_bounded_table() {
+fn rate_limit_table_has_bounded_size() {
     let mut limit = AnswerLimit::new([1; 16]);
     assert_eq!(limit.capacity(), 0);
     for (second, network) in (0..10_000).zip(0_u32..) {
@@ -49,7 +49,7 @@ fn networks_share_a_bounded_table() {
 }
 
 #[test]
-fn one_network_is_a_24_or_a_56() {
+fn addresses_are_grouped_by_network_prefix() {
     let limit = AnswerLimit::new([1; 16]);
     let slot = |ip: &str| limit.slot(ip.parse().expect("an address"));
     assert_eq!(slot("192.0.2.1"), slot("192.0.2.255"));
@@ -67,7 +67,7 @@ fn one_network_is_a_24_or_a_56() {
 }
 
 #[test]
-fn a_refused_answer_counts_for_nobody() {
+fn suppressed_replies_do_not_consume_the_limit() {
     let mut limit = AnswerLimit::new([1; 16]);
     let now = Time::ZERO;
     for _ in 0..5_000 {
@@ -95,7 +95,7 @@ fn a_refused_answer_counts_for_nobody() {
 
 /// On a developer's machine, a restarted server may have a hundred loopback clients.
 #[test]
-fn clients_on_this_host_are_all_answered() {
+fn loopback_is_exempt_from_per_network_limit() {
     for client in ["127.0.0.1:4000", "[::1]:4000", "[::ffff:127.0.0.1]:4000"] {
         let mut limit = AnswerLimit::new([1; 16]);
         let answered = (0..5_000).filter(|_| limit.take(Time::ZERO, &meta(client)).is_ok());

@@ -78,7 +78,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(37, 300)))]
 
     #[test]
-    fn finds_what_a_list_finds(ops in ops()) {
+    fn lookups_match_reference_model(ops in ops()) {
         let mut table = table();
         let mut model = Model::default();
         let mut given: Vec<Handle> = Vec::new();
@@ -133,7 +133,7 @@ proptest! {
 }
 
 #[test]
-fn a_slot_that_has_used_up_its_generations_is_left_alone() {
+fn slot_with_exhausted_generations_is_not_reused() {
     let mut table = table();
     let first = table.insert(entry(1));
     table.remove(first);
@@ -148,7 +148,7 @@ fn a_slot_that_has_used_up_its_generations_is_left_alone() {
 
 /// Similar IDs must not collide, or a peer could flood one hash bucket.
 #[test]
-fn ids_with_equal_low_bits_spread() {
+fn similar_ids_hash_to_different_buckets() {
     let keyed = Keyed::new([9; 16]);
     let mut buckets = vec![0_u32; 1 << 12];
     for high in 0..1_u64 << 16 {
@@ -164,7 +164,7 @@ fn ids_with_equal_low_bits_spread() {
 }
 
 #[test]
-fn the_maps_shrink_again() {
+fn maps_shrink_after_connections_are_removed() {
     let mut table = table();
     let handles: Vec<Handle> = (1..=100_000).map(|cid| table.insert(entry(cid))).collect();
     for handle in handles {

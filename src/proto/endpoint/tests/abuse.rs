@@ -54,7 +54,7 @@ fn no_forged_cookie_opens_a_connection() {
 
 /// A million SYNs from 100,000 addresses allocate no memory, and legitimate clients still connect.
 #[test]
-fn a_flood_of_syns_costs_no_memory_and_locks_nobody_out() {
+fn syn_flood_neither_allocates_nor_blocks_clients() {
     let mut host = Host::new(Listening::Yes);
     let mut syn = Syn::new(1).bytes();
     let before = capacity(&host.endpoint);
@@ -83,7 +83,7 @@ fn a_flood_of_syns_costs_no_memory_and_locks_nobody_out() {
 
 /// Only numbered packets get an UNKNOWN reply, which is never longer than the packet.
 #[test]
-fn unknown_answers_numbered_packets_only() {
+fn only_numbered_packets_get_unknown_reply() {
     for listening in [Listening::No, Listening::Yes, Listening::Full] {
         let mut host = Host::new(listening);
         let from = address(CLIENT);
@@ -109,7 +109,7 @@ fn unknown_answers_numbered_packets_only() {
 }
 
 #[test]
-fn answers_are_limited_by_network_and_by_socket() {
+fn replies_are_limited_per_network_and_socket() {
     let mut host = Host::new(Listening::No);
     let packet = data(id(5), 1, b"x");
     let mut answered =
@@ -144,7 +144,7 @@ fn answers_are_limited_by_network_and_by_socket() {
 
 /// Neither DATA nor a SYN gets a reply if it involves a reflector port or a non-unicast address.
 #[test]
-fn reflectors_and_crowds_are_never_answered() {
+fn reflector_and_multicast_addresses_get_no_reply() {
     let mut host = Host::new(Listening::Yes);
     let packets = [data(id(5), 1, &[0; 300]), Syn::new(8).bytes()];
     let mut refused = |from: &str, to: Option<&str>| {
@@ -194,7 +194,7 @@ fn reflectors_and_crowds_are_never_answered() {
 
 /// No datagram from an unknown peer, whether random or nearly valid, gets a longer reply.
 #[test]
-fn nothing_is_amplified() {
+fn replies_are_never_longer_than_requests() {
     let mut chance = Random::new(17);
     let mut worst = 0.0_f64;
     let mut replies = 0;
@@ -245,7 +245,7 @@ fn nothing_is_amplified() {
 
 /// A packet spoofed from one endpoint to another must not start an endless exchange.
 #[test]
-fn two_endpoints_do_not_keep_each_other_busy() {
+fn spoofed_packet_cannot_start_a_reply_loop() {
     let from = [address("192.0.2.1:4000"), address("198.51.100.1:4000")];
     for listening in [Listening::No, Listening::Yes] {
         let mut triggers = answers(id(6));
@@ -285,7 +285,7 @@ fn two_endpoints_do_not_keep_each_other_busy() {
 
 /// Corrupting one byte of a packet, or truncating it, must not cause a panic or create state.
 #[test]
-fn spoiled_packets_change_nothing() {
+fn corrupted_packets_are_dropped_without_state() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let answer = host.syn_ack(secs(1), from, &Syn::new(8).bytes());

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_syn_draws_a_cookie_and_the_third_packet_opens_with_what_both_said() {
+fn cookie_handshake_preserves_parameters_of_both_sides() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let mut syn = Syn::new(0xc11e);
@@ -60,7 +60,7 @@ fn a_syn_draws_a_cookie_and_the_third_packet_opens_with_what_both_said() {
 }
 
 #[test]
-fn options_that_a_syn_had_not_stay_absent() {
+fn options_absent_from_syn_stay_absent() {
     let mut host = Host::new(Listening::Yes);
     let (_, open) = host.open(secs(0), address(CLIENT), 4);
     assert_eq!((open.max_ack_delay, open.idle_timeout), (None, None));
@@ -71,7 +71,7 @@ fn options_that_a_syn_had_not_stay_absent() {
 }
 
 #[test]
-fn the_promise_of_a_syn_ack_outlives_a_change_of_the_configuration() {
+fn synack_window_survives_configuration_change() {
     let mut host = Host::new(Listening::Yes);
     let wide = Config::new()
         .with_receive_window(1 << 20)
@@ -91,7 +91,7 @@ fn the_promise_of_a_syn_ack_outlives_a_change_of_the_configuration() {
 }
 
 #[test]
-fn a_repeated_syn_gets_the_same_answer_and_makes_one_connection() {
+fn duplicate_syn_creates_only_one_connection() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let syn = Syn::new(8).bytes();
@@ -122,7 +122,7 @@ fn a_repeated_syn_gets_the_same_answer_and_makes_one_connection() {
 
 /// See RFC 5961 s4.
 #[test]
-fn a_syn_never_touches_a_live_connection() {
+fn syn_does_not_affect_live_connection() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(5), from, 8);
@@ -138,7 +138,7 @@ fn a_syn_never_touches_a_live_connection() {
 }
 
 #[test]
-fn without_a_listener_syns_and_third_packets_are_refused() {
+fn handshake_is_refused_without_a_listener() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let answer = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
@@ -180,7 +180,7 @@ fn without_a_listener_syns_and_third_packets_are_refused() {
 }
 
 #[test]
-fn a_full_backlog_is_silent() {
+fn full_backlog_drops_handshakes_silently() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let answer = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
@@ -203,7 +203,7 @@ fn set_version(datagram: &mut [u8], version: u8) {
 }
 
 #[test]
-fn what_a_syn_may_and_may_not_say() {
+fn syn_options_and_sizes_are_validated() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     // Unknown options are skipped.
@@ -255,7 +255,7 @@ fn what_a_syn_may_and_may_not_say() {
 }
 
 #[test]
-fn a_syn_of_another_version_draws_the_versions() {
+fn unsupported_version_syn_gets_versions_reply() {
     let mut host = Host::new(Listening::No);
     let from = address(CLIENT);
     for version in [0, 2, 15] {
@@ -285,7 +285,7 @@ fn a_syn_of_another_version_draws_the_versions() {
 }
 
 #[test]
-fn a_cookie_is_good_for_its_client_and_its_time_only() {
+fn cookie_is_bound_to_client_and_lifetime() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let answer = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
@@ -320,7 +320,7 @@ fn a_cookie_is_good_for_its_client_and_its_time_only() {
 
 /// The endpoint only verifies and decodes such packets. The connection makes all other checks.
 #[test]
-fn packets_for_a_live_id_reach_their_connection_and_spoiled_ones_do_not() {
+fn only_intact_packets_reach_a_live_connection() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
@@ -346,7 +346,7 @@ fn packets_for_a_live_id_reach_their_connection_and_spoiled_ones_do_not() {
 }
 
 #[test]
-fn an_unknown_is_found_by_the_peers_id() {
+fn unknown_reply_is_routed_by_peer_id() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
@@ -363,7 +363,7 @@ fn an_unknown_is_found_by_the_peers_id() {
 }
 
 #[test]
-fn a_connect_draws_random_ids_and_refuses_bad_addresses() {
+fn connect_randomizes_ids_and_rejects_bad_addresses() {
     let mut host = Host::new(Listening::No);
     for (to, error) in [
         (
@@ -408,7 +408,7 @@ fn a_connect_draws_random_ids_and_refuses_bad_addresses() {
 }
 
 #[test]
-fn reflector_ports_are_refused_only_on_request() {
+fn reflector_ports_are_refused_only_if_configured() {
     let to = address("192.0.2.1:53");
     let mut host = Host::new(Listening::No);
     host.endpoint.open(to, 0).expect("allowed");
@@ -418,7 +418,7 @@ fn reflector_ports_are_refused_only_on_request() {
 }
 
 #[test]
-fn answers_to_an_opening_connection_are_found_by_the_syns_id() {
+fn handshake_replies_are_routed_by_syn_id() {
     let mut host = Host::new(Listening::No);
     let from = address(CLIENT);
     let (handle, open, _) = host.endpoint.open(from, 0).expect("opens");
@@ -440,7 +440,7 @@ fn answers_to_an_opening_connection_are_found_by_the_syns_id() {
 }
 
 #[test]
-fn a_rendezvous_token_leads_to_its_connection() {
+fn rendezvous_syn_is_routed_by_token() {
     let from = address(CLIENT);
     for listening in [Listening::No, Listening::Yes, Listening::Full] {
         let mut host = Host::new(listening);
@@ -476,7 +476,7 @@ fn a_rendezvous_token_leads_to_its_connection() {
 }
 
 #[test]
-fn a_rendezvous_with_a_peer_that_takes_small_datagrams_only_is_refused() {
+fn rendezvous_with_small_datagram_limit_is_refused() {
     let mut host = Host::new(Listening::No);
     host.endpoint.open(address(CLIENT), 3).expect("opens");
     let mut syn = Syn::new(8);
@@ -493,7 +493,7 @@ fn a_rendezvous_with_a_peer_that_takes_small_datagrams_only_is_refused() {
 }
 
 #[test]
-fn a_quoted_packet_is_found_by_the_id_in_it() {
+fn icmp_quote_is_matched_by_connection_id() {
     let mut host = Host::new(Listening::Yes);
     let to = address(CLIENT);
     let (opening, open, _) = host.endpoint.open(to, 0).expect("opens");
@@ -537,7 +537,7 @@ fn a_quoted_packet_is_found_by_the_id_in_it() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_answers() {
+fn same_seed_gives_identical_output() {
     let run = || {
         let mut host = Host::new(Listening::Yes);
         let mut trace = host

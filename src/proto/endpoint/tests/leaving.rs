@@ -7,7 +7,7 @@ fn wait(remote: SocketAddr) -> Farewell {
 }
 
 #[test]
-fn time_wait_answers_numbered_packets_with_the_last_acknowledgement_only() {
+fn time_wait_acks_only_numbered_packets() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
@@ -43,7 +43,7 @@ fn time_wait_answers_numbered_packets_with_the_last_acknowledgement_only() {
 }
 
 #[test]
-fn time_wait_answers_only_its_own_reflector_port() {
+fn time_wait_acks_reflector_only_if_connected() {
     let mut host = Host::new(Listening::No);
     let (service, other) = (address("192.0.2.1:7"), address("192.0.2.1:4000"));
     let [to_service, to_other] = [service, other].map(|peer| {
@@ -59,7 +59,7 @@ fn time_wait_answers_only_its_own_reflector_port() {
 }
 
 #[test]
-fn one_entry_answers_once_in_ten_milliseconds() {
+fn time_wait_acks_are_rate_limited() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
@@ -81,7 +81,7 @@ fn one_entry_answers_once_in_ten_milliseconds() {
 }
 
 #[test]
-fn an_entry_answers_elsewhere_only_what_is_as_long_as_the_answer() {
+fn time_wait_never_amplifies_to_other_addresses() {
     let mut host = Host::new(Listening::Yes);
     let (handle, open) = host.open(secs(0), address(CLIENT), 8);
     host.endpoint.remove(secs(1), handle, wait(address(CLIENT)));
@@ -97,7 +97,7 @@ fn an_entry_answers_elsewhere_only_what_is_as_long_as_the_answer() {
 }
 
 #[test]
-fn an_entry_lives_for_two_msl_and_a_fin_restarts_it() {
+fn fin_restarts_the_time_wait_timer() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
@@ -124,7 +124,7 @@ fn an_entry_lives_for_two_msl_and_a_fin_restarts_it() {
 }
 
 #[test]
-fn an_entry_lives_for_three_probe_timeouts_even_if_two_msl_is_shorter() {
+fn time_wait_lasts_at_least_three_ptos() {
     let config = EndpointConfig::new().with_time_wait(Duration::ZERO);
     let mut host = Host::with(Listening::No, config);
     let (handle, open, _) = host.endpoint.open(address(CLIENT), 0).expect("opens");
@@ -143,7 +143,7 @@ fn an_entry_lives_for_three_probe_timeouts_even_if_two_msl_is_shorter() {
 
 /// At any time, a live connection, TIME_WAIT, a spent ID or cookie expiry blocks the replay.
 #[test]
-fn a_third_packet_replayed_at_any_time_opens_nothing() {
+fn replayed_cookie_never_reopens_a_connection() {
     for farewell in [Farewell::Spent, wait(address(CLIENT))] {
         for closed_at in [0, 1, 29, 30, 45] {
             for time_wait in [0, 60] {
@@ -173,7 +173,7 @@ fn a_third_packet_replayed_at_any_time_opens_nothing() {
 }
 
 #[test]
-fn a_spent_id_is_unknown_with_or_without_a_cookie() {
+fn closed_connection_id_gets_unknown_reply() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let answer = host.syn_ack(secs(0), from, &Syn::new(8).bytes());
@@ -190,7 +190,7 @@ fn a_spent_id_is_unknown_with_or_without_a_cookie() {
 }
 
 #[test]
-fn a_full_spent_set_turns_arrivals_away_and_forgets_nobody() {
+fn full_closed_id_table_blocks_new_connections() {
     let mut host = Host::new(Listening::Yes);
     host.endpoint.spent_max = 3;
     let from = address(CLIENT);
@@ -223,7 +223,7 @@ fn a_full_spent_set_turns_arrivals_away_and_forgets_nobody() {
 }
 
 #[test]
-fn a_handle_names_one_connection_for_ever() {
+fn stale_handle_does_not_affect_reused_slot() {
     let mut host = Host::new(Listening::No);
     let from = address(CLIENT);
     let (old, ..) = host.endpoint.open(from, 0).expect("opens");
@@ -245,7 +245,7 @@ fn a_handle_names_one_connection_for_ever() {
 
 /// Memory stays flat while many connections are opened and closed immediately.
 #[test]
-fn churn_leaves_nothing_behind() {
+fn connection_churn_does_not_leak_memory() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let mut peak = 0;

@@ -132,7 +132,7 @@ fn read(peer: &mut Peer) -> Vec<u8> {
 }
 
 #[test]
-fn a_connection_opens_carries_and_ends_in_time_wait_and_spent() {
+fn connection_opens_transfers_and_closes_cleanly() {
     let (now, mut peers) = opened();
     assert_eq!(
         peers[1].live.len(),
@@ -173,7 +173,7 @@ fn a_connection_opens_carries_and_ends_in_time_wait_and_spent() {
 }
 
 #[test]
-fn a_connection_to_nobody_is_refused() {
+fn connect_without_listener_is_refused() {
     let mut peers = [
         Peer::new("192.0.2.1:4000", 1),
         Peer::new("192.0.2.2:4000", 2),
@@ -193,7 +193,7 @@ fn a_connection_to_nobody_is_refused() {
 }
 
 #[test]
-fn a_rendezvous_makes_one_connection_on_each_side() {
+fn rendezvous_creates_one_connection_per_side() {
     let mut peers = [
         Peer::new("192.0.2.1:4000", 1),
         Peer::new("192.0.2.2:4000", 2),
@@ -220,7 +220,7 @@ fn a_rendezvous_makes_one_connection_on_each_side() {
 
 /// A restarted peer is detected within one round trip.
 #[test]
-fn a_peer_that_lost_its_state_ends_the_stream() {
+fn restarted_peer_fails_the_connection() {
     let (now, mut peers) = opened();
     peers[1] = Peer::new("192.0.2.2:4000", 3);
     peers[0]
@@ -237,7 +237,7 @@ fn a_peer_that_lost_its_state_ends_the_stream() {
 
 /// The final ACK is lost, so the server retransmits its FIN.
 #[test]
-fn a_fin_that_comes_again_is_answered_from_time_wait() {
+fn retransmitted_fin_is_acked_in_time_wait() {
     let (now, mut peers) = opened();
     peers[0].connection().release(now, Linger::Background);
     let now = run(now, 50, &mut peers);

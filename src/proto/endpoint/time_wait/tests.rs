@@ -31,12 +31,12 @@ fn table(max: usize) -> TimeWait {
 const SHORT: Duration = Duration::from_millis(300);
 
 #[test]
-fn an_entry_with_its_id_takes_64_bytes() {
+fn entry_and_key_fit_in_64_bytes() {
     assert!(size_of::<(ConnectionId, Entry)>() <= 64);
 }
 
 #[test]
-fn the_acknowledgement_is_as_long_as_its_constant_says() {
+fn ack_length_matches_its_constant() {
     let mut table = table(10);
     table.insert(secs(0), id(1), &last(SHORT));
     let mut room = [0xaa; ACK_BYTES];
@@ -48,7 +48,7 @@ fn the_acknowledgement_is_as_long_as_its_constant_says() {
 }
 
 #[test]
-fn a_full_table_gives_up_its_oldest() {
+fn full_table_evicts_oldest_entry() {
     let mut table = table(100);
     for count in 1..=1_000 {
         table.insert(secs(count), id(count), &last(SHORT));
@@ -66,7 +66,7 @@ fn a_full_table_gives_up_its_oldest() {
 }
 
 #[test]
-fn a_full_table_prefers_entries_beyond_three_probe_timeouts() {
+fn eviction_prefers_entries_older_than_three_ptos() {
     let mut table = table(3);
     // Only the first entry is still younger than three probe timeouts when the table overflows.
     table.insert(secs(0), id(1), &last(Duration::from_secs(50)));
@@ -86,7 +86,7 @@ fn a_full_table_prefers_entries_beyond_three_probe_timeouts() {
 }
 
 #[test]
-fn a_million_closes_keep_the_table_at_its_limit() {
+fn table_stays_bounded_after_a_million_closes() {
     let mut table = TimeWait::new(&Keyed::new([1; 16]), Duration::from_secs(60));
     for count in 1..=1_000_000 {
         table.insert(Time::from_micros(count * 10), id(count), &last(SHORT));
@@ -103,7 +103,7 @@ fn a_million_closes_keep_the_table_at_its_limit() {
 }
 
 #[test]
-fn restarting_an_entry_often_costs_nothing() {
+fn repeated_fins_do_not_grow_expiry_queue() {
     let mut table = table(10);
     table.insert(secs(0), id(1), &last(SHORT));
     let late = Late {
@@ -123,7 +123,7 @@ fn restarting_an_entry_often_costs_nothing() {
 }
 
 #[test]
-fn spent_ids_are_forgotten_in_order() {
+fn closed_connection_ids_expire_in_order() {
     let mut spent = Spent::new(&Keyed::new([1; 16]));
     for count in 1..=10_000 {
         spent.insert(Time::from_millis(count), id(count));
@@ -141,7 +141,7 @@ fn spent_ids_are_forgotten_in_order() {
 }
 
 #[test]
-fn seconds_round_up() {
+fn durations_round_up_to_whole_seconds() {
     assert_eq!(seconds_up(Duration::ZERO), 0);
     assert_eq!(seconds_up(Duration::from_nanos(1)), 1);
     assert_eq!(seconds_up(Duration::from_secs(1)), 1);

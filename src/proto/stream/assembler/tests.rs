@@ -30,7 +30,7 @@ fn state(assembler: &Assembler) -> (Offset, Offset, usize, Offset, usize) {
 }
 
 #[test]
-fn a_segment_beyond_the_limit_is_refused_whole() {
+fn segment_beyond_window_is_rejected_entirely() {
     let mut assembler = Assembler::new();
     for at in [0, 3, 100] {
         let refused = assembler.insert(Offset::new(at), b"12345", Offset::new(4));
@@ -45,7 +45,7 @@ fn a_segment_beyond_the_limit_is_refused_whole() {
 }
 
 #[test]
-fn an_offset_at_the_end_of_all_numbers_does_not_wrap() {
+fn offset_near_u64_max_does_not_wrap() {
     let mut assembler = Assembler::new();
     for at in [u64::MAX - 5, u64::MAX - 1, u64::MAX] {
         let refused = assembler.insert(Offset::new(at), b"12345", Offset::MAX);
@@ -55,7 +55,7 @@ fn an_offset_at_the_end_of_all_numbers_does_not_wrap() {
 }
 
 #[test]
-fn an_empty_segment_changes_nothing_wherever_it_stands() {
+fn empty_segment_is_ignored_at_any_offset() {
     let mut assembler = Assembler::new();
     for at in [0, 4, 5, u64::MAX] {
         assert_eq!(
@@ -67,7 +67,7 @@ fn an_empty_segment_changes_nothing_wherever_it_stands() {
 }
 
 #[test]
-fn each_segment_says_what_it_did() {
+fn insert_reports_new_bytes_and_gaps() {
     let mut assembler = Assembler::new();
     let mut insert = |at, data: &[u8]| assembler.insert(offset(at), data, offset(100)).unwrap();
     let inserted = |new, advanced, filled_gap, out_of_order| Inserted {
@@ -121,7 +121,7 @@ fn each_segment_says_what_it_did() {
 }
 
 #[test]
-fn peek_leaves_the_bytes_and_discard_takes_them() {
+fn peek_keeps_data_and_discard_drops_it() {
     let mut assembler = Assembler::new();
     assembler
         .insert(Offset::ZERO, b"hello", offset(10))
@@ -137,7 +137,7 @@ fn peek_leaves_the_bytes_and_discard_takes_them() {
 }
 
 #[test]
-fn five_segments_in_all_120_orders_give_one_stream() {
+fn segments_reassemble_in_every_order() {
     const LEN: usize = 1_000;
     let data: Vec<u8> = (0..5 * LEN)
         .map(|at| u8::try_from(at % 251).unwrap())
@@ -214,7 +214,7 @@ impl Overlap {
 }
 
 #[test]
-fn the_first_copy_wins_in_all_46_656_overlaps_of_three() {
+fn overlapping_segments_keep_the_first_copy() {
     let intervals: Vec<Range<usize>> = (0..UNITS)
         .flat_map(|start| (start + 1..=UNITS).map(move |end| start..end))
         .collect();
@@ -244,7 +244,7 @@ fn memory_max(window: usize) -> usize {
 }
 
 #[test]
-fn the_gap_beyond_the_most_is_refused_and_changes_nothing() {
+fn segment_exceeding_gap_limit_is_rejected() {
     let mut assembler = Assembler::new();
     let limit = offset(256 << 10);
     for gap in 0..GAPS_MAX {
@@ -308,7 +308,7 @@ fn memory_is_bounded_whatever_the_peer_sends() {
 }
 
 #[test]
-fn one_byte_far_away_costs_one_chunk() {
+fn distant_byte_allocates_only_one_chunk() {
     let mut assembler = Assembler::new();
     let window = 256 << 10;
     assembler
@@ -322,7 +322,7 @@ fn one_byte_far_away_costs_one_chunk() {
 }
 
 #[test]
-fn a_steady_stream_allocates_nothing_and_a_quiet_one_holds_nothing() {
+fn chunks_are_reused_until_shrink_frees_them() {
     let mut assembler = Assembler::new();
     assert_eq!(assembler.memory(), 0);
     let transfer = |assembler: &mut Assembler, batches: usize| -> usize {
@@ -348,7 +348,7 @@ fn a_steady_stream_allocates_nothing_and_a_quiet_one_holds_nothing() {
 }
 
 #[test]
-fn small_messages_keep_one_chunk() {
+fn small_messages_reuse_one_chunk() {
     let mut assembler = Assembler::new();
     for _ in 0..1_000 {
         let at = assembler.rcv_nxt();
@@ -360,7 +360,7 @@ fn small_messages_keep_one_chunk() {
 }
 
 #[test]
-fn a_quiet_stream_with_unread_bytes_keeps_them() {
+fn shrink_preserves_unread_data() {
     let mut assembler = Assembler::new();
     assembler
         .insert(Offset::ZERO, &[7; 10_000], offset(10_000))
@@ -514,7 +514,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(32, 256)))]
 
     #[test]
-    fn every_byte_read_is_its_first_copy(ops in vec((op(), any::<u8>()), 1..80)) {
+    fn assembler_matches_reference_model(ops in vec((op(), any::<u8>()), 1..80)) {
         let mut assembler = Assembler::new();
         let mut model = Model::default();
         for (op, tag) in ops {

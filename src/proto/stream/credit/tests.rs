@@ -5,7 +5,7 @@ use super::{RecvCredit, SendCredit};
 use crate::wire::{Offset, Window};
 
 #[test]
-fn a_peer_that_shrinks_its_window_moves_nothing_back() {
+fn shrinking_window_does_not_retract_right_edge() {
     let mut credit = SendCredit::new(Window::new(100));
     assert!(!credit.update(Offset::new(10), Window::new(20)));
     assert!(
@@ -20,7 +20,7 @@ fn a_peer_that_shrinks_its_window_moves_nothing_back() {
 }
 
 #[test]
-fn an_edge_at_the_end_of_all_numbers_does_not_wrap() {
+fn right_edge_saturates_at_maximum_offset() {
     let mut credit = SendCredit::new(Window::new(u32::MAX));
     assert!(credit.update(Offset::MAX, Window::new(u32::MAX)));
     assert_eq!(credit.limit(), Offset::MAX);
@@ -28,7 +28,7 @@ fn an_edge_at_the_end_of_all_numbers_does_not_wrap() {
 }
 
 #[test]
-fn the_sender_does_not_fill_a_silly_window() {
+fn sender_avoids_silly_window_syndrome() {
     let credit = SendCredit::new(Window::new(10_000));
     let is_worth =
         |room: u64, unsent| credit.is_worth_sending(Offset::new(10_000 - room), unsent, 1_400);
@@ -41,7 +41,7 @@ fn the_sender_does_not_fill_a_silly_window() {
 }
 
 #[test]
-fn half_of_a_small_window_is_worth_a_packet() {
+fn sender_uses_half_of_a_small_window() {
     let mut credit = SendCredit::new(Window::new(1_000));
     assert!(credit.is_worth_sending(Offset::new(500), 5_000, 1_400));
     assert!(!credit.is_worth_sending(Offset::new(501), 5_000, 1_400));
@@ -53,7 +53,7 @@ fn half_of_a_small_window_is_worth_a_packet() {
 }
 
 #[test]
-fn a_window_of_one_byte_still_moves() {
+fn one_byte_window_makes_progress() {
     let sender = SendCredit::new(Window::new(1));
     assert!(sender.is_worth_sending(Offset::ZERO, 10, 1_400));
     let mut receiver = RecvCredit::new(1);
@@ -62,7 +62,7 @@ fn a_window_of_one_byte_still_moves() {
 }
 
 #[test]
-fn the_edge_begins_where_the_handshake_promised() {
+fn right_edge_starts_at_initial_window() {
     let mut credit = RecvCredit::new(1_000);
     assert_eq!(credit.edge(), Offset::new(1_000));
     assert_eq!(credit.window(), 1_000);
@@ -71,7 +71,7 @@ fn the_edge_begins_where_the_handshake_promised() {
 }
 
 #[test]
-fn the_receiver_offers_no_crumbs() {
+fn receiver_does_not_advertise_small_increments() {
     let mut credit = RecvCredit::new(10_000);
     assert_eq!(
         credit.advertise(Offset::new(1_399), 1_400),
@@ -93,14 +93,14 @@ fn the_receiver_offers_no_crumbs() {
 }
 
 #[test]
-fn a_closed_window_is_reopened_at_once() {
+fn reopening_zero_window_triggers_immediate_update() {
     let credit = RecvCredit::new(1_000);
     assert!(credit.wants_update(Offset::new(1_000), Offset::new(500), 1_400));
     assert!(!credit.wants_update(Offset::new(1_000), Offset::new(499), 1_400));
 }
 
 #[test]
-fn a_wide_open_window_needs_no_update() {
+fn mostly_open_window_needs_no_update() {
     let credit = RecvCredit::new(10_000);
     let read = Offset::new(7_500);
     assert!(!credit.wants_update(read, read, 1_400), "a quarter is left");
@@ -172,7 +172,7 @@ proptest! {
     /// Silly window avoidance (RFC 9293 s3.8.6.2) must prevent tiny segments and tiny window
     /// updates, and must never stall the transfer.
     #[test]
-    fn a_transfer_ends_whatever_the_window_and_the_reader(
+    fn transfer_completes_for_any_window_and_reader(
         window in prop_oneof![1..20_u32, 1..200_000_u32],
         mss in prop_oneof![Just(1_u64), Just(1_452), 1..70_000_u64],
         total in 0..300_000_u64,

@@ -133,7 +133,7 @@ impl Rig {
 }
 
 #[test]
-fn a_train_in_order_is_not_copied_and_its_slab_is_free_once_it_was_read() {
+fn in_order_batch_pins_slab_until_read() {
     let mut rig = Rig::default();
     rig.train(0, 1_400, 44);
     assert_eq!(rig.kept(), 1);
@@ -151,7 +151,7 @@ fn a_train_in_order_is_not_copied_and_its_slab_is_free_once_it_was_read() {
 }
 
 #[test]
-fn a_large_piece_is_handed_out_and_keeps_its_slab() {
+fn large_segment_is_returned_without_copying() {
     let mut rig = Rig::default();
     rig.insert(0, 5);
     rig.train(5, 16_000, 4);
@@ -175,7 +175,7 @@ fn a_large_piece_is_handed_out_and_keeps_its_slab() {
 }
 
 #[test]
-fn a_slab_of_which_little_belongs_to_the_stream_is_not_kept() {
+fn sparsely_used_slab_is_not_retained() {
     let mut rig = Rig::default();
     // Only a few datagrams of this batch belong to the stream.
     rig.train(0, 1_400, 5);
@@ -192,7 +192,7 @@ fn a_slab_of_which_little_belongs_to_the_stream_is_not_kept() {
 }
 
 #[test]
-fn what_comes_behind_a_gap_is_copied() {
+fn out_of_order_data_is_copied() {
     let mut rig = Rig::default();
     rig.train(1, 16_000, 4);
     assert_eq!(rig.kept(), 0);
@@ -201,7 +201,7 @@ fn what_comes_behind_a_gap_is_copied() {
 }
 
 #[test]
-fn what_is_thrown_away_frees_its_slabs() {
+fn discarding_data_releases_slabs() {
     let mut rig = Rig::default();
     rig.train(0, 16_000, 4);
     rig.train(64_000, 16_000, 4);
@@ -254,7 +254,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(16, 128)))]
 
     #[test]
-    fn every_byte_is_read_in_its_place_however_it_was_kept(ops in vec(op(), 1..60)) {
+    fn mixed_copied_and_pinned_data_reads_correctly(ops in vec(op(), 1..60)) {
         let mut rig = Rig::default();
         for op in ops {
             let rcv_nxt = rig.assembler.rcv_nxt().len_since(Offset::ZERO);

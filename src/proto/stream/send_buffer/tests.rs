@@ -20,7 +20,7 @@ fn sent(data: &[u8]) -> SendBuffer {
 }
 
 #[test]
-fn a_write_takes_what_fits() {
+fn write_accepts_only_what_fits() {
     let mut buffer = SendBuffer::new(10);
     assert_eq!(buffer.write(b"0123456"), 7);
     assert_eq!(buffer.write(b"789abc"), 3);
@@ -30,7 +30,7 @@ fn a_write_takes_what_fits() {
 }
 
 #[test]
-fn nothing_is_sent_beyond_the_limit() {
+fn nothing_is_sent_beyond_the_window() {
     let mut buffer = SendBuffer::new(100);
     buffer.write(&[0; 50]);
     assert_eq!(buffer.take_new(30, Offset::new(20)), Some(offsets(0, 20)));
@@ -45,7 +45,7 @@ fn nothing_is_sent_beyond_the_limit() {
 }
 
 #[test]
-fn acknowledgements_out_of_order_free_when_the_oldest_arrives() {
+fn data_is_freed_once_oldest_byte_is_acked() {
     let mut buffer = sent(b"0123456789");
     assert_eq!(buffer.on_acked(offsets(6, 8)), 2);
     assert_eq!(buffer.on_acked(offsets(3, 7)), 3, "6 was counted before");
@@ -57,7 +57,7 @@ fn acknowledgements_out_of_order_free_when_the_oldest_arrives() {
 }
 
 #[test]
-fn an_acknowledgement_of_unsent_bytes_is_ignored() {
+fn ack_of_unsent_bytes_is_ignored() {
     let mut buffer = SendBuffer::new(100);
     buffer.write(b"0123456789");
     buffer.take_new(4, Offset::MAX);
@@ -72,7 +72,7 @@ fn an_acknowledgement_of_unsent_bytes_is_ignored() {
 }
 
 #[test]
-fn a_late_acknowledgement_clears_the_lost_mark() {
+fn late_ack_cancels_retransmission() {
     let mut buffer = sent(b"0123456789");
     buffer.on_lost(offsets(2, 8));
     assert!(buffer.has_lost());
@@ -84,7 +84,7 @@ fn a_late_acknowledgement_clears_the_lost_mark() {
 }
 
 #[test]
-fn what_is_acknowledged_is_not_lost() {
+fn acked_data_is_not_retransmitted() {
     let mut buffer = sent(b"0123456789");
     buffer.on_acked(offsets(4, 6));
     buffer.on_lost(offsets(0, 10));
@@ -101,7 +101,7 @@ fn what_is_acknowledged_is_not_lost() {
 }
 
 #[test]
-fn a_lost_packet_is_cut_anew_for_a_smaller_datagram() {
+fn lost_range_is_split_for_smaller_packets() {
     let data: Vec<u8> = (0..=255).collect();
     let mut buffer = sent(&data);
     buffer.on_lost(offsets(10, 250));
@@ -113,7 +113,7 @@ fn a_lost_packet_is_cut_anew_for_a_smaller_datagram() {
 }
 
 #[test]
-fn a_probe_repeats_the_oldest_bytes_once() {
+fn probe_retransmits_oldest_unacked_bytes() {
     let mut buffer = sent(b"0123456789");
     buffer.on_lost(offsets(0, 3));
     buffer.on_acked(offsets(5, 6));
@@ -135,14 +135,14 @@ fn a_probe_repeats_the_oldest_bytes_once() {
 
 #[test]
 #[should_panic(expected = "is not within 4..10")]
-fn bytes_that_are_gone_cannot_be_had() {
+fn reading_freed_range_panics() {
     let mut buffer = sent(b"0123456789");
     buffer.on_acked(offsets(0, 4));
     buffer.slices(offsets(3, 5));
 }
 
 #[test]
-fn clear_forgets_everything_and_late_news_do_no_harm() {
+fn acks_and_losses_after_clear_are_ignored() {
     let mut buffer = sent(b"0123456789");
     buffer.write(b"unsent");
     buffer.on_lost(offsets(0, 3));
@@ -159,7 +159,7 @@ fn clear_forgets_everything_and_late_news_do_no_harm() {
 }
 
 #[test]
-fn memory_follows_use() {
+fn memory_grows_and_shrinks_with_contents() {
     let mut buffer = SendBuffer::new(100_000);
     assert_eq!(buffer.memory(), 0, "a new buffer has none");
     buffer.write(&[1; 64]);
@@ -177,7 +177,7 @@ fn memory_follows_use() {
 }
 
 #[test]
-fn small_writes_keep_their_memory() {
+fn small_writes_reuse_their_allocation() {
     let mut buffer = SendBuffer::new(100_000);
     for _ in 0..100 {
         buffer.write(&[1; IDLE_BYTES_MAX]);
@@ -375,7 +375,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(64, 512)))]
 
     #[test]
-    fn every_byte_is_where_its_history_puts_it(ops in vec(op(), 1..120)) {
+    fn send_buffer_matches_reference_model(ops in vec(op(), 1..120)) {
         let mut buffer = SendBuffer::new(CAPACITY);
         let mut model = Model {
             data: Vec::new(),

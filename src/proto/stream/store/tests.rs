@@ -34,7 +34,7 @@ fn read(store: &Store, from: usize, to: usize) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn a_store_holds_what_a_vector_would(ops in ops(), cuts in vec((0_usize..50_000, 0_usize..3_000), 8)) {
+    fn store_matches_reference_model(ops in ops(), cuts in vec((0_usize..50_000, 0_usize..3_000), 8)) {
         let mut store = Store::default();
         let (mut first, mut end) = (0, 0);
         for op in ops {
@@ -66,7 +66,7 @@ proptest! {
 }
 
 #[test]
-fn a_linked_slice_is_pinned_and_charged_until_its_last_byte_is_gone() {
+fn referenced_slice_stays_pinned_until_fully_dropped() {
     let data = Bytes::from(bytes_of(0, 10_000));
     let mut store = Store::default();
     store.link(data.slice(..5_000));
@@ -84,6 +84,6 @@ fn a_linked_slice_is_pinned_and_charged_until_its_last_byte_is_gone() {
 }
 
 #[test]
-fn short_slices_are_not_linked() {
+fn short_slices_are_copied() {
     assert!(!Store::links(LINKED_MIN - 1) && Store::links(LINKED_MIN));
 }

@@ -43,7 +43,7 @@ fn naive(largest: i128, run: u32, ranges: &[(u32, u32)], first: i128) -> Option<
 }
 
 #[test]
-fn three_ranges_of_small_numbers_are_exactly_those_of_the_naive_twin() {
+fn small_ack_ranges_match_reference_model() {
     let (mut cases, mut valid) = (0, 0);
     for bits in 0..1u32 << 18 {
         let field = |at: u32| (bits >> at) & 7;
@@ -63,7 +63,7 @@ fn three_ranges_of_small_numbers_are_exactly_those_of_the_naive_twin() {
 }
 
 #[test]
-fn three_ranges_of_extreme_numbers_are_exactly_those_of_the_naive_twin() {
+fn extreme_ack_ranges_match_reference_model() {
     const EDGES: [u32; 7] = [0, 1, 2, 1 << 31, u32::MAX - 2, u32::MAX - 1, u32::MAX];
     let bases = [
         0,
@@ -95,7 +95,7 @@ fn three_ranges_of_extreme_numbers_are_exactly_those_of_the_naive_twin() {
 }
 
 #[test]
-fn the_number_before_the_first_says_that_nothing_arrived() {
+fn ack_may_reach_one_below_initial_number() {
     let nothing = raw(999, 0, &[]);
     assert_eq!(expand(&nothing, 999, 1_000), Ok(vec![(999, 999)]));
     assert_eq!(expand(&nothing, 1_001, 1_001), Err(InvalidAck));
@@ -103,7 +103,7 @@ fn the_number_before_the_first_says_that_nothing_arrived() {
 }
 
 #[test]
-fn a_block_has_at_most_64_further_ranges() {
+fn more_than_64_additional_ranges_are_rejected() {
     let most = vec![(0, 0); ACK_RANGES_DECODE_MAX];
     let all = expand(&raw(5_000, 0, &most), 5_000, 1).expect("valid");
     assert_eq!(all.len(), 65);
@@ -113,7 +113,7 @@ fn a_block_has_at_most_64_further_ranges() {
 }
 
 #[test]
-fn a_delay_is_told_in_units_of_8_microseconds_up_to_half_a_second() {
+fn ack_delay_is_quantized_and_capped() {
     for (given, told) in [
         (0, 0),
         (7, 0),
@@ -136,7 +136,7 @@ fn a_delay_is_told_in_units_of_8_microseconds_up_to_half_a_second() {
 }
 
 #[test]
-fn ranges_give_way_to_what_is_reserved() {
+fn ack_ranges_leave_reserved_space_free() {
     let ranges = (0..20).map(|i| range(1_000 - 10 * i, 1_000 - 10 * i));
     for (reserve, expected) in [(0, 8), (1, 7), (8, 7), (60, 0), (64, 0), (1_000, 0)] {
         let mut buffer = [0; 32 + 28 + 12 + 8 * 8];
@@ -157,7 +157,7 @@ fn ranges_give_way_to_what_is_reserved() {
 }
 
 #[test]
-fn a_range_too_long_for_its_field_ends_the_block_where_it_is_still_true() {
+fn oversized_range_truncates_the_ack_block() {
     const FAR: u64 = 1 << 40;
     let reach = u64::from(u32::MAX);
     let cases = [
@@ -192,7 +192,7 @@ proptest! {
 
     /// Generates ranges in descending order, and checks that the highest ones round-trip.
     #[test]
-    fn received_ranges_survive_the_wire(
+    fn ack_ranges_round_trip(
         largest in 1u64 << 40..1 << 41,
         steps in proptest::collection::vec((0u64..50, 0u64..1 << 20), 1..80),
     ) {

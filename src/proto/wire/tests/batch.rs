@@ -20,7 +20,7 @@ fn a_batch_has_at_most_64_datagrams() {
 }
 
 #[test]
-fn a_batch_is_at_most_one_udp_payload_long() {
+fn batch_fits_in_one_udp_payload() {
     for size in [1_200, 1_472, 8_972, 30_000, BATCH_BYTES_MAX] {
         let mut batch = Batch::new();
         assert_eq!(fill(&mut batch, size), BATCH_BYTES_MAX / size, "{size}");
@@ -30,7 +30,7 @@ fn a_batch_is_at_most_one_udp_payload_long() {
 }
 
 #[test]
-fn the_first_datagram_sets_the_size_and_a_shorter_one_is_the_last() {
+fn shorter_datagram_ends_the_batch() {
     let mut batch = Batch::new();
     assert!(batch.is_empty());
     batch.push(1_000);
@@ -48,7 +48,7 @@ fn the_first_datagram_sets_the_size_and_a_shorter_one_is_the_last() {
 
 #[test]
 #[should_panic(expected = "no datagram is longer than the first")]
-fn no_datagram_outgrows_the_first() {
+fn pushing_datagram_longer_than_first_panics() {
     let mut batch = Batch::new();
     batch.push(100);
     batch.push(101);

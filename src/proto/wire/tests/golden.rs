@@ -70,7 +70,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn one_packet_of_each_kind_is_written_to_the_last_bit() {
+fn each_packet_type_matches_golden_bytes() {
     for ((name, len, golden), (sample, datagram)) in GOLDEN.iter().zip(one_of_each()) {
         assert_eq!((*name, *len), (sample, datagram.len()));
         let (contents, padding) = datagram.split_at(golden.len() / 2);
@@ -94,7 +94,7 @@ fn example(name: &str) -> String {
 }
 
 #[test]
-fn the_specification_shows_the_same_packets() {
+fn specification_examples_match_golden_bytes() {
     for (name, _, golden) in GOLDEN {
         assert_eq!(example(name), golden, "{name}");
     }

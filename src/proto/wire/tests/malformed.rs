@@ -19,7 +19,7 @@ fn error(datagram: &[u8]) -> DecodeError {
 }
 
 #[test]
-fn what_is_shorter_than_a_header_is_truncated() {
+fn datagram_shorter_than_header_is_rejected() {
     for len in 0..32 {
         assert_eq!(error(&[0x13; 32][..len]), DecodeError::Truncated);
         assert_eq!(glance(&[0x13; 32][..len]), Err(DecodeError::Truncated));
@@ -27,7 +27,7 @@ fn what_is_shorter_than_a_header_is_truncated() {
 }
 
 #[test]
-fn all_versions_but_one_are_foreign() {
+fn unsupported_versions_are_rejected() {
     for version in (0..16).filter(|version| *version != VERSION) {
         let datagram = patched("DATA", 0, &[(version << 4) | 3]);
         assert_eq!(error(&datagram), DecodeError::Version(version));
@@ -36,7 +36,7 @@ fn all_versions_but_one_are_foreign() {
 }
 
 #[test]
-fn a_syn_of_another_version_tells_all_that_its_answer_needs() {
+fn unsupported_version_syn_yields_fields_for_reply() {
     for version in (0..16).filter(|version| *version != VERSION) {
         let syn = patched("SYN", 0, &[(version << 4) | 1]);
         let Err(DecodeError::ForeignSyn(syn)) = glance(&syn) else {
@@ -60,7 +60,7 @@ fn a_syn_of_another_version_tells_all_that_its_answer_needs() {
 }
 
 #[test]
-fn a_foreign_syn_that_could_be_abused_is_not_answered() {
+fn malformed_syn_of_other_version_is_rejected() {
     let foreign = patched("SYN", 0, &[0x21]);
     assert_eq!(error(&foreign[..255]), DecodeError::ShortSyn);
     let mut addressed = foreign.clone();
@@ -72,7 +72,7 @@ fn a_foreign_syn_that_could_be_abused_is_not_answered() {
 }
 
 #[test]
-fn all_types_but_ten_are_unknown() {
+fn unassigned_packet_types_are_rejected() {
     for bits in [0, 10, 11, 12, 13, 14] {
         let datagram = patched("DATA", 0, &[0x10 | bits]);
         assert_eq!(error(&datagram), DecodeError::Kind(bits));
@@ -80,7 +80,7 @@ fn all_types_but_ten_are_unknown() {
 }
 
 #[test]
-fn ids_stand_where_they_must_and_nowhere_else() {
+fn missing_or_unexpected_connection_ids_are_rejected() {
     for (kind, _) in one_of_each() {
         match kind {
             "SYN" => {
@@ -99,7 +99,7 @@ fn ids_stand_where_they_must_and_nowhere_else() {
 }
 
 #[test]
-fn a_syn_is_padded() {
+fn unpadded_syn_is_rejected() {
     let syn = patched("SYN", 0, &[]);
     assert_eq!(syn.len(), 256);
     assert_eq!(error(&syn[..255]), DecodeError::ShortSyn);
@@ -107,7 +107,7 @@ fn a_syn_is_padded() {
 }
 
 #[test]
-fn nobody_opens_with_number_zero() {
+fn initial_packet_number_zero_is_rejected() {
     for kind in ["SYN", "SYNACK"] {
         let datagram = patched(kind, 16, &[0; 4]);
         assert_eq!(error(&datagram), DecodeError::FirstNumber);
@@ -123,7 +123,7 @@ fn reserved_channels_are_dropped() {
 }
 
 #[test]
-fn flags_belong_to_types() {
+fn flags_invalid_for_packet_type_are_rejected() {
     const FIN: u8 = 0x01;
     const ACK: u8 = 0x02;
     const PSH: u8 = 0x08;
@@ -145,7 +145,7 @@ fn flags_belong_to_types() {
 }
 
 #[test]
-fn flags_without_a_meaning_here_change_nothing() {
+fn key_phase_and_reserved_flags_are_ignored() {
     for (kind, datagram) in one_of_each() {
         if kind == "VERSIONS" {
             continue;
@@ -158,7 +158,7 @@ fn flags_without_a_meaning_here_change_nothing() {
 }
 
 #[test]
-fn lengths_agree_with_each_other() {
+fn inconsistent_lengths_are_rejected() {
     for words in 0..8 {
         let datagram = patched("DATA", 20, &[words]);
         assert_eq!(error(&datagram), DecodeError::HeaderTooShort);
@@ -192,7 +192,7 @@ fn lengths_agree_with_each_other() {
 }
 
 #[test]
-fn an_ack_block_ends_where_the_header_ends() {
+fn ack_block_must_match_header_length() {
     let block = |p: &mut PacketBuilder<'_>| {
         let ecn = Some(EcnCounts::default());
         let ranges = [range(9, 9), range(5, 6)];
@@ -213,7 +213,7 @@ fn an_ack_block_ends_where_the_header_ends() {
 }
 
 #[test]
-fn an_opening_ends_where_the_header_ends() {
+fn truncated_handshake_fields_are_rejected() {
     let whole = packet(Kind::SynAck, CLIENT, 1, |p| p.opening(&opening(SERVER)));
     for words in 8..12 {
         let mut cut = whole[..usize::from(words) * 4].to_vec();
@@ -223,7 +223,7 @@ fn an_opening_ends_where_the_header_ends() {
 }
 
 #[test]
-fn types_without_payload_have_none() {
+fn unexpected_payload_is_rejected() {
     for kind in [
         Kind::SynAck,
         Kind::Ack,
@@ -245,7 +245,7 @@ fn types_without_payload_have_none() {
 }
 
 #[test]
-fn probes_for_unknown_purposes_are_dropped() {
+fn unknown_probe_and_path_subtypes_are_rejected() {
     for purpose in [2, 256, u16::MAX] {
         for kind in ["PROBE", "PATH"] {
             let datagram = patched(kind, 22, &purpose.to_be_bytes());
@@ -255,13 +255,13 @@ fn probes_for_unknown_purposes_are_dropped() {
 }
 
 #[test]
-fn nobody_leaves_more_unread_than_he_received() {
+fn unread_count_above_ack_offset_is_rejected() {
     let datagram = patched("ACK", 40, &[0; 8]);
     assert_eq!(error(&datagram), DecodeError::AckUnread);
 }
 
 #[test]
-fn a_quote_needs_only_its_first_twenty_bytes() {
+fn icmp_quote_needs_only_twenty_bytes() {
     for (name, datagram) in one_of_each() {
         for len in 0..=datagram.len().min(60) {
             let quoted = quoted(&datagram[..len]);

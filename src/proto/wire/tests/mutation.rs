@@ -32,7 +32,7 @@ fn exercise(datagram: &[u8]) {
 }
 
 #[test]
-fn no_damaged_byte_goes_unnoticed_and_none_panics() {
+fn single_byte_corruption_is_detected_without_panic() {
     let mut cases = 0;
     for (name, mut datagram) in canonical() {
         assert!(integrity::is_intact(&datagram), "{name}");
@@ -67,7 +67,7 @@ fn decode_or_versions(name: &str, datagram: &[u8]) {
 }
 
 #[test]
-fn no_datagram_that_is_cut_short_is_taken() {
+fn truncated_datagrams_are_rejected() {
     let mut cases = 0;
     for (name, datagram) in canonical() {
         let contents = usize::from(datagram[20]) * 4
@@ -88,7 +88,7 @@ fn no_datagram_that_is_cut_short_is_taken() {
 }
 
 #[test]
-fn every_flip_of_two_bits_in_a_header_is_noticed() {
+fn two_bit_header_errors_are_detected() {
     for (name, mut datagram) in canonical() {
         let bits = datagram.len().min(60) * 8;
         for first in 0..bits {

@@ -12,7 +12,7 @@ fn nearest(bits: u32, expected: u64) -> u64 {
 }
 
 #[test]
-fn every_pair_of_leading_bytes_expands_to_the_nearest_number() {
+fn truncated_number_expands_to_nearest_candidate() {
     let mut cases = 0u32;
     for epoch in [0, 1, 2, 0x1234, (1 << 31) - 1, (1 << 32) - 1] {
         // The low 24 bits matter only at a boundary, so a few values of them are enough.
@@ -35,7 +35,7 @@ fn every_pair_of_leading_bytes_expands_to_the_nearest_number() {
 }
 
 #[test]
-fn a_number_survives_any_distance_below_half_the_range() {
+fn expansion_is_exact_within_half_the_range() {
     const HALF: u64 = 1 << 31;
     for base in [HALF, (1 << 32) - 1, 1 << 32, (1 << 32) + HALF, 1 << 62] {
         for distance in 0..=u64::from(u16::MAX) {
@@ -51,7 +51,7 @@ fn a_number_survives_any_distance_below_half_the_range() {
 }
 
 #[test]
-fn of_two_equally_near_numbers_the_higher_is_meant() {
+fn expansion_tie_picks_the_higher_number() {
     let here = number(5 << 32);
     let bits = TruncatedNumber::new(1 << 31);
     assert_eq!(bits.expand(here).get(), (5 << 32) + (1 << 31));
@@ -64,7 +64,7 @@ fn no_number_expands_below_zero() {
 }
 
 #[test]
-fn arithmetic_of_packet_numbers_stops_at_the_ends() {
+fn packet_number_arithmetic_saturates() {
     assert_eq!(number(0).prev(), number(0));
     assert_eq!(number(3).minus(4), number(0));
     assert_eq!(number(3).checked_minus(4), None);
@@ -75,7 +75,7 @@ fn arithmetic_of_packet_numbers_stops_at_the_ends() {
 }
 
 #[test]
-fn arithmetic_of_offsets_stops_at_the_ends() {
+fn offset_arithmetic_saturates() {
     assert_eq!(Offset::MAX.plus(1), Offset::MAX);
     assert_eq!(Offset::new(3).since(Offset::new(5)), 0);
     assert_eq!(Offset::new(5).len_since(Offset::new(3)), 2);
@@ -84,14 +84,14 @@ fn arithmetic_of_offsets_stops_at_the_ends() {
 }
 
 #[test]
-fn a_window_is_as_wide_as_its_field_at_most() {
+fn window_saturates_at_u32_max() {
     assert_eq!(Window::saturating(1 << 32).get(), u32::MAX);
     assert_eq!(Window::saturating((1 << 32) - 1).get(), u32::MAX);
     assert_eq!(Window::saturating(7).get(), 7);
 }
 
 #[test]
-fn no_connection_is_named_zero() {
+fn connection_id_zero_is_invalid() {
     assert_eq!(ConnectionId::new(0), None);
     assert_eq!(ConnectionId::new(9).map(ConnectionId::get), Some(9));
 }

@@ -31,7 +31,7 @@ fn options(datagram: &[u8]) -> Result<Options<'_>, DecodeError> {
 const KINDS: [Kind; 4] = [Kind::Syn, Kind::SynAck, Kind::Probe, Kind::Rst];
 
 #[test]
-fn every_option_is_read_as_it_stands_there() {
+fn every_known_option_is_decoded() {
     let bytes = [
         &[0x81, 3, 1, 2, 3][..],
         &[0x02, 1, 9],
@@ -59,7 +59,7 @@ fn every_option_is_read_as_it_stands_there() {
 }
 
 #[test]
-fn what_is_not_known_and_not_critical_is_skipped() {
+fn unknown_noncritical_options_are_skipped() {
     for id in (0x08..0x80).chain([0x01]) {
         let twice = [id, 1, 0xff, id, 0, 0x05, 2, 0, 7];
         for kind in KINDS {
@@ -74,7 +74,7 @@ fn what_is_not_known_and_not_critical_is_skipped() {
 }
 
 #[test]
-fn what_is_critical_and_not_known_is_told_when_opening_and_dropped_otherwise() {
+fn unknown_critical_option_decodes_only_in_handshake() {
     // This range includes the option that is reserved for secure mode.
     for id in (0x80..=0xff).filter(|id| *id != 0x81) {
         for kind in KINDS {
@@ -92,7 +92,7 @@ fn what_is_critical_and_not_known_is_told_when_opening_and_dropped_otherwise() {
 }
 
 #[test]
-fn padding_may_stand_anywhere_and_have_any_length() {
+fn option_padding_is_accepted_anywhere() {
     let whole: [&[u8]; 4] = [&[], &[0, 0], &[0, 5, 1, 2, 3, 4, 5], &[0, 0, 0, 1, 9]];
     // A single padding byte at the very end has no length field.
     let at_the_end: [&[u8]; 2] = [&[0], &[0, 0, 0]];
@@ -110,7 +110,7 @@ fn padding_may_stand_anywhere_and_have_any_length() {
 }
 
 #[test]
-fn a_known_option_has_its_length() {
+fn option_with_wrong_length_is_rejected() {
     for (id, right) in [(0x03, 4), (0x04, 4), (0x05, 2), (0x06, 4), (0x07, 8)] {
         for len in (0..=20u8).filter(|len| *len != right) {
             let bytes = [&[id, len][..], &vec![1; len.into()]].concat();
@@ -130,7 +130,7 @@ fn a_known_option_has_its_length() {
 }
 
 #[test]
-fn a_known_option_stands_there_once() {
+fn duplicate_option_is_rejected() {
     let values: [(u8, &[u8]); 7] = [
         (0x81, &[1]),
         (0x02, &[1]),
@@ -149,7 +149,7 @@ fn a_known_option_stands_there_once() {
 }
 
 #[test]
-fn an_option_ends_within_the_header() {
+fn option_extending_beyond_header_is_rejected() {
     for bytes in [
         &[0x2a, 3, 0, 0][..],
         &[0x2a, 255],
@@ -170,7 +170,7 @@ fn an_option_ends_within_the_header() {
 }
 
 #[test]
-fn what_is_written_is_a_whole_number_of_words() {
+fn options_are_padded_to_whole_words() {
     for len in 0..=112 {
         let cookie = vec![0xab; len];
         let given = Options {
@@ -186,7 +186,7 @@ fn what_is_written_is_a_whole_number_of_words() {
 }
 
 #[test]
-fn durations_too_long_for_their_field_become_the_longest() {
+fn oversized_option_durations_saturate() {
     let given = Options {
         max_ack_delay: Some(Duration::MAX),
         idle_timeout: Some(Duration::MAX),

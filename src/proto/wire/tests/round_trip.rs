@@ -255,7 +255,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(500, 10_000)))]
 
     #[test]
-    fn a_packet_says_what_its_sender_meant(meant in meant()) {
+    fn arbitrary_packets_round_trip(meant in meant()) {
         let mut buffer = [0xee; 1_500];
         let len = meant.write(&mut buffer);
         let datagram = &buffer[..len];
@@ -283,7 +283,7 @@ proptest! {
 
     /// Random bytes after a nearly valid header reach more of the decoder than fully random input.
     #[test]
-    fn no_bytes_can_harm_the_reader(
+    fn decoder_never_panics_on_random_bytes(
         mut bytes in proptest::collection::vec(any::<u8>(), 0..400),
         kind in 0u8..16,
         words in 8u8..40,
@@ -307,7 +307,7 @@ mod misuse {
 
     #[test]
     #[should_panic(expected = "an ACK block has a range")]
-    fn a_block_without_ranges() {
+    fn ack_block_without_ranges_panics() {
         packet(Kind::Ack, CLIENT, 1, |p| {
             p.ack(&fields(), std::iter::empty(), 0)
         });
@@ -315,7 +315,7 @@ mod misuse {
 
     #[test]
     #[should_panic(expected = "at most 112 bytes")]
-    fn a_cookie_that_is_too_long() {
+    fn oversized_cookie_panics() {
         let options = Options {
             cookie: Some(&[0; 113]),
             ..Options::default()
@@ -326,28 +326,28 @@ mod misuse {
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "this kind has no payload")]
-    fn a_payload_where_none_belongs() {
+    fn payload_in_ack_packet_panics() {
         packet(Kind::Ack, CLIENT, 1, |p| p.payload(b"x"));
     }
 
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "an ACK has an ACK block")]
-    fn an_ack_of_nothing_at_all() {
+    fn ack_packet_without_block_panics() {
         packet(Kind::Ack, CLIENT, 1, |_| {});
     }
 
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "SYN and SYNACK have an opening")]
-    fn a_syn_without_an_opening() {
+    fn syn_without_handshake_fields_panics() {
         packet(Kind::Syn, 0, 1, |_| {});
     }
 
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "no header behind a payload")]
-    fn options_behind_the_payload() {
+    fn header_data_after_payload_panics() {
         packet(Kind::Data, CLIENT, 1, |p| {
             p.payload(b"x");
             p.ack(&fields(), [range(1, 1)].into_iter(), 0);
@@ -357,7 +357,7 @@ mod misuse {
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "with a gap between any two")]
-    fn ranges_that_touch() {
+    fn adjacent_ack_ranges_panic() {
         let ranges = [range(5, 9), range(2, 4)];
         packet(Kind::Ack, CLIENT, 1, |p| {
             p.ack(&fields(), ranges.into_iter(), 0)
@@ -367,7 +367,7 @@ mod misuse {
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "every packet but a SYN")]
-    fn a_packet_for_nobody() {
+    fn missing_destination_id_panics() {
         packet(Kind::Probe, 0, 1, |_| {});
     }
 }
