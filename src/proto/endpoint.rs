@@ -32,10 +32,10 @@ mod cookie;
 mod drop_reason;
 mod memory;
 mod offer;
-mod place;
 mod random;
-mod reset;
 mod route;
+mod shard;
+mod stateless;
 mod table;
 mod time_wait;
 
@@ -51,13 +51,13 @@ pub use self::drop_reason::DropReason;
 use self::drop_reason::Drops;
 use self::memory::Stalled;
 use self::offer::Offer;
-use self::place::Place;
 use self::random::{Random, connection_id, first_number};
+use self::route::Incoming;
+use self::shard::Shard;
 #[doc(hidden)]
-pub use self::reset::is_reflector;
-use self::reset::{AnswerLimit, is_host};
-use self::route::Arrived;
-use self::table::{Entry, Keyed, Table};
+pub use self::stateless::is_reflector;
+use self::stateless::{ReplyLimiter, is_unicast};
+use self::table::{Entry, KeyedHasher, Table};
 use self::time_wait::{Spent, TimeWait};
 use crate::config::{Config, EndpointConfig};
 use crate::connection::{ActiveOpen, Budget, Connection, Farewell, PassiveOpen};
@@ -177,7 +177,7 @@ pub struct Endpoint {
     spent_max: usize,
     time_wait: TimeWait,
     spent: Spent,
-    limit: AnswerLimit,
+    limit: ReplyLimiter,
     drops: Drops,
     budget: Arc<Budget>,
     stalled: Stalled,
@@ -191,7 +191,7 @@ impl Endpoint {
     pub fn new(config: Arc<EndpointConfig>, seed: [u8; 32]) -> Self {
         let mut random = Random::new(&seed);
         let incarnation = random.bits();
-        let hash = Keyed::new(random.key());
+        let hash = KeyedHasher::new(random.key());
         Endpoint {
             incarnation,
             listening: Listening::No,
@@ -204,7 +204,7 @@ impl Endpoint {
             spent_max: SPENT_MAX,
             time_wait: TimeWait::new(&hash, config.time_wait),
             spent: Spent::new(&hash),
-            limit: AnswerLimit::new(random.key()),
+            limit: ReplyLimiter::new(random.key()),
             drops: Drops::default(),
             budget: Arc::new(Budget::new(config.memory)),
             stalled: Stalled::default(),
@@ -235,15 +235,15 @@ impl Endpoint {
         let mut random = Random::new(&seed);
         let incarnation = random.bits();
         let part = config.memory.checked_div(config.shards).unwrap_or(0);
-        let endpoint = |place| {
+        let endpoint = |shard| {
             let mut endpoint = Endpoint::new(config.clone(), random.seed());
             endpoint.incarnation = incarnation;
             endpoint.offer = Offer::new(&Config::default(), incarnation);
             endpoint.budget = Arc::new(Budget::new(part));
-            endpoint.cookies.place = place;
+            endpoint.cookies.shard = shard;
             endpoint
         };
-        Place::all(config.shards).map(endpoint).collect()
+        Shard::all(config.shards).map(endpoint).collect()
     }
 
     /// Replaces the configuration, except for the number of shards. Existing connections keep their
@@ -314,14 +314,14 @@ impl Endpoint {
         datagram: &'d [u8],
         reply: &mut Batch,
     ) -> Route<'d> {
-        debug_assert!(reply.is_empty(), "the batch for the answer is empty");
-        let mut arrived = Arrived {
+        debug_assert!(reply.is_empty(), "the reply batch must be empty");
+        let mut incoming = Incoming {
             now,
             meta,
             datagram,
             reply,
         };
-        self.route(&mut arrived).unwrap_or_else(|reason| {
+        self.route(&mut incoming).unwrap_or_else(|reason| {
             trace!(?reason, from = %meta.from, len = datagram.len(), "dropped");
             self.drops.count(reason);
             Route::Drop(reason)
@@ -452,7 +452,7 @@ impl Endpoint {
         to: SocketAddr,
         token: u64,
     ) -> Result<(Handle, ActiveOpen, u64), ConnectError> {
-        if to.port() == 0 || !is_host(to.ip()) {
+        if to.port() == 0 || !is_unicast(to.ip()) {
             return Err(ConnectError::BadAddress(to));
         }
         if is_reflector(to.port()) && !self.config.allow_reflector_ports {
@@ -493,7 +493,10 @@ impl Endpoint {
     /// Returns a random ID that is used by no live connection and no TIME_WAIT entry.
     fn fresh_cid(&mut self) -> ConnectionId {
         loop {
-            let cid = self.cookies.place.mark(connection_id(self.random.bits()));
+            let cid = self
+                .cookies
+                .shard
+                .encode_in(connection_id(self.random.bits()));
             if self.table.find(cid).is_none() && !self.time_wait.holds(cid) {
                 return cid;
             }
@@ -504,7 +507,10 @@ impl Endpoint {
 /// Returns the time from `earlier` to `now`, or zero if `earlier` is later.
 #[cfg_attr(
     not(test),
-    expect(clippy::arithmetic_side_effects, reason = "it saturates")
+    expect(
+        clippy::arithmetic_side_effects,
+        reason = "`Time` arithmetic saturates"
+    )
 )]
 fn since(now: Time, earlier: Time) -> Duration {
     now - earlier
@@ -513,7 +519,10 @@ fn since(now: Time, earlier: Time) -> Duration {
 /// Returns `now + duration`, saturating.
 #[cfg_attr(
     not(test),
-    expect(clippy::arithmetic_side_effects, reason = "it saturates")
+    expect(
+        clippy::arithmetic_side_effects,
+        reason = "`Time` arithmetic saturates"
+    )
 )]
 fn after(now: Time, duration: Duration) -> Time {
     now + duration

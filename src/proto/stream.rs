@@ -4,11 +4,11 @@
 //! windows. They work on byte ranges, and know nothing of packets, time or FIN.
 
 mod assembler;
+mod chunks;
 mod credit;
-mod linked;
 mod send_buffer;
+mod slab_refs;
 mod store;
-mod tiles;
 
 pub use assembler::{Assembler, AssemblerError, Inserted};
 pub use credit::{RecvCredit, SendCredit};

@@ -40,12 +40,12 @@ mod handshake;
 pub mod integrity;
 mod layout;
 mod packet;
+mod packet_run;
 mod reader;
 pub(crate) mod sealed;
 mod seq;
 mod slab;
 mod steering;
-mod succession;
 #[cfg(test)]
 mod tests;
 mod transmit;
@@ -56,6 +56,7 @@ pub use decode::{Glance, decode, glance, quoted};
 pub use handshake::{Opening, Options};
 pub use layout::Kind;
 pub use packet::{Body, Data, Flags, Packet, PathMessage, ProbeKind, VERSION};
+pub use packet_run::{PlainData, Succession};
 pub use reader::{DecodeError, ForeignSyn};
 pub use sealed::is_sealed;
 pub use seq::{
@@ -63,5 +64,4 @@ pub use seq::{
 };
 pub use slab::Slab;
 pub use steering::steering_byte;
-pub use succession::{PlainData, Succession};
 pub use transmit::{Batch, Ecn, Meta, Transmit};

@@ -19,8 +19,8 @@ use std::hint::black_box;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use super::place::Place;
 use super::random::{Key, Random, connection_id, first_number, key, keyed_hash};
+use super::shard::Shard;
 use super::{since, whole_seconds};
 use crate::limits::{COOKIE_BYTES_MAX, COOKIE_KEY_PERIOD, COOKIE_LIFE};
 use crate::time::Time;
@@ -35,7 +35,7 @@ const _: () = assert!(COOKIE_BYTES <= COOKIE_BYTES_MAX);
 
 /// The parameters from a client's SYN that its connection needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Said {
+pub(super) struct SynParams {
     pub(super) cid: ConnectionId,
     pub(super) first: PacketNumber,
     pub(super) window: Window,
@@ -47,10 +47,10 @@ pub(super) struct Said {
     pub(super) incarnation: Option<u64>,
 }
 
-impl Said {
+impl SynParams {
     pub(super) fn new(packet: &Packet<'_>, opening: &Opening) -> Self {
         let options = &packet.options;
-        Said {
+        SynParams {
             cid: opening.cid,
             first: PacketNumber::new(u64::from(packet.pn.get())),
             window: opening.window,
@@ -66,7 +66,7 @@ impl Said {
 
 /// A new cookie, with the connection ID and initial packet number for the SYNACK.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Minted {
+pub(super) struct IssuedCookie {
     pub(super) cid: ConnectionId,
     pub(super) first: PacketNumber,
     pub(super) cookie: [u8; COOKIE_BYTES],
@@ -74,10 +74,10 @@ pub(super) struct Minted {
 
 /// The handshake state recovered from a valid cookie.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Proof {
-    pub(super) said: Said,
+pub(super) struct VerifiedCookie {
+    pub(super) params: SynParams,
     /// The window advertised in the SYNACK.
-    pub(super) promised: Window,
+    pub(super) advertised: Window,
     /// The initial packet number announced in the SYNACK.
     pub(super) first: PacketNumber,
     /// The time since the cookie was issued.
@@ -100,7 +100,7 @@ pub(super) struct Cookies {
     /// The key from which connection IDs and initial packet numbers are derived.
     identity: Key,
     /// The endpoint's shard, which is encoded in its connection IDs.
-    pub(super) place: Place,
+    pub(super) shard: Shard,
 }
 
 impl Cookies {
@@ -108,24 +108,30 @@ impl Cookies {
         Cookies {
             root: random.key(),
             identity: random.key(),
-            place: Place::ALONE,
+            shard: Shard::SINGLE,
         }
     }
 
     /// Issues a cookie for a SYN from `from`. `window` is the window that the SYNACK advertises.
-    pub(super) fn mint(&self, now: Time, from: SocketAddr, said: &Said, window: Window) -> Minted {
+    pub(super) fn issue(
+        &self,
+        now: Time,
+        from: SocketAddr,
+        params: &SynParams,
+        window: Window,
+    ) -> IssuedCookie {
         let epoch = epoch(now);
-        let (cid, first) = self.identity(epoch, from, said.cid);
+        let (cid, first) = self.identity(epoch, from, params.cid);
         let body = Body {
-            minted: now,
-            promised: window,
-            said: *said,
+            issued: now,
+            advertised: window,
+            params: *params,
         };
         let mut cookie = [0; COOKIE_BYTES];
         body.encode(key_id(epoch), &mut Writer(&mut cookie[..BODY_BYTES]));
         let hash = self.hash(epoch, &cookie[..BODY_BYTES], from, cid);
         cookie[BODY_BYTES..].copy_from_slice(&hash);
-        Minted { cid, first, cookie }
+        IssuedCookie { cid, first, cookie }
     }
 
     /// Verifies a cookie that the client at `from` sent to the local connection ID `cid`.
@@ -135,7 +141,7 @@ impl Cookies {
         from: SocketAddr,
         cid: ConnectionId,
         cookie: &[u8],
-    ) -> Result<Proof, BadCookie> {
+    ) -> Result<VerifiedCookie, BadCookie> {
         let cookie: &[u8; COOKIE_BYTES] = cookie.try_into().map_err(|_| BadCookie::Forged)?;
         if cookie[0] != VERSION {
             return Err(BadCookie::Forged);
@@ -148,14 +154,14 @@ impl Cookies {
             return Err(BadCookie::Forged);
         }
         let body = Body::decode(&mut Reader(&cookie[2..BODY_BYTES])).ok_or(BadCookie::Forged)?;
-        let age = since(now, body.minted);
+        let age = since(now, body.issued);
         if age > COOKIE_LIFE {
             return Err(BadCookie::Expired);
         }
-        let (_, first) = self.identity(epoch, from, body.said.cid);
-        Ok(Proof {
-            said: body.said,
-            promised: body.promised,
+        let (_, first) = self.identity(epoch, from, body.params.cid);
+        Ok(VerifiedCookie {
+            params: body.params,
+            advertised: body.advertised,
             first,
             age,
         })
@@ -174,7 +180,10 @@ impl Cookies {
         writer.address(from);
         writer.put(&peer.get().to_be_bytes());
         let (cid, first) = keyed_hash(&self.identity, &input);
-        (self.place.mark(connection_id(cid)), first_number(first))
+        (
+            self.shard.encode_in(connection_id(cid)),
+            first_number(first),
+        )
     }
 
     /// Hashes the cookie body, client address and connection ID with the key of `epoch`.
@@ -224,9 +233,9 @@ fn is_equal(a: &[u8], b: &[u8]) -> bool {
 
 /// The contents of a cookie, without its version, key ID and hash.
 struct Body {
-    minted: Time,
-    promised: Window,
-    said: Said,
+    issued: Time,
+    advertised: Window,
+    params: SynParams,
 }
 
 /// The bits of the `present` byte, which records the options that the SYN contained.
@@ -240,27 +249,27 @@ mod present {
 
 impl Body {
     fn encode(&self, key_id: u8, writer: &mut Writer<'_>) {
-        let said = &self.said;
-        let bit = |is_there: bool, bit: u8| if is_there { bit } else { 0 };
-        let present = bit(said.max_ack_delay.is_some(), present::MAX_ACK_DELAY)
-            | bit(said.idle_timeout.is_some(), present::IDLE_TIMEOUT)
-            | bit(said.dgram_max.is_some(), present::DGRAM_MAX)
-            | bit(said.features.is_some(), present::FEATURES)
-            | bit(said.incarnation.is_some(), present::INCARNATION);
-        let max_ack_delay = said.max_ack_delay.unwrap_or_default().as_micros();
-        let idle_timeout = said.idle_timeout.unwrap_or_default().as_millis();
+        let params = &self.params;
+        let bit = |is_present: bool, bit: u8| if is_present { bit } else { 0 };
+        let present = bit(params.max_ack_delay.is_some(), present::MAX_ACK_DELAY)
+            | bit(params.idle_timeout.is_some(), present::IDLE_TIMEOUT)
+            | bit(params.dgram_max.is_some(), present::DGRAM_MAX)
+            | bit(params.features.is_some(), present::FEATURES)
+            | bit(params.incarnation.is_some(), present::INCARNATION);
+        let max_ack_delay = params.max_ack_delay.unwrap_or_default().as_micros();
+        let idle_timeout = params.idle_timeout.unwrap_or_default().as_millis();
         writer.put(&[VERSION, key_id, present]);
-        writer.put(&self.minted.as_nanos().to_be_bytes());
-        writer.put(&self.promised.get().to_be_bytes());
-        writer.put(&said.cid.get().to_be_bytes());
-        writer.put(&said.first.truncate().get().to_be_bytes());
-        writer.put(&said.window.get().to_be_bytes());
-        writer.put(&said.max_datagram.to_be_bytes());
+        writer.put(&self.issued.as_nanos().to_be_bytes());
+        writer.put(&self.advertised.get().to_be_bytes());
+        writer.put(&params.cid.get().to_be_bytes());
+        writer.put(&params.first.truncate().get().to_be_bytes());
+        writer.put(&params.window.get().to_be_bytes());
+        writer.put(&params.max_datagram.to_be_bytes());
         writer.put(&saturate(max_ack_delay).to_be_bytes());
         writer.put(&saturate(idle_timeout).to_be_bytes());
-        writer.put(&said.dgram_max.unwrap_or_default().to_be_bytes());
-        writer.put(&said.features.unwrap_or_default().to_be_bytes());
-        writer.put(&said.incarnation.unwrap_or_default().to_be_bytes());
+        writer.put(&params.dgram_max.unwrap_or_default().to_be_bytes());
+        writer.put(&params.features.unwrap_or_default().to_be_bytes());
+        writer.put(&params.incarnation.unwrap_or_default().to_be_bytes());
     }
 
     /// Reads the output of [`Body::encode`], starting after the version and key ID.
@@ -268,9 +277,9 @@ impl Body {
         let [present] = reader.take()?;
         let has = |bit: u8| present & bit != 0;
         Some(Body {
-            minted: Time::from_nanos(reader.u64()?),
-            promised: Window::new(reader.u32()?),
-            said: Said {
+            issued: Time::from_nanos(reader.u64()?),
+            advertised: Window::new(reader.u32()?),
+            params: SynParams {
                 cid: ConnectionId::new(reader.u64()?)?,
                 first: PacketNumber::new(u64::from(reader.u32()?)),
                 window: Window::new(reader.u32()?),
@@ -301,7 +310,7 @@ struct Writer<'b>(&'b mut [u8]);
 impl Writer<'_> {
     fn put(&mut self, bytes: &[u8]) {
         let room = std::mem::take(&mut self.0);
-        debug_assert!(bytes.len() <= room.len(), "the layout has room for all");
+        debug_assert!(bytes.len() <= room.len(), "the buffer fits every field");
         if let Some((head, rest)) = room.split_at_mut_checked(bytes.len()) {
             head.copy_from_slice(bytes);
             self.0 = rest;

@@ -22,7 +22,7 @@ pub(super) struct Stalled {
     /// The connections that survived [`Eviction::Unconfirmed`].
     spared: StallQueue,
     /// Whether eviction is in progress: memory was exhausted, and too little has been freed since.
-    is_relieving: bool,
+    is_evicting: bool,
     /// The start of the current period of uninterrupted memory exhaustion.
     exhausted_since: Option<Time>,
 }
@@ -84,7 +84,7 @@ impl Endpoint {
         let stalled = &mut self.stalled;
         let is_overdue = |start: Time| super::since(now, start) >= LAST_RESORT_AFTER;
         // Once begun, the last resort continues until enough memory is free.
-        let is_due = stalled.is_relieving && stalled.exhausted_since.is_some_and(is_overdue);
+        let is_due = stalled.is_evicting && stalled.exhausted_since.is_some_and(is_overdue);
         let oldest = stalled.spared.first();
         if let Some((_, handle)) = oldest.filter(|(since, _)| is_due && is_overdue(*since)) {
             stalled.spared.remove(handle);
@@ -99,12 +99,12 @@ impl Endpoint {
     /// this never discards a stream whose FIN was acknowledged.
     pub fn poll_eviction(&mut self) -> Option<Handle> {
         let stalled = &mut self.stalled;
-        stalled.is_relieving = if stalled.is_relieving {
+        stalled.is_evicting = if stalled.is_evicting {
             !self.budget.is_relieved()
         } else {
             self.budget.is_exhausted()
         };
-        let (since, handle) = stalled.waiting.first().filter(|_| stalled.is_relieving)?;
+        let (since, handle) = stalled.waiting.first().filter(|_| stalled.is_evicting)?;
         stalled.waiting.remove(handle);
         stalled.spared.insert(handle, since);
         Some(handle)

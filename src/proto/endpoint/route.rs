@@ -1,8 +1,8 @@
 //! Routes a datagram to its connection, or handles it statelessly, as docs/WIRE.md specifies.
 
-use super::cookie::{BadCookie, Proof, Said};
-use super::reset::{ANSWER_BYTES, Answer, check_unicast, is_odd, may_answer};
-use super::time_wait::{ACK_BYTES, Late, Verdict};
+use super::cookie::{BadCookie, SynParams, VerifiedCookie};
+use super::stateless::{REPLY_BYTES, StatelessReply, check_unicast, is_odd, may_reply};
+use super::time_wait::{ACK_BYTES, LateAction, LatePacket};
 use super::{Arrival, DropReason, Endpoint, Handle, Listening, Route};
 use crate::connection::PassiveOpen;
 use crate::error::ResetCode;
@@ -14,14 +14,14 @@ use crate::wire::{
 };
 
 /// A received datagram, and the batch for a reply to it.
-pub(super) struct Arrived<'a, 'd> {
+pub(super) struct Incoming<'a, 'd> {
     pub(super) now: Time,
     pub(super) meta: &'a Meta,
     pub(super) datagram: &'d [u8],
     pub(super) reply: &'a mut Batch,
 }
 
-impl<'d> Arrived<'_, 'd> {
+impl<'d> Incoming<'_, 'd> {
     /// Verifies the checksum and decodes the datagram.
     fn packet(&self) -> Result<Packet<'d>, DropReason> {
         self.check_integrity()?;
@@ -36,7 +36,7 @@ impl<'d> Arrived<'_, 'd> {
     }
 
     /// Builds a reply of at most `max` bytes with `write`, addressed to the datagram's source.
-    fn answer(
+    fn reply(
         &mut self,
         max: usize,
         write: impl FnOnce(&mut [u8]) -> Option<usize>,
@@ -46,7 +46,7 @@ impl<'d> Arrived<'_, 'd> {
         let len = write(room).ok_or(DropReason::NoConnection)?;
         debug_assert!(
             len <= self.datagram.len() || max == ACK_BYTES,
-            "no answer to a stranger is longer than what it answers"
+            "a stateless reply must not exceed its request"
         );
         Ok(self.reply_with(len))
     }
@@ -66,15 +66,15 @@ impl Endpoint {
     /// Routes the datagram, or returns the reason for dropping it.
     pub(super) fn route<'d>(
         &mut self,
-        arrived: &mut Arrived<'_, 'd>,
+        incoming: &mut Incoming<'_, 'd>,
     ) -> Result<Route<'d>, DropReason> {
-        let glance = match wire::glance(arrived.datagram) {
+        let glance = match wire::glance(incoming.datagram) {
             Ok(glance) => glance,
-            Err(DecodeError::ForeignSyn(syn)) => return self.foreign_syn(arrived, syn),
+            Err(DecodeError::ForeignSyn(syn)) => return self.foreign_syn(incoming, syn),
             Err(_) => return Err(DropReason::Malformed),
         };
         let Some(dcid) = glance.dcid else {
-            return self.syn(arrived);
+            return self.syn(incoming);
         };
         let handle = match glance.kind {
             // UNKNOWN echoes the ID from a packet that this side sent, which is the peer's ID.
@@ -82,18 +82,18 @@ impl Endpoint {
             _ => self.find(dcid),
         };
         if let Some(handle) = handle {
-            return Ok(Route::Connection(handle, arrived.packet()?));
+            return Ok(Route::Connection(handle, incoming.packet()?));
         }
         let is_secure = self.offer.is_secure() || self.has_connected_securely;
-        if is_secure && wire::is_sealed(arrived.datagram) {
-            return self.sealed(arrived, dcid);
+        if is_secure && wire::is_sealed(incoming.datagram) {
+            return self.sealed(incoming, dcid);
         }
         if glance.kind.is_numbered() {
-            return self.numbered(arrived, dcid);
+            return self.numbered(incoming, dcid);
         }
         // TIME_WAIT ignores a RST (RFC 1337). It also ignores an ACK, or two peers in TIME_WAIT
         // would acknowledge each other forever.
-        match self.time_wait.contains(arrived.now, dcid) {
+        match self.time_wait.contains(incoming.now, dcid) {
             true => Err(DropReason::TimeWait),
             false => Err(DropReason::NoConnection),
         }
@@ -101,11 +101,11 @@ impl Endpoint {
 
     /// Looks up a connection by its local ID.
     pub(super) fn find(&mut self, dcid: ConnectionId) -> Option<Handle> {
-        let is_its = |handle: &Handle| {
+        let is_match = |handle: &Handle| {
             let entry = self.table.get(*handle);
             entry.is_some_and(|entry| entry.cid == dcid)
         };
-        if self.latest.as_ref().is_some_and(is_its) {
+        if self.latest.as_ref().is_some_and(is_match) {
             return self.latest;
         }
         let handle = self.table.find(dcid)?;
@@ -116,19 +116,19 @@ impl Endpoint {
     /// Handles a SYN of an unsupported version.
     fn foreign_syn<'d>(
         &mut self,
-        arrived: &mut Arrived<'_, 'd>,
+        incoming: &mut Incoming<'_, 'd>,
         syn: ForeignSyn,
     ) -> Result<Route<'d>, DropReason> {
         if self.listening == Listening::Full {
             return Err(DropReason::BacklogFull);
         }
-        arrived.check_integrity()?;
-        let answer = Answer::Versions { of: syn.version };
-        self.answer(arrived, answer, syn.cid, widen(syn.pn))
+        incoming.check_integrity()?;
+        let reply = StatelessReply::Versions { of: syn.version };
+        self.reply(incoming, reply, syn.cid, widen(syn.pn))
     }
 
-    fn syn<'d>(&mut self, arrived: &mut Arrived<'_, 'd>) -> Result<Route<'d>, DropReason> {
-        let packet = arrived.packet()?;
+    fn syn<'d>(&mut self, incoming: &mut Incoming<'_, 'd>) -> Result<Route<'d>, DropReason> {
+        let packet = incoming.packet()?;
         let Body::Syn(opening) = packet.body else {
             return Err(DropReason::Malformed);
         };
@@ -140,8 +140,8 @@ impl Endpoint {
         match (rendezvous, self.listening) {
             (None, Listening::Full) => return Err(DropReason::BacklogFull),
             (None, Listening::No) => {
-                let refused = Answer::Reset(ResetCode::REFUSED);
-                return self.answer(arrived, refused, opening.cid, widen(packet.pn));
+                let refused = StatelessReply::Reset(ResetCode::REFUSED);
+                return self.reply(incoming, refused, opening.cid, widen(packet.pn));
             }
             (None, Listening::Yes) if self.budget.is_exhausted() => {
                 return Err(DropReason::OutOfMemory);
@@ -150,17 +150,17 @@ impl Endpoint {
         }
         let is_too_small = usize::from(opening.max_datagram) < DATAGRAM_MIN;
         if is_too_small || packet.options.unknown_critical {
-            let unsupported = Answer::Reset(ResetCode::UNSUPPORTED);
-            return self.answer(arrived, unsupported, opening.cid, widen(packet.pn));
+            let unsupported = StatelessReply::Reset(ResetCode::UNSUPPORTED);
+            return self.reply(incoming, unsupported, opening.cid, widen(packet.pn));
         }
         let is_secure = packet.options.features.unwrap_or(0) & Options::SECURE != 0;
         match rendezvous {
             None if self.offer.is_secure() && !is_secure => {
-                let refused = Answer::Reset(ResetCode::MODE);
-                self.answer(arrived, refused, opening.cid, widen(packet.pn))
+                let refused = StatelessReply::Reset(ResetCode::MODE);
+                self.reply(incoming, refused, opening.cid, widen(packet.pn))
             }
             Some(handle) => Ok(Route::Connection(handle, packet)),
-            None => self.syn_ack(arrived, &packet, &opening),
+            None => self.syn_ack(incoming, &packet, &opening),
         }
     }
 
@@ -170,28 +170,28 @@ impl Endpoint {
     /// They cannot amplify an attack, since a SYNACK is shorter than its SYN.
     fn syn_ack<'d>(
         &mut self,
-        arrived: &mut Arrived<'_, 'd>,
+        incoming: &mut Incoming<'_, 'd>,
         packet: &Packet<'_>,
         syn: &Opening,
     ) -> Result<Route<'d>, DropReason> {
-        may_answer(arrived.meta)?;
+        may_reply(incoming.meta)?;
         let offer = self.offer.narrowed(self.budget.is_tight());
-        let said = Said::new(packet, syn);
-        let minted = self
+        let params = SynParams::new(packet, syn);
+        let issued = self
             .cookies
-            .mint(arrived.now, arrived.meta.from, &said, offer.window);
-        arrived.answer(SYN_BYTES, |room| {
-            let mut packet = PacketBuilder::new(room, Kind::SynAck, Some(syn.cid), minted.first);
+            .issue(incoming.now, incoming.meta.from, &params, offer.window);
+        incoming.reply(SYN_BYTES, |room| {
+            let mut packet = PacketBuilder::new(room, Kind::SynAck, Some(syn.cid), issued.first);
             packet.reserved_bit(is_odd(syn.cid));
             packet.opening(&Opening {
-                cid: minted.cid,
+                cid: issued.cid,
                 max_datagram: offer.max_datagram,
                 window: offer.window,
                 clock: syn.clock,
                 service: syn.service,
             });
             packet.options(&Options {
-                cookie: Some(&minted.cookie),
+                cookie: Some(&issued.cookie),
                 ..offer.options
             });
             Some(packet.finish())
@@ -201,91 +201,91 @@ impl Endpoint {
     /// Handles an encrypted packet for which there is no connection, and so no key to verify it.
     fn sealed<'d>(
         &mut self,
-        arrived: &mut Arrived<'_, 'd>,
+        incoming: &mut Incoming<'_, 'd>,
         dcid: ConnectionId,
     ) -> Result<Route<'d>, DropReason> {
-        let number = wire::sealed::number(arrived.datagram).ok_or(DropReason::NoConnection)?;
-        if !self.time_wait.contains(arrived.now, dcid) {
-            return self.answer(arrived, Answer::Unknown, dcid, widen(number));
+        let number = wire::sealed::number(incoming.datagram).ok_or(DropReason::NoConnection)?;
+        if !self.time_wait.contains(incoming.now, dcid) {
+            return self.reply(incoming, StatelessReply::Unknown, dcid, widen(number));
         }
-        self.may_answer_late(arrived.meta, dcid)?;
-        let len = arrived.datagram.len();
-        let late = Late {
-            from: arrived.meta.from.ip(),
+        self.may_reply_in_time_wait(incoming.meta, dcid)?;
+        let len = incoming.datagram.len();
+        let late = LatePacket {
+            from: incoming.meta.from.ip(),
             len,
             fin: false,
         };
-        let verdict = self.time_wait.on_late(arrived.now, dcid, late);
+        let action = self.time_wait.on_late(incoming.now, dcid, late);
         let ack = self
             .time_wait
             .sealed_ack(dcid)
-            .filter(|_| verdict == Verdict::Answer);
+            .filter(|_| action == LateAction::Reply);
         let ack = ack.ok_or(DropReason::TimeWait)?;
-        arrived.reply.clear();
-        let room = arrived
+        incoming.reply.clear();
+        let room = incoming
             .reply
             .room(ack.len())
             .ok_or(DropReason::Unanswerable)?;
         room.copy_from_slice(ack);
-        Ok(arrived.reply_with(ack.len()))
+        Ok(incoming.reply_with(ack.len()))
     }
 
     /// Handles a numbered packet for which there is no live connection.
     fn numbered<'d>(
         &mut self,
-        arrived: &mut Arrived<'_, 'd>,
+        incoming: &mut Incoming<'_, 'd>,
         dcid: ConnectionId,
     ) -> Result<Route<'d>, DropReason> {
-        let packet = arrived.packet()?;
-        if self.time_wait.contains(arrived.now, dcid) {
-            return self.late(arrived, dcid, &packet);
+        let packet = incoming.packet()?;
+        if self.time_wait.contains(incoming.now, dcid) {
+            return self.late(incoming, dcid, &packet);
         }
         match packet.options.cookie {
-            Some(cookie) => self.third_packet(arrived, dcid, cookie, packet),
-            None => self.answer(arrived, Answer::Unknown, dcid, widen(packet.pn)),
+            Some(cookie) => self.third_packet(incoming, dcid, cookie, packet),
+            None => self.reply(incoming, StatelessReply::Unknown, dcid, widen(packet.pn)),
         }
     }
 
     /// Handles a numbered packet in TIME_WAIT. The peer may have missed the final ACK.
     fn late<'d>(
         &mut self,
-        arrived: &mut Arrived<'_, 'd>,
+        incoming: &mut Incoming<'_, 'd>,
         dcid: ConnectionId,
         packet: &Packet<'_>,
     ) -> Result<Route<'d>, DropReason> {
-        self.may_answer_late(arrived.meta, dcid)?;
-        let late = Late {
-            from: arrived.meta.from.ip(),
-            len: arrived.datagram.len(),
+        self.may_reply_in_time_wait(incoming.meta, dcid)?;
+        let late = LatePacket {
+            from: incoming.meta.from.ip(),
+            len: incoming.datagram.len(),
             fin: packet.flags.fin,
         };
-        match self.time_wait.on_late(arrived.now, dcid, late) {
-            Verdict::Ignore => Err(DropReason::TimeWait),
-            Verdict::Answer => {
-                arrived.answer(ACK_BYTES, |room| self.time_wait.write_ack(dcid, room))
+        match self.time_wait.on_late(incoming.now, dcid, late) {
+            LateAction::Ignore => Err(DropReason::TimeWait),
+            LateAction::Reply => {
+                incoming.reply(ACK_BYTES, |room| self.time_wait.write_ack(dcid, room))
             }
         }
     }
 
-    /// Like [`may_answer`], but a peer that was connected at a reflector port gets its last ACK.
-    fn may_answer_late(&self, meta: &Meta, dcid: ConnectionId) -> Result<(), DropReason> {
+    /// Like [`may_reply`], but a peer that was connected at a reflector port gets its last ACK.
+    fn may_reply_in_time_wait(&self, meta: &Meta, dcid: ConnectionId) -> Result<(), DropReason> {
         if meta.from.port() != 0 && self.time_wait.was_at_reflector(dcid, meta.from.ip()) {
             return check_unicast(meta);
         }
-        may_answer(meta)
+        may_reply(meta)
     }
 
     /// Handles a packet that carries a cookie and may complete a handshake.
     fn third_packet<'d>(
         &mut self,
-        arrived: &mut Arrived<'_, 'd>,
+        incoming: &mut Incoming<'_, 'd>,
         dcid: ConnectionId,
         cookie: &[u8],
         packet: Packet<'d>,
     ) -> Result<Route<'d>, DropReason> {
-        let proof = self
+        let verified = self
             .cookies
-            .verify(arrived.now, arrived.meta.from, dcid, cookie)
+            .verify(incoming.now, incoming.meta.from, dcid, cookie)
             .map_err(|bad| match bad {
                 BadCookie::Forged => DropReason::CookieForged,
                 BadCookie::Expired => DropReason::CookieExpired,
@@ -293,13 +293,13 @@ impl Endpoint {
         // A replayed cookie would reopen a closed connection and deliver its request twice. The
         // UNKNOWN reply also informs a client that missed the reset.
         if self.spent.contains(dcid) {
-            return self.answer(arrived, Answer::Unknown, dcid, widen(packet.pn));
+            return self.reply(incoming, StatelessReply::Unknown, dcid, widen(packet.pn));
         }
         match self.listening {
             Listening::Full => return Err(DropReason::BacklogFull),
             Listening::No => {
-                let refused = Answer::Reset(ResetCode::REFUSED);
-                return self.answer(arrived, refused, proof.said.cid, proof.first);
+                let refused = StatelessReply::Reset(ResetCode::REFUSED);
+                return self.reply(incoming, refused, verified.params.cid, verified.first);
             }
             Listening::Yes if self.budget.is_exhausted() => return Err(DropReason::OutOfMemory),
             Listening::Yes => {}
@@ -308,7 +308,7 @@ impl Endpoint {
         if self.passive.saturating_add(self.spent.len()) >= self.spent_max {
             return Err(DropReason::SpentFull);
         }
-        let mut open = passive_open(arrived.meta, dcid, &proof);
+        let mut open = passive_open(incoming.meta, dcid, &verified);
         // Take no RTT sample from a retransmission (Karn's algorithm). The client's first packet
         // may have been lost, or dropped because the backlog was full.
         if packet.pn != open.peer_first.truncate() {
@@ -318,37 +318,37 @@ impl Endpoint {
     }
 
     /// Sends a stateless reply, subject to the rate limits.
-    fn answer<'d>(
+    fn reply<'d>(
         &mut self,
-        arrived: &mut Arrived<'_, 'd>,
-        answer: Answer,
+        incoming: &mut Incoming<'_, 'd>,
+        reply: StatelessReply,
         dcid: ConnectionId,
         pn: PacketNumber,
     ) -> Result<Route<'d>, DropReason> {
-        self.limit.take(arrived.now, arrived.meta)?;
-        arrived.answer(ANSWER_BYTES, |room| Some(answer.write(room, dcid, pn)))
+        self.limit.take(incoming.now, incoming.meta)?;
+        incoming.reply(REPLY_BYTES, |room| Some(reply.write(room, dcid, pn)))
     }
 }
 
 /// Builds the parameters of an incoming connection from its verified cookie.
-fn passive_open(meta: &Meta, local_cid: ConnectionId, proof: &Proof) -> PassiveOpen {
-    let said = &proof.said;
+fn passive_open(meta: &Meta, local_cid: ConnectionId, verified: &VerifiedCookie) -> PassiveOpen {
+    let params = &verified.params;
     PassiveOpen {
         remote: meta.from,
         local_ip: meta.to_ip,
         local_cid,
-        peer_cid: said.cid,
-        local_first: proof.first,
-        peer_first: said.first,
-        window: said.window,
-        promised_window: proof.promised,
-        max_datagram: said.max_datagram,
-        rtt: Some(proof.age),
-        max_ack_delay: said.max_ack_delay,
-        idle_timeout: said.idle_timeout,
-        dgram_max: said.dgram_max,
-        features: said.features,
-        incarnation: said.incarnation,
+        peer_cid: params.cid,
+        local_first: verified.first,
+        peer_first: params.first,
+        window: params.window,
+        promised_window: verified.advertised,
+        max_datagram: params.max_datagram,
+        rtt: Some(verified.age),
+        max_ack_delay: params.max_ack_delay,
+        idle_timeout: params.idle_timeout,
+        dgram_max: params.dgram_max,
+        features: params.features,
+        incarnation: params.incarnation,
     }
 }
 

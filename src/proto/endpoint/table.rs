@@ -16,30 +16,30 @@ use crate::wire::ConnectionId;
 
 /// Builds SipHash hashers with a secret key.
 #[derive(Clone)]
-pub(super) struct Keyed(Key);
+pub(super) struct KeyedHasher(Key);
 
-impl Keyed {
+impl KeyedHasher {
     pub(super) fn new(key: Key) -> Self {
-        Keyed(key)
+        KeyedHasher(key)
     }
 }
 
-impl BuildHasher for Keyed {
+impl BuildHasher for KeyedHasher {
     type Hasher = SipHasher13;
     fn build_hasher(&self) -> SipHasher13 {
         SipHasher13::new_with_key(&self.0)
     }
 }
 
-impl fmt::Debug for Keyed {
+impl fmt::Debug for KeyedHasher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Keyed")
+        f.write_str("KeyedHasher")
     }
 }
 
 /// Shrinks a map that is less than one eighth full. The map is left half full, so that it is not
 /// resized again soon.
-pub(super) fn shrink<K: Eq + Hash, V>(map: &mut HashMap<K, V, Keyed>) {
+pub(super) fn shrink<K: Eq + Hash, V>(map: &mut HashMap<K, V, KeyedHasher>) {
     const SMALL: usize = 64;
     if map.capacity() > SMALL && map.len() < map.capacity() / 8 {
         map.shrink_to(map.len().saturating_mul(2));
@@ -72,13 +72,13 @@ struct Slot {
 pub(super) struct Table {
     slots: Vec<Slot>,
     free: Vec<u32>,
-    by_cid: HashMap<ConnectionId, u32, Keyed>,
-    by_peer: HashMap<ConnectionId, u32, Keyed>,
-    by_token: HashMap<u64, u32, Keyed>,
+    by_cid: HashMap<ConnectionId, u32, KeyedHasher>,
+    by_peer: HashMap<ConnectionId, u32, KeyedHasher>,
+    by_token: HashMap<u64, u32, KeyedHasher>,
 }
 
 impl Table {
-    pub(super) fn new(hash: &Keyed) -> Self {
+    pub(super) fn new(hash: &KeyedHasher) -> Self {
         Table {
             slots: Vec::new(),
             free: Vec::new(),
@@ -118,7 +118,10 @@ impl Table {
 
     /// Adds a connection. Its ID must not be in use.
     pub(super) fn insert(&mut self, entry: Entry) -> Handle {
-        debug_assert!(!self.by_cid.contains_key(&entry.cid), "an id is used once");
+        debug_assert!(
+            !self.by_cid.contains_key(&entry.cid),
+            "duplicate connection ID"
+        );
         let Handle { index, generation } = self.fill_slot(entry);
         self.by_cid.insert(entry.cid, index);
         if let Some(peer) = entry.peer {
@@ -157,7 +160,7 @@ impl Table {
             return;
         };
         if let Some(old) = entry.peer.replace(peer).filter(|old| *old != peer) {
-            forget(&mut self.by_peer, &old, handle.index);
+            remove_mapping(&mut self.by_peer, &old, handle.index);
         }
         self.by_peer.entry(peer).or_insert(handle.index);
     }
@@ -174,12 +177,12 @@ impl Table {
             slot.generation = next;
             self.free.push(handle.index);
         }
-        forget(&mut self.by_cid, &entry.cid, handle.index);
+        remove_mapping(&mut self.by_cid, &entry.cid, handle.index);
         if let Some(peer) = entry.peer {
-            forget(&mut self.by_peer, &peer, handle.index);
+            remove_mapping(&mut self.by_peer, &peer, handle.index);
         }
         if entry.token != 0 {
-            forget(&mut self.by_token, &entry.token, handle.index);
+            remove_mapping(&mut self.by_token, &entry.token, handle.index);
         }
         Some(entry)
     }
@@ -198,7 +201,7 @@ impl Table {
 }
 
 /// Removes `key` from the map if it refers to slot `index`.
-fn forget<K: Eq + Hash>(map: &mut HashMap<K, u32, Keyed>, key: &K, index: u32) {
+fn remove_mapping<K: Eq + Hash>(map: &mut HashMap<K, u32, KeyedHasher>, key: &K, index: u32) {
     if map.get(key) == Some(&index) {
         map.remove(key);
         shrink(map);

@@ -1,8 +1,8 @@
 //! Tests of how an endpoint handles unknown peers, late packets and spoofed packets.
 
 mod abuse;
+mod closed;
 mod handshake;
-mod leaving;
 mod pair;
 
 use aqueduct_testkit::random::Random;
@@ -126,8 +126,8 @@ impl Host {
 
     /// Performs a complete handshake for a client whose connection ID is `cid`.
     fn open(&mut self, now: Time, from: SocketAddr, cid: u64) -> (Handle, PassiveOpen) {
-        let answer = self.syn_ack(now, from, &Syn::new(cid).bytes());
-        let arrival = self.receive(now, from, &third(&answer)).arrival();
+        let syn_ack = self.syn_ack(now, from, &Syn::new(cid).bytes());
+        let arrival = self.receive(now, from, &third(&syn_ack)).arrival();
         let (handle, open, _seed) = self.endpoint.admit(arrival);
         (handle, open)
     }
@@ -235,12 +235,12 @@ fn with_cookie(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
 }
 
 /// Builds the third packet of a handshake, which returns the cookie from the SYNACK.
-fn third(answer: &SynAck) -> Vec<u8> {
-    with_cookie(answer.opening.cid, &answer.cookie)
+fn third(syn_ack: &SynAck) -> Vec<u8> {
+    with_cookie(syn_ack.opening.cid, &syn_ack.cookie)
 }
 
 /// Builds one packet of each type that never gets a reply.
-fn answers(dcid: ConnectionId) -> Vec<Vec<u8>> {
+fn reply_packets(dcid: ConnectionId) -> Vec<Vec<u8>> {
     let fields = crate::wire::AckFields {
         delay: Duration::ZERO,
         dropped: false,

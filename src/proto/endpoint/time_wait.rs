@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-use super::reset::is_reflector;
-use super::table::{Keyed, shrink};
+use super::stateless::is_reflector;
+use super::table::{KeyedHasher, shrink};
 use super::{after, since, whole_seconds};
 use crate::connection::LastAck;
 use crate::limits::{SPENT_LIFE, TIME_WAIT_ANSWER_GAP, TIME_WAIT_MAX};
@@ -39,16 +39,16 @@ struct Entry {
     /// The second at which the entry expires.
     expires: Second,
     /// Three probe timeouts, in seconds. A full table avoids evicting entries younger than this.
-    settle: u8,
+    three_pto_secs: u8,
     /// [`ALL_READ`] and [`AT_REFLECTOR`].
     flags: u8,
     /// The time of the last reply, as the low 16 bits of a count of milliseconds.
-    answered: u16,
+    replied_at: u16,
 }
 
 /// The relevant properties of a packet received in TIME_WAIT.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Late {
+pub(super) struct LatePacket {
     /// The source address.
     pub(super) from: IpAddr,
     /// The length of the datagram.
@@ -59,9 +59,9 @@ pub(super) struct Late {
 
 /// How to handle a packet received in TIME_WAIT.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum LateAction {
     /// Reply with [`TimeWait::write_ack`].
-    Answer,
+    Reply,
     /// Do not reply. Either a reply was just sent, or the packet is from another address and is
     /// shorter than the reply.
     Ignore,
@@ -71,16 +71,16 @@ pub(super) enum Verdict {
 #[derive(Debug)]
 pub(super) struct TimeWait {
     life: Duration,
-    entries: HashMap<ConnectionId, Entry, Keyed>,
+    entries: HashMap<ConnectionId, Entry, KeyedHasher>,
     /// The encrypted ACKs of the entries of secure connections.
-    sealed_acks: HashMap<ConnectionId, Box<[u8]>, Keyed>,
+    sealed_acks: HashMap<ConnectionId, Box<[u8]>, KeyedHasher>,
     /// IDs by expiry time. An entry that a FIN extended is requeued when its old time is reached.
     due: BTreeMap<Second, Vec<ConnectionId>>,
     max: usize,
 }
 
 impl TimeWait {
-    pub(super) fn new(hash: &Keyed, life: Duration) -> Self {
+    pub(super) fn new(hash: &KeyedHasher, life: Duration) -> Self {
         TimeWait {
             life,
             entries: HashMap::with_hasher(hash.clone()),
@@ -129,10 +129,10 @@ impl TimeWait {
             largest: last.largest.truncate().get(),
             next_number: last.next_number.truncate().get(),
             expires: second_after(now, life),
-            settle: u8::try_from(seconds_up(last.three_pto)).unwrap_or(u8::MAX),
+            three_pto_secs: u8::try_from(seconds_up(last.three_pto)).unwrap_or(u8::MAX),
             flags: flag(ALL_READ, last.all_read)
                 | flag(AT_REFLECTOR, is_reflector(last.remote.port())),
-            answered: millis(now).wrapping_sub(TIME_WAIT_ANSWER_GAP),
+            replied_at: millis(now).wrapping_sub(TIME_WAIT_ANSWER_GAP),
         };
         self.entries.insert(cid, entry);
         self.due.entry(entry.expires).or_default().push(cid);
@@ -149,25 +149,27 @@ impl TimeWait {
     }
 
     /// Decides whether to reply to a numbered packet. A FIN also restarts the entry's timer.
-    pub(super) fn on_late(&mut self, now: Time, cid: ConnectionId, late: Late) -> Verdict {
+    pub(super) fn on_late(&mut self, now: Time, cid: ConnectionId, late: LatePacket) -> LateAction {
         let Some(entry) = self.entries.get_mut(&cid) else {
-            return Verdict::Ignore;
+            return LateAction::Ignore;
         };
         if late.fin {
-            let life = self.life.max(Duration::from_secs(u64::from(entry.settle)));
+            let life = self
+                .life
+                .max(Duration::from_secs(u64::from(entry.three_pto_secs)));
             entry.expires = second_after(now, life);
         }
-        let answer_len = self
+        let reply_len = self
             .sealed_acks
             .get(&cid)
             .map_or(ACK_BYTES, |ack| ack.len());
-        let is_home = mapped(late.from) == entry.ip;
-        let is_soon = millis(now).wrapping_sub(entry.answered) < TIME_WAIT_ANSWER_GAP;
-        if is_soon || !(is_home || late.len >= answer_len) {
-            return Verdict::Ignore;
+        let is_same_ip = mapped(late.from) == entry.ip;
+        let is_rate_limited = millis(now).wrapping_sub(entry.replied_at) < TIME_WAIT_ANSWER_GAP;
+        if is_rate_limited || !(is_same_ip || late.len >= reply_len) {
+            return LateAction::Ignore;
         }
-        entry.answered = millis(now);
-        Verdict::Answer
+        entry.replied_at = millis(now);
+        LateAction::Reply
     }
 
     /// Writes the entry's ACK and returns its length, or `None` if there is no entry.
@@ -221,21 +223,21 @@ impl TimeWait {
     /// Evicts one of the entries that expire first, preferring one older than three probe timeouts.
     /// Only a few are examined. Returns false if there is nothing to evict.
     fn evict(&mut self, now: Time) -> bool {
-        const LOOKED_AT: usize = 16;
+        const SCAN_MAX: usize = 16;
         let now = second(now);
         let Some(mut first) = self.due.first_entry() else {
             return false;
         };
         let bucket = first.get_mut();
         let life = self.life;
-        let is_settled = |cid: &ConnectionId| {
+        let is_past_three_pto = |cid: &ConnectionId| {
             self.entries.get(cid).is_none_or(|entry| {
-                let life = seconds_up(life).max(u32::from(entry.settle));
-                let born = entry.expires.saturating_sub(life);
-                now >= born.saturating_add(u32::from(entry.settle))
+                let life = seconds_up(life).max(u32::from(entry.three_pto_secs));
+                let created = entry.expires.saturating_sub(life);
+                now >= created.saturating_add(u32::from(entry.three_pto_secs))
             })
         };
-        let at = bucket.iter().take(LOOKED_AT).position(is_settled);
+        let at = bucket.iter().take(SCAN_MAX).position(is_past_three_pto);
         let victim = match at.unwrap_or_default() {
             at if at < bucket.len() => Some(bucket.swap_remove(at)),
             _ => None,
@@ -260,13 +262,13 @@ impl TimeWait {
 /// The IDs of recently closed connections, which a replayed cookie could otherwise reopen.
 #[derive(Debug)]
 pub(super) struct Spent {
-    ids: HashMap<ConnectionId, (), Keyed>,
+    ids: HashMap<ConnectionId, (), KeyedHasher>,
     /// The IDs with their closing times, oldest first.
     closed: VecDeque<(Time, ConnectionId)>,
 }
 
 impl Spent {
-    pub(super) fn new(hash: &Keyed) -> Self {
+    pub(super) fn new(hash: &KeyedHasher) -> Self {
         Spent {
             ids: HashMap::with_hasher(hash.clone()),
             closed: VecDeque::new(),

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{CHUNK_BYTES, GAPS_MAX, REPAIR_BLOCK_BYTES_MAX};
 use crate::range_set::RangeSet;
-use crate::stream::linked::{KEPT_MIN, Linked};
-use crate::stream::tiles::Tiles;
+use crate::stream::chunks::ChunkStore;
+use crate::stream::slab_refs::{KEPT_MIN, SlabRefs};
 use crate::wire::{Offset, Slab, len_u64};
 
 /// The most bytes that one read copies into a new allocation. Allocators cache blocks of this size,
@@ -50,15 +50,15 @@ const COPIED_MAX: usize = 64 << 10;
 /// ```
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Assembler {
-    tiles: Tiles,
+    chunks: ChunkStore,
     #[serde(skip)]
-    linked: Linked,
+    slab_refs: SlabRefs,
     read_offset: Offset,
     /// The number of bytes below `read_offset` that were discarded instead of read.
     discarded: u64,
     rcv_nxt: Offset,
     /// The ranges received out of order. Each is preceded by one gap.
-    early: RangeSet,
+    out_of_order: RangeSet,
     keeps_history: bool,
     /// Bytes before `read_offset` that are still held, for forward error correction.
     #[serde(skip)]
@@ -125,15 +125,15 @@ impl Assembler {
     /// ```
     pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
         if len >= KEPT_MIN {
-            self.linked.begin(slab);
+            self.slab_refs.begin(slab);
         }
     }
 
     /// Ends the receive batch. If this stream's data fills less than half of the slab, the data is
     /// copied and the slab is released.
     pub fn end_train(&mut self) {
-        let tiles = &mut self.tiles;
-        self.linked.end(|at, data| tiles.write(at, data));
+        let chunks = &mut self.chunks;
+        self.slab_refs.end(|at, data| chunks.write(at, data));
     }
 
     /// Inserts a segment, which must end at or below `limit`, the right edge of the window.
@@ -157,21 +157,21 @@ impl Assembler {
             return Err(AssemblerError::BeyondWindow);
         }
         if at > self.rcv_nxt {
-            return self.insert_early(at, data, end);
+            return self.insert_out_of_order(at, data, end);
         }
         let known = self.rcv_nxt.len_since(at);
         if known >= data.len() {
             return Ok(Inserted::default());
         }
-        Ok(self.insert_next(&data[known..], end))
+        Ok(self.insert_in_order(&data[known..], end))
     }
 
     /// Inserts in-order data, which begins at `rcv_nxt`.
-    fn insert_next(&mut self, data: &[u8], end: Offset) -> Inserted {
+    fn insert_in_order(&mut self, data: &[u8], end: Offset) -> Inserted {
         let start = self.rcv_nxt;
-        if self.early.is_empty() {
-            if !self.linked.keep(start, data) {
-                self.tiles.write(start, data);
+        if self.out_of_order.is_empty() {
+            if !self.slab_refs.keep(start, data) {
+                self.chunks.write(start, data);
             }
             self.rcv_nxt = end;
             return Inserted {
@@ -183,12 +183,12 @@ impl Assembler {
         let new = self.write_missing(start, data, end);
         self.rcv_nxt = end;
         while let Some(range) = self
-            .early
+            .out_of_order
             .first()
             .filter(|range| range.start <= self.rcv_nxt.get())
         {
             self.rcv_nxt = self.rcv_nxt.max(Offset::new(range.end));
-            self.early.pop_first();
+            self.out_of_order.pop_first();
         }
         let advanced = self.rcv_nxt.len_since(start);
         Inserted {
@@ -200,20 +200,20 @@ impl Assembler {
     }
 
     /// Inserts out-of-order data, which begins beyond `rcv_nxt`.
-    fn insert_early(
+    fn insert_out_of_order(
         &mut self,
         at: Offset,
         data: &[u8],
         end: Offset,
     ) -> Result<Inserted, AssemblerError> {
         let range = at.get()..end.get();
-        if self.early.len() >= GAPS_MAX && !self.early.touches(&range) {
+        if self.out_of_order.len() >= GAPS_MAX && !self.out_of_order.touches(&range) {
             return Err(AssemblerError::TooManyGaps);
         }
         let below_highest = range.start..range.end.min(self.highest().get());
-        let filled_gap = self.early.missing(below_highest).next().is_some();
+        let filled_gap = self.out_of_order.missing(below_highest).next().is_some();
         let new = self.write_missing(at, data, end);
-        self.early.insert(range);
+        self.out_of_order.insert(range);
         Ok(Inserted {
             new,
             advanced: 0,
@@ -225,9 +225,9 @@ impl Assembler {
     /// Stores the bytes of `data` that were not received before, and returns their number.
     fn write_missing(&mut self, at: Offset, data: &[u8], end: Offset) -> usize {
         let mut new = 0;
-        for hole in self.early.missing(at.get()..end.get()) {
+        for hole in self.out_of_order.missing(at.get()..end.get()) {
             let (from, to) = (Offset::new(hole.start), Offset::new(hole.end));
-            self.tiles
+            self.chunks
                 .write(from, &data[from.len_since(at)..to.len_since(at)]);
             new += to.len_since(from);
         }
@@ -246,16 +246,16 @@ impl Assembler {
     pub fn read_bytes(&mut self, max: usize) -> Bytes {
         let start = self.read_offset;
         let end = start.plus_len(max.min(self.unread()).min(COPIED_MAX));
-        let end = self.linked.next_lendable(start, end).unwrap_or(end);
+        let end = self.slab_refs.next_lendable(start, end).unwrap_or(end);
         let len = end.len_since(start);
         let mut bytes = Vec::with_capacity(len);
-        let tiles = &self.tiles;
-        self.linked.walk(
+        let chunks = &self.chunks;
+        self.slab_refs.walk(
             start,
             end,
             &mut bytes,
             |bytes, part| bytes.extend_from_slice(part),
-            |bytes, from, to| tiles.append_to(from, to.len_since(from), bytes),
+            |bytes, from, to| chunks.append_to(from, to.len_since(from), bytes),
         );
         self.consume(len);
         bytes.into()
@@ -266,7 +266,7 @@ impl Assembler {
     /// `share` converts a slab to `Bytes`. It is called once per slab, and the results of this
     /// method are slices of that value.
     pub fn lend(&mut self, max: usize, share: impl FnOnce(Arc<Slab>) -> Bytes) -> Option<Bytes> {
-        let bytes = self.linked.lend(self.read_offset, max, share)?;
+        let bytes = self.slab_refs.lend(self.read_offset, max, share)?;
         self.consume(bytes.len());
         Some(bytes)
     }
@@ -287,7 +287,7 @@ impl Assembler {
     /// Returns whether all these bytes were received.
     pub(crate) fn has_received(&self, range: Range<Offset>) -> bool {
         let beyond = range.start.max(self.rcv_nxt).get()..range.end.get();
-        beyond.is_empty() || self.early.missing(beyond).next().is_none()
+        beyond.is_empty() || self.out_of_order.missing(beyond).next().is_none()
     }
 
     /// Returns whether all these bytes were received and are still in memory.
@@ -301,14 +301,14 @@ impl Assembler {
 
     /// Copies out bytes for which [`Assembler::holds`] is true.
     pub(crate) fn copy_held(&self, start: Offset, mut buf: &mut [u8]) {
-        let tiles = &self.tiles;
-        self.linked.walk(
+        let chunks = &self.chunks;
+        self.slab_refs.walk(
             start,
             start.plus_len(buf.len()),
             &mut buf,
             |rest, part| fill(rest, part.len(), |to| to.copy_from_slice(part)),
             |rest, from, to| {
-                fill(rest, to.len_since(from), |buf| tiles.copy_to(from, buf));
+                fill(rest, to.len_since(from), |buf| chunks.copy_to(from, buf));
             },
         );
     }
@@ -330,10 +330,10 @@ impl Assembler {
     /// Discards all unread data and frees its memory, for an aborted connection.
     pub fn clear(&mut self) {
         self.read_offset = self.rcv_nxt;
-        self.early = RangeSet::new();
+        self.out_of_order = RangeSet::new();
         self.history = 0;
-        self.tiles.clear(self.read_offset);
-        self.linked.clear();
+        self.chunks.clear(self.read_offset);
+        self.slab_refs.clear();
     }
 
     /// Marks the next `len` in-order bytes as read, and releases their memory.
@@ -348,12 +348,12 @@ impl Assembler {
 
     fn release(&mut self) {
         let held_from = self.held_from();
-        self.linked.release_below(held_from);
+        self.slab_refs.release_below(held_from);
         if held_from == self.highest() {
-            self.tiles.release_all(held_from);
-            self.early.shrink();
+            self.chunks.release_all(held_from);
+            self.out_of_order.shrink();
         } else {
-            self.tiles.release_below(held_from);
+            self.chunks.release_below(held_from);
         }
     }
 
@@ -374,12 +374,12 @@ impl Assembler {
 
     /// Returns the number of gaps in the received data.
     pub fn gaps(&self) -> usize {
-        self.early.len()
+        self.out_of_order.len()
     }
 
     /// Returns the offset after the highest byte received, in order or not.
     pub fn highest(&self) -> Offset {
-        self.early
+        self.out_of_order
             .last()
             .map_or(self.rcv_nxt, |range| Offset::new(range.end))
     }
@@ -390,17 +390,17 @@ impl Assembler {
     /// per gap, 16 per chunk, and 256. A window of 256 KiB therefore needs at most 279 KiB.
     /// Retained slabs add at most twice the window plus one slab.
     pub fn memory(&self) -> usize {
-        self.tiles.memory() + self.early.memory() + self.linked.memory()
+        self.chunks.memory() + self.out_of_order.memory() + self.slab_refs.memory()
     }
 
     /// Returns the most memory that inserting a segment could allocate, in bytes. This is 0 if the
     /// segment would stay in a slab that is already retained.
     pub fn room_for(&self, at: Offset, len: usize) -> usize {
-        let is_next = at == self.rcv_nxt && self.early.is_empty();
-        if len == 0 || (is_next && self.linked.has_room_for(len)) {
+        let is_next = at == self.rcv_nxt && self.out_of_order.is_empty();
+        if len == 0 || (is_next && self.slab_refs.has_room_for(len)) {
             return 0;
         }
-        len + 2 * CHUNK_BYTES + self.linked.room_for_next()
+        len + 2 * CHUNK_BYTES + self.slab_refs.room_for_next()
     }
 
     /// Frees spare memory. Call it when the connection has been idle for a while.
@@ -410,26 +410,26 @@ impl Assembler {
         if std::mem::take(&mut self.history) > 0 {
             self.release();
         }
-        self.tiles.shrink();
-        self.early.shrink();
-        self.linked.shrink();
+        self.chunks.shrink();
+        self.out_of_order.shrink();
+        self.slab_refs.shrink();
     }
 
     /// Asserts the internal invariants.
     #[cfg(test)]
     pub(super) fn invariants(&self) {
-        self.tiles.invariants(self.held_from());
-        self.linked.invariants(self.held_from(), self.rcv_nxt);
-        self.early.invariants();
+        self.chunks.invariants(self.held_from());
+        self.slab_refs.invariants(self.held_from(), self.rcv_nxt);
+        self.out_of_order.invariants();
         assert!(
             self.read_offset <= self.rcv_nxt,
-            "read what was not received"
+            "read offset beyond rcv_nxt"
         );
         assert!(self.gaps() <= GAPS_MAX, "more gaps than allowed");
-        if let Some(first) = self.early.first() {
+        if let Some(first) = self.out_of_order.first() {
             assert!(
                 first.start > self.rcv_nxt.get(),
-                "no gap before what came early"
+                "no gap before out-of-order data"
             );
         }
     }

@@ -136,18 +136,18 @@ impl RecvCredit {
     /// would then stall the sender while more than a quarter remains.
     pub fn wants_update(&self, rcv_nxt: Offset, read_offset: Offset, mss: u64) -> bool {
         let left = self.edge.since(rcv_nxt);
-        let is_short = left < self.worth_telling(mss).max(self.window / 4);
+        let is_short = left < self.min_step(mss).max(self.window / 4);
         is_short && self.next_edge(read_offset, mss).is_some()
     }
 
     /// Returns the new right edge, if it has advanced enough to be advertised.
     fn next_edge(&self, read_offset: Offset, mss: u64) -> Option<Offset> {
         let edge = read_offset.plus(self.window);
-        (edge.since(self.edge) >= self.worth_telling(mss)).then_some(edge)
+        (edge.since(self.edge) >= self.min_step(mss)).then_some(edge)
     }
 
     /// Returns the smallest step by which the edge advances, in bytes.
-    fn worth_telling(&self, mss: u64) -> u64 {
+    fn min_step(&self, mss: u64) -> u64 {
         mss.min(self.window / 2).max(1)
     }
 

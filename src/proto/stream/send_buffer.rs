@@ -222,13 +222,13 @@ impl SendBuffer {
         }
         self.lost.remove(numbers(&range));
         if range.start > self.snd_una {
-            return self.ack_early(&range);
+            return self.ack_out_of_order(&range);
         }
         self.ack_oldest(range.end)
     }
 
     /// Records a range that was acknowledged out of order. Returns the number of new bytes.
-    fn ack_early(&mut self, range: &Range<Offset>) -> usize {
+    fn ack_out_of_order(&mut self, range: &Range<Offset>) -> usize {
         let new = self
             .acked
             .missing(numbers(range))
@@ -257,7 +257,7 @@ impl SendBuffer {
         self.bytes.drop_front(freed);
         self.snd_una = una;
         if self.bytes.len() == 0 {
-            self.rest();
+            self.on_all_acked();
         }
         freed - counted
     }
@@ -340,7 +340,7 @@ impl SendBuffer {
     }
 
     /// Frees spare memory once all data is acknowledged. The ring is kept between close bursts.
-    fn rest(&mut self) {
+    fn on_all_acked(&mut self) {
         let was_large = self.bytes.ring_capacity() > IDLE_BYTES_MAX;
         if self.bursts != Bursts::Continuing {
             self.bytes.shrink(IDLE_BYTES_MAX);

@@ -38,10 +38,10 @@ pub(super) struct Store {
 /// A run of bytes with one location. It ends where the next piece starts.
 struct Piece {
     start: u64,
-    place: Place,
+    location: Location,
 }
 
-enum Place {
+enum Location {
     /// In the ring, at this position among all bytes ever copied into it.
     Ring(u64),
     Linked(Bytes),
@@ -59,13 +59,13 @@ impl Store {
         let follows_linked = matches!(
             self.pieces.back(),
             Some(Piece {
-                place: Place::Linked(_),
+                location: Location::Linked(_),
                 ..
             })
         );
         if follows_linked {
-            let place = Place::Ring(self.ring_first + len_u64(self.ring.len()));
-            self.append(place);
+            let location = Location::Ring(self.ring_first + len_u64(self.ring.len()));
+            self.append(location);
         }
         self.ring.extend(data);
         self.len += data.len();
@@ -81,18 +81,18 @@ impl Store {
         if self.pieces.is_empty() && self.len > 0 {
             self.pieces.push_back(Piece {
                 start: self.first,
-                place: Place::Ring(self.ring_first),
+                location: Location::Ring(self.ring_first),
             });
         }
         let len = data.len();
-        self.append(Place::Linked(data));
+        self.append(Location::Linked(data));
         self.len += len;
         self.pinned += len;
     }
 
-    fn append(&mut self, place: Place) {
+    fn append(&mut self, location: Location) {
         let start = self.first + len_u64(self.len);
-        self.pieces.push_back(Piece { start, place });
+        self.pieces.push_back(Piece { start, location });
     }
 
     /// Returns the number of bytes stored.
@@ -154,18 +154,18 @@ impl Store {
     fn piece_slices(&self, next: usize, from: usize, to: usize) -> (&[u8], &[u8]) {
         let position = self.first + len_u64(from);
         let piece = next.checked_sub(1).and_then(|index| self.pieces.get(index));
-        let at = |start: u64| usize::try_from(start).expect("a place in memory");
+        let at = |start: u64| usize::try_from(start).expect("the index fits in usize");
         match piece {
             Some(Piece {
                 start,
-                place: Place::Linked(bytes),
+                location: Location::Linked(bytes),
             }) => {
                 let begin = at(position - start);
                 (&bytes[begin..begin + (to - from)], &[])
             }
             Some(Piece {
                 start,
-                place: Place::Ring(copied),
+                location: Location::Ring(copied),
             }) => {
                 let begin = at(copied + (position - start) - self.ring_first);
                 self.ring_slices(begin, begin + (to - from))
@@ -188,7 +188,7 @@ impl Store {
         let mut left = count;
         while left > 0 {
             let front = self.pieces.front();
-            let is_ring = front.is_none_or(|piece| matches!(piece.place, Place::Ring(_)));
+            let is_ring = front.is_none_or(|piece| matches!(piece.location, Location::Ring(_)));
             let piece_len = self.piece_end(1);
             let now = left.min(piece_len);
             if is_ring {
@@ -209,14 +209,14 @@ impl Store {
 
     fn pop_piece(&mut self) {
         if let Some(Piece {
-            place: Place::Linked(bytes),
+            location: Location::Linked(bytes),
             ..
         }) = self.pieces.pop_front()
         {
             self.pinned -= bytes.len();
         }
         let front = self.pieces.front();
-        let is_ring = front.is_some_and(|piece| matches!(piece.place, Place::Ring(_)));
+        let is_ring = front.is_some_and(|piece| matches!(piece.location, Location::Ring(_)));
         if self.pieces.len() == 1 && is_ring {
             // All remaining data is in the ring, so the piece list is not needed.
             self.pieces.clear();
@@ -227,7 +227,7 @@ impl Store {
     fn trim_front(&mut self) {
         if let Some(Piece {
             start,
-            place: Place::Ring(copied),
+            location: Location::Ring(copied),
         }) = self.pieces.front_mut()
         {
             (*start, *copied) = (self.first, self.ring_first);

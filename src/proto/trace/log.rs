@@ -1,7 +1,7 @@
 //! Buffers a connection's events until its driver collects them.
 
 #[cfg(feature = "trace")]
-mod notes;
+mod buffer;
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use crate::trace::{Event, Fate, Metrics, Parameters, Stage};
 use crate::wire::PacketNumber;
 
 #[cfg(feature = "trace")]
-use notes::Notes;
+use buffer::EventBuffer;
 
 /// The ordered event log of one connection.
 ///
@@ -20,7 +20,7 @@ use notes::Notes;
 #[derive(Debug, Default)]
 pub struct Log {
     #[cfg(feature = "trace")]
-    notes: Option<Box<Notes>>,
+    buffer: Option<Box<EventBuffer>>,
 }
 
 /// Without the `trace` feature these methods do nothing, and the compiler removes their calls.
@@ -62,82 +62,84 @@ impl Log {
 impl Log {
     /// Starts recording events.
     pub(crate) fn start(&mut self) {
-        self.notes.get_or_insert_default();
+        self.buffer.get_or_insert_default();
     }
 
     /// Stops recording, and discards the buffered events.
     pub(crate) fn stop(&mut self) {
-        self.notes = None;
+        self.buffer = None;
     }
 
     /// Returns whether events are being recorded.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
-        self.notes.is_some()
+        self.buffer.is_some()
     }
 
     /// Records an event. The closure is called only while recording is on.
     #[inline]
     pub(crate) fn note(&mut self, at: Time, event: impl FnOnce() -> Event) {
-        if let Some(notes) = &mut self.notes {
-            notes.push(at, event());
+        if let Some(buffer) = &mut self.buffer {
+            buffer.push(at, event());
         }
     }
 
     /// Records a newly acknowledged packet. The packets of one ACK block are merged into one event.
     #[inline]
     pub(crate) fn note_acked(&mut self, at: Time, number: PacketNumber, was_lost: bool) {
-        if let Some(notes) = &mut self.notes {
-            notes.on_acked(at, number, was_lost);
+        if let Some(buffer) = &mut self.buffer {
+            buffer.on_acked(at, number, was_lost);
         }
     }
 
     /// Sets the outcome in the most recent `Received` event.
     pub(crate) fn settle_arrival(&mut self, fate: Fate) {
-        if let Some(notes) = &mut self.notes {
-            notes.settle_arrival(fate);
+        if let Some(buffer) = &mut self.buffer {
+            buffer.settle_arrival(fate);
         }
     }
 
     /// Records the metrics that have changed.
     pub(crate) fn note_metrics(&mut self, at: Time, present: &Metrics) {
-        if let Some(notes) = &mut self.notes {
-            notes.compare_metrics(at, present);
+        if let Some(buffer) = &mut self.buffer {
+            buffer.compare_metrics(at, present);
         }
     }
 
     /// Records an event for each part of the connection's state that has changed.
     pub(crate) fn note_changes(&mut self, at: Time, present: Told) {
-        if let Some(notes) = &mut self.notes {
-            notes.compare(at, present);
+        if let Some(buffer) = &mut self.buffer {
+            buffer.compare(at, present);
         }
     }
 
     /// Returns whether the transport parameters still need to be recorded.
     pub(crate) fn lacks_terms(&self) -> bool {
-        self.notes.as_ref().is_some_and(|notes| !notes.has_terms)
+        self.buffer
+            .as_ref()
+            .is_some_and(|buffer| !buffer.has_parameters)
     }
 
     /// Records the transport parameters of both sides.
     pub(crate) fn note_terms(&mut self, at: Time, terms: [Parameters; 2]) {
-        if let Some(notes) = &mut self.notes {
-            notes.has_terms = true;
+        if let Some(buffer) = &mut self.buffer {
+            buffer.has_parameters = true;
             terms
                 .into_iter()
-                .for_each(|terms| notes.push(at, Event::Parameters(terms)));
+                .for_each(|terms| buffer.push(at, Event::Parameters(terms)));
         }
     }
 
     /// Removes the `Sent` events from packet number `from` on, because those packets were not sent.
     pub(crate) fn unsend(&mut self, from: PacketNumber) {
-        if let Some(notes) = &mut self.notes {
-            notes.unsend(from);
+        if let Some(buffer) = &mut self.buffer {
+            buffer.unsend(from);
         }
     }
 
     /// Removes and returns the buffered events.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Record> + '_ {
-        self.notes.iter_mut().flat_map(|notes| notes.drain())
+        self.buffer.iter_mut().flat_map(|buffer| buffer.drain())
     }
 }
 

@@ -78,6 +78,10 @@ mod tests {
         };
         let news = told.news(&second);
         assert_eq!((news.cwnd, news.pacing_rate), (Some(13_000), None));
-        assert_eq!(told.pacing_rate, Some(0), "not known is no news");
+        assert_eq!(
+            told.pacing_rate,
+            Some(0),
+            "an unknown value is not a change"
+        );
     }
 }

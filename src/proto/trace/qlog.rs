@@ -12,7 +12,7 @@ use serde::{Serialize, Serializer};
 use crate::time::Time;
 use crate::trace::{About, Event, Record};
 
-use data::{Nothing, Word};
+use data::{Empty, OneField};
 
 /// Precedes each record, so that a truncated record does not corrupt the next (RFC 7464 s2.2).
 const RECORD_SEPARATOR: u8 = 0x1e;
@@ -32,10 +32,13 @@ pub(super) fn header(buffer: &mut Vec<u8>, about: &About) {
 /// Appends one event, with its time relative to `began`.
 pub(super) fn event(buffer: &mut Vec<u8>, began: Time, record: &Record) {
     let at = Millis::between(began, record.at);
-    let mut line = |name, data: &dyn Tell| data.tell(buffer, at, name);
+    let mut line = |name, data: &dyn EventData| data.write(buffer, at, name);
     match &record.event {
-        Event::Parameters(terms) => {
-            line("transport:parameters_set", &data::Parameters::new(terms));
+        Event::Parameters(parameters) => {
+            line(
+                "transport:parameters_set",
+                &data::Parameters::new(parameters),
+            );
         }
         Event::Sent {
             packet,
@@ -53,8 +56,8 @@ pub(super) fn event(buffer: &mut Vec<u8>, began: Time, record: &Record) {
         Event::Lost { number, trigger } => {
             line("recovery:packet_lost", &data::Lost::new(*number, *trigger));
         }
-        Event::Congested(cause) => line("aqueduct:congestion", &Word::Cause(cause)),
-        Event::Undone => line("aqueduct:reduction_undone", &Nothing {}),
+        Event::Congested(cause) => line("aqueduct:congestion", &OneField::Cause(cause)),
+        Event::Undone => line("aqueduct:reduction_undone", &Empty {}),
         Event::RepairSent { block, bytes } => {
             line(
                 "aqueduct:repair_sent",
@@ -79,7 +82,7 @@ pub(super) fn event(buffer: &mut Vec<u8>, began: Time, record: &Record) {
             "connectivity:connection_state_updated",
             &data::State::new(*stage, name),
         ),
-        Event::Limited(limit) => line("aqueduct:sender_limited", &Word::Limit(limit)),
+        Event::Limited(limit) => line("aqueduct:sender_limited", &OneField::Limit(limit)),
         Event::Mtu { old, new } => {
             line(
                 "connectivity:mtu_updated",
@@ -89,7 +92,7 @@ pub(super) fn event(buffer: &mut Vec<u8>, began: Time, record: &Record) {
                 },
             );
         }
-        Event::Ecn(new) => line("recovery:ecn_state_updated", &Word::New(new)),
+        Event::Ecn(new) => line("recovery:ecn_state_updated", &OneField::New(new)),
         Event::Path(remote) => line("connectivity:path_updated", &data::Path::new(remote)),
         Event::Closed(reason) => {
             line(
@@ -97,17 +100,17 @@ pub(super) fn event(buffer: &mut Vec<u8>, began: Time, record: &Record) {
                 &data::Closed::new(reason.as_ref()),
             );
         }
-        Event::Cut => line("aqueduct:trace_cut", &Nothing {}),
+        Event::Cut => line("aqueduct:trace_cut", &Empty {}),
     }
 }
 
 /// The data of an event. Unlike `Serialize`, this can be used as a trait object.
-trait Tell {
-    fn tell(&self, buffer: &mut Vec<u8>, at: Millis, name: &'static str);
+trait EventData {
+    fn write(&self, buffer: &mut Vec<u8>, at: Millis, name: &'static str);
 }
 
-impl<D: Serialize> Tell for D {
-    fn tell(&self, buffer: &mut Vec<u8>, at: Millis, name: &'static str) {
+impl<D: Serialize> EventData for D {
+    fn write(&self, buffer: &mut Vec<u8>, at: Millis, name: &'static str) {
         line(buffer, at, name, self);
     }
 }

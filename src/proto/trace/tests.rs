@@ -49,7 +49,7 @@ fn started() -> Log {
 #[test]
 fn disabled_log_constructs_no_events() {
     let mut log = Log::default();
-    log.note(at(1), || panic!("made for nobody"));
+    log.note(at(1), || panic!("event constructed while disabled"));
     log.note_acked(at(1), number(1), false);
     assert_eq!(log.drain().count(), 0);
     log.start();
@@ -69,11 +69,7 @@ fn overflowing_log_ends_with_one_cut_event() {
     assert_eq!(records.len(), TRACE_RECORDS_MAX + 1);
     assert_eq!(records[TRACE_RECORDS_MAX].event, Event::Cut);
     log.note(at(2), || Event::Undone);
-    assert_eq!(
-        log.drain().count(),
-        0,
-        "what would follow is missing its past"
-    );
+    assert_eq!(log.drain().count(), 0, "nothing is recorded after the cut");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::trace::{About, Record};
 /// The buffer is flushed when it reaches this many bytes.
 const CHUNK: usize = 64 << 10;
 /// The buffer is also flushed by the first event that comes this long after the previous flush.
-const HELD_BACK: Duration = Duration::from_secs(1);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A writer for one trace in qlog 0.3 format, as a JSON text sequence (RFC 7464).
 ///
@@ -68,7 +68,7 @@ impl<W: io::Write> Writer<W> {
             return;
         }
         qlog::event(&mut self.buffer, self.began, record);
-        if self.buffer.len() >= CHUNK || record.at - self.written_at >= HELD_BACK {
+        if self.buffer.len() >= CHUNK || record.at - self.written_at >= FLUSH_INTERVAL {
             self.written_at = record.at;
             self.flush();
         }

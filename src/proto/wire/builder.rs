@@ -103,7 +103,7 @@ impl<'b> PacketBuilder<'b> {
     pub fn version(&mut self, version: u8) {
         debug_assert!(
             version == VERSION || self.kind == Kind::Versions,
-            "only VERSIONS speaks for another version"
+            "only VERSIONS may carry another version"
         );
         debug_assert!(version < 16, "a version has four bits");
         self.version = version;
@@ -164,7 +164,7 @@ impl<'b> PacketBuilder<'b> {
         debug_assert!(self.kind.may_carry_ack(), "this kind carries no ACK block");
         debug_assert!(
             u64::from(fields.unread) <= fields.ack_offset.get(),
-            "what is unread was received"
+            "unread bytes must not exceed the ACK offset"
         );
         let top = ranges.next().expect("an ACK block has a range");
         let ecn_len = fields.ecn.map_or(0, |_| ECN_LEN);
@@ -295,8 +295,8 @@ impl<'b> PacketBuilder<'b> {
         len: usize,
         payload: impl Iterator<Item = &'p [u8]>,
     ) -> usize {
-        debug_assert_eq!(self.len, self.header_len, "all of the payload is elsewhere");
-        assert!(len <= self.room(), "a payload within its room");
+        debug_assert_eq!(self.len, self.header_len, "no payload may have been copied");
+        assert!(len <= self.room(), "the payload must fit the buffer");
         self.payload_len = len;
         let base = self.base();
         let header = &mut self.buffer[..self.len];

@@ -155,9 +155,9 @@ impl<'d> Options<'d> {
 }
 
 /// Stores an option's value, rejecting duplicates. A `value` of `None` means a wrong length.
-fn once<T>(id: u8, place: &mut Option<T>, value: Option<T>) -> Result<(), DecodeError> {
+fn once<T>(id: u8, slot: &mut Option<T>, value: Option<T>) -> Result<(), DecodeError> {
     let value = value.ok_or(DecodeError::OptionLength(id))?;
-    match place.replace(value) {
+    match slot.replace(value) {
         Some(_) => Err(DecodeError::OptionTwice(id)),
         None => Ok(()),
     }

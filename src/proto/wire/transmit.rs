@@ -1,6 +1,6 @@
 //! Batches of outgoing datagrams, and the addresses and ECN marks that accompany datagrams.
 
-mod hollow;
+mod scatter_gather;
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
@@ -70,7 +70,7 @@ pub struct Batch {
     count: usize,
     ended: bool,
     /// Whether the driver supports scatter-gather sends.
-    may_be_hollow: bool,
+    can_gather: bool,
     /// The stream range of a payload that was left in the send buffer instead of being copied here.
     hollow: Option<Range<Offset>>,
     /// The datagrams are still plaintext, and must be encrypted.
@@ -93,7 +93,7 @@ impl Batch {
             segment: 0,
             count: 0,
             ended: false,
-            may_be_hollow: false,
+            can_gather: false,
             hollow: None,
             wants_seal: false,
         }

@@ -1,7 +1,7 @@
 use super::*;
 
-fn said() -> Said {
-    Said {
+fn params() -> SynParams {
+    SynParams {
         cid: ConnectionId::new(0xc11e).expect("not 0"),
         first: PacketNumber::new(0x3fff_ffff),
         window: Window::new(u32::MAX),
@@ -29,55 +29,55 @@ fn millis(at: u64) -> Time {
 #[test]
 fn cookie_round_trips_syn_parameters() {
     let cookies = cookies(1);
-    let bare = Said {
+    let bare = SynParams {
         max_ack_delay: None,
         idle_timeout: None,
         dgram_max: None,
         features: None,
         incarnation: None,
-        ..said()
+        ..params()
     };
-    let some = Said {
+    let some = SynParams {
         dgram_max: Some(0),
         incarnation: None,
-        ..said()
+        ..params()
     };
-    for said in [said(), bare, some] {
-        let minted = cookies.mint(millis(90_000), from(), &said, Window::new(77));
-        let proof = cookies.verify(millis(90_250), from(), minted.cid, &minted.cookie);
-        let expected = Proof {
-            said,
-            promised: Window::new(77),
-            first: minted.first,
+    for params in [params(), bare, some] {
+        let issued = cookies.issue(millis(90_000), from(), &params, Window::new(77));
+        let verified = cookies.verify(millis(90_250), from(), issued.cid, &issued.cookie);
+        let expected = VerifiedCookie {
+            params,
+            advertised: Window::new(77),
+            first: issued.first,
             age: Duration::from_millis(250),
         };
-        assert_eq!(proof, Ok(expected));
+        assert_eq!(verified, Ok(expected));
     }
 }
 
 #[test]
 fn modified_or_truncated_cookie_is_rejected() {
     let cookies = cookies(1);
-    let minted = cookies.mint(millis(90_000), from(), &said(), Window::new(77));
+    let issued = cookies.issue(millis(90_000), from(), &params(), Window::new(77));
     for bit in 0..COOKIE_BYTES * 8 {
-        let mut cookie = minted.cookie;
+        let mut cookie = issued.cookie;
         cookie[bit / 8] ^= 1 << (bit % 8);
-        let verdict = cookies.verify(millis(90_000), from(), minted.cid, &cookie);
-        assert!(verdict.is_err(), "bit {bit}");
+        let result = cookies.verify(millis(90_000), from(), issued.cid, &cookie);
+        assert!(result.is_err(), "bit {bit}");
     }
     for len in 0..COOKIE_BYTES {
-        let verdict = cookies.verify(millis(90_000), from(), minted.cid, &minted.cookie[..len]);
-        assert_eq!(verdict, Err(BadCookie::Forged), "{len} bytes");
+        let result = cookies.verify(millis(90_000), from(), issued.cid, &issued.cookie[..len]);
+        assert_eq!(result, Err(BadCookie::Forged), "{len} bytes");
     }
 }
 
 #[test]
 fn cookie_lasts_thirty_seconds_across_key_rotation() {
     let cookies = cookies(1);
-    for minted_at in [
+    for issued_at in [
         0, 29_999, 30_000, 31_000, 59_999, 60_000, 100_000, 15_360_000,
     ] {
-        let minted = cookies.mint(millis(minted_at), from(), &said(), Window::new(77));
+        let issued = cookies.issue(millis(issued_at), from(), &params(), Window::new(77));
         for (age, is_good) in [
             (0, true),
             (30_000, true),
@@ -85,12 +85,12 @@ fn cookie_lasts_thirty_seconds_across_key_rotation() {
             (60_000, false),
             (125_000, false),
         ] {
-            let now = millis(minted_at + age);
-            let verdict = cookies.verify(now, from(), minted.cid, &minted.cookie);
+            let now = millis(issued_at + age);
+            let result = cookies.verify(now, from(), issued.cid, &issued.cookie);
             assert_eq!(
-                verdict.is_ok(),
+                result.is_ok(),
                 is_good,
-                "minted at {minted_at}, {age} ms old"
+                "minted at {issued_at}, {age} ms old"
             );
         }
     }
@@ -100,16 +100,16 @@ fn cookie_lasts_thirty_seconds_across_key_rotation() {
 fn keys_differ_by_epoch_and_by_endpoint() {
     let one = cookies(1);
     let now = millis(1_000);
-    let minted = one.mint(now, from(), &said(), Window::new(77));
-    let verdict = cookies(2).verify(now, from(), minted.cid, &minted.cookie);
-    assert_eq!(verdict, Err(BadCookie::Forged));
+    let issued = one.issue(now, from(), &params(), Window::new(77));
+    let result = cookies(2).verify(now, from(), issued.cid, &issued.cookie);
+    assert_eq!(result, Err(BadCookie::Forged));
     // After 256 epochs the key ID repeats, but the key is different.
     let later = millis(256 * 60_000 + 1_000);
-    let verdict = one.verify(later, from(), minted.cid, &minted.cookie);
-    assert_eq!(verdict, Err(BadCookie::Forged));
+    let result = one.verify(later, from(), issued.cid, &issued.cookie);
+    assert_eq!(result, Err(BadCookie::Forged));
     // A client's connection ID is constant within an epoch, and changes in the next.
-    let ids =
-        [1_000, 59_999, 60_000].map(|at| one.mint(millis(at), from(), &said(), Window::new(7)).cid);
+    let ids = [1_000, 59_999, 60_000]
+        .map(|at| one.issue(millis(at), from(), &params(), Window::new(7)).cid);
     assert_eq!(ids[0], ids[1]);
     assert_ne!(ids[1], ids[2]);
 }
@@ -117,25 +117,25 @@ fn keys_differ_by_epoch_and_by_endpoint() {
 #[test]
 fn ids_depend_on_address_port_and_client() {
     let cookies = cookies(1);
-    let mint = |from: &str, cid: u64| {
-        let said = Said {
+    let issue = |from: &str, cid: u64| {
+        let params = SynParams {
             cid: ConnectionId::new(cid).expect("not 0"),
-            ..said()
+            ..params()
         };
-        let minted = cookies.mint(
+        let issued = cookies.issue(
             millis(0),
             from.parse().expect("an address"),
-            &said,
+            &params,
             Window::new(7),
         );
-        (minted.cid, minted.first)
+        (issued.cid, issued.first)
     };
     let all = [
-        mint("192.0.2.7:1", 1),
-        mint("192.0.2.7:2", 1),
-        mint("192.0.2.8:1", 1),
-        mint("[2001:db8::1]:1", 1),
-        mint("192.0.2.7:1", 2),
+        issue("192.0.2.7:1", 1),
+        issue("192.0.2.7:2", 1),
+        issue("192.0.2.8:1", 1),
+        issue("[2001:db8::1]:1", 1),
+        issue("192.0.2.7:1", 2),
     ];
     for (at, one) in all.iter().enumerate() {
         for other in &all[..at] {
@@ -144,7 +144,7 @@ fn ids_depend_on_address_port_and_client() {
         }
     }
     // An IPv4 address and its IPv4-mapped form are the same client.
-    assert_eq!(mint("192.0.2.7:1", 1), mint("[::ffff:192.0.2.7]:1", 1));
+    assert_eq!(issue("192.0.2.7:1", 1), issue("[::ffff:192.0.2.7]:1", 1));
 }
 
 /// The connection IDs that a server issues must be unpredictable.
@@ -179,9 +179,9 @@ fn encoded_body_fills_its_buffer_exactly() {
     let mut bytes = [0; BODY_BYTES];
     let mut writer = Writer(&mut bytes);
     let body = Body {
-        minted: millis(1),
-        promised: Window::new(2),
-        said: said(),
+        issued: millis(1),
+        advertised: Window::new(2),
+        params: params(),
     };
     body.encode(9, &mut writer);
     assert!(writer.0.is_empty());

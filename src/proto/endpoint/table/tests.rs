@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn table() -> Table {
-    Table::new(&Keyed::new([9; 16]))
+    Table::new(&KeyedHasher::new([9; 16]))
 }
 
 fn id(bits: u64) -> ConnectionId {
@@ -149,7 +149,7 @@ fn slot_with_exhausted_generations_is_not_reused() {
 /// Similar IDs must not collide, or a peer could flood one hash bucket.
 #[test]
 fn similar_ids_hash_to_different_buckets() {
-    let keyed = Keyed::new([9; 16]);
+    let keyed = KeyedHasher::new([9; 16]);
     let mut buckets = vec![0_u32; 1 << 12];
     for high in 0..1_u64 << 16 {
         let hash = keyed.hash_one(id((high << 48) | 1));

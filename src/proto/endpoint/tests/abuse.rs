@@ -1,6 +1,6 @@
 //! Tests of forged, flooded and spoofed packets from unknown peers.
 
-use super::leaving::capacity;
+use super::closed::capacity;
 use super::*;
 
 /// Sends 100,000 packets that are valid except for their forged cookies.
@@ -8,40 +8,40 @@ use super::*;
 fn no_forged_cookie_opens_a_connection() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let mut chance = Random::new(31);
-    let answer = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
+    let mut rng = Random::new(31);
+    let syn_ack = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
     let mut cookie = [0; 112];
     for round in 0..100_000 {
         let forged = match round % 4 {
             // Flip one or two bits of a valid cookie.
             0 | 1 => {
-                let forged = &mut cookie[..answer.cookie.len()];
-                forged.copy_from_slice(&answer.cookie);
+                let forged = &mut cookie[..syn_ack.cookie.len()];
+                forged.copy_from_slice(&syn_ack.cookie);
                 for _ in 0..=round % 4 {
-                    let bit = chance.below(answer.cookie.len() * 8);
+                    let bit = rng.below(syn_ack.cookie.len() * 8);
                     forged[bit / 8] ^= 1 << (bit % 8);
                 }
-                if *forged == answer.cookie[..] {
+                if *forged == syn_ack.cookie[..] {
                     continue;
                 }
                 forged
             }
             // Keep the version and key ID, and randomize the rest.
             2 => {
-                let forged = &mut cookie[..answer.cookie.len()];
-                chance.fill(forged);
-                forged[..2].copy_from_slice(&answer.cookie[..2]);
+                let forged = &mut cookie[..syn_ack.cookie.len()];
+                rng.fill(forged);
+                forged[..2].copy_from_slice(&syn_ack.cookie[..2]);
                 forged
             }
             // Random bytes of any length.
             _ => {
-                let len = chance.below(113);
-                chance.fill(&mut cookie[..len]);
+                let len = rng.below(113);
+                rng.fill(&mut cookie[..len]);
                 &mut cookie[..len]
             }
         };
         let reason = host
-            .receive(secs(100), from, &with_cookie(answer.opening.cid, forged))
+            .receive(secs(100), from, &with_cookie(syn_ack.opening.cid, forged))
             .drop_reason();
         assert!(matches!(
             reason,
@@ -49,7 +49,7 @@ fn no_forged_cookie_opens_a_connection() {
         ));
     }
     assert!(host.endpoint.is_empty());
-    host.receive(secs(100), from, &third(&answer)).arrival();
+    host.receive(secs(100), from, &third(&syn_ack)).arrival();
 }
 
 /// A million SYNs from 100,000 addresses allocate no memory, and legitimate clients still connect.
@@ -58,7 +58,7 @@ fn syn_flood_neither_allocates_nor_blocks_clients() {
     let mut host = Host::new(Listening::Yes);
     let mut syn = Syn::new(1).bytes();
     let before = capacity(&host.endpoint);
-    let mut honest = 0;
+    let mut legitimate = 0;
     for count in 1..=1_000_000_u64 {
         let now = Time::from_micros(count * 10);
         syn[24..32].copy_from_slice(&count.to_be_bytes());
@@ -73,10 +73,10 @@ fn syn_flood_neither_allocates_nor_blocks_clients() {
         assert!(matches!(route, Route::Reply(_)));
         if count % 20_000 == 0 {
             host.open(now, address(CLIENT), count << 32);
-            honest += 1;
+            legitimate += 1;
         }
     }
-    assert_eq!((honest, host.endpoint.len()), (50, 50));
+    assert_eq!((legitimate, host.endpoint.len()), (50, 50));
     assert!(capacity(&host.endpoint) - before < 1_000);
     assert_eq!(host.endpoint.limit.capacity(), 0);
 }
@@ -94,14 +94,14 @@ fn only_numbered_packets_get_unknown_reply() {
             assert!(matches!(unknown.body, Body::Unknown));
             assert_eq!((unknown.dcid, unknown.pn.get()), (Some(id(0xabc)), 9));
 
-            let mut spoiled = packet.clone();
-            spoiled[17] ^= 4;
+            let mut corrupted = packet.clone();
+            corrupted[17] ^= 4;
             assert_eq!(
-                host.receive(secs(0), from, &spoiled).drop_reason(),
+                host.receive(secs(0), from, &corrupted).drop_reason(),
                 DropReason::Checksum
             );
         }
-        for packet in answers(id(0xabc)) {
+        for packet in reply_packets(id(0xabc)) {
             let reason = host.receive(secs(0), from, &packet).drop_reason();
             assert_eq!(reason, DropReason::NoConnection);
         }
@@ -195,10 +195,10 @@ fn reflector_and_multicast_addresses_get_no_reply() {
 /// No datagram from an unknown peer, whether random or nearly valid, gets a longer reply.
 #[test]
 fn replies_are_never_longer_than_requests() {
-    let mut chance = Random::new(17);
+    let mut rng = Random::new(17);
     let mut worst = 0.0_f64;
     let mut replies = 0;
-    let canonical: Vec<Vec<u8>> = answers(id(6))
+    let canonical: Vec<Vec<u8>> = reply_packets(id(6))
         .into_iter()
         .chain(numbered(id(6)))
         .chain([
@@ -210,15 +210,15 @@ fn replies_are_never_longer_than_requests() {
     for listening in [Listening::No, Listening::Yes] {
         let mut host = Host::new(listening);
         for round in 0..100_000_u64 {
-            let mut packet = canonical[chance.below(canonical.len())].clone();
+            let mut packet = canonical[rng.below(canonical.len())].clone();
             match round % 3 {
                 0 => {
-                    packet.resize(chance.below(400), 0);
-                    chance.fill(&mut packet);
+                    packet.resize(rng.below(400), 0);
+                    rng.fill(&mut packet);
                 }
                 1 => {
-                    let at = chance.below(packet.len());
-                    packet[at] = chance.next() as u8;
+                    let at = rng.below(packet.len());
+                    packet[at] = rng.next() as u8;
                 }
                 _ => {}
             }
@@ -228,7 +228,7 @@ fn replies_are_never_longer_than_requests() {
                 let checksum = integrity::checksum(&packet).to_be_bytes();
                 packet[4..8].copy_from_slice(&checksum);
             }
-            let ip = std::net::Ipv4Addr::from(0x0a00_0000 + (chance.next() as u32 >> 8));
+            let ip = std::net::Ipv4Addr::from(0x0a00_0000 + (rng.next() as u32 >> 8));
             let from = SocketAddr::from((ip, 40_000));
             let now = Time::from_millis(round * 10);
             if let Outcome::Reply(reply) = host.receive(now, from, &packet) {
@@ -248,7 +248,7 @@ fn replies_are_never_longer_than_requests() {
 fn spoofed_packet_cannot_start_a_reply_loop() {
     let from = [address("192.0.2.1:4000"), address("198.51.100.1:4000")];
     for listening in [Listening::No, Listening::Yes] {
-        let mut triggers = answers(id(6));
+        let mut triggers = reply_packets(id(6));
         triggers.extend(numbered(id(6)));
         triggers.push(Syn::new(8).bytes());
         triggers.push(with_cookie(id(6), &[1; 71]));
@@ -271,7 +271,7 @@ fn spoofed_packet_cannot_start_a_reply_loop() {
                 .remove(secs(0), handle, Farewell::TimeWait(last));
         }
         triggers.push(data(open_a.local_cid, 5, &[0; 100]));
-        triggers.extend(answers(open_a.local_cid));
+        triggers.extend(reply_packets(open_a.local_cid));
         for (second, trigger) in (1..).zip(triggers) {
             let (mut packet, mut to, mut count) = (trigger, 0, 0);
             while let Outcome::Reply(reply) = hosts[to].receive(secs(second), from[1 - to], &packet)
@@ -288,17 +288,17 @@ fn spoofed_packet_cannot_start_a_reply_loop() {
 fn corrupted_packets_are_dropped_without_state() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let answer = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
+    let syn_ack = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
     let mut cases = 0_u32;
-    for packet in [Syn::new(8).bytes(), third(&answer), fin(id(6), 4)] {
+    for packet in [Syn::new(8).bytes(), third(&syn_ack), fin(id(6), 4)] {
         for at in 0..packet.len() {
-            let mut spoiled = packet.clone();
+            let mut corrupted = packet.clone();
             for value in (0..=255_u8).step_by(3) {
-                spoiled[at] = value;
-                if spoiled == packet {
+                corrupted[at] = value;
+                if corrupted == packet {
                     continue;
                 }
-                let outcome = host.receive(secs(1), from, &spoiled);
+                let outcome = host.receive(secs(1), from, &corrupted);
                 assert!(matches!(outcome, Outcome::Drop(_)), "byte {at} as {value}");
                 cases += 1;
             }

@@ -16,13 +16,13 @@ fn cookie_handshake_preserves_parameters_of_both_sides() {
         grease: true,
         ..Options::default()
     };
-    let answer = host.syn_ack(secs(10), from, &syn.bytes());
-    assert_eq!(answer.dcid, id(0xc11e));
-    assert_eq!((answer.opening.clock, answer.opening.service), (77, 0));
-    assert_eq!(answer.opening.window.get(), Config::new().receive_window);
-    assert_eq!(answer.incarnation, Some(host.endpoint.incarnation()));
-    assert!((1..1 << 30).contains(&answer.pn));
-    assert!(host.endpoint.is_empty(), "a SYN leaves nothing behind");
+    let syn_ack = host.syn_ack(secs(10), from, &syn.bytes());
+    assert_eq!(syn_ack.dcid, id(0xc11e));
+    assert_eq!((syn_ack.opening.clock, syn_ack.opening.service), (77, 0));
+    assert_eq!(syn_ack.opening.window.get(), Config::new().receive_window);
+    assert_eq!(syn_ack.incarnation, Some(host.endpoint.incarnation()));
+    assert!((1..1 << 30).contains(&syn_ack.pn));
+    assert!(host.endpoint.is_empty(), "a SYN creates no state");
 
     let later = secs(10) + Duration::from_millis(35);
     let to_ip = Some(address("198.51.100.1:1").ip());
@@ -30,18 +30,18 @@ fn cookie_handshake_preserves_parameters_of_both_sides() {
         to_ip,
         ..meta(from)
     };
-    let arrival = host.receive_meta(later, &meta, &third(&answer)).arrival();
+    let arrival = host.receive_meta(later, &meta, &third(&syn_ack)).arrival();
     assert_eq!(arrival.remote(), from);
     let (handle, open, _) = host.endpoint.admit(arrival);
     assert_eq!((open.remote, open.local_ip), (from, to_ip));
     assert_eq!(
         (open.local_cid, open.peer_cid),
-        (answer.opening.cid, id(0xc11e))
+        (syn_ack.opening.cid, id(0xc11e))
     );
-    assert_eq!(open.local_first.get(), u64::from(answer.pn));
+    assert_eq!(open.local_first.get(), u64::from(syn_ack.pn));
     assert_eq!(open.peer_first.get(), 1_000);
     assert_eq!(open.window.get(), 100_000);
-    assert_eq!(open.promised_window, answer.opening.window);
+    assert_eq!(open.promised_window, syn_ack.opening.window);
     assert_eq!(open.max_datagram, 1_472);
     assert_eq!(open.rtt, Some(Duration::from_millis(35)));
     assert_eq!(open.max_ack_delay, syn.options.max_ack_delay);
@@ -50,7 +50,7 @@ fn cookie_handshake_preserves_parameters_of_both_sides() {
     assert_eq!((open.features, open.incarnation), (Some(5), Some(99)));
 
     // All later packets for this ID go to the connection, including a duplicate third packet.
-    for packet in [third(&answer), data(open.local_cid, 1_001, b"more")] {
+    for packet in [third(&syn_ack), data(open.local_cid, 1_001, b"more")] {
         match host.receive(later, from, &packet) {
             Outcome::Connection(to, Kind::Data) => assert_eq!(to, handle),
             other => panic!("{other:?}"),
@@ -77,12 +77,12 @@ fn synack_window_survives_configuration_change() {
         .with_receive_window(1 << 20)
         .with_idle_timeout(Some(Duration::from_secs(9)));
     host.endpoint.set_listening(Listening::Yes, &wide);
-    let answer = host.syn_ack(secs(0), address(CLIENT), &Syn::new(4).bytes());
-    assert_eq!(answer.opening.window.get(), 1 << 20);
-    assert_eq!(answer.idle_timeout, Some(Duration::from_secs(9)));
+    let syn_ack = host.syn_ack(secs(0), address(CLIENT), &Syn::new(4).bytes());
+    assert_eq!(syn_ack.opening.window.get(), 1 << 20);
+    assert_eq!(syn_ack.idle_timeout, Some(Duration::from_secs(9)));
     host.listening(Listening::Yes);
     let arrival = host
-        .receive(secs(1), address(CLIENT), &third(&answer))
+        .receive(secs(1), address(CLIENT), &third(&syn_ack))
         .arrival();
     assert_eq!(
         host.endpoint.admit(arrival).1.promised_window.get(),
@@ -141,7 +141,7 @@ fn syn_does_not_affect_live_connection() {
 fn handshake_is_refused_without_a_listener() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let answer = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
+    let syn_ack = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
     host.listening(Listening::No);
 
     let refused = host.receive(secs(1), from, &Syn::new(8).bytes()).reply();
@@ -159,7 +159,7 @@ fn handshake_is_refused_without_a_listener() {
         "the SYN's"
     );
 
-    let refused = host.receive(secs(1), from, &third(&answer)).reply();
+    let refused = host.receive(secs(1), from, &third(&syn_ack)).reply();
     let packet = wire::decode(&refused).expect("a packet");
     assert!(matches!(
         packet.body,
@@ -169,11 +169,11 @@ fn handshake_is_refused_without_a_listener() {
         }
     ));
     // The RST carries the server's next packet number, which the client knows from the SYNACK.
-    assert_eq!((packet.dcid, packet.pn.get()), (Some(id(8)), answer.pn));
+    assert_eq!((packet.dcid, packet.pn.get()), (Some(id(8)), syn_ack.pn));
 
-    let mut cookie = answer.cookie.clone();
+    let mut cookie = syn_ack.cookie.clone();
     cookie[20] ^= 1;
-    let forged = with_cookie(answer.opening.cid, &cookie);
+    let forged = with_cookie(syn_ack.opening.cid, &cookie);
     let reason = host.receive(secs(1), from, &forged).drop_reason();
     assert_eq!(reason, DropReason::CookieForged);
     assert!(host.endpoint.is_empty());
@@ -183,17 +183,17 @@ fn handshake_is_refused_without_a_listener() {
 fn full_backlog_drops_handshakes_silently() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let answer = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
+    let syn_ack = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
     host.listening(Listening::Full);
     let mut foreign = Syn::new(8).bytes();
     set_version(&mut foreign, 7);
-    for packet in [Syn::new(8).bytes(), third(&answer), foreign] {
+    for packet in [Syn::new(8).bytes(), third(&syn_ack), foreign] {
         let reason = host.receive(secs(1), from, &packet).drop_reason();
         assert_eq!(reason, DropReason::BacklogFull);
     }
     assert_eq!(host.endpoint.dropped(DropReason::BacklogFull), 3);
     host.listening(Listening::Yes);
-    host.receive(secs(2), from, &third(&answer)).arrival();
+    host.receive(secs(2), from, &third(&syn_ack)).arrival();
 }
 
 fn set_version(datagram: &mut [u8], version: u8) {
@@ -288,15 +288,15 @@ fn unsupported_version_syn_gets_versions_reply() {
 fn cookie_is_bound_to_client_and_lifetime() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let answer = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
-    let packet = third(&answer);
+    let syn_ack = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
+    let packet = third(&syn_ack);
     for other in ["192.0.2.7:40001", "192.0.2.8:40000", "[2001:db8::1]:40000"] {
         let reason = host
             .receive(secs(100), address(other), &packet)
             .drop_reason();
         assert_eq!(reason, DropReason::CookieForged, "{other}");
     }
-    let other_id = with_cookie(id(answer.opening.cid.get() ^ 1), &answer.cookie);
+    let other_id = with_cookie(id(syn_ack.opening.cid.get() ^ 1), &syn_ack.cookie);
     let reason = host.receive(secs(100), from, &other_id).drop_reason();
     assert_eq!(reason, DropReason::CookieForged);
 
@@ -324,8 +324,8 @@ fn only_intact_packets_reach_a_live_connection() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
-    let stranger = address("203.0.113.9:9");
-    for packet in answers(open.local_cid)
+    let other_source = address("203.0.113.9:9");
+    for packet in reply_packets(open.local_cid)
         .iter()
         .chain(&numbered(open.local_cid))
     {
@@ -334,13 +334,13 @@ fn only_intact_packets_reach_a_live_connection() {
             continue;
         }
         // The source address is not checked here, because the connection validates paths.
-        for from in [from, stranger] {
+        for from in [from, other_source] {
             let outcome = host.receive(secs(0), from, packet);
             assert!(matches!(outcome, Outcome::Connection(to, k) if to == handle && k == kind));
         }
-        let mut spoiled = packet.clone();
-        *spoiled.last_mut().expect("not empty") ^= 1;
-        let reason = host.receive(secs(0), from, &spoiled).drop_reason();
+        let mut corrupted = packet.clone();
+        *corrupted.last_mut().expect("not empty") ^= 1;
+        let reason = host.receive(secs(0), from, &corrupted).drop_reason();
         assert_eq!(reason, DropReason::Checksum);
     }
 }
@@ -422,7 +422,7 @@ fn handshake_replies_are_routed_by_syn_id() {
     let mut host = Host::new(Listening::No);
     let from = address(CLIENT);
     let (handle, open, _) = host.endpoint.open(from, 0).expect("opens");
-    let [rst, _, versions, _, syn_ack] = &answers(open.local_cid)[..] else {
+    let [rst, _, versions, _, syn_ack] = &reply_packets(open.local_cid)[..] else {
         panic!("five kinds");
     };
     for packet in [rst, versions, syn_ack] {
@@ -528,7 +528,7 @@ fn icmp_quote_is_matched_by_connection_id() {
         );
         assert_eq!(host.endpoint.find_quoted(to, &packet[..19]), None);
     }
-    for packet in answers(id(8)).iter().chain(&numbered(id(80))) {
+    for packet in reply_packets(id(8)).iter().chain(&numbered(id(80))) {
         assert_eq!(host.endpoint.find_quoted(to, packet), None);
     }
     assert_eq!(host.endpoint.find_quoted(to, &[]), None);

@@ -95,7 +95,7 @@ fn run(start: Time, millis: u64, peers: &mut [Peer; 2]) -> Time {
                 break;
             };
             let peer = peers.iter_mut().find(|peer| peer.address == to);
-            peer.expect("somebody")
+            peer.expect("a peer at that address")
                 .receive(now, &meta(from), &bytes, &mut wire);
         }
     }
@@ -117,7 +117,7 @@ fn opened() -> (Time, [Peer; 2]) {
     peers[0]
         .connection()
         .write(b"request")
-        .expect_err("it still opens");
+        .expect_err("still connecting");
     let now = run(secs(1), 50, &mut peers);
     (now, peers)
 }
@@ -137,7 +137,7 @@ fn connection_opens_transfers_and_closes_cleanly() {
     assert_eq!(
         peers[1].live.len(),
         1,
-        "the client proves itself before it has data"
+        "the client completes the handshake without data"
     );
     assert!(peers.iter_mut().all(|peer| peer.connection().is_open()));
     peers[0].connection().write(b"request").expect("open");
@@ -168,7 +168,7 @@ fn connection_opens_transfers_and_closes_cleanly() {
     for peer in &mut peers {
         peer.endpoint.handle_timeout(now + Duration::from_secs(61));
         assert_eq!(peer.endpoint.poll_timeout(), None);
-        assert!(super::leaving::capacity(&peer.endpoint) < 100);
+        assert!(super::closed::capacity(&peer.endpoint) < 100);
     }
 }
 
@@ -251,7 +251,11 @@ fn retransmitted_fin_is_acked_in_time_wait() {
     }
     peers[0].drain(now, &mut lost);
     assert_eq!(peers[0].endpoint.time_wait_len(), 1);
-    assert_eq!(peers[1].endpoint.len(), 1, "it knows nothing yet");
+    assert_eq!(
+        peers[1].endpoint.len(),
+        1,
+        "the FIN is not yet acknowledged"
+    );
     run(now, 3_000, &mut peers);
     assert_eq!(peers[1].endpoint.len(), 0);
     assert!(peers[1].failed.is_empty());

@@ -23,7 +23,7 @@ fn last(three_pto: Duration) -> LastAck {
 }
 
 fn table(max: usize) -> TimeWait {
-    let mut table = TimeWait::new(&Keyed::new([1; 16]), Duration::from_secs(60));
+    let mut table = TimeWait::new(&KeyedHasher::new([1; 16]), Duration::from_secs(60));
     table.max = max;
     table
 }
@@ -87,7 +87,7 @@ fn eviction_prefers_entries_older_than_three_ptos() {
 
 #[test]
 fn table_stays_bounded_after_a_million_closes() {
-    let mut table = TimeWait::new(&Keyed::new([1; 16]), Duration::from_secs(60));
+    let mut table = TimeWait::new(&KeyedHasher::new([1; 16]), Duration::from_secs(60));
     for count in 1..=1_000_000 {
         table.insert(Time::from_micros(count * 10), id(count), &last(SHORT));
     }
@@ -106,13 +106,13 @@ fn table_stays_bounded_after_a_million_closes() {
 fn repeated_fins_do_not_grow_expiry_queue() {
     let mut table = table(10);
     table.insert(secs(0), id(1), &last(SHORT));
-    let late = Late {
+    let late = LatePacket {
         from: "192.0.2.7".parse().expect("an address"),
         len: 32,
         fin: true,
     };
     for second in 0..1_000 {
-        assert_eq!(table.on_late(secs(second), id(1), late), Verdict::Answer);
+        assert_eq!(table.on_late(secs(second), id(1), late), LateAction::Reply);
         table.expire(secs(second));
         assert_eq!(table.due.values().map(Vec::len).sum::<usize>(), 1);
         assert!(table.deadline() > Some(secs(second)));
@@ -124,7 +124,7 @@ fn repeated_fins_do_not_grow_expiry_queue() {
 
 #[test]
 fn closed_connection_ids_expire_in_order() {
-    let mut spent = Spent::new(&Keyed::new([1; 16]));
+    let mut spent = Spent::new(&KeyedHasher::new([1; 16]));
     for count in 1..=10_000 {
         spent.insert(Time::from_millis(count), id(count));
         spent.insert(Time::from_millis(count), id(count));

@@ -147,9 +147,9 @@ fn segments_reassemble_in_every_order() {
         orders = orders
             .iter()
             .flat_map(|order: &Vec<usize>| {
-                (0..=order.len()).map(|place| {
+                (0..=order.len()).map(|position| {
                     let mut longer = order.clone();
-                    longer.insert(place, segment);
+                    longer.insert(position, segment);
                     longer
                 })
             })
@@ -222,15 +222,15 @@ fn overlapping_segments_keep_the_first_copy() {
     for first in &intervals {
         for second in &intervals {
             for third in &intervals {
-                let mut patient = Overlap::default();
-                let mut eager = Overlap::default();
+                let mut read_at_end = Overlap::default();
+                let mut read_each_time = Overlap::default();
                 for (sender, units) in (1..).zip([first, second, third]) {
-                    patient.insert(units, sender);
-                    eager.insert(units, sender);
-                    eager.read();
+                    read_at_end.insert(units, sender);
+                    read_each_time.insert(units, sender);
+                    read_each_time.read();
                 }
-                patient.check();
-                eager.check();
+                read_at_end.check();
+                read_each_time.check();
                 cases += 1;
             }
         }
@@ -440,11 +440,11 @@ impl Model {
             ..Inserted::default()
         };
         self.bytes.resize(highest.max(at + data.len()), None);
-        for (place, &byte) in (at..).zip(data) {
-            if self.bytes[place].is_none() {
-                self.bytes[place] = Some(byte);
+        for (position, &byte) in (at..).zip(data) {
+            if self.bytes[position].is_none() {
+                self.bytes[position] = Some(byte);
                 result.new += 1;
-                result.filled_gap |= place < highest;
+                result.filled_gap |= position < highest;
             }
         }
         result.advanced = self.rcv_nxt() - rcv_nxt;
@@ -481,7 +481,7 @@ impl Model {
                 let expected = self.next(max);
                 let mut buf = vec![0; max];
                 assert_eq!(assembler.read(&mut buf), expected.len());
-                assert!(buf[..expected.len()] == expected, "other bytes");
+                assert!(buf[..expected.len()] == expected, "wrong data");
                 self.read += expected.len();
             }
             Op::Discard => {
@@ -506,7 +506,7 @@ impl Model {
         );
         let mut buf = vec![0; assembler.unread()];
         assert_eq!(assembler.peek(&mut buf), buf.len());
-        assert!(buf == self.next(usize::MAX - self.read), "other bytes");
+        assert!(buf == self.next(usize::MAX - self.read), "wrong data");
     }
 }
 

@@ -33,10 +33,13 @@ fn sender_avoids_silly_window_syndrome() {
     let is_worth =
         |room: u64, unsent| credit.is_worth_sending(Offset::new(10_000 - room), unsent, 1_400);
     assert!(is_worth(1_400, 1 << 20), "a whole packet");
-    assert!(!is_worth(1_399, 1 << 20), "less than a packet of much");
-    assert!(is_worth(3, 3), "little, but all that waits: no Nagle");
+    assert!(
+        !is_worth(1_399, 1 << 20),
+        "less than a packet, with more data queued"
+    );
+    assert!(is_worth(3, 3), "all queued data fits, so no Nagle delay");
     assert!(!is_worth(2, 3));
-    assert!(!is_worth(1_400, 0), "nothing waits");
+    assert!(!is_worth(1_400, 0), "no data is queued");
     assert!(!is_worth(0, 1), "the window is closed");
 }
 
@@ -134,7 +137,7 @@ impl Transfer {
                 "a silly packet of {len} bytes",
             );
             self.snd_nxt = self.snd_nxt.plus(len);
-            self.tell();
+            self.deliver_ack();
         }
     }
 
@@ -146,17 +149,20 @@ impl Transfer {
         self.read = self.read.plus(most).min(self.snd_nxt);
         if self.recv.wants_update(self.snd_nxt, self.read, self.mss) {
             self.updates += 1;
-            assert!(self.tell(), "an update that says nothing new");
+            assert!(self.deliver_ack(), "a redundant window update");
         }
     }
 
     /// Delivers an ACK to the sender. Returns true if the right edge advanced.
-    fn tell(&mut self) -> bool {
+    fn deliver_ack(&mut self) -> bool {
         let before = self.recv.edge();
         let edge = self.recv.advertise(self.read, self.mss);
         assert!(edge >= before, "the edge moved back");
         let step = self.mss.min(self.recv.window() / 2);
-        assert!(edge == before || edge.since(before) >= step, "a crumb");
+        assert!(
+            edge == before || edge.since(before) >= step,
+            "the edge advanced by too little"
+        );
         assert!(
             edge.since(self.read) <= self.recv.window(),
             "more than the window"
@@ -192,7 +198,7 @@ proptest! {
             let before = (transfer.snd_nxt, transfer.read);
             transfer.send();
             transfer.read(*reads.next().expect("a cycle has no end"));
-            prop_assert_ne!((transfer.snd_nxt, transfer.read), before, "a standstill");
+            prop_assert_ne!((transfer.snd_nxt, transfer.read), before, "the transfer stalled");
         }
         let step = mss.min(u64::from(window) / 2).max(1);
         prop_assert!(transfer.updates <= total / step + 1, "{} updates", transfer.updates);

@@ -96,7 +96,7 @@ fn acked_data_is_not_retransmitted() {
     assert_eq!(
         buffer.take_lost(9),
         Some(offsets(0, 2)),
-        "a repetition can be lost too"
+        "a retransmission can be lost too"
     );
 }
 
@@ -173,7 +173,7 @@ fn memory_grows_and_shrinks_with_contents() {
     while let Some(range) = buffer.take_lost(700) {
         buffer.on_acked(range);
     }
-    assert_eq!(buffer.memory(), 0, "an empty one gives back what is much");
+    assert_eq!(buffer.memory(), 0, "an empty buffer frees a large ring");
 }
 
 #[test]
@@ -214,7 +214,7 @@ enum Op {
 }
 
 /// Generates a range relative to `snd_una - 20`.
-fn near() -> impl Strategy<Value = Range<usize>> {
+fn relative_range() -> impl Strategy<Value = Range<usize>> {
     (0..140_usize, 0..50_usize).prop_map(|(start, len)| start..start + len)
 }
 
@@ -224,8 +224,8 @@ fn op() -> impl Strategy<Value = Op> {
         8 => (0..50_usize, 0..120_usize).prop_map(|(max, limit)| Op::TakeNew { max, limit }),
         4 => (0..30_usize).prop_map(Op::TakeLost),
         2 => (0..30_usize).prop_map(Op::TakeOldest),
-        8 => near().prop_map(Op::Acked),
-        5 => near().prop_map(Op::Lost),
+        8 => relative_range().prop_map(Op::Acked),
+        5 => relative_range().prop_map(Op::Lost),
         1 => Just(Op::Shrink),
         1 => Just(Op::Clear),
         2 => (1..200_usize).prop_map(Op::SetCapacity),

@@ -80,7 +80,7 @@ fn referenced_slice_stays_pinned_until_fully_dropped() {
     assert!(!data.is_unique());
     store.drop_front(5_007);
     assert_eq!(store.pinned(), 0);
-    assert!(data.is_unique(), "nobody else has it");
+    assert!(data.is_unique(), "the store released its reference");
 }
 
 #[test]

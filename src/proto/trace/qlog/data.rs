@@ -109,13 +109,13 @@ pub(super) struct Parameters {
 }
 
 impl Parameters {
-    pub(super) fn new(terms: &trace::Parameters) -> Self {
+    pub(super) fn new(parameters: &trace::Parameters) -> Self {
         Parameters {
-            owner: if terms.is_own { "local" } else { "remote" },
-            max_idle_timeout: terms.idle_timeout.map(|time| time.as_millis()),
-            max_udp_payload_size: terms.max_datagram,
-            max_ack_delay: terms.max_ack_delay.as_millis(),
-            initial_max_data: terms.window,
+            owner: if parameters.is_own { "local" } else { "remote" },
+            max_idle_timeout: parameters.idle_timeout.map(|time| time.as_millis()),
+            max_udp_payload_size: parameters.max_datagram,
+            max_ack_delay: parameters.max_ack_delay.as_millis(),
+            initial_max_data: parameters.window,
         }
     }
 }
@@ -123,21 +123,21 @@ impl Parameters {
 /// The qlog event `TransportPacketsAcked`.
 #[derive(Serialize)]
 pub(super) struct Numbers<'r> {
-    packet_numbers: Each<'r>,
+    packet_numbers: FlatRanges<'r>,
 }
 
 impl<'r> Numbers<'r> {
     pub(super) fn new(ranges: &'r [RangeInclusive<PacketNumber>]) -> Self {
         Numbers {
-            packet_numbers: Each(ranges),
+            packet_numbers: FlatRanges(ranges),
         }
     }
 }
 
 /// Serializes ranges as a flat list of all their packet numbers.
-struct Each<'r>(&'r [RangeInclusive<PacketNumber>]);
+struct FlatRanges<'r>(&'r [RangeInclusive<PacketNumber>]);
 
-impl Serialize for Each<'_> {
+impl Serialize for FlatRanges<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let all = self.0.iter();
         serializer.collect_seq(all.flat_map(|range| range.start().get()..=range.end().get()))
@@ -175,7 +175,7 @@ impl Lost {
 /// Event data that consists of one string field.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Word<'w> {
+pub(super) enum OneField<'w> {
     Cause(&'w str),
     Limit(&'w str),
     New(&'w str),
@@ -183,7 +183,7 @@ pub(super) enum Word<'w> {
 
 /// Empty event data.
 #[derive(Serialize)]
-pub(super) struct Nothing {}
+pub(super) struct Empty {}
 
 /// The qlog event `RecoveryLossTimerUpdated`, also used for timers that QUIC does not have.
 #[derive(Serialize)]
@@ -257,20 +257,20 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    pub(super) fn new(news: &trace::Metrics) -> Self {
+    pub(super) fn new(changes: &trace::Metrics) -> Self {
         let bits = |bytes: u64| bytes.saturating_mul(BITS);
         Metrics {
-            min_rtt: news.min_rtt.map(Millis::of),
-            smoothed_rtt: news.srtt.map(Millis::of),
-            latest_rtt: news.latest_rtt.map(Millis::of),
-            rtt_variance: news.rttvar.map(Millis::of),
-            pto_count: news.pto_count,
-            congestion_window: news.cwnd,
-            bytes_in_flight: news.bytes_in_flight,
-            ssthresh: news.ssthresh,
-            packets_in_flight: news.packets_in_flight,
-            pacing_rate: news.pacing_rate.map(bits),
-            delivery_rate: news.delivery_rate.map(bits),
+            min_rtt: changes.min_rtt.map(Millis::of),
+            smoothed_rtt: changes.srtt.map(Millis::of),
+            latest_rtt: changes.latest_rtt.map(Millis::of),
+            rtt_variance: changes.rttvar.map(Millis::of),
+            pto_count: changes.pto_count,
+            congestion_window: changes.cwnd,
+            bytes_in_flight: changes.bytes_in_flight,
+            ssthresh: changes.ssthresh,
+            packets_in_flight: changes.packets_in_flight,
+            pacing_rate: changes.pacing_rate.map(bits),
+            delivery_rate: changes.delivery_rate.map(bits),
         }
     }
 }

@@ -79,7 +79,7 @@ fn extreme_ack_ranges_match_reference_model() {
     let mut cases = 0;
     for base in bases {
         for code in 0..7usize.pow(5) {
-            let edge = |place: u32| EDGES[code / 7usize.pow(place) % 7];
+            let edge = |digit: u32| EDGES[code / 7usize.pow(digit) % 7];
             let ranges = [(edge(1), edge(2)), (edge(3), edge(4))];
             let largest = number(base);
             let datagram = raw(largest.truncate().get(), edge(0), &ranges);
@@ -114,7 +114,7 @@ fn more_than_64_additional_ranges_are_rejected() {
 
 #[test]
 fn ack_delay_is_quantized_and_capped() {
-    for (given, told) in [
+    for (given, decoded) in [
         (0, 0),
         (7, 0),
         (8, 8),
@@ -130,7 +130,11 @@ fn ack_delay_is_quantized_and_capped() {
             p.ack(&fields, [range(1, 1)].into_iter(), 0);
         });
         let block = decode(&datagram).expect("an ACK").ack.expect("a block");
-        assert_eq!(block.fields.delay, Duration::from_micros(told), "{given}");
+        assert_eq!(
+            block.fields.delay,
+            Duration::from_micros(decoded),
+            "{given}"
+        );
     }
     assert_eq!(AckFields::DELAY_MAX, Duration::from_micros(65_535 * 8));
 }
@@ -179,11 +183,11 @@ fn oversized_range_truncates_the_ack_block() {
             vec![(FAR, FAR), (FAR - 5 - reach, FAR - 5)],
         ),
     ];
-    for (given, told) in cases {
+    for (given, decoded) in cases {
         let datagram = packet(Kind::Ack, CLIENT, 1, |p| {
             p.ack(&fields(), given.iter().cloned(), 0);
         });
-        assert_eq!(expand(&datagram, FAR, 1), Ok(told), "{given:?}");
+        assert_eq!(expand(&datagram, FAR, 1), Ok(decoded), "{given:?}");
     }
 }
 

@@ -14,7 +14,7 @@ fn exercise(datagram: &[u8]) {
     let glanced = glance(datagram);
     let _ = quoted(datagram);
     let Ok(packet) = decode(datagram) else { return };
-    let glanced = glanced.expect("what can be decoded passes the first look");
+    let glanced = glanced.expect("a decodable packet has a valid header");
     assert_eq!((glanced.kind, glanced.dcid), (packet.kind(), packet.dcid));
     let Some(ack) = packet.ack else { return };
     for sent in [0, 1_500, 2_500, 1 << 32, 1 << 40, u64::MAX] {

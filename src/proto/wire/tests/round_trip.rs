@@ -13,7 +13,7 @@ use crate::wire::*;
 
 /// The fields from which a test packet is built.
 #[derive(Clone, Debug)]
-struct Meant {
+struct PacketSpec {
     kind: Kind,
     dcid: ConnectionId,
     pn: PacketNumber,
@@ -23,14 +23,14 @@ struct Meant {
     offset: u64,
     opening: Opening,
     ack: Option<(AckFields, Vec<RangeInclusive<PacketNumber>>)>,
-    options: MeantOptions,
+    options: OwnedOptions,
     payload: Vec<u8>,
     padding: usize,
 }
 
 /// An owned version of [`Options`].
 #[derive(Clone, Debug)]
-struct MeantOptions {
+struct OwnedOptions {
     cookie: Option<Vec<u8>>,
     token: Option<Vec<u8>>,
     max_ack_delay: Option<Duration>,
@@ -41,7 +41,7 @@ struct MeantOptions {
     grease: bool,
 }
 
-impl MeantOptions {
+impl OwnedOptions {
     fn borrowed(&self) -> Options<'_> {
         Options {
             cookie: self.cookie.as_deref(),
@@ -57,7 +57,7 @@ impl MeantOptions {
     }
 }
 
-impl Meant {
+impl PacketSpec {
     fn is_opening(&self) -> bool {
         matches!(self.kind, Kind::Syn | Kind::SynAck)
     }
@@ -67,7 +67,7 @@ impl Meant {
     }
 
     /// Clears the fields that this packet type cannot carry.
-    fn possible(mut self) -> Self {
+    fn normalized(mut self) -> Self {
         let is_data = self.kind == Kind::Data;
         self.flags.fin &= is_data;
         self.flags.push &= is_data;
@@ -202,7 +202,7 @@ fn ranges() -> impl Strategy<Value = Vec<RangeInclusive<PacketNumber>>> {
     })
 }
 
-fn options() -> impl Strategy<Value = MeantOptions> {
+fn options() -> impl Strategy<Value = OwnedOptions> {
     let opaque = || option::of(proptest::collection::vec(any::<u8>(), 0..=112));
     let numbers = any::<(
         Option<u32>,
@@ -212,7 +212,7 @@ fn options() -> impl Strategy<Value = MeantOptions> {
         Option<u64>,
     )>();
     (opaque(), opaque(), numbers, any::<bool>()).prop_map(|(cookie, token, numbers, grease)| {
-        MeantOptions {
+        OwnedOptions {
             cookie,
             token,
             max_ack_delay: numbers.0.map(|micros| Duration::from_micros(micros.into())),
@@ -225,7 +225,7 @@ fn options() -> impl Strategy<Value = MeantOptions> {
     })
 }
 
-fn meant() -> impl Strategy<Value = Meant> {
+fn spec() -> impl Strategy<Value = PacketSpec> {
     let header = (kind(), any::<(u64, u64, bool, u16, u64)>(), flags());
     let payload = proptest::collection::vec(any::<u8>(), 0..600);
     let ack = (any::<bool>(), fields(), ranges());
@@ -233,7 +233,7 @@ fn meant() -> impl Strategy<Value = Meant> {
     parts.prop_map(|(header, opening, ack, options, payload, padding)| {
         let (kind, (dcid, pn, reserved_bit, aux, offset), flags) = header;
         let has_ack = ack.0 || kind == Kind::Ack;
-        let meant = Meant {
+        let spec = PacketSpec {
             kind,
             dcid: cid(dcid | 1),
             pn: number(pn | 1),
@@ -247,7 +247,7 @@ fn meant() -> impl Strategy<Value = Meant> {
             payload,
             padding,
         };
-        meant.possible()
+        spec.normalized()
     })
 }
 
@@ -255,27 +255,27 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(500, 10_000)))]
 
     #[test]
-    fn arbitrary_packets_round_trip(meant in meant()) {
+    fn arbitrary_packets_round_trip(spec in spec()) {
         let mut buffer = [0xee; 1_500];
-        let len = meant.write(&mut buffer);
+        let len = spec.write(&mut buffer);
         let datagram = &buffer[..len];
         prop_assert!(integrity::is_intact(datagram));
-        prop_assert!(len >= meant.padding);
+        prop_assert!(len >= spec.padding);
 
         let packet = decode(datagram).expect("what is written can be read");
-        prop_assert_eq!(packet.kind(), meant.kind);
-        prop_assert_eq!(packet.dcid, meant.dcid());
-        prop_assert_eq!(packet.pn, meant.pn.truncate());
-        prop_assert_eq!(packet.flags, meant.flags);
+        prop_assert_eq!(packet.kind(), spec.kind);
+        prop_assert_eq!(packet.dcid, spec.dcid());
+        prop_assert_eq!(packet.pn, spec.pn.truncate());
+        prop_assert_eq!(packet.flags, spec.flags);
         // The decoder skips the grease option.
-        let options = Options { grease: false, ..meant.options.borrowed() };
+        let options = Options { grease: false, ..spec.options.borrowed() };
         prop_assert_eq!(packet.options, options);
-        prop_assert_eq!(&packet.body, &meant.body());
+        prop_assert_eq!(&packet.body, &spec.body());
         let glance = glance(datagram).expect("a packet");
         prop_assert_eq!((glance.kind, glance.dcid), (packet.kind(), packet.dcid));
 
-        prop_assert_eq!(packet.ack.map(|ack| ack.fields), meant.ack.as_ref().map(|ack| ack.0));
-        if let (Some(ack), Some((_, ranges))) = (packet.ack, &meant.ack) {
+        prop_assert_eq!(packet.ack.map(|ack| ack.fields), spec.ack.as_ref().map(|ack| ack.0));
+        if let (Some(ack), Some((_, ranges))) = (packet.ack, &spec.ack) {
             let expanded = ack.expand(ranges[0].end().plus(77), number(1)).expect("valid");
             prop_assert!(expanded.iter().eq(ranges.iter().cloned()));
         }

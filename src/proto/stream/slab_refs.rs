@@ -7,7 +7,7 @@
 //!
 //! A part (the payload of one segment) pins its whole slab. A slab is therefore retained only if
 //! this stream's data fills half of it, which limits pinned memory to twice the window. See
-//! [`Linked::memory`].
+//! [`SlabRefs::memory`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -28,11 +28,11 @@ const LENT_MIN: usize = 8 << 10;
 
 /// The parts of the stream that are stored in slabs, in stream order.
 #[derive(Default)]
-pub(super) struct Linked {
+pub(super) struct SlabRefs {
     parts: VecDeque<Part>,
-    slabs: VecDeque<Held>,
+    slabs: VecDeque<PinnedSlab>,
     /// The slab of the receive batch that is being processed.
-    arriving: Option<Arc<Slab>>,
+    current: Option<Arc<Slab>>,
 }
 
 /// The payload of one segment. Its slab is found by summing the `parts` counts of the slabs.
@@ -45,7 +45,7 @@ struct Part {
 }
 
 /// A slab that contains unread parts.
-struct Held {
+struct PinnedSlab {
     source: Source,
     parts: usize,
     /// The total length of its parts, including those already read.
@@ -73,23 +73,23 @@ impl Part {
     }
 }
 
-impl Linked {
+impl SlabRefs {
     /// Starts a receive batch whose segments lie in `slab`.
     pub(super) fn begin(&mut self, slab: &Arc<Slab>) {
-        self.arriving = Some(Arc::clone(slab));
+        self.current = Some(Arc::clone(slab));
     }
 
     /// Retains a segment in the current slab. `start` must not precede the end of the last part.
     /// Returns false if the caller must copy the segment instead.
     pub(super) fn keep(&mut self, start: Offset, data: &[u8]) -> bool {
-        let Some(slab) = self.arriving.as_ref().filter(|_| data.len() >= PART_MIN) else {
+        let Some(slab) = self.current.as_ref().filter(|_| data.len() >= PART_MIN) else {
             return false;
         };
         let Some(range) = slab.find(data) else {
             return false;
         };
-        if !self.holds_arriving() {
-            self.slabs.push_back(Held {
+        if !self.holds_current() {
+            self.slabs.push_back(PinnedSlab {
                 source: Source::Own(Arc::clone(slab)),
                 parts: 0,
                 kept: 0,
@@ -110,8 +110,8 @@ impl Linked {
     }
 
     /// Returns whether the slab of the current batch is already retained.
-    fn holds_arriving(&self) -> bool {
-        match (&self.arriving, self.slabs.back().map(|held| &held.source)) {
+    fn holds_current(&self) -> bool {
+        match (&self.current, self.slabs.back().map(|held| &held.source)) {
             (Some(slab), Some(Source::Own(newest))) => Arc::ptr_eq(slab, newest),
             _ => false,
         }
@@ -119,13 +119,13 @@ impl Linked {
 
     /// Returns whether the next segment, of `len` bytes, would stay in an already retained slab.
     pub(super) fn has_room_for(&self, len: usize) -> bool {
-        len >= PART_MIN && self.holds_arriving()
+        len >= PART_MIN && self.holds_current()
     }
 
     /// Returns the extra memory that the next segment may pin: a whole slab, if it is the first
     /// segment retained in that slab.
     pub(super) fn room_for_next(&self) -> usize {
-        if self.arriving.is_some() && !self.holds_arriving() {
+        if self.current.is_some() && !self.holds_current() {
             SLAB_BYTES
         } else {
             0
@@ -135,8 +135,8 @@ impl Linked {
     /// Ends the batch. If too little of the slab is used, passes its parts to `copy` and releases
     /// it.
     pub(super) fn end(&mut self, mut copy: impl FnMut(Offset, &[u8])) {
-        let is_held = self.holds_arriving();
-        self.arriving = None;
+        let is_held = self.holds_current();
+        self.current = None;
         if !is_held || self.slabs.back().is_none_or(|held| held.kept >= KEPT_MIN) {
             return;
         }
@@ -152,7 +152,7 @@ impl Linked {
     }
 
     /// Returns the start of the first part between `from` and `to`, both exclusive, that is long
-    /// enough for [`Linked::lend`].
+    /// enough for [`SlabRefs::lend`].
     pub(super) fn next_lendable(&self, from: Offset, to: Offset) -> Option<Offset> {
         let mut parts = self.parts.iter().take_while(|part| part.start < to);
         let part = parts.find(|part| part.start > from && part.len >= LENT_MIN)?;
@@ -248,9 +248,9 @@ impl Linked {
 
     /// Drops all parts.
     pub(super) fn clear(&mut self) {
-        *self = Linked {
-            arriving: self.arriving.take(),
-            ..Linked::default()
+        *self = SlabRefs {
+            current: self.current.take(),
+            ..SlabRefs::default()
         };
     }
 
@@ -263,7 +263,7 @@ impl Linked {
     /// Returns the allocated memory in bytes, counting each slab in full.
     pub(super) fn memory(&self) -> usize {
         self.slabs.len() * SLAB_BYTES
-            + self.slabs.capacity() * size_of::<Held>()
+            + self.slabs.capacity() * size_of::<PinnedSlab>()
             + self.parts.capacity() * size_of::<Part>()
     }
 
@@ -281,14 +281,14 @@ impl Linked {
         assert_eq!(counted, self.parts.len(), "parts without a slab");
         assert!(
             self.slabs.iter().all(|held| held.parts > 0),
-            "a slab is held for nothing"
+            "a pinned slab has no parts"
         );
     }
 }
 
-impl fmt::Debug for Linked {
+impl fmt::Debug for SlabRefs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Linked")
+        f.debug_struct("SlabRefs")
             .field("parts", &self.parts.len())
             .field("slabs", &self.slabs.len())
             .finish_non_exhaustive()

@@ -12,16 +12,16 @@ fn meta(from: &str) -> Meta {
 #[test]
 fn stateless_replies_are_short_with_valid_checksums() {
     let dcid = ConnectionId::new(0x77).expect("not 0");
-    for answer in [
-        Answer::Unknown,
-        Answer::Reset(ResetCode::REFUSED),
-        Answer::Versions { of: 9 },
+    for reply in [
+        StatelessReply::Unknown,
+        StatelessReply::Reset(ResetCode::REFUSED),
+        StatelessReply::Versions { of: 9 },
     ] {
-        let mut room = [0xaa; ANSWER_BYTES];
-        let len = answer.write(&mut room, dcid, PacketNumber::new(5));
+        let mut room = [0xaa; REPLY_BYTES];
+        let len = reply.write(&mut room, dcid, PacketNumber::new(5));
         assert!(integrity::is_intact(&room[..len]));
-        assert!(len <= ANSWER_BYTES);
-        if !matches!(answer, Answer::Versions { .. }) {
+        assert!(len <= REPLY_BYTES);
+        if !matches!(reply, StatelessReply::Versions { .. }) {
             assert_eq!(len, 32);
             let packet = wire::decode(&room[..len]).expect("a packet");
             assert_eq!((packet.dcid, packet.pn.get()), (Some(dcid), 5));
@@ -31,7 +31,7 @@ fn stateless_replies_are_short_with_valid_checksums() {
 
 #[test]
 fn rate_limit_table_has_bounded_size() {
-    let mut limit = AnswerLimit::new([1; 16]);
+    let mut limit = ReplyLimiter::new([1; 16]);
     assert_eq!(limit.capacity(), 0);
     for (second, network) in (0..10_000).zip(0_u32..) {
         let ip = std::net::Ipv4Addr::from(network << 8);
@@ -50,14 +50,14 @@ fn rate_limit_table_has_bounded_size() {
 
 #[test]
 fn addresses_are_grouped_by_network_prefix() {
-    let limit = AnswerLimit::new([1; 16]);
+    let limit = ReplyLimiter::new([1; 16]);
     let slot = |ip: &str| limit.slot(ip.parse().expect("an address"));
     assert_eq!(slot("192.0.2.1"), slot("192.0.2.255"));
     assert_eq!(slot("192.0.2.1"), slot("::ffff:192.0.2.9"));
     assert_ne!(slot("192.0.2.1"), slot("192.0.3.1"));
     assert_eq!(slot("2001:db8:0:0100::1"), slot("2001:db8:0:01ff:ffff::2"));
     assert_ne!(slot("2001:db8:0:0100::1"), slot("2001:db8:0:0200::1"));
-    let other = AnswerLimit::new([2; 16]);
+    let other = ReplyLimiter::new([2; 16]);
     let ips = (0..64_u32).map(|at| IpAddr::from(std::net::Ipv4Addr::from(at << 8)));
     let differing = ips.filter(|ip| limit.slot(*ip) != other.slot(*ip)).count();
     assert!(
@@ -68,7 +68,7 @@ fn addresses_are_grouped_by_network_prefix() {
 
 #[test]
 fn suppressed_replies_do_not_consume_the_limit() {
-    let mut limit = AnswerLimit::new([1; 16]);
+    let mut limit = ReplyLimiter::new([1; 16]);
     let now = Time::ZERO;
     for _ in 0..5_000 {
         assert_eq!(
@@ -97,7 +97,7 @@ fn suppressed_replies_do_not_consume_the_limit() {
 #[test]
 fn loopback_is_exempt_from_per_network_limit() {
     for client in ["127.0.0.1:4000", "[::1]:4000", "[::ffff:127.0.0.1]:4000"] {
-        let mut limit = AnswerLimit::new([1; 16]);
+        let mut limit = ReplyLimiter::new([1; 16]);
         let answered = (0..5_000).filter(|_| limit.take(Time::ZERO, &meta(client)).is_ok());
         assert_eq!(answered.count(), 1_000);
     }

@@ -36,7 +36,7 @@ fn time_wait_acks_only_numbered_packets() {
         assert_eq!(ranges.iter().count(), 1);
     }
     // A RST is ignored (RFC 1337). So is an ACK, or two entries could reply to each other forever.
-    for packet in answers(cid) {
+    for packet in reply_packets(cid) {
         let reason = host.receive(secs(9), from, &packet).drop_reason();
         assert_eq!(reason, DropReason::TimeWait);
     }
@@ -151,8 +151,8 @@ fn replayed_cookie_never_reopens_a_connection() {
                 let mut host =
                     Host::with(Listening::Yes, EndpointConfig::new().with_time_wait(life));
                 let from = address(CLIENT);
-                let answer = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
-                let packet = third(&answer);
+                let syn_ack = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
+                let packet = third(&syn_ack);
                 let arrival = host.receive(secs(100), from, &packet).arrival();
                 let (handle, ..) = host.endpoint.admit(arrival);
                 for second in 0..=120 {
@@ -176,11 +176,11 @@ fn replayed_cookie_never_reopens_a_connection() {
 fn closed_connection_id_gets_unknown_reply() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let answer = host.syn_ack(secs(0), from, &Syn::new(8).bytes());
-    let arrival = host.receive(secs(0), from, &third(&answer)).arrival();
+    let syn_ack = host.syn_ack(secs(0), from, &Syn::new(8).bytes());
+    let arrival = host.receive(secs(0), from, &third(&syn_ack)).arrival();
     let (handle, open, _) = host.endpoint.admit(arrival);
     host.endpoint.remove(secs(1), handle, Farewell::Spent);
-    for packet in [data(open.local_cid, 5, b"x"), third(&answer)] {
+    for packet in [data(open.local_cid, 5, b"x"), third(&syn_ack)] {
         let unknown = host.receive(secs(1), from, &packet).reply();
         assert_eq!(
             wire::glance(&unknown).expect("a packet").kind,
@@ -197,10 +197,10 @@ fn full_closed_id_table_blocks_new_connections() {
     let mut thirds = Vec::new();
     let mut handles = Vec::new();
     for cid in 1..=3 {
-        let answer = host.syn_ack(secs(0), from, &Syn::new(cid).bytes());
-        let arrival = host.receive(secs(0), from, &third(&answer)).arrival();
+        let syn_ack = host.syn_ack(secs(0), from, &Syn::new(cid).bytes());
+        let arrival = host.receive(secs(0), from, &third(&syn_ack)).arrival();
         handles.push(host.endpoint.admit(arrival).0);
-        thirds.push(third(&answer));
+        thirds.push(third(&syn_ack));
     }
     // Live connections count against the limit, because each will need an entry when it closes.
     let fourth = host.syn_ack(secs(0), from, &Syn::new(4).bytes());

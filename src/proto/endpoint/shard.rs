@@ -6,22 +6,22 @@ use crate::wire::ConnectionId;
 
 /// The index of an endpoint among the shards that share one address.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct Shard {
     index: u8,
     count: NonZeroU8,
 }
 
-impl Place {
-    pub(super) const ALONE: Place = Place {
+impl Shard {
+    pub(super) const SINGLE: Shard = Shard {
         index: 0,
         count: NonZeroU8::MIN,
     };
 
     /// Returns all `count` shards. `count` must be 1 to 255.
-    pub(super) fn all(count: usize) -> impl Iterator<Item = Place> {
+    pub(super) fn all(count: usize) -> impl Iterator<Item = Shard> {
         let count = u8::try_from(count).ok().and_then(NonZeroU8::new);
         let count = count.unwrap_or(NonZeroU8::MIN);
-        (0..count.get()).map(move |index| Place { index, count })
+        (0..count.get()).map(move |index| Shard { index, count })
     }
 
     /// Adjusts the first byte of `id` so that it equals `index` modulo `count`.
@@ -29,9 +29,12 @@ impl Place {
     /// Returns `id` unchanged if the result would be 0, which is not a valid ID.
     #[cfg_attr(
         not(test),
-        expect(clippy::arithmetic_side_effects, reason = "it stays between 0 and 255")
+        expect(
+            clippy::arithmetic_side_effects,
+            reason = "the result is within 0..=255"
+        )
     )]
-    pub(super) fn mark(self, id: ConnectionId) -> ConnectionId {
+    pub(super) fn encode_in(self, id: ConnectionId) -> ConnectionId {
         let [first, ..] = id.get().to_be_bytes();
         let below = first - first % self.count;
         let marked = match below.checked_add(self.index) {
@@ -50,12 +53,12 @@ mod tests {
     #[test]
     fn shard_is_encoded_in_first_id_byte() {
         for count in 1..=64 {
-            for place in Place::all(count.into()) {
+            for shard in Shard::all(count.into()) {
                 for first in 0..=255_u64 {
                     let id = ConnectionId::new((first << 56) | 0x77).unwrap();
-                    let marked = place.mark(id).get();
+                    let marked = shard.encode_in(id).get();
                     let byte = (marked >> 56) as u8;
-                    assert_eq!(byte % count, place.index, "{first} of {place:?}");
+                    assert_eq!(byte % count, shard.index, "{first} of {shard:?}");
                     assert_eq!(marked & (u64::MAX >> 8), 0x77);
                 }
             }

@@ -84,8 +84,8 @@ impl PlainData {
 /// # use aqueduct_proto as aqueduct;
 /// use aqueduct::wire::{ConnectionId, Kind, PacketBuilder, PacketNumber, Succession};
 ///
-/// let mut train = [0; 3 * 40];
-/// for (n, datagram) in (0..).zip(train.chunks_mut(40)) {
+/// let mut batch = [0; 3 * 40];
+/// for (n, datagram) in (0..).zip(batch.chunks_mut(40)) {
 ///     let mut packet = PacketBuilder::new(
 ///         datagram, Kind::Data, ConnectionId::new(42), PacketNumber::new(7 + n)
 ///     );
@@ -94,7 +94,7 @@ impl PlainData {
 ///     packet.payload(b"8 bytes.");
 ///     packet.finish();
 /// }
-/// let packets = Succession::after(&train[..40], &train[40..]).expect("two follow the first");
+/// let packets = Succession::after(&batch[..40], &batch[40..]).expect("two follow the first");
 /// assert_eq!(packets.datagrams().len(), 2);
 /// assert_eq!(packets.last().offset.get(), 16);
 /// # Ok::<(), std::num::TryFromIntError>(())
@@ -194,9 +194,9 @@ mod tests {
     const LEN: usize = 32 + 100;
 
     /// Builds three consecutive packets. `change` modifies the second before it is checksummed.
-    fn train(change: impl Fn(&mut PacketBuilder<'_>)) -> Vec<u8> {
-        let mut train = vec![0; 3 * LEN];
-        for (n, datagram) in (0_u16..).zip(train.chunks_mut(LEN)) {
+    fn batch(change: impl Fn(&mut PacketBuilder<'_>)) -> Vec<u8> {
+        let mut batch = vec![0; 3 * LEN];
+        for (n, datagram) in (0_u16..).zip(batch.chunks_mut(LEN)) {
             let number = PacketNumber::new(u32::MAX.into()).prev().plus(n.into());
             let mut packet =
                 PacketBuilder::new(datagram, Kind::Data, ConnectionId::new(42), number);
@@ -210,31 +210,31 @@ mod tests {
             packet.payload(&vec![7; room]);
             packet.finish();
         }
-        train
+        batch
     }
 
-    fn following(train: &[u8]) -> usize {
-        let (first, rest) = train.split_at(LEN);
+    fn following(batch: &[u8]) -> usize {
+        let (first, rest) = batch.split_at(LEN);
         Succession::after(first, rest).map_or(0, |packets| packets.datagrams().len())
     }
 
     #[test]
     fn packet_run_ignores_the_reserved_bit() {
-        let train = train(|_| {});
-        assert_eq!(following(&train), 2);
-        let packets = Succession::after(&train[..LEN], &train[LEN..]).unwrap();
+        let batch = batch(|_| {});
+        assert_eq!(following(&batch), 2);
+        let packets = Succession::after(&batch[..LEN], &batch[LEN..]).unwrap();
         let payloads: Vec<_> = packets
             .payloads()
             .map(|(at, payload)| (at.get(), payload.len()))
             .collect();
         assert_eq!(payloads, [(100, 100), (200, 100)]);
         // A truncated datagram is not part of the run.
-        assert_eq!(following(&train[..3 * LEN - 1]), 1);
+        assert_eq!(following(&batch[..3 * LEN - 1]), 1);
     }
 
     #[test]
     fn flags_or_unexpected_fields_end_packet_run() {
-        let flags = |flags: Flags| train(move |packet| packet.flags(flags));
+        let flags = |flags: Flags| batch(move |packet| packet.flags(flags));
         let none = Flags::default();
         assert_eq!(following(&flags(Flags { fin: true, ..none })), 0);
         assert_eq!(following(&flags(Flags { imm: true, ..none })), 0);
@@ -247,16 +247,16 @@ mod tests {
             })),
             0
         );
-        assert_eq!(following(&train(|packet| packet.aux(7))), 0);
-        assert_eq!(following(&train(|packet| packet.offset(101))), 0);
+        assert_eq!(following(&batch(|packet| packet.aux(7))), 0);
+        assert_eq!(following(&batch(|packet| packet.offset(101))), 0);
     }
 
     #[test]
     fn corrupted_datagram_ends_packet_run() {
         for at in 0..LEN {
-            let mut train = train(|_| {});
-            train[2 * LEN + at] ^= 0x02;
-            assert_eq!(following(&train), 1, "byte {at}");
+            let mut batch = batch(|_| {});
+            batch[2 * LEN + at] ^= 0x02;
+            assert_eq!(following(&batch), 1, "byte {at}");
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::time::Time;
 use crate::wire::{ConnectionId, Kind, Meta, PacketBuilder, PacketNumber, VERSION};
 
 /// The size of the longest stateless reply, which is VERSIONS with one version.
-pub(super) const ANSWER_BYTES: usize = 33;
+pub(super) const REPLY_BYTES: usize = 33;
 
 /// The ports of UDP services that amplify traffic, or that can be made to loop with each other.
 ///
@@ -30,14 +30,14 @@ pub fn is_reflector(port: u16) -> bool {
 }
 
 /// Returns whether `ip` is a unicast address: not unspecified, broadcast or multicast.
-pub(super) fn is_host(ip: IpAddr) -> bool {
+pub(super) fn is_unicast(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     let is_broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
     !(ip.is_multicast() || ip.is_unspecified() || is_broadcast)
 }
 
 /// Checks that a packet may get a reply: it is unicast, and not from a reflector port.
-pub(super) fn may_answer(meta: &Meta) -> Result<(), DropReason> {
+pub(super) fn may_reply(meta: &Meta) -> Result<(), DropReason> {
     if is_reflector(meta.from.port()) {
         return Err(DropReason::Unanswerable);
     }
@@ -46,7 +46,7 @@ pub(super) fn may_answer(meta: &Meta) -> Result<(), DropReason> {
 
 /// Checks that a packet comes from one host, and was sent to one host.
 pub(super) fn check_unicast(meta: &Meta) -> Result<(), DropReason> {
-    if is_host(meta.from.ip()) && meta.to_ip.is_none_or(is_host) {
+    if is_unicast(meta.from.ip()) && meta.to_ip.is_none_or(is_unicast) {
         return Ok(());
     }
     Err(DropReason::Unanswerable)
@@ -56,20 +56,20 @@ pub(super) fn check_unicast(meta: &Meta) -> Result<(), DropReason> {
 #[derive(Clone, Copy, Debug, Default)]
 struct Count {
     second: u64,
-    answers: u32,
+    replies: u32,
 }
 
 impl Count {
     /// Returns whether another reply fits within `limit`. Resets the count in a new second.
     fn has_room(&mut self, second: u64, limit: u32) -> bool {
         if self.second != second {
-            *self = Count { second, answers: 0 };
+            *self = Count { second, replies: 0 };
         }
-        self.answers < limit
+        self.replies < limit
     }
 
     fn take(&mut self) {
-        self.answers = self.answers.saturating_add(1);
+        self.replies = self.replies.saturating_add(1);
     }
 }
 
@@ -78,16 +78,16 @@ impl Count {
 ///
 /// Networks are hashed with a random key into a table of fixed size, so memory does not grow with
 /// their number.
-pub(super) struct AnswerLimit {
+pub(super) struct ReplyLimiter {
     key: Key,
     all: Count,
     /// Allocated on the first reply, because most endpoints never send one.
     networks: Vec<Count>,
 }
 
-impl AnswerLimit {
+impl ReplyLimiter {
     pub(super) fn new(key: Key) -> Self {
-        AnswerLimit {
+        ReplyLimiter {
             key,
             all: Count::default(),
             networks: Vec::new(),
@@ -96,7 +96,7 @@ impl AnswerLimit {
 
     /// Counts one reply, or returns the reason why it must not be sent.
     pub(super) fn take(&mut self, now: Time, meta: &Meta) -> Result<(), DropReason> {
-        may_answer(meta)?;
+        may_reply(meta)?;
         if self.networks.is_empty() {
             self.networks = vec![Count::default(); ANSWER_SLOTS];
         }
@@ -105,9 +105,9 @@ impl AnswerLimit {
         let network = self.networks.get_mut(slot).ok_or(DropReason::RateLimited)?;
         // Loopback is exempt from the per-network limit. Remote hosts cannot spoof it, and many
         // local clients may need a reply at once after a server restarts.
-        let is_here = meta.from.ip().to_canonical().is_loopback();
+        let is_loopback = meta.from.ip().to_canonical().is_loopback();
         if !self.all.has_room(second, ANSWERS_PER_SECOND)
-            || !(is_here || network.has_room(second, ANSWERS_PER_NETWORK))
+            || !(is_loopback || network.has_room(second, ANSWERS_PER_NETWORK))
         {
             return Err(DropReason::RateLimited);
         }
@@ -139,9 +139,9 @@ impl AnswerLimit {
     }
 }
 
-impl std::fmt::Debug for AnswerLimit {
+impl std::fmt::Debug for ReplyLimiter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AnswerLimit")
+        f.debug_struct("ReplyLimiter")
             .field("all", &self.all)
             .finish_non_exhaustive()
     }
@@ -149,7 +149,7 @@ impl std::fmt::Debug for AnswerLimit {
 
 /// A stateless reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Answer {
+pub(super) enum StatelessReply {
     /// Reports that the connection does not exist. Echoes the packet's ID and number.
     Unknown,
     /// A RST addressed to the peer's ID. It echoes the packet number of a refused SYN, and
@@ -162,20 +162,20 @@ pub(super) enum Answer {
     },
 }
 
-impl Answer {
+impl StatelessReply {
     /// Writes the reply to `room` and returns its length.
     pub(super) fn write(self, room: &mut [u8], dcid: ConnectionId, pn: PacketNumber) -> usize {
         let kind = match self {
-            Answer::Unknown => Kind::Unknown,
-            Answer::Reset(_) => Kind::Rst,
-            Answer::Versions { .. } => Kind::Versions,
+            StatelessReply::Unknown => Kind::Unknown,
+            StatelessReply::Reset(_) => Kind::Rst,
+            StatelessReply::Versions { .. } => Kind::Versions,
         };
         let mut packet = PacketBuilder::new(room, kind, Some(dcid), pn);
         packet.reserved_bit(is_odd(dcid));
         match self {
-            Answer::Unknown => {}
-            Answer::Reset(code) => packet.aux(code.get()),
-            Answer::Versions { of } => {
+            StatelessReply::Unknown => {}
+            StatelessReply::Reset(code) => packet.aux(code.get()),
+            StatelessReply::Versions { of } => {
                 packet.version(of);
                 packet.payload(&[VERSION]);
             }

@@ -7,19 +7,19 @@ use crate::trace::{Event, Fate, Metrics, Record};
 use crate::wire::PacketNumber;
 
 #[derive(Debug, Default)]
-pub(super) struct Notes {
+pub(super) struct EventBuffer {
     records: Vec<Record>,
     metrics: Metrics,
-    told: Option<Told>,
+    previous: Option<Told>,
     /// The index of the latest `Received` event, until its outcome is set.
-    arrival: Option<usize>,
+    last_received: Option<usize>,
     /// Whether the transport parameters have been recorded.
-    pub(super) has_terms: bool,
+    pub(super) has_parameters: bool,
     /// Whether the buffer overflowed, after which nothing more is recorded.
     is_cut: bool,
 }
 
-impl Notes {
+impl EventBuffer {
     pub(super) fn push(&mut self, at: Time, event: Event) {
         if self.is_cut {
             return;
@@ -31,7 +31,7 @@ impl Notes {
             Event::Cut
         };
         if matches!(event, Event::Received { .. }) {
-            self.arrival = Some(self.records.len());
+            self.last_received = Some(self.records.len());
         }
         self.records.push(Record { at, event });
     }
@@ -58,10 +58,13 @@ impl Notes {
         }
     }
 
-    pub(super) fn settle_arrival(&mut self, news: Fate) {
-        let arrival = self.arrival.take().and_then(|at| self.records.get_mut(at));
-        if let Some(Event::Received { fate, .. }) = arrival.map(|record| &mut record.event) {
-            *fate = news;
+    pub(super) fn settle_arrival(&mut self, outcome: Fate) {
+        let last_received = self
+            .last_received
+            .take()
+            .and_then(|at| self.records.get_mut(at));
+        if let Some(Event::Received { fate, .. }) = last_received.map(|record| &mut record.event) {
+            *fate = outcome;
         }
     }
 
@@ -73,46 +76,47 @@ impl Notes {
     }
 
     pub(super) fn drain(&mut self) -> impl Iterator<Item = Record> + '_ {
-        self.arrival = None;
+        self.last_received = None;
         self.records.drain(..)
     }
 
-    pub(super) fn compare_metrics(&mut self, at: Time, present: &Metrics) {
-        let news = self.metrics.news(present);
-        if news != Metrics::default() {
-            self.push(at, Event::Metrics(news));
+    pub(super) fn compare_metrics(&mut self, at: Time, current: &Metrics) {
+        let changes = self.metrics.news(current);
+        if changes != Metrics::default() {
+            self.push(at, Event::Metrics(changes));
         }
     }
 
-    pub(super) fn compare(&mut self, at: Time, mut present: Told) {
-        if let Some(told) = self.told.filter(|_| present.limit.is_empty()) {
+    pub(super) fn compare(&mut self, at: Time, mut current: Told) {
+        if let Some(previous) = self.previous.filter(|_| current.limit.is_empty()) {
             // Keep the previous limit, so that a brief unlimited period does not produce events.
-            present.limit = told.limit;
+            current.limit = previous.limit;
         }
-        let told = self.told.replace(present);
-        if told == Some(present) {
+        let previous = self.previous.replace(current);
+        if previous == Some(current) {
             return;
         }
         let changed = |of: fn(&Told) -> &'static str| {
-            told.is_none_or(|told| of(&told) != of(&present)) && !of(&present).is_empty()
+            previous.is_none_or(|previous| of(&previous) != of(&current))
+                && !of(&current).is_empty()
         };
-        if changed(|told| told.state) {
-            let (stage, name) = (present.stage, present.state);
+        if changed(|previous| previous.state) {
+            let (stage, name) = (current.stage, current.state);
             self.push(at, Event::State { stage, name });
         }
-        if told.is_some_and(|told| told.remote != present.remote) {
-            self.push(at, Event::Path(present.remote));
+        if previous.is_some_and(|previous| previous.remote != current.remote) {
+            self.push(at, Event::Path(current.remote));
         }
-        if told.is_none_or(|told| told.mtu != present.mtu) {
-            let (old, new) = (told.map(|told| told.mtu), present.mtu);
+        if previous.is_none_or(|previous| previous.mtu != current.mtu) {
+            let (old, new) = (previous.map(|previous| previous.mtu), current.mtu);
             self.push(at, Event::Mtu { old, new });
         }
-        if changed(|told| told.ecn) {
-            self.push(at, Event::Ecn(present.ecn));
+        if changed(|previous| previous.ecn) {
+            self.push(at, Event::Ecn(current.ecn));
         }
-        if changed(|told| told.congestion) || changed(|told| told.algorithm) {
-            let (algorithm, new) = (present.algorithm, present.congestion);
-            let old = told.map_or("", |told| told.congestion);
+        if changed(|previous| previous.congestion) || changed(|previous| previous.algorithm) {
+            let (algorithm, new) = (current.algorithm, current.congestion);
+            let old = previous.map_or("", |previous| previous.congestion);
             let event = Event::Congestion {
                 algorithm,
                 old,
@@ -120,10 +124,10 @@ impl Notes {
             };
             self.push(at, event);
         }
-        if changed(|told| told.limit) {
-            self.push(at, Event::Limited(present.limit));
+        if changed(|previous| previous.limit) {
+            self.push(at, Event::Limited(current.limit));
         }
-        if present.is_finished && told.is_none_or(|told| !told.is_finished) {
+        if current.is_finished && previous.is_none_or(|previous| !previous.is_finished) {
             self.push(at, Event::Closed(None));
         }
     }

@@ -32,7 +32,7 @@ impl Batch {
     /// ```
     pub fn gathered() -> Self {
         Batch {
-            may_be_hollow: true,
+            can_gather: true,
             ..Batch::new()
         }
     }
@@ -40,7 +40,7 @@ impl Batch {
     /// Returns the payload size above which the next datagram should use scatter-gather, or `None`
     /// if it cannot.
     pub fn hollow_above(&self) -> Option<usize> {
-        (self.may_be_hollow && self.is_empty()).then_some(BATCH_BYTES_MAX / 2)
+        (self.can_gather && self.is_empty()).then_some(BATCH_BYTES_MAX / 2)
     }
 
     /// Like [`Batch::push`], for a datagram whose `payload` stays in the send buffer. Ends the
@@ -71,6 +71,6 @@ impl Batch {
             self.buffer[at..at + piece.len()].copy_from_slice(piece);
             at += piece.len();
         }
-        assert_eq!(at, self.used, "all that was missing, and no more");
+        assert_eq!(at, self.used, "the pieces must match the payload length");
     }
 }

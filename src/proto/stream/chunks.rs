@@ -21,7 +21,7 @@ use crate::wire::Offset;
 /// The lower bound on the limit of spare chunks: 64 KiB, which one receive call can deliver.
 ///
 /// A reader that keeps up empties all chunks after each batch. Reallocating them each time would
-/// triple the cost of a segment (measured: 180 ns instead of 64). [`Tiles::shrink`] frees them.
+/// triple the cost of a segment (measured: 180 ns, not 64). [`ChunkStore::shrink`] frees them.
 const SPARE_MIN: usize = 32;
 /// The upper bound on spare chunks: 1 MiB, the window on loopback. A loopback reader consumes 160
 /// KiB at a time, and allocating that much costs a tenth of the receiver's CPU time.
@@ -31,7 +31,7 @@ type Chunk = Box<[u8; CHUNK_BYTES]>;
 
 /// The chunks of one stream, from the first that holds unread bytes.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Tiles {
+pub(super) struct ChunkStore {
     /// The offset of the first chunk, which is a multiple of `CHUNK_BYTES`.
     base: Offset,
     #[serde(skip)]
@@ -44,10 +44,10 @@ pub(super) struct Tiles {
     spare: Vec<Chunk>,
 }
 
-impl Tiles {
+impl ChunkStore {
     /// Stores `data` at offset `at`, which must not be below `base`.
     pub(super) fn write(&mut self, at: Offset, mut data: &[u8]) {
-        debug_assert!(at >= self.base, "written below what was read");
+        debug_assert!(at >= self.base, "write below the read offset");
         let distance = at.len_since(self.base);
         let mut index = distance / CHUNK_BYTES;
         let mut from = distance % CHUNK_BYTES;
@@ -126,9 +126,9 @@ impl Tiles {
     /// Discards all data. Later writes must be at or above `offset`.
     pub(super) fn clear(&mut self, offset: Offset) {
         let below = offset.len_since(Offset::ZERO) / CHUNK_BYTES * CHUNK_BYTES;
-        *self = Tiles {
+        *self = ChunkStore {
             base: Offset::ZERO.plus_len(below),
-            ..Tiles::default()
+            ..ChunkStore::default()
         };
     }
 
@@ -166,7 +166,7 @@ impl Tiles {
         assert_eq!(
             self.base.len_since(Offset::ZERO) % CHUNK_BYTES,
             0,
-            "a chunk begins off the grid"
+            "the base is not chunk-aligned"
         );
         assert_eq!(
             self.held,
@@ -191,9 +191,9 @@ impl Tiles {
     }
 }
 
-impl fmt::Debug for Tiles {
+impl fmt::Debug for ChunkStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tiles")
+        f.debug_struct("ChunkStore")
             .field("base", &self.base)
             .field("held", &self.held)
             .field("spare", &self.spare.len())

@@ -43,17 +43,17 @@ fn share(slab: Arc<Slab>) -> Bytes {
 
 /// An assembler, and every slab that was passed to it.
 #[derive(Default)]
-struct Rig {
+struct Harness {
     assembler: Assembler,
     slabs: Vec<Arc<Slab>>,
     read: usize,
     lent: Vec<(usize, Bytes)>,
 }
 
-impl Rig {
+impl Harness {
     /// Receives one batch of up to `count` datagrams with `len` payload bytes each, from offset
     /// `at`.
-    fn train(&mut self, mut at: usize, len: usize, count: usize) {
+    fn receive_batch(&mut self, mut at: usize, len: usize, count: usize) {
         let mut slab = Slab::new();
         let stride = HEADER + len;
         let count = count.min(SLAB_BYTES / stride);
@@ -81,7 +81,7 @@ impl Rig {
     }
 
     fn take(&mut self, bytes: &[u8]) {
-        assert!(bytes == pattern(self.read, bytes.len()), "other bytes");
+        assert!(bytes == pattern(self.read, bytes.len()), "wrong data");
         self.read += bytes.len();
         assert_eq!(self.assembler.read_offset(), offset(self.read));
     }
@@ -89,7 +89,7 @@ impl Rig {
     fn read(&mut self, max: usize) -> usize {
         let mut buf = vec![0; max];
         let len = self.assembler.peek(&mut buf);
-        assert!(buf[..len] == pattern(self.read, len), "other bytes");
+        assert!(buf[..len] == pattern(self.read, len), "wrong data");
         buf.fill(0);
         assert_eq!(self.assembler.read(&mut buf), len);
         self.take(&buf[..len]);
@@ -134,91 +134,95 @@ impl Rig {
 
 #[test]
 fn in_order_batch_pins_slab_until_read() {
-    let mut rig = Rig::default();
-    rig.train(0, 1_400, 44);
-    assert_eq!(rig.kept(), 1);
-    let memory = rig.assembler.memory();
+    let mut harness = Harness::default();
+    harness.receive_batch(0, 1_400, 44);
+    assert_eq!(harness.kept(), 1);
+    let memory = harness.assembler.memory();
     assert!(
         memory < SLAB_BYTES + CHUNK_BYTES,
         "no chunk is held: {memory}"
     );
-    assert_eq!(rig.read(44 * 1_400 - 1), 44 * 1_400 - 1);
-    assert_eq!(rig.kept(), 1);
-    assert_eq!(rig.read(10), 1);
-    assert_eq!(rig.kept(), 0);
-    rig.assembler.shrink();
-    assert_eq!(rig.assembler.memory(), 0);
+    assert_eq!(harness.read(44 * 1_400 - 1), 44 * 1_400 - 1);
+    assert_eq!(harness.kept(), 1);
+    assert_eq!(harness.read(10), 1);
+    assert_eq!(harness.kept(), 0);
+    harness.assembler.shrink();
+    assert_eq!(harness.assembler.memory(), 0);
 }
 
 #[test]
 fn large_segment_is_returned_without_copying() {
-    let mut rig = Rig::default();
-    rig.insert(0, 5);
-    rig.train(5, 16_000, 4);
+    let mut harness = Harness::default();
+    harness.insert(0, 5);
+    harness.receive_batch(5, 16_000, 4);
     assert_eq!(
-        rig.assembler.lend(usize::MAX, share),
+        harness.assembler.lend(usize::MAX, share),
         None,
         "five bytes are copied"
     );
-    assert_eq!(rig.read_bytes(usize::MAX), 5, "and only they");
-    assert_eq!(rig.assembler.lend(LENT_MIN - 1, share), None);
-    assert_eq!(rig.lend(10_000), Some(10_000));
-    assert_eq!(rig.lend(usize::MAX), None, "the rest is too small");
-    assert_eq!(rig.read_bytes(usize::MAX), 6_000);
+    assert_eq!(
+        harness.read_bytes(usize::MAX),
+        5,
+        "the read stops before the slab data"
+    );
+    assert_eq!(harness.assembler.lend(LENT_MIN - 1, share), None);
+    assert_eq!(harness.lend(10_000), Some(10_000));
+    assert_eq!(harness.lend(usize::MAX), None, "the rest is too small");
+    assert_eq!(harness.read_bytes(usize::MAX), 6_000);
     for _ in 0..3 {
-        assert_eq!(rig.lend(usize::MAX), Some(16_000));
+        assert_eq!(harness.lend(usize::MAX), Some(16_000));
     }
-    assert_eq!((rig.assembler.unread(), rig.kept()), (0, 1));
-    rig.check();
-    rig.lent.clear();
-    assert_eq!(rig.kept(), 0);
+    assert_eq!((harness.assembler.unread(), harness.kept()), (0, 1));
+    harness.check();
+    harness.lent.clear();
+    assert_eq!(harness.kept(), 0);
 }
 
 #[test]
 fn sparsely_used_slab_is_not_retained() {
-    let mut rig = Rig::default();
+    let mut harness = Harness::default();
     // Only a few datagrams of this batch belong to the stream.
-    rig.train(0, 1_400, 5);
-    assert_eq!(rig.kept(), 0);
-    assert!(rig.assembler.memory() <= 7_000 + 2 * CHUNK_BYTES + 4_096);
+    harness.receive_batch(0, 1_400, 5);
+    assert_eq!(harness.kept(), 0);
+    assert!(harness.assembler.memory() <= 7_000 + 2 * CHUNK_BYTES + 4_096);
     // Small segments are copied however many there are.
-    rig.train(7_000, PART_MIN - 1, 120);
-    assert_eq!(rig.kept(), 0);
+    harness.receive_batch(7_000, PART_MIN - 1, 120);
+    assert_eq!(harness.kept(), 0);
     // A batch of duplicates has no data to retain.
-    rig.train(7_000, PART_MIN - 1, 120);
-    assert_eq!(rig.kept(), 0);
-    while rig.read(10_000) > 0 {}
-    rig.check();
+    harness.receive_batch(7_000, PART_MIN - 1, 120);
+    assert_eq!(harness.kept(), 0);
+    while harness.read(10_000) > 0 {}
+    harness.check();
 }
 
 #[test]
 fn out_of_order_data_is_copied() {
-    let mut rig = Rig::default();
-    rig.train(1, 16_000, 4);
-    assert_eq!(rig.kept(), 0);
-    rig.insert(0, 1);
-    assert_eq!(rig.read(SLAB_BYTES), 1 + 4 * 16_000);
+    let mut harness = Harness::default();
+    harness.receive_batch(1, 16_000, 4);
+    assert_eq!(harness.kept(), 0);
+    harness.insert(0, 1);
+    assert_eq!(harness.read(SLAB_BYTES), 1 + 4 * 16_000);
 }
 
 #[test]
 fn discarding_data_releases_slabs() {
-    let mut rig = Rig::default();
-    rig.train(0, 16_000, 4);
-    rig.train(64_000, 16_000, 4);
-    assert_eq!(rig.kept(), 2);
-    assert_eq!(rig.assembler.discard(), 128_000);
-    assert_eq!(rig.kept(), 0);
-    rig.read = 128_000;
-    rig.train(128_000, 16_000, 4);
-    rig.assembler.clear();
-    assert_eq!(rig.kept(), 0);
-    assert!(rig.assembler.memory() < 1_000);
+    let mut harness = Harness::default();
+    harness.receive_batch(0, 16_000, 4);
+    harness.receive_batch(64_000, 16_000, 4);
+    assert_eq!(harness.kept(), 2);
+    assert_eq!(harness.assembler.discard(), 128_000);
+    assert_eq!(harness.kept(), 0);
+    harness.read = 128_000;
+    harness.receive_batch(128_000, 16_000, 4);
+    harness.assembler.clear();
+    assert_eq!(harness.kept(), 0);
+    assert!(harness.assembler.memory() < 1_000);
 }
 
 #[derive(Clone, Debug)]
 enum Op {
     /// Receives a batch that starts `at` bytes after `rcv_nxt - 2,000`.
-    Train {
+    Batch {
         at: usize,
         len: usize,
         count: usize,
@@ -239,7 +243,7 @@ fn op() -> impl Strategy<Value = Op> {
     let len = prop_oneof![300..1_500_usize, 8_000..17_000_usize];
     let at = prop_oneof![6 => Just(2_000_usize), 1 => 0..6_000_usize];
     prop_oneof![
-        8 => (at, len, 1..64_usize).prop_map(|(at, len, count)| Op::Train { at, len, count }),
+        8 => (at, len, 1..64_usize).prop_map(|(at, len, count)| Op::Batch { at, len, count }),
         4 => (0..6_000_usize, 0..3_000_usize).prop_map(|(at, len)| Op::Insert { at, len }),
         2 => (0..80_000_usize).prop_map(Op::Read),
         2 => (0..80_000_usize).prop_map(Op::ReadBytes),
@@ -255,25 +259,25 @@ proptest! {
 
     #[test]
     fn mixed_copied_and_pinned_data_reads_correctly(ops in vec(op(), 1..60)) {
-        let mut rig = Rig::default();
+        let mut harness = Harness::default();
         for op in ops {
-            let rcv_nxt = rig.assembler.rcv_nxt().len_since(Offset::ZERO);
-            let place = |at: usize| (rcv_nxt + at).saturating_sub(2_000);
+            let rcv_nxt = harness.assembler.rcv_nxt().len_since(Offset::ZERO);
+            let position = |at: usize| (rcv_nxt + at).saturating_sub(2_000);
             match op {
-                Op::Train { at, len, count } => rig.train(place(at), len, count),
-                Op::Insert { at, len } => rig.insert(place(at), len),
-                Op::Read(max) => { rig.read(max); }
-                Op::ReadBytes(max) => { rig.read_bytes(max); }
-                Op::Lend(max) => { rig.lend(max); }
-                Op::DropLent => rig.lent.clear(),
-                Op::Discard => rig.read += rig.assembler.discard(),
-                Op::Shrink => rig.assembler.shrink(),
+                Op::Batch { at, len, count } => harness.receive_batch(position(at), len, count),
+                Op::Insert { at, len } => harness.insert(position(at), len),
+                Op::Read(max) => { harness.read(max); }
+                Op::ReadBytes(max) => { harness.read_bytes(max); }
+                Op::Lend(max) => { harness.lend(max); }
+                Op::DropLent => harness.lent.clear(),
+                Op::Discard => harness.read += harness.assembler.discard(),
+                Op::Shrink => harness.assembler.shrink(),
             }
-            rig.check();
+            harness.check();
         }
-        while rig.read(10_000) > 0 {}
-        rig.lent.clear();
-        rig.check();
-        prop_assert!(rig.kept() == 0, "all was read, and slabs are kept");
+        while harness.read(10_000) > 0 {}
+        harness.lent.clear();
+        harness.check();
+        prop_assert!(harness.kept() == 0, "all was read, and slabs are kept");
     }
 }
