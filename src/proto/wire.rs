@@ -3,13 +3,13 @@
 //! Each datagram holds one packet:
 //!
 //! ```text
-//!  0        1       2             4          8       16    20             21        22    24       32
-//!  +--------+-------+-------------+----------+-------+-----+--------------+---------+-----+--------+
-//!  | ver typ| flags | payload_len | checksum | dcid  | pn  | header_words | channel | aux | offset |
-//!  +--------+-------+-------------+----------+-------+-----+--------------+---------+-----+--------+
-//!  | opening: window, clock, service (SYN and SYNACK only)                                         |
-//!  | ACK block (flag ACK) | options (flag EXT; SYN, SYNACK: always) | payload | zero padding       |
-//!  +-----------------------------------------------------------------------------------------------+
+//!  0        1       2             4          8      16   20             21        22    24      32
+//!  +--------+-------+-------------+----------+------+----+--------------+---------+-----+--------+
+//!  | ver typ| flags | payload_len | checksum | dcid | pn | header_words | channel | aux | offset |
+//!  +--------+-------+-------------+----------+------+----+--------------+---------+-----+--------+
+//!  | handshake fields: window, clock, service (SYN and SYNACK only)                              |
+//!  | ACK block (flag ACK) | options (flag EXT; SYN, SYNACK: always) | payload | zero padding     |
+//!  +---------------------------------------------------------------------------------------------+
 //! ```
 //!
 //! [`decode`] never panics and returns validated packets. Only the packet numbers of an ACK block

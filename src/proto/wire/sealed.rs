@@ -4,7 +4,7 @@
 //!   | base header, authenticated | the rest of the packet, encrypted | tag |
 //! ```
 //!
-//! Its channel is 255, and its checksum field has the low half of the nonce counter. Before it is
+//! The channel is 255, and the checksum field holds the low half of the nonce counter. Before it is
 //! sealed and after it is opened, it is an ordinary packet whose padding covers the tag.
 
 use super::layout::{BASE_LEN, at};
