@@ -3,13 +3,13 @@
 //! Each datagram holds one packet:
 //!
 //! ```text
-//!  0        1       2             4          8       16    20             21        22    24       32
-//!  +--------+-------+-------------+----------+-------+-----+--------------+---------+-----+--------+
-//!  | ver typ| flags | payload_len | checksum | dcid  | pn  | header_words | channel | aux | offset |
-//!  +--------+-------+-------------+----------+-------+-----+--------------+---------+-----+--------+
-//!  | opening: window, clock, service (SYN and SYNACK only)                                         |
-//!  | ACK block (flag ACK) | options (flag EXT; SYN, SYNACK: always) | payload | zero padding       |
-//!  +-----------------------------------------------------------------------------------------------+
+//!  0        1       2             4          8      16   20             21        22    24      32
+//!  +--------+-------+-------------+----------+------+----+--------------+---------+-----+--------+
+//!  | ver typ| flags | payload_len | checksum | dcid | pn | header_words | channel | aux | offset |
+//!  +--------+-------+-------------+----------+------+----+--------------+---------+-----+--------+
+//!  | handshake fields: window, clock, service (SYN and SYNACK only)                              |
+//!  | ACK block (flag ACK) | options (flag EXT; SYN, SYNACK: always) | payload | zero padding     |
+//!  +---------------------------------------------------------------------------------------------+
 //! ```
 //!
 //! [`decode`] never panics and returns validated packets. Only the packet numbers of an ACK block
@@ -40,12 +40,12 @@ mod handshake;
 pub mod integrity;
 mod layout;
 mod packet;
+mod packet_run;
 mod reader;
 pub(crate) mod sealed;
 mod seq;
 mod slab;
 mod steering;
-mod succession;
 #[cfg(test)]
 mod tests;
 mod transmit;
@@ -56,6 +56,7 @@ pub use decode::{Glance, decode, glance, quoted};
 pub use handshake::{Opening, Options};
 pub use layout::Kind;
 pub use packet::{Body, Data, Flags, Packet, PathMessage, ProbeKind, VERSION};
+pub use packet_run::{PlainData, Succession};
 pub use reader::{DecodeError, ForeignSyn};
 pub use sealed::is_sealed;
 pub use seq::{
@@ -63,5 +64,4 @@ pub use seq::{
 };
 pub use slab::Slab;
 pub use steering::steering_byte;
-pub use succession::{PlainData, Succession};
 pub use transmit::{Batch, Ecn, Meta, Transmit};

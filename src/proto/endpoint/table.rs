@@ -1,7 +1,7 @@
-//! Which connection a datagram belongs to: ids, peers' ids and rendezvous tokens to [`Handle`].
+//! The connection table, which maps local IDs, peer IDs and rendezvous tokens to a [`Handle`].
 //!
-//! The maps hash with a random key, so that nobody can choose ids that collide, and are never iterated.
-//! A slot is used again, its generation tells the connections apart.
+//! The maps use a random hash key, so that a peer cannot choose colliding IDs. They are never
+//! iterated. Slots are reused, and a generation number distinguishes the connections of one slot.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,50 +14,50 @@ use super::Handle;
 use super::random::Key;
 use crate::wire::ConnectionId;
 
-/// Hashes under a key.
+/// Builds SipHash hashers with a secret key.
 #[derive(Clone)]
-pub(super) struct Keyed(Key);
+pub(super) struct KeyedHasher(Key);
 
-impl Keyed {
+impl KeyedHasher {
     pub(super) fn new(key: Key) -> Self {
-        Keyed(key)
+        KeyedHasher(key)
     }
 }
 
-impl BuildHasher for Keyed {
+impl BuildHasher for KeyedHasher {
     type Hasher = SipHasher13;
     fn build_hasher(&self) -> SipHasher13 {
         SipHasher13::new_with_key(&self.0)
     }
 }
 
-impl fmt::Debug for Keyed {
+impl fmt::Debug for KeyedHasher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Keyed")
+        f.write_str("KeyedHasher")
     }
 }
 
-/// Gives memory back once seven eighths of a map are unused; half full afterwards, so that the next
-/// change of size is far away.
-pub(super) fn shrink<K: Eq + Hash, V>(map: &mut HashMap<K, V, Keyed>) {
+/// Shrinks a map that is less than one eighth full. The map is left half full, so that it is not
+/// resized again soon.
+pub(super) fn shrink<K: Eq + Hash, V>(map: &mut HashMap<K, V, KeyedHasher>) {
     const SMALL: usize = 64;
     if map.capacity() > SMALL && map.len() < map.capacity() / 8 {
         map.shrink_to(map.len().saturating_mul(2));
     }
 }
 
-/// What the endpoint knows of a connection.
+/// The endpoint's record of one connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
-    /// This side's id.
+    /// The local connection ID.
     pub(super) cid: ConnectionId,
-    /// The peer's, once known.
+    /// The peer's connection ID, once it is known.
     pub(super) peer: Option<ConnectionId>,
     /// The peer's address when the connection began.
     pub(super) remote: SocketAddr,
     /// The rendezvous token, or 0.
     pub(super) token: u64,
-    /// Whether a cookie opened it: only such an id could be opened again.
+    /// Whether the connection was accepted, and so has a cookie that could be replayed.
     pub(super) is_passive: bool,
 }
 
@@ -72,13 +72,13 @@ struct Slot {
 pub(super) struct Table {
     slots: Vec<Slot>,
     free: Vec<u32>,
-    by_cid: HashMap<ConnectionId, u32, Keyed>,
-    by_peer: HashMap<ConnectionId, u32, Keyed>,
-    by_token: HashMap<u64, u32, Keyed>,
+    by_cid: HashMap<ConnectionId, u32, KeyedHasher>,
+    by_peer: HashMap<ConnectionId, u32, KeyedHasher>,
+    by_token: HashMap<u64, u32, KeyedHasher>,
 }
 
 impl Table {
-    pub(super) fn new(hash: &Keyed) -> Self {
+    pub(super) fn new(hash: &KeyedHasher) -> Self {
         Table {
             slots: Vec::new(),
             free: Vec::new(),
@@ -88,27 +88,27 @@ impl Table {
         }
     }
 
-    /// How many connections there are.
+    /// Returns the number of connections.
     pub(super) fn len(&self) -> usize {
         self.by_cid.len()
     }
 
-    /// The connection with this id.
+    /// Looks up a connection by its local ID.
     pub(super) fn find(&self, cid: ConnectionId) -> Option<Handle> {
         self.handle(*self.by_cid.get(&cid)?)
     }
 
-    /// The connection whose peer has this id.
+    /// Looks up a connection by its peer's ID.
     pub(super) fn find_by_peer(&self, peer: ConnectionId) -> Option<Handle> {
         self.handle(*self.by_peer.get(&peer)?)
     }
 
-    /// The connection that waits for this rendezvous token, or was opened with it.
+    /// Looks up an opening or open connection by its rendezvous token.
     pub(super) fn find_by_token(&self, token: u64) -> Option<Handle> {
         self.handle(*self.by_token.get(&token)?)
     }
 
-    /// What is known of a connection; `None` once it was removed.
+    /// Returns the entry of a connection, or `None` if it was removed.
     pub(super) fn get(&self, handle: Handle) -> Option<&Entry> {
         let slot = self.slots.get(position(handle.index))?;
         slot.entry
@@ -116,9 +116,12 @@ impl Table {
             .filter(|_| slot.generation == handle.generation)
     }
 
-    /// Takes a connection in. Its id must not be live.
+    /// Adds a connection. Its ID must not be in use.
     pub(super) fn insert(&mut self, entry: Entry) -> Handle {
-        debug_assert!(!self.by_cid.contains_key(&entry.cid), "an id is used once");
+        debug_assert!(
+            !self.by_cid.contains_key(&entry.cid),
+            "duplicate connection ID"
+        );
         let Handle { index, generation } = self.fill_slot(entry);
         self.by_cid.insert(entry.cid, index);
         if let Some(peer) = entry.peer {
@@ -130,7 +133,7 @@ impl Table {
         Handle { index, generation }
     }
 
-    /// Puts the entry into a free slot, or a new one (memory ends long before their numbers do).
+    /// Stores the entry in a free or new slot. Memory runs out long before the index can overflow.
     fn fill_slot(&mut self, entry: Entry) -> Handle {
         let free = self.free.pop();
         let reused = free.and_then(|index| Some((index, self.slots.get_mut(position(index))?)));
@@ -148,8 +151,8 @@ impl Table {
         Handle { index, generation }
     }
 
-    /// The connection's peer has this id. Of two connections with one peer id, which no honest peer
-    /// makes, the earlier keeps it.
+    /// Records the peer's ID. If a misbehaving peer uses one ID for two connections, lookups find
+    /// the earlier connection.
     pub(super) fn set_peer(&mut self, handle: Handle, peer: ConnectionId) {
         let slot = self.slots.get_mut(position(handle.index));
         let slot = slot.filter(|slot| slot.generation == handle.generation);
@@ -157,29 +160,29 @@ impl Table {
             return;
         };
         if let Some(old) = entry.peer.replace(peer).filter(|old| *old != peer) {
-            forget(&mut self.by_peer, &old, handle.index);
+            remove_mapping(&mut self.by_peer, &old, handle.index);
         }
         self.by_peer.entry(peer).or_insert(handle.index);
     }
 
-    /// Takes a connection out; what was known of it.
+    /// Removes a connection and returns its entry.
     pub(super) fn remove(&mut self, handle: Handle) -> Option<Entry> {
         let slot = self.slots.get_mut(position(handle.index))?;
         if slot.generation != handle.generation {
             return None;
         }
         let entry = slot.entry.take()?;
-        // A slot that has used up its generations stays empty for ever.
+        // A slot whose generation would overflow is never reused.
         if let Some(next) = slot.generation.checked_add(1) {
             slot.generation = next;
             self.free.push(handle.index);
         }
-        forget(&mut self.by_cid, &entry.cid, handle.index);
+        remove_mapping(&mut self.by_cid, &entry.cid, handle.index);
         if let Some(peer) = entry.peer {
-            forget(&mut self.by_peer, &peer, handle.index);
+            remove_mapping(&mut self.by_peer, &peer, handle.index);
         }
         if entry.token != 0 {
-            forget(&mut self.by_token, &entry.token, handle.index);
+            remove_mapping(&mut self.by_token, &entry.token, handle.index);
         }
         Some(entry)
     }
@@ -189,7 +192,7 @@ impl Table {
         Some(Handle { index, generation })
     }
 
-    /// Slots and map entries for which there is memory.
+    /// Returns the number of allocated slots and map entries.
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         let maps = self.by_cid.capacity() + self.by_peer.capacity() + self.by_token.capacity();
@@ -197,15 +200,15 @@ impl Table {
     }
 }
 
-/// Takes the key out of the map if it leads to this slot.
-fn forget<K: Eq + Hash>(map: &mut HashMap<K, u32, Keyed>, key: &K, index: u32) {
+/// Removes `key` from the map if it refers to slot `index`.
+fn remove_mapping<K: Eq + Hash>(map: &mut HashMap<K, u32, KeyedHasher>, key: &K, index: u32) {
     if map.get(key) == Some(&index) {
         map.remove(key);
         shrink(map);
     }
 }
 
-/// A slot's place in the vector.
+/// Converts a slot index to `usize`.
 fn position(index: u32) -> usize {
     usize::try_from(index).unwrap_or(usize::MAX)
 }

@@ -1,16 +1,16 @@
-//! Segments in any order become bytes in order, within fixed memory (RFC 9293 s3.10.7.4).
+//! Reassembles segments into an ordered byte stream in bounded memory (RFC 9293 s3.10.7.4).
 //!
 //! ```text
 //!   read_offset        rcv_nxt                       highest        limit
 //!       |   unread        |  gap  |  held  |  gap  |  held |          |
 //! ```
 //!
-//! What was taken is kept until it is read, so it may be acknowledged at once: there is no reneging. The
-//! first copy of a byte wins; a later one with other contents changes nothing. Memory is bounded by the
-//! window whatever the peer does: see [`Assembler::memory`].
+//! Accepted data is kept until it is read (there is no reneging), so it can be acknowledged
+//! immediately. If a byte arrives twice, the first copy is kept, even if the second differs. The
+//! window bounds memory use whatever the peer sends; see [`Assembler::memory`].
 //!
-//! Bytes are copied to their place in tiles; but those of a large train of datagrams in order stay in the slab
-//! where they were received, until they are read.
+//! Data is normally copied into fixed-size chunks. In-order data from a large GRO batch instead
+//! stays in its receive buffer (a [`Slab`]) until it is read.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,15 +20,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{CHUNK_BYTES, GAPS_MAX, REPAIR_BLOCK_BYTES_MAX};
 use crate::range_set::RangeSet;
-use crate::stream::linked::{KEPT_MIN, Linked};
-use crate::stream::tiles::Tiles;
+use crate::stream::chunks::ChunkStore;
+use crate::stream::slab_refs::{KEPT_MIN, SlabRefs};
 use crate::wire::{Offset, Slab, len_u64};
 
-/// The most that a read copies into memory of its own: an allocator keeps pieces of this size at hand, and gives
-/// larger ones back to the system each time.
+/// The most bytes that one read copies into a new allocation. Allocators cache blocks of this size,
+/// but return larger ones to the system each time.
 const COPIED_MAX: usize = 64 << 10;
 
-/// The receiving half's bytes.
+/// The receive buffer of a stream.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
@@ -50,54 +50,55 @@ const COPIED_MAX: usize = 64 << 10;
 /// ```
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Assembler {
-    tiles: Tiles,
+    chunks: ChunkStore,
     #[serde(skip)]
-    linked: Linked,
+    slab_refs: SlabRefs,
     read_offset: Offset,
-    /// Bytes below it that nobody has read.
+    /// The number of bytes below `read_offset` that were discarded instead of read.
     discarded: u64,
     rcv_nxt: Offset,
-    /// What was received beyond the first gap: each range stands behind one gap.
-    early: RangeSet,
+    /// The ranges received out of order. Each is preceded by one gap.
+    out_of_order: RangeSet,
     keeps_history: bool,
     /// Bytes before `read_offset` that are still held, for forward error correction.
     #[serde(skip)]
     history: usize,
 }
 
-/// What an accepted segment did.
+/// The effect of inserting a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Inserted {
-    /// Bytes of it that were new.
+    /// The number of bytes that had not been received before.
     pub new: usize,
     /// Bytes by which the in-order stream grew.
     pub advanced: usize,
-    /// It closed a gap, wholly or in part, that stood before it came.
+    /// Whether the segment filled all or part of an existing gap.
     pub filled_gap: bool,
-    /// It began beyond the first byte that was missing, new or not.
+    /// Whether the segment began beyond the first missing byte, even if it was a duplicate.
     pub out_of_order: bool,
 }
 
-/// Why a segment was not taken; nothing has changed, and its packet must not be acknowledged.
+/// The reason why a segment was rejected. Its packet must not be acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AssemblerError {
-    /// It would make one more gap than `GAPS_MAX`.
+    /// The segment would raise the number of gaps above `GAPS_MAX`.
     #[error("too many gaps in the received stream")]
     TooManyGaps,
-    /// It reaches beyond the limit that the peer was given.
+    /// The segment extends beyond the advertised window.
     #[error("data beyond the advertised window")]
     BeyondWindow,
 }
 
 impl Assembler {
-    /// An empty one; allocates nothing.
+    /// Creates an empty assembler without allocating.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The segments that are inserted from now on, until [`Assembler::end_train`], lie in this slab, of which `len`
-    /// bytes were received. If they are many they stay there, instead of being copied.
+    /// Starts a receive (GRO) batch of `len` bytes. The segments inserted until
+    /// [`Assembler::end_train`] lie in `slab`. If the batch is large, they are referenced there
+    /// instead of being copied.
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;
@@ -124,23 +125,24 @@ impl Assembler {
     /// ```
     pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
         if len >= KEPT_MIN {
-            self.linked.begin(slab);
+            self.slab_refs.begin(slab);
         }
     }
 
-    /// What comes next lies elsewhere. A slab of which this stream has less than half is given back, its bytes are
-    /// copied.
+    /// Ends the receive batch. If this stream's data fills less than half of the slab, the data is
+    /// copied and the slab is released.
     pub fn end_train(&mut self) {
-        let tiles = &mut self.tiles;
-        self.linked.end(|at, data| tiles.write(at, data));
+        let chunks = &mut self.chunks;
+        self.slab_refs.end(|at, data| chunks.write(at, data));
     }
 
-    /// Takes a segment that ends at or below `limit` (the right edge). First copy of a byte wins.
+    /// Inserts a segment, which must end at or below `limit`, the right edge of the window.
     ///
-    /// An empty segment changes nothing, wherever it stands.
+    /// Bytes that were already received are not overwritten. An empty segment is ignored at any
+    /// offset.
     ///
     /// # Errors
-    /// See [`AssemblerError`]; the segment is then untouched.
+    /// See [`AssemblerError`]. Nothing is inserted on an error.
     pub fn insert(
         &mut self,
         at: Offset,
@@ -155,21 +157,21 @@ impl Assembler {
             return Err(AssemblerError::BeyondWindow);
         }
         if at > self.rcv_nxt {
-            return self.insert_early(at, data, end);
+            return self.insert_out_of_order(at, data, end);
         }
         let known = self.rcv_nxt.len_since(at);
         if known >= data.len() {
             return Ok(Inserted::default());
         }
-        Ok(self.insert_next(&data[known..], end))
+        Ok(self.insert_in_order(&data[known..], end))
     }
 
-    /// Takes bytes that begin at `rcv_nxt`.
-    fn insert_next(&mut self, data: &[u8], end: Offset) -> Inserted {
+    /// Inserts in-order data, which begins at `rcv_nxt`.
+    fn insert_in_order(&mut self, data: &[u8], end: Offset) -> Inserted {
         let start = self.rcv_nxt;
-        if self.early.is_empty() {
-            if !self.linked.keep(start, data) {
-                self.tiles.write(start, data);
+        if self.out_of_order.is_empty() {
+            if !self.slab_refs.keep(start, data) {
+                self.chunks.write(start, data);
             }
             self.rcv_nxt = end;
             return Inserted {
@@ -181,12 +183,12 @@ impl Assembler {
         let new = self.write_missing(start, data, end);
         self.rcv_nxt = end;
         while let Some(range) = self
-            .early
+            .out_of_order
             .first()
             .filter(|range| range.start <= self.rcv_nxt.get())
         {
             self.rcv_nxt = self.rcv_nxt.max(Offset::new(range.end));
-            self.early.pop_first();
+            self.out_of_order.pop_first();
         }
         let advanced = self.rcv_nxt.len_since(start);
         Inserted {
@@ -197,21 +199,21 @@ impl Assembler {
         }
     }
 
-    /// Takes bytes that begin beyond `rcv_nxt`.
-    fn insert_early(
+    /// Inserts out-of-order data, which begins beyond `rcv_nxt`.
+    fn insert_out_of_order(
         &mut self,
         at: Offset,
         data: &[u8],
         end: Offset,
     ) -> Result<Inserted, AssemblerError> {
         let range = at.get()..end.get();
-        if self.early.len() >= GAPS_MAX && !self.early.touches(&range) {
+        if self.out_of_order.len() >= GAPS_MAX && !self.out_of_order.touches(&range) {
             return Err(AssemblerError::TooManyGaps);
         }
         let below_highest = range.start..range.end.min(self.highest().get());
-        let filled_gap = self.early.missing(below_highest).next().is_some();
+        let filled_gap = self.out_of_order.missing(below_highest).next().is_some();
         let new = self.write_missing(at, data, end);
-        self.early.insert(range);
+        self.out_of_order.insert(range);
         Ok(Inserted {
             new,
             advanced: 0,
@@ -220,61 +222,63 @@ impl Assembler {
         })
     }
 
-    /// Writes what of `data` was not received before; how many bytes.
+    /// Stores the bytes of `data` that were not received before, and returns their number.
     fn write_missing(&mut self, at: Offset, data: &[u8], end: Offset) -> usize {
         let mut new = 0;
-        for hole in self.early.missing(at.get()..end.get()) {
+        for hole in self.out_of_order.missing(at.get()..end.get()) {
             let (from, to) = (Offset::new(hole.start), Offset::new(hole.end));
-            self.tiles
+            self.chunks
                 .write(from, &data[from.len_since(at)..to.len_since(at)]);
             new += to.len_since(from);
         }
         new
     }
 
-    /// Copies in-order bytes out; how many.
+    /// Reads in-order bytes into `buf`, and returns their number.
     pub fn read(&mut self, buf: &mut [u8]) -> usize {
         let len = self.peek(buf);
         self.consume(len);
         len
     }
 
-    /// At most `max` in-order bytes, and at most 64 KiB, in memory of their own; fewer if those behind them can be
-    /// lent.
+    /// Reads up to `max` in-order bytes, and at most 64 KiB, into a new allocation. Stops early at
+    /// data that [`Assembler::lend`] can return without copying.
     pub fn read_bytes(&mut self, max: usize) -> Bytes {
         let start = self.read_offset;
         let end = start.plus_len(max.min(self.unread()).min(COPIED_MAX));
-        let end = self.linked.next_lendable(start, end).unwrap_or(end);
+        let end = self.slab_refs.next_lendable(start, end).unwrap_or(end);
         let len = end.len_since(start);
         let mut bytes = Vec::with_capacity(len);
-        let tiles = &self.tiles;
-        self.linked.walk(
+        let chunks = &self.chunks;
+        self.slab_refs.walk(
             start,
             end,
             &mut bytes,
             |bytes, part| bytes.extend_from_slice(part),
-            |bytes, from, to| tiles.append_to(from, to.len_since(from), bytes),
+            |bytes, from, to| chunks.append_to(from, to.len_since(from), bytes),
         );
         self.consume(len);
         bytes.into()
     }
 
-    /// At most `max` in-order bytes where they were received, if the next piece there is large enough. `share` makes
-    /// `Bytes` of a slab; slices of them are handed out until all of the slab is read.
+    /// Reads up to `max` in-order bytes without copying, if they are in a slab and long enough.
+    ///
+    /// `share` converts a slab to `Bytes`. It is called once per slab, and the results of this
+    /// method are slices of that value.
     pub fn lend(&mut self, max: usize, share: impl FnOnce(Arc<Slab>) -> Bytes) -> Option<Bytes> {
-        let bytes = self.linked.lend(self.read_offset, max, share)?;
+        let bytes = self.slab_refs.lend(self.read_offset, max, share)?;
         self.consume(bytes.len());
         Some(bytes)
     }
 
-    /// Copies in-order bytes out and leaves them in place; how many.
+    /// Copies in-order bytes into `buf` without consuming them, and returns their number.
     pub fn peek(&self, buf: &mut [u8]) -> usize {
         let len = buf.len().min(self.unread());
         self.copy_held(self.read_offset, &mut buf[..len]);
         len
     }
 
-    /// Sets whether the bytes read last are kept, so that they can help to decode later ones.
+    /// Sets whether recently read bytes are retained for FEC decoding.
     #[doc(hidden)]
     pub fn keep_history(&mut self, keep: bool) {
         self.keeps_history = keep;
@@ -283,7 +287,7 @@ impl Assembler {
     /// Returns whether all these bytes were received.
     pub(crate) fn has_received(&self, range: Range<Offset>) -> bool {
         let beyond = range.start.max(self.rcv_nxt).get()..range.end.get();
-        beyond.is_empty() || self.early.missing(beyond).next().is_none()
+        beyond.is_empty() || self.out_of_order.missing(beyond).next().is_none()
     }
 
     /// Returns whether all these bytes were received and are still in memory.
@@ -297,19 +301,19 @@ impl Assembler {
 
     /// Copies out bytes for which [`Assembler::holds`] is true.
     pub(crate) fn copy_held(&self, start: Offset, mut buf: &mut [u8]) {
-        let tiles = &self.tiles;
-        self.linked.walk(
+        let chunks = &self.chunks;
+        self.slab_refs.walk(
             start,
             start.plus_len(buf.len()),
             &mut buf,
             |rest, part| fill(rest, part.len(), |to| to.copy_from_slice(part)),
             |rest, from, to| {
-                fill(rest, to.len_since(from), |buf| tiles.copy_to(from, buf));
+                fill(rest, to.len_since(from), |buf| chunks.copy_to(from, buf));
             },
         );
     }
 
-    /// Throws the in-order bytes away; how many.
+    /// Discards the unread in-order bytes, and returns their number.
     pub fn discard(&mut self) -> usize {
         let len = self.unread();
         self.consume(len);
@@ -317,21 +321,22 @@ impl Assembler {
         len
     }
 
-    /// In-order bytes that the application has not read, thrown away or not. (It reads nothing behind what it threw away.)
+    /// Returns the number of in-order bytes that are unread or were discarded. They are contiguous,
+    /// because the application reads nothing after a discard.
     pub fn never_read(&self) -> u64 {
         self.discarded.saturating_add(len_u64(self.unread()))
     }
 
-    /// Throws away everything that was received and not read, and gives its memory back: the connection is given up.
+    /// Discards all unread data and frees its memory, for an aborted connection.
     pub fn clear(&mut self) {
         self.read_offset = self.rcv_nxt;
-        self.early = RangeSet::new();
+        self.out_of_order = RangeSet::new();
         self.history = 0;
-        self.tiles.clear(self.read_offset);
-        self.linked.clear();
+        self.chunks.clear(self.read_offset);
+        self.slab_refs.clear();
     }
 
-    /// The next `len` in-order bytes are read: their memory is free.
+    /// Marks the next `len` in-order bytes as read, and releases their memory.
     fn consume(&mut self, len: usize) {
         self.read_offset = self.read_offset.plus_len(len);
         self.history = match self.keeps_history {
@@ -343,93 +348,94 @@ impl Assembler {
 
     fn release(&mut self) {
         let held_from = self.held_from();
-        self.linked.release_below(held_from);
+        self.slab_refs.release_below(held_from);
         if held_from == self.highest() {
-            self.tiles.release_all(held_from);
-            self.early.shrink();
+            self.chunks.release_all(held_from);
+            self.out_of_order.shrink();
         } else {
-            self.tiles.release_below(held_from);
+            self.chunks.release_below(held_from);
         }
     }
 
-    /// The first byte that is missing.
+    /// Returns the offset of the first missing byte.
     pub fn rcv_nxt(&self) -> Offset {
         self.rcv_nxt
     }
 
-    /// The first byte that the application has not read.
+    /// Returns the offset of the first byte that the application has not read.
     pub fn read_offset(&self) -> Offset {
         self.read_offset
     }
 
-    /// In-order bytes that wait for the application.
+    /// Returns the number of in-order bytes that are ready to be read.
     pub fn unread(&self) -> usize {
         self.rcv_nxt.len_since(self.read_offset)
     }
 
-    /// Gaps in what was received.
+    /// Returns the number of gaps in the received data.
     pub fn gaps(&self) -> usize {
-        self.early.len()
+        self.out_of_order.len()
     }
 
-    /// One past the highest byte received, in order or not.
+    /// Returns the offset after the highest byte received, in order or not.
     pub fn highest(&self) -> Offset {
-        self.early
+        self.out_of_order
             .last()
             .map_or(self.rcv_nxt, |range| Offset::new(range.end))
     }
 
-    /// Bytes of memory held.
+    /// Returns the allocated memory in bytes.
     ///
-    /// With segments that end within a window of `w` bytes beyond what was read, at most `w` and two chunks
-    /// for data, and for order 16 bytes per gap, 16 per chunk and 256: 279 KiB for a window of 256 KiB. Where trains
-    /// stay in their slabs, at most twice the window and a slab more.
+    /// For a window of `w` bytes, data takes at most `w` plus two chunks. Bookkeeping adds 16 bytes
+    /// per gap, 16 per chunk, and 256. A window of 256 KiB therefore needs at most 279 KiB.
+    /// Retained slabs add at most twice the window plus one slab.
     pub fn memory(&self) -> usize {
-        self.tiles.memory() + self.early.memory() + self.linked.memory()
+        self.chunks.memory() + self.out_of_order.memory() + self.slab_refs.memory()
     }
 
-    /// Bytes of memory that a segment may take: none if it stays in a slab that is held already.
+    /// Returns the most memory that inserting a segment could allocate, in bytes. This is 0 if the
+    /// segment would stay in a slab that is already retained.
     pub fn room_for(&self, at: Offset, len: usize) -> usize {
-        let is_next = at == self.rcv_nxt && self.early.is_empty();
-        if len == 0 || (is_next && self.linked.has_room_for(len)) {
+        let is_next = at == self.rcv_nxt && self.out_of_order.is_empty();
+        if len == 0 || (is_next && self.slab_refs.has_room_for(len)) {
             return 0;
         }
-        len + 2 * CHUNK_BYTES + self.linked.room_for_next()
+        len + 2 * CHUNK_BYTES + self.slab_refs.room_for_next()
     }
 
-    /// Gives back the memory that no byte needs; for a connection that has been quiet for a while.
+    /// Frees spare memory. Call it when the connection has been idle for a while.
     ///
-    /// Until then up to 1 MiB that held data stays for the next data: a stream that flows does not allocate.
+    /// Until then, up to 1 MiB is kept for reuse, so that an active stream does not allocate.
     pub fn shrink(&mut self) {
         if std::mem::take(&mut self.history) > 0 {
             self.release();
         }
-        self.tiles.shrink();
-        self.early.shrink();
-        self.linked.shrink();
+        self.chunks.shrink();
+        self.out_of_order.shrink();
+        self.slab_refs.shrink();
     }
 
-    /// Checks what must hold between any two calls.
+    /// Asserts the internal invariants.
     #[cfg(test)]
     pub(super) fn invariants(&self) {
-        self.tiles.invariants(self.held_from());
-        self.linked.invariants(self.held_from(), self.rcv_nxt);
-        self.early.invariants();
+        self.chunks.invariants(self.held_from());
+        self.slab_refs.invariants(self.held_from(), self.rcv_nxt);
+        self.out_of_order.invariants();
         assert!(
             self.read_offset <= self.rcv_nxt,
-            "read what was not received"
+            "read offset beyond rcv_nxt"
         );
         assert!(self.gaps() <= GAPS_MAX, "more gaps than allowed");
-        if let Some(first) = self.early.first() {
+        if let Some(first) = self.out_of_order.first() {
             assert!(
                 first.start > self.rcv_nxt.get(),
-                "no gap before what came early"
+                "no gap before out-of-order data"
             );
         }
     }
 }
 
-/// Has the first `len` bytes of a buffer filled, and leaves the rest.
+/// Passes the first `len` bytes of `rest` to `write`, and advances `rest` past them.
 fn fill(rest: &mut &mut [u8], len: usize, write: impl FnOnce(&mut [u8])) {
     let (now, later) = std::mem::take(rest).split_at_mut(len);
     write(now);

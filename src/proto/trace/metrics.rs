@@ -1,4 +1,4 @@
-//! Numbers of recovery and congestion control, of which a trace tells those that changed.
+//! Recovery and congestion control metrics. A trace records only their changes.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_changed_is_news() {
+    fn only_changed_metrics_are_reported() {
         let mut told = Metrics::default();
         let first = Metrics {
             cwnd: Some(12_000),
@@ -78,6 +78,10 @@ mod tests {
         };
         let news = told.news(&second);
         assert_eq!((news.cwnd, news.pacing_rate), (Some(13_000), None));
-        assert_eq!(told.pacing_rate, Some(0), "not known is no news");
+        assert_eq!(
+            told.pacing_rate,
+            Some(0),
+            "an unknown value is not a change"
+        );
     }
 }

@@ -4,7 +4,7 @@
 //!   | base header, authenticated | the rest of the packet, encrypted | tag |
 //! ```
 //!
-//! Its channel is 255, and its checksum field has the low half of the nonce counter. Before it is
+//! The channel is 255, and the checksum field holds the low half of the nonce counter. Before it is
 //! sealed and after it is opened, it is an ordinary packet whose padding covers the tag.
 
 use super::layout::{BASE_LEN, at};
@@ -24,13 +24,13 @@ pub(crate) fn destination(datagram: &[u8]) -> Option<ConnectionId> {
     glance(datagram).ok()?.dcid.filter(|_| is_sealed(datagram))
 }
 
-/// Returns its packet number, if it has one of its own.
+/// Returns the packet number of an encrypted datagram, if its type is numbered.
 pub(crate) fn number(datagram: &[u8]) -> Option<TruncatedNumber> {
     let (kind, _, number) = quoted(datagram)?;
     kind.is_numbered().then_some(number)
 }
 
-/// Returns the low half of its nonce counter.
+/// Returns the low half of an encrypted datagram's nonce counter.
 pub(crate) fn counter(datagram: &[u8]) -> Option<TruncatedNumber> {
     let field = datagram.get(at::CHECKSUM..)?.first_chunk()?;
     is_sealed(datagram).then(|| TruncatedNumber::new(u32::from_be_bytes(*field)))

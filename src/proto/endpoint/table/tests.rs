@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn table() -> Table {
-    Table::new(&Keyed::new([9; 16]))
+    Table::new(&KeyedHasher::new([9; 16]))
 }
 
 fn id(bits: u64) -> ConnectionId {
@@ -29,7 +29,7 @@ enum Op {
         peer: Option<u64>,
         token: u64,
     },
-    /// Of the handles that were ever given out.
+    /// `handle` selects one of all handles issued so far, including stale ones.
     SetPeer {
         handle: prop::sample::Index,
         peer: u64,
@@ -48,11 +48,11 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     vec(prop_oneof![insert, set_peer, remove], 0..120)
 }
 
-/// The naive twin: a list of what is live, in the order in which ids and peers were claimed.
+/// The reference model: the live connections, in insertion order.
 #[derive(Default)]
 struct Model {
     live: Vec<(Handle, u64, u64)>,
-    /// Who claimed a peer's id, earliest first.
+    /// The connection that owns each peer ID, oldest first.
     peers: Vec<(Handle, u64)>,
 }
 
@@ -66,7 +66,7 @@ impl Model {
             return;
         }
         self.peers.retain(|claim| claim.0 != handle);
-        // The earlier keeps it; who comes later does not get it when the earlier leaves.
+        // The first connection keeps the ID. A later one does not inherit it when the first closes.
         let is_free = self.peers.iter().all(|claim| claim.1 != peer);
         if is_free {
             self.peers.push((handle, peer));
@@ -78,7 +78,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(37, 300)))]
 
     #[test]
-    fn finds_what_a_list_finds(ops in ops()) {
+    fn lookups_match_reference_model(ops in ops()) {
         let mut table = table();
         let mut model = Model::default();
         let mut given: Vec<Handle> = Vec::new();
@@ -133,7 +133,7 @@ proptest! {
 }
 
 #[test]
-fn a_slot_that_has_used_up_its_generations_is_left_alone() {
+fn slot_with_exhausted_generations_is_not_reused() {
     let mut table = table();
     let first = table.insert(entry(1));
     table.remove(first);
@@ -146,16 +146,16 @@ fn a_slot_that_has_used_up_its_generations_is_left_alone() {
     assert!(table.get(last).is_none() && table.find(id(2)).is_none());
 }
 
-/// ids that look alike do not share a place.
+/// Similar IDs must not collide, or a peer could flood one hash bucket.
 #[test]
-fn ids_with_equal_low_bits_spread() {
-    let keyed = Keyed::new([9; 16]);
+fn similar_ids_hash_to_different_buckets() {
+    let keyed = KeyedHasher::new([9; 16]);
     let mut buckets = vec![0_u32; 1 << 12];
     for high in 0..1_u64 << 16 {
         let hash = keyed.hash_one(id((high << 48) | 1));
         buckets[usize::try_from(hash & 0xfff).expect("small")] += 1;
     }
-    // 16 each on average; with chance alone more than 45 does not happen.
+    // The mean is 16 per bucket. A uniform hash practically never reaches 45.
     assert!(
         buckets.iter().all(|count| *count < 45),
         "{:?}",
@@ -164,7 +164,7 @@ fn ids_with_equal_low_bits_spread() {
 }
 
 #[test]
-fn the_maps_shrink_again() {
+fn maps_shrink_after_connections_are_removed() {
     let mut table = table();
     let handles: Vec<Handle> = (1..=100_000).map(|cid| table.insert(entry(cid))).collect();
     for handle in handles {

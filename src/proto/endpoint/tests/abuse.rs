@@ -1,47 +1,47 @@
-//! Strangers that mean harm: forgers, floods, spoofers.
+//! Tests of forged, flooded and spoofed packets from unknown peers.
 
-use super::leaving::capacity;
+use super::closed::capacity;
 use super::*;
 
-/// 10^5 forgeries, all of which would open a connection if they were believed.
+/// Sends 100,000 packets that are valid except for their forged cookies.
 #[test]
 fn no_forged_cookie_opens_a_connection() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let mut chance = Random::new(31);
-    let answer = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
+    let mut rng = Random::new(31);
+    let syn_ack = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
     let mut cookie = [0; 112];
     for round in 0..100_000 {
         let forged = match round % 4 {
-            // One or two bits of a good one.
+            // Flip one or two bits of a valid cookie.
             0 | 1 => {
-                let forged = &mut cookie[..answer.cookie.len()];
-                forged.copy_from_slice(&answer.cookie);
+                let forged = &mut cookie[..syn_ack.cookie.len()];
+                forged.copy_from_slice(&syn_ack.cookie);
                 for _ in 0..=round % 4 {
-                    let bit = chance.below(answer.cookie.len() * 8);
+                    let bit = rng.below(syn_ack.cookie.len() * 8);
                     forged[bit / 8] ^= 1 << (bit % 8);
                 }
-                if *forged == answer.cookie[..] {
+                if *forged == syn_ack.cookie[..] {
                     continue;
                 }
                 forged
             }
-            // Random bytes behind a good beginning.
+            // Keep the version and key ID, and randomize the rest.
             2 => {
-                let forged = &mut cookie[..answer.cookie.len()];
-                chance.fill(forged);
-                forged[..2].copy_from_slice(&answer.cookie[..2]);
+                let forged = &mut cookie[..syn_ack.cookie.len()];
+                rng.fill(forged);
+                forged[..2].copy_from_slice(&syn_ack.cookie[..2]);
                 forged
             }
             // Random bytes of any length.
             _ => {
-                let len = chance.below(113);
-                chance.fill(&mut cookie[..len]);
+                let len = rng.below(113);
+                rng.fill(&mut cookie[..len]);
                 &mut cookie[..len]
             }
         };
         let reason = host
-            .receive(secs(100), from, &with_cookie(answer.opening.cid, forged))
+            .receive(secs(100), from, &with_cookie(syn_ack.opening.cid, forged))
             .drop_reason();
         assert!(matches!(
             reason,
@@ -49,16 +49,16 @@ fn no_forged_cookie_opens_a_connection() {
         ));
     }
     assert!(host.endpoint.is_empty());
-    host.receive(secs(100), from, &third(&answer)).arrival();
+    host.receive(secs(100), from, &third(&syn_ack)).arrival();
 }
 
-/// a million SYNs, each from another address, leave no memory, and honest clients connect.
+/// A million SYNs from 100,000 addresses allocate no memory, and legitimate clients still connect.
 #[test]
-fn a_flood_of_syns_costs_no_memory_and_locks_nobody_out() {
+fn syn_flood_neither_allocates_nor_blocks_clients() {
     let mut host = Host::new(Listening::Yes);
     let mut syn = Syn::new(1).bytes();
     let before = capacity(&host.endpoint);
-    let mut honest = 0;
+    let mut legitimate = 0;
     for count in 1..=1_000_000_u64 {
         let now = Time::from_micros(count * 10);
         syn[24..32].copy_from_slice(&count.to_be_bytes());
@@ -73,17 +73,17 @@ fn a_flood_of_syns_costs_no_memory_and_locks_nobody_out() {
         assert!(matches!(route, Route::Reply(_)));
         if count % 20_000 == 0 {
             host.open(now, address(CLIENT), count << 32);
-            honest += 1;
+            legitimate += 1;
         }
     }
-    assert_eq!((honest, host.endpoint.len()), (50, 50));
+    assert_eq!((legitimate, host.endpoint.len()), (50, 50));
     assert!(capacity(&host.endpoint) - before < 1_000);
     assert_eq!(host.endpoint.limit.capacity(), 0);
 }
 
-/// R05: UNKNOWN answers numbered packets and nothing else, and is not longer than they.
+/// Only numbered packets get an UNKNOWN reply, which is never longer than the packet.
 #[test]
-fn unknown_answers_numbered_packets_only() {
+fn only_numbered_packets_get_unknown_reply() {
     for listening in [Listening::No, Listening::Yes, Listening::Full] {
         let mut host = Host::new(listening);
         let from = address(CLIENT);
@@ -94,14 +94,14 @@ fn unknown_answers_numbered_packets_only() {
             assert!(matches!(unknown.body, Body::Unknown));
             assert_eq!((unknown.dcid, unknown.pn.get()), (Some(id(0xabc)), 9));
 
-            let mut spoiled = packet.clone();
-            spoiled[17] ^= 4;
+            let mut corrupted = packet.clone();
+            corrupted[17] ^= 4;
             assert_eq!(
-                host.receive(secs(0), from, &spoiled).drop_reason(),
+                host.receive(secs(0), from, &corrupted).drop_reason(),
                 DropReason::Checksum
             );
         }
-        for packet in answers(id(0xabc)) {
+        for packet in reply_packets(id(0xabc)) {
             let reason = host.receive(secs(0), from, &packet).drop_reason();
             assert_eq!(reason, DropReason::NoConnection);
         }
@@ -109,7 +109,7 @@ fn unknown_answers_numbered_packets_only() {
 }
 
 #[test]
-fn answers_are_limited_by_network_and_by_socket() {
+fn replies_are_limited_per_network_and_socket() {
     let mut host = Host::new(Listening::No);
     let packet = data(id(5), 1, b"x");
     let mut answered =
@@ -120,7 +120,7 @@ fn answers_are_limited_by_network_and_by_socket() {
                 false
             }
         };
-    // Ten a second for one /24 and one /56, whoever asks.
+    // The hosts of one /24 or /56 share ten replies per second.
     let v4 = |host: u32| SocketAddr::from((std::net::Ipv4Addr::from(0xc000_0200 + host), 40_000));
     assert_eq!((0..256).filter(|host| answered(1, v4(*host))).count(), 10);
     assert_eq!((0..256).filter(|host| answered(2, v4(*host))).count(), 10);
@@ -129,7 +129,7 @@ fn answers_are_limited_by_network_and_by_socket() {
         SocketAddr::from((ip, 40_000))
     };
     assert_eq!((0..256).filter(|host| answered(3, v6(*host))).count(), 10);
-    // A thousand a second in all, however many networks there are.
+    // All networks together get a thousand replies per second.
     let spread = |host: u32| SocketAddr::from((std::net::Ipv4Addr::from(host << 8), 40_000));
     let count = |second, answered: &mut dyn FnMut(u64, SocketAddr) -> bool| {
         (0x1_0000..0x2_0000)
@@ -142,9 +142,9 @@ fn answers_are_limited_by_network_and_by_socket() {
     assert!(bytes <= 65_536, "{bytes}");
 }
 
-/// K19, and the same for SYNs.
+/// Neither DATA nor a SYN gets a reply if it involves a reflector port or a non-unicast address.
 #[test]
-fn reflectors_and_crowds_are_never_answered() {
+fn reflector_and_multicast_addresses_get_no_reply() {
     let mut host = Host::new(Listening::Yes);
     let packets = [data(id(5), 1, &[0; 300]), Syn::new(8).bytes()];
     let mut refused = |from: &str, to: Option<&str>| {
@@ -192,13 +192,13 @@ fn reflectors_and_crowds_are_never_answered() {
     }
 }
 
-/// no first datagram, random or nearly right, draws more bytes than it has.
+/// No datagram from an unknown peer, whether random or nearly valid, gets a longer reply.
 #[test]
-fn nothing_is_amplified() {
-    let mut chance = Random::new(17);
+fn replies_are_never_longer_than_requests() {
+    let mut rng = Random::new(17);
     let mut worst = 0.0_f64;
     let mut replies = 0;
-    let canonical: Vec<Vec<u8>> = answers(id(6))
+    let canonical: Vec<Vec<u8>> = reply_packets(id(6))
         .into_iter()
         .chain(numbered(id(6)))
         .chain([
@@ -210,25 +210,25 @@ fn nothing_is_amplified() {
     for listening in [Listening::No, Listening::Yes] {
         let mut host = Host::new(listening);
         for round in 0..100_000_u64 {
-            let mut packet = canonical[chance.below(canonical.len())].clone();
+            let mut packet = canonical[rng.below(canonical.len())].clone();
             match round % 3 {
                 0 => {
-                    packet.resize(chance.below(400), 0);
-                    chance.fill(&mut packet);
+                    packet.resize(rng.below(400), 0);
+                    rng.fill(&mut packet);
                 }
                 1 => {
-                    let at = chance.below(packet.len());
-                    packet[at] = chance.next() as u8;
+                    let at = rng.below(packet.len());
+                    packet[at] = rng.next() as u8;
                 }
                 _ => {}
             }
-            // Half of them with a right checksum, or hardly any would get far.
+            // Give half of the packets a valid checksum, or almost all would fail that check.
             if round % 2 == 0 && packet.len() >= 32 {
                 packet[0] = 0x10 | (packet[0] & 0x0f);
                 let checksum = integrity::checksum(&packet).to_be_bytes();
                 packet[4..8].copy_from_slice(&checksum);
             }
-            let ip = std::net::Ipv4Addr::from(0x0a00_0000 + (chance.next() as u32 >> 8));
+            let ip = std::net::Ipv4Addr::from(0x0a00_0000 + (rng.next() as u32 >> 8));
             let from = SocketAddr::from((ip, 40_000));
             let now = Time::from_millis(round * 10);
             if let Outcome::Reply(reply) = host.receive(now, from, &packet) {
@@ -243,12 +243,12 @@ fn nothing_is_amplified() {
     assert!(worst <= 1.0);
 }
 
-/// two endpoints, each made to believe that the other one spoke.
+/// A packet spoofed from one endpoint to another must not start an endless exchange.
 #[test]
-fn two_endpoints_do_not_keep_each_other_busy() {
+fn spoofed_packet_cannot_start_a_reply_loop() {
     let from = [address("192.0.2.1:4000"), address("198.51.100.1:4000")];
     for listening in [Listening::No, Listening::Yes] {
-        let mut triggers = answers(id(6));
+        let mut triggers = reply_packets(id(6));
         triggers.extend(numbered(id(6)));
         triggers.push(Syn::new(8).bytes());
         triggers.push(with_cookie(id(6), &[1; 71]));
@@ -257,7 +257,7 @@ fn two_endpoints_do_not_keep_each_other_busy() {
         let checksum = integrity::checksum(&foreign).to_be_bytes();
         foreign[4..8].copy_from_slice(&checksum);
         triggers.push(foreign);
-        // Late packets for connections that both think are in TIME_WAIT, each with the other.
+        // Also try late packets for a connection that is in TIME_WAIT at both endpoints.
         let mut hosts = [Host::new(listening), Host::new(listening)];
         let [one, two] = &mut hosts;
         let (a, open_a, _) = one.endpoint.open(from[1], 0).expect("opens");
@@ -271,7 +271,7 @@ fn two_endpoints_do_not_keep_each_other_busy() {
                 .remove(secs(0), handle, Farewell::TimeWait(last));
         }
         triggers.push(data(open_a.local_cid, 5, &[0; 100]));
-        triggers.extend(answers(open_a.local_cid));
+        triggers.extend(reply_packets(open_a.local_cid));
         for (second, trigger) in (1..).zip(triggers) {
             let (mut packet, mut to, mut count) = (trigger, 0, 0);
             while let Outcome::Reply(reply) = hosts[to].receive(secs(second), from[1 - to], &packet)
@@ -283,22 +283,22 @@ fn two_endpoints_do_not_keep_each_other_busy() {
     }
 }
 
-/// Every one-byte change and every cut of packets that matter: no panic, no state.
+/// Corrupting one byte of a packet, or truncating it, must not cause a panic or create state.
 #[test]
-fn spoiled_packets_change_nothing() {
+fn corrupted_packets_are_dropped_without_state() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let answer = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
+    let syn_ack = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
     let mut cases = 0_u32;
-    for packet in [Syn::new(8).bytes(), third(&answer), fin(id(6), 4)] {
+    for packet in [Syn::new(8).bytes(), third(&syn_ack), fin(id(6), 4)] {
         for at in 0..packet.len() {
-            let mut spoiled = packet.clone();
+            let mut corrupted = packet.clone();
             for value in (0..=255_u8).step_by(3) {
-                spoiled[at] = value;
-                if spoiled == packet {
+                corrupted[at] = value;
+                if corrupted == packet {
                     continue;
                 }
-                let outcome = host.receive(secs(1), from, &spoiled);
+                let outcome = host.receive(secs(1), from, &corrupted);
                 assert!(matches!(outcome, Outcome::Drop(_)), "byte {at} as {value}");
                 cases += 1;
             }

@@ -1,9 +1,9 @@
-//! SYN, SYNACK and the third packet.
+//! Tests of the handshake: SYN, SYNACK and the client's third packet.
 
 use super::*;
 
 #[test]
-fn a_syn_draws_a_cookie_and_the_third_packet_opens_with_what_both_said() {
+fn cookie_handshake_preserves_parameters_of_both_sides() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let mut syn = Syn::new(0xc11e);
@@ -16,13 +16,13 @@ fn a_syn_draws_a_cookie_and_the_third_packet_opens_with_what_both_said() {
         grease: true,
         ..Options::default()
     };
-    let answer = host.syn_ack(secs(10), from, &syn.bytes());
-    assert_eq!(answer.dcid, id(0xc11e));
-    assert_eq!((answer.opening.clock, answer.opening.service), (77, 0));
-    assert_eq!(answer.opening.window.get(), Config::new().receive_window);
-    assert_eq!(answer.incarnation, Some(host.endpoint.incarnation()));
-    assert!((1..1 << 30).contains(&answer.pn));
-    assert!(host.endpoint.is_empty(), "a SYN leaves nothing behind");
+    let syn_ack = host.syn_ack(secs(10), from, &syn.bytes());
+    assert_eq!(syn_ack.dcid, id(0xc11e));
+    assert_eq!((syn_ack.opening.clock, syn_ack.opening.service), (77, 0));
+    assert_eq!(syn_ack.opening.window.get(), Config::new().receive_window);
+    assert_eq!(syn_ack.incarnation, Some(host.endpoint.incarnation()));
+    assert!((1..1 << 30).contains(&syn_ack.pn));
+    assert!(host.endpoint.is_empty(), "a SYN creates no state");
 
     let later = secs(10) + Duration::from_millis(35);
     let to_ip = Some(address("198.51.100.1:1").ip());
@@ -30,18 +30,18 @@ fn a_syn_draws_a_cookie_and_the_third_packet_opens_with_what_both_said() {
         to_ip,
         ..meta(from)
     };
-    let arrival = host.receive_meta(later, &meta, &third(&answer)).arrival();
+    let arrival = host.receive_meta(later, &meta, &third(&syn_ack)).arrival();
     assert_eq!(arrival.remote(), from);
     let (handle, open, _) = host.endpoint.admit(arrival);
     assert_eq!((open.remote, open.local_ip), (from, to_ip));
     assert_eq!(
         (open.local_cid, open.peer_cid),
-        (answer.opening.cid, id(0xc11e))
+        (syn_ack.opening.cid, id(0xc11e))
     );
-    assert_eq!(open.local_first.get(), u64::from(answer.pn));
+    assert_eq!(open.local_first.get(), u64::from(syn_ack.pn));
     assert_eq!(open.peer_first.get(), 1_000);
     assert_eq!(open.window.get(), 100_000);
-    assert_eq!(open.promised_window, answer.opening.window);
+    assert_eq!(open.promised_window, syn_ack.opening.window);
     assert_eq!(open.max_datagram, 1_472);
     assert_eq!(open.rtt, Some(Duration::from_millis(35)));
     assert_eq!(open.max_ack_delay, syn.options.max_ack_delay);
@@ -49,8 +49,8 @@ fn a_syn_draws_a_cookie_and_the_third_packet_opens_with_what_both_said() {
     assert_eq!(open.dgram_max, Some(1_100));
     assert_eq!((open.features, open.incarnation), (Some(5), Some(99)));
 
-    // From now on everything for the id is the connection's, a repeated third packet too.
-    for packet in [third(&answer), data(open.local_cid, 1_001, b"more")] {
+    // All later packets for this ID go to the connection, including a duplicate third packet.
+    for packet in [third(&syn_ack), data(open.local_cid, 1_001, b"more")] {
         match host.receive(later, from, &packet) {
             Outcome::Connection(to, Kind::Data) => assert_eq!(to, handle),
             other => panic!("{other:?}"),
@@ -60,7 +60,7 @@ fn a_syn_draws_a_cookie_and_the_third_packet_opens_with_what_both_said() {
 }
 
 #[test]
-fn options_that_a_syn_had_not_stay_absent() {
+fn options_absent_from_syn_stay_absent() {
     let mut host = Host::new(Listening::Yes);
     let (_, open) = host.open(secs(0), address(CLIENT), 4);
     assert_eq!((open.max_ack_delay, open.idle_timeout), (None, None));
@@ -71,18 +71,18 @@ fn options_that_a_syn_had_not_stay_absent() {
 }
 
 #[test]
-fn the_promise_of_a_syn_ack_outlives_a_change_of_the_configuration() {
+fn synack_window_survives_configuration_change() {
     let mut host = Host::new(Listening::Yes);
     let wide = Config::new()
         .with_receive_window(1 << 20)
         .with_idle_timeout(Some(Duration::from_secs(9)));
     host.endpoint.set_listening(Listening::Yes, &wide);
-    let answer = host.syn_ack(secs(0), address(CLIENT), &Syn::new(4).bytes());
-    assert_eq!(answer.opening.window.get(), 1 << 20);
-    assert_eq!(answer.idle_timeout, Some(Duration::from_secs(9)));
+    let syn_ack = host.syn_ack(secs(0), address(CLIENT), &Syn::new(4).bytes());
+    assert_eq!(syn_ack.opening.window.get(), 1 << 20);
+    assert_eq!(syn_ack.idle_timeout, Some(Duration::from_secs(9)));
     host.listening(Listening::Yes);
     let arrival = host
-        .receive(secs(1), address(CLIENT), &third(&answer))
+        .receive(secs(1), address(CLIENT), &third(&syn_ack))
         .arrival();
     assert_eq!(
         host.endpoint.admit(arrival).1.promised_window.get(),
@@ -90,9 +90,8 @@ fn the_promise_of_a_syn_ack_outlives_a_change_of_the_configuration() {
     );
 }
 
-/// H03.
 #[test]
-fn a_repeated_syn_gets_the_same_answer_and_makes_one_connection() {
+fn duplicate_syn_creates_only_one_connection() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let syn = Syn::new(8).bytes();
@@ -102,7 +101,7 @@ fn a_repeated_syn_gets_the_same_answer_and_makes_one_connection() {
         first,
         "byte for byte"
     );
-    // Later in the same epoch the cookie is fresher, all else is the same.
+    // Later in the same epoch, only the cookie differs.
     let later = host.syn_ack(secs(8), from, &syn);
     let first = SynAck::read(&first);
     assert_ne!(later.cookie, first.cookie);
@@ -121,16 +120,16 @@ fn a_repeated_syn_gets_the_same_answer_and_makes_one_connection() {
     assert_eq!(host.endpoint.len(), 1);
 }
 
-/// H08: RFC 5961 s4.
+/// See RFC 5961 s4.
 #[test]
-fn a_syn_never_touches_a_live_connection() {
+fn syn_does_not_affect_live_connection() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(5), from, 8);
-    // Again, exactly: answered as any SYN.
+    // A duplicate of the original SYN gets an ordinary SYNACK.
     let again = host.syn_ack(secs(6), from, &Syn::new(8).bytes());
     assert_eq!(again.opening.cid, open.local_cid);
-    // From a client that rebooted: another connection, beside the old one.
+    // A client that rebooted gets a second connection, and the old one is unaffected.
     let (other, _) = host.open(secs(7), from, 9);
     assert_ne!(other, handle);
     let old = host.receive(secs(7), from, &data(open.local_cid, 1_001, b"x"));
@@ -138,12 +137,11 @@ fn a_syn_never_touches_a_live_connection() {
     assert_eq!(host.endpoint.len(), 2);
 }
 
-/// H09.
 #[test]
-fn without_a_listener_syns_and_third_packets_are_refused() {
+fn handshake_is_refused_without_a_listener() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let answer = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
+    let syn_ack = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
     host.listening(Listening::No);
 
     let refused = host.receive(secs(1), from, &Syn::new(8).bytes()).reply();
@@ -161,7 +159,7 @@ fn without_a_listener_syns_and_third_packets_are_refused() {
         "the SYN's"
     );
 
-    let refused = host.receive(secs(1), from, &third(&answer)).reply();
+    let refused = host.receive(secs(1), from, &third(&syn_ack)).reply();
     let packet = wire::decode(&refused).expect("a packet");
     assert!(matches!(
         packet.body,
@@ -170,32 +168,32 @@ fn without_a_listener_syns_and_third_packets_are_refused() {
             ..
         }
     ));
-    // Our next number, which a client believes that holds a SYNACK.
-    assert_eq!((packet.dcid, packet.pn.get()), (Some(id(8)), answer.pn));
+    // The RST carries the server's next packet number, which the client knows from the SYNACK.
+    assert_eq!((packet.dcid, packet.pn.get()), (Some(id(8)), syn_ack.pn));
 
-    let mut cookie = answer.cookie.clone();
+    let mut cookie = syn_ack.cookie.clone();
     cookie[20] ^= 1;
-    let forged = with_cookie(answer.opening.cid, &cookie);
+    let forged = with_cookie(syn_ack.opening.cid, &cookie);
     let reason = host.receive(secs(1), from, &forged).drop_reason();
     assert_eq!(reason, DropReason::CookieForged);
     assert!(host.endpoint.is_empty());
 }
 
 #[test]
-fn a_full_backlog_is_silent() {
+fn full_backlog_drops_handshakes_silently() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let answer = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
+    let syn_ack = host.syn_ack(secs(1), from, &Syn::new(8).bytes());
     host.listening(Listening::Full);
     let mut foreign = Syn::new(8).bytes();
     set_version(&mut foreign, 7);
-    for packet in [Syn::new(8).bytes(), third(&answer), foreign] {
+    for packet in [Syn::new(8).bytes(), third(&syn_ack), foreign] {
         let reason = host.receive(secs(1), from, &packet).drop_reason();
         assert_eq!(reason, DropReason::BacklogFull);
     }
     assert_eq!(host.endpoint.dropped(DropReason::BacklogFull), 3);
     host.listening(Listening::Yes);
-    host.receive(secs(2), from, &third(&answer)).arrival();
+    host.receive(secs(2), from, &third(&syn_ack)).arrival();
 }
 
 fn set_version(datagram: &mut [u8], version: u8) {
@@ -204,17 +202,16 @@ fn set_version(datagram: &mut [u8], version: u8) {
     datagram[4..8].copy_from_slice(&checksum);
 }
 
-/// H15.
 #[test]
-fn what_a_syn_may_and_may_not_say() {
+fn syn_options_and_sizes_are_validated() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    // Unknown options are skipped, and a payload is ignored.
+    // Unknown options are skipped.
     let mut syn = Syn::new(8);
     syn.options.grease = true;
     host.syn_ack(secs(0), from, &syn.bytes());
 
-    // Unless they are critical.
+    // An unknown critical option causes a RST.
     let mut critical = Syn::new(8).bytes();
     critical[48] = 0x88;
     critical[20] = 13;
@@ -246,7 +243,7 @@ fn what_a_syn_may_and_may_not_say() {
         assert_eq!(is_refused, max_datagram < 1_200);
     }
 
-    // Too short to be answered.
+    // A SYN below the minimum size gets no reply.
     let mut short = Syn::new(8).bytes();
     short.truncate(255);
     let checksum = integrity::checksum(&short).to_be_bytes();
@@ -258,7 +255,7 @@ fn what_a_syn_may_and_may_not_say() {
 }
 
 #[test]
-fn a_syn_of_another_version_draws_the_versions() {
+fn unsupported_version_syn_gets_versions_reply() {
     let mut host = Host::new(Listening::No);
     let from = address(CLIENT);
     for version in [0, 2, 15] {
@@ -277,7 +274,7 @@ fn a_syn_of_another_version_draws_the_versions() {
             host.receive(secs(0), from, &syn).drop_reason(),
             DropReason::Checksum
         );
-        // Nothing but a SYN is answered.
+        // Other packet types of an unsupported version get no reply.
         let mut other = data(id(5), 1, &[0; 300]);
         set_version(&mut other, version);
         assert_eq!(
@@ -287,29 +284,28 @@ fn a_syn_of_another_version_draws_the_versions() {
     }
 }
 
-/// H16.
 #[test]
-fn a_cookie_is_good_for_its_client_and_its_time_only() {
+fn cookie_is_bound_to_client_and_lifetime() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let answer = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
-    let packet = third(&answer);
+    let syn_ack = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
+    let packet = third(&syn_ack);
     for other in ["192.0.2.7:40001", "192.0.2.8:40000", "[2001:db8::1]:40000"] {
         let reason = host
             .receive(secs(100), address(other), &packet)
             .drop_reason();
         assert_eq!(reason, DropReason::CookieForged, "{other}");
     }
-    let other_id = with_cookie(id(answer.opening.cid.get() ^ 1), &answer.cookie);
+    let other_id = with_cookie(id(syn_ack.opening.cid.get() ^ 1), &syn_ack.cookie);
     let reason = host.receive(secs(100), from, &other_id).drop_reason();
     assert_eq!(reason, DropReason::CookieForged);
 
     for (second, reason) in [
         (131, DropReason::CookieExpired),
         (179, DropReason::CookieExpired),
-        // The key is gone, too.
+        // By now the key has been retired too.
         (240, DropReason::CookieExpired),
-        // A clock that stood still or went back proves nothing.
+        // The cookie is also rejected if the clock has gone back to an earlier epoch.
         (3, DropReason::CookieExpired),
     ] {
         assert_eq!(
@@ -318,18 +314,18 @@ fn a_cookie_is_good_for_its_client_and_its_time_only() {
         );
     }
     assert!(host.endpoint.is_empty());
-    // The last moment, with the key of the epoch before.
+    // The cookie is still valid at the end of its lifetime, under the previous epoch's key.
     host.receive(secs(130), from, &packet).arrival();
 }
 
-/// H06, and everything else that a connection itself judges.
+/// The endpoint only verifies and decodes such packets. The connection makes all other checks.
 #[test]
-fn packets_for_a_live_id_reach_their_connection_and_spoiled_ones_do_not() {
+fn only_intact_packets_reach_a_live_connection() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
-    let stranger = address("203.0.113.9:9");
-    for packet in answers(open.local_cid)
+    let other_source = address("203.0.113.9:9");
+    for packet in reply_packets(open.local_cid)
         .iter()
         .chain(&numbered(open.local_cid))
     {
@@ -337,20 +333,20 @@ fn packets_for_a_live_id_reach_their_connection_and_spoiled_ones_do_not() {
         if kind == Kind::Unknown {
             continue;
         }
-        // From any address: the connection decides about paths.
-        for from in [from, stranger] {
+        // The source address is not checked here, because the connection validates paths.
+        for from in [from, other_source] {
             let outcome = host.receive(secs(0), from, packet);
             assert!(matches!(outcome, Outcome::Connection(to, k) if to == handle && k == kind));
         }
-        let mut spoiled = packet.clone();
-        *spoiled.last_mut().expect("not empty") ^= 1;
-        let reason = host.receive(secs(0), from, &spoiled).drop_reason();
+        let mut corrupted = packet.clone();
+        *corrupted.last_mut().expect("not empty") ^= 1;
+        let reason = host.receive(secs(0), from, &corrupted).drop_reason();
         assert_eq!(reason, DropReason::Checksum);
     }
 }
 
 #[test]
-fn an_unknown_is_found_by_the_peers_id() {
+fn unknown_reply_is_routed_by_peer_id() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
@@ -367,7 +363,7 @@ fn an_unknown_is_found_by_the_peers_id() {
 }
 
 #[test]
-fn a_connect_draws_random_ids_and_refuses_bad_addresses() {
+fn connect_randomizes_ids_and_rejects_bad_addresses() {
     let mut host = Host::new(Listening::No);
     for (to, error) in [
         (
@@ -412,7 +408,7 @@ fn a_connect_draws_random_ids_and_refuses_bad_addresses() {
 }
 
 #[test]
-fn reflector_ports_are_refused_only_on_request() {
+fn reflector_ports_are_refused_only_if_configured() {
     let to = address("192.0.2.1:53");
     let mut host = Host::new(Listening::No);
     host.endpoint.open(to, 0).expect("allowed");
@@ -422,18 +418,18 @@ fn reflector_ports_are_refused_only_on_request() {
 }
 
 #[test]
-fn answers_to_an_opening_connection_are_found_by_the_syns_id() {
+fn handshake_replies_are_routed_by_syn_id() {
     let mut host = Host::new(Listening::No);
     let from = address(CLIENT);
     let (handle, open, _) = host.endpoint.open(from, 0).expect("opens");
-    let [rst, _, versions, _, syn_ack] = &answers(open.local_cid)[..] else {
+    let [rst, _, versions, _, syn_ack] = &reply_packets(open.local_cid)[..] else {
         panic!("five kinds");
     };
     for packet in [rst, versions, syn_ack] {
         let outcome = host.receive(secs(0), from, packet);
         assert!(matches!(outcome, Outcome::Connection(to, _) if to == handle));
     }
-    // H14: gone means gone, and nothing is answered.
+    // Once the connection is removed, these packets are dropped without a reply.
     host.endpoint.remove(secs(0), handle, Farewell::Spent);
     for packet in [rst, versions, syn_ack] {
         let reason = host.receive(secs(0), from, packet).drop_reason();
@@ -444,7 +440,7 @@ fn answers_to_an_opening_connection_are_found_by_the_syns_id() {
 }
 
 #[test]
-fn a_rendezvous_token_leads_to_its_connection() {
+fn rendezvous_syn_is_routed_by_token() {
     let from = address(CLIENT);
     for listening in [Listening::No, Listening::Yes, Listening::Full] {
         let mut host = Host::new(listening);
@@ -461,7 +457,7 @@ fn a_rendezvous_token_leads_to_its_connection() {
         syn.opening.service = 0x70cc;
         let outcome = host.receive(secs(0), from, &syn.bytes());
         assert!(matches!(outcome, Outcome::Connection(to, Kind::Syn) if to == handle));
-        // It stays the connection's token once it is open.
+        // The token still maps to the connection after it has opened.
         host.endpoint.on_opened(handle, id(8));
         let outcome = host.receive(secs(0), from, &syn.bytes());
         assert!(matches!(outcome, Outcome::Connection(to, Kind::Syn) if to == handle));
@@ -480,7 +476,7 @@ fn a_rendezvous_token_leads_to_its_connection() {
 }
 
 #[test]
-fn a_rendezvous_with_a_peer_that_takes_small_datagrams_only_is_refused() {
+fn rendezvous_with_small_datagram_limit_is_refused() {
     let mut host = Host::new(Listening::No);
     host.endpoint.open(address(CLIENT), 3).expect("opens");
     let mut syn = Syn::new(8);
@@ -497,7 +493,7 @@ fn a_rendezvous_with_a_peer_that_takes_small_datagrams_only_is_refused() {
 }
 
 #[test]
-fn a_quoted_packet_is_found_by_the_id_in_it() {
+fn icmp_quote_is_matched_by_connection_id() {
     let mut host = Host::new(Listening::Yes);
     let to = address(CLIENT);
     let (opening, open, _) = host.endpoint.open(to, 0).expect("opens");
@@ -532,7 +528,7 @@ fn a_quoted_packet_is_found_by_the_id_in_it() {
         );
         assert_eq!(host.endpoint.find_quoted(to, &packet[..19]), None);
     }
-    for packet in answers(id(8)).iter().chain(&numbered(id(80))) {
+    for packet in reply_packets(id(8)).iter().chain(&numbered(id(80))) {
         assert_eq!(host.endpoint.find_quoted(to, packet), None);
     }
     assert_eq!(host.endpoint.find_quoted(to, &[]), None);
@@ -541,7 +537,7 @@ fn a_quoted_packet_is_found_by_the_id_in_it() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_answers() {
+fn same_seed_gives_identical_output() {
     let run = || {
         let mut host = Host::new(Listening::Yes);
         let mut trace = host

@@ -6,7 +6,7 @@ use super::*;
 use crate::connection::{Event, Linger, ReadError};
 use crate::error::CloseReason;
 
-/// One socket: an endpoint, its connections, and what they said.
+/// An endpoint, its connections, and the failures that they reported.
 struct Peer {
     address: SocketAddr,
     endpoint: Endpoint,
@@ -55,7 +55,7 @@ impl Peer {
         connection.handle_packet(now, meta, &packet, len);
     }
 
-    /// Takes out of the connections all that they have to say (C1).
+    /// Fires due timers, then collects all packets and events, as a driver must.
     fn drain(&mut self, now: Time, wire: &mut Wire) {
         let mut batch = Batch::new();
         for (handle, connection) in &mut self.live {
@@ -79,10 +79,10 @@ impl Peer {
     }
 }
 
-/// Datagrams under way: from, to, bytes.
+/// The datagrams in flight, as source, destination and bytes.
 type Wire = VecDeque<(SocketAddr, SocketAddr, Vec<u8>)>;
 
-/// Lets everything that is on its way arrive, at once and in order, for `millis` milliseconds.
+/// Runs both peers for `millis` milliseconds, delivering every datagram immediately and in order.
 fn run(start: Time, millis: u64, peers: &mut [Peer; 2]) -> Time {
     let mut wire = Wire::new();
     for milli in 0..millis {
@@ -95,7 +95,7 @@ fn run(start: Time, millis: u64, peers: &mut [Peer; 2]) -> Time {
                 break;
             };
             let peer = peers.iter_mut().find(|peer| peer.address == to);
-            peer.expect("somebody")
+            peer.expect("a peer at that address")
                 .receive(now, &meta(from), &bytes, &mut wire);
         }
     }
@@ -117,7 +117,7 @@ fn opened() -> (Time, [Peer; 2]) {
     peers[0]
         .connection()
         .write(b"request")
-        .expect_err("it still opens");
+        .expect_err("still connecting");
     let now = run(secs(1), 50, &mut peers);
     (now, peers)
 }
@@ -132,12 +132,12 @@ fn read(peer: &mut Peer) -> Vec<u8> {
 }
 
 #[test]
-fn a_connection_opens_carries_and_ends_in_time_wait_and_spent() {
+fn connection_opens_transfers_and_closes_cleanly() {
     let (now, mut peers) = opened();
     assert_eq!(
         peers[1].live.len(),
         1,
-        "the client proves itself before it has data"
+        "the client completes the handshake without data"
     );
     assert!(peers.iter_mut().all(|peer| peer.connection().is_open()));
     peers[0].connection().write(b"request").expect("open");
@@ -168,13 +168,12 @@ fn a_connection_opens_carries_and_ends_in_time_wait_and_spent() {
     for peer in &mut peers {
         peer.endpoint.handle_timeout(now + Duration::from_secs(61));
         assert_eq!(peer.endpoint.poll_timeout(), None);
-        assert!(super::leaving::capacity(&peer.endpoint) < 100);
+        assert!(super::closed::capacity(&peer.endpoint) < 100);
     }
 }
 
-/// H09 with a client that listens, and its reason.
 #[test]
-fn a_connection_to_nobody_is_refused() {
+fn connect_without_listener_is_refused() {
     let mut peers = [
         Peer::new("192.0.2.1:4000", 1),
         Peer::new("192.0.2.2:4000", 2),
@@ -193,9 +192,8 @@ fn a_connection_to_nobody_is_refused() {
     assert_eq!(peers[1].endpoint.len(), 0);
 }
 
-/// H11.
 #[test]
-fn a_rendezvous_makes_one_connection_on_each_side() {
+fn rendezvous_creates_one_connection_per_side() {
     let mut peers = [
         Peer::new("192.0.2.1:4000", 1),
         Peer::new("192.0.2.2:4000", 2),
@@ -220,9 +218,9 @@ fn a_rendezvous_makes_one_connection_on_each_side() {
     }
 }
 
-/// R07: a peer that restarted is found out in one round trip.
+/// A restarted peer is detected within one round trip.
 #[test]
-fn a_peer_that_lost_its_state_ends_the_stream() {
+fn restarted_peer_fails_the_connection() {
     let (now, mut peers) = opened();
     peers[1] = Peer::new("192.0.2.2:4000", 3);
     peers[0]
@@ -237,14 +235,14 @@ fn a_peer_that_lost_its_state_ends_the_stream() {
     assert!(peers[1].live.is_empty() && peers[1].endpoint.is_empty());
 }
 
-/// C06 and C17: the last acknowledgement was lost, the FIN comes again.
+/// The final ACK is lost, so the server retransmits its FIN.
 #[test]
-fn a_fin_that_comes_again_is_answered_from_time_wait() {
+fn retransmitted_fin_is_acked_in_time_wait() {
     let (now, mut peers) = opened();
     peers[0].connection().release(now, Linger::Background);
     let now = run(now, 50, &mut peers);
     peers[1].connection().release(now, Linger::Background);
-    // The server's FIN arrives, what the client says to it does not.
+    // Deliver the server's FIN, and drop the client's ACK.
     let mut lost = Wire::new();
     let mut sent = Wire::new();
     peers[1].drain(now, &mut sent);
@@ -253,7 +251,11 @@ fn a_fin_that_comes_again_is_answered_from_time_wait() {
     }
     peers[0].drain(now, &mut lost);
     assert_eq!(peers[0].endpoint.time_wait_len(), 1);
-    assert_eq!(peers[1].endpoint.len(), 1, "it knows nothing yet");
+    assert_eq!(
+        peers[1].endpoint.len(),
+        1,
+        "the FIN is not yet acknowledged"
+    );
     run(now, 3_000, &mut peers);
     assert_eq!(peers[1].endpoint.len(), 0);
     assert!(peers[1].failed.is_empty());

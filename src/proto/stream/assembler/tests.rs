@@ -18,7 +18,7 @@ fn read_all(assembler: &mut Assembler) -> Vec<u8> {
     buf
 }
 
-/// Everything that can be seen from outside.
+/// Returns the externally observable state.
 fn state(assembler: &Assembler) -> (Offset, Offset, usize, Offset, usize) {
     (
         assembler.read_offset(),
@@ -30,7 +30,7 @@ fn state(assembler: &Assembler) -> (Offset, Offset, usize, Offset, usize) {
 }
 
 #[test]
-fn a_segment_beyond_the_limit_is_refused_whole() {
+fn segment_beyond_window_is_rejected_entirely() {
     let mut assembler = Assembler::new();
     for at in [0, 3, 100] {
         let refused = assembler.insert(Offset::new(at), b"12345", Offset::new(4));
@@ -45,7 +45,7 @@ fn a_segment_beyond_the_limit_is_refused_whole() {
 }
 
 #[test]
-fn an_offset_at_the_end_of_all_numbers_does_not_wrap() {
+fn offset_near_u64_max_does_not_wrap() {
     let mut assembler = Assembler::new();
     for at in [u64::MAX - 5, u64::MAX - 1, u64::MAX] {
         let refused = assembler.insert(Offset::new(at), b"12345", Offset::MAX);
@@ -55,7 +55,7 @@ fn an_offset_at_the_end_of_all_numbers_does_not_wrap() {
 }
 
 #[test]
-fn an_empty_segment_changes_nothing_wherever_it_stands() {
+fn empty_segment_is_ignored_at_any_offset() {
     let mut assembler = Assembler::new();
     for at in [0, 4, 5, u64::MAX] {
         assert_eq!(
@@ -67,7 +67,7 @@ fn an_empty_segment_changes_nothing_wherever_it_stands() {
 }
 
 #[test]
-fn each_segment_says_what_it_did() {
+fn insert_reports_new_bytes_and_gaps() {
     let mut assembler = Assembler::new();
     let mut insert = |at, data: &[u8]| assembler.insert(offset(at), data, offset(100)).unwrap();
     let inserted = |new, advanced, filled_gap, out_of_order| Inserted {
@@ -121,7 +121,7 @@ fn each_segment_says_what_it_did() {
 }
 
 #[test]
-fn peek_leaves_the_bytes_and_discard_takes_them() {
+fn peek_keeps_data_and_discard_drops_it() {
     let mut assembler = Assembler::new();
     assembler
         .insert(Offset::ZERO, b"hello", offset(10))
@@ -137,7 +137,7 @@ fn peek_leaves_the_bytes_and_discard_takes_them() {
 }
 
 #[test]
-fn five_segments_in_all_120_orders_give_one_stream() {
+fn segments_reassemble_in_every_order() {
     const LEN: usize = 1_000;
     let data: Vec<u8> = (0..5 * LEN)
         .map(|at| u8::try_from(at % 251).unwrap())
@@ -147,9 +147,9 @@ fn five_segments_in_all_120_orders_give_one_stream() {
         orders = orders
             .iter()
             .flat_map(|order: &Vec<usize>| {
-                (0..=order.len()).map(|place| {
+                (0..=order.len()).map(|position| {
                     let mut longer = order.clone();
-                    longer.insert(place, segment);
+                    longer.insert(position, segment);
                     longer
                 })
             })
@@ -169,11 +169,12 @@ fn five_segments_in_all_120_orders_give_one_stream() {
     }
 }
 
-/// Bytes of a grid unit: not a divisor of a chunk, so that seams fall everywhere.
+/// The unit of segment lengths. It does not divide the chunk size, so chunk boundaries fall at
+/// varying positions within segments.
 const UNIT: usize = 700;
 const UNITS: usize = 8;
 
-/// The stream as it must be: of each unit the first sender's copy.
+/// An assembler and its expected contents: the first copy received of each unit.
 #[derive(Default)]
 struct Overlap {
     assembler: Assembler,
@@ -213,7 +214,7 @@ impl Overlap {
 }
 
 #[test]
-fn the_first_copy_wins_in_all_46_656_overlaps_of_three() {
+fn overlapping_segments_keep_the_first_copy() {
     let intervals: Vec<Range<usize>> = (0..UNITS)
         .flat_map(|start| (start + 1..=UNITS).map(move |end| start..end))
         .collect();
@@ -221,15 +222,15 @@ fn the_first_copy_wins_in_all_46_656_overlaps_of_three() {
     for first in &intervals {
         for second in &intervals {
             for third in &intervals {
-                let mut patient = Overlap::default();
-                let mut eager = Overlap::default();
+                let mut read_at_end = Overlap::default();
+                let mut read_each_time = Overlap::default();
                 for (sender, units) in (1..).zip([first, second, third]) {
-                    patient.insert(units, sender);
-                    eager.insert(units, sender);
-                    eager.read();
+                    read_at_end.insert(units, sender);
+                    read_each_time.insert(units, sender);
+                    read_each_time.read();
                 }
-                patient.check();
-                eager.check();
+                read_at_end.check();
+                read_each_time.check();
                 cases += 1;
             }
         }
@@ -237,13 +238,13 @@ fn the_first_copy_wins_in_all_46_656_overlaps_of_three() {
     assert_eq!(cases, 46_656);
 }
 
-/// What [`Assembler::memory`] promises for a window.
+/// Returns the bound that [`Assembler::memory`] documents for this window.
 fn memory_max(window: usize) -> usize {
     window + 2 * CHUNK_BYTES + 16 * GAPS_MAX + 16 * (window / CHUNK_BYTES + 2) + 256
 }
 
 #[test]
-fn the_gap_beyond_the_most_is_refused_and_changes_nothing() {
+fn segment_exceeding_gap_limit_is_rejected() {
     let mut assembler = Assembler::new();
     let limit = offset(256 << 10);
     for gap in 0..GAPS_MAX {
@@ -274,7 +275,7 @@ fn the_gap_beyond_the_most_is_refused_and_changes_nothing() {
 #[test]
 fn memory_is_bounded_whatever_the_peer_sends() {
     let window = 256 << 10;
-    // Neither reads nor the start of the window need fall on the seam of two chunks.
+    // The window need not start at a chunk boundary.
     for start in [0, 1, CHUNK_BYTES - 1] {
         let mut assembler = Assembler::new();
         assembler
@@ -307,7 +308,7 @@ fn memory_is_bounded_whatever_the_peer_sends() {
 }
 
 #[test]
-fn one_byte_far_away_costs_one_chunk() {
+fn distant_byte_allocates_only_one_chunk() {
     let mut assembler = Assembler::new();
     let window = 256 << 10;
     assembler
@@ -321,7 +322,7 @@ fn one_byte_far_away_costs_one_chunk() {
 }
 
 #[test]
-fn a_steady_stream_allocates_nothing_and_a_quiet_one_holds_nothing() {
+fn chunks_are_reused_until_shrink_frees_them() {
     let mut assembler = Assembler::new();
     assert_eq!(assembler.memory(), 0);
     let transfer = |assembler: &mut Assembler, batches: usize| -> usize {
@@ -347,7 +348,7 @@ fn a_steady_stream_allocates_nothing_and_a_quiet_one_holds_nothing() {
 }
 
 #[test]
-fn small_messages_keep_one_chunk() {
+fn small_messages_reuse_one_chunk() {
     let mut assembler = Assembler::new();
     for _ in 0..1_000 {
         let at = assembler.rcv_nxt();
@@ -359,7 +360,7 @@ fn small_messages_keep_one_chunk() {
 }
 
 #[test]
-fn a_quiet_stream_with_unread_bytes_keeps_them() {
+fn shrink_preserves_unread_data() {
     let mut assembler = Assembler::new();
     assembler
         .insert(Offset::ZERO, &[7; 10_000], offset(10_000))
@@ -381,12 +382,12 @@ fn debug_output_does_not_show_the_bytes() {
     assert!(text.len() < 300, "{text}");
 }
 
-/// The window of the model: a few chunks.
+/// The receive window in the model test, which spans a few chunks.
 const WINDOW: usize = 9_000;
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// At so many bytes after `rcv_nxt - 2,000`.
+    /// Inserts a segment `at` bytes after `rcv_nxt - 2,000`.
     Insert {
         at: usize,
         len: usize,
@@ -399,7 +400,7 @@ enum Op {
 fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         12 => (0..12_000_usize, 0..3_000_usize).prop_map(|(at, len)| Op::Insert { at, len }),
-        // Exactly the next bytes, as most segments are.
+        // An in-order segment, which is the common case.
         6 => (0..3_000_usize).prop_map(|len| Op::Insert { at: 2_000, len }),
         5 => (0..6_000_usize).prop_map(Op::Read),
         1 => Just(Op::Discard),
@@ -407,7 +408,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// The first copy of every byte.
+/// The reference model, which stores the first copy of every byte.
 #[derive(Default)]
 struct Model {
     bytes: Vec<Option<u8>>,
@@ -439,18 +440,18 @@ impl Model {
             ..Inserted::default()
         };
         self.bytes.resize(highest.max(at + data.len()), None);
-        for (place, &byte) in (at..).zip(data) {
-            if self.bytes[place].is_none() {
-                self.bytes[place] = Some(byte);
+        for (position, &byte) in (at..).zip(data) {
+            if self.bytes[position].is_none() {
+                self.bytes[position] = Some(byte);
                 result.new += 1;
-                result.filled_gap |= place < highest;
+                result.filled_gap |= position < highest;
             }
         }
         result.advanced = self.rcv_nxt() - rcv_nxt;
         result
     }
 
-    /// The next bytes that can be read, at most `max`.
+    /// Returns up to `max` of the next readable bytes.
     fn next(&self, max: usize) -> Vec<u8> {
         let to = self.rcv_nxt().min(self.read + max);
         self.bytes[self.read..to]
@@ -480,7 +481,7 @@ impl Model {
                 let expected = self.next(max);
                 let mut buf = vec![0; max];
                 assert_eq!(assembler.read(&mut buf), expected.len());
-                assert!(buf[..expected.len()] == expected, "other bytes");
+                assert!(buf[..expected.len()] == expected, "wrong data");
                 self.read += expected.len();
             }
             Op::Discard => {
@@ -505,7 +506,7 @@ impl Model {
         );
         let mut buf = vec![0; assembler.unread()];
         assert_eq!(assembler.peek(&mut buf), buf.len());
-        assert!(buf == self.next(usize::MAX - self.read), "other bytes");
+        assert!(buf == self.next(usize::MAX - self.read), "wrong data");
     }
 }
 
@@ -513,7 +514,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(32, 256)))]
 
     #[test]
-    fn every_byte_read_is_its_first_copy(ops in vec((op(), any::<u8>()), 1..80)) {
+    fn assembler_matches_reference_model(ops in vec((op(), any::<u8>()), 1..80)) {
         let mut assembler = Assembler::new();
         let mut model = Model::default();
         for (op, tag) in ops {

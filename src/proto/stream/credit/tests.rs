@@ -5,7 +5,7 @@ use super::{RecvCredit, SendCredit};
 use crate::wire::{Offset, Window};
 
 #[test]
-fn a_peer_that_shrinks_its_window_moves_nothing_back() {
+fn shrinking_window_does_not_retract_right_edge() {
     let mut credit = SendCredit::new(Window::new(100));
     assert!(!credit.update(Offset::new(10), Window::new(20)));
     assert!(
@@ -20,7 +20,7 @@ fn a_peer_that_shrinks_its_window_moves_nothing_back() {
 }
 
 #[test]
-fn an_edge_at_the_end_of_all_numbers_does_not_wrap() {
+fn right_edge_saturates_at_maximum_offset() {
     let mut credit = SendCredit::new(Window::new(u32::MAX));
     assert!(credit.update(Offset::MAX, Window::new(u32::MAX)));
     assert_eq!(credit.limit(), Offset::MAX);
@@ -28,20 +28,23 @@ fn an_edge_at_the_end_of_all_numbers_does_not_wrap() {
 }
 
 #[test]
-fn the_sender_does_not_fill_a_silly_window() {
+fn sender_avoids_silly_window_syndrome() {
     let credit = SendCredit::new(Window::new(10_000));
     let is_worth =
         |room: u64, unsent| credit.is_worth_sending(Offset::new(10_000 - room), unsent, 1_400);
     assert!(is_worth(1_400, 1 << 20), "a whole packet");
-    assert!(!is_worth(1_399, 1 << 20), "less than a packet of much");
-    assert!(is_worth(3, 3), "little, but all that waits: no Nagle");
+    assert!(
+        !is_worth(1_399, 1 << 20),
+        "less than a packet, with more data queued"
+    );
+    assert!(is_worth(3, 3), "all queued data fits, so no Nagle delay");
     assert!(!is_worth(2, 3));
-    assert!(!is_worth(1_400, 0), "nothing waits");
+    assert!(!is_worth(1_400, 0), "no data is queued");
     assert!(!is_worth(0, 1), "the window is closed");
 }
 
 #[test]
-fn half_of_a_small_window_is_worth_a_packet() {
+fn sender_uses_half_of_a_small_window() {
     let mut credit = SendCredit::new(Window::new(1_000));
     assert!(credit.is_worth_sending(Offset::new(500), 5_000, 1_400));
     assert!(!credit.is_worth_sending(Offset::new(501), 5_000, 1_400));
@@ -53,7 +56,7 @@ fn half_of_a_small_window_is_worth_a_packet() {
 }
 
 #[test]
-fn a_window_of_one_byte_still_moves() {
+fn one_byte_window_makes_progress() {
     let sender = SendCredit::new(Window::new(1));
     assert!(sender.is_worth_sending(Offset::ZERO, 10, 1_400));
     let mut receiver = RecvCredit::new(1);
@@ -62,7 +65,7 @@ fn a_window_of_one_byte_still_moves() {
 }
 
 #[test]
-fn the_edge_begins_where_the_handshake_promised() {
+fn right_edge_starts_at_initial_window() {
     let mut credit = RecvCredit::new(1_000);
     assert_eq!(credit.edge(), Offset::new(1_000));
     assert_eq!(credit.window(), 1_000);
@@ -71,7 +74,7 @@ fn the_edge_begins_where_the_handshake_promised() {
 }
 
 #[test]
-fn the_receiver_offers_no_crumbs() {
+fn receiver_does_not_advertise_small_increments() {
     let mut credit = RecvCredit::new(10_000);
     assert_eq!(
         credit.advertise(Offset::new(1_399), 1_400),
@@ -93,21 +96,21 @@ fn the_receiver_offers_no_crumbs() {
 }
 
 #[test]
-fn a_closed_window_is_reopened_at_once() {
+fn reopening_zero_window_triggers_immediate_update() {
     let credit = RecvCredit::new(1_000);
     assert!(credit.wants_update(Offset::new(1_000), Offset::new(500), 1_400));
     assert!(!credit.wants_update(Offset::new(1_000), Offset::new(499), 1_400));
 }
 
 #[test]
-fn a_wide_open_window_needs_no_update() {
+fn mostly_open_window_needs_no_update() {
     let credit = RecvCredit::new(10_000);
     let read = Offset::new(7_500);
     assert!(!credit.wants_update(read, read, 1_400), "a quarter is left");
     assert!(credit.wants_update(Offset::new(7_501), read, 1_400));
 }
 
-/// A sender that fills every window and a reader that takes its time.
+/// Simulates a sender that fills every window, and a slow reader.
 struct Transfer {
     send: SendCredit,
     recv: RecvCredit,
@@ -119,8 +122,8 @@ struct Transfer {
 }
 
 impl Transfer {
-    /// Sends while that is worth a packet. Each is acknowledged before the reader looks at it: the worst
-    /// moment for the window.
+    /// Sends while the window allows it. Each packet is acknowledged before it is read, which is
+    /// the worst case for the advertised window.
     fn send(&mut self) {
         while self
             .send
@@ -134,7 +137,7 @@ impl Transfer {
                 "a silly packet of {len} bytes",
             );
             self.snd_nxt = self.snd_nxt.plus(len);
-            self.tell();
+            self.deliver_ack();
         }
     }
 
@@ -146,17 +149,20 @@ impl Transfer {
         self.read = self.read.plus(most).min(self.snd_nxt);
         if self.recv.wants_update(self.snd_nxt, self.read, self.mss) {
             self.updates += 1;
-            assert!(self.tell(), "an update that says nothing new");
+            assert!(self.deliver_ack(), "a redundant window update");
         }
     }
 
-    /// An ACK block crosses; true if it moved the edge.
-    fn tell(&mut self) -> bool {
+    /// Delivers an ACK to the sender. Returns true if the right edge advanced.
+    fn deliver_ack(&mut self) -> bool {
         let before = self.recv.edge();
         let edge = self.recv.advertise(self.read, self.mss);
         assert!(edge >= before, "the edge moved back");
         let step = self.mss.min(self.recv.window() / 2);
-        assert!(edge == before || edge.since(before) >= step, "a crumb");
+        assert!(
+            edge == before || edge.since(before) >= step,
+            "the edge advanced by too little"
+        );
         assert!(
             edge.since(self.read) <= self.recv.window(),
             "more than the window"
@@ -169,9 +175,10 @@ impl Transfer {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(64, 512)))]
 
-    /// RFC 9293 s3.8.6.2: no silly segments, no crumbs, and above all no standstill.
+    /// Silly window avoidance (RFC 9293 s3.8.6.2) must prevent tiny segments and tiny window
+    /// updates, and must never stall the transfer.
     #[test]
-    fn a_transfer_ends_whatever_the_window_and_the_reader(
+    fn transfer_completes_for_any_window_and_reader(
         window in prop_oneof![1..20_u32, 1..200_000_u32],
         mss in prop_oneof![Just(1_u64), Just(1_452), 1..70_000_u64],
         total in 0..300_000_u64,
@@ -191,7 +198,7 @@ proptest! {
             let before = (transfer.snd_nxt, transfer.read);
             transfer.send();
             transfer.read(*reads.next().expect("a cycle has no end"));
-            prop_assert_ne!((transfer.snd_nxt, transfer.read), before, "a standstill");
+            prop_assert_ne!((transfer.snd_nxt, transfer.read), before, "the transfer stalled");
         }
         let step = mss.min(u64::from(window) / 2).max(1);
         prop_assert!(transfer.updates <= total / step + 1, "{} updates", transfer.updates);

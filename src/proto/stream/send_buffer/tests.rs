@@ -11,7 +11,7 @@ fn offsets(start: usize, end: usize) -> Range<Offset> {
     Offset::ZERO.plus_len(start)..Offset::ZERO.plus_len(end)
 }
 
-/// A buffer with these bytes, all of them sent.
+/// Returns a buffer in which all of `data` has been sent.
 fn sent(data: &[u8]) -> SendBuffer {
     let mut buffer = SendBuffer::new(1 << 20);
     assert_eq!(buffer.write(data), data.len());
@@ -20,7 +20,7 @@ fn sent(data: &[u8]) -> SendBuffer {
 }
 
 #[test]
-fn a_write_takes_what_fits() {
+fn write_accepts_only_what_fits() {
     let mut buffer = SendBuffer::new(10);
     assert_eq!(buffer.write(b"0123456"), 7);
     assert_eq!(buffer.write(b"789abc"), 3);
@@ -30,7 +30,7 @@ fn a_write_takes_what_fits() {
 }
 
 #[test]
-fn nothing_is_sent_beyond_the_limit() {
+fn nothing_is_sent_beyond_the_window() {
     let mut buffer = SendBuffer::new(100);
     buffer.write(&[0; 50]);
     assert_eq!(buffer.take_new(30, Offset::new(20)), Some(offsets(0, 20)));
@@ -45,7 +45,7 @@ fn nothing_is_sent_beyond_the_limit() {
 }
 
 #[test]
-fn acknowledgements_out_of_order_free_when_the_oldest_arrives() {
+fn data_is_freed_once_oldest_byte_is_acked() {
     let mut buffer = sent(b"0123456789");
     assert_eq!(buffer.on_acked(offsets(6, 8)), 2);
     assert_eq!(buffer.on_acked(offsets(3, 7)), 3, "6 was counted before");
@@ -57,7 +57,7 @@ fn acknowledgements_out_of_order_free_when_the_oldest_arrives() {
 }
 
 #[test]
-fn an_acknowledgement_of_unsent_bytes_is_ignored() {
+fn ack_of_unsent_bytes_is_ignored() {
     let mut buffer = SendBuffer::new(100);
     buffer.write(b"0123456789");
     buffer.take_new(4, Offset::MAX);
@@ -72,7 +72,7 @@ fn an_acknowledgement_of_unsent_bytes_is_ignored() {
 }
 
 #[test]
-fn a_late_acknowledgement_clears_the_lost_mark() {
+fn late_ack_cancels_retransmission() {
     let mut buffer = sent(b"0123456789");
     buffer.on_lost(offsets(2, 8));
     assert!(buffer.has_lost());
@@ -84,7 +84,7 @@ fn a_late_acknowledgement_clears_the_lost_mark() {
 }
 
 #[test]
-fn what_is_acknowledged_is_not_lost() {
+fn acked_data_is_not_retransmitted() {
     let mut buffer = sent(b"0123456789");
     buffer.on_acked(offsets(4, 6));
     buffer.on_lost(offsets(0, 10));
@@ -96,12 +96,12 @@ fn what_is_acknowledged_is_not_lost() {
     assert_eq!(
         buffer.take_lost(9),
         Some(offsets(0, 2)),
-        "a repetition can be lost too"
+        "a retransmission can be lost too"
     );
 }
 
 #[test]
-fn a_lost_packet_is_cut_anew_for_a_smaller_datagram() {
+fn lost_range_is_split_for_smaller_packets() {
     let data: Vec<u8> = (0..=255).collect();
     let mut buffer = sent(&data);
     buffer.on_lost(offsets(10, 250));
@@ -113,7 +113,7 @@ fn a_lost_packet_is_cut_anew_for_a_smaller_datagram() {
 }
 
 #[test]
-fn a_probe_repeats_the_oldest_bytes_once() {
+fn probe_retransmits_oldest_unacked_bytes() {
     let mut buffer = sent(b"0123456789");
     buffer.on_lost(offsets(0, 3));
     buffer.on_acked(offsets(5, 6));
@@ -135,14 +135,14 @@ fn a_probe_repeats_the_oldest_bytes_once() {
 
 #[test]
 #[should_panic(expected = "is not within 4..10")]
-fn bytes_that_are_gone_cannot_be_had() {
+fn reading_freed_range_panics() {
     let mut buffer = sent(b"0123456789");
     buffer.on_acked(offsets(0, 4));
     buffer.slices(offsets(3, 5));
 }
 
 #[test]
-fn clear_forgets_everything_and_late_news_do_no_harm() {
+fn acks_and_losses_after_clear_are_ignored() {
     let mut buffer = sent(b"0123456789");
     buffer.write(b"unsent");
     buffer.on_lost(offsets(0, 3));
@@ -159,7 +159,7 @@ fn clear_forgets_everything_and_late_news_do_no_harm() {
 }
 
 #[test]
-fn memory_follows_use() {
+fn memory_grows_and_shrinks_with_contents() {
     let mut buffer = SendBuffer::new(100_000);
     assert_eq!(buffer.memory(), 0, "a new buffer has none");
     buffer.write(&[1; 64]);
@@ -173,11 +173,11 @@ fn memory_follows_use() {
     while let Some(range) = buffer.take_lost(700) {
         buffer.on_acked(range);
     }
-    assert_eq!(buffer.memory(), 0, "an empty one gives back what is much");
+    assert_eq!(buffer.memory(), 0, "an empty buffer frees a large ring");
 }
 
 #[test]
-fn small_writes_keep_their_memory() {
+fn small_writes_reuse_their_allocation() {
     let mut buffer = SendBuffer::new(100_000);
     for _ in 0..100 {
         buffer.write(&[1; IDLE_BYTES_MAX]);
@@ -197,7 +197,7 @@ fn debug_output_does_not_show_the_bytes() {
     assert!(text.len() < 200, "{text}");
 }
 
-/// Capacity of the model at first: small, so that the ring turns often.
+/// The initial capacity in the model test. It is small so that the ring wraps often.
 const CAPACITY: usize = 97;
 
 #[derive(Clone, Debug)]
@@ -213,8 +213,8 @@ enum Op {
     SetCapacity(usize),
 }
 
-/// A range beginning so many bytes after `snd_una - 20`.
-fn near() -> impl Strategy<Value = Range<usize>> {
+/// Generates a range relative to `snd_una - 20`.
+fn relative_range() -> impl Strategy<Value = Range<usize>> {
     (0..140_usize, 0..50_usize).prop_map(|(start, len)| start..start + len)
 }
 
@@ -224,8 +224,8 @@ fn op() -> impl Strategy<Value = Op> {
         8 => (0..50_usize, 0..120_usize).prop_map(|(max, limit)| Op::TakeNew { max, limit }),
         4 => (0..30_usize).prop_map(Op::TakeLost),
         2 => (0..30_usize).prop_map(Op::TakeOldest),
-        8 => near().prop_map(Op::Acked),
-        5 => near().prop_map(Op::Lost),
+        8 => relative_range().prop_map(Op::Acked),
+        5 => relative_range().prop_map(Op::Lost),
         1 => Just(Op::Shrink),
         1 => Just(Op::Clear),
         2 => (1..200_usize).prop_map(Op::SetCapacity),
@@ -240,7 +240,7 @@ enum Byte {
     Acked,
 }
 
-/// Every byte ever written, and what became of it.
+/// The reference model, which stores every byte written and its state.
 struct Model {
     data: Vec<u8>,
     bytes: Vec<Byte>,
@@ -264,7 +264,7 @@ impl Model {
             .unwrap_or(self.bytes.len())
     }
 
-    /// How many bytes from `start` on, at most `max`, are in one of these states.
+    /// Counts up to `max` consecutive bytes from `start` whose state is in `of`.
     fn run(&self, start: usize, max: usize, of: &[Byte]) -> usize {
         self.bytes[start..]
             .iter()
@@ -273,14 +273,14 @@ impl Model {
             .count()
     }
 
-    /// Puts a run of bytes into flight.
+    /// Marks a run of bytes as in flight.
     fn take(&mut self, start: usize, max: usize, of: &[Byte]) -> Option<Range<Offset>> {
         let len = self.run(start, max, of);
         self.bytes[start..start + len].fill(Byte::InFlight);
         (len > 0).then(|| offsets(start, start + len))
     }
 
-    /// Changes the state of bytes in a range that are in one of `of`; how many.
+    /// Sets the bytes in `range` whose state is in `of` to `to`, and returns their number.
     fn mark(&mut self, range: &Range<usize>, of: &[Byte], to: Byte) -> usize {
         let marked = self.bytes.iter_mut().take(range.end).skip(range.start);
         marked
@@ -375,7 +375,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(64, 512)))]
 
     #[test]
-    fn every_byte_is_where_its_history_puts_it(ops in vec(op(), 1..120)) {
+    fn send_buffer_matches_reference_model(ops in vec(op(), 1..120)) {
         let mut buffer = SendBuffer::new(CAPACITY);
         let mut model = Model {
             data: Vec::new(),

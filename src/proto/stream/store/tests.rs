@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::{LINKED_MIN, Store};
 
-/// What a caller does.
+/// An operation on the store.
 #[derive(Clone, Debug)]
 enum Op {
     Copy(usize),
@@ -21,7 +21,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     vec(op, 1..60)
 }
 
-/// Bytes that say where they stand.
+/// Returns test data in which each byte depends on its position.
 fn bytes_of(from: usize, len: usize) -> Vec<u8> {
     (from..from + len)
         .map(|at| (at * 7 + at / 251).to_le_bytes()[0])
@@ -34,7 +34,7 @@ fn read(store: &Store, from: usize, to: usize) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn a_store_holds_what_a_vector_would(ops in ops(), cuts in vec((0_usize..50_000, 0_usize..3_000), 8)) {
+    fn store_matches_reference_model(ops in ops(), cuts in vec((0_usize..50_000, 0_usize..3_000), 8)) {
         let mut store = Store::default();
         let (mut first, mut end) = (0, 0);
         for op in ops {
@@ -66,7 +66,7 @@ proptest! {
 }
 
 #[test]
-fn a_linked_slice_is_pinned_and_charged_until_its_last_byte_is_gone() {
+fn referenced_slice_stays_pinned_until_fully_dropped() {
     let data = Bytes::from(bytes_of(0, 10_000));
     let mut store = Store::default();
     store.link(data.slice(..5_000));
@@ -80,10 +80,10 @@ fn a_linked_slice_is_pinned_and_charged_until_its_last_byte_is_gone() {
     assert!(!data.is_unique());
     store.drop_front(5_007);
     assert_eq!(store.pinned(), 0);
-    assert!(data.is_unique(), "nobody else has it");
+    assert!(data.is_unique(), "the store released its reference");
 }
 
 #[test]
-fn short_slices_are_not_linked() {
+fn short_slices_are_copied() {
     assert!(!Store::links(LINKED_MIN - 1) && Store::links(LINKED_MIN));
 }

@@ -7,7 +7,7 @@ use super::samples::{CLIENT, fields, number, packet, range};
 use crate::limits::{ACK_RANGES_DECODE_MAX, ACK_RANGES_ENCODE_MAX};
 use crate::wire::*;
 
-/// An ACK whose numbers are these bits, whatever they mean.
+/// Builds an ACK packet with these raw range fields, which need not be valid.
 fn raw(ack_pn: u32, run: u32, ranges: &[(u32, u32)]) -> Vec<u8> {
     let mut datagram = packet(Kind::Ack, CLIENT, 1, |p| {
         p.ack(&fields(), [range(1, 1)].into_iter(), 0);
@@ -30,7 +30,7 @@ fn expand(datagram: &[u8], largest_sent: u64, first: u64) -> Result<Vec<(u64, u6
     Ok(pairs.collect())
 }
 
-/// The same with numbers that cannot overflow; `None` for a block that is invalid.
+/// Expands ranges in `i128`, which cannot overflow, as a reference. Returns `None` if invalid.
 fn naive(largest: i128, run: u32, ranges: &[(u32, u32)], first: i128) -> Option<Vec<(u64, u64)>> {
     let mut all = vec![(largest - i128::from(run), largest)];
     for (gap, len) in ranges {
@@ -43,7 +43,7 @@ fn naive(largest: i128, run: u32, ranges: &[(u32, u32)], first: i128) -> Option<
 }
 
 #[test]
-fn three_ranges_of_small_numbers_are_exactly_those_of_the_naive_twin() {
+fn small_ack_ranges_match_reference_model() {
     let (mut cases, mut valid) = (0, 0);
     for bits in 0..1u32 << 18 {
         let field = |at: u32| (bits >> at) & 7;
@@ -63,7 +63,7 @@ fn three_ranges_of_small_numbers_are_exactly_those_of_the_naive_twin() {
 }
 
 #[test]
-fn three_ranges_of_extreme_numbers_are_exactly_those_of_the_naive_twin() {
+fn extreme_ack_ranges_match_reference_model() {
     const EDGES: [u32; 7] = [0, 1, 2, 1 << 31, u32::MAX - 2, u32::MAX - 1, u32::MAX];
     let bases = [
         0,
@@ -79,7 +79,7 @@ fn three_ranges_of_extreme_numbers_are_exactly_those_of_the_naive_twin() {
     let mut cases = 0;
     for base in bases {
         for code in 0..7usize.pow(5) {
-            let edge = |place: u32| EDGES[code / 7usize.pow(place) % 7];
+            let edge = |digit: u32| EDGES[code / 7usize.pow(digit) % 7];
             let ranges = [(edge(1), edge(2)), (edge(3), edge(4))];
             let largest = number(base);
             let datagram = raw(largest.truncate().get(), edge(0), &ranges);
@@ -95,7 +95,7 @@ fn three_ranges_of_extreme_numbers_are_exactly_those_of_the_naive_twin() {
 }
 
 #[test]
-fn the_number_before_the_first_says_that_nothing_arrived() {
+fn ack_may_reach_one_below_initial_number() {
     let nothing = raw(999, 0, &[]);
     assert_eq!(expand(&nothing, 999, 1_000), Ok(vec![(999, 999)]));
     assert_eq!(expand(&nothing, 1_001, 1_001), Err(InvalidAck));
@@ -103,7 +103,7 @@ fn the_number_before_the_first_says_that_nothing_arrived() {
 }
 
 #[test]
-fn a_block_has_at_most_64_further_ranges() {
+fn more_than_64_additional_ranges_are_rejected() {
     let most = vec![(0, 0); ACK_RANGES_DECODE_MAX];
     let all = expand(&raw(5_000, 0, &most), 5_000, 1).expect("valid");
     assert_eq!(all.len(), 65);
@@ -113,8 +113,8 @@ fn a_block_has_at_most_64_further_ranges() {
 }
 
 #[test]
-fn a_delay_is_told_in_units_of_8_microseconds_up_to_half_a_second() {
-    for (given, told) in [
+fn ack_delay_is_quantized_and_capped() {
+    for (given, decoded) in [
         (0, 0),
         (7, 0),
         (8, 8),
@@ -130,13 +130,17 @@ fn a_delay_is_told_in_units_of_8_microseconds_up_to_half_a_second() {
             p.ack(&fields, [range(1, 1)].into_iter(), 0);
         });
         let block = decode(&datagram).expect("an ACK").ack.expect("a block");
-        assert_eq!(block.fields.delay, Duration::from_micros(told), "{given}");
+        assert_eq!(
+            block.fields.delay,
+            Duration::from_micros(decoded),
+            "{given}"
+        );
     }
     assert_eq!(AckFields::DELAY_MAX, Duration::from_micros(65_535 * 8));
 }
 
 #[test]
-fn ranges_give_way_to_what_is_reserved() {
+fn ack_ranges_leave_reserved_space_free() {
     let ranges = (0..20).map(|i| range(1_000 - 10 * i, 1_000 - 10 * i));
     for (reserve, expected) in [(0, 8), (1, 7), (8, 7), (60, 0), (64, 0), (1_000, 0)] {
         let mut buffer = [0; 32 + 28 + 12 + 8 * 8];
@@ -157,13 +161,13 @@ fn ranges_give_way_to_what_is_reserved() {
 }
 
 #[test]
-fn a_range_too_long_for_its_field_ends_the_block_where_it_is_still_true() {
+fn oversized_range_truncates_the_ack_block() {
     const FAR: u64 = 1 << 40;
     let reach = u64::from(u32::MAX);
     let cases = [
-        // The run is cut, and what lies below it is not said.
+        // The first range is truncated, and lower ranges are omitted.
         (vec![range(10, FAR), range(2, 4)], vec![(FAR - reach, FAR)]),
-        // It just fits.
+        // The first range has exactly the maximum length.
         (
             vec![
                 range(FAR - reach, FAR),
@@ -171,28 +175,28 @@ fn a_range_too_long_for_its_field_ends_the_block_where_it_is_still_true() {
             ],
             vec![(FAR - reach, FAR), (FAR - reach - 9, FAR - reach - 5)],
         ),
-        // A gap cannot be said.
+        // The gap is too large to encode.
         (vec![range(FAR, FAR), range(2, 4)], vec![(FAR, FAR)]),
-        // A further range is cut.
+        // The second range is truncated.
         (
             vec![range(FAR, FAR), range(10, FAR - 5), range(2, 4)],
             vec![(FAR, FAR), (FAR - 5 - reach, FAR - 5)],
         ),
     ];
-    for (given, told) in cases {
+    for (given, decoded) in cases {
         let datagram = packet(Kind::Ack, CLIENT, 1, |p| {
             p.ack(&fields(), given.iter().cloned(), 0);
         });
-        assert_eq!(expand(&datagram, FAR, 1), Ok(told), "{given:?}");
+        assert_eq!(expand(&datagram, FAR, 1), Ok(decoded), "{given:?}");
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(250, 2_000)))]
 
-    /// Steps down from a largest number: what is written is what is read, newest first.
+    /// Generates ranges in descending order, and checks that the highest ones round-trip.
     #[test]
-    fn received_ranges_survive_the_wire(
+    fn ack_ranges_round_trip(
         largest in 1u64 << 40..1 << 41,
         steps in proptest::collection::vec((0u64..50, 0u64..1 << 20), 1..80),
     ) {

@@ -1,7 +1,7 @@
 use super::samples::{canonical, number};
 use crate::wire::*;
 
-/// Puts the right checksum in, as somebody who wants to do harm would.
+/// Recomputes the checksum, as an attacker would.
 fn repair(datagram: &mut [u8]) {
     if datagram.len() >= 32 {
         let sum = integrity::checksum(datagram);
@@ -9,12 +9,12 @@ fn repair(datagram: &mut [u8]) {
     }
 }
 
-/// Uses everything that decoding gives; nothing of it may panic, whatever the bytes were.
+/// Runs every decoder on the datagram. None may panic, whatever the input.
 fn exercise(datagram: &[u8]) {
     let glanced = glance(datagram);
     let _ = quoted(datagram);
     let Ok(packet) = decode(datagram) else { return };
-    let glanced = glanced.expect("what can be decoded passes the first look");
+    let glanced = glanced.expect("a decodable packet has a valid header");
     assert_eq!((glanced.kind, glanced.dcid), (packet.kind(), packet.dcid));
     let Some(ack) = packet.ack else { return };
     for sent in [0, 1_500, 2_500, 1 << 32, 1 << 40, u64::MAX] {
@@ -32,7 +32,7 @@ fn exercise(datagram: &[u8]) {
 }
 
 #[test]
-fn no_damaged_byte_goes_unnoticed_and_none_panics() {
+fn single_byte_corruption_is_detected_without_panic() {
     let mut cases = 0;
     for (name, mut datagram) in canonical() {
         assert!(integrity::is_intact(&datagram), "{name}");
@@ -58,7 +58,7 @@ fn no_damaged_byte_goes_unnoticed_and_none_panics() {
     assert!(cases > 200_000);
 }
 
-/// Every sample can be read, but for the one that answers a SYN of version 2.
+/// Asserts that a sample decodes, except for VERSIONS, which replies to a SYN of version 2.
 fn decode_or_versions(name: &str, datagram: &[u8]) {
     match decode(datagram) {
         Ok(_) => {}
@@ -67,7 +67,7 @@ fn decode_or_versions(name: &str, datagram: &[u8]) {
 }
 
 #[test]
-fn no_datagram_that_is_cut_short_is_taken() {
+fn truncated_datagrams_are_rejected() {
     let mut cases = 0;
     for (name, datagram) in canonical() {
         let contents = usize::from(datagram[20]) * 4
@@ -78,7 +78,7 @@ fn no_datagram_that_is_cut_short_is_taken() {
             exercise(&cut);
             repair(&mut cut);
             exercise(&cut);
-            // Only padding may be missing, and of a SYN not even that.
+            // A truncated packet decodes only if just padding is missing. A SYN needs its padding.
             let is_whole = len >= contents && name != "VERSIONS" && !name.starts_with("SYN");
             assert_eq!(decode(&cut).is_ok(), is_whole, "{name}: cut to {len}");
             cases += 1;
@@ -88,7 +88,7 @@ fn no_datagram_that_is_cut_short_is_taken() {
 }
 
 #[test]
-fn every_flip_of_two_bits_in_a_header_is_noticed() {
+fn two_bit_header_errors_are_detected() {
     for (name, mut datagram) in canonical() {
         let bits = datagram.len().min(60) * 8;
         for first in 0..bits {

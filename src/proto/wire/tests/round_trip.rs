@@ -1,4 +1,4 @@
-//! Whatever a packet says, its reader is told the same.
+//! Property tests that decoding returns exactly what was encoded.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use super::samples::{cid, number};
 use crate::error::ResetCode;
 use crate::wire::*;
 
-/// A packet as its sender means it.
+/// The fields from which a test packet is built.
 #[derive(Clone, Debug)]
-struct Meant {
+struct PacketSpec {
     kind: Kind,
     dcid: ConnectionId,
     pn: PacketNumber,
@@ -23,14 +23,14 @@ struct Meant {
     offset: u64,
     opening: Opening,
     ack: Option<(AckFields, Vec<RangeInclusive<PacketNumber>>)>,
-    options: MeantOptions,
+    options: OwnedOptions,
     payload: Vec<u8>,
     padding: usize,
 }
 
-/// Options that own what they say.
+/// An owned version of [`Options`].
 #[derive(Clone, Debug)]
-struct MeantOptions {
+struct OwnedOptions {
     cookie: Option<Vec<u8>>,
     token: Option<Vec<u8>>,
     max_ack_delay: Option<Duration>,
@@ -41,7 +41,7 @@ struct MeantOptions {
     grease: bool,
 }
 
-impl MeantOptions {
+impl OwnedOptions {
     fn borrowed(&self) -> Options<'_> {
         Options {
             cookie: self.cookie.as_deref(),
@@ -57,7 +57,7 @@ impl MeantOptions {
     }
 }
 
-impl Meant {
+impl PacketSpec {
     fn is_opening(&self) -> bool {
         matches!(self.kind, Kind::Syn | Kind::SynAck)
     }
@@ -66,8 +66,8 @@ impl Meant {
         (self.kind != Kind::Syn).then_some(self.dcid)
     }
 
-    /// Takes away what a packet of this kind cannot say.
-    fn possible(mut self) -> Self {
+    /// Clears the fields that this packet type cannot carry.
+    fn normalized(mut self) -> Self {
         let is_data = self.kind == Kind::Data;
         self.flags.fin &= is_data;
         self.flags.push &= is_data;
@@ -189,7 +189,7 @@ fn fields() -> impl Strategy<Value = AckFields> {
     })
 }
 
-/// Up to 33 ranges, highest first.
+/// Generates up to 32 ranges, highest first.
 fn ranges() -> impl Strategy<Value = Vec<RangeInclusive<PacketNumber>>> {
     let steps = proptest::collection::vec((0u64..9, 0u64..9), 1..33);
     (1_000u64..1 << 50, steps).prop_map(|(mut end, steps)| {
@@ -202,7 +202,7 @@ fn ranges() -> impl Strategy<Value = Vec<RangeInclusive<PacketNumber>>> {
     })
 }
 
-fn options() -> impl Strategy<Value = MeantOptions> {
+fn options() -> impl Strategy<Value = OwnedOptions> {
     let opaque = || option::of(proptest::collection::vec(any::<u8>(), 0..=112));
     let numbers = any::<(
         Option<u32>,
@@ -212,7 +212,7 @@ fn options() -> impl Strategy<Value = MeantOptions> {
         Option<u64>,
     )>();
     (opaque(), opaque(), numbers, any::<bool>()).prop_map(|(cookie, token, numbers, grease)| {
-        MeantOptions {
+        OwnedOptions {
             cookie,
             token,
             max_ack_delay: numbers.0.map(|micros| Duration::from_micros(micros.into())),
@@ -225,7 +225,7 @@ fn options() -> impl Strategy<Value = MeantOptions> {
     })
 }
 
-fn meant() -> impl Strategy<Value = Meant> {
+fn spec() -> impl Strategy<Value = PacketSpec> {
     let header = (kind(), any::<(u64, u64, bool, u16, u64)>(), flags());
     let payload = proptest::collection::vec(any::<u8>(), 0..600);
     let ack = (any::<bool>(), fields(), ranges());
@@ -233,7 +233,7 @@ fn meant() -> impl Strategy<Value = Meant> {
     parts.prop_map(|(header, opening, ack, options, payload, padding)| {
         let (kind, (dcid, pn, reserved_bit, aux, offset), flags) = header;
         let has_ack = ack.0 || kind == Kind::Ack;
-        let meant = Meant {
+        let spec = PacketSpec {
             kind,
             dcid: cid(dcid | 1),
             pn: number(pn | 1),
@@ -247,7 +247,7 @@ fn meant() -> impl Strategy<Value = Meant> {
             payload,
             padding,
         };
-        meant.possible()
+        spec.normalized()
     })
 }
 
@@ -255,35 +255,35 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(500, 10_000)))]
 
     #[test]
-    fn a_packet_says_what_its_sender_meant(meant in meant()) {
+    fn arbitrary_packets_round_trip(spec in spec()) {
         let mut buffer = [0xee; 1_500];
-        let len = meant.write(&mut buffer);
+        let len = spec.write(&mut buffer);
         let datagram = &buffer[..len];
         prop_assert!(integrity::is_intact(datagram));
-        prop_assert!(len >= meant.padding);
+        prop_assert!(len >= spec.padding);
 
         let packet = decode(datagram).expect("what is written can be read");
-        prop_assert_eq!(packet.kind(), meant.kind);
-        prop_assert_eq!(packet.dcid, meant.dcid());
-        prop_assert_eq!(packet.pn, meant.pn.truncate());
-        prop_assert_eq!(packet.flags, meant.flags);
-        // The unknown option is there only to be skipped.
-        let options = Options { grease: false, ..meant.options.borrowed() };
+        prop_assert_eq!(packet.kind(), spec.kind);
+        prop_assert_eq!(packet.dcid, spec.dcid());
+        prop_assert_eq!(packet.pn, spec.pn.truncate());
+        prop_assert_eq!(packet.flags, spec.flags);
+        // The decoder skips the grease option.
+        let options = Options { grease: false, ..spec.options.borrowed() };
         prop_assert_eq!(packet.options, options);
-        prop_assert_eq!(&packet.body, &meant.body());
+        prop_assert_eq!(&packet.body, &spec.body());
         let glance = glance(datagram).expect("a packet");
         prop_assert_eq!((glance.kind, glance.dcid), (packet.kind(), packet.dcid));
 
-        prop_assert_eq!(packet.ack.map(|ack| ack.fields), meant.ack.as_ref().map(|ack| ack.0));
-        if let (Some(ack), Some((_, ranges))) = (packet.ack, &meant.ack) {
+        prop_assert_eq!(packet.ack.map(|ack| ack.fields), spec.ack.as_ref().map(|ack| ack.0));
+        if let (Some(ack), Some((_, ranges))) = (packet.ack, &spec.ack) {
             let expanded = ack.expand(ranges[0].end().plus(77), number(1)).expect("valid");
             prop_assert!(expanded.iter().eq(ranges.iter().cloned()));
         }
     }
 
-    /// Random bytes behind a header that is nearly right reach deeper than wholly random ones.
+    /// Random bytes after a nearly valid header reach more of the decoder than fully random input.
     #[test]
-    fn no_bytes_can_harm_the_reader(
+    fn decoder_never_panics_on_random_bytes(
         mut bytes in proptest::collection::vec(any::<u8>(), 0..400),
         kind in 0u8..16,
         words in 8u8..40,
@@ -300,14 +300,14 @@ proptest! {
     }
 }
 
-/// Mistakes of a caller do not get onto the wire.
+/// The builder panics on misuse instead of producing a malformed packet.
 mod misuse {
     use super::super::samples::{CLIENT, fields, packet, range};
     use super::*;
 
     #[test]
     #[should_panic(expected = "an ACK block has a range")]
-    fn a_block_without_ranges() {
+    fn ack_block_without_ranges_panics() {
         packet(Kind::Ack, CLIENT, 1, |p| {
             p.ack(&fields(), std::iter::empty(), 0)
         });
@@ -315,7 +315,7 @@ mod misuse {
 
     #[test]
     #[should_panic(expected = "at most 112 bytes")]
-    fn a_cookie_that_is_too_long() {
+    fn oversized_cookie_panics() {
         let options = Options {
             cookie: Some(&[0; 113]),
             ..Options::default()
@@ -326,28 +326,28 @@ mod misuse {
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "this kind has no payload")]
-    fn a_payload_where_none_belongs() {
+    fn payload_in_ack_packet_panics() {
         packet(Kind::Ack, CLIENT, 1, |p| p.payload(b"x"));
     }
 
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "an ACK has an ACK block")]
-    fn an_ack_of_nothing_at_all() {
+    fn ack_packet_without_block_panics() {
         packet(Kind::Ack, CLIENT, 1, |_| {});
     }
 
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "SYN and SYNACK have an opening")]
-    fn a_syn_without_an_opening() {
+    fn syn_without_handshake_fields_panics() {
         packet(Kind::Syn, 0, 1, |_| {});
     }
 
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "no header behind a payload")]
-    fn options_behind_the_payload() {
+    fn header_data_after_payload_panics() {
         packet(Kind::Data, CLIENT, 1, |p| {
             p.payload(b"x");
             p.ack(&fields(), [range(1, 1)].into_iter(), 0);
@@ -357,7 +357,7 @@ mod misuse {
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "with a gap between any two")]
-    fn ranges_that_touch() {
+    fn adjacent_ack_ranges_panic() {
         let ranges = [range(5, 9), range(2, 4)];
         packet(Kind::Ack, CLIENT, 1, |p| {
             p.ack(&fields(), ranges.into_iter(), 0)
@@ -367,7 +367,7 @@ mod misuse {
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "every packet but a SYN")]
-    fn a_packet_for_nobody() {
+    fn missing_destination_id_panics() {
         packet(Kind::Probe, 0, 1, |_| {});
     }
 }

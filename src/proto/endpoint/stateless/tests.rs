@@ -10,18 +10,18 @@ fn meta(from: &str) -> Meta {
 }
 
 #[test]
-fn answers_are_short_and_intact() {
+fn stateless_replies_are_short_with_valid_checksums() {
     let dcid = ConnectionId::new(0x77).expect("not 0");
-    for answer in [
-        Answer::Unknown,
-        Answer::Reset(ResetCode::REFUSED),
-        Answer::Versions { of: 9 },
+    for reply in [
+        StatelessReply::Unknown,
+        StatelessReply::Reset(ResetCode::REFUSED),
+        StatelessReply::Versions { of: 9 },
     ] {
-        let mut room = [0xaa; ANSWER_BYTES];
-        let len = answer.write(&mut room, dcid, PacketNumber::new(5));
+        let mut room = [0xaa; REPLY_BYTES];
+        let len = reply.write(&mut room, dcid, PacketNumber::new(5));
         assert!(integrity::is_intact(&room[..len]));
-        assert!(len <= ANSWER_BYTES);
-        if !matches!(answer, Answer::Versions { .. }) {
+        assert!(len <= REPLY_BYTES);
+        if !matches!(reply, StatelessReply::Versions { .. }) {
             assert_eq!(len, 32);
             let packet = wire::decode(&room[..len]).expect("a packet");
             assert_eq!((packet.dcid, packet.pn.get()), (Some(dcid), 5));
@@ -30,8 +30,8 @@ fn answers_are_short_and_intact() {
 }
 
 #[test]
-fn networks_share_a_bounded_table() {
-    let mut limit = AnswerLimit::new([1; 16]);
+fn rate_limit_table_has_bounded_size() {
+    let mut limit = ReplyLimiter::new([1; 16]);
     assert_eq!(limit.capacity(), 0);
     for (second, network) in (0..10_000).zip(0_u32..) {
         let ip = std::net::Ipv4Addr::from(network << 8);
@@ -39,7 +39,7 @@ fn networks_share_a_bounded_table() {
             from: (ip, 4_000).into(),
             ..meta("192.0.2.1:1000")
         };
-        // Address 0.0.0.0 is no host.
+        // Network 0 gives the unspecified address, which never gets a reply.
         assert_eq!(
             limit.take(Time::from_millis(second * 1_000), &meta).is_ok(),
             network != 0
@@ -49,15 +49,15 @@ fn networks_share_a_bounded_table() {
 }
 
 #[test]
-fn one_network_is_a_24_or_a_56() {
-    let limit = AnswerLimit::new([1; 16]);
+fn addresses_are_grouped_by_network_prefix() {
+    let limit = ReplyLimiter::new([1; 16]);
     let slot = |ip: &str| limit.slot(ip.parse().expect("an address"));
     assert_eq!(slot("192.0.2.1"), slot("192.0.2.255"));
     assert_eq!(slot("192.0.2.1"), slot("::ffff:192.0.2.9"));
     assert_ne!(slot("192.0.2.1"), slot("192.0.3.1"));
     assert_eq!(slot("2001:db8:0:0100::1"), slot("2001:db8:0:01ff:ffff::2"));
     assert_ne!(slot("2001:db8:0:0100::1"), slot("2001:db8:0:0200::1"));
-    let other = AnswerLimit::new([2; 16]);
+    let other = ReplyLimiter::new([2; 16]);
     let ips = (0..64_u32).map(|at| IpAddr::from(std::net::Ipv4Addr::from(at << 8)));
     let differing = ips.filter(|ip| limit.slot(*ip) != other.slot(*ip)).count();
     assert!(
@@ -67,8 +67,8 @@ fn one_network_is_a_24_or_a_56() {
 }
 
 #[test]
-fn a_refused_answer_counts_for_nobody() {
-    let mut limit = AnswerLimit::new([1; 16]);
+fn suppressed_replies_do_not_consume_the_limit() {
+    let mut limit = ReplyLimiter::new([1; 16]);
     let now = Time::ZERO;
     for _ in 0..5_000 {
         assert_eq!(
@@ -80,7 +80,7 @@ fn a_refused_answer_counts_for_nobody() {
         let taken = limit.take(now, &meta("192.0.2.1:4000"));
         assert_eq!(taken.is_ok(), count < 10);
     }
-    // The network's excess did not use up the socket's answers.
+    // The replies refused to that network did not count against the socket's total.
     let mut answered = 0;
     for network in 0..5_000_u32 {
         let ip = std::net::Ipv4Addr::from(0x0a00_0000 + (network << 8));
@@ -93,11 +93,11 @@ fn a_refused_answer_counts_for_nobody() {
     assert_eq!(answered, 990);
 }
 
-/// A server that restarts has a hundred clients on a developer's machine.
+/// On a developer's machine, a restarted server may have a hundred loopback clients.
 #[test]
-fn clients_on_this_host_are_all_answered() {
+fn loopback_is_exempt_from_per_network_limit() {
     for client in ["127.0.0.1:4000", "[::1]:4000", "[::ffff:127.0.0.1]:4000"] {
-        let mut limit = AnswerLimit::new([1; 16]);
+        let mut limit = ReplyLimiter::new([1; 16]);
         let answered = (0..5_000).filter(|_| limit.take(Time::ZERO, &meta(client)).is_ok());
         assert_eq!(answered.count(), 1_000);
     }

@@ -1,4 +1,4 @@
-//! What is remembered of connections that are over.
+//! Tests of the state kept for closed connections: TIME_WAIT entries and spent IDs.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn wait(remote: SocketAddr) -> Farewell {
 }
 
 #[test]
-fn time_wait_answers_numbered_packets_with_the_last_acknowledgement_only() {
+fn time_wait_acks_only_numbered_packets() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
@@ -35,15 +35,15 @@ fn time_wait_answers_numbered_packets_with_the_last_acknowledgement_only() {
         assert_eq!(ranges.largest(), PacketNumber::new(0x1_0000_0005));
         assert_eq!(ranges.iter().count(), 1);
     }
-    // RFC 1337, and no ping-pong between two entries.
-    for packet in answers(cid) {
+    // A RST is ignored (RFC 1337). So is an ACK, or two entries could reply to each other forever.
+    for packet in reply_packets(cid) {
         let reason = host.receive(secs(9), from, &packet).drop_reason();
         assert_eq!(reason, DropReason::TimeWait);
     }
 }
 
 #[test]
-fn time_wait_answers_only_its_own_reflector_port() {
+fn time_wait_acks_reflector_only_if_connected() {
     let mut host = Host::new(Listening::No);
     let (service, other) = (address("192.0.2.1:7"), address("192.0.2.1:4000"));
     let [to_service, to_other] = [service, other].map(|peer| {
@@ -59,7 +59,7 @@ fn time_wait_answers_only_its_own_reflector_port() {
 }
 
 #[test]
-fn one_entry_answers_once_in_ten_milliseconds() {
+fn time_wait_acks_are_rate_limited() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
@@ -75,18 +75,18 @@ fn one_entry_answers_once_in_ten_milliseconds() {
         }
     }
     assert_eq!(replies, 10);
-    // The limit is each entry's own: nobody can use up another's answers.
+    // The rate limit is per entry, so a flood for one entry does not affect another.
     host.receive(secs(1), from, &fin(other.local_cid, 1))
         .reply();
 }
 
 #[test]
-fn an_entry_answers_elsewhere_only_what_is_as_long_as_the_answer() {
+fn time_wait_never_amplifies_to_other_addresses() {
     let mut host = Host::new(Listening::Yes);
     let (handle, open) = host.open(secs(0), address(CLIENT), 8);
     host.endpoint.remove(secs(1), handle, wait(address(CLIENT)));
     let short = fin(open.local_cid, 1);
-    // The peer behind another port of its NAT.
+    // The peer still gets a reply after its NAT changes the port.
     host.receive(secs(2), address("192.0.2.7:9"), &short)
         .reply();
     let elsewhere = address("203.0.113.5:9");
@@ -97,14 +97,14 @@ fn an_entry_answers_elsewhere_only_what_is_as_long_as_the_answer() {
 }
 
 #[test]
-fn an_entry_lives_for_two_msl_and_a_fin_restarts_it() {
+fn fin_restarts_the_time_wait_timer() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let (handle, open) = host.open(secs(0), from, 8);
     host.endpoint.remove(secs(10), handle, wait(from));
     assert_eq!(host.endpoint.poll_timeout(), Some(secs(70)));
     let cid = open.local_cid;
-    // Data does not restart it, a FIN does.
+    // A FIN restarts the timer, but data does not.
     host.receive(secs(20), from, &data(cid, 9, b"x")).reply();
     host.receive(secs(40), from, &fin(cid, 10)).reply();
     host.endpoint.handle_timeout(secs(70));
@@ -112,7 +112,7 @@ fn an_entry_lives_for_two_msl_and_a_fin_restarts_it() {
     assert_eq!(host.endpoint.poll_timeout(), Some(secs(100)));
     let last = secs(100) - Duration::from_nanos(1);
     host.receive(last, from, &data(cid, 11, b"x")).reply();
-    // Run out, though nobody has taken it away yet: the peer is told that nobody knows it.
+    // The entry has expired but has not been removed yet. The peer gets UNKNOWN.
     let unknown = host.receive(secs(100), from, &data(cid, 12, b"x")).reply();
     assert_eq!(
         wire::glance(&unknown).expect("a packet").kind,
@@ -124,7 +124,7 @@ fn an_entry_lives_for_two_msl_and_a_fin_restarts_it() {
 }
 
 #[test]
-fn an_entry_lives_for_three_probe_timeouts_even_if_two_msl_is_shorter() {
+fn time_wait_lasts_at_least_three_ptos() {
     let config = EndpointConfig::new().with_time_wait(Duration::ZERO);
     let mut host = Host::with(Listening::No, config);
     let (handle, open, _) = host.endpoint.open(address(CLIENT), 0).expect("opens");
@@ -141,9 +141,9 @@ fn an_entry_lives_for_three_probe_timeouts_even_if_two_msl_is_shorter() {
     assert_eq!(host.endpoint.time_wait_len(), 0);
 }
 
-/// the replayed third packet always meets something that stops it.
+/// At any time, a live connection, TIME_WAIT, a spent ID or cookie expiry blocks the replay.
 #[test]
-fn a_third_packet_replayed_at_any_time_opens_nothing() {
+fn replayed_cookie_never_reopens_a_connection() {
     for farewell in [Farewell::Spent, wait(address(CLIENT))] {
         for closed_at in [0, 1, 29, 30, 45] {
             for time_wait in [0, 60] {
@@ -151,8 +151,8 @@ fn a_third_packet_replayed_at_any_time_opens_nothing() {
                 let mut host =
                     Host::with(Listening::Yes, EndpointConfig::new().with_time_wait(life));
                 let from = address(CLIENT);
-                let answer = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
-                let packet = third(&answer);
+                let syn_ack = host.syn_ack(secs(100), from, &Syn::new(8).bytes());
+                let packet = third(&syn_ack);
                 let arrival = host.receive(secs(100), from, &packet).arrival();
                 let (handle, ..) = host.endpoint.admit(arrival);
                 for second in 0..=120 {
@@ -173,14 +173,14 @@ fn a_third_packet_replayed_at_any_time_opens_nothing() {
 }
 
 #[test]
-fn a_spent_id_is_unknown_with_or_without_a_cookie() {
+fn closed_connection_id_gets_unknown_reply() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
-    let answer = host.syn_ack(secs(0), from, &Syn::new(8).bytes());
-    let arrival = host.receive(secs(0), from, &third(&answer)).arrival();
+    let syn_ack = host.syn_ack(secs(0), from, &Syn::new(8).bytes());
+    let arrival = host.receive(secs(0), from, &third(&syn_ack)).arrival();
     let (handle, open, _) = host.endpoint.admit(arrival);
     host.endpoint.remove(secs(1), handle, Farewell::Spent);
-    for packet in [data(open.local_cid, 5, b"x"), third(&answer)] {
+    for packet in [data(open.local_cid, 5, b"x"), third(&syn_ack)] {
         let unknown = host.receive(secs(1), from, &packet).reply();
         assert_eq!(
             wire::glance(&unknown).expect("a packet").kind,
@@ -190,19 +190,19 @@ fn a_spent_id_is_unknown_with_or_without_a_cookie() {
 }
 
 #[test]
-fn a_full_spent_set_turns_arrivals_away_and_forgets_nobody() {
+fn full_closed_id_table_blocks_new_connections() {
     let mut host = Host::new(Listening::Yes);
     host.endpoint.spent_max = 3;
     let from = address(CLIENT);
     let mut thirds = Vec::new();
     let mut handles = Vec::new();
     for cid in 1..=3 {
-        let answer = host.syn_ack(secs(0), from, &Syn::new(cid).bytes());
-        let arrival = host.receive(secs(0), from, &third(&answer)).arrival();
+        let syn_ack = host.syn_ack(secs(0), from, &Syn::new(cid).bytes());
+        let arrival = host.receive(secs(0), from, &third(&syn_ack)).arrival();
         handles.push(host.endpoint.admit(arrival).0);
-        thirds.push(third(&answer));
+        thirds.push(third(&syn_ack));
     }
-    // Live ones count: each will need its place.
+    // Live connections count against the limit, because each will need an entry when it closes.
     let fourth = host.syn_ack(secs(0), from, &Syn::new(4).bytes());
     let reason = host.receive(secs(0), from, &third(&fourth)).drop_reason();
     assert_eq!(reason, DropReason::SpentFull);
@@ -223,7 +223,7 @@ fn a_full_spent_set_turns_arrivals_away_and_forgets_nobody() {
 }
 
 #[test]
-fn a_handle_names_one_connection_for_ever() {
+fn stale_handle_does_not_affect_reused_slot() {
     let mut host = Host::new(Listening::No);
     let from = address(CLIENT);
     let (old, ..) = host.endpoint.open(from, 0).expect("opens");
@@ -231,7 +231,7 @@ fn a_handle_names_one_connection_for_ever() {
     let (new, open, _) = host.endpoint.open(from, 0).expect("opens");
     assert_eq!(new.index, old.index, "the slot is used again");
     assert_ne!(new.generation, old.generation);
-    // What is done with the old handle does not concern the new connection.
+    // Operations on the stale handle do not affect the new connection.
     host.endpoint.remove(secs(0), old, Farewell::Spent);
     host.endpoint.on_opened(old, id(8));
     let found = host.receive(secs(0), from, &data(open.local_cid, 1, b""));
@@ -243,9 +243,9 @@ fn a_handle_names_one_connection_for_ever() {
     );
 }
 
-/// and "memory flat under churn" at once: a minute of connections, closed at once.
+/// Memory stays flat while many connections are opened and closed immediately.
 #[test]
-fn churn_leaves_nothing_behind() {
+fn connection_churn_does_not_leak_memory() {
     let mut host = Host::new(Listening::Yes);
     let from = address(CLIENT);
     let mut peak = 0;
@@ -293,7 +293,7 @@ fn churn_leaves_nothing_behind() {
     }
 }
 
-/// Entries for which the endpoint holds memory.
+/// Returns the number of table entries that the endpoint has allocated.
 pub(super) fn capacity(endpoint: &Endpoint) -> usize {
     endpoint.table.capacity() + endpoint.time_wait.capacity() + endpoint.spent.capacity()
 }

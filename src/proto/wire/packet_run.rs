@@ -1,5 +1,6 @@
-//! Packets of data that continue each other, as nearly all of a bulk transfer do: the header of the one before,
-//! counted up.
+//! Runs of consecutive DATA packets, which make up nearly all of a bulk transfer.
+//!
+//! Each header in a run follows from the previous one:
 //!
 //! ```text
 //!             flags   payload_len   pn      aux     offset
@@ -7,8 +8,8 @@
 //!   the next      0         1,440   n + 1   t + 1   o + 1,440
 //! ```
 //!
-//! To both ends they are what segmentation offload makes of one large packet, and receive offload joins again: a
-//! sender builds them after one decision, and a receiver takes them as one.
+//! As with segmentation and receive offload, both ends treat a run as one large packet. The sender
+//! makes one decision to send it, and the receiver processes it in one step.
 
 #![deny(
     clippy::unwrap_used,
@@ -25,22 +26,22 @@ use super::reader::Reader;
 use super::{Kind, Offset, TruncatedNumber, VERSION, integrity};
 use crate::crypto::TAG_BYTES;
 
-/// A packet of data without a flag, an acknowledgement or an option: it says nothing but what it carries.
+/// The header of a DATA packet that has a payload but no flags, ACK block or options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PlainData {
     dcid: u64,
-    /// The low bits of its number.
+    /// The truncated packet number.
     pub pn: TruncatedNumber,
     /// See [`super::Data::tracked`].
     pub tracked: u16,
-    /// Where its bytes begin.
+    /// The stream offset of the payload.
     pub offset: Offset,
-    /// How many they are.
+    /// The length of the payload in bytes.
     pub payload_len: u16,
 }
 
 impl PlainData {
-    /// The datagram as such a packet, if it is one. Its checksum is not looked at.
+    /// Parses the header if the datagram is a plain DATA packet. Does not verify the checksum.
     pub fn read(datagram: &[u8]) -> Option<Self> {
         let mut rest = Reader(datagram);
         let base = Base::read(&mut rest)?;
@@ -58,12 +59,12 @@ impl PlainData {
         })
     }
 
-    /// The same for a datagram that ends with the place of a tag.
+    /// Like [`PlainData::read`], for a datagram that ends with space for an authentication tag.
     pub(crate) fn read_unsealed(datagram: &[u8]) -> Option<Self> {
         PlainData::read(datagram.split_last_chunk::<TAG_BYTES>()?.0)
     }
 
-    /// The one that continues it with as many bytes.
+    /// Returns the header of the next packet in a run, which has the same payload length.
     #[must_use]
     pub fn next(self) -> Self {
         PlainData {
@@ -77,21 +78,23 @@ impl PlainData {
 
 /// A run of consecutive DATA packets of one connection, which is processed as a unit.
 ///
-/// Datagrams behind each other in memory, each the next of the one before.
+/// The datagrams are contiguous in memory, and each header is [`PlainData::next`] of the previous.
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
 /// use aqueduct::wire::{ConnectionId, Kind, PacketBuilder, PacketNumber, Succession};
 ///
-/// let mut train = [0; 3 * 40];
-/// for (n, datagram) in (0..).zip(train.chunks_mut(40)) {
-///     let mut packet = PacketBuilder::new(datagram, Kind::Data, ConnectionId::new(42), PacketNumber::new(7 + n));
+/// let mut batch = [0; 3 * 40];
+/// for (n, datagram) in (0..).zip(batch.chunks_mut(40)) {
+///     let mut packet = PacketBuilder::new(
+///         datagram, Kind::Data, ConnectionId::new(42), PacketNumber::new(7 + n)
+///     );
 ///     packet.aux(3 + u16::try_from(n)?);
 ///     packet.offset(8 * n);
 ///     packet.payload(b"8 bytes.");
 ///     packet.finish();
 /// }
-/// let packets = Succession::after(&train[..40], &train[40..]).expect("two follow the first");
+/// let packets = Succession::after(&batch[..40], &batch[40..]).expect("two follow the first");
 /// assert_eq!(packets.datagrams().len(), 2);
 /// assert_eq!(packets.last().offset.get(), 16);
 /// # Ok::<(), std::num::TryFromIntError>(())
@@ -105,7 +108,8 @@ pub struct Succession<'d> {
 }
 
 impl<'d> Succession<'d> {
-    /// What of `rest` continues the datagram before it, with its checksums right; `None` if nothing does.
+    /// Returns the leading datagrams of `rest` that continue the packet `before` and have valid
+    /// checksums, or `None` if there are none.
     pub fn after(before: &[u8], rest: &'d [u8]) -> Option<Self> {
         let read = |datagram: &[u8], expected| {
             PlainData::read(datagram) == Some(expected) && integrity::is_intact(datagram)
@@ -113,7 +117,7 @@ impl<'d> Succession<'d> {
         Self::find(PlainData::read(before)?.next(), before.len(), rest, read)
     }
 
-    /// The same for datagrams that have been authenticated and decrypted.
+    /// Like [`Succession::after`], for datagrams that have been authenticated and decrypted.
     pub(crate) fn after_opened(before: &[u8], rest: &'d [u8]) -> Option<Self> {
         let read = |datagram: &[u8], expected| PlainData::read_unsealed(datagram) == Some(expected);
         Self::find(
@@ -148,27 +152,27 @@ impl<'d> Succession<'d> {
         })
     }
 
-    /// The first of them.
+    /// Returns the header of the first packet.
     pub fn first(&self) -> &PlainData {
         &self.first
     }
 
-    /// The last of them, which may be the first.
+    /// Returns the header of the last packet, which may also be the first.
     pub fn last(&self) -> &PlainData {
         &self.last
     }
 
-    /// All of them, one behind the other.
+    /// Returns all datagrams as one slice.
     pub fn bytes(&self) -> &'d [u8] {
         self.datagrams
     }
 
-    /// The datagrams, one by one.
+    /// Iterates over the datagrams.
     pub fn datagrams(&self) -> impl ExactSizeIterator<Item = &'d [u8]> + use<'d> {
         self.datagrams.chunks_exact(self.stride)
     }
 
-    /// What each of them carries, and where that begins.
+    /// Iterates over the stream offset and payload of each packet.
     pub fn payloads(&self) -> impl Iterator<Item = (Offset, &'d [u8])> + use<'d> {
         let mut next = self.first;
         self.datagrams().map(move |datagram| {
@@ -189,10 +193,10 @@ mod tests {
 
     const LEN: usize = 32 + 100;
 
-    /// Three datagrams that continue each other, the second changed by `change` before its checksum is made.
-    fn train(change: impl Fn(&mut PacketBuilder<'_>)) -> Vec<u8> {
-        let mut train = vec![0; 3 * LEN];
-        for (n, datagram) in (0_u16..).zip(train.chunks_mut(LEN)) {
+    /// Builds three consecutive packets. `change` modifies the second before it is checksummed.
+    fn batch(change: impl Fn(&mut PacketBuilder<'_>)) -> Vec<u8> {
+        let mut batch = vec![0; 3 * LEN];
+        for (n, datagram) in (0_u16..).zip(batch.chunks_mut(LEN)) {
             let number = PacketNumber::new(u32::MAX.into()).prev().plus(n.into());
             let mut packet =
                 PacketBuilder::new(datagram, Kind::Data, ConnectionId::new(42), number);
@@ -206,31 +210,31 @@ mod tests {
             packet.payload(&vec![7; room]);
             packet.finish();
         }
-        train
+        batch
     }
 
-    fn following(train: &[u8]) -> usize {
-        let (first, rest) = train.split_at(LEN);
+    fn following(batch: &[u8]) -> usize {
+        let (first, rest) = batch.split_at(LEN);
         Succession::after(first, rest).map_or(0, |packets| packets.datagrams().len())
     }
 
     #[test]
-    fn what_continues_the_first_is_found_whatever_the_reserved_bit_says() {
-        let train = train(|_| {});
-        assert_eq!(following(&train), 2);
-        let packets = Succession::after(&train[..LEN], &train[LEN..]).unwrap();
+    fn packet_run_ignores_the_reserved_bit() {
+        let batch = batch(|_| {});
+        assert_eq!(following(&batch), 2);
+        let packets = Succession::after(&batch[..LEN], &batch[LEN..]).unwrap();
         let payloads: Vec<_> = packets
             .payloads()
             .map(|(at, payload)| (at.get(), payload.len()))
             .collect();
         assert_eq!(payloads, [(100, 100), (200, 100)]);
-        // A datagram that was cut short is none.
-        assert_eq!(following(&train[..3 * LEN - 1]), 1);
+        // A truncated datagram is not part of the run.
+        assert_eq!(following(&batch[..3 * LEN - 1]), 1);
     }
 
     #[test]
-    fn who_says_more_than_he_carries_continues_nothing() {
-        let flags = |flags: Flags| train(move |packet| packet.flags(flags));
+    fn flags_or_unexpected_fields_end_packet_run() {
+        let flags = |flags: Flags| batch(move |packet| packet.flags(flags));
         let none = Flags::default();
         assert_eq!(following(&flags(Flags { fin: true, ..none })), 0);
         assert_eq!(following(&flags(Flags { imm: true, ..none })), 0);
@@ -243,16 +247,16 @@ mod tests {
             })),
             0
         );
-        assert_eq!(following(&train(|packet| packet.aux(7))), 0);
-        assert_eq!(following(&train(|packet| packet.offset(101))), 0);
+        assert_eq!(following(&batch(|packet| packet.aux(7))), 0);
+        assert_eq!(following(&batch(|packet| packet.offset(101))), 0);
     }
 
     #[test]
-    fn a_damaged_datagram_ends_it() {
+    fn corrupted_datagram_ends_packet_run() {
         for at in 0..LEN {
-            let mut train = train(|_| {});
-            train[2 * LEN + at] ^= 0x02;
-            assert_eq!(following(&train), 1, "byte {at}");
+            let mut batch = batch(|_| {});
+            batch[2 * LEN + at] ^= 0x02;
+            assert_eq!(following(&batch), 1, "byte {at}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Trains that stay in their slabs, through the assembler that they belong to.
+//! Tests of zero-copy receive, through the assembler's API.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ fn offset(bytes: usize) -> Offset {
     Offset::ZERO.plus_len(bytes)
 }
 
-/// The byte of the stream at a place.
+/// Returns the test stream's byte at offset `at`.
 fn byte(at: usize) -> u8 {
     u8::try_from((at * 31 + at / 251) % 251).unwrap()
 }
@@ -28,7 +28,7 @@ fn pattern(at: usize, len: usize) -> Vec<u8> {
     (at..at + len).map(byte).collect()
 }
 
-/// A slab as slices of the application keep it.
+/// Lets `Bytes` own a slab.
 struct Owner(Arc<Slab>);
 
 impl AsRef<[u8]> for Owner {
@@ -41,18 +41,19 @@ fn share(slab: Arc<Slab>) -> Bytes {
     Bytes::from_owner(Owner(slab))
 }
 
-/// A stream, and the slabs that it was given.
+/// An assembler, and every slab that was passed to it.
 #[derive(Default)]
-struct Rig {
+struct Harness {
     assembler: Assembler,
     slabs: Vec<Arc<Slab>>,
     read: usize,
     lent: Vec<(usize, Bytes)>,
 }
 
-impl Rig {
-    /// Receives datagrams of `len` bytes behind their headers, from `at` on, as one train that fills its slab.
-    fn train(&mut self, mut at: usize, len: usize, count: usize) {
+impl Harness {
+    /// Receives one batch of up to `count` datagrams with `len` payload bytes each, from offset
+    /// `at`.
+    fn receive_batch(&mut self, mut at: usize, len: usize, count: usize) {
         let mut slab = Slab::new();
         let stride = HEADER + len;
         let count = count.min(SLAB_BYTES / stride);
@@ -63,7 +64,7 @@ impl Rig {
         self.assembler.begin_train(&slab, SLAB_BYTES);
         for datagram in (*slab).as_ref().chunks(stride).take(count) {
             let limit = offset(self.read + WINDOW);
-            // Beyond the window, or one gap too many: not taken.
+            // A segment may be rejected for exceeding the window or the gap limit.
             let _refused = self
                 .assembler
                 .insert(offset(at), &datagram[HEADER..], limit);
@@ -80,7 +81,7 @@ impl Rig {
     }
 
     fn take(&mut self, bytes: &[u8]) {
-        assert!(bytes == pattern(self.read, bytes.len()), "other bytes");
+        assert!(bytes == pattern(self.read, bytes.len()), "wrong data");
         self.read += bytes.len();
         assert_eq!(self.assembler.read_offset(), offset(self.read));
     }
@@ -88,7 +89,7 @@ impl Rig {
     fn read(&mut self, max: usize) -> usize {
         let mut buf = vec![0; max];
         let len = self.assembler.peek(&mut buf);
-        assert!(buf[..len] == pattern(self.read, len), "other bytes");
+        assert!(buf[..len] == pattern(self.read, len), "wrong data");
         buf.fill(0);
         assert_eq!(self.assembler.read(&mut buf), len);
         self.take(&buf[..len]);
@@ -111,7 +112,7 @@ impl Rig {
         Some(len)
     }
 
-    /// Slabs that the stream or a slice of it still keeps.
+    /// Returns the number of slabs that the assembler or a returned slice still references.
     fn kept(&self) -> usize {
         let kept = |slab: &&Arc<Slab>| Arc::strong_count(slab) > 1;
         self.slabs.iter().filter(kept).count()
@@ -119,7 +120,7 @@ impl Rig {
 
     fn check(&self) {
         self.assembler.invariants();
-        // Twice the window in slabs, once in chunks, used or free, and what it takes to keep count of them.
+        // The bound is twice the window in slabs, one window in chunks, and the bookkeeping.
         let counts =
             16 * GAPS_MAX + 16 * (WINDOW / CHUNK_BYTES + 2) + 48 * (WINDOW / PART_MIN + 128);
         let most = 3 * WINDOW + SLAB_BYTES + 2 * CHUNK_BYTES + counts;
@@ -132,92 +133,96 @@ impl Rig {
 }
 
 #[test]
-fn a_train_in_order_is_not_copied_and_its_slab_is_free_once_it_was_read() {
-    let mut rig = Rig::default();
-    rig.train(0, 1_400, 44);
-    assert_eq!(rig.kept(), 1);
-    let memory = rig.assembler.memory();
+fn in_order_batch_pins_slab_until_read() {
+    let mut harness = Harness::default();
+    harness.receive_batch(0, 1_400, 44);
+    assert_eq!(harness.kept(), 1);
+    let memory = harness.assembler.memory();
     assert!(
         memory < SLAB_BYTES + CHUNK_BYTES,
         "no chunk is held: {memory}"
     );
-    assert_eq!(rig.read(44 * 1_400 - 1), 44 * 1_400 - 1);
-    assert_eq!(rig.kept(), 1);
-    assert_eq!(rig.read(10), 1);
-    assert_eq!(rig.kept(), 0);
-    rig.assembler.shrink();
-    assert_eq!(rig.assembler.memory(), 0);
+    assert_eq!(harness.read(44 * 1_400 - 1), 44 * 1_400 - 1);
+    assert_eq!(harness.kept(), 1);
+    assert_eq!(harness.read(10), 1);
+    assert_eq!(harness.kept(), 0);
+    harness.assembler.shrink();
+    assert_eq!(harness.assembler.memory(), 0);
 }
 
 #[test]
-fn a_large_piece_is_handed_out_and_keeps_its_slab() {
-    let mut rig = Rig::default();
-    rig.insert(0, 5);
-    rig.train(5, 16_000, 4);
+fn large_segment_is_returned_without_copying() {
+    let mut harness = Harness::default();
+    harness.insert(0, 5);
+    harness.receive_batch(5, 16_000, 4);
     assert_eq!(
-        rig.assembler.lend(usize::MAX, share),
+        harness.assembler.lend(usize::MAX, share),
         None,
         "five bytes are copied"
     );
-    assert_eq!(rig.read_bytes(usize::MAX), 5, "and only they");
-    assert_eq!(rig.assembler.lend(LENT_MIN - 1, share), None);
-    assert_eq!(rig.lend(10_000), Some(10_000));
-    assert_eq!(rig.lend(usize::MAX), None, "the rest is too small");
-    assert_eq!(rig.read_bytes(usize::MAX), 6_000);
+    assert_eq!(
+        harness.read_bytes(usize::MAX),
+        5,
+        "the read stops before the slab data"
+    );
+    assert_eq!(harness.assembler.lend(LENT_MIN - 1, share), None);
+    assert_eq!(harness.lend(10_000), Some(10_000));
+    assert_eq!(harness.lend(usize::MAX), None, "the rest is too small");
+    assert_eq!(harness.read_bytes(usize::MAX), 6_000);
     for _ in 0..3 {
-        assert_eq!(rig.lend(usize::MAX), Some(16_000));
+        assert_eq!(harness.lend(usize::MAX), Some(16_000));
     }
-    assert_eq!((rig.assembler.unread(), rig.kept()), (0, 1));
-    rig.check();
-    rig.lent.clear();
-    assert_eq!(rig.kept(), 0);
+    assert_eq!((harness.assembler.unread(), harness.kept()), (0, 1));
+    harness.check();
+    harness.lent.clear();
+    assert_eq!(harness.kept(), 0);
 }
 
 #[test]
-fn a_slab_of_which_little_belongs_to_the_stream_is_not_kept() {
-    let mut rig = Rig::default();
-    // A train of other datagrams, but for a few.
-    rig.train(0, 1_400, 5);
-    assert_eq!(rig.kept(), 0);
-    assert!(rig.assembler.memory() <= 7_000 + 2 * CHUNK_BYTES + 4_096);
+fn sparsely_used_slab_is_not_retained() {
+    let mut harness = Harness::default();
+    // Only a few datagrams of this batch belong to the stream.
+    harness.receive_batch(0, 1_400, 5);
+    assert_eq!(harness.kept(), 0);
+    assert!(harness.assembler.memory() <= 7_000 + 2 * CHUNK_BYTES + 4_096);
     // Small segments are copied however many there are.
-    rig.train(7_000, PART_MIN - 1, 120);
-    assert_eq!(rig.kept(), 0);
-    // A repetition of what was received brings nothing to keep.
-    rig.train(7_000, PART_MIN - 1, 120);
-    assert_eq!(rig.kept(), 0);
-    while rig.read(10_000) > 0 {}
-    rig.check();
+    harness.receive_batch(7_000, PART_MIN - 1, 120);
+    assert_eq!(harness.kept(), 0);
+    // A batch of duplicates has no data to retain.
+    harness.receive_batch(7_000, PART_MIN - 1, 120);
+    assert_eq!(harness.kept(), 0);
+    while harness.read(10_000) > 0 {}
+    harness.check();
 }
 
 #[test]
-fn what_comes_behind_a_gap_is_copied() {
-    let mut rig = Rig::default();
-    rig.train(1, 16_000, 4);
-    assert_eq!(rig.kept(), 0);
-    rig.insert(0, 1);
-    assert_eq!(rig.read(SLAB_BYTES), 1 + 4 * 16_000);
+fn out_of_order_data_is_copied() {
+    let mut harness = Harness::default();
+    harness.receive_batch(1, 16_000, 4);
+    assert_eq!(harness.kept(), 0);
+    harness.insert(0, 1);
+    assert_eq!(harness.read(SLAB_BYTES), 1 + 4 * 16_000);
 }
 
 #[test]
-fn what_is_thrown_away_frees_its_slabs() {
-    let mut rig = Rig::default();
-    rig.train(0, 16_000, 4);
-    rig.train(64_000, 16_000, 4);
-    assert_eq!(rig.kept(), 2);
-    assert_eq!(rig.assembler.discard(), 128_000);
-    assert_eq!(rig.kept(), 0);
-    rig.read = 128_000;
-    rig.train(128_000, 16_000, 4);
-    rig.assembler.clear();
-    assert_eq!(rig.kept(), 0);
-    assert!(rig.assembler.memory() < 1_000);
+fn discarding_data_releases_slabs() {
+    let mut harness = Harness::default();
+    harness.receive_batch(0, 16_000, 4);
+    harness.receive_batch(64_000, 16_000, 4);
+    assert_eq!(harness.kept(), 2);
+    assert_eq!(harness.assembler.discard(), 128_000);
+    assert_eq!(harness.kept(), 0);
+    harness.read = 128_000;
+    harness.receive_batch(128_000, 16_000, 4);
+    harness.assembler.clear();
+    assert_eq!(harness.kept(), 0);
+    assert!(harness.assembler.memory() < 1_000);
 }
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// At so many bytes after `rcv_nxt - 2,000`.
-    Train {
+    /// Receives a batch that starts `at` bytes after `rcv_nxt - 2,000`.
+    Batch {
         at: usize,
         len: usize,
         count: usize,
@@ -238,7 +243,7 @@ fn op() -> impl Strategy<Value = Op> {
     let len = prop_oneof![300..1_500_usize, 8_000..17_000_usize];
     let at = prop_oneof![6 => Just(2_000_usize), 1 => 0..6_000_usize];
     prop_oneof![
-        8 => (at, len, 1..64_usize).prop_map(|(at, len, count)| Op::Train { at, len, count }),
+        8 => (at, len, 1..64_usize).prop_map(|(at, len, count)| Op::Batch { at, len, count }),
         4 => (0..6_000_usize, 0..3_000_usize).prop_map(|(at, len)| Op::Insert { at, len }),
         2 => (0..80_000_usize).prop_map(Op::Read),
         2 => (0..80_000_usize).prop_map(Op::ReadBytes),
@@ -253,26 +258,26 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier(16, 128)))]
 
     #[test]
-    fn every_byte_is_read_in_its_place_however_it_was_kept(ops in vec(op(), 1..60)) {
-        let mut rig = Rig::default();
+    fn mixed_copied_and_pinned_data_reads_correctly(ops in vec(op(), 1..60)) {
+        let mut harness = Harness::default();
         for op in ops {
-            let rcv_nxt = rig.assembler.rcv_nxt().len_since(Offset::ZERO);
-            let place = |at: usize| (rcv_nxt + at).saturating_sub(2_000);
+            let rcv_nxt = harness.assembler.rcv_nxt().len_since(Offset::ZERO);
+            let position = |at: usize| (rcv_nxt + at).saturating_sub(2_000);
             match op {
-                Op::Train { at, len, count } => rig.train(place(at), len, count),
-                Op::Insert { at, len } => rig.insert(place(at), len),
-                Op::Read(max) => { rig.read(max); }
-                Op::ReadBytes(max) => { rig.read_bytes(max); }
-                Op::Lend(max) => { rig.lend(max); }
-                Op::DropLent => rig.lent.clear(),
-                Op::Discard => rig.read += rig.assembler.discard(),
-                Op::Shrink => rig.assembler.shrink(),
+                Op::Batch { at, len, count } => harness.receive_batch(position(at), len, count),
+                Op::Insert { at, len } => harness.insert(position(at), len),
+                Op::Read(max) => { harness.read(max); }
+                Op::ReadBytes(max) => { harness.read_bytes(max); }
+                Op::Lend(max) => { harness.lend(max); }
+                Op::DropLent => harness.lent.clear(),
+                Op::Discard => harness.read += harness.assembler.discard(),
+                Op::Shrink => harness.assembler.shrink(),
             }
-            rig.check();
+            harness.check();
         }
-        while rig.read(10_000) > 0 {}
-        rig.lent.clear();
-        rig.check();
-        prop_assert!(rig.kept() == 0, "all was read, and slabs are kept");
+        while harness.read(10_000) > 0 {}
+        harness.lent.clear();
+        harness.check();
+        prop_assert!(harness.kept() == 0, "all was read, and slabs are kept");
     }
 }
