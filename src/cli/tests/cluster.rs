@@ -2,12 +2,12 @@ use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
 
-use crate::process::{Place, Process};
+use crate::process::{Process, Sandbox};
 use crate::store::free_addresses;
 
 /// Starts two nodes that reach each other with an RTT of 80 ms. Returns their addresses too.
 fn distant_nodes(
-    place: &Place,
+    sandbox: &Sandbox,
     first_port: u16,
     flags: &str,
 ) -> (Vec<Process>, Vec<Relay>, String) {
@@ -19,7 +19,7 @@ fn distant_nodes(
     let relays = Vec::from_iter(own.iter().map(|it| Relay::start(*it, impairments())));
     let (first, second) = (relays[0].local_addr(), relays[1].local_addr());
     let start = |(id, listen)| {
-        place.start(&format!(
+        sandbox.start(&format!(
             "kv node --id {id} --listen {listen} --join 1={first},2={second} --data n{id} {flags}"
         ))
     };
@@ -29,10 +29,10 @@ fn distant_nodes(
 
 #[test]
 fn distant_nodes_serve_with_default_settings() {
-    let place = Place::new();
-    let (nodes, _relays, addresses) = distant_nodes(&place, 18_000, "--insecure");
+    let sandbox = Sandbox::new();
+    let (nodes, _relays, addresses) = distant_nodes(&sandbox, 18_000, "--insecure");
     let run = |command| {
-        place.run(&format!(
+        sandbox.run(&format!(
             "kv {command} --nodes {addresses} --timeout 50 --insecure"
         ))
     };
@@ -43,10 +43,10 @@ fn distant_nodes_serve_with_default_settings() {
 
 #[test]
 fn distant_nodes_serve_writes_when_told_their_rtt() {
-    let place = Place::new();
-    let (_nodes, _relays, addresses) = distant_nodes(&place, 19_000, "--rtt 80ms --insecure");
+    let sandbox = Sandbox::new();
+    let (_nodes, _relays, addresses) = distant_nodes(&sandbox, 19_000, "--rtt 80ms --insecure");
     let run = |command| {
-        place.run(&format!(
+        sandbox.run(&format!(
             "kv {command} --nodes {addresses} --timeout 50 --insecure"
         ))
     };

@@ -1,14 +1,14 @@
 //! `kv node` as the control plane of a chain.
 
-use crate::process::Place;
+use crate::process::Sandbox;
 use crate::store::{Store, free_addresses};
 
 const RECORD: &str = "chain/default/config";
 
 #[test]
 fn changing_a_running_chain_needs_force() {
-    let place = Place::new();
-    let store = Store::start(&place, 22_000);
+    let sandbox = Sandbox::new();
+    let store = Store::start(&sandbox, 22_000);
     let replica = store.replica(60_000);
     store.chain(&["put", "color", "red"]).expect(0, "");
     let keys = || store.kv(&["list", "chain/default/"]).expect(0, "");
@@ -22,7 +22,7 @@ fn changing_a_running_chain_needs_force() {
         format!("cas {live} 1 2"),
         format!("write-once {live}0 x"),
     ];
-    let start = |it| place.start(&format!("kv {it} --nodes {address} --timeout 2 --insecure"));
+    let start = |it| sandbox.start(&format!("kv {it} --nodes {address} --timeout 2 --insecure"));
     for mistake in mistakes.map(start) {
         mistake.finish().expect(1, "chain default is running");
     }
@@ -45,8 +45,8 @@ fn changing_a_running_chain_needs_force() {
 
 #[test]
 fn deleting_a_killed_chain_needs_no_flag() {
-    let place = Place::new();
-    let store = Store::start(&place, 23_000);
+    let sandbox = Sandbox::new();
+    let store = Store::start(&sandbox, 23_000);
     let replica = store.replica(2_000);
     store.chain(&["put", "color", "red"]).expect(0, "");
     drop(replica);
@@ -56,21 +56,21 @@ fn deleting_a_killed_chain_needs_no_flag() {
 
 #[test]
 fn readers_use_a_chain_but_cannot_change_it() {
-    let place = Place::new();
-    place.run("keygen replica").expect(0, "");
+    let sandbox = Sandbox::new();
+    sandbox.run("keygen replica").expect(0, "");
     let address = free_addresses(24_000).next().unwrap();
-    let _node = place.start(&format!(
+    let _node = sandbox.start(&format!(
         "kv node --id 1 --listen {address} --join 1={address} --data n1 --key server \
          --node-key 1=server.pub --allow replica.pub,client.pub --reader client.pub"
     ));
-    let mut replica = place.start(&format!(
+    let mut replica = sandbox.start(&format!(
         "chain node --id 1 --listen 127.0.0.1:0 --data r1 --control {address} --lease-ms 60000 \
          --key replica --node-key 1=replica.pub --peer server.pub --allow client.pub"
     ));
     replica.wait_for_output("head and tail");
     let run = |command: &str| {
         let keys = "--key client --peer server.pub,replica.pub";
-        place.run(&format!("{command} {address} --timeout 50 {keys}"))
+        sandbox.run(&format!("{command} {address} --timeout 50 {keys}"))
     };
     run(&format!("kv delete {RECORD} --force --nodes")).expect(1, "may only read");
     run("chain put color red --control").expect(0, "");

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
 
-use crate::process::{CLIENT, Output, Place, SERVER, content};
+use crate::process::{CLIENT, Output, SERVER, Sandbox, content};
 
-/// Returns a place whose directory `tree` has files of all sizes.
-fn place_with_tree() -> Place {
-    let place = Place::new();
+/// Returns a sandbox whose directory `tree` has files of all sizes.
+fn place_with_tree() -> Sandbox {
+    let sandbox = Sandbox::new();
     for directory in ["tree/a/b", "tree/empty"] {
-        fs::create_dir_all(place.path(directory)).unwrap();
+        fs::create_dir_all(sandbox.path(directory)).unwrap();
     }
     for (name, len) in [
         ("none", 0),
@@ -20,26 +20,26 @@ fn place_with_tree() -> Place {
         ("a/b/deep", 5_000),
         ("a/z", 1),
     ] {
-        fs::write(place.path("tree").join(name), content(len)).unwrap();
+        fs::write(sandbox.path("tree").join(name), content(len)).unwrap();
     }
-    place
+    sandbox
 }
 
-fn transfer(place: &Place, send: &str, receive: &str) -> Output {
-    let (receiver, address) = place.serve(&format!(
+fn transfer(sandbox: &Sandbox, send: &str, receive: &str) -> Output {
+    let (receiver, address) = sandbox.serve(&format!(
         "receive 127.0.0.1:0 --into inbox --once {SERVER}{receive}"
     ));
-    let sent = place.run(&format!("send {send} {address} {CLIENT}"));
+    let sent = sandbox.run(&format!("send {send} {address} {CLIENT}"));
     receiver.finish();
     sent
 }
 
 #[track_caller]
-fn assert_arrived(place: &Place) {
+fn assert_arrived(sandbox: &Sandbox) {
     let mut diff = Command::new("diff");
     assert!(
         diff.arg("-r")
-            .args([place.path("tree"), place.path("inbox/tree")])
+            .args([sandbox.path("tree"), sandbox.path("inbox/tree")])
             .status()
             .unwrap()
             .success()
@@ -48,20 +48,24 @@ fn assert_arrived(place: &Place) {
 
 #[test]
 fn a_directory_arrives_with_its_structure_and_modes() {
-    let place = place_with_tree();
+    let sandbox = place_with_tree();
     for (name, mode) in [("small", 0o755), ("a/z", 0o600)] {
-        fs::set_permissions(place.path("tree").join(name), Permissions::from_mode(mode)).unwrap();
+        fs::set_permissions(
+            sandbox.path("tree").join(name),
+            Permissions::from_mode(mode),
+        )
+        .unwrap();
     }
-    let listed = transfer(&place, "tree/a/.. client.pub --verbose", "")
+    let listed = transfer(&sandbox, "tree/a/.. client.pub --verbose", "")
         .expect(0, "sent and verified 6 files");
-    assert_arrived(&place);
+    assert_arrived(&sandbox);
     assert!(
         listed.contains(
             "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855  tree/none\n"
         )
     );
     let mode = |name: &str| {
-        place
+        sandbox
             .path("inbox/tree")
             .join(name)
             .metadata()
@@ -81,38 +85,38 @@ fn a_directory_arrives_with_its_structure_and_modes() {
 
 #[test]
 fn resume_keeps_identical_files_and_only_force_replaces_others() {
-    let place = place_with_tree();
-    transfer(&place, "tree", "").expect(0, "");
-    transfer(&place, "tree", "").expect(10, "exists already");
-    fs::remove_dir_all(place.path("inbox/tree/a/b")).unwrap();
-    transfer(&place, "tree --resume", "").expect(0, "(1.9 MiB already there)");
-    assert_arrived(&place);
+    let sandbox = place_with_tree();
+    transfer(&sandbox, "tree", "").expect(0, "");
+    transfer(&sandbox, "tree", "").expect(10, "exists already");
+    fs::remove_dir_all(sandbox.path("inbox/tree/a/b")).unwrap();
+    transfer(&sandbox, "tree --resume", "").expect(0, "(1.9 MiB already there)");
+    assert_arrived(&sandbox);
     for (name, len) in [("small", 10), ("small", 11), ("a/large", 2_000_000)] {
-        let changed = place.path("inbox/tree").join(name);
+        let changed = sandbox.path("inbox/tree").join(name);
         fs::write(&changed, vec![1; len]).unwrap();
-        transfer(&place, "tree --resume", "")
+        transfer(&sandbox, "tree --resume", "")
             .expect(10, &format!("tree/{name} exists already and differs"));
         assert!(fs::read(&changed).unwrap() == vec![1; len]);
-        transfer(&place, "tree --resume", " --force").expect(0, "");
-        assert_arrived(&place);
+        transfer(&sandbox, "tree --resume", " --force").expect(0, "");
+        assert_arrived(&sandbox);
     }
 }
 
 #[test]
 fn symbolic_links_are_neither_sent_nor_followed() {
-    let place = place_with_tree();
-    symlink("../server", place.path("tree/link")).unwrap();
-    transfer(&place, "tree", "").expect(3, "skipping tree/link");
-    fs::remove_file(place.path("tree/link")).unwrap();
-    assert_arrived(&place);
+    let sandbox = place_with_tree();
+    symlink("../server", sandbox.path("tree/link")).unwrap();
+    transfer(&sandbox, "tree", "").expect(3, "skipping tree/link");
+    fs::remove_file(sandbox.path("tree/link")).unwrap();
+    assert_arrived(&sandbox);
     for directory in ["empty", "a"] {
         let (outside, inside) = (
             tempfile::tempdir().unwrap(),
-            place.path("inbox/tree").join(directory),
+            sandbox.path("inbox/tree").join(directory),
         );
         fs::remove_dir_all(&inside).unwrap();
         symlink(outside.path(), &inside).unwrap();
-        transfer(&place, "tree", " --force").expect(
+        transfer(&sandbox, "tree", " --force").expect(
             10,
             &format!("tree/{directory} exists and is not a directory"),
         );
@@ -123,11 +127,11 @@ fn symbolic_links_are_neither_sent_nor_followed() {
 /// With a round trip per file, this would take minutes.
 #[test]
 fn small_files_do_not_wait_for_each_other() {
-    let place = place_with_tree();
+    let sandbox = place_with_tree();
     for number in 0..1_500 {
-        fs::write(place.path(&format!("tree/a/{number}")), content(number)).unwrap();
+        fs::write(sandbox.path(&format!("tree/a/{number}")), content(number)).unwrap();
     }
-    let (_receiver, address) = place.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
+    let (_receiver, address) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
     let relay = Relay::start(
         address,
         Impairments {
@@ -135,17 +139,18 @@ fn small_files_do_not_wait_for_each_other() {
             ..Impairments::default()
         },
     );
-    place
+    sandbox
         .run(&format!("send tree {} {CLIENT}", relay.local_addr()))
         .expect(0, "1505 files");
-    assert_arrived(&place);
+    assert_arrived(&sandbox);
 }
 
 #[test]
 fn a_receiver_for_one_sender_prints_its_error_once() {
-    let place = Place::new();
-    let (receiver, address) = place.serve(&format!("receive 127.0.0.1:0 --into . --once {SERVER}"));
-    place
+    let sandbox = Sandbox::new();
+    let (receiver, address) =
+        sandbox.serve(&format!("receive 127.0.0.1:0 --into . --once {SERVER}"));
+    sandbox
         .run(&format!("send client.pub {address} {CLIENT}"))
         .expect(10, "exists already");
     assert!(receiver.wait_for("exists already").starts_with("error: "));

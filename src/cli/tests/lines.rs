@@ -2,13 +2,13 @@
 
 use std::io::{BufRead, BufReader};
 
-use crate::process::Place;
+use crate::process::Sandbox;
 use crate::store::Store;
 
 #[test]
 fn keys_and_values_cannot_pose_as_records() {
-    let place = Place::new();
-    let store = Store::start(&place, 20_000);
+    let sandbox = Sandbox::new();
+    let store = Store::start(&sandbox, 20_000);
     let written = store.kv(&["put", "start", ""]).expect(0, "");
     let start: u64 = written.trim().rsplit(' ').next().unwrap().parse().unwrap();
     let records = [
@@ -30,7 +30,7 @@ fn keys_and_values_cannot_pose_as_records() {
     store.kv(&["delete", "a/4 = x"]).expect(0, "");
 
     let address = &store.address;
-    let mut watch = place.start(&format!(
+    let mut watch = sandbox.start(&format!(
         "kv watch a/ --after {start} --nodes {address} --insecure"
     ));
     let lines = BufReader::new(watch.child.stdout.take().unwrap()).lines();
@@ -45,8 +45,8 @@ fn keys_and_values_cannot_pose_as_records() {
 
 #[test]
 fn errors_are_one_short_line() {
-    let place = Place::new();
-    let store = Store::start(&place, 21_000);
+    let sandbox = Sandbox::new();
+    let store = Store::start(&sandbox, 21_000);
     let _replica = store.replica(60_000);
     let long = "x".repeat(50_000);
     let shortened = format!("\"{}\"... (50000 bytes)", &long[..200]);

@@ -12,11 +12,11 @@ mod process;
 mod store;
 mod tunnel;
 
-use process::Place;
+use process::Sandbox;
 
 #[test]
 fn every_network_command_needs_keys_or_insecure() {
-    let place = Place::new();
+    let sandbox = Sandbox::new();
     for command in [
         "tunnel serve 127.0.0.1:0 --to 127.0.0.1:1",
         "tunnel connect 127.0.0.1:1 --stdio",
@@ -28,32 +28,32 @@ fn every_network_command_needs_keys_or_insecure() {
         "kv node --id 1 --listen 127.0.0.1:0 --data n1",
         "chain get a",
     ] {
-        place.run(command).expect(2, "--insecure");
-        place
+        sandbox.run(command).expect(2, "--insecure");
+        sandbox
             .run(&format!("{command} --insecure --key server"))
             .expect(2, "cannot be used with");
     }
-    place
+    sandbox
         .run("send . 127.0.0.1:1 --key server.pub --peer server.pub")
         .expect(2, "this is a public key");
-    place.run("keygen server").expect(1, "exists");
+    sandbox.run("keygen server").expect(1, "exists");
 }
 
 #[test]
 fn a_private_key_that_everyone_can_read_gets_a_warning() {
     use std::os::unix::fs::PermissionsExt;
-    let (place, command) = (
-        Place::new(),
+    let (sandbox, command) = (
+        Sandbox::new(),
         "send missing 127.0.0.1:1 --key client --peer server.pub",
     );
-    place.run(command).expect_without(3, "warning");
-    std::fs::set_permissions(place.path("client"), PermissionsExt::from_mode(0o644)).unwrap();
-    place.run(command).expect(3, "chmod 600 client");
+    sandbox.run(command).expect_without(3, "warning");
+    std::fs::set_permissions(sandbox.path("client"), PermissionsExt::from_mode(0o644)).unwrap();
+    sandbox.run(command).expect(3, "chmod 600 client");
 }
 
 #[test]
 fn it_prints_its_version_completions_and_dissector() {
-    let place = Place::new();
+    let sandbox = Sandbox::new();
     for (command, expected) in [
         ("--version", concat!("aqueduct ", env!("CARGO_PKG_VERSION"))),
         ("--help", "Exit codes:"),
@@ -62,7 +62,7 @@ fn it_prints_its_version_completions_and_dissector() {
         ("dissector", "register_heuristic"),
     ] {
         assert!(
-            place.run(command).expect(0, "").contains(expected),
+            sandbox.run(command).expect(0, "").contains(expected),
             "{command}"
         );
     }
@@ -71,14 +71,14 @@ fn it_prints_its_version_completions_and_dissector() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_server_under_nohup_outlives_its_terminal() {
-    let (place, mut nohup) = (Place::new(), std::process::Command::new("nohup"));
+    let (sandbox, mut nohup) = (Sandbox::new(), std::process::Command::new("nohup"));
     nohup.arg(process::PROGRAM);
-    let server = place.start_as(nohup, "receive 127.0.0.1:0 --into inbox --insecure");
+    let server = sandbox.start_as(nohup, "receive 127.0.0.1:0 --into inbox --insecure");
     let address = server
         .wait_for("listening on ")
         .replace("listening on ", "");
     server.signal("HUP");
-    place
+    sandbox
         .run(&format!("send client.pub {address} --insecure"))
         .expect(0, "1 file");
 }

@@ -3,13 +3,13 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 
 use serde_json::{Value, json};
 
-use crate::process::{CLIENT, Place, SERVER};
+use crate::process::{CLIENT, SERVER, Sandbox};
 
 #[test]
 fn both_transports_and_directions_are_measured_and_plotted() {
-    let place = Place::new();
-    let (_server, address) = place.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
-    let output = place.run(&format!(
+    let sandbox = Sandbox::new();
+    let (_server, address) = sandbox.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
+    let output = sandbox.run(&format!(
         "perf connect {address} --time 1s --rate 8 --json --svg out.svg {CLIENT}"
     ));
     let report: Value = serde_json::from_str(&output.expect(0, "")).unwrap();
@@ -41,7 +41,7 @@ fn both_transports_and_directions_are_measured_and_plotted() {
         "{report}"
     );
     assert!(
-        std::fs::read_to_string(place.path("out.svg"))
+        std::fs::read_to_string(sandbox.path("out.svg"))
             .unwrap()
             .contains("TCP down")
     );
@@ -49,28 +49,28 @@ fn both_transports_and_directions_are_measured_and_plotted() {
 
 #[test]
 fn blocked_udp_is_told_from_a_wrong_key_and_from_no_server() {
-    let place = Place::new();
+    let sandbox = Sandbox::new();
     let (tcp, _silent) = std::iter::repeat_with(|| {
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
         UdpSocket::bind(tcp.local_addr().unwrap()).map(|udp| (tcp, udp))
     })
     .find_map(Result::ok)
     .unwrap();
-    let output = place.run(&format!(
+    let output = sandbox.run(&format!(
         "perf connect {} --insecure",
         tcp.local_addr().unwrap()
     ));
     assert!(output.expect(7, "").starts_with("UDP is blocked"));
-    let (server, address) = place.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
+    let (server, address) = sandbox.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
     assert_eq!(
-        place
+        sandbox
             .run(&format!("perf connect {address} --insecure"))
             .expect(7, "secure mode required"),
         ""
     );
     drop(server);
     assert_eq!(
-        place
+        sandbox
             .run(&format!("perf connect {address} --insecure"))
             .expect(7, "no listener"),
         ""
@@ -79,8 +79,8 @@ fn blocked_udp_is_told_from_a_wrong_key_and_from_no_server() {
 
 #[test]
 fn tcp_gets_no_load_without_a_token() {
-    let (place, time) = (Place::new(), json!({ "secs": 1, "nanos": 0 }));
-    let (server, address) = place.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
+    let (sandbox, time) = (Sandbox::new(), json!({ "secs": 1, "nanos": 0 }));
+    let (server, address) = sandbox.serve(&format!("perf serve 127.0.0.1:0 {SERVER}"));
     let request =
         json!({ "token": vec![0; 16], "load": { "direction": "down", "time": time } }).to_string();
     let mut stream = TcpStream::connect(address).unwrap();
@@ -94,17 +94,17 @@ fn tcp_gets_no_load_without_a_token() {
 
 #[test]
 fn a_bad_plot_path_is_reported_before_measuring() {
-    let place = Place::new();
+    let sandbox = Sandbox::new();
     let command = |path| format!("perf connect 127.0.0.1:1 --svg {path} --insecure");
     for path in ["missing/out.svg", "."] {
-        place
+        sandbox
             .run(&command(path))
             .expect(1, &format!("cannot write {path}"));
     }
-    std::fs::write(place.path("old.svg"), "old").unwrap();
+    std::fs::write(sandbox.path("old.svg"), "old").unwrap();
     for path in ["old.svg", "new.svg"] {
-        place.run(&command(path)).expect(7, "cannot connect");
+        sandbox.run(&command(path)).expect(7, "cannot connect");
     }
-    assert_eq!(std::fs::read(place.path("old.svg")).unwrap(), b"old");
-    assert!(!place.path("new.svg").exists());
+    assert_eq!(std::fs::read(sandbox.path("old.svg")).unwrap(), b"old");
+    assert!(!sandbox.path("new.svg").exists());
 }

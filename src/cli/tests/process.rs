@@ -13,7 +13,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const SERVER: &str = "--key server --allow client.pub";
 pub(crate) const CLIENT: &str = "--key client --peer server.pub";
 
-pub(crate) struct Place(tempfile::TempDir);
+pub(crate) struct Sandbox(tempfile::TempDir);
 
 /// A process, which is killed on drop.
 pub(crate) struct Process {
@@ -28,13 +28,13 @@ pub(crate) struct Output {
     stderr: String,
 }
 
-impl Place {
+impl Sandbox {
     pub(crate) fn new() -> Self {
-        let place = Place(tempfile::tempdir().unwrap());
-        place
+        let sandbox = Sandbox(tempfile::tempdir().unwrap());
+        sandbox
             .run("keygen server client unknown")
             .expect(0, "wrote client and client.pub");
-        place
+        sandbox
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

@@ -2,22 +2,22 @@
 
 use std::net::{SocketAddr, UdpSocket};
 
-use crate::process::{Output, Place, Process};
+use crate::process::{Output, Process, Sandbox};
 
 pub(crate) struct Store<'a> {
-    place: &'a Place,
+    sandbox: &'a Sandbox,
     pub(crate) address: String,
     _node: Process,
 }
 
 impl<'a> Store<'a> {
-    pub(crate) fn start(place: &'a Place, first_port: u16) -> Self {
+    pub(crate) fn start(sandbox: &'a Sandbox, first_port: u16) -> Self {
         let address = free_addresses(first_port).next().unwrap().to_string();
-        let node = place.start(&format!(
+        let node = sandbox.start(&format!(
             "kv node --id 1 --listen {address} --join 1={address} --data n1 --insecure"
         ));
         Store {
-            place,
+            sandbox,
             address,
             _node: node,
         }
@@ -25,7 +25,7 @@ impl<'a> Store<'a> {
 
     /// Starts a replica, and waits until it has created the chain.
     pub(crate) fn replica(&self, lease_ms: u64) -> Process {
-        let mut replica = self.place.start(&format!(
+        let mut replica = self.sandbox.start(&format!(
             "chain node --id 1 --listen 127.0.0.1:0 --data r1 --control {} --lease-ms {lease_ms} \
              --insecure",
             self.address
@@ -46,7 +46,7 @@ impl<'a> Store<'a> {
         let mut command = std::process::Command::new(crate::process::PROGRAM);
         command.arg(program).args(arguments);
         let flags = format!("{flag} {} --timeout 50 --insecure", self.address);
-        self.place.start_as(command, &flags).finish()
+        self.sandbox.start_as(command, &flags).finish()
     }
 }
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
 
-use crate::process::{CLIENT, Place, Process, SERVER, TIMEOUT, content};
+use crate::process::{CLIENT, Process, SERVER, Sandbox, TIMEOUT, content};
 
 /// Both ends of a tunnel with a relay between them, and the TCP server behind it.
 struct Tunnel {
-    place: Place,
+    sandbox: Sandbox,
     target: TcpListener,
     server: Process,
     udp: SocketAddr,
@@ -20,18 +20,18 @@ struct Tunnel {
 
 impl Tunnel {
     fn new(server_options: &str, impairments: Impairments) -> Self {
-        let (place, target) = (Place::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
         let to = target.local_addr().unwrap();
-        let (server, udp) = place.serve(&format!(
+        let (server, udp) = sandbox.serve(&format!(
             "tunnel serve 127.0.0.1:0 --to {to} {SERVER}{server_options}"
         ));
         let relay = Relay::start(udp, impairments);
-        let (client, entrance) = place.serve(&format!(
+        let (client, entrance) = sandbox.serve(&format!(
             "tunnel connect {} --listen 127.0.0.1:0 {CLIENT}",
             relay.local_addr()
         ));
         Tunnel {
-            place,
+            sandbox,
             target,
             server,
             udp,
@@ -179,7 +179,7 @@ fn a_connection_survives_an_address_change_and_new_ones_a_server_restart() {
     until_reset(&far);
     let (udp, to) = (tunnel.udp, tunnel.target.local_addr().unwrap());
     tunnel.server = tunnel
-        .place
+        .sandbox
         .serve(&format!("tunnel serve {udp} --to {to} {SERVER}"))
         .0;
     let [new_near, new_far] = tunnel.open();
@@ -197,14 +197,14 @@ fn the_client_says_why_the_server_refuses() {
     pass(&near, &far, 10);
 
     let Tunnel {
-        place,
+        sandbox,
         target,
         udp,
         server,
         ..
     } = Tunnel::plain();
     drop(target);
-    let stdio = |keys: &str| place.run(&format!("tunnel connect {udp} --stdio {keys}"));
+    let stdio = |keys: &str| sandbox.run(&format!("tunnel connect {udp} --stdio {keys}"));
     stdio(CLIENT).expect(7, "cannot connect to its --to address");
     stdio("--key unknown --peer server.pub").expect(7, "does not allow");
     server.wait_for("refused a secure connection");
@@ -237,7 +237,7 @@ fn sigterm_refuses_new_connections_and_lets_open_ones_finish() {
 fn stdio_carries_a_request_and_its_response() {
     let tunnel = Tunnel::plain();
     let mut proxy = tunnel
-        .place
+        .sandbox
         .start(&format!("tunnel connect {} --stdio {CLIENT}", tunnel.udp));
     let (mut far, _) = tunnel.target.accept().unwrap();
     proxy
