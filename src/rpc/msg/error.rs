@@ -36,7 +36,8 @@ pub struct Status {
     pub code: u16,
     /// A human-readable message.
     pub text: String,
-    /// Whether the call was refused without being executed.
+    /// Whether this attempt was refused without being executed. An earlier attempt may have been,
+    /// so use [`RpcError::maybe_executed`] to decide on a retry.
     pub refused: bool,
 }
 
