@@ -91,8 +91,8 @@
 //! # Protocol internals
 //!
 //! The sans-I/O core is public for custom drivers, controllers and fuzzers: [`connection`],
-//! [`endpoint`], [`wire`], [`stream`], [`recovery`], [`congestion`], [`crypto`], [`range_set`],
-//! [`limits`] and [`time`]. Most applications do not need these modules.
+//! [`endpoint`], [`wire`], [`congestion`], [`crypto`], [`limits`] and [`time`]. Most applications
+//! do not need these modules.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -114,8 +114,6 @@ pub use aqueduct_net::{
     CloseError, Closed, Delivered, Endpoint, EndpointBuilder, ExitGuard, Incoming, Listener,
     Report, Stream, StreamError, drain, set_exit_drain,
 };
-#[doc(hidden)]
-pub use aqueduct_proto::fec;
 #[cfg(feature = "trace")]
 #[doc(inline)]
 pub use aqueduct_proto::trace;
@@ -125,9 +123,11 @@ pub use aqueduct_proto::{
 };
 #[doc(inline)]
 pub use aqueduct_proto::{
-    config, congestion, connection, crypto, endpoint, error, limits, range_set, recovery, stream,
-    time, wire,
+    config, congestion, connection, crypto, endpoint, error, limits, time, wire,
 };
+// No custom driver needs these. They are public for benchmarks and fuzzers.
+#[doc(hidden)]
+pub use aqueduct_proto::{fec, range_set, recovery, stream};
 #[cfg(feature = "raft")]
 #[doc(inline)]
 pub use aqueduct_raft as raft;

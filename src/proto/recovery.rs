@@ -111,7 +111,7 @@ pub struct Recovery {
     /// Whether the latest ACK arrived without a probe timeout, so that the ACK clock is running.
     has_ack_clock: bool,
     /// Whether the current path is known to be a low-RTT path, whatever the RTT samples show.
-    is_near: bool,
+    is_low_rtt: bool,
     skips: Skips,
     mtu: u16,
     max_ack_delay_nanos: u32,
@@ -173,7 +173,7 @@ impl Recovery {
             period: RecoveryPeriod::none(first),
             reduction: None,
             has_ack_clock: true,
-            is_near: false,
+            is_low_rtt: false,
             skips: Skips::new(setup.seed, first, window),
             mtu,
             max_ack_delay_nanos: 0,
@@ -223,7 +223,7 @@ impl Recovery {
     /// [`Congestion::Auto`], the controller is known only after the first ACK.
     fn begin_marking(&mut self) {
         let is_off = self.is_counting_marks && self.ecn.state() == EcnState::Off;
-        if is_off && self.controller.answers_marks() {
+        if is_off && self.controller.responds_to_ecn() {
             self.ecn.start(self.next_number());
         }
     }
@@ -472,7 +472,7 @@ impl Recovery {
     fn restart_congestion(&mut self, mtu: u16) {
         self.mtu = mtu;
         self.setup.mtu = mtu;
-        (self.is_near, self.lossy_score) = (false, 0);
+        (self.is_low_rtt, self.lossy_score) = (false, 0);
         self.controller = Algorithm::new(&self.choice, self.setup);
         self.pacer = Pacer::new(mtu).with_burst_max(self.setup.max_burst_segments);
         self.delivery = Delivery::default();

@@ -31,7 +31,7 @@ mod writer;
 pub use destination::{About, Role, Traces};
 pub use event::{Acknowledgement, Event, Fate, LossTrigger, PacketSeen, Parameters, Record, Stage};
 pub use log::Log;
-pub(crate) use log::Told;
+pub(crate) use log::StateSnapshot;
 pub use metrics::Metrics;
 pub use tracer::Tracer;
 #[cfg(feature = "trace")]

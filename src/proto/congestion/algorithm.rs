@@ -124,12 +124,16 @@ impl Controller for Algorithm {
         each!(self, controller => controller.uses_prr())
     }
 
-    fn answers_marks(&self) -> bool {
+    fn responds_to_ecn(&self) -> bool {
         // BBR ignores CE marks, so packets are not sent as ECN-capable until the choice is made.
         if let Algorithm::Auto(_) = self {
             return false;
         }
-        each!(self, controller => controller.answers_marks())
+        each!(self, controller => controller.responds_to_ecn())
+    }
+
+    fn answers_marks(&self) -> bool {
+        self.responds_to_ecn()
     }
 
     fn state(&self) -> &'static str {

@@ -103,8 +103,13 @@ impl NewReno {
 }
 
 impl Controller for NewReno {
-    fn answers_marks(&self) -> bool {
+    fn responds_to_ecn(&self) -> bool {
         true
+    }
+
+    // A wrapper that forwards only the old name must get the same result.
+    fn answers_marks(&self) -> bool {
+        self.responds_to_ecn()
     }
 
     fn on_ack(&mut self, sample: &AckSample) {

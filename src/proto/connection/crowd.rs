@@ -59,7 +59,7 @@ impl Connection {
         let is_tuned = self.config.send_buffer() < self.config.send_buffer_max();
         let is_crowded = is_contended && is_tuned && self.window_probes == 0;
         if std::mem::replace(&mut self.is_crowded, is_crowded) != is_crowded {
-            self.recovery.set_near(self.latest, false);
+            self.recovery.set_low_rtt(self.latest, false);
             self.tune_send();
             self.pending.writable |= !is_crowded && self.writer_waits;
         }
@@ -73,7 +73,7 @@ impl Connection {
     /// `set_crowd`, whose quanta bound the data in flight.
     #[deprecated(note = "the receiver now shares its socket buffer among senders")]
     pub fn set_near(&mut self) {
-        self.recovery.set_near(self.latest, self.is_crowded);
+        self.recovery.set_low_rtt(self.latest, self.is_crowded);
     }
 
     /// Returns whether a blocked writer waits for other connections rather than for the peer. If

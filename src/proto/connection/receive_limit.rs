@@ -75,7 +75,7 @@ impl Connection {
             let is_near = self
                 .min_rtt_or_loopback()
                 .is_some_and(|rtt| rtt < Inflow::NEAR_RTT);
-            self.recovery.set_near(self.latest, is_short && is_near);
+            self.recovery.set_low_rtt(self.latest, is_short && is_near);
             self.tune_send();
             self.pending.writable |= !is_short && self.writer_waits;
         }

@@ -88,7 +88,7 @@ impl Connection {
                 self.check_key_acked(&packet);
                 self.process_packet(now, meta, &packet, first.len());
             }
-            if let Some(packets) = Succession::after_opened(first, rest) {
+            if let Some(packets) = Succession::after_decrypted(first, rest) {
                 self.process_packet_run(now, meta, &packets);
                 datagrams = &rest[packets.bytes().len()..];
             }

@@ -9,7 +9,9 @@ use super::{Connection, Phase, TcpState};
 use crate::error::CloseReason;
 use crate::recovery::{EcnState, Limit};
 use crate::time::{Deadline, Time, Timer};
-use crate::trace::{Acknowledgement, Event, Fate, Metrics, PacketSeen, Parameters, Stage, Told};
+use crate::trace::{
+    Acknowledgement, Event, Fate, Metrics, PacketSeen, Parameters, Stage, StateSnapshot,
+};
 use crate::wire::{self, AckBlock, Batch, Body, Meta, Packet, PacketNumber};
 
 /// The counters before a packet is handled. Their change shows whether it was accepted or dropped.
@@ -41,7 +43,7 @@ impl Connection {
         let fate = Fate::Dropped;
         self.recovery
             .log()
-            .note(now, || Event::Received { packet, fate });
+            .record(now, || Event::Received { packet, fate });
         Some(CountersBefore {
             is_numbered: number.is_some(),
             taken: self.acks.packets(),
@@ -64,7 +66,7 @@ impl Connection {
         } else {
             Fate::Taken
         };
-        self.recovery.log().settle_arrival(fate);
+        self.recovery.log().set_receive_outcome(fate);
         self.trace_changes(now);
     }
 
@@ -89,7 +91,7 @@ impl Connection {
             let first = PacketNumber::new(1);
             let mut packet = seen(&packet, number, datagram.len(), self.acks.largest(), first);
             packet.mark = self.mark;
-            self.recovery.log().note(now, || Event::Sent {
+            self.recovery.log().record(now, || Event::Sent {
                 packet,
                 is_timeout_probe: at < timeout_probes,
             });
@@ -105,7 +107,9 @@ impl Connection {
         // Skip the timers that fire for every batch or ACK, or that are unrelated to the network.
         let is_traced = !matches!(due.why, Timer::Pacing | Timer::AckDelay | Timer::Rest);
         if is_traced {
-            self.recovery.log().note(now, || Event::TimerFired(due.why));
+            self.recovery
+                .log()
+                .record(now, || Event::TimerFired(due.why));
         }
     }
 
@@ -113,7 +117,7 @@ impl Connection {
     pub(super) fn trace_failure(&mut self, reason: &CloseReason) {
         self.recovery
             .log()
-            .note(self.latest, || Event::Closed(Some(reason.clone())));
+            .record(self.latest, || Event::Closed(Some(reason.clone())));
     }
 
     /// Traces the state and metrics that have changed since they were last traced.
@@ -123,7 +127,7 @@ impl Connection {
         }
         let snapshot = self.recovery.snapshot();
         let state = self.state();
-        let told = Told {
+        let told = StateSnapshot {
             stage: stage(state),
             state: state.name(),
             algorithm: snapshot.algorithm,
@@ -147,12 +151,12 @@ impl Connection {
             pacing_rate: Some(snapshot.pacing_rate),
             delivery_rate: snapshot.delivery_rate,
         };
-        self.recovery.log().note_changes(now, told);
-        if self.phase == Phase::Open && self.recovery.log().lacks_terms() {
+        self.recovery.log().record_state(now, told);
+        if self.phase == Phase::Open && self.recovery.log().needs_parameters() {
             let params = self.params();
-            self.recovery.log().note_terms(now, params);
+            self.recovery.log().record_parameters(now, params);
         }
-        self.recovery.log().note_metrics(now, &metrics);
+        self.recovery.log().record_metrics(now, &metrics);
     }
 
     /// Returns the handshake parameters of this side and of the peer, in that order.

@@ -112,7 +112,7 @@ impl Endpoint {
 
     /// Attaches the connection to the endpoint's memory budget.
     pub(super) fn shared(&self, mut connection: Connection) -> Connection {
-        connection.share(self.budget.clone());
+        connection.set_budget(self.budget.clone());
         connection
     }
 }

@@ -155,7 +155,7 @@ impl Recovery {
                 let in_flight = !packet.was_lost;
                 let is_sample = in_flight && !packet.contents.path_probe;
                 let sent_at = is_sample.then_some(packet.sent.sent_at);
-                self.log.note_acked(now, number, packet.was_lost);
+                self.log.record_acked(now, number, packet.was_lost);
                 newly.largest = newly.largest.max(Some((number, sent_at)));
                 if in_flight {
                     self.counts.acked += 1;

@@ -44,14 +44,14 @@ impl Recovery {
 
     /// Sets whether the current path is a low-RTT path, whatever the RTT samples show. Such a path
     /// is not paced, unless the configuration limits the burst size.
-    pub(crate) fn set_near(&mut self, now: Time, is_near: bool) {
-        if std::mem::replace(&mut self.is_near, is_near) != is_near {
+    pub(crate) fn set_low_rtt(&mut self, now: Time, is_low_rtt: bool) {
+        if std::mem::replace(&mut self.is_low_rtt, is_low_rtt) != is_low_rtt {
             self.update_pacing(now);
         }
     }
 
-    pub(crate) fn is_near(&self) -> bool {
-        self.is_near
+    pub(crate) fn is_low_rtt(&self) -> bool {
+        self.is_low_rtt
     }
 
     /// Returns whether the path is still in its first flights, without loss or a configured burst
@@ -64,7 +64,7 @@ impl Recovery {
 
     pub(super) fn update_pacing(&mut self, now: Time) {
         let is_paced = self.rtt.srtt().is_some_and(|srtt| srtt >= PACED_RTT_MIN);
-        let is_exempt = self.is_near && self.setup.max_burst_segments >= BURST_SEGMENTS;
+        let is_exempt = self.is_low_rtt && self.setup.max_burst_segments >= BURST_SEGMENTS;
         let spreading = self.rtt.spreading().filter(|_| is_paced && !is_exempt);
         let gain = if self.is_in_first_flights() {
             FIRST_GAIN

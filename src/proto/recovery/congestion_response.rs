@@ -69,7 +69,7 @@ impl Recovery {
     /// 9438 s4.9).
     pub(super) fn undo(&mut self, now: Time) {
         self.reduction = None;
-        self.log.note(now, || Event::Undone);
+        self.log.record(now, || Event::Undone);
         self.controller.on_undo(now);
     }
 

@@ -141,7 +141,7 @@ impl Recovery {
             let Some(lost) = self.sent.lose_oldest(now) else {
                 break;
             };
-            self.log.note(now, || Event::Lost {
+            self.log.record(now, || Event::Lost {
                 number: packet.number,
                 trigger: loss::trigger(overtaken_by, threshold),
             });
@@ -244,7 +244,7 @@ impl Recovery {
     }
 
     fn notify_congestion(&mut self, now: Time, cause: Cause, inflight: u64) {
-        self.log.note(now, || {
+        self.log.record(now, || {
             Event::Congested(match cause {
                 Cause::Loss => "loss",
                 Cause::Mark => "mark",

@@ -32,27 +32,27 @@ impl Log {
     }
 
     #[inline(always)]
-    pub(crate) fn note(&mut self, _at: Time, _event: impl FnOnce() -> Event) {}
+    pub(crate) fn record(&mut self, _at: Time, _event: impl FnOnce() -> Event) {}
 
     #[inline(always)]
-    pub(crate) fn note_acked(&mut self, _at: Time, _number: PacketNumber, _was_lost: bool) {}
+    pub(crate) fn record_acked(&mut self, _at: Time, _number: PacketNumber, _was_lost: bool) {}
 
     #[inline(always)]
-    pub(crate) fn settle_arrival(&mut self, _fate: Fate) {}
+    pub(crate) fn set_receive_outcome(&mut self, _fate: Fate) {}
 
     #[inline(always)]
-    pub(crate) fn note_metrics(&mut self, _at: Time, _present: &Metrics) {}
+    pub(crate) fn record_metrics(&mut self, _at: Time, _present: &Metrics) {}
 
     #[inline(always)]
-    pub(crate) fn note_changes(&mut self, _at: Time, _present: Told) {}
+    pub(crate) fn record_state(&mut self, _at: Time, _present: StateSnapshot) {}
 
     #[inline(always)]
-    pub(crate) fn lacks_terms(&self) -> bool {
+    pub(crate) fn needs_parameters(&self) -> bool {
         false
     }
 
     #[inline(always)]
-    pub(crate) fn note_terms(&mut self, _at: Time, _terms: [Parameters; 2]) {}
+    pub(crate) fn record_parameters(&mut self, _at: Time, _terms: [Parameters; 2]) {}
 
     #[inline(always)]
     pub(crate) fn unsend(&mut self, _from: PacketNumber) {}
@@ -78,7 +78,7 @@ impl Log {
 
     /// Records an event. The closure is called only while recording is on.
     #[inline]
-    pub(crate) fn note(&mut self, at: Time, event: impl FnOnce() -> Event) {
+    pub(crate) fn record(&mut self, at: Time, event: impl FnOnce() -> Event) {
         if let Some(buffer) = &mut self.buffer {
             buffer.push(at, event());
         }
@@ -86,42 +86,42 @@ impl Log {
 
     /// Records a newly acknowledged packet. The packets of one ACK block are merged into one event.
     #[inline]
-    pub(crate) fn note_acked(&mut self, at: Time, number: PacketNumber, was_lost: bool) {
+    pub(crate) fn record_acked(&mut self, at: Time, number: PacketNumber, was_lost: bool) {
         if let Some(buffer) = &mut self.buffer {
             buffer.on_acked(at, number, was_lost);
         }
     }
 
     /// Sets the outcome in the most recent `Received` event.
-    pub(crate) fn settle_arrival(&mut self, fate: Fate) {
+    pub(crate) fn set_receive_outcome(&mut self, fate: Fate) {
         if let Some(buffer) = &mut self.buffer {
-            buffer.settle_arrival(fate);
+            buffer.set_receive_outcome(fate);
         }
     }
 
     /// Records the metrics that have changed.
-    pub(crate) fn note_metrics(&mut self, at: Time, present: &Metrics) {
+    pub(crate) fn record_metrics(&mut self, at: Time, present: &Metrics) {
         if let Some(buffer) = &mut self.buffer {
             buffer.compare_metrics(at, present);
         }
     }
 
     /// Records an event for each part of the connection's state that has changed.
-    pub(crate) fn note_changes(&mut self, at: Time, present: Told) {
+    pub(crate) fn record_state(&mut self, at: Time, present: StateSnapshot) {
         if let Some(buffer) = &mut self.buffer {
             buffer.compare(at, present);
         }
     }
 
     /// Returns whether the transport parameters still need to be recorded.
-    pub(crate) fn lacks_terms(&self) -> bool {
+    pub(crate) fn needs_parameters(&self) -> bool {
         self.buffer
             .as_ref()
             .is_some_and(|buffer| !buffer.has_parameters)
     }
 
     /// Records the transport parameters of both sides.
-    pub(crate) fn note_terms(&mut self, at: Time, terms: [Parameters; 2]) {
+    pub(crate) fn record_parameters(&mut self, at: Time, terms: [Parameters; 2]) {
         if let Some(buffer) = &mut self.buffer {
             buffer.has_parameters = true;
             terms
@@ -145,7 +145,7 @@ impl Log {
 
 /// The connection state, other than metrics, whose changes are traced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Told {
+pub(crate) struct StateSnapshot {
     pub(crate) stage: Stage,
     /// The name of the state in RFC 9293.
     pub(crate) state: &'static str,

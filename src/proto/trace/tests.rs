@@ -49,11 +49,11 @@ fn started() -> Log {
 #[test]
 fn disabled_log_constructs_no_events() {
     let mut log = Log::default();
-    log.note(at(1), || panic!("event constructed while disabled"));
-    log.note_acked(at(1), number(1), false);
+    log.record(at(1), || panic!("event constructed while disabled"));
+    log.record_acked(at(1), number(1), false);
     assert_eq!(log.drain().count(), 0);
     log.start();
-    log.note(at(2), || Event::Undone);
+    log.record(at(2), || Event::Undone);
     log.stop();
     assert_eq!(log.drain().count(), 0);
 }
@@ -62,13 +62,13 @@ fn disabled_log_constructs_no_events() {
 fn overflowing_log_ends_with_one_cut_event() {
     let mut log = started();
     for _ in 0..TRACE_RECORDS_MAX + 1_000 {
-        log.note(at(1), || Event::Undone);
+        log.record(at(1), || Event::Undone);
     }
-    log.note_acked(at(1), number(1), false);
+    log.record_acked(at(1), number(1), false);
     let records: Vec<_> = log.drain().collect();
     assert_eq!(records.len(), TRACE_RECORDS_MAX + 1);
     assert_eq!(records[TRACE_RECORDS_MAX].event, Event::Cut);
-    log.note(at(2), || Event::Undone);
+    log.record(at(2), || Event::Undone);
     assert_eq!(log.drain().count(), 0, "nothing is recorded after the cut");
 }
 
@@ -76,10 +76,10 @@ fn overflowing_log_ends_with_one_cut_event() {
 fn acked_packets_merge_into_one_event() {
     let mut log = started();
     for acked in [10, 11, 12, 8, 7, 3] {
-        log.note_acked(at(5), number(acked), false);
+        log.record_acked(at(5), number(acked), false);
     }
-    log.note_acked(at(5), number(2), true);
-    log.note_acked(at(6), number(1), true);
+    log.record_acked(at(5), number(2), true);
+    log.record_acked(at(6), number(1), true);
     let events: Vec<_> = log.drain().map(|record| record.event).collect();
     let range = |from, to| number(from)..=number(to);
     let expected = [
@@ -95,12 +95,12 @@ fn unsent_packets_are_removed_from_log() {
     let mut log = started();
     for sent in 5..9 {
         let is_timeout_probe = false;
-        log.note(at(1), || Event::Sent {
+        log.record(at(1), || Event::Sent {
             packet: packet(sent),
             is_timeout_probe,
         });
     }
-    log.note(at(1), || Event::Undone);
+    log.record(at(1), || Event::Undone);
     log.unsend(number(7));
     let left: Vec<_> = log.drain().collect();
     assert_eq!(left.len(), 3);
@@ -112,13 +112,13 @@ fn unsent_packets_are_removed_from_log() {
 #[test]
 fn outcome_is_set_on_the_received_event() {
     let mut log = started();
-    log.note(at(1), || Event::Received {
+    log.record(at(1), || Event::Received {
         packet: packet(3),
         fate: Fate::Dropped,
     });
-    log.note_acked(at(1), number(9), false);
-    log.settle_arrival(Fate::Taken);
-    log.settle_arrival(Fate::Duplicate);
+    log.record_acked(at(1), number(9), false);
+    log.set_receive_outcome(Fate::Taken);
+    log.set_receive_outcome(Fate::Duplicate);
     let first = log.drain().next().expect("the arrival");
     assert!(matches!(
         first.event,

@@ -118,7 +118,7 @@ impl<'d> Succession<'d> {
     }
 
     /// Like [`Succession::after`], for datagrams that have been authenticated and decrypted.
-    pub(crate) fn after_opened(before: &[u8], rest: &'d [u8]) -> Option<Self> {
+    pub(crate) fn after_decrypted(before: &[u8], rest: &'d [u8]) -> Option<Self> {
         let read = |datagram: &[u8], expected| PlainData::read_unsealed(datagram) == Some(expected);
         Self::find(
             PlainData::read_unsealed(before)?.next(),

@@ -40,7 +40,7 @@ impl ExtraAcked {
         }
         self.delivered = self.delivered.saturating_add(newly_acked);
         let extra = self.delivered.saturating_sub(expected).min(cwnd);
-        self.note(extra, round);
+        self.record(extra, round);
     }
 
     /// Starts a new measurement interval at `now`.
@@ -62,7 +62,7 @@ impl ExtraAcked {
     }
 
     /// Updates the maximum for `round`. A new round overwrites the oldest.
-    fn note(&mut self, extra: u64, round: u64) {
+    fn record(&mut self, extra: u64, round: u64) {
         if self.maxima[self.next].0 != round {
             self.next = (self.next + 1) % SLOTS;
             self.maxima[self.next] = (round, 0);

@@ -49,7 +49,7 @@ impl Connection {
         };
         self.on_data_packet(now, &data, flags);
         self.fec.recovered = self.fec.recovered.saturating_add(1);
-        self.recovery.log().note(now, || Event::Recovered(range));
+        self.recovery.log().record(now, || Event::Recovered(range));
         Ok(Accepted {
             ack_immediately: true,
         })

@@ -267,7 +267,7 @@ impl Connection {
     /// [`Connection::set_near`] has marked it so.
     pub fn is_near(&self) -> bool {
         let min_rtt = self.recovery.rtt().min_rtt();
-        self.recovery.is_near() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)
+        self.recovery.is_low_rtt() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)
     }
 
     pub(in crate::connection) fn is_loopback(&self) -> bool {

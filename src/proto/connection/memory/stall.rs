@@ -138,7 +138,7 @@ impl Watch {
 
 impl Connection {
     /// Attaches a new connection to its endpoint's memory budget.
-    pub(crate) fn share(&mut self, budget: Arc<Budget>) {
+    pub(crate) fn set_budget(&mut self, budget: Arc<Budget>) {
         self.account = Account::with(budget);
         if self.account.is_tight() && self.syn_sent().is_some() {
             let window = self.config.receive_window().min(SMALL_WINDOW);

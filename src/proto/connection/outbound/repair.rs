@@ -128,7 +128,7 @@ impl Connection {
         let len = packet.finish();
         batch.push(len);
         self.fec.bytes_sent += len_u64(len);
-        self.recovery.log().note(now, || Event::RepairSent {
+        self.recovery.log().record(now, || Event::RepairSent {
             block: block.start()..block.end(),
             bytes: len,
         });

@@ -1,6 +1,6 @@
 //! The buffered events, and the last recorded state against which changes are detected.
 
-use super::Told;
+use super::StateSnapshot;
 use crate::limits::TRACE_RECORDS_MAX;
 use crate::time::Time;
 use crate::trace::{Event, Fate, Metrics, Record};
@@ -10,7 +10,7 @@ use crate::wire::PacketNumber;
 pub(super) struct EventBuffer {
     records: Vec<Record>,
     metrics: Metrics,
-    previous: Option<Told>,
+    previous: Option<StateSnapshot>,
     /// The index of the latest `Received` event, until its outcome is set.
     last_received: Option<usize>,
     /// Whether the transport parameters have been recorded.
@@ -58,7 +58,7 @@ impl EventBuffer {
         }
     }
 
-    pub(super) fn settle_arrival(&mut self, outcome: Fate) {
+    pub(super) fn set_receive_outcome(&mut self, outcome: Fate) {
         let last_received = self
             .last_received
             .take()
@@ -87,7 +87,7 @@ impl EventBuffer {
         }
     }
 
-    pub(super) fn compare(&mut self, at: Time, mut current: Told) {
+    pub(super) fn compare(&mut self, at: Time, mut current: StateSnapshot) {
         if let Some(previous) = self.previous.filter(|_| current.limit.is_empty()) {
             // Keep the previous limit, so that a brief unlimited period does not produce events.
             current.limit = previous.limit;
@@ -96,7 +96,7 @@ impl EventBuffer {
         if previous == Some(current) {
             return;
         }
-        let changed = |of: fn(&Told) -> &'static str| {
+        let changed = |of: fn(&StateSnapshot) -> &'static str| {
             previous.is_none_or(|previous| of(&previous) != of(&current))
                 && !of(&current).is_empty()
         };
