@@ -1,4 +1,5 @@
-//! Calls over simulated networks (docs/RPC.md): what is urgent does not wait behind what is long, and who gives up is heard.
+//! RPC over simulated networks (docs/RPC.md): small calls are not delayed by bulk calls, and
+//! cancellation reaches the handler.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use bytes::Bytes;
 const GIB: u64 = 1 << 30;
 const SMALL: u16 = 1;
 const LONG: u16 = 2;
-/// What a gibibyte takes at the rate of the path, and nothing else.
+/// The time to send 1 GiB at the path's rate, without any overhead.
 const WHOLE: Duration = Duration::from_secs(GIB * 8 / RATE_BITS);
 const RATE_BITS: u64 = 50_000_000;
 const ONE_WAY: Duration = Duration::from_millis(10);
@@ -27,7 +28,7 @@ fn path() -> Link {
         .delay(ONE_WAY)
 }
 
-/// Drives a session over a simulated stream, as a thin driver does: events first, then frame by frame while there is room.
+/// A minimal driver that moves bytes between an RPC session and a simulated stream.
 struct Wire {
     session: Session,
     frame: Bytes,
@@ -69,14 +70,14 @@ impl Wire {
     }
 }
 
-/// What the server has seen: when a call was cancelled, and bytes of long bodies.
+/// The server's record of when calls were cancelled and how many streamed bytes it received.
 #[derive(Default)]
 struct Seen {
     cancelled: Vec<Time>,
     bytes: u64,
 }
 
-/// Answers small calls at once, and reads long ones to their end.
+/// A server that echoes small calls immediately and consumes the bodies of streaming calls.
 struct Server {
     wire: Wire,
     seen: Rc<RefCell<Seen>>,
@@ -104,7 +105,7 @@ impl App for Server {
     }
 }
 
-/// A small call each 50 ms; how long each took.
+/// A client that makes a small call every 50 ms and records its latency.
 struct Small {
     wire: Wire,
     sent: BTreeMap<u64, Time>,
@@ -136,7 +137,7 @@ impl App for Small {
     }
 }
 
-/// One call whose body is a gibibyte, written as there is room, and cancelled at a time.
+/// A client that streams `left` bytes in one call, and cancels the call at `cancel_at`.
 struct Long {
     wire: Wire,
     call: Option<u64>,
@@ -265,7 +266,7 @@ fn m3_a_handler_hears_of_a_cancelled_call_within_a_round_trip() {
     for seed in seeds(0, 3) {
         let mut net = Net::new(seed);
         let cancel_at = net.sim.now() + Duration::from_millis(300);
-        // Nothing else fills the path: the call waits for an answer that does not come.
+        // The call has no body, so the path is idle while it waits for a response.
         net.connect(Long {
             wire: Wire::new(Role::Connector),
             call: None,

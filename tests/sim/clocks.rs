@@ -13,7 +13,7 @@ fn path() -> Link {
 
 #[test]
 fn a_coarse_clock_costs_time_but_no_bytes() {
-    // The pacer makes up for 16 milliseconds at most, and for a burst of 256 KiB.
+    // The pacer compensates for at most 16 ms of lateness, in a burst of at most 256 KiB.
     for (step, most) in [(ms(1), secs(8)), (ms(4), secs(8)), (ms(16), secs(15))] {
         for loss in [Loss::None, Loss::random(0.02)] {
             let mut pair = Pair::new(5, path().loss(loss.clone()));

@@ -1,4 +1,4 @@
-//! Ends of connections: every order of FIN, half close, drop, linger, reset.
+//! Closing connections: every order of FINs, half-close, drop, linger and reset.
 
 use std::io::ErrorKind;
 
@@ -17,7 +17,7 @@ fn path() -> Link {
         .delay(ms(20))
 }
 
-/// C03: both finish at the same time, with data in flight both ways.
+/// Both sides close at the same time, with data in flight in both directions.
 #[test]
 fn simultaneous_close_delivers_everything() {
     let mut pair = Pair::new(1, path());
@@ -28,7 +28,7 @@ fn simultaneous_close_delivers_everything() {
     assert_eq!(pair.sim.report(pair.peer(key)).read, 100_000);
 }
 
-/// C04: half close; the other direction goes on for a megabyte.
+/// After the client shuts down its write side, the server still sends 1 MiB.
 #[test]
 fn after_a_half_close_the_other_half_goes_on() {
     let mut pair = Pair::new(2, path());
@@ -39,7 +39,7 @@ fn after_a_half_close_the_other_half_goes_on() {
     assert!(pair.sim.report(key).end_at.is_some());
 }
 
-/// C14: dropped with a megabyte unsent.
+/// The stream is dropped while up to 1 MiB is still unsent.
 #[test]
 fn a_dropped_stream_delivers_what_was_written() {
     let mut pair = Pair::new(3, path());
@@ -50,7 +50,7 @@ fn a_dropped_stream_delivers_what_was_written() {
     assert!(pair.sim.is_delivered(key));
 }
 
-/// C13: linger 0 resets; linger n delivers if there is time for it.
+/// Closing with a linger timeout delivers the data if it fits in that time, and resets otherwise.
 #[test]
 fn linger_delivers_or_resets_in_time() {
     for (linger, delivered) in [(ms(0), false), (ms(50), false), (secs(10), true)] {
@@ -69,7 +69,8 @@ fn linger_delivers_or_resets_in_time() {
     }
 }
 
-/// Semantics 3, 5, 22: left with unread data; the peer's bytes count, then it is reset.
+/// The server closes with unread data. The client receives the server's bytes and then a reset
+/// (docs/SEMANTICS.md, rows 3, 5 and 22).
 #[test]
 fn leaving_data_unread_resets_after_our_own_bytes() {
     let mut pair = Pair::new(5, path());
@@ -96,7 +97,8 @@ fn leaving_data_unread_resets_after_our_own_bytes() {
     assert_eq!(report.failure, Some(CloseReason::Reset(ResetCode::UNREAD)));
 }
 
-/// R01, semantics 5: what was received before a reset stays readable; then the error, once; then the end.
+/// After a reset, reads return the data already received, then the error once, then EOF
+/// (docs/SEMANTICS.md, row 5).
 #[test]
 fn a_reset_is_reported_once_after_what_was_received() {
     let mut pair = Pair::new(6, path());
@@ -120,7 +122,7 @@ fn a_reset_is_reported_once_after_what_was_received() {
     });
 }
 
-/// C15: shutting down twice is as once, writing after it is an error.
+/// A second shutdown has no effect, and a write after shutdown fails.
 #[test]
 fn writing_after_shutdown_is_an_error() {
     let mut pair = Pair::new(7, path());
@@ -136,7 +138,7 @@ fn writing_after_shutdown_is_an_error() {
     assert!(pair.sim.report(pair.peer(key)).end_at.is_some());
 }
 
-/// C16: the FIN overtakes data; the end comes after every byte.
+/// The FIN arrives before some of the data, but EOF is reported only after the last byte.
 #[test]
 fn a_fin_that_overtakes_data_does_not_cut_it_off() {
     let mut pair = Pair::new(8, path());
@@ -152,7 +154,8 @@ fn a_fin_that_overtakes_data_does_not_cut_it_off() {
     pair.upload(100_000, secs(20));
 }
 
-/// C17: the last acknowledgement of the passive closer's FIN is lost: TIME_WAIT answers the repetition.
+/// The ACK of the passive closer's FIN is lost. The side in TIME_WAIT acknowledges the
+/// retransmitted FIN.
 #[test]
 fn a_lost_last_acknowledgement_is_repeated_from_time_wait() {
     for lost in 1..6 {
@@ -180,7 +183,7 @@ fn a_lost_last_acknowledgement_is_repeated_from_time_wait() {
     }
 }
 
-/// C12: FIN_WAIT_2 without an owner ends after a minute.
+/// A dropped stream leaves FIN_WAIT_2 after one minute.
 #[test]
 fn an_orphan_in_fin_wait_2_is_freed() {
     let mut pair = Pair::new(10, path());
@@ -196,7 +199,7 @@ fn an_orphan_in_fin_wait_2_is_freed() {
     assert!((secs(59)..secs(62)).contains(&took), "{took:?}");
 }
 
-/// C11: data for a stream whose owner left is answered with a reset.
+/// Data sent to a stream that the peer has dropped is answered with a reset.
 #[test]
 fn data_after_the_peer_left_is_reset() {
     let mut pair = Pair::new(11, path());
@@ -218,7 +221,7 @@ fn data_after_the_peer_left_is_reset() {
     assert!(second.is_err(), "{second:?}");
 }
 
-/// A FIN needs no window.
+/// A FIN is sent and acknowledged even if the receive window is zero.
 #[test]
 fn a_fin_passes_a_closed_window() {
     let mut pair = Pair::new(12, path());
@@ -238,7 +241,7 @@ fn a_fin_passes_a_closed_window() {
     assert!(pair.sim.is_delivered(key));
 }
 
-/// I15: after both sides closed, and TIME_WAIT ran out, nothing is left to happen.
+/// No state or timer remains once both sides have closed and TIME_WAIT has expired.
 #[test]
 fn closed_connections_leave_nothing_behind() {
     let mut pair = Pair::new(13, path());

@@ -1,5 +1,5 @@
-//! Every short list of calls on both ends of a connection, in every order between them: whatever two applications
-//! do, no byte is misplaced, nothing hangs, and both connections end.
+//! Runs short sequences of API calls on both ends of a connection, in every interleaving. No byte
+//! may be misplaced, nothing may hang, and both ends must close.
 
 use aqueduct::config::Config;
 use aqueduct::connection::Linger;
@@ -8,7 +8,7 @@ use aqueduct_testkit::tier;
 
 use crate::{ms, secs};
 
-/// What an application does.
+/// An API call that an application makes on its stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Call {
     ShutdownWrite,
@@ -41,7 +41,8 @@ fn act(sim: &mut Sim, key: ConnectionKey, call: Call) {
     });
 }
 
-/// One race: the calls of both ends, `order` saying whose turn it is, `gap` of time between two calls.
+/// Runs one interleaving, with `gap` between calls. Bit n of `order` selects which end makes the
+/// nth call.
 fn race(ours: &[Call], theirs: &[Call], order: u32, gap: std::time::Duration) {
     let mut sim = Sim::new(1);
     sim.trace_mut().keep(60);
@@ -78,7 +79,7 @@ fn race(ours: &[Call], theirs: &[Call], order: u32, gap: std::time::Duration) {
     }
 }
 
-/// All words of `len` calls, but those with a call after the application has left: [`act`] makes none.
+/// Returns all sequences of `len` calls, except those that continue after `Drop`.
 fn words(len: u32) -> Vec<Vec<Call>> {
     (0..5_usize.pow(len))
         .map(|word| -> Vec<Call> {
@@ -90,7 +91,7 @@ fn words(len: u32) -> Vec<Vec<Call>> {
         .collect()
 }
 
-/// Whether every call of a word can change something: no direction is shut twice, or used when it is shut.
+/// Returns true if no direction is shut down twice or used after its shutdown.
 fn is_plain(word: &[Call]) -> bool {
     let shut = |at: usize, call| word[..at].contains(&call);
     !word.iter().enumerate().any(|(at, call)| match call {
@@ -100,7 +101,7 @@ fn is_plain(word: &[Call]) -> bool {
     })
 }
 
-/// Orders of so many turns on each side, as bits.
+/// Returns every interleaving of `len` calls per side, as a bit mask.
 fn orders(len: u32) -> impl Iterator<Item = u32> {
     (0..1_u32 << (2 * len)).filter(move |order| order.count_ones() == len)
 }
@@ -112,7 +113,7 @@ fn every_race_of_short_lists_of_calls_ends() {
         for ours in words(len) {
             for theirs in words(len) {
                 for order in orders(len) {
-                    // The longest lists take turns at one pace, which their order chooses.
+                    // To save time, the longest sequences run with only one gap, chosen by `order`.
                     let gaps: &[u64] = match (len, order % 3) {
                         (3, 0) => &[0],
                         (3, 1) => &[4],
@@ -133,7 +134,7 @@ fn every_race_of_short_lists_of_calls_ends() {
     assert_eq!(races, 25 * 2 * 2 + 400 * 6 * 2 + 6_400 * 20);
 }
 
-/// Of the races of four plain calls one in so many is run; all with `AQUEDUCT_RACES=all`.
+/// The full tier samples one in this many four-call races. `AQUEDUCT_RACES=all` runs them all.
 const ONE_IN: usize = 5;
 
 #[test]

@@ -1,4 +1,4 @@
-//! Scenarios that a script cannot say well.
+//! Packet-level cases that are too repetitive or too long for a script file.
 
 use std::fmt::Write;
 
@@ -14,7 +14,7 @@ fn path() -> Link {
         .delay(ms(20))
 }
 
-/// D15: more gaps than the receiver remembers ranges; the sender goes on, and everything arrives.
+/// The stream has more gaps than the receiver can track as ACK ranges, yet all data arrives.
 #[test]
 fn more_gaps_than_ranges_are_no_deadlock() {
     let mut text = String::from("listen\n0.0 < S\n> SA\n0.1 < P cookie\nignore A\n");
@@ -22,18 +22,18 @@ fn more_gaps_than_ranges_are_no_deadlock() {
         let (number, at) = (2 * piece + 2, 20 * piece + 10);
         writeln!(text, "+0.001 < D {at}:{} H pn {number} tracked 0", at + 10).expect("a string");
     }
-    // All that is missing, again: under new numbers, as the floor rose over the old ones.
+    // Fill the gaps using new packet numbers, because the old ones are no longer tracked.
     for piece in 0..300 {
         let (number, at) = (700 + piece, 20 * piece);
         writeln!(text, "+0.001 < D {at}:{} pn {number} tracked 0", at + 10).expect("a string");
     }
     text.push_str("read 6000\nread = blocked\n+1 quiet\n");
-    // An old number is below the floor: not new, whatever it carries.
+    // A packet number below the tracked range counts as a duplicate, even with new data.
     text.push_str("< D 6000:6010 pn 3\nread = blocked\n+0.001 < D 6000:6010 pn 1001\nread 10\n");
     script::run(&text).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
-/// L05: sixteen holes in one window are filled within two round trips.
+/// Sixteen packets lost from one window are all retransmitted within two RTTs.
 #[test]
 fn sixteen_holes_in_one_window_are_filled_in_two_round_trips() {
     let mut pair = Pair::new(1, path());
@@ -59,7 +59,7 @@ fn sixteen_holes_in_one_window_are_filled_in_two_round_trips() {
         sim.info(key).is_some_and(|info| info.packets_lost >= 16)
     }));
     let hole = pair.sim.bytes_delivered();
-    // The first of them is found after a round trip, and repaired one later; so is the last.
+    // Each loss takes one RTT to detect and another to recover, and the recoveries overlap.
     assert!(
         pair.sim
             .run_until(secs(5), |sim| sim.bytes_delivered() > hole + 40_000)
@@ -71,7 +71,7 @@ fn sixteen_holes_in_one_window_are_filled_in_two_round_trips() {
     assert!(pair.sim.is_delivered(key));
 }
 
-/// R08: a datagram with any one bit flipped is no datagram.
+/// Flipping any single bit of a datagram makes the receiver drop it.
 #[test]
 fn every_flipped_bit_is_found() {
     let mut text = String::from("listen\n0.0 < S\n> SA\n0.1 < P cookie\n> A\n");
@@ -84,7 +84,7 @@ fn every_flipped_bit_is_found() {
     println!("{bits} flipped bits");
 }
 
-/// G05, G08: after an idle time the first burst is no larger than an initial window, nor is any later one.
+/// No burst exceeds the initial window, including the first burst after an idle period.
 #[test]
 fn bursts_stay_small_after_an_idle_time() {
     let mut pair = Pair::new(2, Link::new().delay(ms(50)));

@@ -1,4 +1,5 @@
-//! Failure detection over simulated networks (docs/RPC.md): heartbeats as datagrams, each host watching the other.
+//! Failure detection over simulated networks (docs/RPC.md). Two hosts monitor each other with
+//! heartbeat datagrams.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -13,7 +14,7 @@ use aqueduct_testkit::tier;
 
 const BEAT: Duration = Duration::from_millis(100);
 const PEER: u8 = 0;
-/// 5 % loss and up to 50 ms more or less, which changes the order too.
+/// Returns a link with 5% loss and 50 ms of jitter, which also reorders packets.
 fn rough() -> Link {
     Link::new()
         .rate_bits(10_000_000)
@@ -28,7 +29,7 @@ fn calm() -> Link {
         .delay(Duration::from_millis(20))
 }
 
-/// What one host knows of the other, over all connections between them.
+/// One host's failure detector and its events, shared by all connections to the other host.
 struct Mind {
     nodes: Heartbeats<u8>,
     events: Vec<(Time, PeerEvent<u8>)>,
@@ -45,7 +46,7 @@ impl Mind {
     }
 }
 
-/// Beats on one connection, and feeds what comes to its host's mind.
+/// Sends heartbeats on one connection, and passes received ones to the host's detector.
 struct Watcher {
     mind: Rc<RefCell<Mind>>,
     incarnation: u64,
@@ -103,7 +104,7 @@ struct Watched {
     client: HostId,
     server: HostId,
     minds: [Rc<RefCell<Mind>>; 2],
-    /// Of the server's process.
+    /// The incarnation number of the server process.
     life: Rc<Cell<u64>>,
 }
 
@@ -141,7 +142,7 @@ impl Watched {
         self.sim.run_for(Duration::from_secs(seconds));
     }
 
-    /// What the host has found out since it was last asked.
+    /// Takes the events that the host's detector has reported since the last call.
     fn events(&mut self, host: usize) -> Vec<PeerEvent<u8>> {
         self.minds[host]
             .borrow_mut()
@@ -187,7 +188,7 @@ fn d4_a_host_that_was_paused_itself_takes_nobody_for_dead() {
         watched.run(10);
         let events = watched.events(0);
         assert!(!events.iter().any(is_down), "the paused one: {events:?}");
-        // The other one was right to be worried, and is not any more.
+        // The other host correctly reported the paused one as down, and then as up again.
         let events = watched.events(1);
         assert!(
             events.contains(&PeerEvent::Down(PEER, Verdict::PathDead)),
@@ -204,7 +205,7 @@ fn d5_a_restart_that_is_quicker_than_the_timeout_is_seen_by_the_incarnation() {
     watched.life.set(200);
     watched.sim.restart(server);
     watched.sim.run_for(Duration::from_millis(150));
-    // The old connection is found out at once; the client connects again.
+    // The old connection fails immediately, so the client reconnects.
     watched.connect();
     watched.run(5);
     let events = watched.events(0);
@@ -237,7 +238,7 @@ fn d6_the_deaf_side_of_a_one_way_partition_reports_it() {
             .events(1)
             .contains(&PeerEvent::Down(PEER, Verdict::PathDead))
     );
-    // The client hears the server still, and says so.
+    // The client still receives the server's heartbeats, so it does not report it as down.
     let events = watched.events(0);
     assert!(!events.iter().any(is_down), "{events:?}");
 
@@ -246,7 +247,7 @@ fn d6_the_deaf_side_of_a_one_way_partition_reports_it() {
     assert_eq!(watched.events(1).last(), Some(&PeerEvent::Up(PEER)));
 }
 
-/// The same without datagrams: a stream whose byte is lost falls silent for its receiver, datagrams do not.
+/// The killed host's kernel sends ICMP port unreachable, so the verdict is `ProcessDead`.
 #[test]
 fn a_killed_host_is_down_at_once_by_the_word_of_its_kernel() {
     let mut watched = Watched::new(7, calm());

@@ -32,7 +32,7 @@ fn the_same_seed_gives_the_same_trace() {
     }
 }
 
-/// A second host and link shift no random number of the first.
+/// Adding hosts and links does not change the random numbers that the existing ones draw.
 #[test]
 fn another_component_shifts_nothing() {
     let run = |others: usize| {

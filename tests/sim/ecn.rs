@@ -1,4 +1,4 @@
-//! ECN (G07): marks instead of losses, and paths that do what they should not with marks.
+//! ECN: the response to congestion marks, and paths that mishandle the ECN field.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -25,14 +25,14 @@ fn with(congestion: Congestion) -> Config {
     Config::default().with_congestion(congestion)
 }
 
-/// Begins an upload whose connection stays.
+/// Starts an upload that leaves its connection open.
 fn begin(pair: &mut Pair, bytes: u64, config: Config) -> ConnectionKey {
     pair.listen(|| Transfer::sink().expecting(8).ending(Ending::Stay));
     let app = Transfer::send(bytes).label(8).ending(Ending::Stay);
     pair.sim.connect(pair.client, pair.server, config, app)
 }
 
-/// An upload, and what its sender knows when all is acknowledged.
+/// Runs an upload until all of it is acknowledged, and returns the sender's statistics.
 fn upload(pair: &mut Pair, bytes: u64, config: Config) -> Info {
     let key = begin(pair, bytes, config);
     let done = pair.sim.run_until(secs(600), |sim| {
@@ -42,7 +42,7 @@ fn upload(pair: &mut Pair, bytes: u64, config: Config) -> Info {
     pair.sim.info(key).expect("it stays")
 }
 
-/// Two hosts; in one direction a queue that marks what joins more than the product of rate and round trip.
+/// Returns a pair whose uplink marks packets when more than one bandwidth-delay product is queued.
 fn marking(seed: u64) -> Pair {
     let mut pair = Pair::new(seed, Link::new().delay(ms(20)));
     let queue = Bottleneck::new()
@@ -56,7 +56,7 @@ fn marking(seed: u64) -> Pair {
     pair
 }
 
-/// A queue that marks fills the link like one that drops, and nothing is sent twice.
+/// With a queue that marks instead of dropping, the link is filled without any retransmission.
 #[test]
 fn marks_replace_losses() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
@@ -71,19 +71,19 @@ fn marks_replace_losses() {
         assert_eq!(info.ecn, EcnState::Capable);
         assert_eq!((info.packets_lost, info.packets_retransmitted), (0, 0));
         assert!(info.packets_marked > 0);
-        // 20 MB take 8 s at the rate of the link; slow start and headers come on top.
+        // 20 MB take 8 s at the link rate, plus slow start and header overhead.
         assert!(took < ms(8_800), "{took:?}");
     }
 }
 
-/// Marks on whole flights: the window is halved once for each round trip, and marks of packets from
-/// before a reduction change nothing.
+/// When every packet is marked, the window is halved once per RTT. Marks on packets that were sent
+/// before the last reduction are ignored.
 #[test]
 fn a_flight_of_marks_is_one_reduction_in_each_round_trip() {
     let mut pair = Pair::new(2, Link::new().delay(ms(50)));
     let config = with(Congestion::NewReno).with_send_buffer(8 << 20);
     let key = begin(&mut pair, 50_000_000, config);
-    // 300 ms: slow start has grown the window, and the receive window of 256 KiB does not bound it yet.
+    // By now slow start has grown cwnd, but the 256 KiB receive window does not limit it yet.
     pair.sim.run_for(ms(400));
     let before = pair.sim.info(key).expect("open");
     assert_eq!(before.ecn, EcnState::Capable);
@@ -95,7 +95,7 @@ fn a_flight_of_marks_is_one_reduction_in_each_round_trip() {
         });
     let mut reductions = Vec::new();
     let mut ssthresh = before.ssthresh;
-    // The first of the marked packets is acknowledged a round trip later.
+    // The first marked packet is acknowledged one RTT from now.
     for _ in 0..800 {
         pair.sim.run_for(ms(1));
         let info = pair.sim.info(key).expect("open");
@@ -110,7 +110,7 @@ fn a_flight_of_marks_is_one_reduction_in_each_round_trip() {
         after.packets_marked, before.cwnd
     );
     assert!(after.packets_marked > 100);
-    // The window cannot shrink below two datagrams, so only the first reductions show.
+    // The window cannot shrink below two datagrams, so later reductions are not visible.
     assert!((5..=8).contains(&reductions.len()), "{reductions:?}");
     for pair in reductions.windows(2) {
         let apart = pair[1].0 - pair[0].0;
@@ -119,7 +119,7 @@ fn a_flight_of_marks_is_one_reduction_in_each_round_trip() {
     assert_eq!((after.packets_lost, after.packets_retransmitted), (0, 0));
 }
 
-/// The receiver's count is the number of marks that the link set, packet for packet.
+/// The receiver counts each packet that the link marked exactly once.
 #[test]
 fn every_mark_is_counted_once() {
     for seed in seeds(1, 4) {
@@ -133,13 +133,14 @@ fn every_mark_is_counted_once() {
             info.packets_marked
         );
         assert!(info.packets_marked > 0);
-        // A link marks a datagram before it doubles it. What was lost in the queue is not counted.
+        // The link marks a datagram before duplicating it. Marked packets that are lost are not
+        // counted.
         assert!(info.packets_marked <= marked && marked <= info.packets_marked + info.packets_lost);
         assert_eq!(info.ecn, EcnState::Capable);
     }
 }
 
-/// quic-go #4088, neqo #2741: a path may lose, repeat and reorder what it likes, and still carry marks.
+/// Loss, duplication and reordering must not disable ECN (quic-go #4088, neqo #2741).
 #[test]
 fn a_bad_path_that_carries_marks_stays_trusted() {
     let bad = path()
@@ -155,7 +156,7 @@ fn a_bad_path_that_carries_marks_stays_trusted() {
     }
 }
 
-/// Five seconds without a path are no proof that it drops marked packets.
+/// A five-second outage must not be mistaken for a path that drops ECN-capable packets.
 #[test]
 fn a_blackout_does_not_end_ecn() {
     let mut pair = Pair::new(3, path());
@@ -167,8 +168,8 @@ fn a_blackout_does_not_end_ecn() {
     assert_eq!(info.ecn, EcnState::Capable);
 }
 
-/// Each kind of broken box, from the beginning and from the middle of a transfer on: the transfer goes on
-/// without ECN, and hardly slower than over a good path.
+/// Applies each kind of ECN fault, from the start or in mid-transfer. The transfer continues
+/// without ECN, almost as fast as on a correct path.
 #[test]
 fn a_path_that_breaks_marks_is_used_without() {
     let clean = {
@@ -196,7 +197,7 @@ fn a_path_that_breaks_marks_is_used_without() {
                 "{fault:?} from {from:?} on: {:?} after {took:?}, without fault {clean:?}",
                 info.ecn
             );
-            // From the middle of a transfer on, a mark on everything is congestion like any other.
+            // Marking every packet from mid-transfer on looks like real congestion at first.
             if fault != EcnFault::Ce || from == ms(0) {
                 assert_eq!(info.ecn, EcnState::Failed, "{fault:?} from {from:?} on");
                 assert!(
@@ -208,7 +209,8 @@ fn a_path_that_breaks_marks_is_used_without() {
     }
 }
 
-/// The first packets of a small exchange vanish because of their mark: the probe after a timeout has none.
+/// The path drops the first packets because they are ECN-capable. The probe sent after the timeout
+/// is not, so it gets through.
 #[test]
 fn a_path_that_drops_marks_costs_a_small_exchange_one_timeout() {
     let mut pair = Pair::new(5, path().ecn(EcnFault::Drop));
@@ -217,7 +219,7 @@ fn a_path_that_drops_marks_costs_a_small_exchange_one_timeout() {
     assert!(took < secs(1), "{took:?}");
 }
 
-/// What a new path does with marks is found out anew.
+/// ECN validation starts again when the connection moves to a new path.
 #[test]
 fn a_new_path_is_tested_again() {
     let mut pair = Pair::new(6, path().ecn(EcnFault::Bleach));
@@ -238,7 +240,7 @@ fn a_new_path_is_tested_again() {
         pair.sim
             .change_link(from, to, |link| link.ecn(EcnFault::None));
     }
-    // The client only receives: something must show where it is.
+    // The client only receives, so it must write to reveal its new address.
     pair.sim.with(key, |io| io.write(b"here"));
     let done = pair
         .sim
@@ -247,14 +249,14 @@ fn a_new_path_is_tested_again() {
     assert_eq!(pair.sim.info(sender).expect("open").ecn, EcnState::Capable);
 }
 
-/// Only packets whose congestion somebody answers say that they may be marked.
+/// Packets are sent as ECN-capable only if the congestion controller responds to marks.
 #[test]
 fn who_answers_no_marks_sends_none() {
     for (congestion, marks) in [
         (Congestion::NewReno, true),
         (Congestion::Cubic, true),
         (Congestion::Bbr, false),
-        // On this path it is BBR.
+        // On this path, `Auto` selects BBR.
         (Congestion::Auto, false),
     ] {
         let mut pair = Pair::new(7, path());
@@ -281,7 +283,7 @@ fn who_answers_no_marks_sends_none() {
     }
 }
 
-/// On a short path the default is CUBIC, and marks from its choice on.
+/// On a low-RTT path the default selects CUBIC, and enables ECN from then on.
 #[test]
 fn the_default_marks_where_the_round_trip_is_short() {
     let mut pair = Pair::new(8, path().delay(Duration::from_micros(300)));
@@ -289,8 +291,8 @@ fn the_default_marks_where_the_round_trip_is_short() {
     assert_eq!((info.congestion, info.ecn), ("CUBIC", EcnState::Capable));
 }
 
-/// A box that begins to mark everything in mid-transfer: that is answered as congestion until the window is at its
-/// least and thirty round trips have gone by so; then packets go unmarked, and the path is used again.
+/// A middlebox starts to mark every packet in mid-transfer. The sender treats that as congestion
+/// until it has spent 30 RTTs at the minimum window. It then disables ECN, and its rate recovers.
 #[test]
 fn a_box_that_begins_to_mark_everything_holds_a_transfer_up_for_a_while_only() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {

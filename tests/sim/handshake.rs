@@ -34,7 +34,7 @@ fn nobody_listens_is_refused_in_one_round_trip() {
     assert_eq!(pair.sim.now() - begin, ms(60));
 }
 
-/// H11: two plain connects across, without listeners.
+/// Both hosts connect to each other at the same time, and neither listens.
 #[test]
 fn crossing_connects_without_listeners_are_both_refused() {
     let mut pair = Pair::new(3, Link::new().delay(ms(30)));
@@ -51,7 +51,7 @@ fn crossing_connects_without_listeners_are_both_refused() {
     }
 }
 
-/// H11: simultaneous open gives exactly one connection, whichever message is lost.
+/// A simultaneous open yields exactly one connection, whichever handshake packets are lost.
 #[test]
 fn a_rendezvous_gives_one_connection_whatever_is_lost() {
     let mut cases = 0;
@@ -82,7 +82,7 @@ fn a_rendezvous_gives_one_connection_whatever_is_lost() {
     println!("{cases} simultaneous opens");
 }
 
-/// Drops the datagrams whose bit is set.
+/// Returns a filter that drops the nth datagram if bit n of `mask` is set.
 fn drop_mask(mask: u64) -> impl FnMut(&aqueduct::sim::Passing<'_>) -> Fate {
     move |passing| {
         if passing.index < 64 && mask >> passing.index & 1 == 1 {
@@ -93,7 +93,7 @@ fn drop_mask(mask: u64) -> impl FnMut(&aqueduct::sim::Passing<'_>) -> Fate {
     }
 }
 
-/// H17: 50 connections at 30 % loss both ways, in bursts.
+/// The loss occurs in bursts and in both directions.
 #[test]
 fn fifty_connections_open_at_thirty_percent_loss() {
     for seed in seeds(1, 4) {
@@ -158,7 +158,7 @@ fn connect_fails_at_its_deadline_and_not_before() {
     );
 }
 
-/// H14: dropped while connecting; the late SYNACK finds nobody, and nothing is answered.
+/// The stream is dropped before the SYNACK arrives, and the client does not respond to it.
 #[test]
 fn a_stream_dropped_while_connecting_leaves_nothing_behind() {
     let mut pair = Pair::new(7, Link::new().delay(ms(30)));

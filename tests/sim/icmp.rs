@@ -1,4 +1,4 @@
-//! ICMP port unreachable: a hint that must prove itself.
+//! ICMP port unreachable refuses a new connection, but ends an open one only after confirmation.
 
 use aqueduct::error::CloseReason;
 use aqueduct::sim::Link;
@@ -6,7 +6,7 @@ use aqueduct::sim::apps::{Ending, Transfer};
 
 use crate::{Pair, ms, secs};
 
-/// P08, semantics 11: a closed port refuses at once.
+/// Connecting to a closed port fails in one RTT (docs/SEMANTICS.md, row 11).
 #[test]
 fn a_closed_port_refuses_the_connection() {
     let mut pair = Pair::new(1, Link::new().delay(ms(10)));
@@ -21,7 +21,7 @@ fn a_closed_port_refuses_the_connection() {
     assert_eq!(pair.sim.now() - begin, ms(20));
 }
 
-/// Semantics 25: the peer's process is killed while data is sent to it.
+/// The peer's process is killed during a transfer to it (docs/SEMANTICS.md, row 25).
 #[test]
 fn a_killed_peer_is_found_out_within_a_second() {
     let mut pair = Pair::new(2, Link::new().delay(ms(10)).rate_bits(50_000_000));
@@ -42,7 +42,7 @@ fn a_killed_peer_is_found_out_within_a_second() {
     );
 }
 
-/// P08: a short outage of the peer's port does not end an open connection.
+/// An open connection survives if the peer's port is closed only briefly.
 #[test]
 fn one_port_unreachable_ends_nothing() {
     let mut pair = Pair::new(3, Link::new().delay(ms(10)));
@@ -51,7 +51,7 @@ fn one_port_unreachable_ends_nothing() {
     pair.sim.run_for(ms(500));
     let (client, server) = (pair.client, pair.server);
     let old = pair.sim.address(server);
-    // One datagram meets a closed port: another host's, that has the server's address for an instant.
+    // Give the server's address to a dead host briefly, so that one datagram hits a closed port.
     let ghost = pair.sim.add_host("ghost");
     pair.sim.link(client, ghost, Link::new().delay(ms(10)));
     pair.sim.kill(ghost);

@@ -1,4 +1,4 @@
-//! Silence: idle connections, keep-alive, idle timeout, user timeout.
+//! Idle connections, keep-alive, the idle timeout and the user timeout.
 
 use aqueduct::config::{Config, Keepalive};
 use aqueduct::congestion::Congestion;
@@ -36,7 +36,7 @@ fn without_the_idle_probe_a_connection_sends_nothing_and_costs_no_wakes() {
     assert!(pair.sim.is_delivered(key));
 }
 
-/// P04: a dead peer is found out after idle + count x interval.
+/// A dead peer is detected after `idle + count * interval`.
 #[test]
 fn keepalive_finds_a_dead_peer_and_keeps_a_live_one() {
     let keepalive = Keepalive {
@@ -69,7 +69,8 @@ fn keepalive_finds_a_dead_peer_and_keeps_a_live_one() {
     assert!((secs(6)..=secs(17)).contains(&took), "{took:?}");
 }
 
-/// Whatever the transport itself was asking when the path was cut: the size that the path carries, for one.
+/// Keep-alive works even if the path is cut while another probe, such as an MTU probe, is in
+/// flight.
 #[test]
 fn keepalive_finds_a_peer_that_died_at_any_moment_of_the_beginning() {
     let keepalive = Keepalive {
@@ -106,7 +107,7 @@ fn the_lower_idle_timeout_of_both_sides_holds() {
     assert!(pair.sim.run_until(secs(60), |sim| {
         sim.report(key).failure.is_some() && sim.report(peer).failure.is_some()
     }));
-    // The first to notice says so with a RST, which the other may see before it notices itself.
+    // The side that times out first sends a RST, which may arrive before the other side times out.
     let silent = CloseReason::Idle { after: secs(30) };
     let told = CloseReason::Reset(ResetCode::TIMED_OUT);
     let failures = [key, peer].map(|key| pair.sim.report(key).failure.clone().expect("failed"));
@@ -120,7 +121,7 @@ fn the_lower_idle_timeout_of_both_sides_holds() {
     assert!(pair.sim.now() - begin <= secs(31));
 }
 
-/// L02, P05: data that nobody acknowledges ends the connection at the user timeout.
+/// The connection fails when data stays unacknowledged for the user timeout.
 #[test]
 fn the_user_timeout_ends_a_connection_with_unacknowledged_data() {
     let (mut pair, key) = idle_pair(Config::default().with_user_timeout(Some(secs(45))));

@@ -1,4 +1,4 @@
-//! W13: what held a sender back, and how long.
+//! The `Info::limited_by_*` counters, which record what limited a sender and for how long.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use aqueduct::sim::{Bottleneck, ConnectionKey, Link};
 
 use crate::{Pair, ms, secs};
 
-/// 50 Mbit/s, a round trip of 20 ms, and a queue in which slow start overshoots without a loss.
+/// Returns a path of 50 Mbit/s and 20 ms RTT whose queue absorbs the overshoot of slow start.
 fn path(seed: u64) -> Pair {
     let link = Link::new()
         .rate_bits(50_000_000)
@@ -23,12 +23,12 @@ fn info(pair: &Pair, key: ConnectionKey) -> Info {
     pair.sim.info(key).expect("the connection is there")
 }
 
-/// A part of a time, in thousandths.
+/// Returns `part / whole` in thousandths.
 fn share(part: Duration, whole: Duration) -> u128 {
     part.as_nanos() * 1_000 / whole.as_nanos()
 }
 
-/// All parts of the time since the connection opened; each nanosecond is in one of them.
+/// Returns the four counters, which together cover all the time spent sending.
 fn parts(info: &Info) -> [Duration; 4] {
     [
         info.limited_by_application,
@@ -50,7 +50,7 @@ fn an_application_that_writes_now_and_then_is_what_limits_it() {
     pair.sim.run_for(ms(4_020));
     let info = info(&pair, key);
     println!("{info:?}");
-    // The handshake took a round trip; from then on nothing else ever held it back.
+    // After the handshake, which takes one RTT, only the application limited the sender.
     let life = info.time_sending;
     assert!(life <= secs(4) && life > ms(3_999), "{life:?}");
     assert_eq!(parts(&info), [life, ms(0), ms(0), ms(0)]);
@@ -66,22 +66,22 @@ fn a_reader_that_stalls_is_the_peers_window() {
     let info = info(&pair, key);
     println!("{info:?}");
     assert_eq!(info.limited_by_application, ms(0));
-    // The window takes a few round trips to fill.
+    // The receive window takes a few RTTs to fill.
     assert!(share(info.limited_by_window, info.time_sending) >= 900);
 }
 
-/// Five seconds of a bulk transfer, three after its beginning: limited by cwnd, and by the pacer.
+/// Runs a bulk transfer, and returns how long cwnd and pacing limited it between 3 s and 8 s.
 fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
     pair.listen(|| Transfer::sink().expecting(3));
     let config = Config::default().with_congestion(congestion);
     let app = Transfer::send(u64::MAX / 4).label(3);
     let key = pair.sim.connect(pair.client, pair.server, config, app);
-    // The handshake, and the four round trips in which slow start fills the path.
+    // Covers the handshake and the four RTTs that slow start needs to fill the path.
     pair.sim.run_for(ms(100));
-    // Early flights are spread over a quarter of a round trip each; without pacing this is zero.
+    // Each early flight is paced over a quarter of an RTT. Without pacing this would be zero.
     let paced = info(&pair, key).limited_by_pacing;
     assert!(paced > ms(5), "slow start is paced: {paced:?}");
-    // At first the peer's window is narrow, and widens by and by.
+    // Wait for the peer's receive window to grow.
     pair.sim.run_for(ms(2_900));
     let before = info(&pair, key);
     pair.sim.run_for(secs(5));
@@ -92,7 +92,7 @@ fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
     assert!(cwnd + pacing >= ms(4_950), "{cwnd:?} and {pacing:?}");
     assert!(before.limited_by_pacing > ms(50), "slow start is paced");
     assert_eq!(info.limited_by_application, ms(0));
-    // 50 Mbit/s: what the path delivers is known to within a few percent.
+    // The estimated delivery rate is within a few percent of 50 Mbit/s.
     let rate = info.delivery_rate.expect("a path in full use");
     assert!(
         (5_900_000..=6_400_000).contains(&rate),
@@ -101,14 +101,14 @@ fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
     (cwnd, pacing)
 }
 
-/// A queue that is full gives its acknowledgements as fast as the pacer would let packets go.
+/// With a full queue, ACKs arrive no faster than the pacing rate, so cwnd is the limit.
 #[test]
 fn a_bulk_transfer_that_fills_the_queue_is_limited_by_its_window() {
     let (cwnd, pacing) = bulk(path(3), Congestion::Cubic);
     assert!(cwnd > ms(4_000), "{cwnd:?} and {pacing:?}");
 }
 
-/// Where acknowledgements come in clumps, the pacer spreads what each lets leave, and then the window ends.
+/// When ACKs arrive in bursts, the sender is limited first by pacing and then by cwnd after each.
 #[test]
 fn a_bulk_transfer_is_limited_by_window_and_pacer_of_congestion_control() {
     let mut pair = path(3);
@@ -124,19 +124,20 @@ fn a_bulk_transfer_is_limited_by_window_and_pacer_of_congestion_control() {
     );
 }
 
-/// BBR leaves no queue: what holds it back is the rate of its model.
+/// BBR keeps the queue empty, so its pacing rate is the limit.
 #[test]
 fn a_bulk_transfer_that_follows_a_model_is_limited_by_its_pacer() {
     let (cwnd, pacing) = bulk(path(3), Congestion::Bbr);
     assert!(pacing > ms(4_500), "{cwnd:?} and {pacing:?}");
 }
 
-/// The times of a transfer whose limits follow each other.
+/// The transfer is limited first by the receive window and later by the application.
 #[test]
 fn each_limit_is_blamed_for_its_own_time() {
     let mut pair = path(4);
     pair.listen(|| Transfer::sink().reads_after(secs(2)).expecting(4));
-    // A burst that the window stops until the reader wakes after two seconds, then the rest; then nothing.
+    // The receive window blocks the sender until the reader starts after 2 s. The sender then
+    // finishes and stays idle.
     let key = pair.connect(Transfer::send(3_000_000).label(4).ending(Ending::Stay));
     pair.sim.run_for(ms(1_900));
     let stalled = info(&pair, key);
@@ -147,7 +148,7 @@ fn each_limit_is_blamed_for_its_own_time() {
     assert!(stalled.limited_by_window >= ms(1_500));
     let waited = done.limited_by_window - stalled.limited_by_window;
     assert!(waited <= secs(2), "{waited:?}");
-    // 3 MB take half a second: from some time before 3.5 s to the end there was nothing to send.
+    // 3 MB take 0.5 s, so the sender has been idle since 3.5 s at the latest.
     let idle = done.limited_by_application - stalled.limited_by_application;
     assert!(idle >= ms(6_000), "{idle:?}");
     let sum: Duration = parts(&done).into_iter().sum();

@@ -1,4 +1,5 @@
-//! With default settings, idle connections survive silence and end on proof.
+//! With default settings, an idle connection survives a silent peer, and fails only on evidence
+//! that the peer is gone.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

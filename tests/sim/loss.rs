@@ -1,4 +1,4 @@
-//! Lost datagrams: nothing is missing, and recovery is as fast as it should be.
+//! Packet loss: all data arrives, and recovery takes no longer than expected.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -41,7 +41,7 @@ fn bursts_of_loss_lose_no_byte() {
     }
 }
 
-/// Any single DATA packet of a transfer is lost: it costs at most a probe timeout and a round trip.
+/// Losing any single DATA packet of a transfer costs at most one probe timeout plus one RTT.
 #[test]
 fn one_lost_packet_costs_little_wherever_it_is() {
     let clean = transfer_without(None);
@@ -54,7 +54,7 @@ fn one_lost_packet_costs_little_wherever_it_is() {
     assert!(worst < ms(200), "{worst:?} more than {clean:?}");
 }
 
-/// The time of a transfer whose nth DATA packet is lost.
+/// Returns the duration of a transfer whose `nth` DATA packet is lost.
 fn transfer_without(nth: Option<u64>) -> std::time::Duration {
     let mut pair = Pair::new(1, path());
     let mut seen = 0;
@@ -75,7 +75,7 @@ fn transfer_without(nth: Option<u64>) -> std::time::Duration {
     pair.upload(50_000, secs(30))
 }
 
-/// L06: the first three copies of one piece are lost, under whatever number they go.
+/// The first three transmissions of one stream offset are lost.
 #[test]
 fn a_lost_retransmission_is_found_again() {
     let mut pair = Pair::new(2, path());
@@ -92,12 +92,12 @@ fn a_lost_retransmission_is_found_again() {
         Fate::Pass
     });
     let took = pair.upload(400_000, secs(30));
-    // Three reductions of the window in slow start, and no wait for a probe timeout.
+    // Allows for three window reductions in slow start, but not for a probe timeout.
     assert!(took < ms(1_400), "{took:?}");
 }
 
-/// L11: lost acknowledgements cost little time, and nothing is repeated for their sake. Where slow start overshoots
-/// differs from seed to seed by 150 kB without any lost acknowledgement, so the sums over many seeds are compared.
+/// Lost ACKs cost little time and cause no retransmissions. The overshoot of slow start varies by
+/// 150 kB between seeds even without ACK loss, so the test compares sums over many seeds.
 #[test]
 fn lost_acknowledgements_cost_little() {
     for congestion in [Congestion::Cubic, Congestion::Bbr] {
@@ -117,14 +117,13 @@ fn lost_acknowledgements_cost_little() {
     }
 }
 
-/// The time that forty uploads of 2 MB take together, without a part of their acknowledgements, and the bytes that they
-/// put on the line.
+/// Runs forty uploads of 2 MB with this ACK loss rate, and returns their total time and bytes sent.
 fn forty_uploads(congestion: &Congestion, loss: f64) -> (Duration, u64) {
     let (mut took, mut bytes) = (Duration::ZERO, 0);
     for seed in seeds(1, 40) {
         let mut pair = Pair::new(seed, path());
         let (client, server) = (pair.client, pair.server);
-        // The handshake is another matter.
+        // Start the loss after the handshake.
         pair.sim.after(ms(100), move |sim| {
             sim.change_link(server, client, |link| link.loss(Loss::random(loss)));
         });
@@ -134,7 +133,7 @@ fn forty_uploads(congestion: &Congestion, loss: f64) -> (Duration, u64) {
     (took, bytes)
 }
 
-/// L11: with nine of ten acknowledgements lost a transfer is slow, but it repeats little.
+/// Even with 90% of the ACKs lost, the sender retransmits little.
 #[test]
 fn a_storm_of_lost_acknowledgements_is_no_storm_of_data() {
     let mut pair = Pair::new(3, path());
@@ -147,7 +146,7 @@ fn a_storm_of_lost_acknowledgements_is_no_storm_of_data() {
     assert!(bytes < 2_000_000 * 115 / 100, "{bytes} bytes sent");
 }
 
-/// L11: with nine of ten acknowledgements lost, the sender counts the gaps in their numbers and asks for more.
+/// With 90% of the ACKs lost, the sender sees the gaps in their numbers and requests more ACKs.
 #[test]
 fn nine_of_ten_lost_acknowledgements_cost_at_most_fifteen_percent() {
     let run = |seed: u64, loss: f64| {
@@ -178,7 +177,7 @@ fn nine_of_ten_lost_acknowledgements_cost_at_most_fifteen_percent() {
     }
 }
 
-/// Law: a single lost packet at the tail is there within a probe timeout and a round trip, always.
+/// Losing the last packet of a flight delays it by at most one probe timeout plus one RTT.
 #[test]
 fn a_lost_tail_packet_costs_at_most_a_probe_timeout_and_a_round_trip() {
     for congestion in [
@@ -192,7 +191,7 @@ fn a_lost_tail_packet_costs_at_most_a_probe_timeout_and_a_round_trip() {
     }
 }
 
-/// Flights of several lengths, on paths of several lengths, each without its last packet.
+/// Drops the last packet of flights of several sizes, on paths with several RTTs.
 fn lose_tails(congestion: &Congestion) {
     for packets in [1_u64, 2, 3, 4, 9, 10, 11, 40] {
         for delay in [1, 20, 100] {
@@ -201,7 +200,7 @@ fn lose_tails(congestion: &Congestion) {
                 let mut pair = Pair::new(7, link.delay(ms(delay)));
                 pair.listen(apps::Transfer::sink);
                 let bytes = packets * 1_168;
-                // The stream stays open: no FIN comes to the help of the tail.
+                // Keep the stream open, because a FIN would reveal the tail loss early.
                 let app = apps::Transfer::send(bytes).ending(apps::Ending::Stay);
                 let config = Config::default().with_congestion(congestion.clone());
                 let key = pair.sim.connect(pair.client, pair.server, config, app);
@@ -236,8 +235,8 @@ fn lose_tails(congestion: &Congestion) {
     }
 }
 
-/// What a probe timeout sends asks to be answered at once, be it old bytes or new ones: the next timeout counts on that,
-/// and their intervals are powers of two of one another (RFC 9002 s6.2.1).
+/// Every timeout probe requests an immediate ACK, whether it carries old or new data, because the
+/// next timeout relies on that. The interval between probes doubles (RFC 9002 s6.2.1).
 #[test]
 fn probes_of_a_timeout_ask_for_an_answer_at_once_and_come_in_doubled_intervals() {
     let mut pair = Pair::new(6, path());
@@ -269,7 +268,7 @@ fn probes_of_a_timeout_ask_for_an_answer_at_once_and_come_in_doubled_intervals()
     }
 }
 
-/// L12: 5 s of black hole, 2 s of path, over and over.
+/// The path alternates between a 5 s outage and 2 s of service.
 #[test]
 fn a_path_that_comes_and_goes_is_used_when_it_is_there() {
     let mut pair = Pair::new(
@@ -299,7 +298,7 @@ fn a_path_that_comes_and_goes_is_used_when_it_is_there() {
     println!("1 MB at 2 Mbit/s through a path that is there 2 of 7 s: {took:?}");
 }
 
-/// L18: the acknowledgements at the end of the connection are lost.
+/// Drops every subset of the six packets that the server sends from its FIN on.
 #[test]
 fn lost_acknowledgements_at_the_end_do_not_hang_the_close() {
     for mask in 0..64_u64 {
@@ -318,7 +317,7 @@ fn lost_acknowledgements_at_the_end_do_not_hang_the_close() {
     }
 }
 
-/// L15: the FIN is lost, alone or with data.
+/// The FIN is lost, either alone or together with data.
 #[test]
 fn a_lost_fin_is_sent_again() {
     for (bytes, copies) in [(0, 1), (0, 4), (5_000, 1), (5_000, 4)] {
@@ -336,7 +335,7 @@ fn a_lost_fin_is_sent_again() {
     }
 }
 
-/// Damage of every kind is loss, and nothing else.
+/// A corrupted datagram has the same effect as a lost one.
 #[test]
 fn damaged_datagrams_are_dropped() {
     for seed in seeds(1, 3) {

@@ -1,7 +1,8 @@
-//! The protocol over simulated networks: whole connections, every fault, bytes compared one by one.
+//! End-to-end tests of the protocol over simulated networks with faults. The simulator verifies
+//! every byte that is read.
 //!
-//! A failing test prints its seed; `AQUEDUCT_SEED=<seed> cargo test --test sim <name>` runs that one again.
-//! `AQUEDUCT_SCENARIOS=<count>` lengthens the random part.
+//! A failing test prints its seed. Replay it with `AQUEDUCT_SEED=<seed> cargo test --test sim
+//! <name>`. `AQUEDUCT_SCENARIOS=<count>` sets the number of random scenarios.
 
 mod calls;
 mod clocks;
@@ -68,7 +69,7 @@ impl Pair {
             .connect(self.client, self.server, Config::default(), app)
     }
 
-    /// Runs until both ends of this connection are over.
+    /// Runs until both ends of the connection are closed and released. Fails after `limit`.
     fn run_to_close(&mut self, key: ConnectionKey, limit: Duration) {
         let is_over = |sim: &Sim, key| sim.is_closed(key) && sim.has_left(key);
         let done = self.sim.run_until(limit, |sim| {
@@ -85,20 +86,21 @@ impl Pair {
         }
     }
 
-    /// The server's end of the connection.
+    /// Returns the server's end of the connection.
     fn peer(&self, key: ConnectionKey) -> ConnectionKey {
         self.sim.peer(key).expect("the server accepted it")
     }
 
-    /// A transfer of `bytes` up, checked byte by byte; the time from connecting to the reader's end of stream.
+    /// Uploads and verifies `bytes` bytes, and returns the time from connecting to the reader's
+    /// EOF.
     fn upload(&mut self, bytes: u64, limit: Duration) -> Duration {
         self.upload_by(Congestion::default(), bytes, limit)
     }
 
-    /// The same with an algorithm of one's own choice.
+    /// Like [`Self::upload`], with the given congestion controller.
     fn upload_by(&mut self, congestion: Congestion, bytes: u64, limit: Duration) -> Duration {
         let begin = self.sim.now();
-        // The reader's FIN may be lost many times in a row: neither side gives up.
+        // Disable the user timeout, because the reader's FIN may be lost many times in a row.
         let patient = Config::default().with_user_timeout(None);
         let sink = || apps::Transfer::sink().expecting(5);
         self.sim.listen(self.server, patient, sink);

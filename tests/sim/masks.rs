@@ -1,4 +1,4 @@
-//! Exhaustive faults of a short connection: every set of its first datagrams dropped or doubled.
+//! Drops, duplicates or delays every subset of the first datagrams of a short connection.
 
 use aqueduct::config::Config;
 use aqueduct::sim::apps::Transfer;
@@ -6,8 +6,8 @@ use aqueduct::sim::{Fate, Link, Sim};
 
 use crate::{ms, secs};
 
-/// Connect, 1 KiB up, an answer of 100 bytes, close; what happens to the nth datagram of both directions together
-/// is `fate(n)`.
+/// Connects, sends 1 KiB, receives 100 bytes and closes. Applies `fate(n)` to the nth datagram,
+/// counting both directions together.
 fn short_connection(fate: impl Fn(u64) -> Fate + Clone + 'static) -> Sim {
     let mut sim = Sim::new(1);
     let (client, server) = (sim.add_host("client"), sim.add_host("server"));

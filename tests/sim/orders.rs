@@ -1,10 +1,11 @@
-//! D04: every order in which five segments, and a FIN behind them, can arrive, each with a copy at every place.
+//! Stream reassembly for every arrival order of five segments and a FIN, with duplicates and
+//! overlaps.
 
 use std::fmt::Write;
 
 use aqueduct::sim::script;
 
-/// All orders of `0..count`.
+/// Returns all permutations of `0..count`.
 fn orders(count: usize) -> Vec<Vec<usize>> {
     if count == 0 {
         return vec![Vec::new()];
@@ -20,7 +21,8 @@ fn orders(count: usize) -> Vec<Vec<usize>> {
     all
 }
 
-/// Plays the arrival of five segments of 100 bytes, number 5 being the FIN alone; the packets sent in answer.
+/// Delivers 100-byte segments in `order`, and returns the number of packets sent in response.
+/// Segment 5 is a FIN without data.
 fn arrive(order: &[usize]) -> usize {
     let has_fin = order.contains(&5);
     let mut text = String::from("listen\n0.0 < S\n> SA\n0.1 < P cookie\nignore A\nignore D\n");
@@ -29,7 +31,7 @@ fn arrive(order: &[usize]) -> usize {
         let end = if *segment == 5 { begin } else { begin + 100 };
         let fin = if *segment == 5 { "F" } else { "" };
         let repeated = order[..place].contains(segment);
-        // The copy of a segment is a retransmission under a new number, and then the same datagram again.
+        // A repeated segment is a retransmission, so it gets a new packet number.
         let number = if repeated { 20 + place } else { number };
         let at = 0.2 + 0.001 * place as f64;
         writeln!(
@@ -89,7 +91,7 @@ fn every_order_with_a_copy_at_every_place_gives_the_same_stream() {
     println!("{cases} orders with a copy");
 }
 
-/// D06 and more: every sequence of three pieces of an eight-unit stream, bytes compared.
+/// Delivers every sequence of three ranges of an 80-byte stream, and verifies the bytes read.
 #[test]
 fn every_overlap_of_three_pieces_gives_one_consistent_stream() {
     let pieces: Vec<(usize, usize)> = (0..8)

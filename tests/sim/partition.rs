@@ -1,4 +1,4 @@
-//! Cut paths, in one direction and in both.
+//! Network partitions in one or both directions, and paused hosts.
 
 use std::time::Duration;
 
@@ -96,13 +96,13 @@ fn a_process_that_sleeps_goes_on() {
     }
 }
 
-/// The probe timeout without back-off, from what an end says of itself.
+/// Computes the probe timeout without backoff from the connection's RTT statistics.
 fn probe_timeout(pair: &Pair, key: ConnectionKey) -> Duration {
     let info = pair.sim.info(key).expect("the connection lives");
     info.srtt.expect("measured") + (4 * info.rttvar).max(ms(1)) + Config::default().max_ack_delay()
 }
 
-/// Two ends that ask and answer for ever.
+/// Returns a pair that exchanges requests and responses indefinitely.
 fn talking_pair() -> (Pair, ConnectionKey) {
     let mut pair = Pair::new(1, Link::new().rate_bits(4_000_000).delay(ms(20)));
     let patient = || Config::default().with_user_timeout(None);
@@ -114,7 +114,7 @@ fn talking_pair() -> (Pair, ConnectionKey) {
     (pair, key)
 }
 
-/// What is repeated after a cut has waited for the path, not for the peer: its age is no round trip.
+/// The time that a packet spent waiting for a partition to heal must not become an RTT sample.
 #[test]
 fn the_length_of_a_cut_is_taken_for_no_round_trip() {
     for start in [busy_pair as fn() -> _, talking_pair] {
@@ -129,7 +129,7 @@ fn the_length_of_a_cut_is_taken_for_no_round_trip() {
     }
 }
 
-/// Cuts the path in these directions after `offset` for `time`.
+/// Partitions the given directions for `time`, starting after `offset`, and checks the recovery.
 fn cut_takes_no_sample(
     mut pair: Pair,
     key: ConnectionKey,
@@ -150,8 +150,8 @@ fn cut_takes_no_sample(
     let flows = |sim: &Sim| sim.bytes_delivered() > delivered;
     let case = format!("{directions:?}, {offset:?}, {time:?}");
     assert!(pair.sim.run_until(secs(61), flows), "{case}");
-    // Intervals double: the one that ends the silence is as long as all before it and one more. They begin with the
-    // last packet before the cut, and what the probe brings needs its time, too.
+    // Probe intervals double, so the last one is as long as all earlier ones plus one timeout. Two
+    // more timeouts cover the time before the partition and the probe's own round trip.
     let waited = pair.sim.now() - begin;
     let timeout = before[0].max(before[1]);
     assert!(waited <= time + 3 * timeout, "{case}: {waited:?}");

@@ -1,16 +1,16 @@
-//! The size of datagrams on paths that carry more, less, or another size than before.
+//! Path MTU discovery and black hole detection.
 
 use aqueduct::sim::{Io, Link, Loss, apps};
 
 use crate::{Pair, ms, secs};
 
-/// A link of 20 Mbit/s and 20 ms of round trip that carries datagrams of `mtu` bytes.
+/// Returns a link of 20 Mbit/s and 20 ms RTT that carries datagrams of up to `mtu` bytes.
 fn link(mtu: usize) -> Link {
     let link = Link::new().rate_bits(20_000_000).queue_bytes(200_000);
     link.delay(ms(10)).mtu(mtu)
 }
 
-/// P01: what a long upload finds, on interfaces that take everything.
+/// A long upload discovers the path MTU when the local interface imposes no limit.
 #[test]
 fn every_path_mtu_is_found() {
     for mtu in [1_200, 1_280, 1_400, 1_472, 2_000, 4_352, 8_972] {
@@ -32,7 +32,7 @@ fn every_path_mtu_is_found() {
     }
 }
 
-/// Nobody says so, and the reader waits for at most three probe timeouts.
+/// The MTU drops without any ICMP message. The reader stalls for at most three probe timeouts.
 #[test]
 fn a_path_that_gets_narrow_in_mid_transfer_is_a_short_stall() {
     for mtu in [1_200, 1_280, 1_400] {
@@ -74,7 +74,7 @@ fn a_path_that_gets_narrow_is_found_out_while_small_packets_pass() {
     let mut pair = Pair::new(26, link(1_472));
     let (client, server) = (pair.client, pair.server);
     pair.listen(apps::Transfer::sink);
-    // There is always an acknowledgement, so that no probe timeout expires.
+    // The small datagrams are always acknowledged, so the probe timeout never expires.
     let key = pair.connect(|io: &mut Io<'_>| {
         let _ = io.write(&[7; 4_000]);
         let _ = io.send_datagram(&[7; 100]);
@@ -105,7 +105,7 @@ fn random_loss_is_no_black_hole() {
     }
 }
 
-/// A blackout loses datagrams of all sizes: the size stays.
+/// An outage drops datagrams of all sizes, so it must not lower the path MTU.
 #[test]
 fn a_blackout_is_no_black_hole() {
     for seed in 0..20 {

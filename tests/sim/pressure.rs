@@ -193,7 +193,7 @@ fn every_read_fails_after_an_eviction() {
         }
         for key in evicted {
             let reader = it.sim.peer(key).expect("accepted");
-            // A write takes the error that is reported once.
+            // The write consumes the one-time error, but reads must still fail.
             assert!(it.sim.with(reader, |io| io.write(b"?").is_err()).unwrap());
             let peeked = it.sim.with(reader, |io| io.peek(&mut [0])).unwrap();
             for end in [peeked, it.read(key).1, it.read(key).1] {

@@ -1,5 +1,6 @@
-//! Scenarios drawn at random: paths, faults, applications, congestion control, clocks. Whatever happens, no byte
-//! is lost, doubled, moved or changed, and once the faults are over every connection comes to its end.
+//! Random scenarios that vary the path, faults, applications, congestion control and clocks. No
+//! byte may be lost, duplicated, reordered or corrupted, and every connection must close once the
+//! faults stop.
 
 use std::time::Duration;
 
@@ -17,16 +18,16 @@ use aqueduct_testkit::tier;
 use crate::pressure::{BUDGET, Uploads};
 use crate::{ms, secs};
 
-/// Scenarios of a run; `AQUEDUCT_SCENARIOS` asks for more.
+/// The number of scenarios in the full tier. `AQUEDUCT_SCENARIOS` overrides it.
 const SCENARIOS: u64 = 5_000;
-/// Scenarios run beside each other on so many processors at most.
+/// The maximum number of threads that run scenarios.
 const THREADS_MAX: u64 = 16;
-/// How long faults last; after it the path is clean.
+/// How long the faults last. The path is clean afterwards.
 const FAULTY: Duration = Duration::from_secs(20);
-/// How long a connection may take to open: longer than all faults.
+/// Long enough for a handshake to outlast all faults.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3_000);
 
-/// Something that happens once, in mid flow.
+/// A one-time event during a transfer.
 #[derive(Clone, Copy, Debug)]
 enum Disturbance {
     Partition(Duration),
@@ -36,16 +37,16 @@ enum Disturbance {
     PauseClient(Duration),
     PauseServer(Duration),
     RefuseSends(Duration),
-    /// The path takes smaller datagrams from now on, or larger ones again.
+    /// Sets the path MTU.
     Mtu(usize),
-    /// The path has another rate from now on, so many tenths of the one before.
+    /// Scales the link rate by this many tenths.
     Rate(u64),
-    /// The way is longer from now on.
+    /// Sets the one-way delay.
     Delay(Duration),
     RestartServer,
 }
 
-/// One scenario: all of it follows from the seed.
+/// A scenario, derived entirely from its seed.
 #[derive(Clone, Debug)]
 struct Scenario {
     seed: u64,
@@ -63,16 +64,16 @@ struct Scenario {
     pressure: Option<Uploads>,
 }
 
-/// What is drawn beside the path and the applications.
+/// The congestion control, bottleneck and clock settings of a scenario.
 #[derive(Clone, Debug)]
 struct Conditions {
-    /// Of the client and of the server.
+    /// The controllers of the client and the server.
     congestion: [Congestion; 2],
-    /// What the way up leads through, if anything.
+    /// An optional bottleneck between the client and the server.
     bottleneck: Option<Bottleneck>,
-    /// The way down leads through the same, as in a network of one radio channel.
+    /// Whether both directions share the bottleneck, as on a single radio channel.
     is_half_duplex: bool,
-    /// Steps of both clocks, lateness of all timers.
+    /// The resolution of both hosts' clocks.
     clock_step: Duration,
     timer_lateness: Duration,
 }
@@ -82,7 +83,7 @@ impl Scenario {
         let mut rng = Rng::new(seed, "scenario");
         let clean = clean_link(&mut rng);
         let rate = clean.serialization(1_000_000);
-        // What passes in about ten seconds, at most 400 kB.
+        // Limit the transfer to what the link carries in about 10 s, and to 400 kB.
         let share = secs(10).as_secs_f64() / rate.as_secs_f64().max(0.001);
         let largest = [400_000, 100_000, 20_000, 3_000]
             .into_iter()
@@ -146,7 +147,7 @@ fn conditions(rng: &mut Rng, clean: &Link) -> Conditions {
     }
 }
 
-/// With this probability one of these times.
+/// Returns one of `times` with the given probability, and zero otherwise.
 fn sometimes(rng: &mut Rng, probability: f64, times: &[Duration]) -> Duration {
     if rng.chance(probability) {
         rng.pick(times)
@@ -155,7 +156,7 @@ fn sometimes(rng: &mut Rng, probability: f64, times: &[Duration]) -> Duration {
     }
 }
 
-/// A bottleneck as fast as the link that leads to it, or slower.
+/// Returns a random bottleneck that is no faster than `clean`.
 fn bottleneck(rng: &mut Rng, clean: &Link) -> Bottleneck {
     let megabyte = clean.serialization(1_000_000).as_secs_f64();
     let rate = if megabyte > 0.0 {
@@ -179,7 +180,7 @@ fn bottleneck(rng: &mut Rng, clean: &Link) -> Bottleneck {
     bottleneck
 }
 
-/// A controller of a user who knows better: a window of so many bytes, whatever happens.
+/// A custom congestion controller with a constant window in bytes.
 #[derive(Debug)]
 struct FixedWindow(u64);
 
@@ -275,7 +276,7 @@ fn faulty(rng: &mut Rng, mut link: Link) -> Link {
     }
 }
 
-/// A time whose scale is drawn first.
+/// Picks one of `scales`, and returns a random duration up to it.
 fn up_to_one_of(rng: &mut Rng, scales: &[Duration]) -> Duration {
     let max = rng.pick(scales);
     rng.duration(max)
@@ -284,7 +285,7 @@ fn up_to_one_of(rng: &mut Rng, scales: &[Duration]) -> Duration {
 fn app(rng: &mut Rng, bytes: u64) -> Transfer {
     let mut app = Transfer::send(bytes);
     if rng.chance(0.3) {
-        // Small pieces of a large stream would only cost time.
+        // Use single-byte writes only for short streams, to keep the test fast.
         app = app.writes_of(if bytes < 3_000 {
             1
         } else {
@@ -379,7 +380,7 @@ fn both_ways(sim: &mut Sim, a: HostId, b: HostId, change: impl Fn(Link) -> Link)
     sim.change_link(b, a, &change);
 }
 
-/// What a run of one scenario counts.
+/// Statistics of one or more scenario runs.
 #[derive(Clone, Copy, Default, Debug)]
 struct Tally {
     packets: u64,
@@ -431,11 +432,11 @@ fn run(scenario: &Scenario) -> Tally {
         uploads.check(&sim, host);
     }
     let left = |sim: &Sim| [client, server].map(|host| sim.endpoint_len(host));
-    // I15: what is over is forgotten, TIME_WAIT included.
+    // Both endpoints must free all connection state, including TIME_WAIT.
     if !sim.run_until(FAULTY * 100, |sim| left(sim) == [(0, 0); 2]) {
         sim.fail(&format!("I15: {:?} left\n{scenario:#?}", left(&sim)));
     }
-    // Nothing is left to happen but deadlines that were moved; the last is that of connecting.
+    // Only stale timers remain. The latest of them is the connect timeout.
     if !sim.run_to_end(CONNECT_TIMEOUT * 2) {
         sim.fail(&format!("no end: {sim:?}\n{scenario:#?}"));
     }
@@ -461,12 +462,12 @@ fn listen(
     });
 }
 
-/// Whether the server evicted this connection for lack of memory.
+/// Returns true if the server evicted this connection for lack of memory.
 fn is_evicted(sim: &Sim, key: ConnectionKey) -> bool {
     matches!(sim.report(key).failure, Some(CloseReason::Resources(_)))
 }
 
-/// Links, and what they lead through; clocks.
+/// Sets up the links, the bottleneck and the clocks of both hosts.
 fn connect_hosts(
     sim: &mut Sim,
     client: HostId,
@@ -492,9 +493,9 @@ fn connect_hosts(
     bottleneck
 }
 
-/// The configuration of the client (0) or of the server (1).
+/// Returns the configuration of the client (`end` 0) or the server (`end` 1).
 fn config(scenario: &Scenario, end: usize) -> Config {
-    // Keep-alive lets a side that only receives find out that the other is gone.
+    // Keep-alive lets a side that only receives detect that its peer is gone.
     let keepalive = Keepalive {
         idle: secs(30),
         interval: secs(10),
@@ -513,7 +514,7 @@ fn config(scenario: &Scenario, end: usize) -> Config {
     }
 }
 
-/// Everything that was written was read, where both applications wanted it.
+/// Checks that every error has a cause, and that orderly connections delivered all their data.
 fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
     for &key in keys {
         let report = sim.report(key);
@@ -527,11 +528,11 @@ fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
             continue;
         }
         if report.failure.is_some() {
-            // No error may come from nowhere: an orderly conversation over a path that heals has none, unless
-            // its handshake could not be proved in time.
+            // An orderly connection over a path that heals must not fail, unless its handshake
+            // timed out.
             let explained = !scenario.is_orderly() || report.written + report.read == 0;
-            // Its handshake may take too long: 30 s from the SYNACK to the first word of the server.
-            // A TLS server that gives up says so, with the alert `user_canceled`.
+            // The client allows 30 s between the SYNACK and the server's next packet. A TLS server
+            // that times out sends the alert `user_canceled`.
             let timed_out = matches!(
                 report.failure,
                 Some(CloseReason::TimedOut { .. } | CloseReason::Secure(SecureError::Alert(90)))

@@ -1,4 +1,4 @@
-//! A peer that appears at another address.
+//! Connection migration: the peer's port or IP address changes.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ fn path() -> Link {
         .delay(ms(25))
 }
 
-/// P06: a NAT gives the client another port, again and again.
+/// A NAT repeatedly assigns the client a new port.
 #[test]
 fn an_upload_survives_new_ports() {
     let mut pair = Pair::new(1, path());
@@ -34,7 +34,8 @@ fn an_upload_survives_new_ports() {
     assert!(took < secs(12), "{took:?}");
 }
 
-/// The server sends, so that only what the reader says shows the new port; it asks when data stops in its midst.
+/// The server learns the new port only from the client's packets. The client only reads, so it must
+/// probe when the data stops in mid-transfer.
 #[test]
 fn a_download_survives_new_ports() {
     let mut pair = Pair::new(2, path());
@@ -52,7 +53,7 @@ fn a_download_survives_new_ports() {
     assert_eq!(pair.sim.report(key).read, 6_000_000);
 }
 
-/// A reader whose port changes during the first packets, when nothing flows yet, asks 1.5 seconds later.
+/// If the port changes before data is flowing, the reader probes after 1.5 s.
 #[test]
 fn a_download_survives_a_new_port_at_its_very_beginning() {
     for millis in (50..250).step_by(10) {
@@ -66,7 +67,7 @@ fn a_download_survives_a_new_port_at_its_very_beginning() {
     }
 }
 
-/// A new host address: the old path is dead, so the connection moves after it proved both.
+/// The connection moves to a new IP address once that responds and the old address does not.
 #[test]
 fn a_connection_moves_to_a_new_host_when_the_old_one_is_dead() {
     let mut pair = Pair::new(3, path());
@@ -80,7 +81,7 @@ fn a_connection_moves_to_a_new_host_when_the_old_one_is_dead() {
     assert_eq!(pair.sim.report(pair.peer(key)).failure, None);
 }
 
-/// P07: a copy of an old packet from somewhere else draws nothing there.
+/// Replaying old packets from another address does not redirect any traffic to it.
 #[test]
 fn a_replayed_packet_from_elsewhere_moves_nothing() {
     let mut pair = Pair::new(4, path());
@@ -96,7 +97,7 @@ fn a_replayed_packet_from_elsewhere_moves_nothing() {
         pair.sim
             .run_until(secs(10), |sim| sim.bytes_delivered() == 200_000)
     );
-    // Whatever is still on its way would be the newest, and no copy.
+    // Let all packets arrive first, so that every replayed one is a duplicate.
     pair.sim.run_for(secs(1));
     let thief = pair.sim.add_host("thief");
     pair.sim.link(pair.server, thief, Link::new());
@@ -114,7 +115,8 @@ fn a_replayed_packet_from_elsewhere_moves_nothing() {
     assert!(pair.sim.is_delivered(key));
 }
 
-/// A packet that overtook its original, from elsewhere: the old host answers, so nothing moves.
+/// An attacker's copy of a packet arrives before the original. The old address still responds, so
+/// the connection does not move.
 #[test]
 fn a_raced_packet_from_another_host_does_not_steal_the_stream() {
     let mut pair = Pair::new(5, path());
@@ -134,8 +136,8 @@ fn a_raced_packet_from_another_host_does_not_steal_the_stream() {
     let key = pair.connect(Transfer::sink());
     assert!(pair.sim.run_until(secs(20), |_| taken.borrow().is_some()));
     let bytes = taken.borrow().clone().expect("taken");
-    // Half a millisecond ahead of its original: what it acknowledges has been under way for no less than a round trip of
-    // this path, for a shorter one would be a true measurement of another.
+    // Inject the copy only 0.5 ms ahead of the original. Any earlier, its ACK would yield an RTT
+    // sample far below that of this path.
     pair.sim.run_for(Duration::from_micros(24_500));
     pair.sim.inject(address, pair.server, &bytes);
     pair.run_to_close(key, secs(60));
@@ -151,13 +153,13 @@ fn a_raced_packet_from_another_host_does_not_steal_the_stream() {
     );
 }
 
-/// The longest time without a delivered byte within a second after the client got a new port.
+/// Gives the client a new port, and returns the longest delivery stall in the next second.
 fn gap_after_rebinding(pair: &mut Pair) -> Duration {
     pair.sim.rebind(pair.client);
     gap_from_now(pair)
 }
 
-/// The longest time without a delivered byte in the next second.
+/// Returns the longest delivery stall in the next second.
 fn gap_from_now(pair: &mut Pair) -> Duration {
     let (mut gap, mut since) = (Duration::ZERO, pair.sim.now());
     let mut delivered = pair.sim.bytes_delivered();
@@ -173,7 +175,7 @@ fn gap_from_now(pair: &mut Pair) -> Duration {
     gap
 }
 
-/// Every algorithm, for what an interruption costs.
+/// Returns every built-in congestion controller.
 fn algorithms() -> [Congestion; 4] {
     [
         Congestion::NewReno,
@@ -183,7 +185,7 @@ fn algorithms() -> [Congestion; 4] {
     ]
 }
 
-/// A transfer in either direction, with one algorithm at both ends, for so long; the client's end of it.
+/// Runs an endless upload or download for `time`, and returns the client's end of it.
 fn running(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> ConnectionKey {
     let (client, server) = (pair.client, pair.server);
     let listening = config.clone();
@@ -200,7 +202,7 @@ fn running(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> Con
     key
 }
 
-/// The longest gap after one rebinding, in smoothed round trips of the sender just before it.
+/// Returns the longest stall after one port change, in multiples of the sender's smoothed RTT.
 fn round_trips_lost(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> f64 {
     let key = running(pair, config, upload, time);
     let ends = [key, pair.peer(key)];
@@ -213,7 +215,7 @@ fn round_trips_lost(pair: &mut Pair, config: Config, upload: bool, time: Duratio
     round_trips
 }
 
-/// P06: the stream pauses for two round trips at most, wherever the rebinding falls.
+/// A port change stalls the stream for at most two RTTs, whenever it happens.
 #[test]
 fn a_new_port_costs_at_most_two_round_trips() {
     for congestion in algorithms() {
@@ -232,7 +234,7 @@ fn a_new_port_costs_at_most_two_round_trips() {
     }
 }
 
-/// The same where no queue pads the round trip, and the receiver's window holds the sender back.
+/// The two-RTT bound also holds without queuing delay, when the receive window limits the sender.
 #[test]
 fn a_new_port_costs_at_most_two_round_trips_where_the_window_is_the_limit() {
     for congestion in algorithms() {
@@ -257,9 +259,10 @@ fn a_new_port_costs_at_most_two_round_trips_where_the_window_is_the_limit() {
     }
 }
 
-/// Another address instead of another port is followed only once the old one has had a probe timeout to answer, or
-/// whoever once saw a packet could draw the stream to himself. The receiver asks after a round trip at most; challenge
-/// and probe leave together; then data needs one way.
+/// A new IP address is used only after the old one has had a probe timeout to respond. Otherwise
+/// anyone who has seen a packet could hijack the stream. The receiver probes within one RTT, the
+/// server challenges the new address while it probes the old one, and the data then takes half an
+/// RTT to arrive.
 #[test]
 fn a_new_address_costs_a_download_two_round_trips_and_a_probe_timeout() {
     for congestion in algorithms() {
@@ -280,8 +283,8 @@ fn a_new_address_costs_a_download_two_round_trips_and_a_probe_timeout() {
     }
 }
 
-/// A client gets another port, or another host, while the way to it loses everything for minutes: the server hears it and
-/// is not heard. After sixteen examinations without an answer it never looked there again, and keep-alive ended the connection.
+/// The client's port or IP address changes while the path toward it drops everything for minutes.
+/// The server must keep validating the new address, even after sixteen unanswered attempts.
 #[test]
 fn a_peer_that_was_deaf_for_minutes_is_found_where_it_is_now() {
     let elsewhere = "10.9.9.9:999".parse().expect("an address");
@@ -315,7 +318,7 @@ fn a_peer_that_was_deaf_for_minutes_is_found_where_it_is_now() {
     }
 }
 
-/// Each new port has everything sent again, but what was sent first waits as long as ever.
+/// Each port change retransmits all data in flight, but must not restart the user timeout.
 #[test]
 fn a_deaf_peer_with_ever_new_ports_puts_no_timeout_off() {
     let mut pair = Pair::new(8, path());
@@ -337,7 +340,7 @@ fn a_deaf_peer_with_ever_new_ports_puts_no_timeout_off() {
     assert!(took >= secs(59), "{took:?}");
 }
 
-/// PROBEs that the client sent.
+/// Returns a counter of the PROBE packets that the client sends.
 fn count_probes(pair: &mut Pair) -> Rc<Cell<u64>> {
     let count = Rc::new(Cell::new(0));
     let counted = Rc::clone(&count);
@@ -350,11 +353,11 @@ fn count_probes(pair: &mut Pair) -> Rc<Cell<u64>> {
     count
 }
 
-/// A reader asks only when a flow stops in its midst: nobody is asked about a writer who pauses, a reader who does
-/// not read, or an idle stream, and nothing wakes up for them.
+/// A reader probes only when data stops in mid-transfer. An idle stream, a pausing writer and a
+/// slow reader cause neither probes nor timer wake-ups.
 #[test]
 fn quiet_connections_are_not_asked_about() {
-    // With a window that stays as it is, nobody asks for round trips.
+    // A fixed receive window disables the RTT probes that window tuning needs.
     let config = || {
         Config::default()
             .with_idle_probe(None)
@@ -373,13 +376,13 @@ fn quiet_connections_are_not_asked_about() {
         pair.sim.listen(pair.server, config(), make);
         let probes = count_probes(&mut pair);
         let reader = Transfer::sink().ending(Ending::Stay);
-        // The last one reads a piece at a time, and lets the window close in between.
+        // The last reader reads in small chunks, so its window closes in between.
         let reader = if case == 2 {
             reader.reads_of(1_000).reads_every(secs(3))
         } else {
             reader
         };
-        // The third packet of the handshake is one, where there is nothing to send.
+        // The third handshake packet is a PROBE if there is no data to send, so expect one.
         pair.sim.connect(pair.client, pair.server, config(), reader);
         pair.sim.run_for(secs(50));
         println!("case {case}: {} probes", probes.get());
@@ -392,7 +395,7 @@ fn quiet_connections_are_not_asked_about() {
     }
 }
 
-/// erlang_quic #255: a NAT that gave another port every tenth of a second starved the transfer.
+/// A NAT that changes the port every 100 ms must not starve the transfer (erlang_quic #255).
 #[test]
 fn a_port_for_every_tenth_of_a_second_starves_nobody() {
     for is_upload in [true, false] {

@@ -1,4 +1,4 @@
-//! Datagrams in another order, more than once, or long after their time.
+//! Reordered, duplicated and replayed datagrams.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ fn reordering_by_distance_changes_no_byte() {
     }
 }
 
-/// L04: what arrives two places late is no loss.
+/// A packet that arrives two positions late is not declared lost.
 #[test]
 fn reordering_by_two_places_repeats_nothing() {
     let mut pair = Pair::new(1, path().reorder(0.05, Reorder::Distance(2)));
@@ -67,7 +67,7 @@ fn a_second_of_delay_for_some_is_no_catastrophe() {
     Pair::new(1, link).upload(500_000, secs(600));
 }
 
-/// connections one after another, with every old datagram coming again a second later.
+/// Opens connections one after another, while every datagram is replayed a second later.
 #[test]
 fn old_datagrams_do_not_reach_a_new_connection() {
     let mut pair = Pair::new(9, Link::new().delay(ms(5)));

@@ -1,4 +1,4 @@
-//! A peer that lost its memory.
+//! Peers that restart and lose their connection state.
 
 use aqueduct::config::{Config, Keepalive};
 use aqueduct::error::CloseReason;
@@ -7,7 +7,7 @@ use aqueduct::sim::apps::{Ending, Transfer};
 
 use crate::{Pair, ms, secs};
 
-/// R07: the next packet to a restarted peer draws UNKNOWN, which ends the stream in one round trip.
+/// A restarted peer answers the next packet with UNKNOWN, which fails the stream in one RTT.
 #[test]
 fn a_restarted_peer_is_found_out_in_one_round_trip() {
     let mut pair = Pair::new(1, Link::new().delay(ms(20)));
@@ -28,7 +28,7 @@ fn a_restarted_peer_is_found_out_in_one_round_trip() {
     assert_eq!(pair.sim.now() - begin, ms(40));
 }
 
-/// C18: both ends are restarted, in either order, in mid transfer; a new connection works at once.
+/// One or both hosts restart in mid-transfer. The old connections close, and a new one works.
 #[test]
 fn restarts_in_any_order_leave_no_stuck_stream() {
     for order in 0..4 {
@@ -64,7 +64,8 @@ fn restarts_in_any_order_leave_no_stuck_stream() {
     }
 }
 
-/// A client that restarts behind the same address opens a new connection while the old one still exists there.
+/// A restarted client reconnects from the same address while the server still holds its old
+/// connection.
 #[test]
 fn a_new_incarnation_connects_beside_its_old_connections() {
     let mut pair = Pair::new(5, Link::new().delay(ms(20)));

@@ -1,11 +1,11 @@
-//! What a run of the simulator does with its time, its files and its memory.
+//! The simulator itself: how it advances time, and what it reports as a failure.
 
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Io, Link};
 
 use crate::{Pair, ms, secs};
 
-/// A program that asks for half a second again and again gets on.
+/// `run_until` advances the clock to its limit even if the condition never holds.
 #[test]
 fn a_wait_in_vain_takes_its_time() {
     let mut pair = Pair::new(1, Link::new().delay(secs(1)));
@@ -27,7 +27,8 @@ fn a_run_that_would_never_end_says_so() {
     pair.sim.run_for(secs(1));
 }
 
-/// The protocol needs 548 bytes; an interface that takes less is a path that loses everything.
+/// The protocol needs 548 bytes. A smaller interface MTU stalls the transfer, but violates none of
+/// the simulator's invariants.
 #[test]
 fn an_interface_that_takes_no_packet_is_no_fault_of_the_protocol() {
     let mut pair = Pair::new(3, Link::new().delay(ms(5)));

@@ -1,10 +1,9 @@
-//! State x event: each kind of segment, at each position, with each acknowledgement, in each state. The oracle is
-//! a table from RFC 9293 s3.10.7, RFC 5961 and RFC 1337, in the words of this protocol.
+//! Injects each kind of segment, at each position and with each acknowledgement, in each connection
+//! state. The expected results are adapted from RFC 9293 s3.10.7, RFC 5961 and RFC 1337.
 
 use aqueduct::sim::script;
 
-/// The states, each with the script that leads there. The peer's numbers 0 to 2 are used, its stream is at 100,
-/// ours at 100, of which the peer has acknowledged 50.
+/// Each state with the script that reaches it. `BOTH` stands for the constant of that name.
 const STATES: [(&str, &str); 11] = [
     ("LISTEN", "listen\n"),
     ("SYN_SENT", "connect\n0.0 > S\n0.18..0.22 > S\n"),
@@ -22,15 +21,15 @@ const STATES: [(&str, &str); 11] = [
     ("CLOSED", "BOTH\n0.3 < R pn 9\n"),
 ];
 
-/// Everything before the state itself: opened, 100 bytes each way, half of ours acknowledged.
+/// Opens a connection and sends 100 bytes each way, of which the peer acknowledges 50.
 const BOTH: &str = "listen\nignore A\nignore D\nignore P\n0.0 < S maxdg 1200\n> SA\n0.1 < P cookie\n\
     write 50\nwrite 50\n0.2 < D 0:100 pn 1 ack 0 up 50\nread 100\n";
 
-/// The segments, as a script writes them; POS is where, ACK what is acknowledged.
+/// The segments in script syntax. `POS` is replaced by a range from `POSITIONS`.
 const SEGMENTS: [&str; 8] = ["D POS", "D POS F", "A", "R", "P", "PC", "U", "S"];
 
-/// Positions of data: left of the window, at its left edge, inside, at its right edge, right of it; the last
-/// with a number that is out of reach.
+/// Stream ranges and packet numbers: before the window, at its left edge, inside it, at its right
+/// edge, and beyond it. The last packet number is implausibly far ahead.
 const POSITIONS: [(&str, &str); 5] = [
     ("0:50", "pn 1"),
     ("100:150", "pn 20"),
@@ -39,7 +38,7 @@ const POSITIONS: [(&str, &str); 5] = [
     ("900000:900050", "pn 30000000"),
 ];
 
-/// What is acknowledged: nothing new, all data that was sent, more than was sent, and our FIN, where it was sent.
+/// ACK blocks for nothing new, all data sent, more than was sent, and all data plus the local FIN.
 const ACKS: [&str; 4] = [
     "ack 0 up 50",
     "ack 0-1 up 100",
@@ -48,22 +47,23 @@ const ACKS: [&str; 4] = [
 ];
 const OF_OUR_FIN: usize = 3;
 
-/// The numbers that an UNKNOWN names: acknowledged, in flight, our FIN's, and two that were never sent.
+/// UNKNOWN packets that name an acknowledged packet, one in flight, the local FIN, and two packets
+/// that were never sent.
 const UNKNOWN: [&str; 5] = ["U pn 0", "U pn 1", "U pn 2", "U pn 40", "U pn 160"];
 
-/// Whether a segment ends the connection by right.
+/// Returns true if the segment is allowed to close the connection.
 fn may_end(state: &str, segment: &str, position: usize, ack: usize) -> bool {
     let numbered = segment.starts_with('D') || segment == "P" || segment == "PC";
     let synchronized = !matches!(state, "LISTEN" | "SYN_SENT");
     match segment {
-        // A RST with a new and plausible number; one that echoes a SYN.
+        // A RST is valid if its packet number is new and plausible, or if it echoes a SYN.
         "R" if state == "SYN_RCVD" => position < 4,
         "R" => (1..4).contains(&position) && synchronized || state == "SYN_SENT",
-        // The number of a packet of ours in flight.
+        // An UNKNOWN is valid if it names a packet in flight.
         "U" => position < 3,
-        // The acknowledgement of everything completes LAST_ACK.
+        // Acknowledging the FIN completes LAST_ACK.
         _ if state == "LAST_ACK" && ack == OF_OUR_FIN => true,
-        // A final size that contradicts what came before, or data behind it.
+        // Data after the peer's FIN, or a different final size, is a protocol violation.
         _ if numbered => {
             segment.starts_with('D') && matches!(state, "CLOSE_WAIT" | "CLOSING" | "LAST_ACK")
         }
@@ -71,7 +71,7 @@ fn may_end(state: &str, segment: &str, position: usize, ack: usize) -> bool {
     }
 }
 
-/// States that a state may become by one segment from the peer (RFC 9293 figure 5).
+/// Returns the states that one received segment can lead to (RFC 9293 figure 5).
 fn successors(state: &str) -> &'static [&'static str] {
     match state {
         "SYN_SENT" => &["SYN_RCVD", "ESTABLISHED", "CLOSE_WAIT"],
@@ -84,8 +84,8 @@ fn successors(state: &str) -> &'static [&'static str] {
     }
 }
 
-/// The one right answer, where there is one: the state, and the reply that is owed at once. A core that ignored
-/// every segment would give none of them.
+/// Returns the required next state and immediate reply, if only one outcome is correct. This
+/// catches an implementation that ignores every segment.
 fn must_become(
     state: &'static str,
     segment: &str,
@@ -108,37 +108,37 @@ fn must_become(
         ("SYN_SENT", "R") => Some(("CLOSED", "")),
         ("SYN_RCVD", "R") if position < 4 => Some(("CLOSED", "")),
         _ if !is_connected => None,
-        // RFC 5961 s3: a number just ahead ends the connection, any other changes nothing.
+        // RFC 5961 s3: only a RST with a packet number slightly ahead closes the connection.
         (_, "R") if (1..4).contains(&position) => Some(("CLOSED", "")),
         (_, "R") => Some((state, "")),
-        // The peer has forgotten us: it quotes what is in flight.
+        // An UNKNOWN that names a packet in flight proves that the peer has lost its state.
         (_, "U") if position == 2 && sent_fin && state != "FIN_WAIT_2" => Some(("CLOSED", "")),
         (_, "U") if position == 1 && state != "FIN_WAIT_2" => Some(("CLOSED", "")),
         (_, "U") => Some((state, "")),
-        // What came before is not taken again, and is acknowledged again.
+        // A duplicate is discarded, but acknowledged again.
         _ if is_numbered && position == 0 => Some((state, "A")),
-        // More than 2^24 numbers ahead: no honest sender is, and nothing of it is taken.
+        // A packet more than 2^24 numbers ahead cannot be genuine, and is ignored.
         _ if is_numbered && position == 4 => Some((state, "")),
-        // An acknowledgement of what was never sent changes nothing.
+        // An ACK of packets that were never sent is ignored.
         _ if !is_valid_ack && segment != "S" => Some((state, "")),
-        // Data behind the end of the stream.
+        // Data after the peer's FIN resets the connection.
         _ if is_data && has_peer_fin => Some(("CLOSED", "R")),
         ("LAST_ACK", _) if fin_is_acked => Some(("CLOSED", if is_numbered { answer } else { "" })),
         ("CLOSING", _) if fin_is_acked => Some(("TIME_WAIT", "")),
-        // The FIN at the left edge, all data before it received.
+        // An in-order FIN takes effect immediately.
         ("ESTABLISHED", "D POS F") if position == 1 => Some(("CLOSE_WAIT", "A")),
         ("FIN_WAIT_1", "D POS F") if position == 1 && fin_is_acked => Some(("TIME_WAIT", "A")),
         ("FIN_WAIT_1", "D POS F") if position == 1 => Some(("CLOSING", "A")),
         ("FIN_WAIT_2", "D POS F") if position == 1 => Some(("TIME_WAIT", "A")),
         ("FIN_WAIT_1", _) if fin_is_acked && is_numbered => Some(("FIN_WAIT_2", answer)),
         ("FIN_WAIT_1", _) if fin_is_acked => Some(("FIN_WAIT_2", "")),
-        // Out of order, beyond the window, or a question: the answer must not wait.
+        // Probes, and data that is out of order or beyond the window, need an immediate reply.
         _ if is_numbered => Some((state, answer)),
         _ => Some((state, "")),
     }
 }
 
-/// The state that a script ends in, found by asking for it.
+/// Returns the candidate state that the script ends in, by asserting each one in turn.
 fn state_after(text: &str, candidates: &[&'static str]) -> Result<&'static str, String> {
     let mut last = String::new();
     for candidate in candidates {
@@ -191,7 +191,7 @@ fn one(
         "R" => format!("R {number}"),
         _ => format!("{} {number} {acknowledged}", segment.replace("POS", range)),
     };
-    // Without an id of ours the peer can only make one up.
+    // In these states the peer knows no local connection ID, so it sends a wrong one or garbage.
     let packet = match (state, segment) {
         ("LISTEN", "S") => packet,
         ("LISTEN", "R") => "R cid wrong".to_owned(),
@@ -229,7 +229,7 @@ fn one(
             .map(|_| ())
             .unwrap_or_else(|failure| panic!("{state}, {segment}: {failure}\n{script}"));
     }
-    // What is no data with a FIN never ends the peer's half.
+    // Only a FIN may close the peer's direction of the stream.
     let has_fin = segment.ends_with('F');
     if !has_fin {
         let closed = ["CLOSE_WAIT", "CLOSING", "TIME_WAIT"];

@@ -1,4 +1,4 @@
-//! Traces: what they say is what happened, and taking them changes nothing.
+//! qlog traces are accurate, and recording them does not change the connection's behavior.
 
 #![expect(
     clippy::unwrap_used,
@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::{Pair, ms, secs};
 
-/// Written to by several traces; each in one piece.
+/// An in-memory trace output that several traces can share.
 #[derive(Clone, Default)]
 struct Memory(Arc<Mutex<Vec<u8>>>);
 
@@ -44,7 +44,7 @@ impl Memory {
     }
 }
 
-/// A trace, record by record: RFC 7464 s2.1 and s2.2.
+/// Parses a JSON text sequence into its records (RFC 7464 s2.1 and s2.2).
 fn records(text: &[u8]) -> Vec<Value> {
     assert_eq!(text.first(), Some(&0x1e), "each record has its separator");
     let records = text[1..].split(|byte| *byte == 0x1e);
@@ -60,7 +60,7 @@ fn named<'r>(records: &'r [Value], name: &str) -> impl Iterator<Item = &'r Value
     records.iter().filter(move |record| record["name"] == *name)
 }
 
-/// Losses, late packets, duplicates, damage: every event that a path can cause.
+/// Returns a link that loses, reorders, duplicates and corrupts packets.
 fn rough() -> Link {
     Link::new()
         .rate_bits(20_000_000)
@@ -79,7 +79,7 @@ struct Run {
     infos: [Info; 2],
 }
 
-/// Sends so many bytes and as many back; stops before the connection is closed.
+/// Starts a transfer of 3 MB each way, and stops while the connection is still open.
 fn run(seed: u64, congestion: Congestion, is_traced: bool) -> Run {
     let mut pair = Pair::new(seed, rough());
     let (client, server) = (Memory::default(), Memory::default());
@@ -109,7 +109,7 @@ fn run(seed: u64, congestion: Congestion, is_traced: bool) -> Run {
     }
 }
 
-/// What the trace says of each sent packet.
+/// The state of a sent packet according to the trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Lot {
     Outstanding,
@@ -127,7 +127,7 @@ fn number(record: &Value) -> Option<u64> {
     number.filter(|_| !has_label)
 }
 
-/// Follows each packet from its sending on: nothing happens to it that cannot.
+/// Returns the size and final state of each sent packet, and checks each state transition.
 fn lots(records: &[Value]) -> BTreeMap<u64, (u64, Lot)> {
     let mut lots = BTreeMap::new();
     for record in records {
@@ -233,7 +233,7 @@ fn a_trace_changes_no_packet() {
     }
 }
 
-/// A disk that is full from the beginning, or soon.
+/// Simulates a disk that is full from the start, or fills up during the transfer.
 #[test]
 fn an_output_that_fails_ends_the_trace_and_nothing_else() {
     struct Full(usize);
@@ -269,7 +269,7 @@ fn an_output_that_fails_ends_the_trace_and_nothing_else() {
     assert_eq!(upload(Config::default().with_traces(unwanted)), plain);
 }
 
-/// From the first packet to the last, each in its place.
+/// Checks the order of the main events, from the handshake to the close.
 #[test]
 fn events_stand_in_the_order_in_which_they_happened() {
     let memory = Memory::default();
@@ -314,7 +314,7 @@ fn events_stand_in_the_order_in_which_they_happened() {
         position("connectivity:connection_closed", &is("trigger", "clean")),
     ];
     assert!(in_order.is_sorted(), "{in_order:?}");
-    // What an acknowledgement does stands behind it.
+    // A loss event follows the ACK that revealed it, with the same timestamp.
     let first_loss = position("recovery:packet_lost", &any);
     let before = events[..first_loss].iter().rev();
     let cause = before
@@ -324,7 +324,8 @@ fn events_stand_in_the_order_in_which_they_happened() {
     assert_eq!(cause["time"], events[first_loss]["time"]);
 }
 
-/// Required by draft-ietf-quic-qlog-main-schema, "QlogFileSeq", "TraceSeq", "CommonFields".
+/// Checks the fields that draft-ietf-quic-qlog-main-schema requires in "QlogFileSeq", "TraceSeq"
+/// and "CommonFields".
 fn header_is_complete(header: &Value) {
     assert_eq!(header["qlog_version"], "0.3");
     assert_eq!(header["qlog_format"], "JSON-SEQ");
@@ -336,7 +337,7 @@ fn header_is_complete(header: &Value) {
     assert!(common["ODCID"].is_string() && common["protocol_type"].is_array());
 }
 
-/// Required by draft-ietf-quic-qlog-quic-events of each event that has its name from there.
+/// Events named after those of draft-ietf-quic-qlog-quic-events have the fields that it requires.
 #[test]
 fn every_event_has_the_fields_that_qlog_requires() {
     let run = run(11, Congestion::Cubic, true);
@@ -398,7 +399,7 @@ fn packet_is_complete(data: &Value) {
     }
 }
 
-/// A run of a thousand connections has no more files open than connections.
+/// A trace is finished when its connection closes, so that long runs do not accumulate open files.
 #[test]
 fn a_trace_is_whole_as_soon_as_its_connection_is_over() {
     let memory = Memory::default();

@@ -1,4 +1,4 @@
-//! Whole transfers over clean paths.
+//! Complete transfers over paths without random loss.
 
 use aqueduct::config::Config;
 use aqueduct::sim::{Link, apps};
@@ -59,7 +59,7 @@ fn requests_take_one_round_trip_each() {
             .run_until(secs(60), |sim| sim.report(key).read == 30_000)
     );
     let took = pair.sim.now() - begin;
-    // One round trip for the handshake, one for each request: no Nagle, no delayed acknowledgement in between.
+    // One RTT for the handshake and one per request, with no Nagle or delayed-ACK stalls.
     assert_eq!(took, ms(50) * 101, "{took:?}");
 }
 
@@ -167,7 +167,7 @@ fn tiny_round_trips_work() {
 
 #[test]
 fn a_round_trip_of_weeks_is_only_slow() {
-    // A timeout of eight weeks of way and more: everything is scaled, nothing overflows.
+    // With an RTT of eight weeks, all timers must scale without overflowing.
     let way = secs(8 * 7 * 24 * 3_600 / 2);
     let mut pair = Pair::new(12, Link::new().delay(ms(1)));
     let patient = || Config::default().with_user_timeout(None);

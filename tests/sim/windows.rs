@@ -1,4 +1,4 @@
-//! Windows and buffers that tune themselves.
+//! Automatic tuning of receive windows and send buffers.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use aqueduct_testkit::tier;
 
 use crate::{Pair, ms, secs};
 
-/// A path of this rate and round trip whose queue takes all that slow start puts into it.
+/// Returns a path with this rate and RTT whose queue absorbs the overshoot of slow start.
 fn long_path(seed: u64, bits: u64, rtt: Duration) -> Pair {
     let link = Link::new()
         .rate_bits(bits)
@@ -22,7 +22,7 @@ fn long_path(seed: u64, bits: u64, rtt: Duration) -> Pair {
     Pair::new(seed, link)
 }
 
-/// Bytes delivered in the second half of `time`, as a share of what the link carries, in thousandths.
+/// Returns the goodput in the second half of `time`, in thousandths of the link rate.
 fn share_of_link(pair: &mut Pair, bits: u64, time: Duration) -> u64 {
     pair.listen(|| Transfer::sink().expecting(4));
     pair.connect(Transfer::send(1 << 40).label(4));
@@ -50,7 +50,7 @@ fn a_long_path_of_500_mbit_is_filled() {
     assert!(share >= 950, "{share}");
 }
 
-/// Tuning is to cost a start nothing: as fast as with windows that are wide from the first byte.
+/// Window tuning delays a transfer by at most one RTT compared with large fixed windows.
 #[test]
 fn a_tuned_start_is_as_fast_as_one_with_wide_windows() {
     let took = |config: Config| {
@@ -76,7 +76,7 @@ fn upload_to(pair: &mut Pair, reader: Transfer) -> ConnectionKey {
     pair.connect(Transfer::send(1 << 40).label(4))
 }
 
-/// The most memory that the receiver holds in this time, looked at every 10 ms.
+/// Returns the receiver's peak memory use during `time`, sampled every 10 ms.
 fn most_held(pair: &mut Pair, key: ConnectionKey, time: Duration) -> usize {
     let mut most = 0;
     let end = pair.sim.now() + time;
@@ -89,7 +89,7 @@ fn most_held(pair: &mut Pair, key: ConnectionKey, time: Duration) -> usize {
     most
 }
 
-/// A reader that takes a tenth of what the link could bring gets no wider window than he had.
+/// The receive window does not grow for a reader that consumes a tenth of the link rate.
 #[test]
 fn a_slow_reader_holds_no_more_than_the_window_it_began_with() {
     let mut pair = long_path(4, 100_000_000, ms(40));
@@ -103,8 +103,9 @@ fn a_slow_reader_holds_no_more_than_the_window_it_began_with() {
     assert!(most <= (256 + 40) << 10, "{most}");
 }
 
-/// A reader that stalls gets what was promised and no more; once he reads fast, the link is filled. BBR empties the queue
-/// for 200 ms in every five seconds, and leaves the path a hundredth.
+/// A stalled reader buffers no more than its initial window, and fills the link once it resumes.
+/// BBR's bound is lower because it drains the queue for 200 ms every 5 s and paces 1% below the
+/// link rate.
 #[test]
 fn a_reader_that_stalls_and_then_hurries_fills_the_link() {
     for (congestion, time, least) in [(Congestion::Cubic, 2, 950), (Congestion::Bbr, 5, 930)] {
@@ -125,13 +126,14 @@ fn a_reader_that_stalls_and_then_hurries_fills_the_link() {
     }
 }
 
-/// A receiver that sends nothing has the handshake's round trip alone, and that was ten times shorter than the path
-/// is now: it finds out by asking.
+/// A receiver that sends no data has only the handshake's RTT sample. When the RTT grows tenfold,
+/// it must probe to measure it again.
 #[test]
 fn a_receiver_learns_that_its_path_has_become_longer() {
     let mut pair = long_path(6, 100_000_000, ms(20));
     pair.listen(|| Transfer::sink().expecting(4));
-    // HyStart++ would take the longer path for a queue, and leave slow start: this is about the other window.
+    // Use NewReno, because CUBIC's HyStart++ would mistake the longer RTT for queuing and leave
+    // slow start. This test is about the receive window.
     let config = Config::default().with_congestion(Congestion::NewReno);
     let app = Transfer::send(1 << 40).label(4);
     let key = pair.sim.connect(pair.client, pair.server, config, app);
@@ -151,7 +153,7 @@ fn a_receiver_learns_that_its_path_has_become_longer() {
     assert!(share >= 950, "{share}");
 }
 
-/// A connection that rests gives its memory back, and its next burst begins with the window of the first.
+/// An idle connection releases its buffers, and its next burst starts from the initial window.
 #[test]
 fn after_a_rest_nothing_is_held_and_the_link_is_filled_again() {
     let mut pair = long_path(7, 100_000_000, ms(100));
@@ -185,8 +187,8 @@ fn after_a_rest_nothing_is_held_and_the_link_is_filled_again() {
     }
 }
 
-/// W11: readers of every pace, over a path that loses and reorders. The simulator checks each ACK block: none takes
-/// back what an earlier one promised.
+/// Runs readers of random speeds over a path with loss and reordering. The simulator checks that no
+/// ACK block moves the right edge of the window back.
 #[test]
 fn no_edge_moves_back_whatever_the_reader_does() {
     let mut widest = 0;
@@ -210,7 +212,7 @@ fn no_edge_moves_back_whatever_the_reader_does() {
             pair.sim.run_for(secs(1));
             let window = pair.sim.info(key).map_or(0, |info| info.window);
             widest = widest.max(window);
-            // The process sleeps now and then: what comes meanwhile comes at once.
+            // Pause the server occasionally, so that it receives packets in bursts.
             let server = pair.server;
             pair.sim.pause(server, ms(pace.below(300)));
         }
@@ -219,7 +221,8 @@ fn no_edge_moves_back_whatever_the_reader_does() {
     assert!(widest > 512 << 10, "some window grew");
 }
 
-/// Twenty applications that never read use up a host's memory. A client who comes then is served.
+/// Twenty connections that are never read exhaust the server's memory. A new client is still
+/// served.
 #[test]
 fn who_never_reads_makes_room_for_who_does() {
     let mut sim = Sim::new(9);
@@ -253,7 +256,8 @@ fn who_never_reads_makes_room_for_who_does() {
     assert!((1..20).contains(&given_up), "{given_up}");
 }
 
-/// Whoever sends them is no stream that stands still, so nobody would be given up for them.
+/// Unread datagrams do not make a connection eligible for eviction, so they must not be able to
+/// exhaust the memory budget.
 #[test]
 fn datagrams_that_nobody_reads_leave_room_for_streams() {
     let mut sim = Sim::new(10);
@@ -276,7 +280,7 @@ fn datagrams_that_nobody_reads_leave_room_for_streams() {
     assert!(sim.is_delivered(key));
 }
 
-/// Nothing leaves in a longer burst than the user said, from the first datagram on and over pauses too.
+/// The configured burst limit holds from the first datagram on, and after idle periods.
 #[test]
 fn a_burst_has_at_most_as_many_datagrams_as_configured() {
     for (most, congestion) in [2, 4, 44].into_iter().flat_map(|most| {

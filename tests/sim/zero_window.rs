@@ -1,4 +1,4 @@
-//! Readers that are slow, or do not read.
+//! Flow control with readers that are slow or stalled.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn pair_with_window(
     (pair, key)
 }
 
-/// W12: the reader stalls for a minute, then reads: every byte, and the sender hears of it in a round trip.
+/// The reader stalls for a minute. New data arrives about one RTT after it resumes.
 #[test]
 fn a_reader_that_stalls_gets_every_byte() {
     let reader = || Transfer::sink().reads_after(secs(60)).expecting(3);
@@ -49,7 +49,7 @@ fn a_reader_that_stalls_gets_every_byte() {
     assert!(pair.sim.is_delivered(key));
 }
 
-/// The update that opens the window is lost: a probe finds out.
+/// The window update is lost, and a zero-window probe recovers it.
 #[test]
 fn a_lost_window_update_is_found_by_a_probe() {
     let reader = || Transfer::sink().reads_after(secs(5)).expecting(3);
@@ -63,7 +63,7 @@ fn a_lost_window_update_is_found_by_a_probe() {
     assert!(pair.sim.is_delivered(key));
 }
 
-/// W05: a window that stays closed for an hour, with a peer that answers, keeps its connection.
+/// A connection survives an hour of zero window as long as the peer acknowledges the probes.
 #[test]
 fn an_hour_of_closed_window_ends_nothing() {
     let reader = || Transfer::sink().reads_after(secs(3_600)).expecting(3);
@@ -79,7 +79,7 @@ fn an_hour_of_closed_window_ends_nothing() {
     assert!(pair.sim.is_delivered(key));
 }
 
-/// W08: a reader that takes single bytes does not draw single bytes.
+/// Silly window avoidance: reading single bytes does not cause single-byte segments.
 #[test]
 fn a_byte_wise_reader_gets_no_tiny_segments() {
     let reader = || Transfer::sink().reads_of(1).reads_every(ms(1)).expecting(3);
@@ -90,7 +90,7 @@ fn a_byte_wise_reader_gets_no_tiny_segments() {
     );
     let data = pair.sim.link_stats(pair.client, pair.server);
     println!("40,000 bytes read one by one: {} datagrams", data.entered);
-    // 28 full segments, and while the window is too small for one, probes that back off anew for each.
+    // Allows for 28 full segments, each preceded by a few window probes.
     assert!(data.entered < 28 * 6, "{} datagrams", data.entered);
     let _ = key;
 }
@@ -115,7 +115,7 @@ fn slow_readers_of_every_kind_get_every_byte() {
     println!("{cases} slow readers");
 }
 
-/// Both sides write 2 MB, and read nothing before so much time has passed.
+/// Starts a connection on which both sides write 2 MB, and read only after `reads_after`.
 fn two_writers(reads_after: Duration) -> (Pair, ConnectionKey) {
     let mut pair = Pair::new(2, Link::new().rate_bits(50_000_000).delay(ms(10)));
     let app = move |mine, theirs| {
@@ -127,7 +127,7 @@ fn two_writers(reads_after: Duration) -> (Pair, ConnectionKey) {
     (pair, key)
 }
 
-/// Neither side reads while both write: buffers fill, nothing is lost, reading frees all.
+/// Both sides write until all buffers are full. The transfer completes once they start reading.
 #[test]
 fn two_writers_that_do_not_read_are_only_slow() {
     let (mut pair, key) = two_writers(secs(10));
@@ -135,7 +135,7 @@ fn two_writers_that_do_not_read_are_only_slow() {
     assert!(pair.sim.is_delivered(key) && pair.sim.is_delivered(pair.peer(key)));
 }
 
-/// ESP-IDF #2425: each side told the other of its closed window, and was answered, without end.
+/// Two zero windows must not cause an endless exchange of ACKs (ESP-IDF #2425).
 #[test]
 fn two_closed_windows_are_quiet() {
     let (mut pair, key) = two_writers(secs(600));
