@@ -1,4 +1,5 @@
-//! Ours and the reference, told the same by a real connection: the windows agree in every round trip.
+//! Feeds a controller and its reference model the same events from a simulated connection, and
+//! compares their windows once per RTT.
 
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::Loss;
@@ -7,13 +8,14 @@ use aqueduct_testkit::{cases, tier};
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 use crate::twin::{Pair, beside};
 
-/// How far ours may be from the twin: so many segments, or this share of the window, whichever is more.
+/// The allowed difference from the reference window: `segments` or `share` of it, whichever is
+/// larger.
 struct Tolerance {
     segments: f64,
     share: f64,
 }
 
-/// Runs one flow for a minute over each pattern of loss; the windows of every round trip.
+/// Runs one flow for a minute with each loss pattern, and compares the windows of every RTT.
 fn compare(choice: &Congestion, tolerance: &Tolerance) {
     let patterns = [
         ("full queues", Loss::None),

@@ -1,4 +1,4 @@
-//! The laws of BBR: how much of a path it fills, how little it queues, what losses cost it, and how it shares.
+//! BBR's link utilization, queuing delay, tolerance of loss, and fairness.
 
 use std::time::Duration;
 
@@ -10,25 +10,25 @@ use aqueduct_testkit::cases;
 use crate::support::{Endless, FlowPlan, Lab, config, drop_tail, jain, mbit, ms, secs};
 use crate::twin::reference_cubic;
 
-/// BBR without the deviations from its draft.
+/// Returns BBR exactly as its draft specifies it, without this crate's deviations.
 fn by_the_draft() -> Congestion {
     Congestion::custom(|setup| Box::new(Bbr::by_the_draft(setup)))
 }
 
-/// What one flow made of a path in the time that counted.
+/// The results of one flow during the measurement period.
 #[derive(Clone, Copy, Debug)]
 struct Outcome {
-    /// Mbit/s that the reader got.
+    /// The rate at the reader, in Mbit/s.
     goodput: f64,
-    /// Share of the bottleneck that was used.
+    /// The utilization of the bottleneck, from 0 to 1.
     used: f64,
-    /// Mean wait in the queue.
+    /// The mean queuing delay.
     wait: Duration,
-    /// Packets lost, of those that left.
+    /// The fraction of sent packets that was lost.
     lost: f64,
 }
 
-/// One flow for `warm` and then for `counted`, with a configuration of its own.
+/// Runs a single flow with `config`, and measures it for `counted` after a warm-up of `warm`.
 fn alone_with(
     lab: &mut Lab,
     plan: FlowPlan,
@@ -53,13 +53,13 @@ fn alone_with(
     outcome
 }
 
-/// One flow of `congestion` over 30 seconds that count, after ten.
+/// Runs a single flow, and measures it for 30 s after a warm-up of 10 s.
 fn alone(lab: &mut Lab, plan: FlowPlan) -> Outcome {
     let config = config(plan.congestion.clone());
     alone_with(lab, plan, config, (secs(10), secs(30)))
 }
 
-/// What of a path BBR, or its draft, uses when packets are lost by chance.
+/// Measures a single flow on a path with random loss.
 fn with_loss(congestion: Congestion, (rate, rtt): (u64, u64), loss: f64) -> Outcome {
     let mut lab = Lab::new(32, drop_tail(mbit(rate), ms(rtt), 1.0));
     println!("{congestion:?}, {rate} Mbit/s, {rtt} ms, loss {loss}:");
@@ -67,7 +67,7 @@ fn with_loss(congestion: Congestion, (rate, rtt): (u64, u64), loss: f64) -> Outc
     alone(&mut lab, plan)
 }
 
-/// Rate, round trip and queue of paths on which one flow is alone.
+/// Paths for a single flow: the rate in Mbit/s, the RTT in ms, and the queue size in BDPs.
 const STEADY: [(u64, u64, f64); 6] = [
     (100, 40, 1.0),
     (100, 40, 5.0),
@@ -77,7 +77,7 @@ const STEADY: [(u64, u64, f64); 6] = [
     (500, 10, 1.0),
 ];
 
-/// What one flow of `congestion` makes of each of these paths, and what half of its round trip is.
+/// Returns the outcome of a single flow on each `STEADY` path, with half of that path's RTT.
 fn steady(congestion: &Congestion) -> Vec<(Outcome, Duration)> {
     let outcome = |(rate, rtt, bdps)| {
         let mut lab = Lab::new(31, drop_tail(mbit(rate), ms(rtt), bdps));
@@ -88,7 +88,7 @@ fn steady(congestion: &Congestion) -> Vec<(Outcome, Duration)> {
     cases(STEADY).map(outcome).collect()
 }
 
-/// One hundredth is the margin of the pacing, two are for looking at the empty path.
+/// The draft leaves 1% of the link unused as a pacing margin, and 2% for ProbeRTT.
 #[test]
 fn a_steady_flow_of_the_draft_fills_its_path() {
     for (got, _) in steady(&by_the_draft()) {
@@ -96,7 +96,8 @@ fn a_steady_flow_of_the_draft_fills_its_path() {
     }
 }
 
-/// Ours sees the path empty without making it so: only the margin is left, and probes use that too.
+/// This crate's BBR measures the minimum RTT without idling the link. Only the pacing margin is
+/// unused, and bandwidth probes use part of that.
 #[test]
 fn a_steady_flow_fills_its_path_and_leaves_the_queue_short() {
     for (got, half) in steady(&Congestion::Bbr) {
@@ -116,11 +117,13 @@ fn losses_of_one_percent_cost_little_more_than_themselves() {
     }
 }
 
-/// The draft's rate falls by the loss rate in every round of Cruise: (1 - (1-p)^N) / (N p) on average over
-/// the N rounds of a cycle. (At 2 % and more its probes end before they have probed, of which this knows nothing.)
-/// Where many rounds fall by much, they fall by less than the model says: a round's rate is the largest of many
-/// samples, and so above their mean. So 30 ms and 1 % give 1.22 times the model: no law here, but a figure that is
-/// not met, in docs/LIMITS.md.
+/// In the draft, the rate falls by the loss rate p in each round of ProbeBW_CRUISE. Over the N
+/// rounds of a cycle it averages (1 - (1-p)^N) / (N p). The model does not apply from 2% loss on,
+/// where bandwidth probes end early.
+///
+/// For large N p the rate falls less than modeled, because each round uses the maximum of its
+/// samples instead of their mean. At 30 ms and 1% the result is 1.22 times the model, so the upper
+/// bound is not checked there. docs/BENCHMARKS.md lists this as a missed goal.
 #[test]
 fn the_draft_to_the_letter_falls_by_the_loss_rate_in_every_round() {
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
@@ -152,7 +155,7 @@ fn lossy_paths_carry_what_they_must() {
     }
 }
 
-/// From the first packet on, as one sees it who transfers over such a path; acknowledgements are lost, too.
+/// Measures from the first packet on, without a warm-up, and with loss in both directions.
 #[test]
 fn a_path_that_loses_one_packet_in_twenty_is_found_at_once() {
     for seed in cases(44..50) {
@@ -168,7 +171,7 @@ fn a_path_that_loses_one_packet_in_twenty_is_found_at_once() {
 
 #[test]
 fn what_the_configuration_tolerates_costs_only_itself() {
-    // What is lost in fact, and the most that may be set, with which the figures over emulated paths are measured.
+    // In thousandths: the actual loss rate, and the maximum setting, which the benchmarks use.
     for tolerance in cases([50, 150]) {
         let mut lab = Lab::new(33, drop_tail(mbit(100), ms(40), 1.0));
         let plan = FlowPlan::new(Congestion::Bbr, ms(40)).loss(Loss::random(0.05));
@@ -178,7 +181,7 @@ fn what_the_configuration_tolerates_costs_only_itself() {
     }
 }
 
-/// From the first packet on, as somebody sees it who pings beside the flow.
+/// Samples the RTT that a concurrent ping would see, from the first packet on.
 #[test]
 fn a_deep_queue_stays_short() {
     let mut lab = Lab::new(34, drop_tail(mbit(100), ms(40), 5.0));
@@ -281,7 +284,8 @@ fn a_path_that_changes_tenfold_is_full_again_after_ten_seconds() {
     }
 }
 
-/// The queue stays as deep as it was: two seconds of the new rate. A flow that does not notice keeps it full.
+/// The queue keeps its size, which is 2 s at the new rate. A flow that misses the change keeps it
+/// full.
 #[test]
 fn a_path_that_becomes_slow_behind_a_deep_queue_is_believed() {
     for (from, to, rtt) in cases([(100, 10, ms(40)), (50, 5, ms(100))]) {
@@ -320,7 +324,7 @@ fn very_long_and_very_short_round_trips_are_filled() {
     }
 }
 
-/// A policer has no queue: what it drops is all that it says.
+/// A policer has no queue, so loss is the only congestion signal.
 #[test]
 fn a_policer_is_obeyed_and_used() {
     for bucket in cases([50_000, 250_000]) {
@@ -343,8 +347,8 @@ fn a_link_that_sends_in_bursts_is_filled() {
     assert!(got.used >= 0.93, "{got:?}");
 }
 
-/// The time of sending is that of leaving: what waited in the host counts for no time of the path, and makes none of its
-/// round trips too short.
+/// Packets are timestamped when they actually leave the host, so a blocked socket must not produce
+/// RTT samples below the path's RTT.
 #[test]
 fn a_host_that_cannot_send_for_a_while_measures_no_shorter_round_trip() {
     let mut lab = Lab::new(45, drop_tail(mbit(50), ms(40), 1.0));
@@ -362,7 +366,7 @@ fn a_host_that_cannot_send_for_a_while_measures_no_shorter_round_trip() {
     assert!(goodput > 0.9 * 50e6, "{goodput}");
 }
 
-/// lsquic #233: where 30 % were lost, BBR carried less than CUBIC.
+/// BBR must not be slower than CUBIC at 30% loss (lsquic #233).
 #[test]
 fn where_much_is_lost_bbr_carries_no_less_than_cubic() {
     for loss in cases([0.2, 0.3]) {

@@ -1,4 +1,4 @@
-//! Flows of ours beside flows of an independent implementation share a bottleneck as equals.
+//! This crate's controllers share a bottleneck equally with the reference implementations.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use aqueduct_testkit::cases;
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 use crate::twin::{reference_cubic, reference_reno};
 
-/// Runs `n` flows of ours beside `n` of the reference, for one minute and then one that counts: what ours got
-/// over what the reference got.
+/// Runs `n` flows of each controller, and returns the goodput of `ours` divided by that of
+/// `reference`. Measures for two minutes after a warm-up of one.
 fn share(ours: &Congestion, reference: &Congestion, n: usize, (rate, rtt, bdps): Path) -> f64 {
     let mut lab = Lab::new(21, drop_tail(mbit(rate), rtt, bdps));
     for number in 0..2 * n {
@@ -30,7 +30,7 @@ fn share(ours: &Congestion, reference: &Congestion, n: usize, (rate, rtt, bdps):
     share
 }
 
-/// Mbit/s, round trip, queue in BDPs.
+/// The rate in Mbit/s, the RTT, and the queue size in bandwidth-delay products.
 type Path = (u64, Duration, f64);
 
 #[test]

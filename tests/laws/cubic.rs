@@ -1,4 +1,4 @@
-//! CUBIC's laws: its response function, and the curve after one loss (RFC 9438).
+//! CUBIC's response function, and its window curve after a loss (RFC 9438).
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use crate::response::Trial;
 use crate::support::{Endless, FlowPlan, Lab, config, ms, secs};
 use crate::twin::reference_cubic;
 
-/// How far the mean window may be from the response function.
+/// The allowed relative error between the mean window and the response function.
 const TOLERANCE: f64 = 0.15;
-/// How far the window may be from the curve, datagrams.
+/// The allowed distance between the window and the cubic curve, in datagrams.
 const CURVE_TOLERANCE: f64 = 1.5;
-/// Bytes of a datagram.
+/// The datagram size in bytes.
 const DATAGRAM: f64 = 1_200.0;
 
-/// RFC 9438 s5: the window that one loss in every 1/p packets leaves; NewReno's if that is more.
+/// Returns the mean window in packets at loss rate `p`, which is at least NewReno's (RFC 9438 s5).
 fn law(p: f64, rtt: Duration) -> f64 {
     let cubic = 1.0538 * (rtt.as_secs_f64() / p).powf(0.75);
     cubic.max((1.5 / p).sqrt())
@@ -31,7 +31,7 @@ fn hold(every: u64, rtt: Duration, expected: f64, packets: u64) {
     assert!((law / expected - 1.0).abs() < 0.01, "{law} is {expected}");
     let trial = |congestion| Trial {
         congestion,
-        // The model of the RFC: the same number of packets between one loss and the next.
+        // The RFC's model assumes a constant number of packets between losses.
         loss: Loss::EveryNth(every),
         rtt,
         first_loss: 2 * law as u64,
@@ -66,7 +66,8 @@ fn one_in_a_hundred_thousand_at_100_ms_leaves_1054_packets() {
     hold(100_000, ms(100), 1_054.0, tier(200_000, 1_500_000));
 }
 
-/// A flow that loses two packets, the second in congestion avoidance; what happened to its window.
+/// Runs a flow that loses two packets, the second in congestion avoidance, and returns the history
+/// of its window.
 fn two_losses(rtt: Duration, first: u64, second: u64, time: Duration) -> Vec<Entry> {
     let (congestion, journal) = journal(Congestion::Cubic);
     let mut lab = Lab::new(9, Bottleneck::new());
@@ -108,7 +109,7 @@ fn after_one_loss_the_window_follows_the_curve() {
         let w_max = entries[at - 1].cwnd as f64 / DATAGRAM;
         let after = entries[at].cwnd as f64 / DATAGRAM;
         assert!((after / w_max - 0.7).abs() < 0.01, "{after} of {w_max}");
-        // The stage begins with the first acknowledgement after recovery (RFC 9438 s4.2).
+        // Congestion avoidance begins with the first ACK after recovery (RFC 9438 s4.2).
         let grows = |entry: &&Entry| matches!(entry.what, What::Ack { growth } if growth > 0);
         let stage: Vec<_> = entries[at..].iter().filter(grows).collect();
         let began = stage[0].at;

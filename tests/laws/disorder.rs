@@ -1,4 +1,4 @@
-//! Packets that overtake each other, or are late together, are not lost: a flow keeps the rate that it has without that.
+//! Reordering and delay spikes are not mistaken for loss, so a flow keeps its rate.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use aqueduct_testkit::cases;
 
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 
-/// The part of the bottleneck that one flow uses, after `start`.
+/// Returns the bottleneck utilization of one flow, measured after a warm-up of `start`.
 fn used(congestion: Congestion, path: Path, disorder: Duration, start: Duration) -> f64 {
     let (rate, rtt) = path;
     let mut lab = Lab::new(81, drop_tail(rate, rtt, 1.0));
@@ -23,10 +23,10 @@ fn used(congestion: Congestion, path: Path, disorder: Duration, start: Duration)
     used
 }
 
-/// Bits a second, round trip.
+/// The rate in bit/s, and the RTT.
 type Path = (u64, Duration);
 
-/// In a machine room a packet overtakes many others, and the time that it takes to do so is a good part of the round trip.
+/// Includes a data center path, where the reordering spans many packets and much of the RTT.
 #[test]
 fn packets_that_overtake_others_cost_no_rate() {
     for (path, disorder) in cases([
@@ -41,7 +41,7 @@ fn packets_that_overtake_others_cost_no_rate() {
     }
 }
 
-/// A satellite, and radio behind it.
+/// Models a satellite link followed by a radio link with jitter.
 #[test]
 fn a_long_and_restless_path_is_used() {
     for congestion in [Congestion::Cubic, Congestion::Bbr] {
@@ -50,7 +50,7 @@ fn a_long_and_restless_path_is_used() {
     }
 }
 
-/// Every two seconds all packets of a tenth of a second are late by more than a round trip, and arrive behind those that follow.
+/// For 100 ms in every 2 s, packets are delayed by more than an RTT, so later ones arrive first.
 #[test]
 fn delays_that_pass_cost_little() {
     let rtt = ms(40);

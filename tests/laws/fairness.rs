@@ -5,7 +5,8 @@ use aqueduct_testkit::cases;
 
 use crate::support::{FlowPlan, Lab, drop_tail, jain, mbit, ms, secs};
 
-/// Starts `n` flows some time apart over one queue of one BDP; Jain's index of their goodputs in the second minute.
+/// Starts `n` staggered flows through a queue of one bandwidth-delay product, and returns Jain's
+/// index of their goodputs in the second minute.
 fn index(seed: u64, congestion: &Congestion, n: u64, per_flow: u64) -> f64 {
     let mut lab = Lab::new(seed, drop_tail(mbit(n * per_flow), ms(40), 1.0));
     for _ in 0..n {
@@ -33,7 +34,7 @@ fn cubic_flows_are_fair() {
     }
 }
 
-/// A flow with a quarter of the other's round trip gets more, but not all.
+/// The flow with a quarter of the RTT gets more bandwidth, but does not starve the other.
 #[test]
 fn a_round_trip_four_times_as_long_leaves_a_share() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {

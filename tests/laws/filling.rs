@@ -1,5 +1,5 @@
-//! A path that loses nothing by chance is full after three seconds, whoever sends and however long its queue is, from one product of rate
-//! and round trip on.
+//! Every controller fills a path without random loss within three seconds, if the queue holds at
+//! least one bandwidth-delay product.
 
 use aqueduct::congestion::Congestion;
 use aqueduct_testkit::cases;

@@ -1,5 +1,5 @@
-//! What `Congestion::Auto` must show to be the default, beyond the laws of BBR and CUBIC: paths that differ from those on
-//! which models are made. Everything counts from the tenth second on.
+//! The default controller, `Congestion::Auto`, on difficult paths: policers, aggregation, extreme
+//! RTTs, rate changes and heavy loss. Throughput is measured after a warm-up of 10 s.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use aqueduct_testkit::cases;
 
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 
-/// The part of `rate` that one flow of the default candidate uses in ten seconds, after the first ten.
+/// Returns the fraction of `rate` that one flow uses during 10 s, after a warm-up of 10 s.
 fn used(lab: &mut Lab, congestion: Congestion, rtt: Duration, rate: u64) -> f64 {
     let name = format!("{congestion:?}");
     lab.start(FlowPlan::new(congestion, rtt));
@@ -36,7 +36,7 @@ fn a_policer_is_used_after_ten_seconds() {
     }
 }
 
-/// gVisor #7406, netbird #6808: behind a shaper each burst that was late counted as lost, and the rate was gone.
+/// Bursts that a traffic shaper delays must not be declared lost (gVisor #7406, netbird #6808).
 #[test]
 fn what_a_link_gathers_is_not_lost_to_those_that_answer_losses() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
@@ -62,7 +62,7 @@ fn a_link_that_aggregates_is_used_after_ten_seconds() {
     }
 }
 
-/// A round trip of one second: ten seconds are nine of them, in which ten packets double to the 520 that 5 Mbit/s hold.
+/// The warm-up leaves nine RTTs, enough for ten packets to double to the 520 that fill 5 Mbit/s.
 #[test]
 fn a_round_trip_of_a_second_is_used_after_ten_seconds() {
     for seed in cases(76..79) {
@@ -77,7 +77,7 @@ fn a_round_trip_of_a_second_is_used_after_ten_seconds() {
     }
 }
 
-/// There it is CUBIC; BBR must do no worse.
+/// `Auto` selects CUBIC at this RTT, and BBR must reach the same utilization.
 #[test]
 fn a_round_trip_of_fifty_microseconds_is_used() {
     let rtt = Duration::from_micros(50);
@@ -94,7 +94,7 @@ fn a_rate_that_changes_tenfold_is_used_after_ten_seconds() {
         for seed in cases(80..84) {
             let mut lab = Lab::new(seed, drop_tail(mbit(from), ms(40), 1.0));
             lab.start(FlowPlan::new(Congestion::Auto, ms(40)));
-            // Where in its cycle it is is another with each seed.
+            // Each seed changes the rate at a different point of BBR's probing cycle.
             lab.run_for(secs(15) + ms(700) * u32::try_from(seed % 4).expect("small"));
             let queue = lab.queue;
             let after = drop_tail(mbit(to), ms(40), 1.0);
@@ -135,8 +135,8 @@ fn its_queue_is_no_longer_than_cubics() {
     }
 }
 
-/// The table of the design has these columns, too. The draft's model stops at the short-term bounds; beyond the loss
-/// threshold (2 %) its probes end early, so that ours is held to the model from below: no less than it, less a tenth.
+/// Uses the BBR draft's loss model from `bbr.rs`. That model does not cover loss above the draft's
+/// 2% threshold, where probes end early, so only a lower bound of 90% of it is checked.
 #[test]
 fn losses_of_two_and_five_percent_cost_no_more_than_the_model_says() {
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
@@ -147,7 +147,7 @@ fn losses_of_two_and_five_percent_cost_no_more_than_the_model_says() {
             let mark = lab.mark();
             lab.run_for(secs(30));
             let model = (1.0 - (1.0 - loss).powf(rounds)) / (rounds * loss);
-            // The link carries 96 of 100 Mbit/s of content.
+            // After headers, the 100 Mbit/s link carries 96 Mbit/s of payload.
             let share = lab.goodput(flow, &mark) / 96e6;
             println!("{rtt} ms, {loss}: share {share:.3}, model {model:.3}");
             assert!(share >= 0.9 * model, "{rtt} ms, {loss}: {share} {model}");

@@ -1,4 +1,4 @@
-//! What interrupts a transfer costs it a known time: a blackout, a path that narrows, a NAT that forgets.
+//! Bounds on the stall that an outage, an MTU reduction or a NAT rebinding causes.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -12,7 +12,7 @@ use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 
 const RTT: Duration = ms(40);
 
-/// The algorithms whose recovery is asked for.
+/// Returns every built-in congestion controller.
 fn algorithms() -> [Congestion; 4] {
     [
         Congestion::NewReno,
@@ -22,7 +22,7 @@ fn algorithms() -> [Congestion; 4] {
     ]
 }
 
-/// A flow that has been running for some time, over 20 Mbit/s and 40 ms.
+/// Runs one flow for `time` over a path of 20 Mbit/s and 40 ms RTT.
 fn running(seed: u64, congestion: Congestion, time: Duration) -> Lab {
     let mut lab = Lab::new(seed, drop_tail(mbit(20), RTT, 1.0));
     lab.start(FlowPlan::new(congestion, RTT));
@@ -30,7 +30,7 @@ fn running(seed: u64, congestion: Congestion, time: Duration) -> Lab {
     lab
 }
 
-/// The directions that a blackout cuts: there, back, both.
+/// Whether an outage cuts the forward path and the return path.
 const CUTS: [(bool, bool); 3] = [(true, false), (false, true), (true, true)];
 
 #[test]
@@ -46,7 +46,8 @@ fn after_a_blackout_of_five_seconds_data_flows_within_one_probe_interval() {
     }
 }
 
-/// Cuts the path for five seconds; how long after its end the reader got something, and the probe interval in which it ended.
+/// Cuts the path for 5 s. Returns the time from healing until the reader gets data, and the probe
+/// interval at the moment of healing.
 fn blackout(congestion: Congestion, cut: (bool, bool), offset: Duration) -> (Duration, Duration) {
     let mut lab = running(31, congestion, secs(5) + offset);
     let (sender, receiver) = (lab.flows[0].sender, lab.flows[0].receiver);
@@ -58,7 +59,7 @@ fn blackout(congestion: Congestion, cut: (bool, bool), offset: Duration) -> (Dur
     }
     lab.run_for(secs(5));
     let end = lab.sim.now();
-    // Timeouts double (RFC 9002 s6.2.1).
+    // The probe timeout doubles each time that it expires (RFC 9002 s6.2.1).
     let interval = lab.probe_timeout(0) * (1 << lab.info(0).pto_count);
     lab.sim.heal(sender, receiver);
     let before = lab.read(0);
@@ -82,8 +83,9 @@ fn a_path_that_narrows_to_1280_stalls_for_three_probe_timeouts_at_most() {
     }
 }
 
-/// Narrows the path to 1,280 bytes of IPv6, 1,232 of UDP payload: the time from the last datagram that the window
-/// let leave until the reader had data again, the time without data for the reader, and the probe timeout before.
+/// Lowers the MTU to 1,280 bytes, which leaves 1,232 bytes of UDP payload over IPv6. Returns the
+/// time from when the sender stalls until the reader gets data again, the reader's longest stall,
+/// and the probe timeout before the change.
 fn narrowing(congestion: Congestion, offset: Duration) -> (Duration, Duration, Duration) {
     let mut lab = running(32, congestion, secs(5) + offset);
     assert!(lab.info(0).path_mtu > 1_232, "{:?}", lab.info(0));

@@ -1,4 +1,4 @@
-//! A controller of the crate that writes down what happens to it.
+//! A wrapper that records the window of a built-in controller after each event.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use aqueduct::congestion::{
 };
 use aqueduct::time::Time;
 
-/// What happened, and the window after it, bytes.
+/// An event, and the congestion window in bytes after it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
     pub(crate) at: Time,
@@ -18,13 +18,13 @@ pub(crate) struct Entry {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum What {
-    /// Something was acknowledged; so many bytes let the window grow.
+    /// An ACK arrived, of which `growth` bytes count toward window growth.
     Ack { growth: u64 },
     /// The window was reduced.
     Congestion,
 }
 
-/// What was written down, oldest first.
+/// The recorded events, oldest first.
 pub(crate) type Journal = Arc<Mutex<Vec<Entry>>>;
 
 #[derive(Debug)]
@@ -33,7 +33,7 @@ struct Writer {
     journal: Journal,
 }
 
-/// `choice`, and the journal of its next flow.
+/// Wraps `choice` in a recorder, and returns it with the log that it writes to.
 pub(crate) fn journal(choice: Congestion) -> (Congestion, Journal) {
     let journal = Journal::default();
     let kept = Arc::clone(&journal);

@@ -1,4 +1,4 @@
-//! The laboratory itself is right: rates, delays and shares are those that were asked for.
+//! Checks that the test harness in `support` produces and measures the configured rates and delays.
 
 use aqueduct::congestion::Congestion;
 
@@ -26,7 +26,7 @@ fn a_single_flow_fills_the_bottleneck_and_is_metered() {
     );
     assert!(goodput > 17e6 && goodput < 20e6, "{goodput}");
     assert!(meter.utilisation() > 0.9 && meter.utilisation() <= 1.0);
-    // What passes is what the reader gets, headers and a few repeated bytes aside.
+    // The link's throughput exceeds the goodput only by headers and a few retransmissions.
     assert!(meter.rate() * 8.0 / goodput < 1.08);
     assert!(
         meter.longest_delay() <= ms(40),

@@ -1,4 +1,4 @@
-//! The default controller tells random loss from congestion.
+//! The default controller distinguishes random loss from congestion.
 
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss};

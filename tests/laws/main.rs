@@ -1,7 +1,8 @@
-//! The laws of congestion control: long simulated flows, measured against formulas and against independent
-//! implementations. Each law states its tolerance.
+//! Congestion control tests. Long simulated flows are compared with formulas and with independent
+//! reference implementations, each within a stated tolerance.
 //!
-//! A failing law prints its seed; `AQUEDUCT_SEED=<seed> cargo test --test laws <name>` runs that one again.
+//! A failing test prints its seed. Replay it with `AQUEDUCT_SEED=<seed> cargo test --test laws
+//! <name>`.
 
 mod agreement;
 mod bbr;

@@ -9,17 +9,17 @@ use crate::response::Trial;
 use crate::support::ms;
 use crate::twin::reference_reno;
 
-/// How far the mean window may be from the law.
+/// The allowed relative error between the mean window and the response function.
 const TOLERANCE: f64 = 0.10;
-/// The least share of the window that a round trip acknowledges: the rest of a datagram stays unused, and what
-/// acknowledgements wait makes round trips longer.
+/// The minimum fraction of the window that is acknowledged per RTT. It is below 1 because only
+/// whole datagrams are sent, and delayed ACKs lengthen the RTT.
 const USED: f64 = 0.92;
 
 fn law(p: f64) -> f64 {
     (1.5 / p).sqrt()
 }
 
-/// Measures with one packet lost of every `every`, in one pattern or the other.
+/// Checks the mean window when one in `every` packets is lost, periodically or at random.
 fn hold(every: u64, packets: u64) {
     for rtt in cases([10, 50, 200]) {
         for loss in cases([Loss::EveryNth(every), Loss::random(1.0 / every as f64)]) {
@@ -32,7 +32,7 @@ fn hold(every: u64, packets: u64) {
                 packets,
             };
             let ours = trial(Congestion::NewReno).run(3);
-            // The law at the loss that there was: chance is not what is tested.
+            // Use the measured loss rate, so that sampling noise does not affect the result.
             let expected = law(ours.loss);
             println!(
                 "{loss:?}, {rtt} ms: window {:.2} ({:+.1} %), used {:.2}",

@@ -1,4 +1,4 @@
-//! How large a window a share of lost packets leaves: the response function of an algorithm.
+//! Measures a controller's response function: its mean window at a given loss rate.
 
 use std::time::Duration;
 
@@ -8,34 +8,35 @@ use aqueduct::wire::Kind;
 
 use crate::support::{Endless, FlowPlan, Lab, config};
 
-/// Bytes of every datagram.
+/// The datagram size in bytes.
 const DATAGRAM: u16 = 1_200;
-/// Looks at the window in a round trip.
+/// How often the window is sampled per RTT.
 const LOOKS: u32 = 7;
 
-/// A flow on a path without a bound of rate that loses packets.
+/// A flow over a lossy path with unlimited bandwidth.
 #[derive(Clone, Debug)]
 pub(crate) struct Trial {
     pub(crate) congestion: Congestion,
     pub(crate) loss: Loss,
     pub(crate) rtt: Duration,
-    /// The first packet that is lost: slow start ends near the window to be expected, not far above it.
+    /// The index of a packet that is always dropped, so that slow start ends near the expected
+    /// window.
     pub(crate) first_loss: u64,
-    /// Packets after which the measurement begins.
+    /// The number of packets acknowledged before the measurement begins.
     pub(crate) warm_up: u64,
-    /// Packets of the measurement.
+    /// The number of packets acknowledged during the measurement.
     pub(crate) packets: u64,
 }
 
-/// What was measured, in packets.
+/// The results of a trial.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Response {
-    /// The mean of the congestion window over time.
+    /// The mean congestion window over time, in packets.
     pub(crate) window: f64,
-    /// Packets acknowledged in a round trip: less than the window, by the pause after each loss and the delay
-    /// of acknowledgements.
+    /// Packets acknowledged per RTT. This is less than the window, because ACKs are delayed and the
+    /// sender pauses after each loss.
     pub(crate) used: f64,
-    /// The share of packets that was lost.
+    /// The fraction of packets that was lost.
     pub(crate) loss: f64,
 }
 

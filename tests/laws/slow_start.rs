@@ -1,4 +1,4 @@
-//! Slow start doubles: after n round trips IW (2^n - 1) bytes are acknowledged.
+//! Slow start doubles the window each RTT, so n RTTs deliver 2^n - 1 initial windows.
 
 use std::time::Duration;
 
@@ -8,30 +8,30 @@ use aqueduct_testkit::cases;
 
 use crate::support::{Endless, Sink, config, ms};
 
-/// Bytes of a datagram: thirteen of them are the initial window.
+/// The datagram size in bytes. The initial window holds thirteen such datagrams.
 const DATAGRAM: u16 = 1_200;
 const INITIAL: u64 = 13;
-/// Datagrams that the pacer lets go at once.
+/// The number of datagrams that the pacer releases at once.
 const QUANTUM: u64 = 8;
 
-/// Packets acknowledged in the first round trips, from the first packet of data on.
+/// Returns the total number of packets acknowledged after each RTT, from the first DATA packet on.
 fn acked_by_round(congestion: &Congestion, rtt: Duration, rounds: u32) -> Vec<u64> {
     let mut sim = Sim::new(aqueduct::sim::seed(4));
     let (client, server) = (sim.add_host("client"), sim.add_host("server"));
     sim.link(client, server, Link::new().delay(rtt / 2));
-    // The law is about the window: acknowledgements do not wait.
+    // Minimize the ACK delay, so that only the window limits the sender.
     let config = config(congestion.clone())
         .with_udp_payload_max(DATAGRAM)
         .with_max_ack_delay(ms(1));
-    // The side that accepts sends: its first packet is one of data, and the initial window is all data.
+    // The server sends, because none of its initial window is spent on handshake packets.
     sim.listen(server, config.clone(), Endless::default);
     let key = sim.connect(client, server, config, Sink::new());
     let accepted = |sim: &Sim| sim.peer(key).and_then(|key| sim.info(key));
     while accepted(&sim).is_none_or(|info| info.bytes_sent == 0) {
         sim.run_for(Duration::from_micros(100));
     }
-    // Pacing spreads what a round trip sends over two thirds of it, and so its acknowledgements: look when all of
-    // them are there and the first of the next round trip are not.
+    // Pacing spreads each flight, and thus its ACKs, over two thirds of an RTT. Sample after the
+    // last ACK of one flight and before the first ACK of the next.
     sim.run_for(rtt - ms(1));
     (0..rounds)
         .map(|_| {

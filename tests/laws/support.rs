@@ -1,9 +1,9 @@
-//! The laboratory: long flows over a bottleneck that they share, and what is measured of them.
+//! The test harness, which runs and measures long flows over a shared bottleneck.
 //!
 //! ```text
-//!   sender 0 --+                                +-- receiver 0    each flow has its own hosts,
-//!              +-- one queue, one rate (queue) --+                round trip and loss; the way
-//!   sender 1 --+                                +-- receiver 1    back is never full
+//!   sender 0 --+                                +-- receiver 0    Each flow has its own hosts,
+//!              +-- one queue, one rate (queue) --+                RTT and loss. The return
+//!   sender 1 --+                                +-- receiver 1    path is never congested.
 //! ```
 #![allow(dead_code, reason = "each law uses its part")]
 
@@ -17,9 +17,9 @@ use aqueduct::sim::{
 };
 use aqueduct::time::Time;
 
-/// Buffers and windows that limit no flow of any law.
+/// A buffer and window size large enough not to limit any flow.
 const BUFFER: u32 = 256 << 20;
-/// The step in which series are sampled where nothing else is said.
+/// The timer granularity of RFC 9002, also used as the default sampling step.
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 pub(crate) const fn ms(millis: u64) -> Duration {
@@ -30,30 +30,30 @@ pub(crate) const fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
 }
 
-/// Bits a second.
+/// Converts Mbit/s to bit/s.
 pub(crate) const fn mbit(megabits: u64) -> u64 {
     megabits * 1_000_000
 }
 
-/// Bytes that a path of this rate and round trip holds.
+/// Returns the bandwidth-delay product (BDP) in bytes.
 pub(crate) fn bdp(rate_bits: u64, rtt: Duration) -> u64 {
     u64::try_from(u128::from(rate_bits) * rtt.as_nanos() / 8_000_000_000).expect("a small product")
 }
 
-/// Jain's index of fairness: 1 if all have the same, 1/n if one has all.
+/// Returns Jain's fairness index, which is 1 for equal shares and 1/n if one flow has everything.
 pub(crate) fn jain(shares: &[f64]) -> f64 {
     let sum: f64 = shares.iter().sum();
     let squares: f64 = shares.iter().map(|share| share * share).sum();
     sum * sum / (shares.len() as f64 * squares)
 }
 
-/// The bottleneck of a standard path: a drop-tail queue of `bdps` times rate times round trip.
+/// Returns a bottleneck with a drop-tail queue of `bdps` bandwidth-delay products.
 pub(crate) fn drop_tail(rate_bits: u64, rtt: Duration, bdps: f64) -> Bottleneck {
     let queue = (bdp(rate_bits, rtt) as f64 * bdps).max(3_000.0) as u64;
     Bottleneck::new().rate_bits(rate_bits).queue_bytes(queue)
 }
 
-/// A configuration in which nothing but congestion control bounds a flow.
+/// Returns a configuration in which only congestion control limits a flow.
 pub(crate) fn config(congestion: Congestion) -> Config {
     Config::default()
         .with_congestion(congestion)
@@ -62,14 +62,14 @@ pub(crate) fn config(congestion: Congestion) -> Config {
         .with_user_timeout(None)
 }
 
-/// Writes for ever, as much as it can, and reads what comes.
+/// An application that writes indefinitely.
 ///
-/// The connection's own send buffer is kept at `BACKLOG` bytes: enough that it is never empty, little
-/// enough that a run stays cheap.
+/// It keeps about `BACKLOG / 2` unsent bytes buffered, which is enough never to starve the sender
+/// and little enough to keep the run cheap.
 #[derive(Debug, Default)]
 pub(crate) struct Endless;
 
-/// Bytes that wait to be sent, beyond those in flight.
+/// Twice the number of unsent bytes above which [`Endless`] stops writing.
 const BACKLOG: u64 = 512 << 10;
 
 impl App for Endless {
@@ -86,15 +86,15 @@ impl App for Endless {
                 Err(_) => return,
             }
         }
-        // A writer is told of room only after it was refused: it looks again by itself, four times as often as
-        // the backlog needs at the present rate.
+        // A writer is woken only after a blocked write, so poll instead. At the current rate, this
+        // wakes four times before the backlog would drain.
         let rate = io.info().pacing_rate.max(1);
         let lasts = Duration::from_micros((BACKLOG / 8).saturating_mul(1_000_000) / rate);
         io.wake_after(lasts.clamp(MILLISECOND, ms(50)));
     }
 }
 
-/// Reads for ever.
+/// An application that reads and discards data until the stream ends.
 #[derive(Debug)]
 pub(crate) struct Sink {
     buffer: Vec<u8>,
@@ -121,18 +121,18 @@ impl App for Sink {
     }
 }
 
-/// What a flow is to be.
+/// The parameters of a flow.
 #[derive(Clone, Debug)]
 pub(crate) struct FlowPlan {
-    /// The algorithm of the sender.
+    /// The sender's congestion controller.
     pub(crate) congestion: Congestion,
-    /// The round trip without queues.
+    /// The RTT without queuing delay.
     pub(crate) rtt: Duration,
     /// Loss before the bottleneck.
     pub(crate) loss: Loss,
-    /// Loss on the way back.
+    /// Loss on the return path.
     pub(crate) loss_back: Loss,
-    /// Packets take up to so much longer on the way, each its own time: the later ones overtake the earlier.
+    /// The maximum random delay added to each packet on the forward path, which reorders packets.
     pub(crate) disorder: Duration,
     /// Whether the flow goes through the bottleneck.
     pub(crate) is_shared: bool,
@@ -166,7 +166,7 @@ impl FlowPlan {
     }
 }
 
-/// One flow at work.
+/// A running flow.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Flow {
     pub(crate) key: ConnectionKey,
@@ -175,7 +175,7 @@ pub(crate) struct Flow {
     pub(crate) started: Time,
 }
 
-/// One look at a flow.
+/// A snapshot of a flow's state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Look {
     pub(crate) at: Time,
@@ -187,18 +187,18 @@ pub(crate) struct Look {
     /// Bytes acknowledged since the beginning.
     pub(crate) acked: u64,
     pub(crate) packets_lost: u64,
-    /// Bytes in the bottleneck's queue, of all flows.
+    /// Bytes of all flows in the bottleneck's queue.
     pub(crate) queued: u64,
 }
 
-/// Bytes that every flow's reader had read at an instant.
+/// The start of a measurement: the time, and how many bytes each receiver had read by then.
 #[derive(Clone, Debug)]
 pub(crate) struct Mark {
     at: Time,
     read: Vec<u64>,
 }
 
-/// Flows over one bottleneck.
+/// A simulation of flows that share one bottleneck.
 #[derive(Debug)]
 pub(crate) struct Lab {
     pub(crate) sim: Sim,
@@ -207,7 +207,7 @@ pub(crate) struct Lab {
 }
 
 impl Lab {
-    /// A bottleneck without flows; the seed is `AQUEDUCT_SEED` where that is set.
+    /// Creates a bottleneck without flows. `AQUEDUCT_SEED` overrides `seed`.
     pub(crate) fn new(seed: u64, bottleneck: Bottleneck) -> Self {
         let mut sim = Sim::new(aqueduct::sim::seed(seed));
         sim.trace_mut().keep(0);
@@ -219,13 +219,13 @@ impl Lab {
         }
     }
 
-    /// Starts a flow now that writes for ever; its number.
+    /// Starts a flow that writes indefinitely, and returns its index.
     pub(crate) fn start(&mut self, plan: FlowPlan) -> usize {
         let config = config(plan.congestion.clone());
         self.start_with(plan, config, Endless)
     }
 
-    /// Starts a flow now with an application and a configuration of one's own; its number.
+    /// Starts a flow with the given configuration and sending application, and returns its index.
     pub(crate) fn start_with(
         &mut self,
         plan: FlowPlan,
@@ -263,14 +263,14 @@ impl Lab {
         self.sim.run_for(time);
     }
 
-    /// What a flow says of itself.
+    /// Returns the statistics of the flow's sender.
     pub(crate) fn info(&self, flow: usize) -> Info {
         self.sim
             .info(self.flows[flow].key)
             .expect("the flow is there")
     }
 
-    /// The instant from which goodput counts; the meter of the queue begins anew, too.
+    /// Starts a measurement period, and resets the queue meter.
     pub(crate) fn mark(&mut self) -> Mark {
         self.sim.reset_queue_meter(self.queue);
         Mark {
@@ -279,27 +279,27 @@ impl Lab {
         }
     }
 
-    /// Bytes that a flow's reader has read.
+    /// Returns the number of bytes that the flow's receiver has read.
     pub(crate) fn read(&self, flow: usize) -> u64 {
         self.sim
             .peer(self.flows[flow].key)
             .map_or(0, |peer| self.sim.report(peer).read)
     }
 
-    /// Bits a second that a flow's reader has read since the mark.
+    /// Returns the flow's goodput since the mark, in bit/s.
     pub(crate) fn goodput(&self, flow: usize, since: &Mark) -> f64 {
         let read = self.read(flow) - since.read.get(flow).copied().unwrap_or(0);
         read as f64 * 8.0 / (self.sim.now() - since.at).as_secs_f64()
     }
 
-    /// The goodput of every flow since the mark.
+    /// Returns the goodput of every flow since the mark, in bit/s.
     pub(crate) fn goodputs(&self, since: &Mark) -> Vec<f64> {
         (0..self.flows.len())
             .map(|flow| self.goodput(flow, since))
             .collect()
     }
 
-    /// How the bottleneck was used since the last mark.
+    /// Returns the bottleneck's statistics since the last mark.
     pub(crate) fn meter(&self) -> QueueMeter {
         self.sim.queue_meter(self.queue)
     }
@@ -319,7 +319,7 @@ impl Lab {
         }
     }
 
-    /// Looks at a flow every `step` for `time`.
+    /// Runs for `time`, and samples the flow every `step`.
     pub(crate) fn series(&mut self, flow: usize, step: Duration, time: Duration) -> Vec<Look> {
         let end = self.sim.now() + time;
         let mut looks = Vec::new();
@@ -330,7 +330,7 @@ impl Lab {
         looks
     }
 
-    /// Looks at a flow once in each of its round trips for `time`.
+    /// Runs for `time`, and samples the flow once per smoothed RTT.
     pub(crate) fn series_by_rtt(&mut self, flow: usize, time: Duration) -> Vec<Look> {
         let end = self.sim.now() + time;
         let mut looks = Vec::new();
@@ -342,8 +342,8 @@ impl Lab {
         looks
     }
 
-    /// The longest time without a byte for a flow's reader, from now on for `time`, exact to a quarter of a
-    /// millisecond; and when it ended.
+    /// Runs for `time`, and returns the length and end of the receiver's longest stall, to within
+    /// 250 µs.
     pub(crate) fn longest_gap(&mut self, flow: usize, time: Duration) -> (Duration, Time) {
         let end = self.sim.now() + time;
         let (mut read, mut since) = (self.read(flow), self.sim.now());
@@ -362,14 +362,14 @@ impl Lab {
         longest
     }
 
-    /// The probe timeout of a flow without back-off (RFC 9002 s6.2.1), from what the connection says of itself.
+    /// Computes the flow's probe timeout without backoff (RFC 9002 s6.2.1).
     pub(crate) fn probe_timeout(&self, flow: usize) -> Duration {
         let info = self.info(flow);
         let delay = Config::default().max_ack_delay();
         info.srtt.unwrap_or_default() + (4 * info.rttvar).max(MILLISECOND) + delay
     }
 
-    /// The mean of the window over the looks of a series, bytes.
+    /// Returns the mean congestion window of the samples, in bytes.
     pub(crate) fn mean_cwnd(looks: &[Look]) -> f64 {
         looks.iter().map(|look| look.cwnd as f64).sum::<f64>() / looks.len() as f64
     }

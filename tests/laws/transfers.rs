@@ -1,5 +1,5 @@
-//! How long a transfer of a size takes, from before the connection opens until its receiver has all of it: what people
-//! notice, and where a start that goes wrong shows.
+//! Transfer completion times, from connecting until the receiver has the last byte. This is the
+//! delay that users notice, and it exposes a slow startup.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ use crate::support::{drop_tail, mbit, ms, secs};
 struct Transfers {
     congestion: Congestion,
     bytes: u64,
-    /// The part of the packets that is lost in each direction.
+    /// The loss rate in each direction.
     loss: f64,
-    /// How late timers fire at most, at both ends.
+    /// The maximum lateness of timers on both hosts.
     late: Duration,
 }
 
 impl Transfers {
-    /// The median time of `count`, each on a path of its own.
+    /// Returns the median time of `count` independent transfers.
     fn median(&self, count: u64) -> Duration {
         let mut times: Vec<_> = seeds(61, count).map(|seed| self.time(seed)).collect();
         times.sort();
@@ -55,7 +55,7 @@ impl Transfers {
     }
 }
 
-/// With the answer that a program waits for, 20 ms more: 0.25, 0.45 and 2.3 seconds.
+/// With 20 ms more for a response, the limits correspond to 0.25, 0.45 and 2.3 s.
 #[test]
 fn one_percent_of_loss_delays_a_transfer_little() {
     for (bytes, count, most) in [
@@ -73,9 +73,9 @@ fn one_percent_of_loss_delays_a_transfer_little() {
     }
 }
 
-/// On a busy machine, or one whose clock moves by 15.6 ms: a rate that is not kept for want of wake-ups must not be
-/// measured as the path's, or BBR paces by it and gets less still. (It took five times as long at 10 ms, and 25 times
-/// at 20 ms.)
+/// Timers fire late on a busy machine, or with a clock resolution of 15.6 ms. BBR must not take the
+/// resulting lower rate for the path's bandwidth, or it paces ever more slowly: the transfer then
+/// takes 5 times as long at 10 ms of lateness, and 25 times as long at 20 ms.
 #[test]
 fn timers_that_are_late_do_not_take_the_rate_away() {
     for congestion in [Congestion::Auto, Congestion::Cubic] {
@@ -96,7 +96,8 @@ fn timers_that_are_late_do_not_take_the_rate_away() {
     }
 }
 
-/// A kernel whose ten segments double without pacing takes 0.17, 0.33 and 1.9 seconds, with the answer. BBR has a head start.
+/// For comparison, unpaced kernel TCP with an initial window of ten segments takes 0.17, 0.33 and
+/// 1.9 s, including the response. BBR's limits are lower because it starts faster.
 #[test]
 fn a_clean_path_brings_a_small_transfer_in_three_flights() {
     for (congestion, most) in [

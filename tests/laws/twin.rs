@@ -1,9 +1,10 @@
-//! Reference implementations of NewReno and CUBIC, written from RFC 5681, RFC 6582, RFC 9002 and RFC 9438 alone, in
-//! floating-point segments as the RFCs have them: slow, short, and independent of the crate's own.
+//! Reference implementations of NewReno and CUBIC, written only from RFC 5681, RFC 6582, RFC 9002
+//! and RFC 9438. Like the RFCs, they count in fractional segments. They share no code with the
+//! crate's controllers.
 //!
-//! Slow start counts bytes (RFC 3465, as RFC 9002 s7.3.1 does), since an acknowledgement may be for many segments.
-//! Both are `Controller`s, so that a reference flow may share a bottleneck with one of ours, and both can be fed
-//! by [`Beside`] with what one of ours is told.
+//! Slow start counts bytes (RFC 3465, RFC 9002 s7.3.1), because one ACK may cover many segments.
+//! Both implement `Controller`, so they can drive a competing flow, or receive the same events as a
+//! built-in controller through [`Beside`].
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use aqueduct::congestion::{
 };
 use aqueduct::time::Time;
 
-/// What both have in common: windows in segments.
+/// The state that both algorithms have. Windows are in segments.
 #[derive(Clone, Copy, Debug)]
 struct Windows {
     mss: f64,
@@ -41,7 +42,7 @@ impl Windows {
         (segments * self.mss) as u64
     }
 
-    /// RFC 5681 s3.1: the window grows by what was acknowledged; returns what is left beyond `ssthresh`.
+    /// Grows the window by `acked` up to `ssthresh`, and returns the excess (RFC 5681 s3.1).
     fn slow_start(&mut self, acked: f64) -> f64 {
         if self.cwnd >= self.ssthresh {
             return acked;
@@ -51,7 +52,7 @@ impl Windows {
         acked - growth
     }
 
-    /// Another segment size; the bytes stay.
+    /// Changes the segment size, and keeps the windows the same in bytes.
     fn resize(&mut self, mtu: u16) {
         let ratio = self.mss / f64::from(mtu);
         self.mss = f64::from(mtu);
@@ -65,7 +66,7 @@ impl Windows {
     }
 }
 
-/// RFC 5681 s3.1, RFC 6582.
+/// The reference NewReno (RFC 5681 s3.1, RFC 6582).
 #[derive(Clone, Debug)]
 pub(crate) struct Reno {
     windows: Windows,
@@ -85,14 +86,15 @@ impl Controller for Reno {
     fn on_ack(&mut self, sample: &AckSample) {
         let acked = self.windows.segments(sample.growth);
         let rest = self.windows.slow_start(acked);
-        // RFC 5681 s3.1 (3): one segment for each window.
+        // RFC 5681 s3.1, equation 3: grow by one segment per window acknowledged.
         self.windows.cwnd += rest / self.windows.cwnd;
     }
 
     fn on_congestion(&mut self, event: &Congested) {
         self.before = Some(self.windows);
         match event.cause {
-            // RFC 9002 s7.3.2 halves the window; RFC 5681 (4) the flight, which fills it here.
+            // RFC 9002 s7.3.2 halves cwnd. RFC 5681 halves the flight size (equation 4), which
+            // equals cwnd in these tests.
             Cause::Loss | Cause::Mark => {
                 self.windows.ssthresh = (self.windows.cwnd / 2.0).max(2.0);
                 self.windows.cwnd = self.windows.ssthresh;
@@ -127,10 +129,10 @@ impl Controller for Reno {
 
 const C: f64 = 0.4;
 const BETA: f64 = 0.7;
-/// RFC 8511 s3: less is given up for a mark than for a loss.
+/// The window is reduced less for an ECN mark than for a loss (RFC 8511 s3).
 const BETA_MARK: f64 = 0.85;
 
-/// RFC 9438.
+/// The reference CUBIC (RFC 9438).
 #[derive(Clone, Debug)]
 pub(crate) struct Cubic {
     windows: Windows,
@@ -161,13 +163,13 @@ impl Cubic {
         }
     }
 
-    /// Slow start ends here without a loss, as HyStart++ wants it: `K` is 0 (RFC 9438 s4.10).
+    /// Ends slow start without a loss, as HyStart++ does, so that `K` is 0 (RFC 9438 s4.10).
     pub(crate) fn leave_slow_start(&mut self) {
         self.windows.ssthresh = self.windows.cwnd;
         self.w_max = self.windows.cwnd;
     }
 
-    /// RFC 9438 s4.2: the stage begins with the first acknowledgement in it.
+    /// Returns the current congestion avoidance stage, which its first ACK starts (RFC 9438 s4.2).
     fn stage(&mut self, now: Time) -> Stage {
         let cwnd = self.windows.cwnd;
         let w_max = self.w_max.max(cwnd);
@@ -219,13 +221,15 @@ impl Controller for Cubic {
             Cause::Mark => BETA_MARK,
             Cause::Loss | Cause::Persistent => BETA,
         };
-        // RFC 9438 s4.7: fast convergence; less than a segment is no difference, as where windows are whole numbers.
+        // RFC 9438 s4.7: fast convergence. Differences below one segment are ignored, as in
+        // implementations with integer windows.
         self.w_max = if cwnd + 1.0 < self.w_max {
             cwnd * (1.0 + beta) / 2.0
         } else {
             cwnd
         };
-        // RFC 9438 s4.6, of the window, as it permits where the flight fills it: here it always does.
+        // RFC 9438 s4.6 allows reducing cwnd instead of the flight size if the window is full, as
+        // it always is in these tests.
         self.cwnd_prior = cwnd;
         self.windows.ssthresh = (cwnd * beta).max(2.0);
         self.windows.cwnd = self.windows.ssthresh;
@@ -245,7 +249,7 @@ impl Controller for Cubic {
     }
 
     fn on_sent(&mut self, sent: &Sent) {
-        // RFC 9438 s5.8: time without anything to send is no time.
+        // RFC 9438 s5.8: idle time does not advance the curve.
         if let (Some(stage), Some(idle)) = (&mut self.stage, sent.idle) {
             stage.began += idle;
         }
@@ -272,31 +276,31 @@ impl Controller for Cubic {
     }
 }
 
-/// A reference flow, for `Config::with_congestion`.
+/// Returns the reference CUBIC, for `Config::with_congestion`.
 pub(crate) fn reference_cubic() -> Congestion {
     Congestion::custom(|setup| Box::new(Cubic::new(setup)))
 }
 
-/// A reference flow, for `Config::with_congestion`.
+/// Returns the reference NewReno, for `Config::with_congestion`.
 pub(crate) fn reference_reno() -> Congestion {
     Congestion::custom(|setup| Box::new(Reno::new(setup)))
 }
 
-/// Windows of ours and of the twin after the same acknowledgement, bytes.
+/// The windows of the built-in and the reference controller after the same ACK, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pair {
     pub(crate) at: Time,
     pub(crate) mss: f64,
     pub(crate) ours: f64,
     pub(crate) twin: f64,
-    /// Reductions so far.
+    /// The number of window reductions so far.
     pub(crate) reductions: u32,
 }
 
-/// What [`Beside`] saw, once in each round trip.
+/// The windows that [`Beside`] records, once per RTT.
 pub(crate) type Log = Arc<Mutex<Vec<Pair>>>;
 
-/// One of ours, which decides, and its twin, which is told the same.
+/// Controls a flow with a built-in controller, and feeds the same events to its reference model.
 #[derive(Debug)]
 struct Beside {
     ours: Algorithm,
@@ -322,7 +326,7 @@ impl Twin {
     }
 }
 
-/// A controller that runs one of ours with the twin beside it, and where it writes both windows.
+/// Pairs `choice` with its reference model, and returns it with the log of both windows.
 pub(crate) fn beside(choice: Congestion) -> (Congestion, Log) {
     let log = Log::default();
     let kept = Arc::clone(&log);
@@ -349,8 +353,8 @@ impl Controller for Beside {
         self.twin.controller().on_ack(sample);
         let has_left = self.ours.ssthresh() != u64::MAX;
         if let Twin::Cubic(cubic) = &mut self.twin {
-            // HyStart++ is not part of RFC 9438: where it ends slow start, the twin follows.
-            // The slower growth before that end is no part of it either.
+            // HyStart++ is not part of RFC 9438, so the reference copies the built-in window during
+            // conservative slow start, and leaves slow start at the same time.
             if self.ours.state() == "conservative slow start" {
                 cubic.windows.cwnd = cubic.windows.segments(self.ours.cwnd());
             }
@@ -415,7 +419,7 @@ impl Controller for Beside {
     }
 }
 
-/// Feeds a controller one round trip of acknowledgements, each for one segment, evenly spread.
+/// Feeds a controller one window of single-segment ACKs, spread evenly over an RTT.
 fn round(controller: &mut dyn Controller, begin: Time, rtt: Duration, mss: u64) {
     let segments = controller.cwnd() / mss;
     for segment in 0..segments {
@@ -439,7 +443,7 @@ fn lose(controller: &mut dyn Controller, now: Time) {
     });
 }
 
-/// RFC 9438 s4.2: W(t) = C (t - K)^3 + W_max, a round trip ahead by design.
+/// The window follows W(t) = C (t - K)^3 + W_max, up to one RTT ahead (RFC 9438 s4.2).
 #[test]
 fn the_reference_follows_the_curve_of_its_rfc() {
     let (mss, rtt) = (1_000, Duration::from_millis(100));
@@ -464,7 +468,7 @@ fn the_reference_follows_the_curve_of_its_rfc() {
     }
 }
 
-/// RFC 5681 s3.1: one segment a round trip, and half of it all at a loss.
+/// The window grows by one segment per RTT, and is halved on loss (RFC 5681 s3.1).
 #[test]
 fn the_reference_of_new_reno_grows_by_a_segment_a_round_trip() {
     let (mss, rtt) = (1_000, Duration::from_millis(100));
