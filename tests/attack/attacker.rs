@@ -1,4 +1,4 @@
-//! A server without sockets, and a peer who writes every packet by hand.
+//! A server without sockets, and a peer that sends crafted packets.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,12 +15,12 @@ use aqueduct::wire::{
     PacketBuilder, PacketNumber, Window, decode,
 };
 
-/// A listening endpoint and its connections, driven by hand.
+/// A listening endpoint and its connections, driven directly by the test.
 pub(crate) struct Server {
     pub(crate) now: Time,
     pub(crate) endpoint: Endpoint,
     pub(crate) connections: BTreeMap<Handle, Connection>,
-    /// Who was given up for lack of memory, and what was said to the peer.
+    /// The connections evicted for lack of memory, each with the packets then sent to its peer.
     pub(crate) evicted: Vec<(Handle, Vec<Vec<u8>>)>,
     config: Arc<Config>,
     batch: Batch,
@@ -32,12 +32,12 @@ impl Server {
         Self::with(config, EndpointConfig::default())
     }
 
-    /// A server whose endpoint is configured too.
+    /// Creates a server with a custom endpoint configuration.
     pub(crate) fn with(config: Config, endpoint: EndpointConfig) -> Self {
         Self::seeded(config, endpoint, 7)
     }
 
-    /// A server that draws other random numbers.
+    /// Creates a server whose random numbers derive from `seed`.
     pub(crate) fn seeded(config: Config, endpoint: EndpointConfig, seed: u64) -> Self {
         let mut key = [7; 32];
         key[..8].copy_from_slice(&seed.to_le_bytes());
@@ -54,7 +54,7 @@ impl Server {
         }
     }
 
-    /// A datagram arrives; what leaves because of it. Then whoever must make room is given up.
+    /// Handles a datagram, performs any pending evictions, and returns the replies to the datagram.
     pub(crate) fn receive(&mut self, from: SocketAddr, datagram: &[u8]) -> Vec<Vec<u8>> {
         let out = self.take(from, datagram);
         while let Some((handle, eviction)) = self.endpoint.poll_eviction_at(self.now) {
@@ -98,7 +98,7 @@ impl Server {
         }
     }
 
-    /// Lets a connection say all it has to say.
+    /// Returns all packets that the connection has ready to send, and handles its events.
     pub(crate) fn drain(&mut self, handle: Handle) -> Vec<Vec<u8>> {
         let mut out = Vec::new();
         let Some(connection) = self.connections.get_mut(&handle) else {
@@ -123,7 +123,8 @@ impl Server {
         out
     }
 
-    /// Moves the time on at once, and fires what is due then: for crowds.
+    /// Advances the clock in one step, and fires each due timer once. This is faster than
+    /// [`Self::advance`] with many connections.
     pub(crate) fn leap(&mut self, by: Duration) {
         self.now += by;
         for handle in self.connections.keys().copied().collect::<Vec<_>>() {
@@ -136,7 +137,7 @@ impl Server {
         }
     }
 
-    /// Moves the time on, and fires what is due; what leaves because of it.
+    /// Advances the clock, fires each timer at its deadline, and returns the packets sent.
     pub(crate) fn advance(&mut self, by: Duration) -> Vec<(Handle, Vec<u8>)> {
         let end = self.now + by;
         let mut out = Vec::new();
@@ -168,22 +169,22 @@ impl Server {
     }
 }
 
-/// A peer whose every packet is written by hand.
+/// A peer whose packets the test builds field by field.
 #[derive(Clone, Debug)]
 pub(crate) struct Attacker {
     pub(crate) addr: SocketAddr,
-    /// The id that the server writes to.
+    /// The attacker's connection ID, to which the server sends.
     pub(crate) cid: ConnectionId,
-    /// The id that it listens to.
+    /// The server's connection ID.
     pub(crate) server_cid: ConnectionId,
-    /// The server's first packet number: an ACK block that names the one before names none.
+    /// The server's first packet number. An ACK of the number before it acknowledges nothing.
     pub(crate) server_first: PacketNumber,
     pub(crate) next: PacketNumber,
     pub(crate) handle: Handle,
 }
 
 impl Attacker {
-    /// An honest handshake, from `addr`, with this receive window.
+    /// Completes a valid handshake from `addr`, advertising the receive window `window`.
     pub(crate) fn open(server: &mut Server, addr: SocketAddr, cid: u64, window: u32) -> Self {
         let cid = ConnectionId::new(cid).expect("not 0");
         let first = PacketNumber::new(1_000);
@@ -226,7 +227,7 @@ impl Attacker {
         attacker
     }
 
-    /// A packet that consumes a number.
+    /// Builds a packet with the next packet number.
     pub(crate) fn numbered(
         &mut self,
         kind: Kind,
@@ -237,7 +238,7 @@ impl Attacker {
         self.with_number(kind, number, fill)
     }
 
-    /// A packet of this number.
+    /// Builds a packet with the given packet number.
     pub(crate) fn with_number(
         &self,
         kind: Kind,
@@ -252,7 +253,7 @@ impl Attacker {
         buffer
     }
 
-    /// A piece of the stream.
+    /// Builds a DATA packet.
     pub(crate) fn data(&mut self, offset: u64, payload: &[u8]) -> Vec<u8> {
         self.numbered(Kind::Data, |packet, _| {
             packet.aux(u16::MAX);
@@ -261,7 +262,7 @@ impl Attacker {
         })
     }
 
-    /// A bare acknowledgement of one packet, as an honest peer may send it.
+    /// Builds an ACK packet that acknowledges only the packet `only`.
     pub(crate) fn ack_one(&self, number: u64, fields: &AckFields, only: PacketNumber) -> Vec<u8> {
         self.with_number(Kind::Ack, self.next, |packet, _| {
             packet.offset(number);
@@ -269,7 +270,7 @@ impl Attacker {
         })
     }
 
-    /// A bare acknowledgement of everything up to a packet.
+    /// Builds an ACK packet that acknowledges every packet up to `to`.
     pub(crate) fn ack(&self, number: u64, fields: &AckFields, to: PacketNumber) -> Vec<u8> {
         self.with_number(Kind::Ack, self.next, |packet, this| {
             packet.offset(number);
@@ -277,7 +278,7 @@ impl Attacker {
         })
     }
 
-    /// The fields of an acknowledgement of nothing.
+    /// Returns ACK fields that advertise `window` and acknowledge no data.
     pub(crate) fn nothing(&self, window: u32) -> AckFields {
         AckFields {
             delay: Duration::ZERO,
@@ -295,7 +296,7 @@ impl Attacker {
     }
 }
 
-/// A SYN with this id.
+/// Builds a SYN with the connection ID `cid`.
 pub(crate) fn syn(cid: ConnectionId, first: PacketNumber, window: u32) -> Vec<u8> {
     let mut buffer = vec![0; SYN_BYTES];
     let mut packet = PacketBuilder::new(&mut buffer, Kind::Syn, None, first);

@@ -1,4 +1,4 @@
-//! Attacks on the machines without I/O; the numbers are those of docs/LIMITS.md.
+//! Attacks on the protocol state machines, without I/O. docs/LIMITS.md defines the attack numbers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::attacker::{Attacker, Server, syn};
 
 const WINDOW: u32 = 1 << 20;
 
-/// The `n`th attacker's address.
+/// Returns the `n`th attacker's address.
 fn address(n: u32) -> SocketAddr {
     let [_, b, c, d] = n.to_be_bytes();
     (Ipv4Addr::new(10, b, c, d), 40_000).into()
@@ -34,7 +34,7 @@ fn attack_01_spoofed_syns_cost_nothing_and_lock_nobody_out() {
     const SYNS: u32 = 200_000;
     let mut server = Server::new(Config::default());
     let mut random = Random::new(1);
-    // The pools fill once.
+    // Warm up the buffer pools before measuring memory.
     for n in 0..1_000 {
         let cid = ConnectionId::new(random.next() | 1).expect("odd");
         server.receive(address(n), &syn(cid, PacketNumber::new(9), WINDOW));
@@ -75,7 +75,7 @@ fn attack_04_forged_resets_reset_nothing() {
         buffer.truncate(len);
         buffer
     };
-    // With the right address, but another id.
+    // RSTs from the right address with a wrong connection ID.
     for _ in 0..100_000 {
         let cid = ConnectionId::new(random.next() | 1).expect("odd");
         assert!(
@@ -84,7 +84,7 @@ fn attack_04_forged_resets_reset_nothing() {
                 .is_empty()
         );
     }
-    // With the right id, but a number that cannot be.
+    // RSTs with the right connection ID and an implausible packet number.
     for number in (0..victim.next.get()).step_by(7) {
         server.receive(
             victim.addr,
@@ -93,7 +93,7 @@ fn attack_04_forged_resets_reset_nothing() {
     }
     let too_far = victim.next.plus(RST_AHEAD_MAX + 1);
     server.receive(victim.addr, &rst(victim.server_cid, too_far));
-    // UNKNOWN with the right id of the peer, and any number: none of ours is in flight.
+    // UNKNOWN packets with the right ID are ignored too, because no packet is in flight.
     for number in 0..5_000 {
         let mut buffer = vec![0; 64];
         let number = PacketNumber::new(number);
@@ -109,7 +109,7 @@ fn attack_04_forged_resets_reset_nothing() {
     let connection = server.connections.get_mut(&victim.handle).expect("live");
     let mut got = [0; 8];
     assert_eq!(connection.read(&mut got).expect("data"), 5);
-    // The right one is believed: the test is one that can fail.
+    // As a control, a valid RST does reset the connection.
     server.receive(victim.addr, &rst(victim.server_cid, victim.next));
     assert!(server.connections[&victim.handle].is_failed());
 }
@@ -137,7 +137,7 @@ fn attack_14_datagrams_that_nobody_takes_keep_a_bounded_queue() {
         20_000 - u64::try_from(kept).expect("small")
     );
 
-    // Who says that it takes none, gets none.
+    // A server that has disabled datagrams rejects them.
     let mut server = Server::new(Config::default().with_datagram_max(0));
     let mut attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
     let packet = attacker.numbered(Kind::Dgram, |packet, _| packet.payload(b"unasked"));
@@ -165,7 +165,7 @@ fn attack_06_blind_data_reaches_nobody() {
     assert_eq!(connection.info(server.now).bytes_received, 0);
 }
 
-/// Queues `len` bytes at the server's side of the connection and lets them leave.
+/// Writes `len` bytes on the server's side, and returns the packets that it sends.
 fn send_from_server(server: &mut Server, attacker: &Attacker, len: usize) -> Vec<Vec<u8>> {
     let connection = server.connections.get_mut(&attacker.handle).expect("live");
     let written = connection
@@ -175,7 +175,7 @@ fn send_from_server(server: &mut Server, attacker: &Attacker, len: usize) -> Vec
     server.drain(attacker.handle)
 }
 
-/// The number of a packet from the server.
+/// Returns the full packet number of a packet from the server.
 fn number_of(datagram: &[u8], attacker: &Attacker) -> PacketNumber {
     decode(datagram)
         .expect("a packet")
@@ -224,15 +224,15 @@ fn attack_09_acknowledgements_of_unsent_packets_change_nothing_and_end_the_conne
     }
 }
 
-/// What an attacker gains who acknowledges everything the moment it is sent, a round trip before it could.
+/// The result of an optimistic ACK attack, which acknowledges packets as soon as they are sent.
 struct Optimist {
     /// The round in which the connection was reset.
     caught: Option<u32>,
-    /// The largest window before that.
+    /// The largest congestion window before the reset.
     cwnd_max: u64,
 }
 
-/// Plays rounds of ten acknowledgements each; an honest receiver's window doubles in each.
+/// Runs the attack for `rounds` of ten ACKs each. With an honest receiver, cwnd doubles per round.
 fn be_optimistic(seed: u64, rounds: u32) -> Optimist {
     let config = Config::default();
     let mut server = Server::seeded(config, aqueduct::config::EndpointConfig::default(), seed);
@@ -275,7 +275,8 @@ fn be_optimistic(seed: u64, rounds: u32) -> Optimist {
     }
 }
 
-/// whoever acknowledges what cannot have arrived yet names a number that was never sent.
+/// The sender skips some packet numbers, so an optimistic receiver soon acknowledges one that was
+/// never sent.
 #[test]
 fn attack_09_acknowledgements_before_the_packets_arrive_are_found_out() {
     let _alone = alone();
@@ -283,7 +284,7 @@ fn attack_09_acknowledgements_before_the_packets_arrive_are_found_out() {
     let runs: Vec<_> = (0..RUNS).map(|seed| be_optimistic(seed, 3)).collect();
     let caught = runs.iter().filter(|run| run.caught.is_some()).count();
     let peak = runs.iter().map(|run| run.cwnd_max).max().expect("some");
-    // The initial window, and twice as much with every round trip.
+    // The initial window, doubled in each of the three rounds.
     let honest = 16_000 << 3;
     println!("{caught} of {RUNS} caught within three rounds, window at most {peak} of {honest}");
     assert!(caught >= 999, "{caught}");
@@ -301,7 +302,7 @@ fn attack_10_a_thousand_acknowledgements_of_one_packet_count_once() {
     let size = u64::try_from(sent[0].len()).expect("small");
     server.advance(Duration::from_millis(5));
     for n in 1..=1_400 {
-        // One byte more in each, all of them of the one packet.
+        // Each ACK covers one more byte of the same packet.
         let acked = n.min(1_000);
         let fields = AckFields {
             ack_offset: Offset::new(acked),
@@ -328,7 +329,8 @@ fn attack_14_one_byte_segments_with_holes_stay_within_the_bound() {
         .collect();
     let before = held();
     for attacker in &mut attackers {
-        // First over the whole window, so that every chunk is touched; then the densest holes that there are.
+        // First spread bytes over the whole window to touch every buffer chunk, then send every
+        // other byte to create the most gaps.
         let spread = (1..window).step_by(usize::try_from(window).expect("small") / GAPS_MAX);
         let dense = (1..window).step_by(2).take(4 * GAPS_MAX);
         for offset in spread.chain(dense) {
@@ -340,7 +342,7 @@ fn attack_14_one_byte_segments_with_holes_stay_within_the_bound() {
     println!("{PEERS} peers with holes: {grown} KiB more, bound {bound} KiB");
     assert!(grown <= bound, "{grown} KiB, bound {bound} KiB");
     for attacker in &mut attackers {
-        // The first hole is filled: exactly the bytes up to the next one can be read.
+        // Filling the first gap makes exactly the bytes before the next gap readable.
         let packet = attacker.data(0, b"y");
         server.receive(attacker.addr, &packet);
         let connection = server.connections.get_mut(&attacker.handle).expect("live");
@@ -387,7 +389,7 @@ fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
             |datagram: &Vec<u8>| matches!(decode(datagram).expect("a packet").body, Body::Data(_));
         assert!(!sent.iter().any(is_data), "not one byte past the window");
     }
-    // Ten minutes in which every probe is answered, and the window stays closed.
+    // For ten minutes, acknowledge every probe but keep the window closed.
     let (mut probes, mut number) = (0_u64, 1);
     for _ in 0..600 {
         for (handle, datagram) in server.advance(Duration::from_secs(1)) {
@@ -416,11 +418,11 @@ fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
             .all(|connection| !connection.is_failed()),
         "RFC 9293 MUST-37"
     );
-    // An honest one among them is served.
+    // An honest client is still served.
     let honest = Attacker::open(&mut server, address(peers), 9_999, WINDOW);
     let sent = send_from_server(&mut server, &honest, 10_000);
     assert!(sent.iter().map(Vec::len).sum::<usize>() > 9_000);
-    // And whoever opens his window gets what he is owed.
+    // A peer that opens its window receives its pending data.
     let opened = attackers[0].ack(
         1 << 20,
         &attackers[0].nothing(WINDOW),
@@ -458,7 +460,7 @@ fn attack_20_a_window_that_goes_back_is_ignored() {
     server.receive(attacker.addr, &wide);
     server.receive(attacker.addr, &narrow);
     let mut sent = send_from_server(&mut server, &attacker, 30_000);
-    // The pacer lets the rest of the congestion window go a little later.
+    // The pacer releases the rest of the congestion window slightly later.
     let later = server.advance(Duration::from_millis(100));
     sent.extend(later.into_iter().map(|(_, datagram)| datagram));
     let end_of = |datagram: &Vec<u8>| match decode(datagram).expect("a packet").body {
@@ -498,7 +500,8 @@ fn attack_37_spoiled_packets_with_a_right_checksum_do_no_harm() {
                 )
             }
         };
-        // The id stays, so that it reaches the connection; the rest may change.
+        // Corrupt any byte except the checksum and the connection ID, so that the packet is still
+        // routed to the connection.
         for _ in 0..=random.below(4) {
             let at = random.below(packet.len());
             if !(4..16).contains(&at) {
@@ -509,7 +512,7 @@ fn attack_37_spoiled_packets_with_a_right_checksum_do_no_harm() {
         packet[4..8].copy_from_slice(&sum.to_be_bytes());
         server.receive(victim.addr, &packet);
         if server.connections[&victim.handle].is_failed() {
-            // A broken rule ends the connection, and nothing else.
+            // A protocol violation closes only this connection.
             reopened += 1;
             server.connections.remove(&victim.handle);
             let cid = u64::try_from(n).expect("small") + 100;

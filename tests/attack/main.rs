@@ -1,7 +1,8 @@
-//! Peers that mean harm, and strangers who forge: what they cost, and what they cannot do.
+//! Malicious peers and forged packets: the resources that they can consume, and the harm that they
+//! cannot do.
 //!
-//! `core` attacks the machines without I/O, in virtual time; `sockets` attacks real ones, on loopback only. Memory
-//! is counted, so the tests run one after the other.
+//! `core` tests the state machines in virtual time, and `sockets` tests real sockets on loopback.
+//! The tests measure the memory of the process, so they run one at a time.
 
 mod attacker;
 mod core;
@@ -10,7 +11,7 @@ mod sockets;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Held by the test that runs.
+/// Takes the lock that keeps the tests from running concurrently.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)

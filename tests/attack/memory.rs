@@ -1,4 +1,5 @@
-//! Crowds that want more memory than the endpoint has (threats 14 and 16 of the list, A-11).
+//! Many peers that together exceed the endpoint's memory budget (attacks 14 and 16 in
+//! docs/LIMITS.md).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::alone;
 use crate::attacker::{Attacker, Server, syn};
 
 const WINDOW: u32 = 1 << 20;
-/// Bytes of data in a packet.
+/// The payload bytes per DATA packet.
 const PIECE: usize = 1_024;
 
 /// The quick tier runs each attack with an eighth of the peers and of the budget.
@@ -43,7 +44,7 @@ fn crowd(server: &mut Server, peers: u32, window: u32) -> Vec<Attacker> {
         .collect()
 }
 
-/// The bytes that the server has acknowledged to this peer stay readable, each one.
+/// Reads and verifies all data received from this peer, and returns its length.
 fn read_all(server: &mut Server, attacker: &Attacker) -> u64 {
     let connection = server.connections.get_mut(&attacker.handle).expect("live");
     let mut buffer = vec![0; 1 << 16];
@@ -55,7 +56,7 @@ fn read_all(server: &mut Server, attacker: &Attacker) -> u64 {
     read
 }
 
-/// Says whether a stranger's SYN is answered.
+/// Returns true if the server responds to a SYN from the `n`th address.
 fn is_answered(server: &mut Server, n: u32) -> bool {
     let cid = ConnectionId::new(u64::from(n) + 1).expect("not 0");
     let packet = syn(cid, PacketNumber::new(9), WINDOW);
@@ -69,7 +70,7 @@ fn attack_14_four_thousand_unread_connections_stay_within_the_budget() {
     let mut server = server(Config::default());
     let mut attackers = crowd(&mut server, peers, WINDOW);
     let before = held();
-    // Each sends a quarter of what its window allows: 250 MiB in all, four times what there is.
+    // Each peer sends a quarter of its window. That is 250 MiB in all, four times the budget.
     let sent = usize::try_from(Config::default().receive_window() / 4).expect("small");
     for offset in (0..sent).step_by(PIECE) {
         for attacker in &mut attackers {
@@ -83,17 +84,17 @@ fn attack_14_four_thousand_unread_connections_stay_within_the_budget() {
         u64::try_from(budget() >> 10).expect("small"),
     );
     println!("{peers} unread connections: {grown} KiB more, budget {limit} KiB");
-    // Beside their data each costs a record of its packets, which another test bounds.
+    // Allow 4 KiB per connection for tracking received packets, which another test bounds.
     assert!(grown <= limit + u64::from(peers) * 4, "{grown} KiB");
     assert!(server.evicted.is_empty(), "no connection has stalled yet");
-    // What was acknowledged is there.
+    // All acknowledged data is readable.
     for attacker in &attackers {
         let acked = server.connections[&attacker.handle]
             .info(server.now)
             .bytes_received;
         assert_eq!(read_all(&mut server, attacker), acked);
     }
-    // The readers have made room: newcomers are served.
+    // Reading has freed memory, so new connections are accepted.
     for attacker in &attackers {
         server.drain(attacker.handle);
     }
@@ -116,7 +117,7 @@ fn attack_14_strangers_wait_while_memory_is_used_up_and_the_longest_still_make_r
     assert!(server.endpoint.budget().is_exhausted());
     assert!(!is_answered(&mut server, peers), "no memory, no newcomer");
     assert_eq!(server.endpoint.dropped(DropReason::OutOfMemory), 1);
-    // One connection's application reads all the while.
+    // One connection is read continuously, so it must not be evicted.
     let reader = attackers[0].clone();
     for _ in 0..10 {
         assert!(server.evicted.is_empty(), "a pause is not a stall");

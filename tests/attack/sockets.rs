@@ -16,7 +16,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, watched};
 use crate::alone;
 use crate::attacker::syn;
 
-/// Echoes whatever comes, over `connections` connections.
+/// Spawns an echo server that serves `connections` connections.
 fn echo(listener: Listener, connections: usize) -> thread::JoinHandle<()> {
     thread::spawn(move || {
         let serve = |stream: std::io::Result<Stream>| {
@@ -30,7 +30,7 @@ fn echo(listener: Listener, connections: usize) -> thread::JoinHandle<()> {
     })
 }
 
-/// One connection that sends and gets back `len` bytes.
+/// Connects as a normal client, sends `len` bytes, and verifies their echo.
 fn honest(to: SocketAddr, seed: u64, len: usize) {
     let mut stream = Stream::connect(to).expect("honest clients get in");
     stream.write_all(&bytes(seed, len)).expect("open");
@@ -39,7 +39,7 @@ fn honest(to: SocketAddr, seed: u64, len: usize) {
     assert_bytes(seed, &got);
 }
 
-/// A socket with an address of its own in 127/8, if the system has the whole network on loopback.
+/// Binds the `n`th address in 127/8, or 127.0.0.1 if the system has no other loopback address.
 fn spoofer(n: u32) -> UdpSocket {
     let [_, b, c, d] = (n + 2).to_be_bytes();
     UdpSocket::bind((Ipv4Addr::new(127, b, c, d), 0))
@@ -64,7 +64,7 @@ fn attack_01_a_flood_of_syns_from_many_addresses_keeps_no_honest_client_out() {
                 let socket = spoofer(n);
                 for _ in 0..EACH {
                     let cid = ConnectionId::new(random.next() | 1).expect("odd");
-                    // A full socket buffer loses some of the flood: so be it.
+                    // It does not matter if a full socket buffer drops part of the flood.
                     let _ = socket.send_to(&syn(cid, PacketNumber::new(5), 65_536), to);
                 }
             }
@@ -112,7 +112,7 @@ fn attack_22_garbage_does_not_stop_a_transfer() {
     });
 }
 
-/// Sends what no peer would send, until told to stop; at most a hundred thousand datagrams.
+/// Sends invalid datagrams until `stop` is set or 100,000 are sent, and returns their number.
 fn garbage(to: SocketAddr, seed: u64, stop: &AtomicBool) -> usize {
     let mut random = Random::new(seed);
     let socket = spoofer(u32::try_from(seed).expect("small"));
@@ -121,11 +121,11 @@ fn garbage(to: SocketAddr, seed: u64, stop: &AtomicBool) -> usize {
         let len = random.below(1_400);
         let mut datagram = random.bytes(len);
         match sent % 4 {
-            // Of no length at all.
+            // An empty datagram.
             0 => datagram.clear(),
-            // With our version and a random type.
+            // A valid version with a random packet type.
             1 if len > 0 => datagram[0] = 0x10 | (datagram[0] & 15),
-            // Whole, but for nobody.
+            // A valid packet for an unknown connection.
             2 => datagram = stray(&mut random),
             _ => {}
         }
@@ -134,7 +134,7 @@ fn garbage(to: SocketAddr, seed: u64, stop: &AtomicBool) -> usize {
     sent
 }
 
-/// A right packet for a connection that does not exist.
+/// Builds a well-formed packet for a connection that does not exist.
 fn stray(random: &mut Random) -> Vec<u8> {
     let kinds = [Kind::Probe, Kind::Data, Kind::Rst, Kind::Unknown];
     let kind = kinds[random.below(kinds.len())];
@@ -162,7 +162,7 @@ fn attack_17_half_a_handshake_holds_nothing() {
         socket
             .set_read_timeout(Some(Duration::from_secs(5)))
             .expect("a socket");
-        // Every SYN is answered, nobody goes on.
+        // The server responds to every SYN, but no handshake is completed.
         for _ in 0..2_000 {
             let cid = ConnectionId::new(random.next() | 1).expect("odd");
             socket
@@ -177,8 +177,8 @@ fn attack_17_half_a_handshake_holds_nothing() {
     });
 }
 
-/// A crowd whose data nobody reads uses the endpoint's memory up: those that stand still are given up, both sides
-/// learn it, and an honest client is served.
+/// Unread connections exhaust the endpoint's memory. Stalled ones are evicted, both of their ends
+/// see an error, and an honest client is served.
 #[test]
 fn attack_16_unread_connections_make_room_for_an_honest_client() {
     let _alone = alone();
@@ -193,8 +193,8 @@ fn attack_16_unread_connections_make_room_for_an_honest_client() {
         let from = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let crowded = from.local_addr().expect("bound");
         let unread = thread::spawn(move || {
-            // Told apart by their address: a connection begins here with the first packet after its SYNACK, and where
-            // memory was short for that one, the honest client is the first to come.
+            // Identify the honest client by address, not by accept order. A connection is created
+            // by its third handshake packet, which may be dropped while memory is short.
             let mut unread = Vec::new();
             let honest = loop {
                 let (stream, peer) = listener.accept().expect("a connection");
