@@ -11,7 +11,7 @@ use aqueduct_testkit::tier;
 use crate::keys::Keys;
 use crate::path::{LIMIT, Path, RTT};
 
-/// Returns the client's error.
+/// Runs a handshake that must fail promptly, and returns the client's error.
 fn refusal(configs: [Config; 2]) -> CloseReason {
     let mut path = Path::new(1);
     let (begin, key) = (path.sim.now(), path.start(configs, 1_000));
@@ -49,7 +49,7 @@ fn each_wrong_configuration_has_its_own_error() {
     assert_eq!(error, CloseReason::Secure(SecureError::PlaintextPeer));
     let error = refusal([Config::new(), server]);
     assert!(error.to_string().contains("secure mode"), "{error}");
-    // Having the same key as the peer is no reason for trust.
+    // A peer is not trusted merely because it has the same key.
     let error = refusal([client.clone(), client]);
     assert!(matches!(
         error,
@@ -71,7 +71,7 @@ fn the_handshake_survives_every_pattern_of_loss() {
     let configs = Keys::new()
         .configs()
         .map(|it| it.with_connect_timeout(LIMIT));
-    // More lost SYNs in a row outlast the backoff.
+    // With twelve SYNs lost in a row, the backoff would exceed the connect timeout.
     for mask in (0..1_u32 << tier(9, 14)).filter(|mask| mask.trailing_ones() < 12) {
         println!("mask {mask:#b}");
         let mut path = Path::new(1);
@@ -128,7 +128,7 @@ fn a_modified_handshake_fails_or_negotiates_the_same() {
     let configs = Keys::new().configs();
     let expected = negotiated(&mut Path::new(1), configs.clone()).unwrap();
     let (mut failed, mut tampered) = (0, 0);
-    // The SYN and the SYNACK before their padding, and the start of each flight of TLS.
+    // Covers the SYN and SYNACK up to their padding, and the start of each TLS flight.
     for target in 0..6 {
         for bit in (0..128 * 8).step_by(tier(11, 1)) {
             println!("datagram {target}, bit {bit}");
@@ -152,7 +152,7 @@ fn a_modified_handshake_fails_or_negotiates_the_same() {
     assert!(tampered > 0 && failed > tampered, "{tampered} of {failed}");
 }
 
-/// Inverts what a SYN or SYNACK says about secure mode.
+/// Returns a copy of a SYN or SYNACK with its secure-mode flag inverted.
 fn with_mode_inverted(datagram: &[u8]) -> Option<Vec<u8>> {
     let packet = wire::decode(datagram).ok()?;
     let (Body::Syn(opening) | Body::SynAck(opening)) = &packet.body else {

@@ -1,4 +1,4 @@
-//! Keys that are updated after few packets.
+//! Key updates, made frequent by a low limit of packets per key.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ fn an_outage_outlasts_any_key_lifetime() {
         is_down.set(true);
         path.sim.run_for(Duration::from_secs(1));
         is_down.set(false);
-        // A receiver derives eight keys ahead.
+        // The outage must span more than the eight keys that a receiver derives in advance.
         assert!(lost.get() > 10 * 64, "only {} were lost", lost.get());
         path.assert_delivers(key, BYTES);
     }

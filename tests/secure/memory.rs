@@ -1,4 +1,5 @@
-//! The memory of idle secure connections. It counts the whole process, so it is the only test here.
+//! The memory use of idle secure connections. The test counts all allocations of the process, so it
+//! needs its own binary.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::alloc::System;
@@ -14,7 +15,7 @@ mod keys;
 static COUNTED: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const CONNECTIONS: usize = 500;
-/// For one side of a connection.
+/// The memory limit for one side of an idle connection.
 const BYTES_MAX: usize = 8_000;
 
 fn pass_a_byte(mut from: &Stream, mut to: &Stream) {

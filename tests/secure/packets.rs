@@ -140,7 +140,8 @@ fn forged_packets_change_nothing() {
     let count = tier(20_000, 1_000_000);
     for _ in 0..count {
         let mut packet = originals[rng.index(originals.len())].clone();
-        // A counter that is new, and any change that still leads to the connection.
+        // Use a fresh nonce counter, and flip a bit after the header so that the packet is still
+        // routed to the connection.
         packet[4..8].copy_from_slice(&(1_000 + rng.next_u32() % 1_000_000).to_be_bytes());
         let at = 22 + rng.index(packet.len() - 22);
         packet[at] ^= 1 << rng.below(8);
@@ -186,7 +187,8 @@ fn replays_change_nothing() {
     let (key, [up, down]) = idle(&mut path);
     let (peer, attacker) = (path.sim.peer(key).unwrap(), "192.0.2.66:6".parse().unwrap());
     let mut before = path.sim.info(peer).unwrap();
-    // From the client's address, from another, and the server's own packets reflected.
+    // Replay from the client's address and from another. Further down, also reflect the server's
+    // own packets.
     for from in [path.sim.address(path.client), attacker] {
         for packet in sealed(&up) {
             path.sim.inject(from, path.server, &packet);

@@ -43,7 +43,7 @@ impl Path {
             .connect(self.client, self.server, client, app(1, 2))
     }
 
-    /// Filters both directions. `decide` also gets the datagram's position among all.
+    /// Filters both directions. `decide` also gets the datagram's index, counted over both.
     pub(crate) fn attack(&mut self, decide: impl FnMut(usize, &Passing<'_>) -> Fate + 'static) {
         let shared = Rc::new(RefCell::new((0, decide)));
         for (from, to) in [(self.client, self.server), (self.server, self.client)] {
@@ -71,7 +71,8 @@ impl Path {
         assert!(self.sim.run_until(LIMIT, is_over), "a stall");
     }
 
-    /// Runs to the end. The simulator checks the content of every read.
+    /// Runs until all connections close, and checks that each side read `bytes` bytes without
+    /// error. The simulator verifies their content.
     #[track_caller]
     pub(crate) fn assert_delivers(&mut self, key: ConnectionKey, bytes: u64) {
         self.run_to_close();

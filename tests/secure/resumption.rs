@@ -1,4 +1,5 @@
-//! Tickets from another service that shares a rustls configuration's ticket key or session store.
+//! Secure mode never resumes a session, even if another service shares its rustls ticket key or
+//! session store.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use aqueduct_secure::{Security, default_provider};
 use crate::keys::Keys;
 
 const NAME: &str = "host.example";
-/// More than the flights of a handshake and its tickets.
+/// Enough exchanges for a handshake and its session tickets.
 const ROUNDS: usize = 8;
 
 /// Returns configurations that resume, through tickets or through the server's session store.

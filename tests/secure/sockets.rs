@@ -52,7 +52,7 @@ fn blocking_streams_carry_bulk_data_and_name_their_peers() {
 
 #[test]
 fn certificates_are_checked_by_the_users_configuration() {
-    // Long enough for many fragments.
+    // Many names make the certificate span many packets.
     let names: Vec<_> = (0..300)
         .map(|number| format!("host{number}.example"))
         .collect();
@@ -102,7 +102,7 @@ fn accept_skips_unlisted_keys_and_stalled_handshakes() {
         ErrorKind::ConnectionRefused
     );
 
-    // A relay that stops when the server has started its part of TLS.
+    // Stall a handshake with a relay that stops forwarding at the server's first TLS message.
     let relay = UdpSocket::bind(LOOPBACK).unwrap();
     relay
         .set_read_timeout(Some(Duration::from_secs(30)))
