@@ -68,7 +68,7 @@ struct Names {
     modules: BTreeSet<Path>,
     /// The path behind each name that a `use` item brings into a module.
     imports: BTreeMap<(Path, String), Path>,
-    /// Every path in the crate, after the module that contains it.
+    /// Every path used in the crate, as `(containing module, path)`.
     references: BTreeSet<(Path, Path)>,
 }
 

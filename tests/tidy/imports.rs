@@ -27,7 +27,7 @@ const RUNTIME: &[&str] = &[
 /// Modules of the protocol core that any of `PROTO` may import.
 const PROTO_BASE: &[&str] = &["time", "range_set", "config", "limits", "error", "crypto"];
 
-/// The other modules of the protocol core, with what else each may import.
+/// The other modules of the protocol core, each with the additional modules that it may import.
 const PROTO: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("stream", &["wire"]),

@@ -47,7 +47,7 @@ fn no_file_is_longer_than_the_limit() {
 fn r15_only_one_file_reads_a_clock_and_nobody_sleeps() {
     let mut found = Vec::new();
     for source in files("src", ".rs") {
-        // The command is a program, which measures real time as the examples do.
+        // The CLI is an application, so it may read the real clock as the examples do.
         if !CLOCKS.contains(&source.name.as_str()) && !source.name.starts_with("src/cli/") {
             found.extend(source.find_code(&["Instant::now", "SystemTime::now", "thread::sleep"]));
         }
