@@ -1,19 +1,20 @@
-//! What the process holds: memory, sockets, threads. Linux tells it in /proc; elsewhere nothing is checked.
+//! Reads the process's memory, descriptor and thread counts from `/proc`. Without it, the checks
+//! are skipped.
 
 use std::fs;
 
-/// What is counted.
+/// A snapshot of the process's resource use.
 #[derive(Clone, Copy, Debug)]
 pub struct Held {
-    /// Resident memory, KiB.
+    /// Resident memory in KiB.
     pub resident_kib: u64,
-    /// Open file descriptors.
+    /// The number of open file descriptors.
     pub descriptors: usize,
-    /// Threads.
+    /// The number of threads.
     pub threads: usize,
 }
 
-/// What the process holds now; `None` where the system does not tell.
+/// Returns the current resource use, or reports a skipped check and returns `None` without `/proc`.
 pub fn held() -> Option<Held> {
     let held = read_proc();
     if held.is_none() {
@@ -32,7 +33,7 @@ fn read_proc() -> Option<Held> {
     })
 }
 
-/// Growth of resident memory since `before`, KiB; 0 where the system does not tell.
+/// Returns the growth of resident memory since `before` in KiB, or 0 without `/proc`.
 pub fn growth_kib(before: Option<Held>) -> u64 {
     let now = held();
     now.zip(before).map_or(0, |(now, before)| {

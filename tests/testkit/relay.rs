@@ -39,11 +39,11 @@ impl Relay {
         Relay::spawn(target, impairments, Cuts::default()).expect("the relay starts")
     }
 
-    /// Starts a relay towards `target`, on a free port of the loopback address of the same family.
+    /// Starts a relay to `target` on a free loopback port of the same address family.
     ///
     /// # Errors
     ///
-    /// What the system says to a new socket or thread.
+    /// If a socket or the relay's thread cannot be created.
     pub fn spawn(target: SocketAddr, impairments: Impairments, cuts: Cuts) -> io::Result<Relay> {
         let front = bind(loopback_like(target))?;
         let local_addr = front.local_addr()?;
@@ -70,7 +70,7 @@ impl Relay {
         })
     }
 
-    /// Where clients send to.
+    /// Returns the address that clients send to.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
@@ -86,7 +86,7 @@ impl Relay {
         self.waker.wake().expect("the relay's thread can be woken");
     }
 
-    /// What the relay did so far; a datagram that just arrived may not be counted yet.
+    /// Returns the counters so far. A datagram that has just arrived may not be counted yet.
     pub fn counts(&self) -> Counts {
         let read = |counter: &AtomicU64| counter.load(Relaxed);
         Counts {
@@ -100,7 +100,7 @@ impl Relay {
         }
     }
 
-    /// Stops the relay; returns all that it did.
+    /// Stops the relay and returns its final counters.
     pub fn stop(mut self) -> Counts {
         self.end();
         self.counts()
@@ -109,7 +109,7 @@ impl Relay {
     fn end(&mut self) {
         self.shared.stop.store(true, Relaxed);
         if let (Ok(()), Some(thread)) = (self.waker.wake(), self.thread.take()) {
-            // A panic of the thread was printed when it happened.
+            // If the thread panicked, its message has already been printed.
             let _ = thread.join();
         }
     }
@@ -121,22 +121,22 @@ impl Drop for Relay {
     }
 }
 
-/// What a relay did so far, in datagrams.
+/// The datagram counters of a relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counts {
-    /// Taken from a socket.
+    /// Datagrams received from either side.
     pub received: u64,
-    /// Handed to a socket, duplicates included.
+    /// Datagrams forwarded, including duplicates.
     pub passed: u64,
-    /// Lost by the RNG.
+    /// Datagrams dropped by random loss or by a partition.
     pub lost: u64,
-    /// Held back while later ones passed.
+    /// Datagrams given an extra delay, so that later ones can arrive first.
     pub reordered: u64,
-    /// Sent twice.
+    /// Datagrams sent twice.
     pub duplicated: u64,
-    /// Sent with a flipped bit.
+    /// Datagrams sent with a flipped bit.
     pub corrupted: u64,
-    /// Dropped because a queue or a socket was full.
+    /// Datagrams dropped because a queue or a socket buffer was full.
     pub overflowed: u64,
 }
 

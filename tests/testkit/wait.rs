@@ -1,4 +1,4 @@
-//! Addresses, a watchdog, waiting for a condition, and bytes in which misplacement shows.
+//! Loopback addresses, a watchdog, polling for a condition, and verifiable test data.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -6,12 +6,12 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-/// No case takes longer: it hangs, and the test says so instead of hanging with it.
+/// A test case that runs longer than this is considered hung, and fails.
 const WATCHDOG: Duration = Duration::from_secs(60);
-/// Looks at a condition, a millisecond apart: ten seconds.
+/// How many times a condition is polled. At 1 ms apart, this takes ten seconds.
 const LOOKS_MAX: usize = 10_000;
 
-/// The loopback addresses of this machine.
+/// Returns the loopback addresses that this machine supports.
 pub fn loopbacks() -> Vec<IpAddr> {
     let v6 = IpAddr::from(Ipv6Addr::LOCALHOST);
     let mut found = vec![IpAddr::from(Ipv4Addr::LOCALHOST)];
@@ -22,7 +22,7 @@ pub fn loopbacks() -> Vec<IpAddr> {
     found
 }
 
-/// Runs the case over IPv4 and over IPv6, each under the watchdog; the address has port 0.
+/// Runs `case` under the watchdog with each loopback address, IPv4 and IPv6, and port 0.
 #[track_caller]
 pub fn each_ip(case: impl Fn(SocketAddr) + Send + Sync + Clone + 'static) {
     for ip in loopbacks() {
@@ -31,7 +31,7 @@ pub fn each_ip(case: impl Fn(SocketAddr) + Send + Sync + Clone + 'static) {
     }
 }
 
-/// Runs the case on a thread of its own, and fails if it has not come back when the watchdog barks.
+/// Runs `case` on a new thread, and panics if it has not returned within 60 seconds.
 #[track_caller]
 pub fn watched(case: impl FnOnce() + Send + 'static) {
     let (done, ended) = mpsc::channel();
@@ -43,7 +43,8 @@ pub fn watched(case: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// Looks again and again until the condition holds, for what no call can wait for.
+/// Polls until `holds` returns true, and panics after ten seconds. Use it only where no blocking
+/// call can wait for the condition.
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let (_never, silence) = mpsc::channel::<()>();
@@ -56,18 +57,19 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     panic!("did not happen within ten seconds: {what}");
 }
 
-/// Bytes in which every misplacement shows: byte `at` of the stream `seed`.
+/// Returns byte `at` of the pseudorandom stream `seed`. It depends on the offset, so misplaced data
+/// is detected.
 pub fn byte_at(seed: u64, at: usize) -> u8 {
     let mixed = (at as u64 / 8 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ seed;
     mixed.wrapping_mul(0xd6e8_feb8_6659_fd93).to_be_bytes()[at % 8]
 }
 
-/// The first `len` bytes of the stream `seed`.
+/// Returns the first `len` bytes of the stream `seed`.
 pub fn bytes(seed: u64, len: usize) -> Vec<u8> {
     (0..len).map(|at| byte_at(seed, at)).collect()
 }
 
-/// Fails at the first byte that is not the stream `seed`.
+/// Asserts that `got` is a prefix of the stream `seed`.
 #[track_caller]
 pub fn assert_bytes(seed: u64, got: &[u8]) {
     let wrong = got

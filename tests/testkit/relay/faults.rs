@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use crate::random::Random;
 
-/// How much longer than its neighbours a reordered datagram takes, at most.
+/// The maximum extra delay of a reordered datagram.
 const REORDER_MAX: Duration = Duration::from_millis(5);
 
 /// What the relay does to each datagram, in both directions. Probabilities are from 0 to 1.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Impairments {
-    /// Probability that a datagram vanishes.
+    /// Probability that a datagram is dropped.
     pub loss: f64,
-    /// Added to the way in each direction; a round trip grows by twice this.
+    /// The delay added in each direction. The RTT grows by twice this.
     pub delay: Duration,
     /// Probability that a datagram is held back while later ones pass.
     pub reorder: f64,
@@ -23,13 +23,14 @@ pub struct Impairments {
     pub duplicate: f64,
     /// Probability that one bit of a datagram flips.
     pub corrupt: f64,
-    /// The payload bytes per second that pass in each direction, or 0 for no limit. Others queue.
+    /// The rate limit per direction in payload bytes per second, or 0 for none. The excess is
+    /// queued.
     pub rate: u32,
-    /// Where the RNG start.
+    /// The seed of the random faults.
     pub seed: u64,
 }
 
-/// What the RNG decided about one datagram.
+/// The faults drawn for one datagram.
 #[derive(Debug, PartialEq)]
 pub(super) struct Fate {
     pub(super) lost: bool,
@@ -39,7 +40,8 @@ pub(super) struct Fate {
 }
 
 impl Fate {
-    /// Always draws the same number of times, so that one setting does not move the others' faults.
+    /// Draws the faults. It always consumes the same amount of randomness, so changing one
+    /// probability does not affect the other faults.
     pub(super) fn draw(random: &mut Random, impairments: &Impairments) -> Fate {
         let lost = random.fraction() < impairments.loss;
         let twice = random.fraction() < impairments.duplicate;
@@ -56,7 +58,7 @@ impl Fate {
     }
 }
 
-/// Flips one bit of `datagram`; an empty one has none.
+/// Flips one bit of `datagram`, unless it is empty.
 pub(super) fn flip(datagram: &mut [u8], position: u64) {
     let bits = u64::try_from(datagram.len()).map_or(0, |length| length * 8);
     if bits == 0 {

@@ -1,4 +1,4 @@
-//! What the relay promises.
+//! Tests of the relay's forwarding and fault injection.
 
 use std::net::{Ipv4Addr, UdpSocket as StdSocket};
 use std::time::Duration;

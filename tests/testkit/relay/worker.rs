@@ -16,15 +16,15 @@ use super::faults::{Fate, Impairments, flip};
 use super::{Shared, WAKER};
 use crate::random::Random;
 
-/// Clients with a socket at the same time; a further one replaces the longest silent.
+/// The maximum number of clients. A new client then replaces the least recently active one.
 const CLIENTS_MAX: usize = 1_024;
-/// Datagrams held back at the same time; a further one is dropped, as a full queue does.
+/// The maximum number of delayed datagrams. Further ones are dropped.
 const HELD_MAX: usize = 65_536;
-/// Datagrams read from one socket before the others get their turn.
+/// The maximum number of datagrams read from one socket before the other sockets are served.
 const TURN_MAX: usize = 64;
-/// Asked of the kernel, so that a burst is lost by the RNG and not by a small buffer.
+/// The requested socket buffer size, large enough that bursts cause no unintended loss.
 const SOCKET_BUFFER: usize = 4 << 20;
-/// The largest UDP payload, and one more byte.
+/// Larger than any UDP payload.
 const DATAGRAM_MAX: usize = 65_536;
 
 const FRONT: Token = Token(0);
@@ -34,7 +34,7 @@ fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Relaxed);
 }
 
-/// The thread's own side: sockets, dice, and what is held back.
+/// The state of the relay's thread: its sockets, clients and delayed datagrams.
 pub(super) struct Worker {
     poll: Poll,
     front: Rc<UdpSocket>,
@@ -47,7 +47,7 @@ pub(super) struct Worker {
     ready: BTreeSet<Token>,
     held: BinaryHeap<Reverse<Held>>,
     held_ever: u64,
-    /// When the rate limit lets the next datagram go to a client, and to the target.
+    /// When the rate limit next allows a datagram toward the clients (0) and the target (1).
     free_at: [Instant; 2],
 }
 
@@ -59,7 +59,7 @@ struct Client {
     last_heard: Instant,
 }
 
-/// A datagram on its way, ordered by the moment it leaves, then by its arrival.
+/// A delayed datagram, ordered by its due time and then by arrival.
 struct Held {
     due: Instant,
     order: u64,
@@ -67,7 +67,7 @@ struct Held {
     datagram: Vec<u8>,
 }
 
-/// Through which socket a datagram leaves.
+/// The destination of a forwarded datagram.
 #[derive(Clone)]
 enum Exit {
     ToTarget(Rc<UdpSocket>),
@@ -134,7 +134,7 @@ impl Worker {
         Ok(())
     }
 
-    /// How long the thread may sleep: not at all with work left, for ever with nothing held.
+    /// Returns the poll timeout: zero if a socket is ready, and `None` if no datagram is delayed.
     fn sleep(&self, now: Instant) -> Option<Duration> {
         if !self.ready.is_empty() {
             return Some(Duration::ZERO);
@@ -155,7 +155,7 @@ impl Worker {
         }
     }
 
-    /// Takes what one socket has; `true` if it may have more.
+    /// Reads a batch of datagrams from one socket, and returns true if more may be waiting.
     fn receive(&mut self, token: Token, buffer: &mut [u8]) -> io::Result<bool> {
         let client = match token {
             FRONT => None,
@@ -183,14 +183,14 @@ impl Worker {
                     self.carry(index, client.is_none(), &mut buffer[..length]);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-                // A port that is closed at the far end is the sender's business, not the relay's.
+                // Ignore errors such as ICMP port unreachable, which only concern the endpoints.
                 Err(_) => {}
             }
         }
         Ok(true)
     }
 
-    /// The client with this address, made now if there is none.
+    /// Returns the index of the client with this address, and adds the client if it is new.
     fn client(&mut self, address: SocketAddr) -> io::Result<usize> {
         if let Some(&index) = self.by_address.get(&address) {
             return Ok(index);
@@ -219,7 +219,7 @@ impl Worker {
         Ok(index)
     }
 
-    /// The next new index, or that of the client that was silent for the longest time.
+    /// Returns an unused client index, or else that of the least recently active client.
     fn free_slot(&self) -> usize {
         if self.clients.len() < CLIENTS_MAX {
             return self.clients.len();
@@ -232,7 +232,7 @@ impl Worker {
         silent.map_or(0, |(index, _)| index)
     }
 
-    /// Throws the RNG for one datagram, and sends or holds what is left of it.
+    /// Draws the faults for one datagram, and drops, delays or forwards it accordingly.
     fn carry(&mut self, index: usize, to_target: bool, datagram: &mut [u8]) {
         let now = now();
         let client = &mut self.clients[index];
@@ -296,7 +296,7 @@ impl Worker {
             Exit::ToTarget(socket) => socket.send(datagram),
             Exit::ToClient(address) => self.front.send_to(datagram, *address),
         };
-        // A full socket drops, as a full queue of a router does.
+        // If the socket buffer is full, drop the datagram as a router would.
         count(if sent.is_ok() {
             &self.shared.passed
         } else {
@@ -347,7 +347,7 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// A free port of the loopback address for a loopback target, of any address for a far one.
+/// Returns the loopback address of `target`'s family, with port 0.
 pub(super) fn loopback_like(target: SocketAddr) -> SocketAddr {
     match target {
         SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, 0).into(),
