@@ -1,11 +1,11 @@
-//! Plays every script under tests/scripts against one endpoint. `AQUEDUCT_SCRIPT=H01` plays those with that name
-//! and prints all their packets.
+//! Runs every packet script in tests/scripts against one endpoint. `AQUEDUCT_SCRIPT=H01` runs only
+//! the scripts whose path contains `H01`.
 
 use std::path::{Path, PathBuf};
 
 use aqueduct::sim::script;
 
-/// All scripts, sorted.
+/// Adds the paths of all scripts below a directory to `found`, and sorts it.
 fn scripts(folder: &Path, found: &mut Vec<PathBuf>) {
     let entries = std::fs::read_dir(folder).expect("the folder of the scripts");
     for entry in entries {
@@ -48,7 +48,7 @@ fn every_script_passes() {
     assert_eq!(failed, 0, "some scripts failed");
 }
 
-/// Whether a name such as `close::linger_resets` is that of a test in tests/sim.
+/// Returns true if `name`, in the form `module::function`, is a test in tests/sim.
 fn is_test(name: &str) -> bool {
     let Some((module, test)) = name.split_once("::") else {
         return false;
@@ -66,7 +66,7 @@ fn names_of_tests_are_told_from_names_of_none() {
     assert!(!is_test("masks::every_mask") && !is_test("nowhere::at_all") && !is_test("masks"));
 }
 
-/// The index names only tests that exist.
+/// Every test that tests/scripts/README.md names must exist.
 #[test]
 fn every_test_that_is_named_exists() {
     let mut named = 0;
@@ -81,7 +81,7 @@ fn every_test_that_is_named_exists() {
     assert!(named > 40, "only {named} names were found");
 }
 
-/// The index names every script, and only scripts that exist.
+/// tests/scripts/README.md must list every script, and no others.
 #[test]
 fn the_index_is_complete() {
     let mut all = Vec::new();
