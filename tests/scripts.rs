@@ -59,16 +59,16 @@ fn is_test(name: &str) -> bool {
 }
 
 #[test]
-fn names_of_tests_are_told_from_names_of_none() {
+fn is_test_accepts_only_existing_tests() {
     assert!(is_test(
-        "masks::every_mixture_of_lost_and_doubled_comes_through"
+        "masks::connection_survives_mixed_losses_and_duplicates"
     ));
     assert!(!is_test("masks::every_mask") && !is_test("nowhere::at_all") && !is_test("masks"));
 }
 
 /// Every test that tests/scripts/README.md names must exist.
 #[test]
-fn every_test_that_is_named_exists() {
+fn readme_names_only_existing_tests() {
     let mut named = 0;
     let page = "README.md";
     let text = std::fs::read_to_string(folder().join(page)).expect("a page");
@@ -83,7 +83,7 @@ fn every_test_that_is_named_exists() {
 
 /// tests/scripts/README.md must list every script, and no others.
 #[test]
-fn the_index_is_complete() {
+fn readme_lists_exactly_the_existing_scripts() {
     let mut all = Vec::new();
     scripts(&folder(), &mut all);
     let index = std::fs::read_to_string(folder().join("README.md")).expect("the index");

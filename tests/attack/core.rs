@@ -29,7 +29,7 @@ fn address(n: u32) -> SocketAddr {
 }
 
 #[test]
-fn attack_01_spoofed_syns_cost_nothing_and_lock_nobody_out() {
+fn attack_01_spoofed_syns_do_not_block_clients() {
     let _alone = alone();
     const SYNS: u32 = 200_000;
     let mut server = Server::new(Config::default());
@@ -64,7 +64,7 @@ fn attack_01_spoofed_syns_cost_nothing_and_lock_nobody_out() {
 }
 
 #[test]
-fn attack_04_forged_resets_reset_nothing() {
+fn attack_04_forged_resets_are_ignored() {
     let _alone = alone();
     let mut server = Server::new(Config::default());
     let mut victim = Attacker::open(&mut server, address(1), 11, WINDOW);
@@ -115,7 +115,7 @@ fn attack_04_forged_resets_reset_nothing() {
 }
 
 #[test]
-fn attack_14_datagrams_that_nobody_takes_keep_a_bounded_queue() {
+fn attack_14_unread_datagram_queue_is_bounded() {
     let _alone = alone();
     let mut server = Server::new(Config::default());
     let mut attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
@@ -147,7 +147,7 @@ fn attack_14_datagrams_that_nobody_takes_keep_a_bounded_queue() {
 }
 
 #[test]
-fn attack_06_blind_data_reaches_nobody() {
+fn attack_06_blind_data_is_not_delivered() {
     let _alone = alone();
     let mut server = Server::new(Config::default());
     let victim = Attacker::open(&mut server, address(1), 11, WINDOW);
@@ -184,7 +184,7 @@ fn number_of(datagram: &[u8], attacker: &Attacker) -> PacketNumber {
 }
 
 #[test]
-fn attack_09_acknowledgements_of_unsent_packets_change_nothing_and_end_the_connection() {
+fn attack_09_acks_of_unsent_packets_close_connection() {
     let _alone = alone();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
@@ -278,7 +278,7 @@ fn be_optimistic(seed: u64, rounds: u32) -> Optimist {
 /// The sender skips some packet numbers, so an optimistic receiver soon acknowledges one that was
 /// never sent.
 #[test]
-fn attack_09_acknowledgements_before_the_packets_arrive_are_found_out() {
+fn attack_09_optimistic_acks_are_detected() {
     let _alone = alone();
     const RUNS: u64 = 1_000;
     let runs: Vec<_> = (0..RUNS).map(|seed| be_optimistic(seed, 3)).collect();
@@ -292,7 +292,7 @@ fn attack_09_acknowledgements_before_the_packets_arrive_are_found_out() {
 }
 
 #[test]
-fn attack_10_a_thousand_acknowledgements_of_one_packet_count_once() {
+fn attack_10_divided_acks_grow_window_once() {
     let _alone = alone();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
@@ -319,7 +319,7 @@ fn attack_10_a_thousand_acknowledgements_of_one_packet_count_once() {
 }
 
 #[test]
-fn attack_14_one_byte_segments_with_holes_stay_within_the_bound() {
+fn attack_14_sparse_segments_use_bounded_memory() {
     let _alone = alone();
     const PEERS: u32 = 100;
     let window = u64::from(Config::default().receive_window());
@@ -353,7 +353,7 @@ fn attack_14_one_byte_segments_with_holes_stay_within_the_bound() {
 }
 
 #[test]
-fn attack_14_nothing_beyond_the_window_is_kept() {
+fn attack_14_data_beyond_window_is_discarded() {
     let _alone = alone();
     let window = u64::from(Config::default().receive_window());
     let mut server = Server::new(Config::default());
@@ -373,7 +373,7 @@ fn attack_14_nothing_beyond_the_window_is_kept() {
 }
 
 #[test]
-fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
+fn attack_16_zero_window_peers_use_bounded_resources() {
     let _alone = alone();
     let peers: u32 = tier(100, 300);
     const OWED: usize = 64 << 10;
@@ -433,7 +433,7 @@ fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
 }
 
 #[test]
-fn attack_16_a_closed_window_ends_with_the_user_timeout_when_nobody_answers() {
+fn attack_16_unanswered_window_probes_time_out() {
     let _alone = alone();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, 0);
@@ -451,7 +451,7 @@ fn attack_16_a_closed_window_ends_with_the_user_timeout_when_nobody_answers() {
 }
 
 #[test]
-fn attack_20_a_window_that_goes_back_is_ignored() {
+fn attack_20_shrinking_window_is_ignored() {
     let _alone = alone();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, 10_000);
@@ -475,7 +475,7 @@ fn attack_20_a_window_that_goes_back_is_ignored() {
 }
 
 #[test]
-fn attack_37_spoiled_packets_with_a_right_checksum_do_no_harm() {
+fn attack_37_invalid_fields_close_only_their_connection() {
     let _alone = alone();
     const ROUNDS: usize = 100_000;
     let mut random = Random::new(37);

@@ -64,7 +64,7 @@ fn is_answered(server: &mut Server, n: u32) -> bool {
 }
 
 #[test]
-fn attack_14_four_thousand_unread_connections_stay_within_the_budget() {
+fn attack_14_unread_connections_stay_within_budget() {
     let _alone = alone();
     let peers = scaled(4_000);
     let mut server = server(Config::default());
@@ -103,7 +103,7 @@ fn attack_14_four_thousand_unread_connections_stay_within_the_budget() {
 }
 
 #[test]
-fn attack_14_strangers_wait_while_memory_is_used_up_and_the_longest_still_make_room() {
+fn attack_14_exhausted_budget_evicts_stalled_connections() {
     let _alone = alone();
     let peers = scaled(300);
     let mut server = server(Config::default());
@@ -159,7 +159,7 @@ fn attack_14_strangers_wait_while_memory_is_used_up_and_the_longest_still_make_r
 }
 
 #[test]
-fn attack_16_closed_windows_share_the_budget_and_a_newcomer_is_served() {
+fn attack_16_zero_window_peers_stay_within_budget() {
     let _alone = alone();
     let peers = scaled(2_000);
     const OWED: usize = 64 << 10;
@@ -201,7 +201,7 @@ fn attack_16_closed_windows_share_the_budget_and_a_newcomer_is_served() {
 }
 
 #[test]
-fn attack_16_peers_that_take_a_byte_a_second_are_given_up_for_a_newcomer() {
+fn attack_16_trickling_readers_are_evicted() {
     let _alone = alone();
     let peers = scaled(1_100);
     const OWED: usize = 64 << 10;

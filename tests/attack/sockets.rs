@@ -48,7 +48,7 @@ fn spoofer(n: u32) -> UdpSocket {
 }
 
 #[test]
-fn attack_01_a_flood_of_syns_from_many_addresses_keeps_no_honest_client_out() {
+fn attack_01_syn_flood_does_not_block_clients() {
     let _alone = alone();
     watched(|| {
         const SPOOFERS: u32 = 500;
@@ -152,7 +152,7 @@ fn stray(random: &mut Random) -> Vec<u8> {
 }
 
 #[test]
-fn attack_17_half_a_handshake_holds_nothing() {
+fn attack_17_incomplete_handshakes_create_no_connections() {
     let _alone = alone();
     watched(|| {
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
@@ -180,7 +180,7 @@ fn attack_17_half_a_handshake_holds_nothing() {
 /// Unread connections exhaust the endpoint's memory. Stalled ones are evicted, both of their ends
 /// see an error, and an honest client is served.
 #[test]
-fn attack_16_unread_connections_make_room_for_an_honest_client() {
+fn attack_16_eviction_admits_honest_client() {
     let _alone = alone();
     watched(|| {
         const CROWD: usize = 100;

@@ -57,7 +57,7 @@ fn worst(pairs: &[Pair]) -> Pair {
 }
 
 #[test]
-fn new_reno_has_the_window_of_the_reference_in_every_round() {
+fn new_reno_window_matches_reference_every_rtt() {
     let tolerance = Tolerance {
         segments: 0.5,
         share: 0.0,
@@ -66,7 +66,7 @@ fn new_reno_has_the_window_of_the_reference_in_every_round() {
 }
 
 #[test]
-fn cubic_has_the_window_of_the_reference_in_every_round() {
+fn cubic_window_matches_reference_every_rtt() {
     let tolerance = Tolerance {
         segments: 1.0,
         share: 0.01,

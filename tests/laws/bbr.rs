@@ -90,7 +90,7 @@ fn steady(congestion: &Congestion) -> Vec<(Outcome, Duration)> {
 
 /// The draft leaves 1% of the link unused as a pacing margin, and 2% for ProbeRTT.
 #[test]
-fn a_steady_flow_of_the_draft_fills_its_path() {
+fn unmodified_bbr_fills_path() {
     for (got, _) in steady(&by_the_draft()) {
         assert!((0.93..=0.99).contains(&got.used), "{got:?}");
     }
@@ -99,7 +99,7 @@ fn a_steady_flow_of_the_draft_fills_its_path() {
 /// This crate's BBR measures the minimum RTT without idling the link. Only the pacing margin is
 /// unused, and bandwidth probes use part of that.
 #[test]
-fn a_steady_flow_fills_its_path_and_leaves_the_queue_short() {
+fn bbr_fills_path_with_short_queue() {
     for (got, half) in steady(&Congestion::Bbr) {
         assert!((0.96..=0.995).contains(&got.used), "{got:?}");
         assert!(got.wait <= half, "{got:?}");
@@ -107,7 +107,7 @@ fn a_steady_flow_fills_its_path_and_leaves_the_queue_short() {
 }
 
 #[test]
-fn losses_of_one_percent_cost_little_more_than_themselves() {
+fn one_percent_loss_barely_reduces_goodput() {
     for path in cases([(20, 200), (100, 30), (100, 40), (100, 100)]) {
         let whole = with_loss(Congestion::Bbr, path, 0.0).goodput;
         for loss in cases([0.001_f64, 0.005, 0.01]) {
@@ -125,7 +125,7 @@ fn losses_of_one_percent_cost_little_more_than_themselves() {
 /// samples instead of their mean. At 30 ms and 1% the result is 1.22 times the model, so the upper
 /// bound is not checked there. docs/BENCHMARKS.md lists this as a missed goal.
 #[test]
-fn the_draft_to_the_letter_falls_by_the_loss_rate_in_every_round() {
+fn unmodified_bbr_matches_loss_model() {
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
         let whole = with_loss(by_the_draft(), (100, rtt), 0.0).goodput;
         for loss in cases([0.001_f64, 0.005, 0.01]) {
@@ -143,7 +143,7 @@ fn the_draft_to_the_letter_falls_by_the_loss_rate_in_every_round() {
 }
 
 #[test]
-fn lossy_paths_carry_what_they_must() {
+fn goodput_meets_minimum_on_lossy_paths() {
     for (path, loss, least) in cases([
         ((100, 40), 0.001, 90.0),
         ((100, 40), 0.01, 88.0),
@@ -157,7 +157,7 @@ fn lossy_paths_carry_what_they_must() {
 
 /// Measures from the first packet on, without a warm-up, and with loss in both directions.
 #[test]
-fn a_path_that_loses_one_packet_in_twenty_is_found_at_once() {
+fn startup_reaches_high_rate_despite_loss() {
     for seed in cases(44..50) {
         let mut lab = Lab::new(seed, drop_tail(mbit(100), ms(40), 1.0));
         let plan = FlowPlan::new(Congestion::Bbr, ms(40))
@@ -170,7 +170,7 @@ fn a_path_that_loses_one_packet_in_twenty_is_found_at_once() {
 }
 
 #[test]
-fn what_the_configuration_tolerates_costs_only_itself() {
+fn configured_loss_tolerance_preserves_goodput() {
     // In thousandths: the actual loss rate, and the maximum setting, which the benchmarks use.
     for tolerance in cases([50, 150]) {
         let mut lab = Lab::new(33, drop_tail(mbit(100), ms(40), 1.0));
@@ -183,7 +183,7 @@ fn what_the_configuration_tolerates_costs_only_itself() {
 
 /// Samples the RTT that a concurrent ping would see, from the first packet on.
 #[test]
-fn a_deep_queue_stays_short() {
+fn bbr_keeps_delay_low_in_deep_queue() {
     let mut lab = Lab::new(34, drop_tail(mbit(100), ms(40), 5.0));
     let flow = lab.start(FlowPlan::new(Congestion::Bbr, ms(40)));
     let mark = lab.mark();
@@ -202,7 +202,7 @@ fn a_deep_queue_stays_short() {
 }
 
 #[test]
-fn flows_of_equal_round_trips_are_fair() {
+fn flows_with_equal_rtts_share_fairly() {
     for (n, per_flow) in cases([(2, 10), (4, 5), (16, 4)]) {
         let mut lab = Lab::new(35, drop_tail(mbit(n * per_flow), ms(40), 1.0));
         for _ in 0..n {
@@ -221,7 +221,7 @@ fn flows_of_equal_round_trips_are_fair() {
 }
 
 #[test]
-fn flows_of_unequal_round_trips_both_get_a_share() {
+fn flows_with_unequal_rtts_do_not_starve() {
     for seed in cases([36, 37]) {
         let mut lab = Lab::new(seed, drop_tail(mbit(40), ms(40), 1.0));
         lab.start(FlowPlan::new(Congestion::Bbr, ms(20)));
@@ -236,7 +236,7 @@ fn flows_of_unequal_round_trips_both_get_a_share() {
 }
 
 #[test]
-fn bbr_and_cubic_live_beside_each_other() {
+fn bbr_and_cubic_share_bottleneck() {
     for bdps in cases([0.5, 1.0, 2.0, 4.0]) {
         for (seed, is_first) in cases([(38, true), (39, false), (40, true), (41, false)]) {
             let mut lab = Lab::new(seed, drop_tail(mbit(50), ms(40), bdps));
@@ -267,7 +267,7 @@ fn bbr_and_cubic_live_beside_each_other() {
 }
 
 #[test]
-fn a_path_that_changes_tenfold_is_full_again_after_ten_seconds() {
+fn bbr_adapts_to_tenfold_rate_change() {
     for (from, to) in [(10, 100), (100, 10)] {
         let mut lab = Lab::new(40, drop_tail(mbit(from), ms(40), 1.0));
         lab.start(FlowPlan::new(Congestion::Bbr, ms(40)));
@@ -287,7 +287,7 @@ fn a_path_that_changes_tenfold_is_full_again_after_ten_seconds() {
 /// The queue keeps its size, which is 2 s at the new rate. A flow that misses the change keeps it
 /// full.
 #[test]
-fn a_path_that_becomes_slow_behind_a_deep_queue_is_believed() {
+fn bbr_drains_deep_queue_after_rate_drop() {
     for (from, to, rtt) in cases([(100, 10, ms(40)), (50, 5, ms(100))]) {
         let mut lab = Lab::new(40, drop_tail(mbit(from), rtt, 5.0));
         lab.start(FlowPlan::new(Congestion::Bbr, rtt));
@@ -309,7 +309,7 @@ fn a_path_that_becomes_slow_behind_a_deep_queue_is_believed() {
 }
 
 #[test]
-fn very_long_and_very_short_round_trips_are_filled() {
+fn bbr_fills_paths_with_extreme_rtts() {
     let micros = Duration::from_micros;
     for (rtt, rate, times) in cases([
         (secs(1), 20, (secs(30), secs(120))),
@@ -326,7 +326,7 @@ fn very_long_and_very_short_round_trips_are_filled() {
 
 /// A policer has no queue, so loss is the only congestion signal.
 #[test]
-fn a_policer_is_obeyed_and_used() {
+fn bbr_fills_policed_rate_with_little_loss() {
     for bucket in cases([50_000, 250_000]) {
         let bottleneck = Bottleneck::new()
             .rate_bits(mbit(100))
@@ -341,7 +341,7 @@ fn a_policer_is_obeyed_and_used() {
 }
 
 #[test]
-fn a_link_that_sends_in_bursts_is_filled() {
+fn bbr_fills_link_that_sends_in_bursts() {
     let mut lab = Lab::new(43, drop_tail(mbit(50), ms(40), 2.0).bursts_every(ms(10)));
     let got = alone(&mut lab, FlowPlan::new(Congestion::Bbr, ms(40)));
     assert!(got.used >= 0.93, "{got:?}");
@@ -350,7 +350,7 @@ fn a_link_that_sends_in_bursts_is_filled() {
 /// Packets are timestamped when they actually leave the host, so a blocked socket must not produce
 /// RTT samples below the path's RTT.
 #[test]
-fn a_host_that_cannot_send_for_a_while_measures_no_shorter_round_trip() {
+fn blocked_socket_does_not_lower_min_rtt() {
     let mut lab = Lab::new(45, drop_tail(mbit(50), ms(40), 1.0));
     let flow = lab.start(FlowPlan::new(Congestion::Bbr, ms(40)));
     let sender = lab.flows[flow].sender;
@@ -368,7 +368,7 @@ fn a_host_that_cannot_send_for_a_while_measures_no_shorter_round_trip() {
 
 /// BBR must not be slower than CUBIC at 30% loss (lsquic #233).
 #[test]
-fn where_much_is_lost_bbr_carries_no_less_than_cubic() {
+fn bbr_is_no_slower_than_cubic_under_heavy_loss() {
     for loss in cases([0.2, 0.3]) {
         let [bbr, cubic] = [Congestion::Bbr, Congestion::Cubic]
             .map(|congestion| with_loss(congestion, (10, 100), loss).goodput);

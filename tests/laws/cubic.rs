@@ -52,17 +52,17 @@ fn hold(every: u64, rtt: Duration, expected: f64, packets: u64) {
 }
 
 #[test]
-fn one_in_a_thousand_at_30_ms_leaves_newrenos_window() {
+fn window_matches_new_reno_at_high_loss() {
     hold(1_000, ms(30), 38.7, tier(50_000, 200_000));
 }
 
 #[test]
-fn one_in_ten_thousand_at_100_ms_leaves_187_packets() {
+fn window_matches_response_function_at_medium_loss() {
     hold(10_000, ms(100), 187.0, tier(100_000, 1_000_000));
 }
 
 #[test]
-fn one_in_a_hundred_thousand_at_100_ms_leaves_1054_packets() {
+fn window_matches_response_function_at_low_loss() {
     hold(100_000, ms(100), 1_054.0, tier(200_000, 1_500_000));
 }
 
@@ -94,7 +94,7 @@ fn two_losses(rtt: Duration, first: u64, second: u64, time: Duration) -> Vec<Ent
 }
 
 #[test]
-fn after_one_loss_the_window_follows_the_curve() {
+fn window_follows_cubic_curve_after_loss() {
     for (rtt, first, second, time) in cases([
         (ms(100), 600, 100_000, secs(40)),
         (ms(100), 2_000, 400_000, secs(60)),

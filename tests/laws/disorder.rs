@@ -28,7 +28,7 @@ type Path = (u64, Duration);
 
 /// Includes a data center path, where the reordering spans many packets and much of the RTT.
 #[test]
-fn packets_that_overtake_others_cost_no_rate() {
+fn reordering_does_not_reduce_throughput() {
     for (path, disorder) in cases([
         ((mbit(100), ms(1)), Duration::from_micros(300)),
         ((mbit(50), ms(40)), ms(4)),
@@ -43,7 +43,7 @@ fn packets_that_overtake_others_cost_no_rate() {
 
 /// Models a satellite link followed by a radio link with jitter.
 #[test]
-fn a_long_and_restless_path_is_used() {
+fn high_rtt_path_with_jitter_is_filled() {
     for congestion in [Congestion::Cubic, Congestion::Bbr] {
         let used = used(congestion, (mbit(10), ms(600)), ms(60), secs(20));
         assert!(used >= 0.85, "{used}");
@@ -52,7 +52,7 @@ fn a_long_and_restless_path_is_used() {
 
 /// For 100 ms in every 2 s, packets are delayed by more than an RTT, so later ones arrive first.
 #[test]
-fn delays_that_pass_cost_little() {
+fn delay_spikes_barely_reduce_throughput() {
     let rtt = ms(40);
     for congestion in [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr] {
         let mut lab = Lab::new(82, drop_tail(mbit(50), rtt, 1.0));

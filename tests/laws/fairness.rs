@@ -36,7 +36,7 @@ fn cubic_flows_are_fair() {
 
 /// The flow with a quarter of the RTT gets more bandwidth, but does not starve the other.
 #[test]
-fn a_round_trip_four_times_as_long_leaves_a_share() {
+fn flow_with_fourfold_rtt_is_not_starved() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
         let mut lab = Lab::new(13, drop_tail(mbit(20), ms(80), 1.0));
         for rtt in cases([ms(20), ms(80)]) {

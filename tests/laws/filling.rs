@@ -7,7 +7,7 @@ use aqueduct_testkit::cases;
 use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
 
 #[test]
-fn after_three_seconds_a_path_without_random_loss_is_full() {
+fn lossless_path_is_full_after_three_seconds() {
     for congestion in [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr] {
         for (rate, rtt) in cases([(10, 10), (10, 40), (10, 200), (100, 10), (100, 40)]) {
             for bdps in cases([1.0, 5.0]) {

@@ -22,7 +22,7 @@ fn used(lab: &mut Lab, congestion: Congestion, rtt: Duration, rate: u64) -> f64 
 }
 
 #[test]
-fn a_policer_is_used_after_ten_seconds() {
+fn default_controller_fills_policed_rate() {
     for bucket in cases([50_000, 250_000]) {
         for seed in cases(71..75) {
             let bottleneck = Bottleneck::new()
@@ -38,7 +38,7 @@ fn a_policer_is_used_after_ten_seconds() {
 
 /// Bursts that a traffic shaper delays must not be declared lost (gVisor #7406, netbird #6808).
 #[test]
-fn what_a_link_gathers_is_not_lost_to_those_that_answer_losses() {
+fn shaper_bursts_cause_no_spurious_loss() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
         for burst in cases([4, 10, 20]) {
             let link = drop_tail(mbit(50), ms(40), 2.0).bursts_every(ms(burst));
@@ -54,7 +54,7 @@ fn what_a_link_gathers_is_not_lost_to_those_that_answer_losses() {
 }
 
 #[test]
-fn a_link_that_aggregates_is_used_after_ten_seconds() {
+fn default_controller_fills_aggregating_link() {
     for burst in cases([4, 10, 20]) {
         let link = drop_tail(mbit(50), ms(40), 2.0).bursts_every(ms(burst));
         let used = used(&mut Lab::new(75, link), Congestion::Auto, ms(40), mbit(50));
@@ -64,7 +64,7 @@ fn a_link_that_aggregates_is_used_after_ten_seconds() {
 
 /// The warm-up leaves nine RTTs, enough for ten packets to double to the 520 that fill 5 Mbit/s.
 #[test]
-fn a_round_trip_of_a_second_is_used_after_ten_seconds() {
+fn default_controller_fills_one_second_rtt_path() {
     for seed in cases(76..79) {
         let link = drop_tail(mbit(5), secs(1), 1.0);
         let used = used(
@@ -79,7 +79,7 @@ fn a_round_trip_of_a_second_is_used_after_ten_seconds() {
 
 /// `Auto` selects CUBIC at this RTT, and BBR must reach the same utilization.
 #[test]
-fn a_round_trip_of_fifty_microseconds_is_used() {
+fn default_controller_fills_50_microsecond_rtt_path() {
     let rtt = Duration::from_micros(50);
     for congestion in cases([Congestion::Auto, Congestion::Bbr]) {
         let mut lab = Lab::new(79, drop_tail(mbit(200), ms(1), 1.0));
@@ -89,7 +89,7 @@ fn a_round_trip_of_fifty_microseconds_is_used() {
 }
 
 #[test]
-fn a_rate_that_changes_tenfold_is_used_after_ten_seconds() {
+fn default_controller_adapts_to_tenfold_rate_change() {
     for (from, to) in [(10, 100), (100, 10)] {
         for seed in cases(80..84) {
             let mut lab = Lab::new(seed, drop_tail(mbit(from), ms(40), 1.0));
@@ -110,7 +110,7 @@ fn a_rate_that_changes_tenfold_is_used_after_ten_seconds() {
 }
 
 #[test]
-fn its_queue_is_no_longer_than_cubics() {
+fn default_controller_queues_no_more_than_cubic() {
     for (rate, rtt, bdps) in cases([
         (20, 200, 1.0),
         (100, 40, 0.5),
@@ -138,7 +138,7 @@ fn its_queue_is_no_longer_than_cubics() {
 /// Uses the BBR draft's loss model from `bbr.rs`. That model does not cover loss above the draft's
 /// 2% threshold, where probes end early, so only a lower bound of 90% of it is checked.
 #[test]
-fn losses_of_two_and_five_percent_cost_no_more_than_the_model_says() {
+fn goodput_under_heavy_loss_meets_bbr_model() {
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
         for loss in cases([0.02_f64, 0.05]) {
             let mut lab = Lab::new(85, drop_tail(mbit(100), ms(rtt), 1.0));

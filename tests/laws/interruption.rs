@@ -34,7 +34,7 @@ fn running(seed: u64, congestion: Congestion, time: Duration) -> Lab {
 const CUTS: [(bool, bool); 3] = [(true, false), (false, true), (true, true)];
 
 #[test]
-fn after_a_blackout_of_five_seconds_data_flows_within_one_probe_interval() {
+fn data_resumes_within_one_probe_interval_after_outage() {
     for congestion in algorithms() {
         for (there, back) in CUTS {
             for offset in cases([0, 700, 2_900]) {
@@ -72,7 +72,7 @@ fn blackout(congestion: Congestion, cut: (bool, bool), offset: Duration) -> (Dur
 }
 
 #[test]
-fn a_path_that_narrows_to_1280_stalls_for_three_probe_timeouts_at_most() {
+fn mtu_drop_stalls_at_most_three_ptos() {
     for congestion in algorithms() {
         for offset in cases([0, 333, 1_710]) {
             let (stall, gap, timeout) = narrowing(congestion.clone(), ms(offset));
@@ -112,7 +112,7 @@ fn narrowing(congestion: Congestion, offset: Duration) -> (Duration, Duration, D
 }
 
 #[test]
-fn a_nat_that_forgets_costs_two_round_trips_at_most() {
+fn nat_rebinding_stalls_at_most_two_rtts() {
     for congestion in algorithms() {
         for offset in cases([0, 333, 1_710]) {
             let mut lab = running(33, congestion.clone(), secs(5) + ms(offset));

@@ -5,7 +5,7 @@ use aqueduct::congestion::Congestion;
 use crate::support::{FlowPlan, Lab, drop_tail, jain, mbit, ms, secs};
 
 #[test]
-fn jains_index_is_one_for_equals_and_one_nth_for_a_monopoly() {
+fn jain_index_matches_known_values() {
     assert_eq!(jain(&[5.0, 5.0, 5.0]), 1.0);
     assert_eq!(jain(&[7.0, 0.0, 0.0, 0.0]), 0.25);
     assert!((jain(&[1.0, 3.0]) - 0.8).abs() < 1e-9);
@@ -44,7 +44,7 @@ fn a_single_flow_fills_the_bottleneck_and_is_metered() {
 }
 
 #[test]
-fn a_flow_with_a_short_way_and_one_with_a_long_way_share_one_queue() {
+fn flows_with_different_rtts_share_one_queue() {
     let mut lab = Lab::new(2, drop_tail(mbit(10), ms(40), 1.0));
     let near = lab.start(FlowPlan::new(Congestion::NewReno, ms(10)));
     let far = lab.start(FlowPlan::new(Congestion::NewReno, ms(80)));

@@ -32,7 +32,7 @@ fn goodput(bottleneck: Bottleneck, rtt: u64, loss: Loss, jitter: u64, seconds: u
 }
 
 #[test]
-fn random_loss_costs_little_more_than_itself() {
+fn random_loss_barely_reduces_goodput() {
     let paths = [
         (10, 20, 2.0, 0.1),
         (100, 40, 1.0, 0.05),
@@ -62,7 +62,7 @@ fn bursts_of_loss_under_jitter_are_not_congestion() {
 }
 
 #[test]
-fn a_short_lossy_path_leaves_cubic() {
+fn low_rtt_lossy_path_switches_from_cubic() {
     let got = goodput(queue(200, 100_000), 1, Loss::random(0.02), 0, 1);
     assert!(got >= 180.0, "{got}");
 }
@@ -81,7 +81,7 @@ fn lost(congestion: &Congestion, bottleneck: &Bottleneck, rtt: u64, flows: usize
 }
 
 #[test]
-fn loss_that_flows_cause_together_is_still_congestion() {
+fn self_inflicted_loss_still_counts_as_congestion() {
     let paths = [
         (queue(100, 500_000).policer(mbit(20), 100_000), 40, 8),
         (queue(200, 20_000), 1, 8),

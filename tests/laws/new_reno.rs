@@ -51,16 +51,16 @@ fn hold(every: u64, packets: u64) {
 }
 
 #[test]
-fn one_percent_of_loss_leaves_the_window_of_the_law() {
+fn window_matches_mathis_formula_at_high_loss() {
     hold(100, 100_000);
 }
 
 #[test]
-fn one_in_a_thousand_leaves_the_window_of_the_law() {
+fn window_matches_mathis_formula_at_medium_loss() {
     hold(1_000, tier(150_000, 500_000));
 }
 
 #[test]
-fn one_in_ten_thousand_leaves_the_window_of_the_law() {
+fn window_matches_mathis_formula_at_low_loss() {
     hold(10_000, tier(400_000, 1_000_000));
 }

@@ -136,7 +136,7 @@ impl Outcome {
 }
 
 #[test]
-fn a_thin_stream_loses_no_round_trips() {
+fn fec_cuts_tail_latency_of_small_messages() {
     let run = Run::new(200, 20, 0.05);
     let [with, without] = [run.run(), run.without_fec(0).run()];
     assert!(with.p99 <= ms(140) && with.overhead() < 2.6, "{with:?}");
@@ -144,7 +144,7 @@ fn a_thin_stream_loses_no_round_trips() {
 }
 
 #[test]
-fn a_message_of_many_packets_is_decoded_in_both_modes() {
+fn fec_recovers_large_messages_in_plaintext_and_secure_mode() {
     let keys = [(); 2].map(|()| PrivateKey::generate().expect("a key"));
     let secure = |own: usize| {
         Config::new().with_security(Security::new(&keys[own], [keys[1 - own].public_key()]))
@@ -162,7 +162,7 @@ fn a_message_of_many_packets_is_decoded_in_both_modes() {
 }
 
 #[test]
-fn a_message_after_a_pause_is_protected_too() {
+fn fec_protects_messages_after_idle_period() {
     let outcome = Run {
         count: 100,
         ..Run::new(20_000, 3_000, 0.05)
@@ -175,13 +175,13 @@ fn a_message_after_a_pause_is_protected_too() {
 }
 
 #[test]
-fn the_sender_still_counts_a_recovered_packet_as_lost() {
+fn sender_counts_recovered_packet_as_lost() {
     let outcome = Run::new(200, 20, 0.05).run();
     assert!((0.04..0.06).contains(&outcome.loss()), "{outcome:?}");
 }
 
 #[test]
-fn nothing_is_sent_without_loss_on_a_short_path_or_if_either_side_declines() {
+fn no_repair_packets_when_unneeded_or_disabled() {
     let lossy = Run {
         count: 200,
         ..Run::new(5_000, 20, 0.05)

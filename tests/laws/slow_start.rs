@@ -42,7 +42,7 @@ fn acked_by_round(congestion: &Congestion, rtt: Duration, rounds: u32) -> Vec<u6
 }
 
 #[test]
-fn after_n_round_trips_all_of_n_windows_is_acknowledged() {
+fn slow_start_doubles_window_every_rtt() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
         for rtt in cases([ms(50), ms(100), ms(200)]) {
             let acked = acked_by_round(&congestion, rtt, 10);

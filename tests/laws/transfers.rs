@@ -57,7 +57,7 @@ impl Transfers {
 
 /// With 20 ms more for a response, the limits correspond to 0.25, 0.45 and 2.3 s.
 #[test]
-fn one_percent_of_loss_delays_a_transfer_little() {
+fn one_percent_loss_adds_little_transfer_time() {
     for (bytes, count, most) in [
         (100_000, 40, 230),
         (1_000_000, 40, 430),
@@ -77,7 +77,7 @@ fn one_percent_of_loss_delays_a_transfer_little() {
 /// resulting lower rate for the path's bandwidth, or it paces ever more slowly: the transfer then
 /// takes 5 times as long at 10 ms of lateness, and 25 times as long at 20 ms.
 #[test]
-fn timers_that_are_late_do_not_take_the_rate_away() {
+fn late_timers_barely_slow_transfers() {
     for congestion in [Congestion::Auto, Congestion::Cubic] {
         let transfers = |late| Transfers {
             congestion: congestion.clone(),
@@ -99,7 +99,7 @@ fn timers_that_are_late_do_not_take_the_rate_away() {
 /// For comparison, unpaced kernel TCP with an initial window of ten segments takes 0.17, 0.33 and
 /// 1.9 s, including the response. BBR's limits are lower because it starts faster.
 #[test]
-fn a_clean_path_brings_a_small_transfer_in_three_flights() {
+fn lossless_transfers_meet_time_limits() {
     for (congestion, most) in [
         (Congestion::Auto, [150, 280, 1_860]),
         (Congestion::Cubic, [150, 310, 1_880]),

@@ -445,7 +445,7 @@ fn lose(controller: &mut dyn Controller, now: Time) {
 
 /// The window follows W(t) = C (t - K)^3 + W_max, up to one RTT ahead (RFC 9438 s4.2).
 #[test]
-fn the_reference_follows_the_curve_of_its_rfc() {
+fn reference_cubic_follows_rfc_curve() {
     let (mss, rtt) = (1_000, Duration::from_millis(100));
     let mut cubic = Cubic::new(Setup::new(1_000));
     while cubic.cwnd() < 1_000 * mss {
@@ -470,7 +470,7 @@ fn the_reference_follows_the_curve_of_its_rfc() {
 
 /// The window grows by one segment per RTT, and is halved on loss (RFC 5681 s3.1).
 #[test]
-fn the_reference_of_new_reno_grows_by_a_segment_a_round_trip() {
+fn reference_reno_grows_one_segment_per_rtt() {
     let (mss, rtt) = (1_000, Duration::from_millis(100));
     let mut reno = Reno::new(Setup::new(1_000));
     assert_eq!(reno.cwnd(), 16_000);

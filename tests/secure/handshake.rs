@@ -58,7 +58,7 @@ fn each_wrong_configuration_has_its_own_error() {
 }
 
 #[test]
-fn the_first_byte_leaves_after_two_round_trips() {
+fn first_byte_is_sent_after_two_rtts() {
     let mut path = Path::new(1);
     let (begin, key) = (path.sim.now(), path.start(Keys::new().configs(), 1_000));
     assert!(path.sim.run_until(LIMIT, |sim| sim.bytes_delivered() > 0));
@@ -85,7 +85,7 @@ fn the_handshake_survives_every_pattern_of_loss() {
 }
 
 #[test]
-fn the_handshake_fits_the_smallest_path() {
+fn handshake_fits_1200_byte_mtu() {
     let mut path = Path::over(1, Link::new().mtu(1_200));
     let key = path.start(Keys::new().configs(), 50_000);
     path.assert_delivers(key, 50_000);
@@ -124,7 +124,7 @@ fn negotiated(path: &mut Path, configs: [Config; 2]) -> Option<String> {
 }
 
 #[test]
-fn a_modified_handshake_fails_or_negotiates_the_same() {
+fn tampered_handshake_fails_or_keeps_parameters() {
     let configs = Keys::new().configs();
     let expected = negotiated(&mut Path::new(1), configs.clone()).unwrap();
     let (mut failed, mut tampered) = (0, 0);
@@ -175,7 +175,7 @@ fn with_mode_inverted(datagram: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn rewriting_the_syn_and_synack_does_not_downgrade_to_plaintext() {
+fn forged_handshake_cannot_downgrade_to_plaintext() {
     let [client, server] = Keys::new().configs();
     let pairs = [
         [client.clone(), Config::new()],
@@ -207,7 +207,7 @@ fn rewriting_the_syn_and_synack_does_not_downgrade_to_plaintext() {
 }
 
 #[test]
-fn a_stalled_handshake_ends_at_both_sides() {
+fn stalled_handshake_times_out_on_both_sides() {
     let mut path = Path::new(1);
     path.attack(|index, _| if index < 3 { Fate::Pass } else { Fate::Drop });
     let key = path.start(Keys::new().configs(), 100);

@@ -19,7 +19,7 @@ fn configs(packets_per_key: u32) -> [Config; 2] {
 }
 
 #[test]
-fn an_outage_outlasts_any_key_lifetime() {
+fn connection_survives_outage_spanning_many_key_updates() {
     const BYTES: u64 = 8_000_000;
     for packets_per_key in [64, 128, 1 << 22] {
         let mut path = Path::over(seed(8), Link::new().rate_bits(2_000_000_000));

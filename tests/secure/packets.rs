@@ -60,7 +60,7 @@ fn assert_alive(path: &mut Path, key: ConnectionKey) {
 }
 
 #[test]
-fn the_wire_shows_no_content_and_only_the_handshake_is_unsealed() {
+fn all_packets_after_handshake_are_encrypted() {
     let mut path = Path::new(1);
     let (_, captures) = idle(&mut path);
     let mut stream = vec![0; 20_000];
@@ -94,7 +94,7 @@ fn keys_update_under_loss_and_reordering() {
 }
 
 #[test]
-fn nonces_only_grow_across_failed_sends_smaller_packets_and_idle_time() {
+fn nonce_counters_strictly_increase() {
     let mut path = Path::over(seed(6), Link::new().rate_bits(20_000_000));
     let (client, server) = (path.client, path.server);
     let capture = path.capture(client, server);
@@ -128,7 +128,7 @@ fn nonces_only_grow_across_failed_sends_smaller_packets_and_idle_time() {
 }
 
 #[test]
-fn forged_packets_change_nothing() {
+fn forged_packets_are_rejected_without_effect() {
     let mut path = Path::new(seed(7));
     let (key, [up, _]) = idle(&mut path);
     let (peer, from) = (path.sim.peer(key).unwrap(), path.sim.address(path.client));
@@ -158,7 +158,7 @@ fn forged_packets_change_nothing() {
 }
 
 #[test]
-fn no_bit_of_a_sealed_packet_is_unauthenticated() {
+fn every_bit_of_sealed_packet_is_authenticated() {
     let mut path = Path::new(1);
     let (key, _) = idle(&mut path);
     let (capture, from) = (
@@ -182,7 +182,7 @@ fn no_bit_of_a_sealed_packet_is_unauthenticated() {
 }
 
 #[test]
-fn replays_change_nothing() {
+fn replayed_packets_have_no_effect() {
     let mut path = Path::new(1);
     let (key, [up, down]) = idle(&mut path);
     let (peer, attacker) = (path.sim.peer(key).unwrap(), "192.0.2.66:6".parse().unwrap());
@@ -238,7 +238,7 @@ fn a_batch_of_cleartext_data_is_counted_as_rejected() {
 }
 
 #[test]
-fn cleartext_packets_neither_reset_nor_end_nor_feed_a_connection() {
+fn cleartext_packets_cannot_affect_secure_connection() {
     let mut path = Path::new(1);
     let (key, [_, down]) = idle(&mut path);
     let last = sealed(&down).pop().unwrap();
@@ -290,7 +290,7 @@ fn a_restarted_peer_is_detected_within_seconds() {
 }
 
 #[test]
-fn an_authentic_reset_a_datagram_and_a_new_address_take_effect() {
+fn authentic_migration_datagram_and_reset_take_effect() {
     let mut path = Path::new(1);
     let (key, _) = idle(&mut path);
     let peer = path.sim.peer(key).unwrap();
@@ -323,7 +323,7 @@ fn an_authentic_reset_a_datagram_and_a_new_address_take_effect() {
 }
 
 #[test]
-fn truncation_at_any_packet_is_an_error_on_every_read() {
+fn truncated_stream_fails_every_read() {
     let configs = Keys::new().configs();
     let mut truncated = 0;
     for cut in 8..100 {

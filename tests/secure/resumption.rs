@@ -88,7 +88,7 @@ fn handshake(mut theirs: quic::Connection, mut ours: Box<dyn Session>) -> Option
 }
 
 #[test]
-fn no_security_resumes_a_session() {
+fn secure_mode_never_resumes_tls_sessions() {
     for has_ticketer in [false, true] {
         let (client, server) = resuming(has_ticketer);
         let client = Arc::new(client);

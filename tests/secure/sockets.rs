@@ -40,7 +40,7 @@ fn upload([client, server]: [Config; 2], len: usize) -> [Option<PeerKey>; 2] {
 }
 
 #[test]
-fn blocking_streams_carry_bulk_data_and_name_their_peers() {
+fn blocking_streams_transfer_data_and_report_peer_keys() {
     let keys = Keys::new();
     let expected = [&keys.server, &keys.client].map(|it| Some(it.public_key()));
     let configs = keys
@@ -51,7 +51,7 @@ fn blocking_streams_carry_bulk_data_and_name_their_peers() {
 }
 
 #[test]
-fn certificates_are_checked_by_the_users_configuration() {
+fn certificates_are_verified_by_custom_tls_config() {
     // Many names make the certificate span many packets.
     let names: Vec<_> = (0..300)
         .map(|number| format!("host{number}.example"))

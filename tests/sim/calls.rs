@@ -226,7 +226,7 @@ fn percentile(times: &mut [Duration], hundredths: usize) -> Duration {
 }
 
 #[test]
-fn m2_a_small_call_does_not_wait_for_a_gibibyte_of_another_class() {
+fn bulk_call_does_not_delay_small_calls() {
     for seed in seeds(0, 1) {
         let mut net = Net::new(seed);
         let took = Rc::new(RefCell::new(Vec::new()));
@@ -262,7 +262,7 @@ fn m2_a_small_call_does_not_wait_for_a_gibibyte_of_another_class() {
 }
 
 #[test]
-fn m3_a_handler_hears_of_a_cancelled_call_within_a_round_trip() {
+fn cancellation_reaches_handler_within_one_rtt() {
     for seed in seeds(0, 3) {
         let mut net = Net::new(seed);
         let cancel_at = net.sim.now() + Duration::from_millis(300);

@@ -12,7 +12,7 @@ fn path() -> Link {
 }
 
 #[test]
-fn a_coarse_clock_costs_time_but_no_bytes() {
+fn transfer_completes_with_coarse_clock() {
     // The pacer compensates for at most 16 ms of lateness, in a burst of at most 256 KiB.
     for (step, most) in [(ms(1), secs(8)), (ms(4), secs(8)), (ms(16), secs(15))] {
         for loss in [Loss::None, Loss::random(0.02)] {
@@ -28,7 +28,7 @@ fn a_coarse_clock_costs_time_but_no_bytes() {
 }
 
 #[test]
-fn late_timers_cost_time_but_no_bytes() {
+fn transfer_completes_with_late_timers() {
     for late in [ms(1), ms(5), ms(20)] {
         for loss in [Loss::None, Loss::random(0.02)] {
             let mut pair = Pair::new(6, path().loss(loss.clone()));

@@ -30,7 +30,7 @@ fn simultaneous_close_delivers_everything() {
 
 /// After the client shuts down its write side, the server still sends 1 MiB.
 #[test]
-fn after_a_half_close_the_other_half_goes_on() {
+fn half_close_keeps_other_direction_open() {
     let mut pair = Pair::new(2, path());
     pair.listen(|| Transfer::send(1 << 20).label(1).ending(Ending::AfterPeer));
     let key = pair.connect(Transfer::send(10).label(2).expecting(1));
@@ -41,7 +41,7 @@ fn after_a_half_close_the_other_half_goes_on() {
 
 /// The stream is dropped while up to 1 MiB is still unsent.
 #[test]
-fn a_dropped_stream_delivers_what_was_written() {
+fn dropped_stream_delivers_buffered_data() {
     let mut pair = Pair::new(3, path());
     pair.listen(|| Transfer::sink().expecting(4));
     let key = pair.connect(Transfer::send(1 << 20).label(4).ending(Ending::Drop));
@@ -52,7 +52,7 @@ fn a_dropped_stream_delivers_what_was_written() {
 
 /// Closing with a linger timeout delivers the data if it fits in that time, and resets otherwise.
 #[test]
-fn linger_delivers_or_resets_in_time() {
+fn linger_delivers_data_or_resets_on_timeout() {
     for (linger, delivered) in [(ms(0), false), (ms(50), false), (secs(10), true)] {
         let mut pair = Pair::new(4, path());
         pair.listen(Transfer::sink);
@@ -72,7 +72,7 @@ fn linger_delivers_or_resets_in_time() {
 /// The server closes with unread data. The client receives the server's bytes and then a reset
 /// (docs/SEMANTICS.md, rows 3, 5 and 22).
 #[test]
-fn leaving_data_unread_resets_after_our_own_bytes() {
+fn close_with_unread_data_delivers_then_resets() {
     let mut pair = Pair::new(5, path());
     let mut is_done = false;
     pair.listen(move || {
@@ -100,7 +100,7 @@ fn leaving_data_unread_resets_after_our_own_bytes() {
 /// After a reset, reads return the data already received, then the error once, then EOF
 /// (docs/SEMANTICS.md, row 5).
 #[test]
-fn a_reset_is_reported_once_after_what_was_received() {
+fn reset_is_reported_once_after_buffered_data() {
     let mut pair = Pair::new(6, path());
     pair.listen(|| |_: &mut Io<'_>| {});
     let key = pair.connect(|_: &mut Io<'_>| {});
@@ -140,7 +140,7 @@ fn writing_after_shutdown_is_an_error() {
 
 /// The FIN arrives before some of the data, but EOF is reported only after the last byte.
 #[test]
-fn a_fin_that_overtakes_data_does_not_cut_it_off() {
+fn reordered_fin_does_not_truncate_stream() {
     let mut pair = Pair::new(8, path());
     pair.sim.filter(pair.client, pair.server, |passing| {
         match passing
@@ -157,7 +157,7 @@ fn a_fin_that_overtakes_data_does_not_cut_it_off() {
 /// The ACK of the passive closer's FIN is lost. The side in TIME_WAIT acknowledges the
 /// retransmitted FIN.
 #[test]
-fn a_lost_last_acknowledgement_is_repeated_from_time_wait() {
+fn time_wait_acknowledges_retransmitted_fin() {
     for lost in 1..6 {
         let mut pair = Pair::new(9, path());
         let (mut fin_at, mut left) = (false, lost);
@@ -201,7 +201,7 @@ fn an_orphan_in_fin_wait_2_is_freed() {
 
 /// Data sent to a stream that the peer has dropped is answered with a reset.
 #[test]
-fn data_after_the_peer_left_is_reset() {
+fn data_sent_to_dropped_stream_is_reset() {
     let mut pair = Pair::new(11, path());
     pair.listen(|| Transfer::send(0).ending(Ending::Drop));
     let key = pair.connect(|_: &mut Io<'_>| {});
@@ -223,7 +223,7 @@ fn data_after_the_peer_left_is_reset() {
 
 /// A FIN is sent and acknowledged even if the receive window is zero.
 #[test]
-fn a_fin_passes_a_closed_window() {
+fn fin_is_acknowledged_despite_zero_window() {
     let mut pair = Pair::new(12, path());
     let small = Config::default().with_receive_window(8_192);
     pair.sim.listen(pair.server, small, || {
@@ -243,7 +243,7 @@ fn a_fin_passes_a_closed_window() {
 
 /// No state or timer remains once both sides have closed and TIME_WAIT has expired.
 #[test]
-fn closed_connections_leave_nothing_behind() {
+fn closed_connections_free_all_state() {
     let mut pair = Pair::new(13, path());
     pair.listen(Transfer::sink);
     for _ in 0..20 {
@@ -261,7 +261,7 @@ fn closed_connections_leave_nothing_behind() {
 }
 
 #[test]
-fn linger_for_zero_resets_at_once() {
+fn zero_linger_resets_peer_immediately() {
     let mut pair = Pair::new(14, path());
     pair.listen(|| |_: &mut Io<'_>| {});
     let key = pair.connect(|_: &mut Io<'_>| {});

@@ -107,7 +107,7 @@ fn orders(len: u32) -> impl Iterator<Item = u32> {
 }
 
 #[test]
-fn every_race_of_short_lists_of_calls_ends() {
+fn all_short_call_interleavings_close_connection() {
     let (mut races, step) = (0, tier(23, 1));
     for len in [1, 2, 3] {
         for ours in words(len) {
@@ -138,7 +138,7 @@ fn every_race_of_short_lists_of_calls_ends() {
 const ONE_IN: usize = 5;
 
 #[test]
-fn races_of_four_plain_calls_end() {
+fn four_call_interleavings_close_connection() {
     let wants_all = std::env::var("AQUEDUCT_RACES").is_ok_and(|which| which == "all");
     let step = if wants_all { 1 } else { tier(101, ONE_IN) };
     let seed = seed(4);

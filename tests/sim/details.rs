@@ -16,7 +16,7 @@ fn path() -> Link {
 
 /// The stream has more gaps than the receiver can track as ACK ranges, yet all data arrives.
 #[test]
-fn more_gaps_than_ranges_are_no_deadlock() {
+fn more_gaps_than_ack_ranges_do_not_deadlock() {
     let mut text = String::from("listen\n0.0 < S\n> SA\n0.1 < P cookie\nignore A\n");
     for piece in 0..300 {
         let (number, at) = (2 * piece + 2, 20 * piece + 10);
@@ -35,7 +35,7 @@ fn more_gaps_than_ranges_are_no_deadlock() {
 
 /// Sixteen packets lost from one window are all retransmitted within two RTTs.
 #[test]
-fn sixteen_holes_in_one_window_are_filled_in_two_round_trips() {
+fn sixteen_losses_are_recovered_in_two_rtts() {
     let mut pair = Pair::new(1, path());
     let (mut data, first_loss) = (0, std::rc::Rc::new(std::cell::Cell::new(None)));
     let lost_at = std::rc::Rc::clone(&first_loss);
@@ -73,7 +73,7 @@ fn sixteen_holes_in_one_window_are_filled_in_two_round_trips() {
 
 /// Flipping any single bit of a datagram makes the receiver drop it.
 #[test]
-fn every_flipped_bit_is_found() {
+fn every_single_bit_flip_is_detected() {
     let mut text = String::from("listen\n0.0 < S\n> SA\n0.1 < P cookie\n> A\n");
     let bits = (32 + 28 + 100) * 8;
     for bit in 0..bits {
@@ -86,7 +86,7 @@ fn every_flipped_bit_is_found() {
 
 /// No burst exceeds the initial window, including the first burst after an idle period.
 #[test]
-fn bursts_stay_small_after_an_idle_time() {
+fn bursts_stay_small_after_idle_period() {
     let mut pair = Pair::new(2, Link::new().delay(ms(50)));
     let bursts = std::rc::Rc::new(std::cell::RefCell::new(
         Vec::<(aqueduct::time::Time, usize)>::new(),

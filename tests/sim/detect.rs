@@ -158,7 +158,7 @@ fn is_down(event: &PeerEvent<u8>) -> bool {
 }
 
 #[test]
-fn d3_an_hour_of_loss_and_jitter_gives_no_false_alarm() {
+fn loss_and_jitter_never_mark_peer_down() {
     for seed in seeds(0, tier(1, 2)) {
         println!("seed {seed}");
         let mut watched = Watched::new(seed, rough());
@@ -179,7 +179,7 @@ fn d3_an_hour_of_loss_and_jitter_gives_no_false_alarm() {
 }
 
 #[test]
-fn d4_a_host_that_was_paused_itself_takes_nobody_for_dead() {
+fn paused_host_does_not_mark_peer_down() {
     for seed in seeds(0, 5) {
         println!("seed {seed}");
         let mut watched = Watched::new(seed, calm());
@@ -199,7 +199,7 @@ fn d4_a_host_that_was_paused_itself_takes_nobody_for_dead() {
 }
 
 #[test]
-fn d5_a_restart_that_is_quicker_than_the_timeout_is_seen_by_the_incarnation() {
+fn incarnation_number_reveals_fast_restart() {
     let mut watched = Watched::new(5, calm());
     let server = watched.server;
     watched.life.set(200);
@@ -219,7 +219,7 @@ fn d5_a_restart_that_is_quicker_than_the_timeout_is_seen_by_the_incarnation() {
 }
 
 #[test]
-fn d6_the_deaf_side_of_a_one_way_partition_reports_it() {
+fn one_way_partition_is_detected_by_receiver() {
     let mut watched = Watched::new(6, calm());
     let (client, server) = (watched.client, watched.server);
     watched.sim.partition_one_way(client, server);
@@ -249,7 +249,7 @@ fn d6_the_deaf_side_of_a_one_way_partition_reports_it() {
 
 /// The killed host's kernel sends ICMP port unreachable, so the verdict is `ProcessDead`.
 #[test]
-fn a_killed_host_is_down_at_once_by_the_word_of_its_kernel() {
+fn killed_peer_is_detected_through_icmp() {
     let mut watched = Watched::new(7, calm());
     let server = watched.server;
     let killed_at = watched.sim.now();

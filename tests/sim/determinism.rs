@@ -34,7 +34,7 @@ fn the_same_seed_gives_the_same_trace() {
 
 /// Adding hosts and links does not change the random numbers that the existing ones draw.
 #[test]
-fn another_component_shifts_nothing() {
+fn extra_hosts_do_not_change_random_draws() {
     let run = |others: usize| {
         let link = Link::new()
             .delay(ms(10))

@@ -58,7 +58,7 @@ fn marking(seed: u64) -> Pair {
 
 /// With a queue that marks instead of dropping, the link is filled without any retransmission.
 #[test]
-fn marks_replace_losses() {
+fn marking_queue_fills_link_without_retransmissions() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
         let mut pair = marking(1);
         let begin = pair.sim.now();
@@ -79,7 +79,7 @@ fn marks_replace_losses() {
 /// When every packet is marked, the window is halved once per RTT. Marks on packets that were sent
 /// before the last reduction are ignored.
 #[test]
-fn a_flight_of_marks_is_one_reduction_in_each_round_trip() {
+fn ecn_marks_reduce_window_once_per_rtt() {
     let mut pair = Pair::new(2, Link::new().delay(ms(50)));
     let config = with(Congestion::NewReno).with_send_buffer(8 << 20);
     let key = begin(&mut pair, 50_000_000, config);
@@ -121,7 +121,7 @@ fn a_flight_of_marks_is_one_reduction_in_each_round_trip() {
 
 /// The receiver counts each packet that the link marked exactly once.
 #[test]
-fn every_mark_is_counted_once() {
+fn every_ecn_mark_is_counted_once() {
     for seed in seeds(1, 4) {
         let mut pair = Pair::new(seed, path().duplicate(0.05, 2));
         let (client, server) = (pair.client, pair.server);
@@ -142,7 +142,7 @@ fn every_mark_is_counted_once() {
 
 /// Loss, duplication and reordering must not disable ECN (quic-go #4088, neqo #2741).
 #[test]
-fn a_bad_path_that_carries_marks_stays_trusted() {
+fn loss_and_reordering_do_not_disable_ecn() {
     let bad = path()
         .loss(Loss::random(0.05))
         .reorder(0.05, Reorder::Delay(ms(30)))
@@ -158,7 +158,7 @@ fn a_bad_path_that_carries_marks_stays_trusted() {
 
 /// A five-second outage must not be mistaken for a path that drops ECN-capable packets.
 #[test]
-fn a_blackout_does_not_end_ecn() {
+fn outage_does_not_disable_ecn() {
     let mut pair = Pair::new(3, path());
     let (client, server) = (pair.client, pair.server);
     pair.sim
@@ -171,7 +171,7 @@ fn a_blackout_does_not_end_ecn() {
 /// Applies each kind of ECN fault, from the start or in mid-transfer. The transfer continues
 /// without ECN, almost as fast as on a correct path.
 #[test]
-fn a_path_that_breaks_marks_is_used_without() {
+fn faulty_ecn_path_disables_ecn() {
     let clean = {
         let mut pair = Pair::new(4, path());
         let begin = pair.sim.now();
@@ -212,7 +212,7 @@ fn a_path_that_breaks_marks_is_used_without() {
 /// The path drops the first packets because they are ECN-capable. The probe sent after the timeout
 /// is not, so it gets through.
 #[test]
-fn a_path_that_drops_marks_costs_a_small_exchange_one_timeout() {
+fn dropped_ecn_packets_cost_one_timeout() {
     let mut pair = Pair::new(5, path().ecn(EcnFault::Drop));
     let took = pair.upload_by(Congestion::NewReno, 1_000, secs(20));
     println!("1 kB over a path that drops marked packets: {took:?}");
@@ -221,7 +221,7 @@ fn a_path_that_drops_marks_costs_a_small_exchange_one_timeout() {
 
 /// ECN validation starts again when the connection moves to a new path.
 #[test]
-fn a_new_path_is_tested_again() {
+fn ecn_is_revalidated_on_new_path() {
     let mut pair = Pair::new(6, path().ecn(EcnFault::Bleach));
     let (client, server) = (pair.client, pair.server);
     pair.sim.listen(server, with(Congestion::NewReno), || {
@@ -251,7 +251,7 @@ fn a_new_path_is_tested_again() {
 
 /// Packets are sent as ECN-capable only if the congestion controller responds to marks.
 #[test]
-fn who_answers_no_marks_sends_none() {
+fn only_ecn_aware_controllers_send_ect() {
     for (congestion, marks) in [
         (Congestion::NewReno, true),
         (Congestion::Cubic, true),
@@ -285,7 +285,7 @@ fn who_answers_no_marks_sends_none() {
 
 /// On a low-RTT path the default selects CUBIC, and enables ECN from then on.
 #[test]
-fn the_default_marks_where_the_round_trip_is_short() {
+fn default_controller_uses_ecn_at_low_rtt() {
     let mut pair = Pair::new(8, path().delay(Duration::from_micros(300)));
     let info = upload(&mut pair, 500_000, Config::default());
     assert_eq!((info.congestion, info.ecn), ("CUBIC", EcnState::Capable));
@@ -294,7 +294,7 @@ fn the_default_marks_where_the_round_trip_is_short() {
 /// A middlebox starts to mark every packet in mid-transfer. The sender treats that as congestion
 /// until it has spent 30 RTTs at the minimum window. It then disables ECN, and its rate recovers.
 #[test]
-fn a_box_that_begins_to_mark_everything_holds_a_transfer_up_for_a_while_only() {
+fn transfer_recovers_when_middlebox_marks_every_packet() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
         let mut pair = Pair::new(5, path());
         let key = begin(&mut pair, 1 << 40, with(congestion.clone()));

@@ -22,7 +22,7 @@ fn a_connection_opens_in_one_round_trip() {
 }
 
 #[test]
-fn nobody_listens_is_refused_in_one_round_trip() {
+fn connect_without_listener_is_refused_in_one_rtt() {
     let mut pair = Pair::new(2, Link::new().delay(ms(30)));
     let begin = pair.sim.now();
     let key = pair.connect(apps::Transfer::send(1));
@@ -53,7 +53,7 @@ fn crossing_connects_without_listeners_are_both_refused() {
 
 /// A simultaneous open yields exactly one connection, whichever handshake packets are lost.
 #[test]
-fn a_rendezvous_gives_one_connection_whatever_is_lost() {
+fn rendezvous_yields_one_connection_despite_loss() {
     let mut cases = 0;
     for lost in 0..64_u64 {
         for lag in [0, 10, 30, 70] {
@@ -128,7 +128,7 @@ fn fifty_connections_open_at_thirty_percent_loss() {
 }
 
 #[test]
-fn a_full_backlog_is_tried_again_until_there_is_room() {
+fn connect_retries_while_backlog_is_full() {
     let mut pair = Pair::new(5, Link::new().delay(ms(10)));
     pair.listen(apps::Transfer::sink);
     pair.sim.set_listening(pair.server, Listening::Full);
@@ -160,7 +160,7 @@ fn connect_fails_at_its_deadline_and_not_before() {
 
 /// The stream is dropped before the SYNACK arrives, and the client does not respond to it.
 #[test]
-fn a_stream_dropped_while_connecting_leaves_nothing_behind() {
+fn stream_dropped_while_connecting_is_never_accepted() {
     let mut pair = Pair::new(7, Link::new().delay(ms(30)));
     pair.listen(apps::Transfer::sink);
     let key = pair.connect(|io: &mut Io<'_>| {

@@ -23,7 +23,7 @@ fn a_closed_port_refuses_the_connection() {
 
 /// The peer's process is killed during a transfer to it (docs/SEMANTICS.md, row 25).
 #[test]
-fn a_killed_peer_is_found_out_within_a_second() {
+fn killed_peer_is_detected_within_one_second() {
     let mut pair = Pair::new(2, Link::new().delay(ms(10)).rate_bits(50_000_000));
     pair.listen(Transfer::sink);
     let key = pair.connect(Transfer::send(100_000_000));
@@ -44,7 +44,7 @@ fn a_killed_peer_is_found_out_within_a_second() {
 
 /// An open connection survives if the peer's port is closed only briefly.
 #[test]
-fn one_port_unreachable_ends_nothing() {
+fn single_port_unreachable_does_not_close_connection() {
     let mut pair = Pair::new(3, Link::new().delay(ms(10)));
     pair.listen(|| Transfer::sink().ending(Ending::Stay));
     let key = pair.connect(Transfer::send(100).ending(Ending::Stay));

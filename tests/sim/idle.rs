@@ -21,7 +21,7 @@ fn idle_pair(config: Config) -> (Pair, ConnectionKey) {
 }
 
 #[test]
-fn without_the_idle_probe_a_connection_sends_nothing_and_costs_no_wakes() {
+fn idle_connection_is_silent_without_idle_probe() {
     let (mut pair, key) = idle_pair(Config::default().with_idle_probe(None));
     let (sent, events) = (pair.sim.trace().count(), pair.sim.events());
     pair.sim.run_for(secs(24 * 3_600));
@@ -38,7 +38,7 @@ fn without_the_idle_probe_a_connection_sends_nothing_and_costs_no_wakes() {
 
 /// A dead peer is detected after `idle + count * interval`.
 #[test]
-fn keepalive_finds_a_dead_peer_and_keeps_a_live_one() {
+fn keepalive_fails_only_when_peer_is_dead() {
     let keepalive = Keepalive {
         idle: secs(10),
         interval: secs(2),
@@ -72,7 +72,7 @@ fn keepalive_finds_a_dead_peer_and_keeps_a_live_one() {
 /// Keep-alive works even if the path is cut while another probe, such as an MTU probe, is in
 /// flight.
 #[test]
-fn keepalive_finds_a_peer_that_died_at_any_moment_of_the_beginning() {
+fn keepalive_detects_peer_death_right_after_handshake() {
     let keepalive = Keepalive {
         idle: ms(100),
         interval: ms(100),
@@ -100,7 +100,7 @@ fn keepalive_finds_a_peer_that_died_at_any_moment_of_the_beginning() {
 }
 
 #[test]
-fn the_lower_idle_timeout_of_both_sides_holds() {
+fn lower_idle_timeout_applies_to_both_sides() {
     let (mut pair, key) = idle_pair(Config::default().with_idle_timeout(Some(secs(30))));
     let peer = pair.peer(key);
     let begin = pair.sim.now();
@@ -123,7 +123,7 @@ fn the_lower_idle_timeout_of_both_sides_holds() {
 
 /// The connection fails when data stays unacknowledged for the user timeout.
 #[test]
-fn the_user_timeout_ends_a_connection_with_unacknowledged_data() {
+fn unacknowledged_data_triggers_user_timeout() {
     let (mut pair, key) = idle_pair(Config::default().with_user_timeout(Some(secs(45))));
     pair.sim.partition(pair.client, pair.server);
     let begin = pair.sim.now();
@@ -141,7 +141,7 @@ fn the_user_timeout_ends_a_connection_with_unacknowledged_data() {
 }
 
 #[test]
-fn without_a_user_timeout_data_waits_for_an_hour() {
+fn data_survives_long_partition_without_user_timeout() {
     let (mut pair, key) = idle_pair(Config::default().with_user_timeout(None));
     pair.sim.partition(pair.client, pair.server);
     assert_eq!(pair.sim.with(key, |io| io.write(&[1; 10])), Some(Ok(10)));

@@ -39,7 +39,7 @@ fn parts(info: &Info) -> [Duration; 4] {
 }
 
 #[test]
-fn an_application_that_writes_now_and_then_is_what_limits_it() {
+fn slow_writer_is_application_limited() {
     let mut pair = path(1);
     pair.listen(|| Transfer::sink().expecting(1));
     let trickle = Transfer::send(200_000)
@@ -58,7 +58,7 @@ fn an_application_that_writes_now_and_then_is_what_limits_it() {
 }
 
 #[test]
-fn a_reader_that_stalls_is_the_peers_window() {
+fn stalled_reader_makes_sender_window_limited() {
     let mut pair = path(2);
     pair.listen(|| Transfer::sink().reads_after(secs(3)).expecting(2));
     let key = pair.connect(Transfer::send(20_000_000).label(2));
@@ -103,14 +103,14 @@ fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
 
 /// With a full queue, ACKs arrive no faster than the pacing rate, so cwnd is the limit.
 #[test]
-fn a_bulk_transfer_that_fills_the_queue_is_limited_by_its_window() {
+fn cubic_bulk_transfer_is_cwnd_limited() {
     let (cwnd, pacing) = bulk(path(3), Congestion::Cubic);
     assert!(cwnd > ms(4_000), "{cwnd:?} and {pacing:?}");
 }
 
 /// When ACKs arrive in bursts, the sender is limited first by pacing and then by cwnd after each.
 #[test]
-fn a_bulk_transfer_is_limited_by_window_and_pacer_of_congestion_control() {
+fn ack_bursts_make_sender_cwnd_and_pacing_limited() {
     let mut pair = path(3);
     let clumps = Bottleneck::new().rate_bits(50_000_000);
     let clumps = pair.sim.add_bottleneck(clumps.bursts_every(ms(10)));
@@ -126,14 +126,14 @@ fn a_bulk_transfer_is_limited_by_window_and_pacer_of_congestion_control() {
 
 /// BBR keeps the queue empty, so its pacing rate is the limit.
 #[test]
-fn a_bulk_transfer_that_follows_a_model_is_limited_by_its_pacer() {
+fn bbr_bulk_transfer_is_pacing_limited() {
     let (cwnd, pacing) = bulk(path(3), Congestion::Bbr);
     assert!(pacing > ms(4_500), "{cwnd:?} and {pacing:?}");
 }
 
 /// The transfer is limited first by the receive window and later by the application.
 #[test]
-fn each_limit_is_blamed_for_its_own_time() {
+fn sending_time_is_attributed_to_active_limit() {
     let mut pair = path(4);
     pair.listen(|| Transfer::sink().reads_after(secs(2)).expecting(4));
     // The receive window blocks the sender until the reader starts after 2 s. The sender then
@@ -160,7 +160,7 @@ fn each_limit_is_blamed_for_its_own_time() {
 }
 
 #[test]
-fn time_stops_when_all_is_acknowledged() {
+fn sending_time_stops_when_all_data_is_acknowledged() {
     let mut pair = path(5);
     pair.listen(|| Transfer::sink().expecting(5).ending(Ending::Stay));
     let key = pair.connect(Transfer::send(500_000).label(5).ending(Ending::Shutdown));

@@ -52,7 +52,7 @@ fn time_to_failure(pair: &mut Pair, key: ConnectionKey) -> (Duration, CloseReaso
 }
 
 #[test]
-fn an_idle_connection_has_one_exchange_about_every_15_seconds() {
+fn idle_connection_probes_about_every_15_seconds() {
     for seed in seeds(1, 5) {
         let (mut pair, _) = waiting_pair(seed, Config::default(), secs(60));
         let times = record_sends(&mut pair, || Fate::Pass);
@@ -72,7 +72,7 @@ fn an_idle_connection_has_one_exchange_about_every_15_seconds() {
 }
 
 #[test]
-fn a_nat_that_forgets_flows_after_20_seconds_keeps_an_idle_connection() {
+fn idle_probes_keep_nat_mapping_alive() {
     let (mut pair, key) = waiting_pair(1, Config::default(), secs(1));
     let last_out = Rc::new(Cell::new(pair.sim.now()));
     let refreshed = last_out.clone();
@@ -126,7 +126,7 @@ fn a_server_notices_a_killed_client() {
 }
 
 #[test]
-fn unanswered_probes_back_off_and_never_end_the_connection() {
+fn unanswered_idle_probes_back_off_without_closing() {
     let config = Config::default().with_user_timeout(Some(secs(5)));
     let (mut pair, key) = waiting_pair(4, config, secs(60));
     let times = record_sends(&mut pair, || Fate::Drop);
@@ -155,7 +155,7 @@ fn unanswered_probes_back_off_and_never_end_the_connection() {
 }
 
 #[test]
-fn no_probe_of_the_transport_causes_a_user_timeout() {
+fn unanswered_probes_do_not_trigger_user_timeout() {
     let config = Config::default()
         .with_user_timeout(Some(secs(5)))
         .with_idle_probe(None);
@@ -198,7 +198,7 @@ fn unacknowledged_data_times_out_after_15_minutes() {
 }
 
 #[test]
-fn the_data_of_a_dropped_stream_waits_for_a_late_reader() {
+fn dropped_stream_delivers_to_late_reader() {
     let mut pair = Pair::new(8, Link::new().delay(ms(10)));
     pair.listen(|| Transfer::sink().reads_after(secs(800)));
     let key = pair.connect(Transfer::send(1_000_000).ending(Ending::Drop));

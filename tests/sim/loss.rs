@@ -20,7 +20,7 @@ fn path() -> Link {
 }
 
 #[test]
-fn random_loss_up_to_a_half_loses_no_byte() {
+fn transfer_survives_up_to_50_percent_loss() {
     for (seed, loss) in seeds(1, 5).zip([0.001, 0.01, 0.05, 0.2, 0.5].into_iter().cycle()) {
         let bytes = if loss > 0.1 { 100_000 } else { 500_000 };
         Pair::new(seed, path().loss(Loss::random(loss))).upload(bytes, secs(1_800));
@@ -28,7 +28,7 @@ fn random_loss_up_to_a_half_loses_no_byte() {
 }
 
 #[test]
-fn bursts_of_loss_lose_no_byte() {
+fn transfer_survives_burst_loss() {
     for (seed, length) in seeds(1, 3).zip([5.0, 50.0, 200.0].into_iter().cycle()) {
         let mut pair = Pair::new(seed, path().loss(Loss::bursts(0.1, length)));
         let patient = || Config::default().with_user_timeout(None);
@@ -43,7 +43,7 @@ fn bursts_of_loss_lose_no_byte() {
 
 /// Losing any single DATA packet of a transfer costs at most one probe timeout plus one RTT.
 #[test]
-fn one_lost_packet_costs_little_wherever_it_is() {
+fn any_single_loss_adds_little_delay() {
     let clean = transfer_without(None);
     let mut worst = ms(0);
     for nth in 0..40 {
@@ -77,7 +77,7 @@ fn transfer_without(nth: Option<u64>) -> std::time::Duration {
 
 /// The first three transmissions of one stream offset are lost.
 #[test]
-fn a_lost_retransmission_is_found_again() {
+fn lost_retransmission_is_recovered_without_timeout() {
     let mut pair = Pair::new(2, path());
     let mut dropped = 0;
     pair.sim.filter(pair.client, pair.server, move |passing| {
@@ -99,7 +99,7 @@ fn a_lost_retransmission_is_found_again() {
 /// Lost ACKs cost little time and cause no retransmissions. The overshoot of slow start varies by
 /// 150 kB between seeds even without ACK loss, so the test compares sums over many seeds.
 #[test]
-fn lost_acknowledgements_cost_little() {
+fn ack_loss_adds_little_time_or_traffic() {
     for congestion in [Congestion::Cubic, Congestion::Bbr] {
         let (clean, needed) = forty_uploads(&congestion, 0.0);
         for loss in cases([0.3, 0.5]) {
@@ -135,7 +135,7 @@ fn forty_uploads(congestion: &Congestion, loss: f64) -> (Duration, u64) {
 
 /// Even with 90% of the ACKs lost, the sender retransmits little.
 #[test]
-fn a_storm_of_lost_acknowledgements_is_no_storm_of_data() {
+fn heavy_ack_loss_causes_few_retransmissions() {
     let mut pair = Pair::new(3, path());
     let (client, server) = (pair.client, pair.server);
     pair.sim.after(ms(100), move |sim| {
@@ -148,7 +148,7 @@ fn a_storm_of_lost_acknowledgements_is_no_storm_of_data() {
 
 /// With 90% of the ACKs lost, the sender sees the gaps in their numbers and requests more ACKs.
 #[test]
-fn nine_of_ten_lost_acknowledgements_cost_at_most_fifteen_percent() {
+fn heavy_ack_loss_keeps_85_percent_of_throughput() {
     let run = |seed: u64, loss: f64| {
         let mut pair = Pair::new(seed, path());
         let (client, server) = (pair.client, pair.server);
@@ -179,7 +179,7 @@ fn nine_of_ten_lost_acknowledgements_cost_at_most_fifteen_percent() {
 
 /// Losing the last packet of a flight delays it by at most one probe timeout plus one RTT.
 #[test]
-fn a_lost_tail_packet_costs_at_most_a_probe_timeout_and_a_round_trip() {
+fn tail_loss_costs_one_pto_plus_one_rtt() {
     for congestion in [
         Congestion::NewReno,
         Congestion::Cubic,
@@ -238,7 +238,7 @@ fn lose_tails(congestion: &Congestion) {
 /// Every timeout probe requests an immediate ACK, whether it carries old or new data, because the
 /// next timeout relies on that. The interval between probes doubles (RFC 9002 s6.2.1).
 #[test]
-fn probes_of_a_timeout_ask_for_an_answer_at_once_and_come_in_doubled_intervals() {
+fn timeout_probes_request_immediate_ack_and_back_off() {
     let mut pair = Pair::new(6, path());
     let (client, server) = (pair.client, pair.server);
     pair.listen(apps::Transfer::sink);
@@ -270,7 +270,7 @@ fn probes_of_a_timeout_ask_for_an_answer_at_once_and_come_in_doubled_intervals()
 
 /// The path alternates between a 5 s outage and 2 s of service.
 #[test]
-fn a_path_that_comes_and_goes_is_used_when_it_is_there() {
+fn transfer_survives_repeated_outages() {
     let mut pair = Pair::new(
         4,
         Link::new()
@@ -300,7 +300,7 @@ fn a_path_that_comes_and_goes_is_used_when_it_is_there() {
 
 /// Drops every subset of the six packets that the server sends from its FIN on.
 #[test]
-fn lost_acknowledgements_at_the_end_do_not_hang_the_close() {
+fn close_completes_despite_lost_final_acks() {
     for mask in 0..64_u64 {
         let mut pair = Pair::new(mask, path());
         let mut after_fin = None;
@@ -319,7 +319,7 @@ fn lost_acknowledgements_at_the_end_do_not_hang_the_close() {
 
 /// The FIN is lost, either alone or together with data.
 #[test]
-fn a_lost_fin_is_sent_again() {
+fn lost_fin_is_retransmitted() {
     for (bytes, copies) in [(0, 1), (0, 4), (5_000, 1), (5_000, 4)] {
         let mut pair = Pair::new(5, path());
         let mut left = copies;
@@ -337,7 +337,7 @@ fn a_lost_fin_is_sent_again() {
 
 /// A corrupted datagram has the same effect as a lost one.
 #[test]
-fn damaged_datagrams_are_dropped() {
+fn transfer_survives_corrupted_datagrams() {
     for seed in seeds(1, 3) {
         let mut pair = Pair::new(seed, path().corrupt(0.1));
         pair.upload(300_000, secs(120));

@@ -46,7 +46,7 @@ fn short_connection(fate: impl Fn(u64) -> Fate + Clone + 'static) -> Sim {
 }
 
 #[test]
-fn every_set_of_the_first_twelve_datagrams_may_be_lost() {
+fn connection_survives_any_subset_of_early_losses() {
     let mut slowest = secs(0);
     for mask in 0..1_u64 << 12 {
         let sim = short_connection(move |n| {
@@ -62,7 +62,7 @@ fn every_set_of_the_first_twelve_datagrams_may_be_lost() {
 }
 
 #[test]
-fn every_set_of_the_first_ten_datagrams_may_be_doubled() {
+fn connection_survives_any_subset_of_early_duplicates() {
     for mask in 0..1_u64 << 10 {
         short_connection(move |n| {
             if n < 10 && mask >> n & 1 == 1 {
@@ -76,7 +76,7 @@ fn every_set_of_the_first_ten_datagrams_may_be_doubled() {
 }
 
 #[test]
-fn every_mixture_of_lost_and_doubled_comes_through() {
+fn connection_survives_mixed_losses_and_duplicates() {
     for word in 0..3_u64.pow(6) {
         short_connection(
             move |n| match (n < 6).then(|| word / 3_u64.pow(n as u32) % 3) {
@@ -90,7 +90,7 @@ fn every_mixture_of_lost_and_doubled_comes_through() {
 }
 
 #[test]
-fn every_set_of_the_first_ten_datagrams_may_be_late() {
+fn connection_survives_any_subset_of_early_delays() {
     for mask in 0..1_u64 << 10 {
         short_connection(move |n| {
             if n < 10 && mask >> n & 1 == 1 {

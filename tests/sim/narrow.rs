@@ -14,7 +14,7 @@ fn link(payload: usize) -> Link {
 }
 
 #[test]
-fn every_size_crosses_a_path_that_drops_large_packets_silently() {
+fn transfers_of_all_sizes_cross_small_mtu_path() {
     for payload in PAYLOADS {
         for bytes in [100, 500, 1_100, 1_300, 2_000, 60_000, 1_000_000] {
             let took = Pair::new(1, link(payload)).upload(bytes, secs(60));
@@ -24,7 +24,7 @@ fn every_size_crosses_a_path_that_drops_large_packets_silently() {
 }
 
 #[test]
-fn a_narrow_and_lossy_path_delivers() {
+fn transfer_survives_small_mtu_with_loss() {
     for seed in seeds(1, 10) {
         let link = link(548).loss(Loss::random(0.1));
         Pair::new(seed, link).upload(200_000, secs(600));
@@ -32,7 +32,7 @@ fn a_narrow_and_lossy_path_delivers() {
 }
 
 #[test]
-fn a_narrow_interface_is_found_without_a_timeout() {
+fn small_interface_mtu_is_detected_without_timeout() {
     for payload in PAYLOADS {
         let mut pair = Pair::new(2, link(1_472));
         pair.sim.set_interface_mtu(pair.client, payload);
@@ -51,7 +51,7 @@ fn a_narrow_interface_is_found_without_a_timeout() {
 }
 
 #[test]
-fn a_path_that_narrows_and_widens_in_mid_transfer_is_followed() {
+fn path_mtu_follows_decrease_and_increase() {
     let mut pair = Pair::new(3, link(1_472).rate_bits(1_000_000));
     let (client, server) = (pair.client, pair.server);
     pair.listen(Transfer::sink);
@@ -69,7 +69,7 @@ fn a_path_that_narrows_and_widens_in_mid_transfer_is_followed() {
 }
 
 #[test]
-fn a_narrow_path_is_found_while_small_packets_prevent_timeouts() {
+fn small_mtu_is_detected_while_small_packets_pass() {
     let mut pair = Pair::new(4, link(548));
     pair.listen(Transfer::sink);
     pair.connect(|io: &mut Io<'_>| {
@@ -82,7 +82,7 @@ fn a_narrow_path_is_found_while_small_packets_prevent_timeouts() {
 }
 
 #[test]
-fn loss_never_lowers_the_datagram_limit_below_1168_bytes() {
+fn loss_never_lowers_datagram_limit_below_1168() {
     for seed in seeds(1, 10) {
         let mut pair = Pair::new(seed, link(1_200).loss(Loss::random(0.3)));
         pair.listen(Transfer::sink);

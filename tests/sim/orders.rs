@@ -58,7 +58,7 @@ fn arrive(order: &[usize]) -> usize {
 }
 
 #[test]
-fn every_order_of_five_segments_gives_the_same_stream() {
+fn every_segment_order_yields_same_stream() {
     let all = orders(5);
     assert_eq!(all.len(), 120);
     let acks = all.iter().map(|order| arrive(order)).max().expect("orders");
@@ -67,7 +67,7 @@ fn every_order_of_five_segments_gives_the_same_stream() {
 }
 
 #[test]
-fn every_order_with_a_fin_gives_the_same_stream() {
+fn every_segment_and_fin_order_yields_same_stream() {
     let all = orders(6);
     assert_eq!(all.len(), 720);
     let acks = all.iter().map(|order| arrive(order)).max().expect("orders");
@@ -76,7 +76,7 @@ fn every_order_with_a_fin_gives_the_same_stream() {
 }
 
 #[test]
-fn every_order_with_a_copy_at_every_place_gives_the_same_stream() {
+fn duplicate_at_any_position_yields_same_stream() {
     let mut cases = 0;
     for order in orders(6) {
         for place in 1..=6 {
@@ -93,7 +93,7 @@ fn every_order_with_a_copy_at_every_place_gives_the_same_stream() {
 
 /// Delivers every sequence of three ranges of an 80-byte stream, and verifies the bytes read.
 #[test]
-fn every_overlap_of_three_pieces_gives_one_consistent_stream() {
+fn overlapping_segments_yield_consistent_stream() {
     let pieces: Vec<(usize, usize)> = (0..8)
         .flat_map(|begin| (begin + 1..=8).map(move |end| (begin, end)))
         .collect();

@@ -29,7 +29,7 @@ fn busy_pair() -> (Pair, ConnectionKey) {
 }
 
 #[test]
-fn a_partition_of_a_minute_is_survived() {
+fn transfer_survives_one_minute_partition() {
     for cut in [1, 5, 60] {
         let (mut pair, key) = busy_pair();
         pair.sim.partition(pair.client, pair.server);
@@ -53,7 +53,7 @@ fn a_partition_of_a_minute_is_survived() {
 }
 
 #[test]
-fn a_cut_in_one_direction_is_survived() {
+fn transfer_survives_one_way_partition() {
     for towards_server in [true, false] {
         let (mut pair, key) = busy_pair();
         let (client, server) = (pair.client, pair.server);
@@ -71,7 +71,7 @@ fn a_cut_in_one_direction_is_survived() {
 }
 
 #[test]
-fn a_process_that_sleeps_goes_on() {
+fn transfer_resumes_after_process_pause() {
     for (sleeper, sleep) in [
         (0, 1),
         (0, 10),
@@ -116,7 +116,7 @@ fn talking_pair() -> (Pair, ConnectionKey) {
 
 /// The time that a packet spent waiting for a partition to heal must not become an RTT sample.
 #[test]
-fn the_length_of_a_cut_is_taken_for_no_round_trip() {
+fn partition_does_not_inflate_rtt_estimate() {
     for start in [busy_pair as fn() -> _, talking_pair] {
         for seconds in [5, 60] {
             for offset in (0..50).map(|step| ms(step * 7)) {

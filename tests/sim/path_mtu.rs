@@ -12,7 +12,7 @@ fn link(mtu: usize) -> Link {
 
 /// A long upload discovers the path MTU when the local interface imposes no limit.
 #[test]
-fn every_path_mtu_is_found() {
+fn discovery_finds_each_path_mtu() {
     for mtu in [1_200, 1_280, 1_400, 1_472, 2_000, 4_352, 8_972] {
         let mut pair = Pair::new(21, link(mtu));
         let (client, server) = (pair.client, pair.server);
@@ -34,7 +34,7 @@ fn every_path_mtu_is_found() {
 
 /// The MTU drops without any ICMP message. The reader stalls for at most three probe timeouts.
 #[test]
-fn a_path_that_gets_narrow_in_mid_transfer_is_a_short_stall() {
+fn mtu_drop_causes_only_short_stall() {
     for mtu in [1_200, 1_280, 1_400] {
         let mut pair = Pair::new(22, link(1_472));
         let (client, server) = (pair.client, pair.server);
@@ -70,7 +70,7 @@ fn a_path_that_gets_narrow_in_mid_transfer_is_a_short_stall() {
 }
 
 #[test]
-fn a_path_that_gets_narrow_is_found_out_while_small_packets_pass() {
+fn mtu_drop_is_detected_while_small_packets_pass() {
     let mut pair = Pair::new(26, link(1_472));
     let (client, server) = (pair.client, pair.server);
     pair.listen(apps::Transfer::sink);
@@ -90,7 +90,7 @@ fn a_path_that_gets_narrow_is_found_out_while_small_packets_pass() {
 }
 
 #[test]
-fn random_loss_is_no_black_hole() {
+fn random_loss_does_not_trigger_black_hole_detection() {
     for seed in 0..40 {
         let percent = seed % 31;
         let mut pair = Pair::new(seed, link(1_472).loss(Loss::random(percent as f64 / 100.0)));
@@ -107,7 +107,7 @@ fn random_loss_is_no_black_hole() {
 
 /// An outage drops datagrams of all sizes, so it must not lower the path MTU.
 #[test]
-fn a_blackout_is_no_black_hole() {
+fn outage_does_not_trigger_black_hole_detection() {
     for seed in 0..20 {
         let mut pair = Pair::new(seed, link(1_472));
         let (client, server) = (pair.client, pair.server);

@@ -155,7 +155,7 @@ fn both_modes() -> [Config; 2] {
 }
 
 #[test]
-fn confirmed_uploads_are_evicted_last() {
+fn fully_acknowledged_uploads_are_evicted_last() {
     for config in both_modes() {
         let mut it = BusyServer::new(4 * BUDGET, Link::new(), config);
         let confirmed = [(); 10].map(|()| it.connect(sender(200_000, false)));
@@ -205,7 +205,7 @@ fn every_read_fails_after_an_eviction() {
 }
 
 #[test]
-fn evicting_a_stalled_response_keeps_its_confirmed_request() {
+fn evicting_stalled_response_keeps_request_readable() {
     let mut it = BusyServer::new(
         BUDGET,
         Link::new(),
@@ -228,7 +228,7 @@ fn evicting_a_stalled_response_keeps_its_confirmed_request() {
 }
 
 #[test]
-fn busy_server_buffers_the_remainder_of_an_exiting_peer() {
+fn busy_server_buffers_data_of_exiting_peer() {
     for config in both_modes() {
         let link = Link::new().loss(Loss::random(0.05));
         let config = config.with_send_buffer(8 << 20);
@@ -249,7 +249,7 @@ fn busy_server_buffers_the_remainder_of_an_exiting_peer() {
 }
 
 #[test]
-fn remainders_of_a_hundred_peers_cause_no_eviction() {
+fn data_of_many_exiting_peers_causes_no_eviction() {
     let config = Config::new().with_receive_window(16_384);
     let mut it = BusyServer::new(8 * BUDGET, Link::new(), config);
     let keys = [(); 100].map(|()| it.connect(sender(150_000, true)));

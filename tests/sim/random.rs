@@ -593,12 +593,12 @@ impl Tally {
 }
 
 #[test]
-fn random_scenarios_lose_nothing_and_stall_never() {
+fn random_scenarios_never_lose_data_or_stall() {
     run_all(None);
 }
 
 #[test]
-fn random_scenarios_in_secure_mode() {
+fn random_scenarios_pass_in_secure_mode() {
     let key = PrivateKey::generate().unwrap();
     run_all(Some(
         &Security::new(&key, [key.public_key()]).with_packets_per_key(256),

@@ -23,7 +23,7 @@ fn path() -> Link {
 
 /// A NAT repeatedly assigns the client a new port.
 #[test]
-fn an_upload_survives_new_ports() {
+fn upload_survives_repeated_port_changes() {
     let mut pair = Pair::new(1, path());
     let client = pair.client;
     for n in 1..8 {
@@ -37,7 +37,7 @@ fn an_upload_survives_new_ports() {
 /// The server learns the new port only from the client's packets. The client only reads, so it must
 /// probe when the data stops in mid-transfer.
 #[test]
-fn a_download_survives_new_ports() {
+fn download_survives_repeated_port_changes() {
     let mut pair = Pair::new(2, path());
     let client = pair.client;
     for n in 1..8 {
@@ -55,7 +55,7 @@ fn a_download_survives_new_ports() {
 
 /// If the port changes before data is flowing, the reader probes after 1.5 s.
 #[test]
-fn a_download_survives_a_new_port_at_its_very_beginning() {
+fn download_survives_port_change_at_start() {
     for millis in (50..250).step_by(10) {
         let mut pair = Pair::new(3, path());
         let client = pair.client;
@@ -69,7 +69,7 @@ fn a_download_survives_a_new_port_at_its_very_beginning() {
 
 /// The connection moves to a new IP address once that responds and the old address does not.
 #[test]
-fn a_connection_moves_to_a_new_host_when_the_old_one_is_dead() {
+fn connection_migrates_when_old_address_is_dead() {
     let mut pair = Pair::new(3, path());
     pair.listen(Transfer::sink);
     let key = pair.connect(Transfer::send(3_000_000));
@@ -83,7 +83,7 @@ fn a_connection_moves_to_a_new_host_when_the_old_one_is_dead() {
 
 /// Replaying old packets from another address does not redirect any traffic to it.
 #[test]
-fn a_replayed_packet_from_elsewhere_moves_nothing() {
+fn replay_from_other_address_does_not_migrate() {
     let mut pair = Pair::new(4, path());
     pair.listen(|| Transfer::sink().ending(Ending::Stay));
     let seen = std::rc::Rc::new(std::cell::RefCell::new(Vec::new()));
@@ -118,7 +118,7 @@ fn a_replayed_packet_from_elsewhere_moves_nothing() {
 /// An attacker's copy of a packet arrives before the original. The old address still responds, so
 /// the connection does not move.
 #[test]
-fn a_raced_packet_from_another_host_does_not_steal_the_stream() {
+fn raced_packet_copy_does_not_hijack_stream() {
     let mut pair = Pair::new(5, path());
     pair.sim
         .listen(pair.server, Config::default(), || Transfer::send(4_000_000));
@@ -217,7 +217,7 @@ fn round_trips_lost(pair: &mut Pair, config: Config, upload: bool, time: Duratio
 
 /// A port change stalls the stream for at most two RTTs, whenever it happens.
 #[test]
-fn a_new_port_costs_at_most_two_round_trips() {
+fn port_change_stalls_at_most_two_rtts() {
     for congestion in algorithms() {
         for upload in [true, false] {
             let mut worst = 0.0;
@@ -236,7 +236,7 @@ fn a_new_port_costs_at_most_two_round_trips() {
 
 /// The two-RTT bound also holds without queuing delay, when the receive window limits the sender.
 #[test]
-fn a_new_port_costs_at_most_two_round_trips_where_the_window_is_the_limit() {
+fn window_limited_port_change_stalls_at_most_two_rtts() {
     for congestion in algorithms() {
         for upload in [true, false] {
             for window in [16 << 10, 64 << 10, 256 << 10] {
@@ -264,7 +264,7 @@ fn a_new_port_costs_at_most_two_round_trips_where_the_window_is_the_limit() {
 /// server challenges the new address while it probes the old one, and the data then takes half an
 /// RTT to arrive.
 #[test]
-fn a_new_address_costs_a_download_two_round_trips_and_a_probe_timeout() {
+fn address_change_stalls_two_rtts_plus_one_pto() {
     for congestion in algorithms() {
         for step in 0..tier(2, 10) {
             let mut pair = Pair::new(step, path());
@@ -286,7 +286,7 @@ fn a_new_address_costs_a_download_two_round_trips_and_a_probe_timeout() {
 /// The client's port or IP address changes while the path toward it drops everything for minutes.
 /// The server must keep validating the new address, even after sixteen unanswered attempts.
 #[test]
-fn a_peer_that_was_deaf_for_minutes_is_found_where_it_is_now() {
+fn migration_completes_after_long_one_way_outage() {
     let elsewhere = "10.9.9.9:999".parse().expect("an address");
     for (moves, longest) in [(false, secs(15)), (true, secs(130))] {
         for deaf in [secs(30), secs(100), secs(250)] {
@@ -320,7 +320,7 @@ fn a_peer_that_was_deaf_for_minutes_is_found_where_it_is_now() {
 
 /// Each port change retransmits all data in flight, but must not restart the user timeout.
 #[test]
-fn a_deaf_peer_with_ever_new_ports_puts_no_timeout_off() {
+fn port_changes_do_not_postpone_user_timeout() {
     let mut pair = Pair::new(8, path());
     let config = Config::default().with_user_timeout(Some(secs(60)));
     let key = running(&mut pair, config, false, secs(1));
@@ -356,7 +356,7 @@ fn count_probes(pair: &mut Pair) -> Rc<Cell<u64>> {
 /// A reader probes only when data stops in mid-transfer. An idle stream, a pausing writer and a
 /// slow reader cause neither probes nor timer wake-ups.
 #[test]
-fn quiet_connections_are_not_asked_about() {
+fn reader_does_not_probe_quiet_connections() {
     // A fixed receive window disables the RTT probes that window tuning needs.
     let config = || {
         Config::default()
@@ -397,7 +397,7 @@ fn quiet_connections_are_not_asked_about() {
 
 /// A NAT that changes the port every 100 ms must not starve the transfer (erlang_quic #255).
 #[test]
-fn a_port_for_every_tenth_of_a_second_starves_nobody() {
+fn rapid_port_changes_do_not_starve_transfer() {
     for is_upload in [true, false] {
         let mut pair = Pair::new(9, Link::new().rate_bits(50_000_000).delay(ms(10)));
         let client = pair.client;

@@ -14,14 +14,14 @@ fn path() -> Link {
 }
 
 #[test]
-fn jitter_that_reorders_changes_no_byte() {
+fn transfer_survives_reordering_jitter() {
     for (seed, jitter) in seeds(1, 4).zip([1, 10, 100, 1_000].into_iter().cycle()) {
         Pair::new(seed, path().reordering_jitter(ms(jitter))).upload(300_000, secs(600));
     }
 }
 
 #[test]
-fn reordering_by_distance_changes_no_byte() {
+fn transfer_survives_reordering_by_distance() {
     for (seed, distance) in seeds(1, 4).zip([1, 2, 3, 40].into_iter().cycle()) {
         let link = path().reorder(0.2, Reorder::Distance(distance));
         Pair::new(seed, link).upload(500_000, secs(600));
@@ -30,7 +30,7 @@ fn reordering_by_distance_changes_no_byte() {
 
 /// A packet that arrives two positions late is not declared lost.
 #[test]
-fn reordering_by_two_places_repeats_nothing() {
+fn reordering_by_two_packets_is_not_loss() {
     let mut pair = Pair::new(1, path().reorder(0.05, Reorder::Distance(2)));
     pair.listen(apps::Transfer::sink);
     let key = pair.connect(apps::Transfer::send(500_000));
@@ -44,7 +44,7 @@ fn reordering_by_two_places_repeats_nothing() {
 }
 
 #[test]
-fn copies_are_taken_once() {
+fn duplicated_datagrams_are_delivered_once() {
     for seed in seeds(1, 3) {
         let mut pair = Pair::new(seed, path().duplicate(0.2, 5));
         pair.upload(500_000, secs(60));
@@ -53,7 +53,7 @@ fn copies_are_taken_once() {
 }
 
 #[test]
-fn replayed_datagrams_are_taken_once() {
+fn replayed_datagrams_are_delivered_once() {
     for seed in seeds(1, 3) {
         let mut pair = Pair::new(seed, path().replay(0.2));
         pair.upload(500_000, secs(60));
@@ -62,7 +62,7 @@ fn replayed_datagrams_are_taken_once() {
 }
 
 #[test]
-fn a_second_of_delay_for_some_is_no_catastrophe() {
+fn transfer_survives_packets_delayed_by_one_second() {
     let link = path().reorder(0.1, Reorder::Delay(Duration::from_secs(1)));
     Pair::new(1, link).upload(500_000, secs(600));
 }

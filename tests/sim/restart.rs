@@ -9,7 +9,7 @@ use crate::{Pair, ms, secs};
 
 /// A restarted peer answers the next packet with UNKNOWN, which fails the stream in one RTT.
 #[test]
-fn a_restarted_peer_is_found_out_in_one_round_trip() {
+fn restarted_peer_is_detected_in_one_rtt() {
     let mut pair = Pair::new(1, Link::new().delay(ms(20)));
     pair.listen(|| Transfer::sink().ending(Ending::Stay));
     let config = Config::default().with_idle_probe(None);
@@ -67,7 +67,7 @@ fn restarts_in_any_order_leave_no_stuck_stream() {
 /// A restarted client reconnects from the same address while the server still holds its old
 /// connection.
 #[test]
-fn a_new_incarnation_connects_beside_its_old_connections() {
+fn restarted_client_reconnects_despite_old_connection() {
     let mut pair = Pair::new(5, Link::new().delay(ms(20)));
     pair.listen(Transfer::sink);
     pair.connect(Transfer::send(1_000).ending(Ending::Stay));

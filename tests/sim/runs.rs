@@ -7,7 +7,7 @@ use crate::{Pair, ms, secs};
 
 /// `run_until` advances the clock to its limit even if the condition never holds.
 #[test]
-fn a_wait_in_vain_takes_its_time() {
+fn run_until_advances_clock_on_timeout() {
     let mut pair = Pair::new(1, Link::new().delay(secs(1)));
     pair.listen(Transfer::sink);
     pair.connect(Transfer::send(1));
@@ -20,7 +20,7 @@ fn a_wait_in_vain_takes_its_time() {
 
 #[test]
 #[should_panic(expected = "time stands still")]
-fn a_run_that_would_never_end_says_so() {
+fn simulator_panics_when_time_stops_advancing() {
     let mut pair = Pair::new(2, Link::new().delay(ms(1)));
     pair.listen(Transfer::sink);
     pair.connect(|io: &mut Io<'_>| io.wake_at(io.now()));
@@ -30,7 +30,7 @@ fn a_run_that_would_never_end_says_so() {
 /// The protocol needs 548 bytes. A smaller interface MTU stalls the transfer, but violates none of
 /// the simulator's invariants.
 #[test]
-fn an_interface_that_takes_no_packet_is_no_fault_of_the_protocol() {
+fn tiny_interface_mtu_stalls_without_panic() {
     let mut pair = Pair::new(3, Link::new().delay(ms(5)));
     pair.listen(Transfer::sink);
     let key = pair.connect(Transfer::send(100_000));

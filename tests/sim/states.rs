@@ -152,7 +152,7 @@ fn state_after(text: &str, candidates: &[&'static str]) -> Result<&'static str, 
 }
 
 #[test]
-fn every_segment_in_every_state_does_what_the_table_says() {
+fn every_segment_in_every_state_follows_rfc() {
     let mut cases = 0;
     for (state, prefix) in STATES {
         let prefix = prefix.replace("BOTH\n", BOTH);

@@ -161,7 +161,7 @@ fn lots(records: &[Value]) -> BTreeMap<u64, (u64, Lot)> {
 }
 
 #[test]
-fn a_trace_agrees_with_the_counters_of_its_connection() {
+fn trace_matches_connection_counters() {
     for seed in seeds(1, aqueduct_testkit::tier(1, 8)) {
         for congestion in [Congestion::Cubic, Congestion::Bbr, Congestion::NewReno] {
             let run = run(seed, congestion.clone(), true);
@@ -213,7 +213,7 @@ fn agrees(records: &[Value], info: &Info) {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_byte_by_byte() {
+fn same_seed_gives_identical_qlog() {
     let first = run(5, Congestion::Bbr, true);
     let again = run(5, Congestion::Bbr, true);
     assert!(first.client == again.client && first.server == again.server);
@@ -222,7 +222,7 @@ fn the_same_seed_gives_the_same_trace_byte_by_byte() {
 }
 
 #[test]
-fn a_trace_changes_no_packet() {
+fn tracing_does_not_change_packets() {
     for seed in seeds(20, 6) {
         for congestion in [Congestion::Cubic, Congestion::Bbr] {
             let traced = run(seed, congestion.clone(), true);
@@ -235,7 +235,7 @@ fn a_trace_changes_no_packet() {
 
 /// Simulates a disk that is full from the start, or fills up during the transfer.
 #[test]
-fn an_output_that_fails_ends_the_trace_and_nothing_else() {
+fn trace_output_error_does_not_affect_connection() {
     struct Full(usize);
     impl io::Write for Full {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -271,7 +271,7 @@ fn an_output_that_fails_ends_the_trace_and_nothing_else() {
 
 /// Checks the order of the main events, from the handshake to the close.
 #[test]
-fn events_stand_in_the_order_in_which_they_happened() {
+fn trace_events_are_in_chronological_order() {
     let memory = Memory::default();
     let mut pair = Pair::new(3, Link::new().delay(ms(10)).loss(Loss::EveryNth(30)));
     pair.listen(apps::Transfer::sink);
@@ -339,7 +339,7 @@ fn header_is_complete(header: &Value) {
 
 /// Events named after those of draft-ietf-quic-qlog-quic-events have the fields that it requires.
 #[test]
-fn every_event_has_the_fields_that_qlog_requires() {
+fn every_event_has_required_qlog_fields() {
     let run = run(11, Congestion::Cubic, true);
     let mut seen = BTreeMap::new();
     for record in records(&run.client)[1..].iter() {
@@ -401,7 +401,7 @@ fn packet_is_complete(data: &Value) {
 
 /// A trace is finished when its connection closes, so that long runs do not accumulate open files.
 #[test]
-fn a_trace_is_whole_as_soon_as_its_connection_is_over() {
+fn trace_is_complete_when_connection_closes() {
     let memory = Memory::default();
     let mut pair = Pair::new(5, rough());
     pair.listen(apps::Transfer::sink);
@@ -415,7 +415,7 @@ fn a_trace_is_whole_as_soon_as_its_connection_is_over() {
 
 /// qvis draws an arrow for a sent packet only if the peer's trace has the same type and number.
 #[test]
-fn every_received_packet_can_be_matched_with_a_sent_one() {
+fn every_received_packet_matches_sent_packet() {
     let run = run(3, Congestion::Cubic, true);
     let (client, server) = (records(&run.client), records(&run.server));
     let header = |record: &Value| record["data"]["header"].to_string();
@@ -428,7 +428,7 @@ fn every_received_packet_can_be_matched_with_a_sent_one() {
 }
 
 #[test]
-fn repair_packets_and_recovered_losses_are_traced_as_info_counts_them() {
+fn traced_fec_events_match_counters() {
     let mut pair = Pair::new(1, Link::new().delay(ms(20)).loss(Loss::random(0.05)));
     let memory = Memory::default();
     pair.sim.listen(pair.server, Config::default(), || {

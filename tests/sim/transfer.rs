@@ -11,19 +11,19 @@ fn bytes_arrive_over_a_perfect_link() {
 }
 
 #[test]
-fn an_empty_stream_ends() {
+fn empty_stream_delivers_eof() {
     Pair::new(1, Link::new().delay(ms(10))).upload(0, secs(2));
 }
 
 #[test]
-fn every_small_size_arrives() {
+fn transfers_of_many_small_sizes_complete() {
     for bytes in (1..=40).chain(1_100..1_260).chain(2_300..2_420) {
         Pair::new(bytes, Link::new().delay(ms(1))).upload(bytes, secs(5));
     }
 }
 
 #[test]
-fn both_directions_at_once() {
+fn bidirectional_transfer_completes() {
     let mut pair = Pair::new(
         2,
         Link::new()
@@ -103,7 +103,7 @@ fn a_transfer_fills_the_link() {
 }
 
 #[test]
-fn a_path_of_small_datagrams_carries_everything() {
+fn transfer_completes_with_1200_byte_mtu() {
     let mut pair = Pair::new(7, Link::new().mtu(1_200).delay(ms(10)));
     pair.upload(300_000, secs(30));
     assert!(
@@ -113,7 +113,7 @@ fn a_path_of_small_datagrams_carries_everything() {
 }
 
 #[test]
-fn an_mtu_that_falls_in_mid_flow_is_survived() {
+fn transfer_survives_mtu_drop() {
     let mut pair = Pair::new(8, Link::new().rate_bits(10_000_000).delay(ms(10)));
     pair.listen(apps::Transfer::sink);
     let key = pair.connect(apps::Transfer::send(2_000_000));
@@ -131,7 +131,7 @@ fn an_mtu_that_falls_in_mid_flow_is_survived() {
 }
 
 #[test]
-fn one_byte_writes_and_reads_change_nothing() {
+fn single_byte_writes_and_reads_deliver_all_data() {
     let mut pair = Pair::new(9, Link::new().delay(ms(5)));
     pair.listen(|| apps::Transfer::sink().reads_of(1).expecting(3));
     let key = pair.connect(apps::Transfer::send(3_000).label(3).writes_of(1));
@@ -140,7 +140,7 @@ fn one_byte_writes_and_reads_change_nothing() {
 }
 
 #[test]
-fn a_paused_receiver_and_a_full_socket_lose_nothing() {
+fn transfer_survives_paused_receiver_and_full_socket() {
     let mut pair = Pair::new(10, Link::new().rate_bits(50_000_000).delay(ms(10)));
     let (client, server) = (pair.client, pair.server);
     pair.sim.set_socket_buffer(server, 20_000);
@@ -166,7 +166,7 @@ fn tiny_round_trips_work() {
 }
 
 #[test]
-fn a_round_trip_of_weeks_is_only_slow() {
+fn rtt_of_weeks_does_not_overflow_timers() {
     // With an RTT of eight weeks, all timers must scale without overflowing.
     let way = secs(8 * 7 * 24 * 3_600 / 2);
     let mut pair = Pair::new(12, Link::new().delay(ms(1)));

@@ -35,7 +35,7 @@ fn share_of_link(pair: &mut Pair, bits: u64, time: Duration) -> u64 {
 }
 
 #[test]
-fn a_long_path_of_100_mbit_is_filled() {
+fn autotuning_fills_100_mbit_high_rtt_path() {
     let mut pair = long_path(1, 100_000_000, ms(200));
     let share = share_of_link(&mut pair, 100_000_000, secs(6));
     println!("100 Mbit/s, 200 ms: {share} thousandths of the link");
@@ -43,7 +43,7 @@ fn a_long_path_of_100_mbit_is_filled() {
 }
 
 #[test]
-fn a_long_path_of_500_mbit_is_filled() {
+fn autotuning_fills_500_mbit_high_rtt_path() {
     let mut pair = long_path(2, 500_000_000, ms(100));
     let share = share_of_link(&mut pair, 500_000_000, secs(4));
     println!("500 Mbit/s, 100 ms: {share} thousandths of the link");
@@ -52,7 +52,7 @@ fn a_long_path_of_500_mbit_is_filled() {
 
 /// Window tuning delays a transfer by at most one RTT compared with large fixed windows.
 #[test]
-fn a_tuned_start_is_as_fast_as_one_with_wide_windows() {
+fn autotuning_starts_as_fast_as_large_windows() {
     let took = |config: Config| {
         let mut pair = long_path(3, 500_000_000, ms(100));
         pair.sim.listen(pair.server, config.clone(), || {
@@ -91,7 +91,7 @@ fn most_held(pair: &mut Pair, key: ConnectionKey, time: Duration) -> usize {
 
 /// The receive window does not grow for a reader that consumes a tenth of the link rate.
 #[test]
-fn a_slow_reader_holds_no_more_than_the_window_it_began_with() {
+fn receive_window_does_not_grow_for_slow_reader() {
     let mut pair = long_path(4, 100_000_000, ms(40));
     let key = upload_to(
         &mut pair,
@@ -107,7 +107,7 @@ fn a_slow_reader_holds_no_more_than_the_window_it_began_with() {
 /// BBR's bound is lower because it drains the queue for 200 ms every 5 s and paces 1% below the
 /// link rate.
 #[test]
-fn a_reader_that_stalls_and_then_hurries_fills_the_link() {
+fn stalled_reader_fills_link_after_resuming() {
     for (congestion, time, least) in [(Congestion::Cubic, 2, 950), (Congestion::Bbr, 5, 930)] {
         let mut pair = long_path(5, 100_000_000, ms(100));
         let reader = || Transfer::sink().reads_after(secs(20)).expecting(4);
@@ -129,7 +129,7 @@ fn a_reader_that_stalls_and_then_hurries_fills_the_link() {
 /// A receiver that sends no data has only the handshake's RTT sample. When the RTT grows tenfold,
 /// it must probe to measure it again.
 #[test]
-fn a_receiver_learns_that_its_path_has_become_longer() {
+fn receive_window_adapts_to_rtt_increase() {
     let mut pair = long_path(6, 100_000_000, ms(20));
     pair.listen(|| Transfer::sink().expecting(4));
     // Use NewReno, because CUBIC's HyStart++ would mistake the longer RTT for queuing and leave
@@ -155,7 +155,7 @@ fn a_receiver_learns_that_its_path_has_become_longer() {
 
 /// An idle connection releases its buffers, and its next burst starts from the initial window.
 #[test]
-fn after_a_rest_nothing_is_held_and_the_link_is_filled_again() {
+fn idle_connection_frees_buffers_and_regains_speed() {
     let mut pair = long_path(7, 100_000_000, ms(100));
     pair.listen(|| Transfer::sink().expecting(4));
     let app = Transfer::send(0).ending(Ending::Stay);
@@ -190,7 +190,7 @@ fn after_a_rest_nothing_is_held_and_the_link_is_filled_again() {
 /// Runs readers of random speeds over a path with loss and reordering. The simulator checks that no
 /// ACK block moves the right edge of the window back.
 #[test]
-fn no_edge_moves_back_whatever_the_reader_does() {
+fn advertised_window_edge_never_retreats() {
     let mut widest = 0;
     for seed in seeds(1, tier(4, 24)) {
         let mut pace = Rng::new(seed, "pace");
@@ -224,7 +224,7 @@ fn no_edge_moves_back_whatever_the_reader_does() {
 /// Twenty connections that are never read exhaust the server's memory. A new client is still
 /// served.
 #[test]
-fn who_never_reads_makes_room_for_who_does() {
+fn unread_connections_are_evicted_for_new_client() {
     let mut sim = Sim::new(9);
     let memory = EndpointConfig::default().with_memory(1 << 20);
     let (client, server) = (sim.add_host("client"), sim.add_host_with("server", memory));
@@ -259,7 +259,7 @@ fn who_never_reads_makes_room_for_who_does() {
 /// Unread datagrams do not make a connection eligible for eviction, so they must not be able to
 /// exhaust the memory budget.
 #[test]
-fn datagrams_that_nobody_reads_leave_room_for_streams() {
+fn unread_datagrams_do_not_starve_streams() {
     let mut sim = Sim::new(10);
     let memory = EndpointConfig::default().with_memory(1 << 20);
     let (client, server) = (sim.add_host("client"), sim.add_host_with("server", memory));
@@ -282,7 +282,7 @@ fn datagrams_that_nobody_reads_leave_room_for_streams() {
 
 /// The configured burst limit holds from the first datagram on, and after idle periods.
 #[test]
-fn a_burst_has_at_most_as_many_datagrams_as_configured() {
+fn bursts_respect_configured_segment_limit() {
     for (most, congestion) in [2, 4, 44].into_iter().flat_map(|most| {
         [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr].map(|choice| (most, choice))
     }) {

@@ -31,7 +31,7 @@ fn pair_with_window(
 
 /// The reader stalls for a minute. New data arrives about one RTT after it resumes.
 #[test]
-fn a_reader_that_stalls_gets_every_byte() {
+fn stalled_reader_receives_all_data() {
     let reader = || Transfer::sink().reads_after(secs(60)).expecting(3);
     let (mut pair, key) = pair_with_window(65_536, reader, 500_000);
     pair.sim.run_for(secs(50));
@@ -51,7 +51,7 @@ fn a_reader_that_stalls_gets_every_byte() {
 
 /// The window update is lost, and a zero-window probe recovers it.
 #[test]
-fn a_lost_window_update_is_found_by_a_probe() {
+fn window_probe_recovers_lost_window_update() {
     let reader = || Transfer::sink().reads_after(secs(5)).expecting(3);
     let (mut pair, key) = pair_with_window(65_536, reader, 500_000);
     let (client, server) = (pair.client, pair.server);
@@ -65,7 +65,7 @@ fn a_lost_window_update_is_found_by_a_probe() {
 
 /// A connection survives an hour of zero window as long as the peer acknowledges the probes.
 #[test]
-fn an_hour_of_closed_window_ends_nothing() {
+fn connection_survives_hour_of_zero_window() {
     let reader = || Transfer::sink().reads_after(secs(3_600)).expecting(3);
     let (mut pair, key) = pair_with_window(16_384, reader, 200_000);
     pair.sim.run_for(secs(3_599));
@@ -81,7 +81,7 @@ fn an_hour_of_closed_window_ends_nothing() {
 
 /// Silly window avoidance: reading single bytes does not cause single-byte segments.
 #[test]
-fn a_byte_wise_reader_gets_no_tiny_segments() {
+fn single_byte_reads_cause_no_tiny_segments() {
     let reader = || Transfer::sink().reads_of(1).reads_every(ms(1)).expecting(3);
     let (mut pair, key) = pair_with_window(16_384, reader, 40_000);
     assert!(
@@ -129,7 +129,7 @@ fn two_writers(reads_after: Duration) -> (Pair, ConnectionKey) {
 
 /// Both sides write until all buffers are full. The transfer completes once they start reading.
 #[test]
-fn two_writers_that_do_not_read_are_only_slow() {
+fn mutually_blocked_writers_finish_once_reading() {
     let (mut pair, key) = two_writers(secs(10));
     pair.run_to_close(key, secs(60));
     assert!(pair.sim.is_delivered(key) && pair.sim.is_delivered(pair.peer(key)));
@@ -137,7 +137,7 @@ fn two_writers_that_do_not_read_are_only_slow() {
 
 /// Two zero windows must not cause an endless exchange of ACKs (ESP-IDF #2425).
 #[test]
-fn two_closed_windows_are_quiet() {
+fn two_zero_windows_cause_no_ack_loop() {
     let (mut pair, key) = two_writers(secs(600));
     pair.sim.run_for(secs(5));
     let ways = [(pair.client, pair.server), (pair.server, pair.client)];

@@ -157,7 +157,7 @@ impl Visit<'_> for Names {
 }
 
 #[test]
-fn a_cycle_is_found_through_children_re_exports_and_inline_paths() {
+fn cycles_through_re_exports_and_children_are_found() {
     let sources = [
         ("x/lib.rs", "pub use b::B as Renamed;"),
         ("x/a.rs", "use crate::{c::{self}, Renamed};"),

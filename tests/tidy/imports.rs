@@ -63,7 +63,7 @@ fn runtime_modules_import_only_earlier_ones() {
 }
 
 #[test]
-fn core_modules_import_only_what_lies_below_them() {
+fn core_modules_import_only_lower_layers() {
     assert_layers("src/proto", "", |from, to| {
         match PROTO.iter().find(|(name, _)| *name == from) {
             Some((_, below)) => PROTO_BASE.contains(&to) || below.contains(&to),
@@ -77,7 +77,7 @@ fn core_modules_import_only_what_lies_below_them() {
 }
 
 #[test]
-fn rpc_modules_import_only_what_lies_below_them() {
+fn rpc_modules_import_only_lower_layers() {
     assert_layers("src/rpc", "", |from, to| {
         matches!((from, to), ("msg", _) | ("detect", "task_clock" | "clock"))
     });

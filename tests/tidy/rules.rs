@@ -44,7 +44,7 @@ fn no_file_is_longer_than_the_limit() {
 }
 
 #[test]
-fn r15_only_one_file_reads_a_clock_and_nobody_sleeps() {
+fn r15_clock_reads_and_sleeps_are_restricted() {
     let mut found = Vec::new();
     for source in files("src", ".rs") {
         // The CLI is an application, so it may read the real clock as the examples do.
@@ -122,7 +122,7 @@ fn every_public_async_method_documents_cancel_safety() {
 }
 
 #[test]
-fn no_file_names_a_path_of_one_machine() {
+fn no_file_contains_machine_specific_paths() {
     let mut paths = ["work/", "root/", "home/", "tmp/w"]
         .map(|name| format!("/{name}"))
         .to_vec();
@@ -139,7 +139,7 @@ fn no_file_names_a_path_of_one_machine() {
 
 /// Cargo does not discover the targets in `tests/`, because that directory is a package root.
 #[test]
-fn every_integration_test_is_a_target_with_the_right_harness() {
+fn every_integration_test_is_listed_in_manifest() {
     let manifests = files("tests", "/Cargo.toml");
     let manifest = |name: &str| manifests.iter().find(|manifest| manifest.name == name);
     let mut missing = Vec::new();

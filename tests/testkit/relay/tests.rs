@@ -23,7 +23,7 @@ fn receive(socket: &StdSocket) -> (Vec<u8>, SocketAddr) {
 }
 
 #[test]
-fn a_relay_without_faults_passes_both_ways_and_keeps_clients_apart() {
+fn relay_forwards_both_ways_per_client() {
     let target = socket();
     let relay = Relay::start(target.local_addr().unwrap(), Impairments::default());
     let clients = [socket(), socket()];
@@ -39,7 +39,7 @@ fn a_relay_without_faults_passes_both_ways_and_keeps_clients_apart() {
 }
 
 #[test]
-fn a_certain_fault_happens_to_every_datagram() {
+fn fault_with_probability_one_always_occurs() {
     let target = socket();
     let impairments = Impairments {
         duplicate: 1.0,
@@ -57,7 +57,7 @@ fn a_certain_fault_happens_to_every_datagram() {
 }
 
 #[test]
-fn a_delayed_datagram_is_held_for_that_time() {
+fn relay_applies_configured_delay() {
     let target = socket();
     let delay = Duration::from_millis(30);
     let impairments = Impairments {
@@ -72,7 +72,7 @@ fn a_delayed_datagram_is_held_for_that_time() {
 }
 
 #[test]
-fn the_dice_repeat_with_the_seed_and_one_setting_does_not_move_the_others() {
+fn faults_are_reproducible_and_independent() {
     let lossy = Impairments {
         loss: 0.05,
         seed: 7,
@@ -101,7 +101,7 @@ fn the_dice_repeat_with_the_seed_and_one_setting_does_not_move_the_others() {
 }
 
 #[test]
-fn flipping_takes_any_position_and_an_empty_datagram() {
+fn flip_wraps_position_and_accepts_empty_datagram() {
     flip(&mut [], 3);
     let mut datagram = [0; 2];
     flip(&mut datagram, 16 + 9);
