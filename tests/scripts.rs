@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use aqueduct::sim::script;
 
 /// Adds the paths of all scripts below a directory to `found`, and sorts it.
-fn scripts(folder: &Path, found: &mut Vec<PathBuf>) {
-    let entries = std::fs::read_dir(folder).expect("the folder of the scripts");
+fn scripts(directory: &Path, found: &mut Vec<PathBuf>) {
+    let entries = std::fs::read_dir(directory).expect("the script directory exists");
     for entry in entries {
-        let path = entry.expect("a readable folder").path();
+        let path = entry.expect("a readable directory").path();
         if path.is_dir() {
             scripts(&path, found);
         } else if path.extension().is_some_and(|extension| extension == "txt") {
@@ -19,22 +19,22 @@ fn scripts(folder: &Path, found: &mut Vec<PathBuf>) {
     found.sort();
 }
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts")
 }
 
 #[test]
 fn every_script_passes() {
     let mut all = Vec::new();
-    scripts(&folder(), &mut all);
+    scripts(&directory(), &mut all);
     let wanted = std::env::var("AQUEDUCT_SCRIPT").unwrap_or_default();
-    let (mut failed, mut played, mut packets) = (0, 0, 0);
+    let (mut failed, mut run_count, mut packets) = (0, 0, 0);
     for path in all
         .iter()
         .filter(|path| path.to_string_lossy().contains(&wanted))
     {
         let text = std::fs::read_to_string(path).expect("a readable script");
-        played += 1;
+        run_count += 1;
         match script::run(&text) {
             Ok(report) => packets += report.injected + report.emitted,
             Err(failure) => {
@@ -43,8 +43,8 @@ fn every_script_passes() {
             }
         }
     }
-    println!("{played} scripts, {packets} packets, {failed} failed");
-    assert!(played > 0, "no script is called {wanted}");
+    println!("{run_count} scripts, {packets} packets, {failed} failed");
+    assert!(run_count > 0, "no script is called {wanted}");
     assert_eq!(failed, 0, "some scripts failed");
 }
 
@@ -61,9 +61,13 @@ fn is_test(name: &str) -> bool {
 #[test]
 fn is_test_accepts_only_existing_tests() {
     assert!(is_test(
-        "masks::connection_survives_mixed_losses_and_duplicates"
+        "fault_subsets::connection_survives_mixed_losses_and_duplicates"
     ));
-    assert!(!is_test("masks::every_mask") && !is_test("nowhere::at_all") && !is_test("masks"));
+    assert!(
+        !is_test("fault_subsets::every_mask")
+            && !is_test("nowhere::at_all")
+            && !is_test("fault_subsets")
+    );
 }
 
 /// Every test that tests/scripts/README.md names must exist.
@@ -71,7 +75,7 @@ fn is_test_accepts_only_existing_tests() {
 fn readme_names_only_existing_tests() {
     let mut named = 0;
     let page = "README.md";
-    let text = std::fs::read_to_string(folder().join(page)).expect("a page");
+    let text = std::fs::read_to_string(directory().join(page)).expect("a page");
     let rows = text.lines().filter(|line| line.starts_with("| "));
     let quoted = rows.flat_map(|row| row.split('`').skip(1).step_by(2));
     for name in quoted.filter(|name| name.contains("::")) {
@@ -85,8 +89,8 @@ fn readme_names_only_existing_tests() {
 #[test]
 fn readme_lists_exactly_the_existing_scripts() {
     let mut all = Vec::new();
-    scripts(&folder(), &mut all);
-    let index = std::fs::read_to_string(folder().join("README.md")).expect("the index");
+    scripts(&directory(), &mut all);
+    let index = std::fs::read_to_string(directory().join("README.md")).expect("the index");
     for path in &all {
         let name = path
             .file_stem()

@@ -56,18 +56,18 @@ impl Server {
 
     /// Handles a datagram, performs any pending evictions, and returns the replies to the datagram.
     pub(crate) fn receive(&mut self, from: SocketAddr, datagram: &[u8]) -> Vec<Vec<u8>> {
-        let out = self.take(from, datagram);
+        let out = self.dispatch(from, datagram);
         while let Some((handle, eviction)) = self.endpoint.poll_eviction_at(self.now) {
             let connection = self.connections.get_mut(&handle);
             if connection.is_some_and(|it| it.evict_with(eviction)) {
-                let said = self.drain(handle);
-                self.evicted.push((handle, said));
+                let packets = self.drain(handle);
+                self.evicted.push((handle, packets));
             }
         }
         out
     }
 
-    fn take(&mut self, from: SocketAddr, datagram: &[u8]) -> Vec<Vec<u8>> {
+    fn dispatch(&mut self, from: SocketAddr, datagram: &[u8]) -> Vec<Vec<u8>> {
         let meta = Meta {
             from,
             to_ip: None,
@@ -116,7 +116,7 @@ impl Server {
             match event {
                 Event::Opened { peer_cid } => self.endpoint.on_opened(handle, peer_cid),
                 Event::Stalled(since) => self.endpoint.on_stalled(handle, since),
-                Event::Closed(farewell) => self.endpoint.remove(self.now, handle, farewell),
+                Event::Closed(time_wait) => self.endpoint.remove(self.now, handle, time_wait),
                 _ => {}
             }
         }
@@ -125,7 +125,7 @@ impl Server {
 
     /// Advances the clock in one step, and fires each due timer once. This is faster than
     /// [`Self::advance`] with many connections.
-    pub(crate) fn leap(&mut self, by: Duration) {
+    pub(crate) fn jump_clock(&mut self, by: Duration) {
         self.now += by;
         for handle in self.connections.keys().copied().collect::<Vec<_>>() {
             let connection = self.connections.get_mut(&handle).expect("just seen");
@@ -211,7 +211,7 @@ impl Attacker {
             },
         };
         let third = attacker.numbered(Kind::Probe, |packet, this| {
-            packet.ack(&this.nothing(window), this.none(), 0);
+            packet.ack(&this.empty_ack(window), this.empty_ranges(), 0);
             packet.options(&Options {
                 cookie: Some(cookie),
                 ..Options::default()
@@ -279,7 +279,7 @@ impl Attacker {
     }
 
     /// Returns ACK fields that advertise `window` and acknowledge no data.
-    pub(crate) fn nothing(&self, window: u32) -> AckFields {
+    pub(crate) fn empty_ack(&self, window: u32) -> AckFields {
         AckFields {
             delay: Duration::ZERO,
             dropped: false,
@@ -290,7 +290,7 @@ impl Attacker {
         }
     }
 
-    fn none(&self) -> impl Iterator<Item = std::ops::RangeInclusive<PacketNumber>> + use<> {
+    fn empty_ranges(&self) -> impl Iterator<Item = std::ops::RangeInclusive<PacketNumber>> + use<> {
         let before = self.server_first.prev();
         std::iter::once(before..=before)
     }

@@ -17,8 +17,8 @@ use aqueduct_testkit::memory::{growth_kib, held};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 
-use crate::alone;
 use crate::attacker::{Attacker, Server, syn};
+use crate::serialize_tests;
 
 const WINDOW: u32 = 1 << 20;
 
@@ -30,7 +30,7 @@ fn address(n: u32) -> SocketAddr {
 
 #[test]
 fn attack_01_spoofed_syns_do_not_block_clients() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     const SYNS: u32 = 200_000;
     let mut server = Server::new(Config::default());
     let mut random = Random::new(1);
@@ -65,7 +65,7 @@ fn attack_01_spoofed_syns_do_not_block_clients() {
 
 #[test]
 fn attack_04_forged_resets_are_ignored() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let mut victim = Attacker::open(&mut server, address(1), 11, WINDOW);
     let mut random = Random::new(4);
@@ -116,7 +116,7 @@ fn attack_04_forged_resets_are_ignored() {
 
 #[test]
 fn attack_14_unread_datagram_queue_is_bounded() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let mut attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
     for len in [0, 1, 1_000, 1_400] {
@@ -148,7 +148,7 @@ fn attack_14_unread_datagram_queue_is_bounded() {
 
 #[test]
 fn attack_06_blind_data_is_not_delivered() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let victim = Attacker::open(&mut server, address(1), 11, WINDOW);
     let mut random = Random::new(6);
@@ -185,7 +185,7 @@ fn number_of(datagram: &[u8], attacker: &Attacker) -> PacketNumber {
 
 #[test]
 fn attack_09_acks_of_unsent_packets_close_connection() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
     let sent = send_from_server(&mut server, &attacker, 5_000);
@@ -193,39 +193,42 @@ fn attack_09_acks_of_unsent_packets_close_connection() {
     let before = server.connections[&attacker.handle].info(server.now);
     let beyond_stream = AckFields {
         ack_offset: Offset::new(1 << 30),
-        ..attacker.nothing(WINDOW)
+        ..attacker.empty_ack(WINDOW)
     };
     for n in 0..u64::from(UNSENT_ACKS_MAX) {
         let ack = match n % 2 {
-            0 => attacker.ack(n + 1, &attacker.nothing(WINDOW), last.plus(1 + n)),
+            0 => attacker.ack(n + 1, &attacker.empty_ack(WINDOW), last.plus(1 + n)),
             _ => attacker.ack(n + 1, &beyond_stream, attacker.server_first),
         };
         server.receive(attacker.addr, &ack);
         let now = server.connections[&attacker.handle].info(server.now);
         assert_eq!((now.cwnd, now.srtt), (before.cwnd, before.srtt));
-        assert_eq!(now.bytes_acked, 0, "nothing of it was believed");
+        assert_eq!(now.bytes_acked, 0, "the invalid ACK had no effect");
     }
     assert!(
         !server.connections[&attacker.handle].is_failed(),
-        "strays are forgiven"
+        "a few invalid ACKs are tolerated"
     );
-    let ack = attacker.ack(99, &attacker.nothing(WINDOW), last.plus(1_000));
+    let ack = attacker.ack(99, &attacker.empty_ack(WINDOW), last.plus(1_000));
     let replies = server.receive(attacker.addr, &ack);
     let is_rst =
         |datagram: &Vec<u8>| matches!(decode(datagram).expect("a packet").body, Body::Rst { .. });
-    assert!(replies.iter().any(is_rst), "a habit is not");
+    assert!(
+        replies.iter().any(is_rst),
+        "too many invalid ACKs cause a reset"
+    );
     let connection = server
         .connections
         .get_mut(&attacker.handle)
         .expect("still readable");
     match connection.read(&mut [0; 8]) {
         Err(ReadError::Failed(CloseReason::Protocol(_))) => {}
-        other => panic!("not the peer's fault: {other:?}"),
+        other => panic!("expected a protocol error: {other:?}"),
     }
 }
 
 /// The result of an optimistic ACK attack, which acknowledges packets as soon as they are sent.
-struct Optimist {
+struct OptimisticAckResult {
     /// The round in which the connection was reset.
     caught: Option<u32>,
     /// The largest congestion window before the reset.
@@ -233,12 +236,12 @@ struct Optimist {
 }
 
 /// Runs the attack for `rounds` of ten ACKs each. With an honest receiver, cwnd doubles per round.
-fn be_optimistic(seed: u64, rounds: u32) -> Optimist {
+fn ack_optimistically(seed: u64, rounds: u32) -> OptimisticAckResult {
     let config = Config::default();
     let mut server = Server::seeded(config, aqueduct::config::EndpointConfig::default(), seed);
     let attacker = Attacker::open(&mut server, address(1), 11, 1 << 24);
     let mut newest = attacker.server_first;
-    let mut note = |sent: &[Vec<u8>]| {
+    let mut track_newest = |sent: &[Vec<u8>]| {
         let numbers = sent.iter().filter(|datagram| {
             matches!(
                 decode(datagram).expect("a packet").body,
@@ -250,26 +253,26 @@ fn be_optimistic(seed: u64, rounds: u32) -> Optimist {
             .fold(newest, PacketNumber::max);
         newest
     };
-    note(&send_from_server(&mut server, &attacker, 900_000));
+    track_newest(&send_from_server(&mut server, &attacker, 900_000));
     let (mut cwnd_max, mut number) = (0, 0);
     for round in 1..=rounds {
         for _ in 0..10 {
             number += 1;
-            let up_to = note(&[]);
-            let ack = attacker.ack(number, &attacker.nothing(1 << 24), up_to);
-            note(&server.receive(attacker.addr, &ack));
+            let up_to = track_newest(&[]);
+            let ack = attacker.ack(number, &attacker.empty_ack(1 << 24), up_to);
+            track_newest(&server.receive(attacker.addr, &ack));
             for (_, datagram) in server.advance(Duration::from_millis(2)) {
-                note(&[datagram]);
+                track_newest(&[datagram]);
             }
             let connection = &server.connections[&attacker.handle];
             if connection.is_failed() {
                 let caught = Some(round);
-                return Optimist { caught, cwnd_max };
+                return OptimisticAckResult { caught, cwnd_max };
             }
             cwnd_max = cwnd_max.max(connection.info(server.now).cwnd);
         }
     }
-    Optimist {
+    OptimisticAckResult {
         caught: None,
         cwnd_max,
     }
@@ -279,9 +282,9 @@ fn be_optimistic(seed: u64, rounds: u32) -> Optimist {
 /// never sent.
 #[test]
 fn attack_09_optimistic_acks_are_detected() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     const RUNS: u64 = 1_000;
-    let runs: Vec<_> = (0..RUNS).map(|seed| be_optimistic(seed, 3)).collect();
+    let runs: Vec<_> = (0..RUNS).map(|seed| ack_optimistically(seed, 3)).collect();
     let caught = runs.iter().filter(|run| run.caught.is_some()).count();
     let peak = runs.iter().map(|run| run.cwnd_max).max().expect("some");
     // The initial window, doubled in each of the three rounds.
@@ -293,7 +296,7 @@ fn attack_09_optimistic_acks_are_detected() {
 
 #[test]
 fn attack_10_divided_acks_grow_window_once() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
     let sent = send_from_server(&mut server, &attacker, 200_000);
@@ -306,7 +309,7 @@ fn attack_10_divided_acks_grow_window_once() {
         let acked = n.min(1_000);
         let fields = AckFields {
             ack_offset: Offset::new(acked),
-            ..attacker.nothing(WINDOW)
+            ..attacker.empty_ack(WINDOW)
         };
         server.receive(attacker.addr, &attacker.ack(n, &fields, first));
     }
@@ -320,7 +323,7 @@ fn attack_10_divided_acks_grow_window_once() {
 
 #[test]
 fn attack_14_sparse_segments_use_bounded_memory() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     const PEERS: u32 = 100;
     let window = u64::from(Config::default().receive_window());
     let mut server = Server::new(Config::default());
@@ -354,7 +357,7 @@ fn attack_14_sparse_segments_use_bounded_memory() {
 
 #[test]
 fn attack_14_data_beyond_window_is_discarded() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let window = u64::from(Config::default().receive_window());
     let mut server = Server::new(Config::default());
     let mut attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
@@ -368,15 +371,15 @@ fn attack_14_data_beyond_window_is_discarded() {
     assert_eq!(info.bytes_received, 0);
     assert!(
         !server.connections[&attacker.handle].is_failed(),
-        "dropped, and the window said again"
+        "data beyond the window is not an error"
     );
 }
 
 #[test]
 fn attack_16_zero_window_peers_use_bounded_resources() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let peers: u32 = tier(100, 300);
-    const OWED: usize = 64 << 10;
+    const WRITE_LEN: usize = 64 << 10;
     let config = Config::default().with_idle_probe(None);
     let mut server = Server::new(config.with_user_timeout(None));
     let before = held();
@@ -384,7 +387,7 @@ fn attack_16_zero_window_peers_use_bounded_resources() {
         .map(|n| Attacker::open(&mut server, address(n), u64::from(n) + 1, 0))
         .collect();
     for attacker in &attackers {
-        let sent = send_from_server(&mut server, attacker, OWED);
+        let sent = send_from_server(&mut server, attacker, WRITE_LEN);
         let is_data =
             |datagram: &Vec<u8>| matches!(decode(datagram).expect("a packet").body, Body::Data(_));
         assert!(!sent.iter().any(is_data), "not one byte past the window");
@@ -400,7 +403,7 @@ fn attack_16_zero_window_peers_use_bounded_resources() {
                 .find(|a| a.handle == handle)
                 .expect("one of them");
             let up_to = number_of(&datagram, attacker).max(attacker.server_first);
-            let ack = attacker.ack_one(number, &attacker.nothing(0), up_to);
+            let ack = attacker.ack_one(number, &attacker.empty_ack(0), up_to);
             server.receive(attacker.addr, &ack);
         }
     }
@@ -425,16 +428,16 @@ fn attack_16_zero_window_peers_use_bounded_resources() {
     // A peer that opens its window receives its pending data.
     let opened = attackers[0].ack(
         1 << 20,
-        &attackers[0].nothing(WINDOW),
+        &attackers[0].empty_ack(WINDOW),
         attackers[0].server_first,
     );
     let sent = server.receive(attackers[0].addr, &opened);
-    assert!(!sent.is_empty(), "the data goes");
+    assert!(!sent.is_empty(), "the pending data is sent");
 }
 
 #[test]
 fn attack_16_unanswered_window_probes_time_out() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, 0);
     send_from_server(&mut server, &attacker, 1_000);
@@ -443,20 +446,20 @@ fn attack_16_unanswered_window_probes_time_out() {
         .connections
         .get_mut(&attacker.handle)
         .expect("still readable");
-    assert!(connection.is_failed(), "silence ends it");
+    assert!(connection.is_failed(), "the connection times out");
     match connection.write(b"x") {
         Err(WriteError::Failed(CloseReason::TimedOut { .. })) => {}
-        other => panic!("another end: {other:?}"),
+        other => panic!("expected a timeout: {other:?}"),
     }
 }
 
 #[test]
 fn attack_20_shrinking_window_is_ignored() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, 10_000);
-    let wide = attacker.ack(1, &attacker.nothing(20_000), attacker.server_first.prev());
-    let narrow = attacker.ack(2, &attacker.nothing(100), attacker.server_first.prev());
+    let wide = attacker.ack(1, &attacker.empty_ack(20_000), attacker.server_first.prev());
+    let narrow = attacker.ack(2, &attacker.empty_ack(100), attacker.server_first.prev());
     server.receive(attacker.addr, &wide);
     server.receive(attacker.addr, &narrow);
     let mut sent = send_from_server(&mut server, &attacker, 30_000);
@@ -476,7 +479,7 @@ fn attack_20_shrinking_window_is_ignored() {
 
 #[test]
 fn attack_37_invalid_fields_close_only_their_connection() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     const ROUNDS: usize = 100_000;
     let mut random = Random::new(37);
     let mut server = Server::new(Config::default());
@@ -491,7 +494,7 @@ fn attack_37_invalid_fields_close_only_their_connection() {
             _ => {
                 let fields = AckFields {
                     window: Window::new(5),
-                    ..victim.nothing(1)
+                    ..victim.empty_ack(1)
                 };
                 victim.ack(
                     random.next(),
@@ -521,7 +524,7 @@ fn attack_37_invalid_fields_close_only_their_connection() {
         }
     }
     println!(
-        "{ROUNDS} spoiled packets: {reopened} connections ended, {} KiB more",
+        "{ROUNDS} corrupted packets: {reopened} connections ended, {} KiB more",
         growth_kib(before)
     );
     assert!(growth_kib(before) < 64 << 10);

@@ -12,7 +12,7 @@ mod sockets;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Takes the lock that keeps the tests from running concurrently.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+fn serialize_tests() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }

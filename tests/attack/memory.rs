@@ -12,12 +12,12 @@ use aqueduct::wire::{AckFields, Body, ConnectionId, Offset, PacketNumber, decode
 use aqueduct_testkit::memory::{growth_kib, held};
 use aqueduct_testkit::tier;
 
-use crate::alone;
 use crate::attacker::{Attacker, Server, syn};
+use crate::serialize_tests;
 
 const WINDOW: u32 = 1 << 20;
 /// The payload bytes per DATA packet.
-const PIECE: usize = 1_024;
+const PAYLOAD_LEN: usize = 1_024;
 
 /// The quick tier runs each attack with an eighth of the peers and of the budget.
 fn scaled(full: u32) -> u32 {
@@ -38,7 +38,7 @@ fn server(config: Config) -> Server {
     Server::with(config, EndpointConfig::default().with_memory(budget()))
 }
 
-fn crowd(server: &mut Server, peers: u32, window: u32) -> Vec<Attacker> {
+fn attacker_group(server: &mut Server, peers: u32, window: u32) -> Vec<Attacker> {
     (0..peers)
         .map(|n| Attacker::open(server, address(n), u64::from(n) + 1, window))
         .collect()
@@ -57,7 +57,7 @@ fn read_all(server: &mut Server, attacker: &Attacker) -> u64 {
 }
 
 /// Returns true if the server responds to a SYN from the `n`th address.
-fn is_answered(server: &mut Server, n: u32) -> bool {
+fn responds_to_syn(server: &mut Server, n: u32) -> bool {
     let cid = ConnectionId::new(u64::from(n) + 1).expect("not 0");
     let packet = syn(cid, PacketNumber::new(9), WINDOW);
     !server.receive(address(n), &packet).is_empty()
@@ -65,16 +65,16 @@ fn is_answered(server: &mut Server, n: u32) -> bool {
 
 #[test]
 fn attack_14_unread_connections_stay_within_budget() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let peers = scaled(4_000);
     let mut server = server(Config::default());
-    let mut attackers = crowd(&mut server, peers, WINDOW);
+    let mut attackers = attacker_group(&mut server, peers, WINDOW);
     let before = held();
     // Each peer sends a quarter of its window. That is 250 MiB in all, four times the budget.
     let sent = usize::try_from(Config::default().receive_window() / 4).expect("small");
-    for offset in (0..sent).step_by(PIECE) {
+    for offset in (0..sent).step_by(PAYLOAD_LEN) {
         for attacker in &mut attackers {
-            let packet = attacker.data(u64::try_from(offset).expect("small"), &[7; PIECE]);
+            let packet = attacker.data(u64::try_from(offset).expect("small"), &[7; PAYLOAD_LEN]);
             server.receive(attacker.addr, &packet);
             assert!(server.endpoint.budget().held() <= budget());
         }
@@ -98,24 +98,27 @@ fn attack_14_unread_connections_stay_within_budget() {
     for attacker in &attackers {
         server.drain(attacker.handle);
     }
-    server.leap(Duration::from_secs(2));
-    assert!(is_answered(&mut server, peers));
+    server.jump_clock(Duration::from_secs(2));
+    assert!(responds_to_syn(&mut server, peers));
 }
 
 #[test]
 fn attack_14_exhausted_budget_evicts_stalled_connections() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let peers = scaled(300);
     let mut server = server(Config::default());
-    let mut attackers = crowd(&mut server, peers, WINDOW);
-    for offset in (0..256 << 10).step_by(PIECE) {
+    let mut attackers = attacker_group(&mut server, peers, WINDOW);
+    for offset in (0..256 << 10).step_by(PAYLOAD_LEN) {
         for attacker in &mut attackers {
-            let packet = attacker.data(u64::try_from(offset).expect("small"), &[7; PIECE]);
+            let packet = attacker.data(u64::try_from(offset).expect("small"), &[7; PAYLOAD_LEN]);
             server.receive(attacker.addr, &packet);
         }
     }
     assert!(server.endpoint.budget().is_exhausted());
-    assert!(!is_answered(&mut server, peers), "no memory, no newcomer");
+    assert!(
+        !responds_to_syn(&mut server, peers),
+        "SYNs are ignored without memory"
+    );
     assert_eq!(server.endpoint.dropped(DropReason::OutOfMemory), 1);
     // One connection is read continuously, so it must not be evicted.
     let reader = attackers[0].clone();
@@ -130,20 +133,28 @@ fn attack_14_exhausted_budget_evicts_stalled_connections() {
         let packet = peer.data(end, &[7; 1_000]);
         attackers[0].next = peer.next;
         server.receive(reader.addr, &packet);
-        server.leap(Duration::from_secs(1));
+        server.jump_clock(Duration::from_secs(1));
     }
-    is_answered(&mut server, peers + 1);
-    assert!(!server.evicted.is_empty(), "who stood still is given up");
+    responds_to_syn(&mut server, peers + 1);
+    assert!(
+        !server.evicted.is_empty(),
+        "stalled connections are evicted"
+    );
     assert!(server.endpoint.budget().is_relieved());
-    assert!(is_answered(&mut server, peers), "and the stranger gets in");
+    assert!(
+        responds_to_syn(&mut server, peers),
+        "a new client is accepted"
+    );
     let freed = u32::try_from(server.evicted.len()).expect("small");
-    println!("{freed} of {peers} given up");
+    println!("{freed} of {peers} evicted");
     assert!(freed < peers / 2, "no more than needed: {freed}");
-    for (handle, said) in std::mem::take(&mut server.evicted) {
-        assert_ne!(handle, reader.handle, "it did not stand still");
-        let Body::Rst { code, .. } = decode(said.last().expect("a RST")).expect("a packet").body
+    for (handle, packets) in std::mem::take(&mut server.evicted) {
+        assert_ne!(handle, reader.handle, "the active connection was evicted");
+        let Body::Rst { code, .. } = decode(packets.last().expect("a RST"))
+            .expect("a packet")
+            .body
         else {
-            panic!("the peer is told: {said:?}")
+            panic!("expected a RST: {packets:?}")
         };
         assert_eq!(code, ResetCode::RESOURCES);
         let connection = server
@@ -160,38 +171,38 @@ fn attack_14_exhausted_budget_evicts_stalled_connections() {
 
 #[test]
 fn attack_16_zero_window_peers_stay_within_budget() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let peers = scaled(2_000);
-    const OWED: usize = 64 << 10;
+    const WRITE_LEN: usize = 64 << 10;
     let mut server = server(Config::default().with_user_timeout(None));
     let before = held();
-    let attackers = crowd(&mut server, peers, 0);
-    let (mut owed, mut refused) = (0, 0);
+    let attackers = attacker_group(&mut server, peers, 0);
+    let (mut queued, mut refused) = (0, 0);
     // The applications write in rounds, between which the connections stall.
     for group in attackers.chunks(attackers.len() / 10) {
         for attacker in group {
             let connection = server.connections.get_mut(&attacker.handle).expect("live");
-            match connection.write(&vec![5; OWED]) {
-                Ok(taken) => owed += taken,
+            match connection.write(&vec![5; WRITE_LEN]) {
+                Ok(taken) => queued += taken,
                 Err(WriteError::Blocked) => refused += 1,
                 Err(WriteError::Failed(CloseReason::Resources(_))) => {}
                 other => panic!("{other:?}"),
             }
             server.drain(attacker.handle);
         }
-        server.leap(Duration::from_millis(1_100));
-        server.leap(Duration::from_millis(8_100));
-        is_answered(&mut server, peers + 7);
+        server.jump_clock(Duration::from_millis(1_100));
+        server.jump_clock(Duration::from_millis(8_100));
+        responds_to_syn(&mut server, peers + 7);
         let held = server.endpoint.budget().held();
         assert!(held <= budget(), "{held} bytes");
     }
     println!(
-        "{peers} closed windows: {} MiB owed, {refused} writes put off, {} given up, {} KiB more",
-        owed >> 20,
+        "{peers} closed windows: {} MiB queued, {refused} writes blocked, {} evicted, {} KiB more",
+        queued >> 20,
         server.evicted.len(),
         growth_kib(before)
     );
-    assert!(owed > budget(), "more was owed in all than there is");
+    assert!(queued > budget(), "the total written exceeds the budget");
     assert!(!server.evicted.is_empty());
     let fresh = Attacker::open(&mut server, address(peers), 99_999, WINDOW);
     let connection = server.connections.get_mut(&fresh.handle).expect("live");
@@ -202,31 +213,34 @@ fn attack_16_zero_window_peers_stay_within_budget() {
 
 #[test]
 fn attack_16_trickling_readers_are_evicted() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     let peers = scaled(1_100);
-    const OWED: usize = 64 << 10;
+    const WRITE_LEN: usize = 64 << 10;
     let mut server = server(Config::default().with_user_timeout(None));
-    let attackers = crowd(&mut server, peers, WINDOW);
+    let attackers = attacker_group(&mut server, peers, WINDOW);
     for attacker in &attackers {
         let connection = server.connections.get_mut(&attacker.handle).expect("live");
-        let taken = connection.write(&vec![5; OWED]);
+        let taken = connection.write(&vec![5; WRITE_LEN]);
         assert!(matches!(taken, Ok(_) | Err(WriteError::Blocked)));
         server.drain(attacker.handle);
     }
     assert!(server.endpoint.budget().is_exhausted());
     for second in 1..=20 {
-        server.leap(Duration::from_secs(1));
+        server.jump_clock(Duration::from_secs(1));
         for attacker in &attackers {
             let fields = AckFields {
                 ack_offset: Offset::new(second),
-                ..attacker.nothing(WINDOW)
+                ..attacker.empty_ack(WINDOW)
             };
             let ack = attacker.ack(second, &fields, attacker.server_first.prev());
             server.receive(attacker.addr, &ack);
         }
     }
-    let given_up = server.evicted.len();
-    println!("{given_up} of {peers} peers that took a byte a second were given up");
-    assert!(given_up > 0 && server.endpoint.budget().held() <= budget());
-    assert!(is_answered(&mut server, peers + 7), "a newcomer is served");
+    let evicted = server.evicted.len();
+    println!("{evicted} of {peers} peers that took a byte a second were evicted");
+    assert!(evicted > 0 && server.endpoint.budget().held() <= budget());
+    assert!(
+        responds_to_syn(&mut server, peers + 7),
+        "a new client is served"
+    );
 }

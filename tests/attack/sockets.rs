@@ -13,8 +13,8 @@ use aqueduct_testkit::memory::{growth_kib, held};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, watched};
 
-use crate::alone;
 use crate::attacker::syn;
+use crate::serialize_tests;
 
 /// Spawns an echo server that serves `connections` connections.
 fn echo(listener: Listener, connections: usize) -> thread::JoinHandle<()> {
@@ -49,7 +49,7 @@ fn spoofer(n: u32) -> UdpSocket {
 
 #[test]
 fn attack_01_syn_flood_does_not_block_clients() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     watched(|| {
         const SPOOFERS: u32 = 500;
         const EACH: u32 = 100;
@@ -82,7 +82,7 @@ fn attack_01_syn_flood_does_not_block_clients() {
 
 #[test]
 fn attack_22_garbage_does_not_stop_a_transfer() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     watched(|| {
         const BYTES: usize = 4 << 20;
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
@@ -126,7 +126,7 @@ fn garbage(to: SocketAddr, seed: u64, stop: &AtomicBool) -> usize {
             // A valid version with a random packet type.
             1 if len > 0 => datagram[0] = 0x10 | (datagram[0] & 15),
             // A valid packet for an unknown connection.
-            2 => datagram = stray(&mut random),
+            2 => datagram = unroutable_packet(&mut random),
             _ => {}
         }
         sent += usize::from(socket.send_to(&datagram, to).is_ok());
@@ -135,7 +135,7 @@ fn garbage(to: SocketAddr, seed: u64, stop: &AtomicBool) -> usize {
 }
 
 /// Builds a well-formed packet for a connection that does not exist.
-fn stray(random: &mut Random) -> Vec<u8> {
+fn unroutable_packet(random: &mut Random) -> Vec<u8> {
     let kinds = [Kind::Probe, Kind::Data, Kind::Rst, Kind::Unknown];
     let kind = kinds[random.below(kinds.len())];
     let cid = ConnectionId::new(random.next() | 1).expect("odd");
@@ -153,7 +153,7 @@ fn stray(random: &mut Random) -> Vec<u8> {
 
 #[test]
 fn attack_17_incomplete_handshakes_create_no_connections() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     watched(|| {
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let to = listener.local_addr().expect("bound");
@@ -167,7 +167,7 @@ fn attack_17_incomplete_handshakes_create_no_connections() {
             let cid = ConnectionId::new(random.next() | 1).expect("odd");
             socket
                 .send_to(&syn(cid, PacketNumber::new(5), 65_536), to)
-                .expect("room");
+                .expect("the SYN is sent");
             let (len, _) = socket.recv_from(&mut [0; 1_500]).expect("a SYNACK");
             assert!(len <= 256, "not longer than the SYN");
         }
@@ -181,9 +181,9 @@ fn attack_17_incomplete_handshakes_create_no_connections() {
 /// see an error, and an honest client is served.
 #[test]
 fn attack_16_eviction_admits_honest_client() {
-    let _alone = alone();
+    let _guard = serialize_tests();
     watched(|| {
-        const CROWD: usize = 100;
+        const UNREAD_CONNECTIONS: usize = 100;
         const BUDGET: usize = 4 << 20;
         let config = EndpointConfig::default().with_memory(BUDGET);
         let server = Endpoint::builder().endpoint_config(config);
@@ -191,14 +191,14 @@ fn attack_16_eviction_admits_honest_client() {
         let to = server.local_addr().expect("bound");
         let listener = server.listen().expect("one listener");
         let from = Endpoint::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-        let crowded = from.local_addr().expect("bound");
+        let unread_source = from.local_addr().expect("bound");
         let unread = thread::spawn(move || {
             // Identify the honest client by address, not by accept order. A connection is created
             // by its third handshake packet, which may be dropped while memory is short.
             let mut unread = Vec::new();
             let honest = loop {
                 let (stream, peer) = listener.accept().expect("a connection");
-                if peer != crowded {
+                if peer != unread_source {
                     break stream;
                 }
                 unread.push(stream);
@@ -209,9 +209,9 @@ fn attack_16_eviction_admits_honest_client() {
             (unread, honest, listener)
         });
         let data = vec![7; 256 << 10];
-        let crowd: Vec<Stream> = (0..CROWD)
+        let attacker_group: Vec<Stream> = (0..UNREAD_CONNECTIONS)
             .map(|_| {
-                let stream = from.connect(to).expect("room is made");
+                let stream = from.connect(to).expect("eviction frees memory");
                 stream.set_nonblocking(true).expect("open");
                 let taken = (&stream).write(&data).expect("the buffer takes it");
                 assert_eq!(taken, data.len());
@@ -220,7 +220,7 @@ fn attack_16_eviction_admits_honest_client() {
             .collect();
         honest(to, 16, 10_000);
         let (unread, _honest, _listener) = unread.join().expect("no panic");
-        let given_up = |streams: &[Stream], kind: ErrorKind| {
+        let evicted = |streams: &[Stream], kind: ErrorKind| {
             let ended = streams.iter().filter(|stream| {
                 let mut reader: &Stream = stream;
                 let answer = reader.read(&mut [0]);
@@ -231,14 +231,17 @@ fn attack_16_eviction_admits_honest_client() {
         for stream in &unread {
             stream.set_nonblocking(true).expect("a stream");
         }
-        let ours = given_up(&unread, ErrorKind::ConnectionAborted);
-        assert!(ours > 0, "who stood still was given up");
+        let ours = evicted(&unread, ErrorKind::ConnectionAborted);
+        assert!(ours > 0, "stalled connections were evicted");
         let theirs = std::cell::Cell::new(0);
-        eventually("the peers hear of it", || {
-            theirs.set(theirs.get() + given_up(&crowd, ErrorKind::ConnectionReset));
+        eventually("the peers receive resets", || {
+            theirs.set(theirs.get() + evicted(&attacker_group, ErrorKind::ConnectionReset));
             theirs.get() >= ours
         });
-        println!("{ours} of {CROWD} given up, {} were told", theirs.get());
-        assert!(ours < CROWD, "the others stay");
+        println!(
+            "{ours} of {UNREAD_CONNECTIONS} evicted, {} peers were reset",
+            theirs.get()
+        );
+        assert!(ours < UNREAD_CONNECTIONS, "the others stay");
     });
 }

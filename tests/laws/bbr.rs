@@ -7,8 +7,8 @@ use aqueduct::congestion::{Bbr, Congestion};
 use aqueduct::sim::{Bottleneck, Loss};
 use aqueduct_testkit::cases;
 
-use crate::support::{Endless, FlowPlan, Lab, config, drop_tail, jain, mbit, ms, secs};
-use crate::twin::reference_cubic;
+use crate::harness::{BulkSender, FlowPlan, Testbed, config, drop_tail, jain, mbit, ms, secs};
+use crate::reference::reference_cubic;
 
 /// Returns BBR exactly as its draft specifies it, without this crate's deviations.
 fn by_the_draft() -> Congestion {
@@ -28,25 +28,25 @@ struct Outcome {
     lost: f64,
 }
 
-/// Runs a single flow with `config`, and measures it for `counted` after a warm-up of `warm`.
-fn alone_with(
-    lab: &mut Lab,
+/// Runs a single flow with `config`, and measures it for `measured` after a warm-up of `warm_up`.
+fn single_flow_with(
+    testbed: &mut Testbed,
     plan: FlowPlan,
     config: Config,
-    (warm, counted): (Duration, Duration),
+    (warm_up, measured): (Duration, Duration),
 ) -> Outcome {
-    let flow = lab.start_with(plan, config, Endless);
-    lab.run_for(warm);
-    let mark = lab.mark();
-    let before = lab.info(flow);
-    lab.run_for(counted);
-    let after = lab.info(flow);
+    let flow = testbed.start_with(plan, config, BulkSender);
+    testbed.run_for(warm_up);
+    let mark = testbed.mark();
+    let before = testbed.info(flow);
+    testbed.run_for(measured);
+    let after = testbed.info(flow);
     let lost = (after.packets_lost - before.packets_lost) as f64;
     let sent = (after.packets_sent - before.packets_sent) as f64;
     let outcome = Outcome {
-        goodput: lab.goodput(flow, &mark) / 1e6,
-        used: lab.meter().utilisation(),
-        wait: lab.meter().mean_delay(),
+        goodput: testbed.goodput(flow, &mark) / 1e6,
+        used: testbed.meter().utilisation(),
+        wait: testbed.meter().mean_delay(),
         lost: lost / sent,
     };
     println!("{outcome:?}");
@@ -54,17 +54,17 @@ fn alone_with(
 }
 
 /// Runs a single flow, and measures it for 30 s after a warm-up of 10 s.
-fn alone(lab: &mut Lab, plan: FlowPlan) -> Outcome {
+fn single_flow(testbed: &mut Testbed, plan: FlowPlan) -> Outcome {
     let config = config(plan.congestion.clone());
-    alone_with(lab, plan, config, (secs(10), secs(30)))
+    single_flow_with(testbed, plan, config, (secs(10), secs(30)))
 }
 
 /// Measures a single flow on a path with random loss.
 fn with_loss(congestion: Congestion, (rate, rtt): (u64, u64), loss: f64) -> Outcome {
-    let mut lab = Lab::new(32, drop_tail(mbit(rate), ms(rtt), 1.0));
+    let mut testbed = Testbed::new(32, drop_tail(mbit(rate), ms(rtt), 1.0));
     println!("{congestion:?}, {rate} Mbit/s, {rtt} ms, loss {loss}:");
     let plan = FlowPlan::new(congestion, ms(rtt)).loss(Loss::random(loss));
-    alone(&mut lab, plan)
+    single_flow(&mut testbed, plan)
 }
 
 /// Paths for a single flow: the rate in Mbit/s, the RTT in ms, and the queue size in BDPs.
@@ -80,9 +80,9 @@ const STEADY: [(u64, u64, f64); 6] = [
 /// Returns the outcome of a single flow on each `STEADY` path, with half of that path's RTT.
 fn steady(congestion: &Congestion) -> Vec<(Outcome, Duration)> {
     let outcome = |(rate, rtt, bdps)| {
-        let mut lab = Lab::new(31, drop_tail(mbit(rate), ms(rtt), bdps));
+        let mut testbed = Testbed::new(31, drop_tail(mbit(rate), ms(rtt), bdps));
         println!("{congestion:?}, {rate} Mbit/s, {rtt} ms, {bdps} BDP:");
-        let got = alone(&mut lab, FlowPlan::new(congestion.clone(), ms(rtt)));
+        let got = single_flow(&mut testbed, FlowPlan::new(congestion.clone(), ms(rtt)));
         (got, ms(rtt) / 2)
     };
     cases(STEADY).map(outcome).collect()
@@ -109,9 +109,9 @@ fn bbr_fills_path_with_short_queue() {
 #[test]
 fn one_percent_loss_barely_reduces_goodput() {
     for path in cases([(20, 200), (100, 30), (100, 40), (100, 100)]) {
-        let whole = with_loss(Congestion::Bbr, path, 0.0).goodput;
+        let lossless = with_loss(Congestion::Bbr, path, 0.0).goodput;
         for loss in cases([0.001_f64, 0.005, 0.01]) {
-            let share = with_loss(Congestion::Bbr, path, loss).goodput / whole;
+            let share = with_loss(Congestion::Bbr, path, loss).goodput / lossless;
             assert!(share >= 0.97 * (1.0 - loss), "{path:?} {loss}: {share}");
         }
     }
@@ -127,15 +127,15 @@ fn one_percent_loss_barely_reduces_goodput() {
 #[test]
 fn unmodified_bbr_matches_loss_model() {
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
-        let whole = with_loss(by_the_draft(), (100, rtt), 0.0).goodput;
+        let lossless = with_loss(by_the_draft(), (100, rtt), 0.0).goodput;
         for loss in cases([0.001_f64, 0.005, 0.01]) {
             let model = (1.0 - (1.0 - loss).powf(rounds)) / (rounds * loss);
-            let share = with_loss(by_the_draft(), (100, rtt), loss).goodput / whole;
+            let share = with_loss(by_the_draft(), (100, rtt), loss).goodput / lossless;
             println!("share {share:.3}, model {model:.3}");
             let ratio = share / model;
-            let is_open = rounds * loss > 0.5;
+            let skips_upper_bound = rounds * loss > 0.5;
             assert!(
-                ratio >= 0.9 && (is_open || ratio <= 1.15),
+                ratio >= 0.9 && (skips_upper_bound || ratio <= 1.15),
                 "{rtt} ms, {loss}: {ratio}"
             );
         }
@@ -159,12 +159,17 @@ fn goodput_meets_minimum_on_lossy_paths() {
 #[test]
 fn startup_reaches_high_rate_despite_loss() {
     for seed in cases(44..50) {
-        let mut lab = Lab::new(seed, drop_tail(mbit(100), ms(40), 1.0));
+        let mut testbed = Testbed::new(seed, drop_tail(mbit(100), ms(40), 1.0));
         let plan = FlowPlan::new(Congestion::Bbr, ms(40))
             .loss(Loss::random(0.05))
             .loss_back(Loss::random(0.05));
         println!("seed {seed}:");
-        let got = alone_with(&mut lab, plan, config(Congestion::Bbr), (ms(0), secs(20)));
+        let got = single_flow_with(
+            &mut testbed,
+            plan,
+            config(Congestion::Bbr),
+            (ms(0), secs(20)),
+        );
         assert!(got.goodput >= 50.0, "{seed}: {got:?}");
     }
 }
@@ -173,10 +178,10 @@ fn startup_reaches_high_rate_despite_loss() {
 fn configured_loss_tolerance_preserves_goodput() {
     // In thousandths: the actual loss rate, and the maximum setting, which the benchmarks use.
     for tolerance in cases([50, 150]) {
-        let mut lab = Lab::new(33, drop_tail(mbit(100), ms(40), 1.0));
+        let mut testbed = Testbed::new(33, drop_tail(mbit(100), ms(40), 1.0));
         let plan = FlowPlan::new(Congestion::Bbr, ms(40)).loss(Loss::random(0.05));
         let config = config(Congestion::Bbr).with_loss_tolerance(tolerance);
-        let got = alone_with(&mut lab, plan, config, (secs(3), secs(20)));
+        let got = single_flow_with(&mut testbed, plan, config, (secs(3), secs(20)));
         assert!(got.goodput >= 80.0, "{tolerance}: {got:?}");
     }
 }
@@ -184,18 +189,18 @@ fn configured_loss_tolerance_preserves_goodput() {
 /// Samples the RTT that a concurrent ping would see, from the first packet on.
 #[test]
 fn bbr_keeps_delay_low_in_deep_queue() {
-    let mut lab = Lab::new(34, drop_tail(mbit(100), ms(40), 5.0));
-    let flow = lab.start(FlowPlan::new(Congestion::Bbr, ms(40)));
-    let mark = lab.mark();
-    let looks = lab.series(flow, ms(1), secs(20));
-    let mut rtts: Vec<f64> = looks
+    let mut testbed = Testbed::new(34, drop_tail(mbit(100), ms(40), 5.0));
+    let flow = testbed.start(FlowPlan::new(Congestion::Bbr, ms(40)));
+    let mark = testbed.mark();
+    let samples = testbed.series(flow, ms(1), secs(20));
+    let mut rtts: Vec<f64> = samples
         .iter()
-        .map(|look| 40.0 + look.queued as f64 * 8.0 / 100e3)
+        .map(|snapshot| 40.0 + snapshot.queued as f64 * 8.0 / 100e3)
         .collect();
     rtts.sort_by(f64::total_cmp);
     let (p50, p95) = (rtts[rtts.len() / 2], rtts[rtts.len() * 95 / 100]);
-    let used = lab.meter().utilisation();
-    let goodput = lab.goodput(flow, &mark) / 1e6;
+    let used = testbed.meter().utilisation();
+    let goodput = testbed.goodput(flow, &mark) / 1e6;
     println!("p50 {p50:.1} ms, p95 {p95:.1} ms, used {used:.3}, {goodput:.1} Mbit/s");
     assert!(p50 <= 50.0 && p95 <= 65.0, "{p50} {p95}");
     assert!(used >= 0.93, "{used}");
@@ -204,16 +209,16 @@ fn bbr_keeps_delay_low_in_deep_queue() {
 #[test]
 fn flows_with_equal_rtts_share_fairly() {
     for (n, per_flow) in cases([(2, 10), (4, 5), (16, 4)]) {
-        let mut lab = Lab::new(35, drop_tail(mbit(n * per_flow), ms(40), 1.0));
+        let mut testbed = Testbed::new(35, drop_tail(mbit(n * per_flow), ms(40), 1.0));
         for _ in 0..n {
-            lab.start(FlowPlan::new(Congestion::Bbr, ms(40)));
-            lab.run_for(ms(137));
+            testbed.start(FlowPlan::new(Congestion::Bbr, ms(40)));
+            testbed.run_for(ms(137));
         }
-        lab.run_for(secs(60));
-        let mark = lab.mark();
-        lab.run_for(secs(60));
-        let index = jain(&lab.goodputs(&mark));
-        let used = lab.meter().utilisation();
+        testbed.run_for(secs(60));
+        let mark = testbed.mark();
+        testbed.run_for(secs(60));
+        let index = jain(&testbed.goodputs(&mark));
+        let used = testbed.meter().utilisation();
         println!("{n} flows: Jain {index:.3}, used {used:.3}");
         assert!(index >= 0.9, "{n} flows: {index}");
         assert!(used >= 0.93, "{n} flows: {used}");
@@ -223,13 +228,13 @@ fn flows_with_equal_rtts_share_fairly() {
 #[test]
 fn flows_with_unequal_rtts_do_not_starve() {
     for seed in cases([36, 37]) {
-        let mut lab = Lab::new(seed, drop_tail(mbit(40), ms(40), 1.0));
-        lab.start(FlowPlan::new(Congestion::Bbr, ms(20)));
-        lab.start(FlowPlan::new(Congestion::Bbr, ms(80)));
-        lab.run_for(secs(60));
-        let mark = lab.mark();
-        lab.run_for(secs(60));
-        let index = jain(&lab.goodputs(&mark));
+        let mut testbed = Testbed::new(seed, drop_tail(mbit(40), ms(40), 1.0));
+        testbed.start(FlowPlan::new(Congestion::Bbr, ms(20)));
+        testbed.start(FlowPlan::new(Congestion::Bbr, ms(80)));
+        testbed.run_for(secs(60));
+        let mark = testbed.mark();
+        testbed.run_for(secs(60));
+        let index = jain(&testbed.goodputs(&mark));
         println!("20 ms and 80 ms: Jain {index:.3}");
         assert!(index >= 0.6, "{index}");
     }
@@ -239,24 +244,24 @@ fn flows_with_unequal_rtts_do_not_starve() {
 fn bbr_and_cubic_share_bottleneck() {
     for bdps in cases([0.5, 1.0, 2.0, 4.0]) {
         for (seed, is_first) in cases([(38, true), (39, false), (40, true), (41, false)]) {
-            let mut lab = Lab::new(seed, drop_tail(mbit(50), ms(40), bdps));
+            let mut testbed = Testbed::new(seed, drop_tail(mbit(50), ms(40), bdps));
             let mut flows = [Congestion::Bbr, reference_cubic()];
             if !is_first {
                 flows.reverse();
             }
             let [first, second] = flows.map(|congestion| {
-                lab.run_for(ms(211));
-                lab.start(FlowPlan::new(congestion, ms(40)))
+                testbed.run_for(ms(211));
+                testbed.start(FlowPlan::new(congestion, ms(40)))
             });
             let (ours, cubic) = if is_first {
                 (first, second)
             } else {
                 (second, first)
             };
-            lab.run_for(secs(30));
-            let mark = lab.mark();
-            lab.run_for(secs(90));
-            let ratio = lab.goodput(ours, &mark) / lab.goodput(cubic, &mark);
+            testbed.run_for(secs(30));
+            let mark = testbed.mark();
+            testbed.run_for(secs(90));
+            let ratio = testbed.goodput(ours, &mark) / testbed.goodput(cubic, &mark);
             println!("{bdps} BDP, seed {seed}: BBR : CUBIC {ratio:.2}");
             assert!(
                 (0.4..=2.5).contains(&ratio),
@@ -269,16 +274,16 @@ fn bbr_and_cubic_share_bottleneck() {
 #[test]
 fn bbr_adapts_to_tenfold_rate_change() {
     for (from, to) in [(10, 100), (100, 10)] {
-        let mut lab = Lab::new(40, drop_tail(mbit(from), ms(40), 1.0));
-        lab.start(FlowPlan::new(Congestion::Bbr, ms(40)));
-        lab.run_for(secs(15));
-        let queue = lab.queue;
+        let mut testbed = Testbed::new(40, drop_tail(mbit(from), ms(40), 1.0));
+        testbed.start(FlowPlan::new(Congestion::Bbr, ms(40)));
+        testbed.run_for(secs(15));
+        let queue = testbed.queue;
         let after = drop_tail(mbit(to), ms(40), 1.0);
-        lab.sim.change_bottleneck(queue, |_| after);
-        lab.run_for(secs(10));
-        lab.mark();
-        lab.run_for(secs(10));
-        let used = lab.meter().utilisation();
+        testbed.sim.change_bottleneck(queue, |_| after);
+        testbed.run_for(secs(10));
+        testbed.mark();
+        testbed.run_for(secs(10));
+        let used = testbed.meter().utilisation();
         println!("{from} to {to} Mbit/s: used {used:.3}");
         assert!(used >= 0.9, "{from} to {to}: {used}");
     }
@@ -289,16 +294,17 @@ fn bbr_adapts_to_tenfold_rate_change() {
 #[test]
 fn bbr_drains_deep_queue_after_rate_drop() {
     for (from, to, rtt) in cases([(100, 10, ms(40)), (50, 5, ms(100))]) {
-        let mut lab = Lab::new(40, drop_tail(mbit(from), rtt, 5.0));
-        lab.start(FlowPlan::new(Congestion::Bbr, rtt));
-        lab.run_for(secs(15));
-        let queue = lab.queue;
-        lab.sim
+        let mut testbed = Testbed::new(40, drop_tail(mbit(from), rtt, 5.0));
+        testbed.start(FlowPlan::new(Congestion::Bbr, rtt));
+        testbed.run_for(secs(15));
+        let queue = testbed.queue;
+        testbed
+            .sim
             .change_bottleneck(queue, |path| path.rate_bits(mbit(to)));
-        lab.run_for(secs(25));
-        lab.mark();
-        lab.run_for(secs(15));
-        let meter = lab.meter();
+        testbed.run_for(secs(25));
+        testbed.mark();
+        testbed.run_for(secs(15));
+        let meter = testbed.meter();
         let (used, wait) = (meter.utilisation(), meter.mean_delay());
         println!("{from} to {to} Mbit/s, {rtt:?}: used {used:.3}, {wait:?} in the queue");
         assert!(
@@ -316,10 +322,10 @@ fn bbr_fills_paths_with_extreme_rtts() {
         (micros(50), 1_000, (ms(500), ms(500))),
         (micros(10), 1_000, (ms(500), ms(500))),
     ]) {
-        let mut lab = Lab::new(41, drop_tail(mbit(rate), rtt.max(ms(1)), 1.0));
+        let mut testbed = Testbed::new(41, drop_tail(mbit(rate), rtt.max(ms(1)), 1.0));
         println!("{rate} Mbit/s, {rtt:?}:");
         let plan = FlowPlan::new(Congestion::Bbr, rtt);
-        let got = alone_with(&mut lab, plan, config(Congestion::Bbr), times);
+        let got = single_flow_with(&mut testbed, plan, config(Congestion::Bbr), times);
         assert!(got.used >= 0.9, "{rtt:?}: {got:?}");
     }
 }
@@ -332,9 +338,9 @@ fn bbr_fills_policed_rate_with_little_loss() {
             .rate_bits(mbit(100))
             .queue_bytes(500_000)
             .policer(mbit(20), bucket);
-        let mut lab = Lab::new(42, bottleneck);
+        let mut testbed = Testbed::new(42, bottleneck);
         println!("20 Mbit/s, bucket of {bucket}:");
-        let got = alone(&mut lab, FlowPlan::new(Congestion::Bbr, ms(40)));
+        let got = single_flow(&mut testbed, FlowPlan::new(Congestion::Bbr, ms(40)));
         assert!(got.used * 100.0 / 20.0 >= 0.9, "{got:?}");
         assert!(got.lost <= 0.05, "{got:?}");
     }
@@ -342,8 +348,8 @@ fn bbr_fills_policed_rate_with_little_loss() {
 
 #[test]
 fn bbr_fills_link_that_sends_in_bursts() {
-    let mut lab = Lab::new(43, drop_tail(mbit(50), ms(40), 2.0).bursts_every(ms(10)));
-    let got = alone(&mut lab, FlowPlan::new(Congestion::Bbr, ms(40)));
+    let mut testbed = Testbed::new(43, drop_tail(mbit(50), ms(40), 2.0).bursts_every(ms(10)));
+    let got = single_flow(&mut testbed, FlowPlan::new(Congestion::Bbr, ms(40)));
     assert!(got.used >= 0.93, "{got:?}");
 }
 
@@ -351,18 +357,18 @@ fn bbr_fills_link_that_sends_in_bursts() {
 /// RTT samples below the path's RTT.
 #[test]
 fn blocked_socket_does_not_lower_min_rtt() {
-    let mut lab = Lab::new(45, drop_tail(mbit(50), ms(40), 1.0));
-    let flow = lab.start(FlowPlan::new(Congestion::Bbr, ms(40)));
-    let sender = lab.flows[flow].sender;
+    let mut testbed = Testbed::new(45, drop_tail(mbit(50), ms(40), 1.0));
+    let flow = testbed.start(FlowPlan::new(Congestion::Bbr, ms(40)));
+    let sender = testbed.flows[flow].sender;
     for _ in 0..40 {
-        lab.run_for(ms(173));
-        lab.sim.refuse_sends(sender, ms(11));
-        let min_rtt = lab.info(flow).min_rtt;
+        testbed.run_for(ms(173));
+        testbed.sim.refuse_sends(sender, ms(11));
+        let min_rtt = testbed.info(flow).min_rtt;
         assert!(min_rtt.is_none_or(|rtt| rtt >= ms(40)), "{min_rtt:?}");
     }
-    let mark = lab.mark();
-    lab.run_for(secs(5));
-    let goodput = lab.goodput(flow, &mark);
+    let mark = testbed.mark();
+    testbed.run_for(secs(5));
+    let goodput = testbed.goodput(flow, &mark);
     assert!(goodput > 0.9 * 50e6, "{goodput}");
 }
 

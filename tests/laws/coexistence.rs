@@ -5,27 +5,27 @@ use std::time::Duration;
 use aqueduct::congestion::Congestion;
 use aqueduct_testkit::cases;
 
-use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
-use crate::twin::{reference_cubic, reference_reno};
+use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::reference::{reference_cubic, reference_reno};
 
 /// Runs `n` flows of each controller, and returns the goodput of `ours` divided by that of
 /// `reference`. Measures for two minutes after a warm-up of one.
 fn share(ours: &Congestion, reference: &Congestion, n: usize, (rate, rtt, bdps): Path) -> f64 {
-    let mut lab = Lab::new(21, drop_tail(mbit(rate), rtt, bdps));
+    let mut testbed = Testbed::new(21, drop_tail(mbit(rate), rtt, bdps));
     for number in 0..2 * n {
         let congestion = if number % 2 == 0 { ours } else { reference };
-        lab.start(FlowPlan::new(congestion.clone(), rtt));
-        lab.run_for(ms(211));
+        testbed.start(FlowPlan::new(congestion.clone(), rtt));
+        testbed.run_for(ms(211));
     }
-    lab.run_for(secs(60));
-    let mark = lab.mark();
-    lab.run_for(secs(120));
-    let goodputs = lab.goodputs(&mark);
+    testbed.run_for(secs(60));
+    let mark = testbed.mark();
+    testbed.run_for(secs(120));
+    let goodputs = testbed.goodputs(&mark);
     let sum = |first: usize| goodputs.iter().skip(first).step_by(2).sum::<f64>();
     let share = sum(0) / sum(1);
     println!(
         "{ours:?} : reference, {n} each, {rate} Mbit/s, {rtt:?}, {bdps} BDP: {share:.3}, link used {:.3}",
-        lab.meter().utilisation()
+        testbed.meter().utilisation()
     );
     share
 }

@@ -8,10 +8,10 @@ use aqueduct::wire::Kind;
 use aqueduct_testkit::cases;
 use aqueduct_testkit::tier;
 
-use crate::journal::{Entry, What, journal};
-use crate::response::Trial;
-use crate::support::{Endless, FlowPlan, Lab, config, ms, secs};
-use crate::twin::reference_cubic;
+use crate::harness::{BulkSender, FlowPlan, Testbed, config, ms, secs};
+use crate::reference::reference_cubic;
+use crate::response_function::Trial;
+use crate::window_recorder::{Entry, Event, record_windows};
 
 /// The allowed relative error between the mean window and the response function.
 const TOLERANCE: f64 = 0.15;
@@ -21,20 +21,23 @@ const CURVE_TOLERANCE: f64 = 1.5;
 const DATAGRAM: f64 = 1_200.0;
 
 /// Returns the mean window in packets at loss rate `p`, which is at least NewReno's (RFC 9438 s5).
-fn law(p: f64, rtt: Duration) -> f64 {
+fn predicted_window(p: f64, rtt: Duration) -> f64 {
     let cubic = 1.0538 * (rtt.as_secs_f64() / p).powf(0.75);
     cubic.max((1.5 / p).sqrt())
 }
 
-fn hold(every: u64, rtt: Duration, expected: f64, packets: u64) {
-    let law = law(1.0 / every as f64, rtt);
-    assert!((law / expected - 1.0).abs() < 0.01, "{law} is {expected}");
+fn check_mean_window(every: u64, rtt: Duration, expected: f64, packets: u64) {
+    let predicted_window = predicted_window(1.0 / every as f64, rtt);
+    assert!(
+        (predicted_window / expected - 1.0).abs() < 0.01,
+        "{predicted_window} is {expected}"
+    );
     let trial = |congestion| Trial {
         congestion,
         // The RFC's model assumes a constant number of packets between losses.
         loss: Loss::EveryNth(every),
         rtt,
-        first_loss: 2 * law as u64,
+        first_loss: 2 * predicted_window as u64,
         warm_up: 5 * every,
         packets,
     };
@@ -42,42 +45,46 @@ fn hold(every: u64, rtt: Duration, expected: f64, packets: u64) {
     println!(
         "one of {every}, {rtt:?}: window {:.1} ({:+.1} %), used {:.1}",
         ours.window,
-        100.0 * (ours.window / law - 1.0),
+        100.0 * (ours.window / predicted_window - 1.0),
         ours.used,
     );
     if tier(false, true) {
         println!("the reference: {:?}", trial(reference_cubic()).run(5));
     }
-    assert!((ours.window / law - 1.0).abs() <= TOLERANCE, "{ours:?}");
+    assert!(
+        (ours.window / predicted_window - 1.0).abs() <= TOLERANCE,
+        "{ours:?}"
+    );
 }
 
 #[test]
 fn window_matches_new_reno_at_high_loss() {
-    hold(1_000, ms(30), 38.7, tier(50_000, 200_000));
+    check_mean_window(1_000, ms(30), 38.7, tier(50_000, 200_000));
 }
 
 #[test]
 fn window_matches_response_function_at_medium_loss() {
-    hold(10_000, ms(100), 187.0, tier(100_000, 1_000_000));
+    check_mean_window(10_000, ms(100), 187.0, tier(100_000, 1_000_000));
 }
 
 #[test]
 fn window_matches_response_function_at_low_loss() {
-    hold(100_000, ms(100), 1_054.0, tier(200_000, 1_500_000));
+    check_mean_window(100_000, ms(100), 1_054.0, tier(200_000, 1_500_000));
 }
 
 /// Runs a flow that loses two packets, the second in congestion avoidance, and returns the history
 /// of its window.
 fn two_losses(rtt: Duration, first: u64, second: u64, time: Duration) -> Vec<Entry> {
-    let (congestion, journal) = journal(Congestion::Cubic);
-    let mut lab = Lab::new(9, Bottleneck::new());
+    let (congestion, log) = record_windows(Congestion::Cubic);
+    let mut testbed = Testbed::new(9, Bottleneck::new());
     let mut plan = FlowPlan::new(congestion.clone(), rtt);
     plan.is_shared = false;
     let config = config(congestion).with_udp_payload_max(1_200);
-    let flow = lab.start_with(plan, config, Endless);
-    let hosts = lab.flows[flow];
+    let flow = testbed.start_with(plan, config, BulkSender);
+    let hosts = testbed.flows[flow];
     let mut seen = 0;
-    lab.sim
+    testbed
+        .sim
         .filter(hosts.sender, hosts.receiver, move |passing| {
             let is_data = passing
                 .packet()
@@ -89,8 +96,8 @@ fn two_losses(rtt: Duration, first: u64, second: u64, time: Duration) -> Vec<Ent
                 Fate::Pass
             }
         });
-    lab.run_for(time);
-    journal.lock().expect("no panic holds it").clone()
+    testbed.run_for(time);
+    log.lock().expect("the lock is not poisoned").clone()
 }
 
 #[test]
@@ -102,7 +109,7 @@ fn window_follows_cubic_curve_after_loss() {
     ]) {
         let entries = two_losses(rtt, first, second, time);
         let reduced: Vec<_> = (0..entries.len())
-            .filter(|&at| entries[at].what == What::Congestion)
+            .filter(|&at| entries[at].event == Event::Congestion)
             .collect();
         assert_eq!(reduced.len(), 2, "two losses, two reductions");
         let at = reduced[1];
@@ -110,28 +117,28 @@ fn window_follows_cubic_curve_after_loss() {
         let after = entries[at].cwnd as f64 / DATAGRAM;
         assert!((after / w_max - 0.7).abs() < 0.01, "{after} of {w_max}");
         // Congestion avoidance begins with the first ACK after recovery (RFC 9438 s4.2).
-        let grows = |entry: &&Entry| matches!(entry.what, What::Ack { growth } if growth > 0);
+        let grows = |entry: &&Entry| matches!(entry.event, Event::Ack { growth } if growth > 0);
         let stage: Vec<_> = entries[at..].iter().filter(grows).collect();
         let began = stage[0].at;
         let k = (w_max * 0.3 / 0.4).cbrt();
-        let (mut worst, mut next, mut looks) = (0.0_f64, began, 0);
+        let (mut worst, mut next, mut samples) = (0.0_f64, began, 0);
         for entry in &stage {
             let t = (entry.at - began).as_secs_f64();
             if entry.at < next || t > 1.8 * k {
                 continue;
             }
             next = entry.at + rtt;
-            looks += 1;
+            samples += 1;
             let curve = 0.4 * (t - k).powi(3) + w_max;
-            let apart = entry.cwnd as f64 / DATAGRAM - curve;
-            if apart.abs() > worst.abs() {
-                worst = apart;
+            let difference = entry.cwnd as f64 / DATAGRAM - curve;
+            if difference.abs() > worst.abs() {
+                worst = difference;
             }
         }
         println!(
-            "{rtt:?}, W_max {w_max:.1}, K {k:.2} s: {looks} looks, worst {worst:+.2} datagrams"
+            "{rtt:?}, W_max {w_max:.1}, K {k:.2} s: {samples} samples, worst {worst:+.2} datagrams"
         );
-        assert!(f64::from(looks) > k / rtt.as_secs_f64());
+        assert!(f64::from(samples) > k / rtt.as_secs_f64());
         assert!(worst.abs() <= CURVE_TOLERANCE, "{worst}");
     }
 }

@@ -3,24 +3,24 @@
 use aqueduct::congestion::Congestion;
 use aqueduct_testkit::cases;
 
-use crate::support::{FlowPlan, Lab, drop_tail, jain, mbit, ms, secs};
+use crate::harness::{FlowPlan, Testbed, drop_tail, jain, mbit, ms, secs};
 
 /// Starts `n` staggered flows through a queue of one bandwidth-delay product, and returns Jain's
 /// index of their goodputs in the second minute.
 fn index(seed: u64, congestion: &Congestion, n: u64, per_flow: u64) -> f64 {
-    let mut lab = Lab::new(seed, drop_tail(mbit(n * per_flow), ms(40), 1.0));
+    let mut testbed = Testbed::new(seed, drop_tail(mbit(n * per_flow), ms(40), 1.0));
     for _ in 0..n {
-        lab.start(FlowPlan::new(congestion.clone(), ms(40)));
-        lab.run_for(ms(137));
+        testbed.start(FlowPlan::new(congestion.clone(), ms(40)));
+        testbed.run_for(ms(137));
     }
-    lab.run_for(secs(60));
-    let mark = lab.mark();
-    lab.run_for(secs(60));
-    let shares = lab.goodputs(&mark);
+    testbed.run_for(secs(60));
+    let mark = testbed.mark();
+    testbed.run_for(secs(60));
+    let shares = testbed.goodputs(&mark);
     let index = jain(&shares);
     println!(
         "{congestion:?} x {n}: Jain {index:.3}, link used {:.3}, {:.1?} Mbit/s",
-        lab.meter().utilisation(),
+        testbed.meter().utilisation(),
         shares.iter().map(|share| share / 1e6).collect::<Vec<_>>()
     );
     index
@@ -38,14 +38,14 @@ fn cubic_flows_are_fair() {
 #[test]
 fn flow_with_fourfold_rtt_is_not_starved() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
-        let mut lab = Lab::new(13, drop_tail(mbit(20), ms(80), 1.0));
+        let mut testbed = Testbed::new(13, drop_tail(mbit(20), ms(80), 1.0));
         for rtt in cases([ms(20), ms(80)]) {
-            lab.start(FlowPlan::new(congestion.clone(), rtt));
+            testbed.start(FlowPlan::new(congestion.clone(), rtt));
         }
-        lab.run_for(secs(60));
-        let mark = lab.mark();
-        lab.run_for(secs(60));
-        let shares = lab.goodputs(&mark);
+        testbed.run_for(secs(60));
+        let mark = testbed.mark();
+        testbed.run_for(secs(60));
+        let shares = testbed.goodputs(&mark);
         let index = jain(&shares);
         println!("{congestion:?}, 20 and 80 ms: Jain {index:.3}, {shares:.0?}");
         assert!(index >= 0.6, "{congestion:?}: {index}");

@@ -8,7 +8,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::Fate;
 use aqueduct_testkit::cases;
 
-use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
+use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 const RTT: Duration = ms(40);
 
@@ -23,11 +23,11 @@ fn algorithms() -> [Congestion; 4] {
 }
 
 /// Runs one flow for `time` over a path of 20 Mbit/s and 40 ms RTT.
-fn running(seed: u64, congestion: Congestion, time: Duration) -> Lab {
-    let mut lab = Lab::new(seed, drop_tail(mbit(20), RTT, 1.0));
-    lab.start(FlowPlan::new(congestion, RTT));
-    lab.run_for(time);
-    lab
+fn run_flow(seed: u64, congestion: Congestion, time: Duration) -> Testbed {
+    let mut testbed = Testbed::new(seed, drop_tail(mbit(20), RTT, 1.0));
+    testbed.start(FlowPlan::new(congestion, RTT));
+    testbed.run_for(time);
+    testbed
 }
 
 /// Whether an outage cuts the forward path and the return path.
@@ -36,10 +36,10 @@ const CUTS: [(bool, bool); 3] = [(true, false), (false, true), (true, true)];
 #[test]
 fn data_resumes_within_one_probe_interval_after_outage() {
     for congestion in algorithms() {
-        for (there, back) in CUTS {
+        for (forward, back) in CUTS {
             for offset in cases([0, 700, 2_900]) {
-                let (gap, interval) = blackout(congestion.clone(), (there, back), ms(offset));
-                println!("{congestion:?}, there {there}, back {back}: {gap:?} of {interval:?}");
+                let (gap, interval) = blackout(congestion.clone(), (forward, back), ms(offset));
+                println!("{congestion:?}, forward {forward}, back {back}: {gap:?} of {interval:?}");
                 assert!(gap <= interval, "{gap:?} after the end");
             }
         }
@@ -49,33 +49,33 @@ fn data_resumes_within_one_probe_interval_after_outage() {
 /// Cuts the path for 5 s. Returns the time from healing until the reader gets data, and the probe
 /// interval at the moment of healing.
 fn blackout(congestion: Congestion, cut: (bool, bool), offset: Duration) -> (Duration, Duration) {
-    let mut lab = running(31, congestion, secs(5) + offset);
-    let (sender, receiver) = (lab.flows[0].sender, lab.flows[0].receiver);
+    let mut testbed = run_flow(31, congestion, secs(5) + offset);
+    let (sender, receiver) = (testbed.flows[0].sender, testbed.flows[0].receiver);
     if cut.0 {
-        lab.sim.partition_one_way(sender, receiver);
+        testbed.sim.partition_one_way(sender, receiver);
     }
     if cut.1 {
-        lab.sim.partition_one_way(receiver, sender);
+        testbed.sim.partition_one_way(receiver, sender);
     }
-    lab.run_for(secs(5));
-    let end = lab.sim.now();
+    testbed.run_for(secs(5));
+    let end = testbed.sim.now();
     // The probe timeout doubles each time that it expires (RFC 9002 s6.2.1).
-    let interval = lab.probe_timeout(0) * (1 << lab.info(0).pto_count);
-    lab.sim.heal(sender, receiver);
-    let before = lab.read(0);
+    let interval = testbed.probe_timeout(0) * (1 << testbed.info(0).pto_count);
+    testbed.sim.heal(sender, receiver);
+    let before = testbed.read(0);
     let is_back = (0..40_000).any(|_| {
-        lab.run_for(Duration::from_micros(250));
-        lab.read(0) > before
+        testbed.run_for(Duration::from_micros(250));
+        testbed.read(0) > before
     });
-    assert!(is_back, "nothing came in ten seconds");
-    (lab.sim.now() - end, interval)
+    assert!(is_back, "no data arrived in ten seconds");
+    (testbed.sim.now() - end, interval)
 }
 
 #[test]
 fn mtu_drop_stalls_at_most_three_ptos() {
     for congestion in algorithms() {
         for offset in cases([0, 333, 1_710]) {
-            let (stall, gap, timeout) = narrowing(congestion.clone(), ms(offset));
+            let (stall, gap, timeout) = lower_mtu(congestion.clone(), ms(offset));
             println!("{congestion:?}: {stall:?}, {gap:?} at the reader, probe timeout {timeout:?}");
             assert!(stall <= 3 * timeout, "{stall:?}, probe timeout {timeout:?}");
             assert!(gap <= 3 * timeout, "{gap:?}, probe timeout {timeout:?}");
@@ -86,27 +86,28 @@ fn mtu_drop_stalls_at_most_three_ptos() {
 /// Lowers the MTU to 1,280 bytes, which leaves 1,232 bytes of UDP payload over IPv6. Returns the
 /// time from when the sender stalls until the reader gets data again, the reader's longest stall,
 /// and the probe timeout before the change.
-fn narrowing(congestion: Congestion, offset: Duration) -> (Duration, Duration, Duration) {
-    let mut lab = running(32, congestion, secs(5) + offset);
-    assert!(lab.info(0).path_mtu > 1_232, "{:?}", lab.info(0));
-    let (sender, receiver) = (lab.flows[0].sender, lab.flows[0].receiver);
-    lab.sim
+fn lower_mtu(congestion: Congestion, offset: Duration) -> (Duration, Duration, Duration) {
+    let mut testbed = run_flow(32, congestion, secs(5) + offset);
+    assert!(testbed.info(0).path_mtu > 1_232, "{:?}", testbed.info(0));
+    let (sender, receiver) = (testbed.flows[0].sender, testbed.flows[0].receiver);
+    testbed
+        .sim
         .change_link(sender, receiver, |link| link.mtu(1_232));
     let sent = Rc::new(RefCell::new(Vec::new()));
     let seen = Rc::clone(&sent);
-    lab.sim.filter(sender, receiver, move |passing| {
+    testbed.sim.filter(sender, receiver, move |passing| {
         seen.borrow_mut().push(passing.now);
         Fate::Pass
     });
-    let timeout = lab.probe_timeout(0);
-    let (gap, ended) = lab.longest_gap(0, secs(10));
-    lab.sim.unfilter(sender, receiver);
+    let timeout = testbed.probe_timeout(0);
+    let (gap, ended) = testbed.longest_gap(0, secs(10));
+    testbed.sim.unfilter(sender, receiver);
     let sent = sent.borrow();
     let silence = sent.windows(2).find(|pair| pair[1] - pair[0] > RTT / 2);
     let last = silence.map_or(ended - gap, |pair| pair[0]);
-    let mark = lab.mark();
-    lab.run_for(secs(5));
-    let goodput = lab.goodput(0, &mark);
+    let mark = testbed.mark();
+    testbed.run_for(secs(5));
+    let goodput = testbed.goodput(0, &mark);
     assert!(goodput > 0.8 * 20e6, "{goodput} bit/s afterwards");
     (ended - last, gap, timeout)
 }
@@ -115,17 +116,17 @@ fn narrowing(congestion: Congestion, offset: Duration) -> (Duration, Duration, D
 fn nat_rebinding_stalls_at_most_two_rtts() {
     for congestion in algorithms() {
         for offset in cases([0, 333, 1_710]) {
-            let mut lab = running(33, congestion.clone(), secs(5) + ms(offset));
-            let sender = lab.flows[0].sender;
-            let rtt = lab.info(0).srtt.expect("measured");
-            lab.sim.rebind(sender);
-            let (gap, ended) = lab.longest_gap(0, secs(5));
+            let mut testbed = run_flow(33, congestion.clone(), secs(5) + ms(offset));
+            let sender = testbed.flows[0].sender;
+            let rtt = testbed.info(0).srtt.expect("measured");
+            testbed.sim.rebind(sender);
+            let (gap, ended) = testbed.longest_gap(0, secs(5));
             println!("{congestion:?}: {gap:?} until {ended:?}, round trip {rtt:?}");
             assert!(gap <= 2 * rtt, "{gap:?}, round trip {rtt:?}");
-            assert_eq!(lab.sim.report(lab.flows[0].key).failure, None);
-            let mark = lab.mark();
-            lab.run_for(secs(5));
-            let goodput = lab.goodput(0, &mark);
+            assert_eq!(testbed.sim.report(testbed.flows[0].key).failure, None);
+            let mark = testbed.mark();
+            testbed.run_for(secs(5));
+            let goodput = testbed.goodput(0, &mark);
             assert!(goodput > 0.8 * 20e6, "{goodput} bit/s afterwards");
         }
     }

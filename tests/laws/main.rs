@@ -4,22 +4,22 @@
 //! A failing test prints its seed. Replay it with `AQUEDUCT_SEED=<seed> cargo test --test laws
 //! <name>`.
 
-mod agreement;
 mod bbr;
 mod coexistence;
+mod completion_time;
 mod cubic;
-mod disorder;
+mod default_controller;
 mod fairness;
-mod filling;
-mod gates;
+mod harness;
+mod harness_checks;
 mod interruption;
-mod journal;
-mod laboratory;
-mod lossy;
 mod new_reno;
+mod random_loss;
+mod reference;
+mod reference_windows;
+mod reordering;
 mod repair;
-mod response;
+mod response_function;
 mod slow_start;
-mod support;
-mod transfers;
-mod twin;
+mod utilization;
+mod window_recorder;

@@ -5,9 +5,9 @@ use aqueduct::sim::Loss;
 use aqueduct_testkit::cases;
 use aqueduct_testkit::tier;
 
-use crate::response::Trial;
-use crate::support::ms;
-use crate::twin::reference_reno;
+use crate::harness::ms;
+use crate::reference::reference_reno;
+use crate::response_function::Trial;
 
 /// The allowed relative error between the mean window and the response function.
 const TOLERANCE: f64 = 0.10;
@@ -15,25 +15,25 @@ const TOLERANCE: f64 = 0.10;
 /// whole datagrams are sent, and delayed ACKs lengthen the RTT.
 const USED: f64 = 0.92;
 
-fn law(p: f64) -> f64 {
+fn predicted_window(p: f64) -> f64 {
     (1.5 / p).sqrt()
 }
 
 /// Checks the mean window when one in `every` packets is lost, periodically or at random.
-fn hold(every: u64, packets: u64) {
+fn check_mean_window(every: u64, packets: u64) {
     for rtt in cases([10, 50, 200]) {
         for loss in cases([Loss::EveryNth(every), Loss::random(1.0 / every as f64)]) {
             let trial = |congestion| Trial {
                 congestion,
                 loss: loss.clone(),
                 rtt: ms(rtt),
-                first_loss: 2 * law(1.0 / every as f64) as u64,
+                first_loss: 2 * predicted_window(1.0 / every as f64) as u64,
                 warm_up: 5 * every,
                 packets,
             };
             let ours = trial(Congestion::NewReno).run(3);
             // Use the measured loss rate, so that sampling noise does not affect the result.
-            let expected = law(ours.loss);
+            let expected = predicted_window(ours.loss);
             println!(
                 "{loss:?}, {rtt} ms: window {:.2} ({:+.1} %), used {:.2}",
                 ours.window,
@@ -43,8 +43,8 @@ fn hold(every: u64, packets: u64) {
             if tier(false, true) {
                 println!("the reference: {:?}", trial(reference_reno()).run(3));
             }
-            let apart = (ours.window / expected - 1.0).abs();
-            assert!(apart <= TOLERANCE, "{ours:?}, law {expected}");
+            let difference = (ours.window / expected - 1.0).abs();
+            assert!(difference <= TOLERANCE, "{ours:?}, expected {expected}");
             assert!(ours.used >= USED * ours.window, "{rtt} ms: {ours:?}");
         }
     }
@@ -52,15 +52,15 @@ fn hold(every: u64, packets: u64) {
 
 #[test]
 fn window_matches_mathis_formula_at_high_loss() {
-    hold(100, 100_000);
+    check_mean_window(100, 100_000);
 }
 
 #[test]
 fn window_matches_mathis_formula_at_medium_loss() {
-    hold(1_000, tier(150_000, 500_000));
+    check_mean_window(1_000, tier(150_000, 500_000));
 }
 
 #[test]
 fn window_matches_mathis_formula_at_low_loss() {
-    hold(10_000, tier(400_000, 1_000_000));
+    check_mean_window(10_000, tier(400_000, 1_000_000));
 }

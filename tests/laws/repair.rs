@@ -10,7 +10,7 @@ use aqueduct::{Config, Info};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::cases;
 
-use crate::support::{drop_tail, mbit, ms, secs};
+use crate::harness::{drop_tail, mbit, ms, secs};
 
 /// Writes a message at each interval, and records when its echo is complete.
 struct Messages {

@@ -6,7 +6,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Link, Sim};
 use aqueduct_testkit::cases;
 
-use crate::support::{Endless, Sink, config, ms};
+use crate::harness::{BulkSender, Sink, config, ms};
 
 /// The datagram size in bytes. The initial window holds thirteen such datagrams.
 const DATAGRAM: u16 = 1_200;
@@ -24,7 +24,7 @@ fn acked_by_round(congestion: &Congestion, rtt: Duration, rounds: u32) -> Vec<u6
         .with_udp_payload_max(DATAGRAM)
         .with_max_ack_delay(ms(1));
     // The server sends, because none of its initial window is spent on handshake packets.
-    sim.listen(server, config.clone(), Endless::default);
+    sim.listen(server, config.clone(), BulkSender::default);
     let key = sim.connect(client, server, config, Sink::new());
     let accepted = |sim: &Sim| sim.peer(key).and_then(|key| sim.info(key));
     while accepted(&sim).is_none_or(|info| info.bytes_sent == 0) {
@@ -48,10 +48,10 @@ fn slow_start_doubles_window_every_rtt() {
             let acked = acked_by_round(&congestion, rtt, 10);
             println!("{congestion:?}, {rtt:?}: {acked:?} packets");
             for (n, &acked) in (1..).zip(&acked) {
-                let law = INITIAL * ((1 << n) - 1);
+                let expected = INITIAL * ((1 << n) - 1);
                 assert!(
-                    acked.abs_diff(law) <= QUANTUM,
-                    "{acked} after {n}, law {law}"
+                    acked.abs_diff(expected) <= QUANTUM,
+                    "{acked} after {n}, expected {expected}"
                 );
             }
         }

@@ -12,7 +12,7 @@ use crate::keys::Keys;
 use crate::path::{LIMIT, Path, RTT};
 
 /// Runs a handshake that must fail promptly, and returns the client's error.
-fn refusal(configs: [Config; 2]) -> CloseReason {
+fn handshake_error(configs: [Config; 2]) -> CloseReason {
     let mut path = Path::new(1);
     let (begin, key) = (path.sim.now(), path.start(configs, 1_000));
     path.sim.run_until(LIMIT, |sim| sim.is_closed(key));
@@ -32,7 +32,7 @@ fn each_wrong_configuration_has_its_own_error() {
     let impostor = Security::new(&others.server, [keys.client.public_key()]);
     let [unlisted, impostor] = [unlisted, impostor].map(|it| Config::new().with_security(it));
 
-    let error = refusal([client.clone(), impostor]);
+    let error = handshake_error([client.clone(), impostor]);
     assert!(matches!(
         error,
         CloseReason::Secure(SecureError::Untrusted(_))
@@ -43,14 +43,14 @@ fn each_wrong_configuration_has_its_own_error() {
             .contains(&others.server.public_key().to_string()),
         "{error}"
     );
-    let error = refusal([unlisted, server.clone()]);
+    let error = handshake_error([unlisted, server.clone()]);
     assert_eq!(error, CloseReason::Secure(SecureError::NotAllowed));
-    let error = refusal([client.clone(), Config::new()]);
+    let error = handshake_error([client.clone(), Config::new()]);
     assert_eq!(error, CloseReason::Secure(SecureError::PlaintextPeer));
-    let error = refusal([Config::new(), server]);
+    let error = handshake_error([Config::new(), server]);
     assert!(error.to_string().contains("secure mode"), "{error}");
     // A peer is not trusted merely because it has the same key.
-    let error = refusal([client.clone(), client]);
+    let error = handshake_error([client.clone(), client]);
     assert!(matches!(
         error,
         CloseReason::Secure(SecureError::Untrusted(_))
@@ -111,7 +111,7 @@ fn negotiated(path: &mut Path, configs: [Config; 2]) -> Option<String> {
         assert_eq!(path.sim.bytes_delivered(), 0);
         return None;
     }
-    let terms = [key, path.sim.peer(key).unwrap()].map(|key| {
+    let parameters = [key, path.sim.peer(key).unwrap()].map(|key| {
         let connection = path.sim.connection(key).unwrap();
         (
             connection.peer_key().cloned(),
@@ -120,7 +120,7 @@ fn negotiated(path: &mut Path, configs: [Config; 2]) -> Option<String> {
         )
     });
     path.assert_delivers(key, 3_000);
-    Some(format!("{terms:?}"))
+    Some(format!("{parameters:?}"))
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn tampered_handshake_fails_or_keeps_parameters() {
                 }
             });
             match negotiated(&mut path, configs.clone()) {
-                Some(terms) => assert_eq!(terms, expected),
+                Some(parameters) => assert_eq!(parameters, expected),
                 None => failed += 1,
             }
             let noticed = Some(CloseReason::Secure(SecureError::Tampered));
@@ -158,11 +158,11 @@ fn with_mode_inverted(datagram: &[u8]) -> Option<Vec<u8>> {
     let (Body::Syn(opening) | Body::SynAck(opening)) = &packet.body else {
         return None;
     };
-    let (mut room, number) = (
+    let (mut buffer, number) = (
         vec![0; datagram.len()],
         PacketNumber::new(packet.pn.get().into()),
     );
-    let mut forged = PacketBuilder::new(&mut room, packet.kind(), packet.dcid, number);
+    let mut forged = PacketBuilder::new(&mut buffer, packet.kind(), packet.dcid, number);
     forged.opening(opening);
     let features = Some(packet.options.features.unwrap_or(0) ^ Options::SECURE);
     forged.options(&Options {
@@ -171,7 +171,7 @@ fn with_mode_inverted(datagram: &[u8]) -> Option<Vec<u8>> {
     });
     forged.pad_to(datagram.len());
     forged.finish();
-    Some(room)
+    Some(buffer)
 }
 
 #[test]

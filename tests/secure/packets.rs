@@ -74,8 +74,8 @@ fn all_packets_after_handshake_are_encrypted() {
         );
         let wire = all.concat();
         assert!(wire.len() > stream.len());
-        for piece in stream.chunks(8).step_by(50) {
-            assert!(!wire.windows(8).any(|it| it == piece));
+        for chunk in stream.chunks(8).step_by(50) {
+            assert!(!wire.windows(8).any(|it| it == chunk));
         }
     }
 }
@@ -250,16 +250,16 @@ fn cleartext_packets_cannot_affect_secure_connection() {
     };
     for kind in [Kind::Rst, Kind::Unknown, Kind::Data, Kind::Dgram] {
         let before = dropped(&path);
-        let mut room = [0; 200];
-        let mut packet = PacketBuilder::new(&mut room, kind, cid, next);
+        let mut buffer = [0; 200];
+        let mut packet = PacketBuilder::new(&mut buffer, kind, cid, next);
         if matches!(kind, Kind::Data | Kind::Dgram) {
             packet.payload(b"forged");
         }
         let len = packet.finish();
-        assert!(wire::decode(&room[..len]).is_ok(), "{kind:?}");
+        assert!(wire::decode(&buffer[..len]).is_ok(), "{kind:?}");
         for _ in 0..10 {
             path.sim
-                .inject(path.sim.address(path.server), path.client, &room[..len]);
+                .inject(path.sim.address(path.server), path.client, &buffer[..len]);
             path.sim.run_for(Duration::from_millis(400));
         }
         // UNKNOWN is never sealed, and only triggers a probe.

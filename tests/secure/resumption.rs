@@ -51,7 +51,7 @@ fn accept(config: &ServerConfig) -> quic::Connection {
 }
 
 /// Runs a handshake with rustls alone, which leaves tickets at the client.
-fn visit(client: &Arc<ClientConfig>, server: &ServerConfig) -> Option<HandshakeKind> {
+fn rustls_handshake(client: &Arc<ClientConfig>, server: &ServerConfig) -> Option<HandshakeKind> {
     let mut sides = [connect(client), accept(server)];
     for from in (0..2 * ROUNDS).map(|it| it % 2) {
         let mut bytes = Vec::new();
@@ -92,8 +92,14 @@ fn secure_mode_never_resumes_tls_sessions() {
     for has_ticketer in [false, true] {
         let (client, server) = resuming(has_ticketer);
         let client = Arc::new(client);
-        assert_eq!(visit(&client, &server), Some(HandshakeKind::Full));
-        assert_eq!(visit(&client, &server), Some(HandshakeKind::Resumed));
+        assert_eq!(
+            rustls_handshake(&client, &server),
+            Some(HandshakeKind::Full)
+        );
+        assert_eq!(
+            rustls_handshake(&client, &server),
+            Some(HandshakeKind::Resumed)
+        );
 
         let connecting = Security::client((*client).clone(), NAME.try_into().unwrap());
         let ours = connecting.start(Side::Client, vec![0]).unwrap();
@@ -105,7 +111,7 @@ fn secure_mode_never_resumes_tls_sessions() {
             connecting.and_server(server.clone()),
             pinned.and_server(server.clone()),
         ] {
-            visit(&client, &server);
+            rustls_handshake(&client, &server);
             let ours = listening.start(Side::Server, vec![0]).unwrap();
             let kind = handshake(connect(&client), ours);
             assert_eq!(kind, Some(HandshakeKind::Full), "ticketer: {has_ticketer}");

@@ -15,9 +15,9 @@ use bytes::Bytes;
 
 const GIB: u64 = 1 << 30;
 const SMALL: u16 = 1;
-const LONG: u16 = 2;
+const BULK: u16 = 2;
 /// The time to send 1 GiB at the path's rate, without any overhead.
-const WHOLE: Duration = Duration::from_secs(GIB * 8 / RATE_BITS);
+const GIB_TRANSFER_TIME: Duration = Duration::from_secs(GIB * 8 / RATE_BITS);
 const RATE_BITS: u64 = 50_000_000;
 const ONE_WAY: Duration = Duration::from_millis(10);
 
@@ -29,14 +29,14 @@ fn path() -> Link {
 }
 
 /// A minimal driver that moves bytes between an RPC session and a simulated stream.
-struct Wire {
+struct SessionDriver {
     session: Session,
     frame: Bytes,
 }
 
-impl Wire {
+impl SessionDriver {
     fn new(role: Role) -> Self {
-        Wire {
+        SessionDriver {
             session: Session::new(role, Hello::default()),
             frame: Bytes::new(),
         }
@@ -72,108 +72,108 @@ impl Wire {
 
 /// The server's record of when calls were cancelled and how many streamed bytes it received.
 #[derive(Default)]
-struct Seen {
+struct ServerLog {
     cancelled: Vec<Time>,
     bytes: u64,
 }
 
 /// A server that echoes small calls immediately and consumes the bodies of streaming calls.
 struct Server {
-    wire: Wire,
-    seen: Rc<RefCell<Seen>>,
+    driver: SessionDriver,
+    seen: Rc<RefCell<ServerLog>>,
 }
 
 impl App for Server {
     fn on_wake(&mut self, io: &mut Io<'_>) {
-        self.wire.read(io);
-        while let Some(event) = self.wire.session.poll_event() {
+        self.driver.read(io);
+        while let Some(event) = self.driver.session.poll_event() {
             match event {
                 Event::Request(request) if request.method == SMALL => {
-                    self.wire
+                    self.driver
                         .session
                         .respond(request.id, Ext::default(), request.body);
                 }
                 Event::Chunk { id, data } => {
                     self.seen.borrow_mut().bytes += u64::try_from(data.len()).expect("small");
-                    self.wire.session.consumed(id, data.len());
+                    self.driver.session.consumed(id, data.len());
                 }
                 Event::Cancelled { .. } => self.seen.borrow_mut().cancelled.push(io.now()),
                 _ => {}
             }
         }
-        self.wire.write(io);
+        self.driver.write(io);
     }
 }
 
 /// A client that makes a small call every 50 ms and records its latency.
-struct Small {
-    wire: Wire,
+struct SmallCaller {
+    driver: SessionDriver,
     sent: BTreeMap<u64, Time>,
     next: Time,
     took: Rc<RefCell<Vec<(Time, Duration)>>>,
 }
 
-impl App for Small {
+impl App for SmallCaller {
     fn on_wake(&mut self, io: &mut Io<'_>) {
         let now = io.now();
-        self.wire.read(io);
-        while let Some(event) = self.wire.session.poll_event() {
+        self.driver.read(io);
+        while let Some(event) = self.driver.session.poll_event() {
             if let Event::Response { id, body, .. } = event {
                 assert_eq!(body, "small");
                 let sent = self.sent.remove(&id).expect("it was called");
                 self.took.borrow_mut().push((sent, now - sent));
             }
         }
-        if self.wire.session.is_open() && now >= self.next {
+        if self.driver.session.is_open() && now >= self.next {
             let id = self
-                .wire
+                .driver
                 .session
                 .call(now, SMALL, Ext::default(), "small".into(), None);
             self.sent.insert(id.expect("open"), now);
             self.next = now + Duration::from_millis(50);
         }
-        self.wire.write(io);
+        self.driver.write(io);
         io.wake_at(self.next.max(now + Duration::from_millis(1)));
     }
 }
 
 /// A client that streams `left` bytes in one call, and cancels the call at `cancel_at`.
-struct Long {
-    wire: Wire,
+struct BulkCaller {
+    driver: SessionDriver,
     call: Option<u64>,
     left: u64,
     cancel_at: Time,
 }
 
-impl App for Long {
+impl App for BulkCaller {
     fn on_wake(&mut self, io: &mut Io<'_>) {
         let now = io.now();
-        self.wire.read(io);
-        while self.wire.session.poll_event().is_some() {}
-        if self.call.is_none() && self.wire.session.is_open() {
+        self.driver.read(io);
+        while self.driver.session.poll_event().is_some() {}
+        if self.call.is_none() && self.driver.session.is_open() {
             let call = self
-                .wire
+                .driver
                 .session
-                .call_streaming(now, LONG, Ext::default(), None);
+                .call_streaming(now, BULK, Ext::default(), None);
             self.call = Some(call.expect("open"));
         }
         if let Some(id) = self.call {
-            if now >= self.cancel_at && self.wire.session.cancel(id).is_some() {
+            if now >= self.cancel_at && self.driver.session.cancel(id).is_some() {
                 self.cancel_at = Time::MAX;
             }
             while self.left > 0
                 && self
-                    .wire
+                    .driver
                     .session
                     .body_room(id)
                     .is_some_and(|room| room >= 65_536)
             {
-                self.wire.session.push_body(id, vec![7; 65_536].into());
+                self.driver.session.push_body(id, vec![7; 65_536].into());
                 self.left -= 65_536;
-                self.wire.write(io);
+                self.driver.write(io);
             }
         }
-        self.wire.write(io);
+        self.driver.write(io);
         let check = if self.cancel_at == Time::MAX {
             now + Duration::from_secs(1)
         } else {
@@ -186,7 +186,7 @@ impl App for Long {
 struct Net {
     sim: Sim,
     hosts: [aqueduct::sim::HostId; 2],
-    seen: Rc<RefCell<Seen>>,
+    seen: Rc<RefCell<ServerLog>>,
 }
 
 impl Net {
@@ -194,11 +194,11 @@ impl Net {
         let mut sim = Sim::new(seed);
         let hosts = [sim.add_host("client"), sim.add_host("server")];
         sim.link(hosts[0], hosts[1], path());
-        let seen = Rc::new(RefCell::new(Seen::default()));
-        let theirs = seen.clone();
+        let seen = Rc::new(RefCell::new(ServerLog::default()));
+        let server_log = seen.clone();
         let make = move || Server {
-            wire: Wire::new(Role::Acceptor),
-            seen: theirs.clone(),
+            driver: SessionDriver::new(Role::Acceptor),
+            seen: server_log.clone(),
         };
         sim.listen(hosts[1], Config::default(), make);
         Net { sim, hosts, seen }
@@ -209,10 +209,10 @@ impl Net {
             .connect(self.hosts[0], self.hosts[1], Config::default(), app);
     }
 
-    fn long(&mut self, cancel_at: Time) {
-        let wire = Wire::new(Role::Connector);
-        self.connect(Long {
-            wire,
+    fn start_bulk_call(&mut self, cancel_at: Time) {
+        let driver = SessionDriver::new(Role::Connector);
+        self.connect(BulkCaller {
+            driver,
             call: None,
             left: GIB,
             cancel_at,
@@ -220,9 +220,9 @@ impl Net {
     }
 }
 
-fn percentile(times: &mut [Duration], hundredths: usize) -> Duration {
+fn percentile(times: &mut [Duration], percent: usize) -> Duration {
     times.sort_unstable();
-    times[(times.len() - 1) * hundredths / 100]
+    times[(times.len() - 1) * percent / 100]
 }
 
 #[test]
@@ -230,19 +230,22 @@ fn bulk_call_does_not_delay_small_calls() {
     for seed in seeds(0, 1) {
         let mut net = Net::new(seed);
         let took = Rc::new(RefCell::new(Vec::new()));
-        let wire = Wire::new(Role::Connector);
-        net.connect(Small {
-            wire,
+        let driver = SessionDriver::new(Role::Connector);
+        net.connect(SmallCaller {
+            driver,
             sent: BTreeMap::new(),
             next: Time::ZERO,
             took: took.clone(),
         });
         net.sim.run_for(Duration::from_secs(3));
         let busy_from = net.sim.now();
-        net.long(Time::MAX);
+        net.start_bulk_call(Time::MAX);
         while net.seen.borrow().bytes < GIB {
             net.sim.run_for(Duration::from_secs(1));
-            assert!(net.sim.now() - busy_from < 2 * WHOLE, "the long call flows");
+            assert!(
+                net.sim.now() - busy_from < 2 * GIB_TRANSFER_TIME,
+                "the bulk call makes progress"
+            );
         }
 
         let (before, during): (Vec<_>, Vec<_>) = took
@@ -255,9 +258,9 @@ fn bulk_call_does_not_delay_small_calls() {
         let (mut before, mut during) = (times(before), times(during));
         let idle = percentile(&mut before, 50);
         let busy = [50, 95, 100].map(|at| percentile(&mut during, at));
-        println!("seed {seed}: idle {idle:?}, beside a gibibyte: median, 95 %, most {busy:?}");
+        println!("seed {seed}: idle {idle:?}, during the bulk call: median, p95, max {busy:?}");
         assert!(during.len() > 3_000, "{} calls", during.len());
-        assert!(busy[2] <= idle * 5, "{busy:?} beside {idle:?}");
+        assert!(busy[2] <= idle * 5, "{busy:?} compared with {idle:?}");
     }
 }
 
@@ -267,8 +270,8 @@ fn cancellation_reaches_handler_within_one_rtt() {
         let mut net = Net::new(seed);
         let cancel_at = net.sim.now() + Duration::from_millis(300);
         // The call has no body, so the path is idle while it waits for a response.
-        net.connect(Long {
-            wire: Wire::new(Role::Connector),
+        net.connect(BulkCaller {
+            driver: SessionDriver::new(Role::Connector),
             call: None,
             left: 0,
             cancel_at,

@@ -26,7 +26,7 @@ const CALLS: [Call; 5] = [
     Call::Read,
 ];
 
-fn act(sim: &mut Sim, key: ConnectionKey, call: Call) {
+fn apply(sim: &mut Sim, key: ConnectionKey, call: Call) {
     sim.with(key, |io| {
         if io.is_released() {
             return;
@@ -53,8 +53,8 @@ fn race(ours: &[Call], theirs: &[Call], order: u32, gap: std::time::Duration) {
     sim.run_for(ms(100));
     let peer = sim.peer(key).expect("open");
     let (mut ours, mut theirs) = (ours.iter(), theirs.iter());
-    for turn in 0..(ours.len() + theirs.len()) {
-        let first = if order >> turn & 1 == 0 {
+    for step_index in 0..(ours.len() + theirs.len()) {
+        let first = if order >> step_index & 1 == 0 {
             &mut ours
         } else {
             &mut theirs
@@ -62,16 +62,20 @@ fn race(ours: &[Call], theirs: &[Call], order: u32, gap: std::time::Duration) {
         let Some(call) = first.next() else {
             return;
         };
-        act(
+        apply(
             &mut sim,
-            if order >> turn & 1 == 0 { key } else { peer },
+            if order >> step_index & 1 == 0 {
+                key
+            } else {
+                peer
+            },
             *call,
         );
         sim.run_for(gap);
     }
     sim.run_for(ms(100));
     for key in [key, peer] {
-        act(&mut sim, key, Call::Drop);
+        apply(&mut sim, key, Call::Drop);
     }
     let is_over = sim.run_until(secs(200), |sim| sim.is_closed(key) && sim.is_closed(peer));
     if !is_over {
@@ -80,21 +84,21 @@ fn race(ours: &[Call], theirs: &[Call], order: u32, gap: std::time::Duration) {
 }
 
 /// Returns all sequences of `len` calls, except those that continue after `Drop`.
-fn words(len: u32) -> Vec<Vec<Call>> {
+fn sequences(len: u32) -> Vec<Vec<Call>> {
     (0..5_usize.pow(len))
-        .map(|word| -> Vec<Call> {
+        .map(|sequence| -> Vec<Call> {
             (0..len)
-                .map(|place| CALLS[word / 5_usize.pow(place) % 5])
+                .map(|position| CALLS[sequence / 5_usize.pow(position) % 5])
                 .collect()
         })
-        .filter(|word| !(0..word.len() - 1).any(|at| word[at] == Call::Drop))
+        .filter(|sequence| !(0..sequence.len() - 1).any(|at| sequence[at] == Call::Drop))
         .collect()
 }
 
 /// Returns true if no direction is shut down twice or used after its shutdown.
-fn is_plain(word: &[Call]) -> bool {
-    let shut = |at: usize, call| word[..at].contains(&call);
-    !word.iter().enumerate().any(|(at, call)| match call {
+fn has_no_redundant_call(sequence: &[Call]) -> bool {
+    let shut = |at: usize, call| sequence[..at].contains(&call);
+    !sequence.iter().enumerate().any(|(at, call)| match call {
         Call::ShutdownWrite | Call::Write => shut(at, Call::ShutdownWrite),
         Call::ShutdownRead | Call::Read => shut(at, Call::ShutdownRead),
         Call::Drop => false,
@@ -110,8 +114,8 @@ fn orders(len: u32) -> impl Iterator<Item = u32> {
 fn all_short_call_interleavings_close_connection() {
     let (mut races, step) = (0, tier(23, 1));
     for len in [1, 2, 3] {
-        for ours in words(len) {
-            for theirs in words(len) {
+        for ours in sequences(len) {
+            for theirs in sequences(len) {
                 for order in orders(len) {
                     // To save time, the longest sequences run with only one gap, chosen by `order`.
                     let gaps: &[u64] = match (len, order % 3) {
@@ -135,22 +139,29 @@ fn all_short_call_interleavings_close_connection() {
 }
 
 /// The full tier samples one in this many four-call races. `AQUEDUCT_RACES=all` runs them all.
-const ONE_IN: usize = 5;
+const FULL_TIER_STRIDE: usize = 5;
 
 #[test]
 fn four_call_interleavings_close_connection() {
     let wants_all = std::env::var("AQUEDUCT_RACES").is_ok_and(|which| which == "all");
-    let step = if wants_all { 1 } else { tier(101, ONE_IN) };
+    let step = if wants_all {
+        1
+    } else {
+        tier(101, FULL_TIER_STRIDE)
+    };
     let seed = seed(4);
     let mut rng = Rng::new(seed, "races");
-    let (mut words, orders) = (words(4), orders(4).collect::<Vec<_>>());
-    words.retain(|word| is_plain(word));
-    let count = words.len() * words.len() * orders.len();
+    let (mut sequences, orders) = (sequences(4), orders(4).collect::<Vec<_>>());
+    sequences.retain(|sequence| has_no_redundant_call(sequence));
+    let count = sequences.len() * sequences.len() * orders.len();
     assert_eq!(count, 88 * 88 * 70);
     let first = rng.index(step);
     for index in (first..count).step_by(step) {
         let (pair, order) = (index / orders.len(), orders[index % orders.len()]);
-        let (ours, theirs) = (&words[pair / words.len()], &words[pair % words.len()]);
+        let (ours, theirs) = (
+            &sequences[pair / sequences.len()],
+            &sequences[pair % sequences.len()],
+        );
         race(ours, theirs, order, ms(rng.pick(&[0, 4, 13, 40])));
     }
 }

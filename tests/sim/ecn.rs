@@ -21,7 +21,7 @@ fn path() -> Link {
         .delay(ms(20))
 }
 
-fn with(congestion: Congestion) -> Config {
+fn config_with(congestion: Congestion) -> Config {
     Config::default().with_congestion(congestion)
 }
 
@@ -38,12 +38,12 @@ fn upload(pair: &mut Pair, bytes: u64, config: Config) -> Info {
     let done = pair.sim.run_until(secs(600), |sim| {
         sim.bytes_delivered() == bytes && sim.is_delivered(key)
     });
-    assert!(done, "{} bytes came", pair.sim.bytes_delivered());
-    pair.sim.info(key).expect("it stays")
+    assert!(done, "{} bytes arrived", pair.sim.bytes_delivered());
+    pair.sim.info(key).expect("the connection is open")
 }
 
 /// Returns a pair whose uplink marks packets when more than one bandwidth-delay product is queued.
-fn marking(seed: u64) -> Pair {
+fn pair_with_marking_queue(seed: u64) -> Pair {
     let mut pair = Pair::new(seed, Link::new().delay(ms(20)));
     let queue = Bottleneck::new()
         .rate_bits(20_000_000)
@@ -60,9 +60,9 @@ fn marking(seed: u64) -> Pair {
 #[test]
 fn marking_queue_fills_link_without_retransmissions() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
-        let mut pair = marking(1);
+        let mut pair = pair_with_marking_queue(1);
         let begin = pair.sim.now();
-        let info = upload(&mut pair, 20_000_000, with(congestion.clone()));
+        let info = upload(&mut pair, 20_000_000, config_with(congestion.clone()));
         let took = pair.sim.now() - begin;
         println!(
             "{congestion:?}: 20 MB in {took:?}, {} packets marked of {}",
@@ -81,7 +81,7 @@ fn marking_queue_fills_link_without_retransmissions() {
 #[test]
 fn ecn_marks_reduce_window_once_per_rtt() {
     let mut pair = Pair::new(2, Link::new().delay(ms(50)));
-    let config = with(Congestion::NewReno).with_send_buffer(8 << 20);
+    let config = config_with(Congestion::NewReno).with_send_buffer(8 << 20);
     let key = begin(&mut pair, 50_000_000, config);
     // By now slow start has grown cwnd, but the 256 KiB receive window does not limit it yet.
     pair.sim.run_for(ms(400));
@@ -126,7 +126,7 @@ fn every_ecn_mark_is_counted_once() {
         let mut pair = Pair::new(seed, path().duplicate(0.05, 2));
         let (client, server) = (pair.client, pair.server);
         pair.sim.change_link(client, server, |link| link.mark(0.01));
-        let info = upload(&mut pair, 3_000_000, with(Congestion::NewReno));
+        let info = upload(&mut pair, 3_000_000, config_with(Congestion::NewReno));
         let marked = pair.sim.link_stats(client, server).marked;
         println!(
             "seed {seed}: {marked} marks, {} counted",
@@ -151,7 +151,7 @@ fn loss_and_reordering_do_not_disable_ecn() {
         .mark(0.01);
     for seed in seeds(1, 20) {
         let mut pair = Pair::new(seed, bad.clone());
-        let info = upload(&mut pair, 1_000_000, with(Congestion::NewReno));
+        let info = upload(&mut pair, 1_000_000, config_with(Congestion::NewReno));
         assert_eq!(info.ecn, EcnState::Capable, "seed {seed}");
     }
 }
@@ -164,7 +164,7 @@ fn outage_does_not_disable_ecn() {
     pair.sim
         .after(secs(1), move |sim| sim.partition(client, server));
     pair.sim.after(secs(6), move |sim| sim.heal(client, server));
-    let info = upload(&mut pair, 10_000_000, with(Congestion::NewReno));
+    let info = upload(&mut pair, 10_000_000, config_with(Congestion::NewReno));
     assert_eq!(info.ecn, EcnState::Capable);
 }
 
@@ -175,7 +175,7 @@ fn faulty_ecn_path_disables_ecn() {
     let clean = {
         let mut pair = Pair::new(4, path());
         let begin = pair.sim.now();
-        upload(&mut pair, 5_000_000, with(Congestion::NewReno));
+        upload(&mut pair, 5_000_000, config_with(Congestion::NewReno));
         pair.sim.now() - begin
     };
     for fault in [
@@ -191,7 +191,7 @@ fn faulty_ecn_path_disables_ecn() {
                 sim.change_link(client, server, |link| link.ecn(fault));
             });
             let begin = pair.sim.now();
-            let info = upload(&mut pair, 5_000_000, with(Congestion::NewReno));
+            let info = upload(&mut pair, 5_000_000, config_with(Congestion::NewReno));
             let took = pair.sim.now() - begin;
             println!(
                 "{fault:?} from {from:?} on: {:?} after {took:?}, without fault {clean:?}",
@@ -214,7 +214,7 @@ fn faulty_ecn_path_disables_ecn() {
 #[test]
 fn dropped_ecn_packets_cost_one_timeout() {
     let mut pair = Pair::new(5, path().ecn(EcnFault::Drop));
-    let took = pair.upload_by(Congestion::NewReno, 1_000, secs(20));
+    let took = pair.upload_with(Congestion::NewReno, 1_000, secs(20));
     println!("1 kB over a path that drops marked packets: {took:?}");
     assert!(took < secs(1), "{took:?}");
 }
@@ -224,13 +224,14 @@ fn dropped_ecn_packets_cost_one_timeout() {
 fn ecn_is_revalidated_on_new_path() {
     let mut pair = Pair::new(6, path().ecn(EcnFault::Bleach));
     let (client, server) = (pair.client, pair.server);
-    pair.sim.listen(server, with(Congestion::NewReno), || {
-        Transfer::send(6_000_000).label(8).ending(Ending::Stay)
-    });
+    pair.sim
+        .listen(server, config_with(Congestion::NewReno), || {
+            Transfer::send(6_000_000).label(8).ending(Ending::Stay)
+        });
     let app = Transfer::sink().expecting(8).ending(Ending::Stay);
     let key = pair
         .sim
-        .connect(client, server, with(Congestion::NewReno), app);
+        .connect(client, server, config_with(Congestion::NewReno), app);
     pair.sim.run_for(ms(800));
     let sender = pair.peer(key);
     assert_eq!(pair.sim.info(sender).expect("open").ecn, EcnState::Failed);
@@ -272,7 +273,7 @@ fn only_ecn_aware_controllers_send_ect() {
             }
             Fate::Pass
         });
-        let info = upload(&mut pair, 500_000, with(congestion.clone()));
+        let info = upload(&mut pair, 500_000, config_with(congestion.clone()));
         assert_eq!(marked.get() > 0, marks, "{congestion:?}");
         let state = if marks {
             EcnState::Capable
@@ -297,7 +298,7 @@ fn default_controller_uses_ecn_at_low_rtt() {
 fn transfer_recovers_when_middlebox_marks_every_packet() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
         let mut pair = Pair::new(5, path());
-        let key = begin(&mut pair, 1 << 40, with(congestion.clone()));
+        let key = begin(&mut pair, 1 << 40, config_with(congestion.clone()));
         pair.sim.run_for(secs(2));
         pair.sim
             .filter(pair.client, pair.server, |passing| match passing.ecn {
@@ -309,13 +310,13 @@ fn transfer_recovers_when_middlebox_marks_every_packet() {
             sim.info(key)
                 .is_some_and(|info| info.ecn == EcnState::Failed)
         };
-        assert!(pair.sim.run_until(secs(10), has_failed), "it gives up");
+        assert!(pair.sim.run_until(secs(10), has_failed), "ECN is disabled");
         let took = pair.sim.now() - since;
         let before = pair.sim.bytes_delivered();
         pair.sim.run_for(secs(10));
         let rate = (pair.sim.bytes_delivered() - before) * 8 / 10;
         println!("{congestion:?}: {took:?}, then {rate} bit/s");
-        assert!(took > ms(40 * 20), "not before it has answered");
+        assert!(took > ms(40 * 20), "ECN was disabled too early");
         assert!(rate > 10_000_000, "{rate}");
     }
 }

@@ -109,12 +109,12 @@ fn lower_idle_timeout_applies_to_both_sides() {
     }));
     // The side that times out first sends a RST, which may arrive before the other side times out.
     let silent = CloseReason::Idle { after: secs(30) };
-    let told = CloseReason::Reset(ResetCode::TIMED_OUT);
+    let reset_by_peer = CloseReason::Reset(ResetCode::TIMED_OUT);
     let failures = [key, peer].map(|key| pair.sim.report(key).failure.clone().expect("failed"));
     assert!(
         failures
             .iter()
-            .all(|failure| *failure == silent || *failure == told),
+            .all(|failure| *failure == silent || *failure == reset_by_peer),
         "{failures:?}"
     );
     assert!(failures.contains(&silent), "{failures:?}");

@@ -1,12 +1,13 @@
 //! Packet loss: all data arrives, and recovery takes no longer than expected.
 
 use std::cell::RefCell;
+use std::fmt::Write;
 use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
-use aqueduct::sim::{Fate, Link, Loss, apps, seeds};
+use aqueduct::sim::{Fate, Link, Loss, apps, script, seeds};
 use aqueduct::wire::{Body, Kind};
 use aqueduct_testkit::cases;
 
@@ -31,11 +32,13 @@ fn transfer_survives_up_to_50_percent_loss() {
 fn transfer_survives_burst_loss() {
     for (seed, length) in seeds(1, 3).zip([5.0, 50.0, 200.0].into_iter().cycle()) {
         let mut pair = Pair::new(seed, path().loss(Loss::bursts(0.1, length)));
-        let patient = || Config::default().with_user_timeout(None);
+        let no_user_timeout = || Config::default().with_user_timeout(None);
         pair.sim
-            .listen(pair.server, patient(), apps::Transfer::sink);
+            .listen(pair.server, no_user_timeout(), apps::Transfer::sink);
         let app = apps::Transfer::send(300_000);
-        let key = pair.sim.connect(pair.client, pair.server, patient(), app);
+        let key = pair
+            .sim
+            .connect(pair.client, pair.server, no_user_timeout(), app);
         pair.run_to_close(key, secs(7_200));
         assert!(pair.sim.is_delivered(key));
     }
@@ -127,7 +130,7 @@ fn forty_uploads(congestion: &Congestion, loss: f64) -> (Duration, u64) {
         pair.sim.after(ms(100), move |sim| {
             sim.change_link(server, client, |link| link.loss(Loss::random(loss)));
         });
-        took += pair.upload_by(congestion.clone(), 2_000_000, secs(300));
+        took += pair.upload_with(congestion.clone(), 2_000_000, secs(300));
         bytes += pair.sim.link_stats(client, server).entered_bytes;
     }
     (took, bytes)
@@ -286,12 +289,16 @@ fn transfer_survives_repeated_outages() {
         pair.sim
             .after(begin + secs(5), move |sim| sim.heal(client, server));
     }
-    let patient = || Config::default().with_user_timeout(None);
-    pair.sim.listen(server, patient(), apps::Transfer::sink);
+    let no_user_timeout = || Config::default().with_user_timeout(None);
+    pair.sim
+        .listen(server, no_user_timeout(), apps::Transfer::sink);
     let begin = pair.sim.now();
-    let key = pair
-        .sim
-        .connect(client, server, patient(), apps::Transfer::send(1_000_000));
+    let key = pair.sim.connect(
+        client,
+        server,
+        no_user_timeout(),
+        apps::Transfer::send(1_000_000),
+    );
     pair.run_to_close(key, secs(2_000));
     assert!(pair.sim.is_delivered(key));
     let took = pair.sim.now() - begin;
@@ -309,8 +316,9 @@ fn close_completes_despite_lost_final_acks() {
             if fin && after_fin.is_none() {
                 after_fin = Some(passing.index);
             }
-            let place = after_fin.map(|first| passing.index - first);
-            let is_dropped = place.is_some_and(|place| place < 6 && mask >> place & 1 == 1);
+            let position = after_fin.map(|first| passing.index - first);
+            let is_dropped =
+                position.is_some_and(|position| position < 6 && mask >> position & 1 == 1);
             if is_dropped { Fate::Drop } else { Fate::Pass }
         });
         pair.upload(10_000, secs(60));
@@ -343,4 +351,55 @@ fn transfer_survives_corrupted_datagrams() {
         pair.upload(300_000, secs(120));
         assert!(pair.sim.link_stats(pair.client, pair.server).corrupted > 10);
     }
+}
+
+/// Sixteen packets lost from one window are all retransmitted within two RTTs.
+#[test]
+fn sixteen_losses_are_recovered_in_two_rtts() {
+    let mut pair = Pair::new(1, path());
+    let (mut data, first_loss) = (0, Rc::new(std::cell::Cell::new(None)));
+    let lost_at = Rc::clone(&first_loss);
+    pair.sim.filter(pair.client, pair.server, move |passing| {
+        if !passing
+            .packet()
+            .is_some_and(|packet| packet.kind() == Kind::Data)
+        {
+            return Fate::Pass;
+        }
+        data += 1;
+        if (60..92).contains(&data) && data % 2 == 0 {
+            lost_at.set(lost_at.get().or(Some(passing.now)));
+            return Fate::Drop;
+        }
+        Fate::Pass
+    });
+    pair.listen(apps::Transfer::sink);
+    let key = pair.connect(apps::Transfer::send(400_000));
+    assert!(pair.sim.run_until(secs(5), |sim| {
+        sim.info(key).is_some_and(|info| info.packets_lost >= 16)
+    }));
+    let hole = pair.sim.bytes_delivered();
+    // Each loss takes one RTT to detect and another to recover, and the recoveries overlap.
+    assert!(
+        pair.sim
+            .run_until(secs(5), |sim| sim.bytes_delivered() > hole + 40_000)
+    );
+    let took = pair.sim.now() - first_loss.get().expect("lost");
+    println!("16 holes filled {took:?} after the first loss");
+    assert!(took < ms(40) * 3 + ms(30), "{took:?}");
+    pair.run_to_close(key, secs(10));
+    assert!(pair.sim.is_delivered(key));
+}
+
+/// Flipping any single bit of a datagram makes the receiver drop it.
+#[test]
+fn every_single_bit_flip_is_detected() {
+    let mut text = String::from("listen\n0.0 < S\n> SA\n0.1 < P cookie\n> A\n");
+    let bits = (32 + 28 + 100) * 8;
+    for bit in 0..bits {
+        writeln!(text, "< D 0:100 F I pn 1 ack none flip {bit}\nquiet").expect("a string");
+    }
+    text.push_str("read = blocked\n< D 0:100 F I pn 1 ack none\n> A up 101\nread 100\n");
+    script::run(&text).unwrap_or_else(|failure| panic!("{failure}"));
+    println!("{bits} flipped bits");
 }

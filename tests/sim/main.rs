@@ -8,27 +8,26 @@ mod calls;
 mod clocks;
 mod close;
 mod close_races;
-mod details;
 mod detect;
 mod determinism;
 mod ecn;
+mod fault_subsets;
 mod handshake;
 mod icmp;
 mod idle;
-mod limits;
 mod liveness;
 mod loss;
-mod masks;
-mod narrow;
-mod orders;
+mod memory_pressure;
 mod partition;
 mod path_mtu;
-mod pressure;
 mod random;
+mod reassembly;
 mod rebind;
 mod reorder;
 mod restart;
-mod runs;
+mod send_limits;
+mod simulator;
+mod small_mtu;
 mod states;
 mod trace;
 mod transfer;
@@ -94,16 +93,16 @@ impl Pair {
     /// Uploads and verifies `bytes` bytes, and returns the time from connecting to the reader's
     /// EOF.
     fn upload(&mut self, bytes: u64, limit: Duration) -> Duration {
-        self.upload_by(Congestion::default(), bytes, limit)
+        self.upload_with(Congestion::default(), bytes, limit)
     }
 
     /// Like [`Self::upload`], with the given congestion controller.
-    fn upload_by(&mut self, congestion: Congestion, bytes: u64, limit: Duration) -> Duration {
+    fn upload_with(&mut self, congestion: Congestion, bytes: u64, limit: Duration) -> Duration {
         let begin = self.sim.now();
         // Disable the user timeout, because the reader's FIN may be lost many times in a row.
-        let patient = Config::default().with_user_timeout(None);
+        let no_user_timeout = Config::default().with_user_timeout(None);
         let sink = || apps::Transfer::sink().expecting(5);
-        self.sim.listen(self.server, patient, sink);
+        self.sim.listen(self.server, no_user_timeout, sink);
         let config = Config::default()
             .with_congestion(congestion)
             .with_connect_timeout(limit)

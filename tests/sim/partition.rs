@@ -16,12 +16,13 @@ fn busy_pair() -> (Pair, ConnectionKey) {
             .queue_bytes(40_000)
             .delay(ms(20)),
     );
-    let patient = || Config::default().with_user_timeout(None);
-    pair.sim.listen(pair.server, patient(), Transfer::sink);
+    let no_user_timeout = || Config::default().with_user_timeout(None);
+    pair.sim
+        .listen(pair.server, no_user_timeout(), Transfer::sink);
     let key = pair.sim.connect(
         pair.client,
         pair.server,
-        patient(),
+        no_user_timeout(),
         Transfer::send(2_000_000),
     );
     pair.sim.run_for(secs(1));
@@ -103,13 +104,16 @@ fn probe_timeout(pair: &Pair, key: ConnectionKey) -> Duration {
 }
 
 /// Returns a pair that exchanges requests and responses indefinitely.
-fn talking_pair() -> (Pair, ConnectionKey) {
+fn request_response_pair() -> (Pair, ConnectionKey) {
     let mut pair = Pair::new(1, Link::new().rate_bits(4_000_000).delay(ms(20)));
-    let patient = || Config::default().with_user_timeout(None);
-    pair.sim
-        .listen(pair.server, patient(), || Responder::new(100, 2_000));
+    let no_user_timeout = || Config::default().with_user_timeout(None);
+    pair.sim.listen(pair.server, no_user_timeout(), || {
+        Responder::new(100, 2_000)
+    });
     let app = Requests::new(u32::MAX, 100, 2_000);
-    let key = pair.sim.connect(pair.client, pair.server, patient(), app);
+    let key = pair
+        .sim
+        .connect(pair.client, pair.server, no_user_timeout(), app);
     pair.sim.run_for(secs(1));
     (pair, key)
 }
@@ -117,12 +121,12 @@ fn talking_pair() -> (Pair, ConnectionKey) {
 /// The time that a packet spent waiting for a partition to heal must not become an RTT sample.
 #[test]
 fn partition_does_not_inflate_rtt_estimate() {
-    for start in [busy_pair as fn() -> _, talking_pair] {
+    for start in [busy_pair as fn() -> _, request_response_pair] {
         for seconds in [5, 60] {
             for offset in (0..50).map(|step| ms(step * 7)) {
                 for directions in [(true, true), (true, false), (false, true)] {
                     let (pair, key) = start();
-                    cut_takes_no_sample(pair, key, (directions, offset, secs(seconds)));
+                    check_rtt_after_partition(pair, key, (directions, offset, secs(seconds)));
                 }
             }
         }
@@ -130,7 +134,7 @@ fn partition_does_not_inflate_rtt_estimate() {
 }
 
 /// Partitions the given directions for `time`, starting after `offset`, and checks the recovery.
-fn cut_takes_no_sample(
+fn check_rtt_after_partition(
     mut pair: Pair,
     key: ConnectionKey,
     (directions, offset, time): ((bool, bool), Duration, Duration),

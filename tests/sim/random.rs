@@ -15,7 +15,7 @@ use aqueduct::sim::{
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 
-use crate::pressure::{BUDGET, Uploads};
+use crate::memory_pressure::{BUDGET, Uploads};
 use crate::{ms, secs};
 
 /// The number of scenarios in the full tier. `AQUEDUCT_SCENARIOS` overrides it.
@@ -31,8 +31,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3_000);
 #[derive(Clone, Copy, Debug)]
 enum Disturbance {
     Partition(Duration),
-    CutUp(Duration),
-    CutDown(Duration),
+    CutUplink(Duration),
+    CutDownlink(Duration),
     Rebind,
     PauseClient(Duration),
     PauseServer(Duration),
@@ -330,8 +330,8 @@ fn disturbance(rng: &mut Rng) -> Disturbance {
     let time = up_to_one_of(rng, &[ms(100), secs(2), secs(12)]);
     match rng.below(20) {
         0..2 => Disturbance::Partition(time),
-        2..4 => Disturbance::CutUp(time),
-        4..6 => Disturbance::CutDown(time),
+        2..4 => Disturbance::CutUplink(time),
+        4..6 => Disturbance::CutDownlink(time),
         6..9 => Disturbance::Rebind,
         9..11 => Disturbance::PauseClient(time),
         11..13 => Disturbance::PauseServer(time),
@@ -349,11 +349,11 @@ fn disturb(sim: &mut Sim, client: HostId, server: HostId, what: Disturbance) {
             sim.partition(client, server);
             sim.after(time, move |sim| sim.heal(client, server));
         }
-        Disturbance::CutUp(time) => {
+        Disturbance::CutUplink(time) => {
             sim.partition_one_way(client, server);
             sim.after(time, move |sim| sim.heal(client, server));
         }
-        Disturbance::CutDown(time) => {
+        Disturbance::CutDownlink(time) => {
             sim.partition_one_way(server, client);
             sim.after(time, move |sim| sim.heal(client, server));
         }
@@ -382,7 +382,7 @@ fn both_ways(sim: &mut Sim, a: HostId, b: HostId, change: impl Fn(Link) -> Link)
 
 /// Statistics of one or more scenario runs.
 #[derive(Clone, Copy, Default, Debug)]
-struct Tally {
+struct Stats {
     packets: u64,
     faults: u64,
     bytes: u64,
@@ -391,7 +391,7 @@ struct Tally {
     evicted: u64,
 }
 
-fn run(scenario: &Scenario) -> Tally {
+fn run(scenario: &Scenario) -> Stats {
     let mut sim = Sim::new(scenario.seed);
     let endpoint = match scenario.pressure {
         Some(_) => EndpointConfig::new().with_memory(BUDGET),
@@ -434,13 +434,16 @@ fn run(scenario: &Scenario) -> Tally {
     let left = |sim: &Sim| [client, server].map(|host| sim.endpoint_len(host));
     // Both endpoints must free all connection state, including TIME_WAIT.
     if !sim.run_until(FAULTY * 100, |sim| left(sim) == [(0, 0); 2]) {
-        sim.fail(&format!("I15: {:?} left\n{scenario:#?}", left(&sim)));
+        sim.fail(&format!(
+            "connection state was not freed: {:?}\n{scenario:#?}",
+            left(&sim)
+        ));
     }
     // Only stale timers remain. The latest of them is the connect timeout.
     if !sim.run_to_end(CONNECT_TIMEOUT * 2) {
         sim.fail(&format!("no end: {sim:?}\n{scenario:#?}"));
     }
-    tally(&sim, client, server, scenario)
+    run_stats(&sim, client, server, scenario)
 }
 
 /// Serves the scenario's client, and the uploads of another host if there are any.
@@ -537,8 +540,8 @@ fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
                 report.failure,
                 Some(CloseReason::TimedOut { .. } | CloseReason::Secure(SecureError::Alert(90)))
             );
-            let unproved = sim.peer(key).is_none() || timed_out && report.read == 0;
-            if !explained && !unproved {
+            let handshake_failed = sim.peer(key).is_none() || timed_out && report.read == 0;
+            if !explained && !handshake_failed {
                 sim.fail(&format!(
                     "an error without a reason: {report:?}\n{scenario:#?}"
                 ));
@@ -559,7 +562,7 @@ fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
     }
 }
 
-fn tally(sim: &Sim, client: HostId, server: HostId, scenario: &Scenario) -> Tally {
+fn run_stats(sim: &Sim, client: HostId, server: HostId, scenario: &Scenario) -> Stats {
     let links = [
         sim.link_stats(client, server),
         sim.link_stats(server, client),
@@ -568,7 +571,7 @@ fn tally(sim: &Sim, client: HostId, server: HostId, scenario: &Scenario) -> Tall
         .connections()
         .filter(|key| sim.report(*key).failure.is_some())
         .count();
-    Tally {
+    Stats {
         packets: sim.trace().count(),
         faults: links.iter().map(|stats| stats.faults()).sum(),
         bytes: sim.bytes_delivered(),
@@ -581,8 +584,8 @@ fn tally(sim: &Sim, client: HostId, server: HostId, scenario: &Scenario) -> Tall
     }
 }
 
-impl Tally {
-    fn add(&mut self, other: Tally) {
+impl Stats {
+    fn add(&mut self, other: Stats) {
         self.packets += other.packets;
         self.faults += other.faults;
         self.bytes += other.bytes;
@@ -612,20 +615,20 @@ fn run_all(security: Option<&Security>) {
     let all: Vec<u64> = seeds(1, wanted.unwrap_or(tier(250, SCENARIOS))).collect();
     let threads = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
     let threads = threads.min(THREADS_MAX) as usize;
-    let mut total = Tally::default();
+    let mut total = Stats::default();
     std::thread::scope(|scope| {
         let all = &all;
         let parts: Vec<_> = (0..threads)
             .map(|part| {
                 scope.spawn(move || {
-                    let mut tally = Tally::default();
+                    let mut run_stats = Stats::default();
                     for seed in all.iter().skip(part).step_by(threads) {
-                        tally.add(run(&Scenario {
+                        run_stats.add(run(&Scenario {
                             security: security.cloned(),
                             ..Scenario::random(*seed)
                         }));
                     }
-                    tally
+                    run_stats
                 })
             })
             .collect();
@@ -634,7 +637,7 @@ fn run_all(security: Option<&Security>) {
         }
     });
     println!(
-        "{} scenarios, {total:?}: 0 bytes lost, doubled, moved or changed, 0 stalls",
+        "{} scenarios, {total:?}: 0 bytes lost, duplicated, reordered or corrupted, 0 stalls",
         all.len()
     );
     assert!(all.len() < 250 || total.evicted > 0, "no memory pressure");

@@ -99,17 +99,17 @@ fn replay_from_other_address_does_not_migrate() {
     );
     // Let all packets arrive first, so that every replayed one is a duplicate.
     pair.sim.run_for(secs(1));
-    let thief = pair.sim.add_host("thief");
-    pair.sim.link(pair.server, thief, Link::new());
-    let address = pair.sim.address(thief);
+    let attacker = pair.sim.add_host("thief");
+    pair.sim.link(pair.server, attacker, Link::new());
+    let address = pair.sim.address(attacker);
     for bytes in seen.borrow().iter() {
         pair.sim.inject(address, pair.server, bytes);
     }
     pair.sim.run_for(secs(5));
-    let drawn = pair.sim.link_stats(pair.server, thief);
+    let replies = pair.sim.link_stats(pair.server, attacker);
     let replayed = seen.borrow().len();
-    println!("{replayed} replays drew {} datagrams", drawn.entered);
-    assert_eq!(drawn.entered, 1, "the SYN, answered as any SYN");
+    println!("{replayed} replays drew {} datagrams", replies.entered);
+    assert_eq!(replies.entered, 1, "the SYN, answered as any SYN");
     assert_eq!(pair.sim.with(key, |io| io.write(&[1; 10])), Some(Ok(10)));
     pair.sim.run_for(secs(1));
     assert!(pair.sim.is_delivered(key));
@@ -122,9 +122,9 @@ fn raced_packet_copy_does_not_hijack_stream() {
     let mut pair = Pair::new(5, path());
     pair.sim
         .listen(pair.server, Config::default(), || Transfer::send(4_000_000));
-    let thief = pair.sim.add_host("thief");
-    pair.sim.link(pair.server, thief, Link::new());
-    let address = pair.sim.address(thief);
+    let attacker = pair.sim.add_host("thief");
+    pair.sim.link(pair.server, attacker, Link::new());
+    let address = pair.sim.address(attacker);
     let taken = std::rc::Rc::new(std::cell::RefCell::new(None));
     let copy = std::rc::Rc::clone(&taken);
     pair.sim.filter(pair.client, pair.server, move |passing| {
@@ -142,14 +142,14 @@ fn raced_packet_copy_does_not_hijack_stream() {
     pair.sim.inject(address, pair.server, &bytes);
     pair.run_to_close(key, secs(60));
     assert_eq!(pair.sim.report(key).read, 4_000_000);
-    let stolen = pair.sim.link_stats(pair.server, thief);
+    let stolen = pair.sim.link_stats(pair.server, attacker);
     println!(
-        "the thief got {} datagrams, {} bytes",
+        "the attacker got {} datagrams, {} bytes",
         stolen.entered, stolen.entered_bytes
     );
     assert!(
         (1..=3).contains(&stolen.entered),
-        "it was the newest packet, and drew challenges at most"
+        "the attacker must receive only path challenges"
     );
 }
 
@@ -186,7 +186,7 @@ fn algorithms() -> [Congestion; 4] {
 }
 
 /// Runs an endless upload or download for `time`, and returns the client's end of it.
-fn running(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> ConnectionKey {
+fn run_transfer(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> ConnectionKey {
     let (client, server) = (pair.client, pair.server);
     let listening = config.clone();
     let key = if upload {
@@ -203,8 +203,8 @@ fn running(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> Con
 }
 
 /// Returns the longest stall after one port change, in multiples of the sender's smoothed RTT.
-fn round_trips_lost(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> f64 {
-    let key = running(pair, config, upload, time);
+fn stall_in_rtts(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> f64 {
+    let key = run_transfer(pair, config, upload, time);
     let ends = [key, pair.peer(key)];
     let srtt = ends.map(|key| pair.sim.info(key).expect("open").srtt.expect("measured"));
     let gap = gap_after_rebinding(pair);
@@ -225,7 +225,7 @@ fn port_change_stalls_at_most_two_rtts() {
                 let mut pair = Pair::new(step, path());
                 let time = ms(1_500) + ms(7) * u32::try_from(step).expect("few");
                 let config = Config::default().with_congestion(congestion.clone());
-                let lost = round_trips_lost(&mut pair, config, upload, time);
+                let lost = stall_in_rtts(&mut pair, config, upload, time);
                 worst = f64::max(worst, lost);
             }
             println!("{congestion:?}, upload {upload}: the longest gap is {worst:.2} round trips");
@@ -247,7 +247,7 @@ fn window_limited_port_change_stalls_at_most_two_rtts() {
                     let config = Config::default()
                         .with_congestion(congestion.clone())
                         .with_receive_window(window);
-                    let lost = round_trips_lost(&mut pair, config, upload, time);
+                    let lost = stall_in_rtts(&mut pair, config, upload, time);
                     worst = f64::max(worst, lost);
                 }
                 println!(
@@ -270,7 +270,7 @@ fn address_change_stalls_two_rtts_plus_one_pto() {
             let mut pair = Pair::new(step, path());
             let time = ms(1_500) + ms(37) * u32::try_from(step).expect("few");
             let config = Config::default().with_congestion(congestion.clone());
-            let key = running(&mut pair, config, false, time);
+            let key = run_transfer(&mut pair, config, false, time);
             let info = pair.sim.info(pair.peer(key)).expect("open");
             let srtt = info.srtt.expect("measured");
             let timeout = srtt + (info.rttvar * 4).max(ms(1)) + ms(8);
@@ -289,7 +289,7 @@ fn address_change_stalls_two_rtts_plus_one_pto() {
 fn migration_completes_after_long_one_way_outage() {
     let elsewhere = "10.9.9.9:999".parse().expect("an address");
     for (moves, longest) in [(false, secs(15)), (true, secs(130))] {
-        for deaf in [secs(30), secs(100), secs(250)] {
+        for outage in [secs(30), secs(100), secs(250)] {
             let mut pair = Pair::new(7, path());
             let keepalive = Keepalive {
                 idle: secs(10),
@@ -297,20 +297,20 @@ fn migration_completes_after_long_one_way_outage() {
                 count: 100,
             };
             let config = Config::default().with_keepalive(Some(keepalive));
-            let key = running(&mut pair, config.with_user_timeout(None), false, secs(1));
+            let key = run_transfer(&mut pair, config.with_user_timeout(None), false, secs(1));
             pair.sim.partition_one_way(pair.server, pair.client);
             if moves {
                 pair.sim.rebind_to(pair.client, elsewhere);
             } else {
                 pair.sim.rebind(pair.client);
             }
-            pair.sim.run_for(deaf);
+            pair.sim.run_for(outage);
             pair.sim.heal(pair.server, pair.client);
             let (healed, delivered) = (pair.sim.now(), pair.sim.bytes_delivered());
             let flows = |sim: &aqueduct::sim::Sim| sim.bytes_delivered() > delivered + 1_000_000;
             let found = pair.sim.run_until(longest, flows);
             println!(
-                "another host: {moves}, deaf for {deaf:?}: a megabyte after {:?}",
+                "another host: {moves}, outage of {outage:?}: a megabyte after {:?}",
                 pair.sim.now() - healed
             );
             assert!(found, "{:?}", pair.sim.report(key));
@@ -323,7 +323,7 @@ fn migration_completes_after_long_one_way_outage() {
 fn port_changes_do_not_postpone_user_timeout() {
     let mut pair = Pair::new(8, path());
     let config = Config::default().with_user_timeout(Some(secs(60)));
-    let key = running(&mut pair, config, false, secs(1));
+    let key = run_transfer(&mut pair, config, false, secs(1));
     pair.sim.partition_one_way(pair.server, pair.client);
     let (client, begin) = (pair.client, pair.sim.now());
     for n in 1..100 {

@@ -45,14 +45,14 @@ const ACKS: [&str; 4] = [
     "ack 0-90 up 90000",
     "ack 0-2 up 101",
 ];
-const OF_OUR_FIN: usize = 3;
+const ACK_OF_FIN: usize = 3;
 
 /// UNKNOWN packets that name an acknowledged packet, one in flight, the local FIN, and two packets
 /// that were never sent.
 const UNKNOWN: [&str; 5] = ["U pn 0", "U pn 1", "U pn 2", "U pn 40", "U pn 160"];
 
 /// Returns true if the segment is allowed to close the connection.
-fn may_end(state: &str, segment: &str, position: usize, ack: usize) -> bool {
+fn may_close(state: &str, segment: &str, position: usize, ack: usize) -> bool {
     let numbered = segment.starts_with('D') || segment == "P" || segment == "PC";
     let synchronized = !matches!(state, "LISTEN" | "SYN_SENT");
     match segment {
@@ -62,7 +62,7 @@ fn may_end(state: &str, segment: &str, position: usize, ack: usize) -> bool {
         // An UNKNOWN is valid if it names a packet in flight.
         "U" => position < 3,
         // Acknowledging the FIN completes LAST_ACK.
-        _ if state == "LAST_ACK" && ack == OF_OUR_FIN => true,
+        _ if state == "LAST_ACK" && ack == ACK_OF_FIN => true,
         // Data after the peer's FIN, or a different final size, is a protocol violation.
         _ if numbered => {
             segment.starts_with('D') && matches!(state, "CLOSE_WAIT" | "CLOSING" | "LAST_ACK")
@@ -86,7 +86,7 @@ fn successors(state: &str) -> &'static [&'static str] {
 
 /// Returns the required next state and immediate reply, if only one outcome is correct. This
 /// catches an implementation that ignores every segment.
-fn must_become(
+fn required_outcome(
     state: &'static str,
     segment: &str,
     position: usize,
@@ -99,10 +99,10 @@ fn must_become(
     let is_data = segment.starts_with('D');
     let is_numbered = is_data || segment == "P" || segment == "PC";
     let fin_is_acked =
-        ack == OF_OUR_FIN && (segment == "A" || is_numbered && (1..4).contains(&position));
+        ack == ACK_OF_FIN && (segment == "A" || is_numbered && (1..4).contains(&position));
     let sent_fin = matches!(state, "FIN_WAIT_1" | "FIN_WAIT_2" | "CLOSING" | "LAST_ACK");
     let has_peer_fin = matches!(state, "CLOSE_WAIT" | "CLOSING" | "LAST_ACK");
-    let is_valid_ack = ack < 2 || ack == OF_OUR_FIN && sent_fin;
+    let is_valid_ack = ack < 2 || ack == ACK_OF_FIN && sent_fin;
     let answer = if segment == "PC" { "PR" } else { "A" };
     match (state, segment) {
         ("SYN_SENT", "R") => Some(("CLOSED", "")),
@@ -159,7 +159,7 @@ fn every_segment_in_every_state_follows_rfc() {
         for segment in SEGMENTS {
             for (position, (range, number)) in POSITIONS.iter().enumerate() {
                 for (ack, acknowledged) in ACKS.iter().enumerate() {
-                    one(
+                    check_case(
                         state,
                         &prefix,
                         segment,
@@ -176,7 +176,7 @@ fn every_segment_in_every_state_follows_rfc() {
     assert_eq!(cases, 1_760);
 }
 
-fn one(
+fn check_case(
     state: &'static str,
     prefix: &str,
     segment: &str,
@@ -213,12 +213,12 @@ fn one(
     }
     let mut candidates = vec![state];
     candidates.extend(successors(state));
-    if may_end(state, segment, position, ack) {
+    if may_close(state, segment, position, ack) {
         candidates.push("CLOSED");
     }
     let after = state_after(&text, &candidates);
     let after = after.unwrap_or_else(|what| panic!("{state}, {segment}: {what}\n{text}"));
-    if let Some((right, reply)) = must_become(state, segment, position, ack) {
+    if let Some((right, reply)) = required_outcome(state, segment, position, ack) {
         let expected = if reply.is_empty() {
             String::new()
         } else {

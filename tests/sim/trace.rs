@@ -1,9 +1,6 @@
 //! qlog traces are accurate, and recording them does not change the connection's behavior.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,9 +17,9 @@ use crate::{Pair, ms, secs};
 
 /// An in-memory trace output that several traces can share.
 #[derive(Clone, Default)]
-struct Memory(Arc<Mutex<Vec<u8>>>);
+struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl io::Write for Memory {
+impl io::Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -33,7 +30,7 @@ impl io::Write for Memory {
     }
 }
 
-impl Memory {
+impl SharedBuffer {
     fn traces(&self) -> Traces {
         let output = self.clone();
         Traces::new(move |_| Ok(Some(Box::new(output.clone()))))
@@ -61,7 +58,7 @@ fn named<'r>(records: &'r [Value], name: &str) -> impl Iterator<Item = &'r Value
 }
 
 /// Returns a link that loses, reorders, duplicates and corrupts packets.
-fn rough() -> Link {
+fn faulty_link() -> Link {
     Link::new()
         .rate_bits(20_000_000)
         .queue_bytes(50_000)
@@ -81,9 +78,9 @@ struct Run {
 
 /// Starts a transfer of 3 MB each way, and stops while the connection is still open.
 fn run(seed: u64, congestion: Congestion, is_traced: bool) -> Run {
-    let mut pair = Pair::new(seed, rough());
-    let (client, server) = (Memory::default(), Memory::default());
-    let config = |memory: &Memory| {
+    let mut pair = Pair::new(seed, faulty_link());
+    let (client, server) = (SharedBuffer::default(), SharedBuffer::default());
+    let config = |memory: &SharedBuffer| {
         let config = Config::default().with_congestion(congestion.clone());
         if is_traced {
             config.with_traces(memory.traces())
@@ -111,7 +108,7 @@ fn run(seed: u64, congestion: Congestion, is_traced: bool) -> Run {
 
 /// The state of a sent packet according to the trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Lot {
+enum PacketState {
     Outstanding,
     Acked,
     Lost,
@@ -128,36 +125,50 @@ fn number(record: &Value) -> Option<u64> {
 }
 
 /// Returns the size and final state of each sent packet, and checks each state transition.
-fn lots(records: &[Value]) -> BTreeMap<u64, (u64, Lot)> {
-    let mut lots = BTreeMap::new();
+fn packet_states(records: &[Value]) -> BTreeMap<u64, (u64, PacketState)> {
+    let mut packet_states = BTreeMap::new();
     for record in records {
         let numbers = || record["data"]["packet_numbers"].as_array().unwrap().iter();
-        let mut turn = |number: u64, from: Lot, to: Lot| {
-            let (_, lot) = lots.get_mut(&number).expect("it was sent before");
-            assert_eq!(*lot, from, "packet {number} at {}", record["time"]);
-            *lot = to;
+        let mut transition = |number: u64, from: PacketState, to: PacketState| {
+            let (_, state) = packet_states.get_mut(&number).expect("it was sent before");
+            assert_eq!(*state, from, "packet {number} at {}", record["time"]);
+            *state = to;
         };
         match record["name"].as_str() {
             Some("transport:packet_sent") => {
                 let size = record["data"]["raw"]["length"].as_u64().unwrap();
                 if let Some(number) = number(record) {
-                    let before = lots.insert(number, (size, Lot::Outstanding));
+                    let before = packet_states.insert(number, (size, PacketState::Outstanding));
                     assert_eq!(before, None, "packet {number} is sent once");
                 }
             }
-            Some("transport:packets_acked") => {
-                numbers().for_each(|it| turn(it.as_u64().unwrap(), Lot::Outstanding, Lot::Acked))
-            }
+            Some("transport:packets_acked") => numbers().for_each(|it| {
+                transition(
+                    it.as_u64().unwrap(),
+                    PacketState::Outstanding,
+                    PacketState::Acked,
+                )
+            }),
             Some("aqueduct:packets_spurious") => {
-                numbers().for_each(|it| turn(it.as_u64().unwrap(), Lot::Lost, Lot::Spurious));
+                numbers().for_each(|it| {
+                    transition(
+                        it.as_u64().unwrap(),
+                        PacketState::Lost,
+                        PacketState::Spurious,
+                    )
+                });
             }
             Some("recovery:packet_lost") => {
-                turn(number(record).unwrap(), Lot::Outstanding, Lot::Lost);
+                transition(
+                    number(record).unwrap(),
+                    PacketState::Outstanding,
+                    PacketState::Lost,
+                );
             }
             _ => {}
         }
     }
-    lots
+    packet_states
 }
 
 #[test]
@@ -167,29 +178,36 @@ fn trace_matches_connection_counters() {
             let run = run(seed, congestion.clone(), true);
             for (text, info) in [(&run.client, &run.infos[0]), (&run.server, &run.infos[1])] {
                 println!("seed {seed}, {congestion:?}");
-                agrees(&records(text), info);
+                assert_matches_info(&records(text), info);
             }
         }
     }
 }
 
-fn agrees(records: &[Value], info: &Info) {
-    let lots = lots(records);
-    let count = |wanted: &[Lot]| {
-        let of = lots.values().filter(|(_, lot)| wanted.contains(lot));
+fn assert_matches_info(records: &[Value], info: &Info) {
+    let packet_states = packet_states(records);
+    let count = |wanted: &[PacketState]| {
+        let of = packet_states
+            .values()
+            .filter(|(_, state)| wanted.contains(state));
         of.fold((0, 0), |(packets, bytes), (size, _)| {
             (packets + 1, bytes + size)
         })
     };
-    let every = [Lot::Outstanding, Lot::Acked, Lot::Lost, Lot::Spurious];
+    let every = [
+        PacketState::Outstanding,
+        PacketState::Acked,
+        PacketState::Lost,
+        PacketState::Spurious,
+    ];
     assert_eq!(count(&every).0, info.packets_sent);
-    assert_eq!(count(&[Lot::Acked]).0, info.packets_acked);
-    let lost = count(&[Lot::Lost, Lot::Spurious]);
+    assert_eq!(count(&[PacketState::Acked]).0, info.packets_acked);
+    let lost = count(&[PacketState::Lost, PacketState::Spurious]);
     assert_eq!(lost, (info.packets_lost, info.bytes_lost));
-    let spurious = count(&[Lot::Spurious]);
+    let spurious = count(&[PacketState::Spurious]);
     assert_eq!(spurious, (info.packets_spurious, info.bytes_spurious));
-    let flying = (info.packets_in_flight, info.bytes_in_flight);
-    assert_eq!(count(&[Lot::Outstanding]), flying);
+    let in_flight = (info.packets_in_flight, info.bytes_in_flight);
+    assert_eq!(count(&[PacketState::Outstanding]), in_flight);
 
     let received = named(records, "transport:packet_received");
     let received = received.filter(|it| number(it).is_some()).count() as u64;
@@ -204,8 +222,8 @@ fn agrees(records: &[Value], info: &Info) {
     let repeated = repeated.filter(|it| it["data"]["retransmission"] == true);
     assert_eq!(repeated.count() as u64, info.packets_retransmitted);
     let last = |field: &str| {
-        let told = named(records, "recovery:metrics_updated");
-        told.filter_map(|it| it["data"][field].as_u64()).last()
+        let updates = named(records, "recovery:metrics_updated");
+        updates.filter_map(|it| it["data"][field].as_u64()).last()
     };
     assert_eq!(last("congestion_window"), Some(info.cwnd));
     assert_eq!(last("bytes_in_flight"), Some(info.bytes_in_flight));
@@ -250,7 +268,7 @@ fn trace_output_error_does_not_affect_connection() {
         }
     }
     let upload = |config: Config| {
-        let mut pair = Pair::new(9, rough());
+        let mut pair = Pair::new(9, faulty_link());
         pair.listen(apps::Transfer::sink);
         let app = apps::Transfer::send(300_000);
         let key = pair.sim.connect(pair.client, pair.server, config, app);
@@ -259,8 +277,8 @@ fn trace_output_error_does_not_affect_connection() {
         pair.sim.trace().hash()
     };
     let plain = upload(Config::default());
-    for room in [0, 100_000] {
-        let traces = Traces::new(move |_| Ok(Some(Box::new(Full(room)))));
+    for capacity in [0, 100_000] {
+        let traces = Traces::new(move |_| Ok(Some(Box::new(Full(capacity)))));
         assert_eq!(upload(Config::default().with_traces(traces)), plain);
     }
     let refused = Traces::new(|_| Err(io::ErrorKind::PermissionDenied.into()));
@@ -272,7 +290,7 @@ fn trace_output_error_does_not_affect_connection() {
 /// Checks the order of the main events, from the handshake to the close.
 #[test]
 fn trace_events_are_in_chronological_order() {
-    let memory = Memory::default();
+    let memory = SharedBuffer::default();
     let mut pair = Pair::new(3, Link::new().delay(ms(10)).loss(Loss::EveryNth(30)));
     pair.listen(apps::Transfer::sink);
     let config = Config::default().with_traces(memory.traces());
@@ -281,7 +299,7 @@ fn trace_events_are_in_chronological_order() {
     pair.run_to_close(key, secs(30));
     drop(pair);
     let records = records(&memory.take());
-    header_is_complete(&records[0]);
+    assert_header_complete(&records[0]);
 
     let events = &records[1..];
     let times = events.iter().map(|record| record["time"].as_f64().unwrap());
@@ -320,13 +338,13 @@ fn trace_events_are_in_chronological_order() {
     let cause = before
         .clone()
         .find(|it| it["name"] == "transport:packet_received");
-    let cause = cause.expect("an acknowledgement overtook it");
+    let cause = cause.expect("an ACK precedes the loss");
     assert_eq!(cause["time"], events[first_loss]["time"]);
 }
 
 /// Checks the fields that draft-ietf-quic-qlog-main-schema requires in "QlogFileSeq", "TraceSeq"
 /// and "CommonFields".
-fn header_is_complete(header: &Value) {
+fn assert_header_complete(header: &Value) {
     assert_eq!(header["qlog_version"], "0.3");
     assert_eq!(header["qlog_format"], "JSON-SEQ");
     let trace = &header["trace"];
@@ -352,7 +370,7 @@ fn every_event_has_required_qlog_fields() {
             }
             "connectivity:connection_state_updated" => assert!(data["new"].is_string()),
             "connectivity:mtu_updated" => assert!(data["new"].is_u64()),
-            "transport:packet_sent" | "transport:packet_received" => packet_is_complete(data),
+            "transport:packet_sent" | "transport:packet_received" => assert_packet_complete(data),
             "transport:packets_acked" => {
                 assert!(!data["packet_numbers"].as_array().unwrap().is_empty());
             }
@@ -374,7 +392,7 @@ fn every_event_has_required_qlog_fields() {
     assert!(each < 1_000.0, "docs/TRACES.md says what a packet costs");
 }
 
-fn packet_is_complete(data: &Value) {
+fn assert_packet_complete(data: &Value) {
     let kinds = ["initial", "handshake", "0RTT", "1RTT", "stateless_reset"];
     assert!(kinds.contains(&data["header"]["packet_type"].as_str().unwrap()));
     assert!(data["raw"]["length"].is_u64());
@@ -394,7 +412,7 @@ fn packet_is_complete(data: &Value) {
             "max_data" => assert!(frame["maximum"].is_u64()),
             "ping" | "connection_close" => {}
             "path_challenge" | "path_response" => assert!(frame["data"].is_string()),
-            other => panic!("no frame of qlog: {other}"),
+            other => panic!("unknown qlog frame type: {other}"),
         }
     }
 }
@@ -402,8 +420,8 @@ fn packet_is_complete(data: &Value) {
 /// A trace is finished when its connection closes, so that long runs do not accumulate open files.
 #[test]
 fn trace_is_complete_when_connection_closes() {
-    let memory = Memory::default();
-    let mut pair = Pair::new(5, rough());
+    let memory = SharedBuffer::default();
+    let mut pair = Pair::new(5, faulty_link());
     pair.listen(apps::Transfer::sink);
     let config = Config::default().with_traces(memory.traces());
     let app = apps::Transfer::send(10_000);
@@ -430,7 +448,7 @@ fn every_received_packet_matches_sent_packet() {
 #[test]
 fn traced_fec_events_match_counters() {
     let mut pair = Pair::new(1, Link::new().delay(ms(20)).loss(Loss::random(0.05)));
-    let memory = Memory::default();
+    let memory = SharedBuffer::default();
     pair.sim.listen(pair.server, Config::default(), || {
         apps::Responder::new(200, 5_000)
     });

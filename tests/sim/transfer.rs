@@ -168,19 +168,21 @@ fn tiny_round_trips_work() {
 #[test]
 fn rtt_of_weeks_does_not_overflow_timers() {
     // With an RTT of eight weeks, all timers must scale without overflowing.
-    let way = secs(8 * 7 * 24 * 3_600 / 2);
+    let one_way_delay = secs(8 * 7 * 24 * 3_600 / 2);
     let mut pair = Pair::new(12, Link::new().delay(ms(1)));
-    let patient = || Config::default().with_user_timeout(None);
+    let no_user_timeout = || Config::default().with_user_timeout(None);
     pair.sim
-        .listen(pair.server, patient(), apps::Transfer::sink);
+        .listen(pair.server, no_user_timeout(), apps::Transfer::sink);
     let app = apps::Transfer::send(10_000);
-    let key = pair.sim.connect(pair.client, pair.server, patient(), app);
+    let key = pair
+        .sim
+        .connect(pair.client, pair.server, no_user_timeout(), app);
     assert!(
         pair.sim
             .run_until(ms(5), |sim| sim.report(key).opened_at.is_some())
     );
     pair.sim
-        .link(pair.client, pair.server, Link::new().delay(way));
-    pair.run_to_close(key, way * 200);
+        .link(pair.client, pair.server, Link::new().delay(one_way_delay));
+    pair.run_to_close(key, one_way_delay * 200);
     assert!(pair.sim.is_delivered(key));
 }

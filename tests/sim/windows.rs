@@ -30,8 +30,8 @@ fn share_of_link(pair: &mut Pair, bits: u64, time: Duration) -> u64 {
     let before = pair.sim.bytes_delivered();
     pair.sim.run_for(time / 2);
     let got = pair.sim.bytes_delivered() - before;
-    let could = bits / 8 * u64::try_from((time / 2).as_millis()).expect("short") / 1_000;
-    got * 1_000 / could
+    let capacity = bits / 8 * u64::try_from((time / 2).as_millis()).expect("short") / 1_000;
+    got * 1_000 / capacity
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn upload_to(pair: &mut Pair, reader: Transfer) -> ConnectionKey {
 }
 
 /// Returns the receiver's peak memory use during `time`, sampled every 10 ms.
-fn most_held(pair: &mut Pair, key: ConnectionKey, time: Duration) -> usize {
+fn peak_memory(pair: &mut Pair, key: ConnectionKey, time: Duration) -> usize {
     let mut most = 0;
     let end = pair.sim.now() + time;
     while pair.sim.now() < end {
@@ -97,9 +97,12 @@ fn receive_window_does_not_grow_for_slow_reader() {
         &mut pair,
         Transfer::sink().reads_of(12_500).reads_every(ms(10)),
     );
-    let most = most_held(&mut pair, key, secs(10));
+    let most = peak_memory(&mut pair, key, secs(10));
     println!("a reader of 10 Mbit/s on 100 Mbit/s: {most} bytes held at most");
-    assert!(pair.sim.bytes_delivered() > 9 * 1_250_000, "he is served");
+    assert!(
+        pair.sim.bytes_delivered() > 9 * 1_250_000,
+        "the reader keeps its rate"
+    );
     assert!(most <= (256 + 40) << 10, "{most}");
 }
 
@@ -115,7 +118,7 @@ fn stalled_reader_fills_link_after_resuming() {
         let config = Config::default().with_congestion(congestion.clone());
         let app = Transfer::send(1 << 40).label(4);
         let key = pair.sim.connect(pair.client, pair.server, config, app);
-        let most = most_held(&mut pair, key, secs(20));
+        let most = peak_memory(&mut pair, key, secs(20));
         assert!(most <= (256 + 40) << 10, "{most} bytes while nobody reads");
         pair.sim.run_for(secs(4));
         let before = pair.sim.bytes_delivered();
@@ -182,7 +185,7 @@ fn idle_connection_frees_buffers_and_regains_speed() {
         pair.sim.run_for(secs(5));
         for key in [key, pair.peer(key)] {
             let held = pair.sim.connection(key).expect("open").memory();
-            assert!(held < 4_096, "{held} bytes at rest");
+            assert!(held < 4_096, "{held} bytes while idle");
         }
     }
 }
@@ -247,13 +250,13 @@ fn unread_connections_are_evicted_for_new_client() {
     assert!(sim.run_until(secs(60), |sim| sim.is_closed(key)));
     println!("served in {:?}", sim.now() - begin);
     assert!(sim.is_delivered(key));
-    let told = CloseReason::Reset(ResetCode::RESOURCES);
-    let given_up = idle
+    let eviction = CloseReason::Reset(ResetCode::RESOURCES);
+    let evicted = idle
         .iter()
-        .filter(|key| sim.report(**key).failure.as_ref() == Some(&told))
+        .filter(|key| sim.report(**key).failure.as_ref() == Some(&eviction))
         .count();
-    println!("{given_up} of 20 given up");
-    assert!((1..20).contains(&given_up), "{given_up}");
+    println!("{evicted} of 20 evicted");
+    assert!((1..20).contains(&evicted), "{evicted}");
 }
 
 /// Unread datagrams do not make a connection eligible for eviction, so they must not be able to
@@ -316,6 +319,32 @@ fn bursts_respect_configured_segment_limit() {
         let longest = bursts.borrow().2;
         println!("{congestion:?}: {longest} of {most}");
         assert!(longest <= most, "{congestion:?}: {longest} of {most}");
-        assert!(longest >= 2, "{congestion:?}: nothing left together");
+        assert!(longest >= 2, "{congestion:?}: no burst was sent");
     }
+}
+
+/// No burst exceeds the initial window, including the first burst after an idle period.
+#[test]
+fn bursts_stay_small_after_idle_period() {
+    let mut pair = Pair::new(2, Link::new().delay(ms(50)));
+    let bursts = Rc::new(RefCell::new(Vec::<(aqueduct::time::Time, usize)>::new()));
+    let seen = Rc::clone(&bursts);
+    pair.sim.filter(pair.client, pair.server, move |passing| {
+        let mut bursts = seen.borrow_mut();
+        match bursts.last_mut().filter(|(at, _)| *at == passing.now) {
+            Some((_, bytes)) => *bytes += passing.bytes.len(),
+            None => bursts.push((passing.now, passing.bytes.len())),
+        }
+        Fate::Pass
+    });
+    pair.listen(|| Transfer::sink().ending(Ending::Stay));
+    let key = pair.connect(|_: &mut Io<'_>| {});
+    pair.sim.run_for(secs(1));
+    for _ in 0..3 {
+        pair.sim.with(key, |io| io.write(&vec![1; 300_000]));
+        pair.sim.run_for(secs(20));
+    }
+    let largest = bursts.borrow().iter().map(|(_, bytes)| *bytes).max();
+    println!("largest burst {largest:?} bytes");
+    assert!(largest <= Some(10 * 1_472 + 1_472), "{largest:?}");
 }

@@ -16,7 +16,7 @@ use std::thread::JoinHandle;
 use mio::{Poll, Token, Waker};
 
 pub use faults::{Cuts, Impairments};
-use worker::{Worker, bind, loopback_like};
+use worker::{Worker, bind, loopback_address};
 
 const WAKER: Token = Token(1);
 
@@ -45,7 +45,7 @@ impl Relay {
     ///
     /// If a socket or the relay's thread cannot be created.
     pub fn spawn(target: SocketAddr, impairments: Impairments, cuts: Cuts) -> io::Result<Relay> {
-        let front = bind(loopback_like(target))?;
+        let front = bind(loopback_address(target))?;
         let local_addr = front.local_addr()?;
         let poll = Poll::new()?;
         let waker = Waker::new(poll.registry(), WAKER)?;

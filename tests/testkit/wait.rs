@@ -9,7 +9,7 @@ use std::time::Duration;
 /// A test case that runs longer than this is considered hung, and fails.
 const WATCHDOG: Duration = Duration::from_secs(60);
 /// How many times a condition is polled. At 1 ms apart, this takes ten seconds.
-const LOOKS_MAX: usize = 10_000;
+const POLLS_MAX: usize = 10_000;
 
 /// Returns the loopback addresses that this machine supports.
 pub fn loopbacks() -> Vec<IpAddr> {
@@ -47,12 +47,12 @@ pub fn watched(case: impl FnOnce() + Send + 'static) {
 /// call can wait for the condition.
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let (_never, silence) = mpsc::channel::<()>();
-    for _ in 0..LOOKS_MAX {
+    let (_never, timer) = mpsc::channel::<()>();
+    for _ in 0..POLLS_MAX {
         if holds() {
             return;
         }
-        let _ = silence.recv_timeout(Duration::from_millis(1));
+        let _ = timer.recv_timeout(Duration::from_millis(1));
     }
     panic!("did not happen within ten seconds: {what}");
 }

@@ -67,7 +67,7 @@ fn no_code_is_unsafe_unfinished_or_ignored() {
     let mut found = Vec::new();
     for source in files("", ".rs") {
         let mut patterns = vec!["#[ignore]", "todo!", "unimplemented!", "dbg!"];
-        if !UNSAFE.iter().any(|place| source.name.starts_with(place)) {
+        if !UNSAFE.iter().any(|prefix| source.name.starts_with(prefix)) {
             patterns.push("unsafe");
         }
         found.extend(source.find_code(&patterns));

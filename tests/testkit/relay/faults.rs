@@ -32,24 +32,24 @@ pub struct Impairments {
 
 /// The faults drawn for one datagram.
 #[derive(Debug, PartialEq)]
-pub(super) struct Fate {
+pub(super) struct Faults {
     pub(super) lost: bool,
     pub(super) twice: bool,
     pub(super) flipped_bit: Option<u64>,
     pub(super) extra: Duration,
 }
 
-impl Fate {
+impl Faults {
     /// Draws the faults. It always consumes the same amount of randomness, so changing one
     /// probability does not affect the other faults.
-    pub(super) fn draw(random: &mut Random, impairments: &Impairments) -> Fate {
+    pub(super) fn draw(random: &mut Random, impairments: &Impairments) -> Faults {
         let lost = random.fraction() < impairments.loss;
         let twice = random.fraction() < impairments.duplicate;
         let corrupt = random.fraction() < impairments.corrupt;
         let late = random.fraction() < impairments.reorder;
         let position = random.next();
         let extra = REORDER_MAX.mul_f64(1.0 - random.fraction());
-        Fate {
+        Faults {
             lost,
             twice,
             flipped_bit: corrupt.then_some(position),
@@ -82,7 +82,7 @@ impl Cuts {
 
     /// Drops the traffic of one direction.
     pub fn one_way(&self, from: &[SocketAddr], to: &[SocketAddr]) {
-        let mut cuts = self.0.lock().expect("no holder panics");
+        let mut cuts = self.0.lock().expect("the lock is not poisoned");
         for a in from {
             cuts.extend(to.iter().map(|b| (*a, *b)));
         }
@@ -90,10 +90,13 @@ impl Cuts {
 
     /// Removes all partitions.
     pub fn heal(&self) {
-        self.0.lock().expect("no holder panics").clear();
+        self.0.lock().expect("the lock is not poisoned").clear();
     }
 
     pub(super) fn is_cut(&self, a: SocketAddr, b: SocketAddr) -> bool {
-        self.0.lock().expect("no holder panics").contains(&(a, b))
+        self.0
+            .lock()
+            .expect("the lock is not poisoned")
+            .contains(&(a, b))
     }
 }

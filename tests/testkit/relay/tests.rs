@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, UdpSocket as StdSocket};
 use std::time::Duration;
 
-use super::faults::{Fate, flip};
+use super::faults::{Faults, flip};
 use super::worker::now;
 use super::*;
 use crate::random::Random;
@@ -84,16 +84,16 @@ fn faults_are_reproducible_and_independent() {
         corrupt: 0.5,
         ..lossy
     };
-    let fates = |impairments: &Impairments| {
+    let draws = |impairments: &Impairments| {
         let mut random = Random::stream(impairments.seed, 0);
         (0..20_000)
-            .map(|_| Fate::draw(&mut random, impairments))
+            .map(|_| Faults::draw(&mut random, impairments))
             .collect::<Vec<_>>()
     };
-    assert_eq!(fates(&lossy), fates(&lossy));
-    let lost = |fates: Vec<Fate>| fates.iter().map(|fate| fate.lost).collect::<Vec<_>>();
-    assert_eq!(lost(fates(&lossy)), lost(fates(&worse)));
-    let losses = lost(fates(&lossy)).iter().filter(|lost| **lost).count();
+    assert_eq!(draws(&lossy), draws(&lossy));
+    let lost = |draws: Vec<Faults>| draws.iter().map(|faults| faults.lost).collect::<Vec<_>>();
+    assert_eq!(lost(draws(&lossy)), lost(draws(&worse)));
+    let losses = lost(draws(&lossy)).iter().filter(|lost| **lost).count();
     assert!(
         (900..1_100).contains(&losses),
         "{losses} of 20000 lost at 5 %"

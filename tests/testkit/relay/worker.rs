@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 
-use super::faults::{Fate, Impairments, flip};
+use super::faults::{Faults, Impairments, flip};
 use super::{Shared, WAKER};
 use crate::random::Random;
 
 /// The maximum number of clients. A new client then replaces the least recently active one.
 const CLIENTS_MAX: usize = 1_024;
 /// The maximum number of delayed datagrams. Further ones are dropped.
-const HELD_MAX: usize = 65_536;
+const DELAYED_MAX: usize = 65_536;
 /// The maximum number of datagrams read from one socket before the other sockets are served.
-const TURN_MAX: usize = 64;
+const READ_BATCH_MAX: usize = 64;
 /// The requested socket buffer size, large enough that bursts cause no unintended loss.
 const SOCKET_BUFFER: usize = 4 << 20;
 /// Larger than any UDP payload.
@@ -45,8 +45,8 @@ pub(super) struct Worker {
     by_address: BTreeMap<SocketAddr, usize>,
     clients_seen: u64,
     ready: BTreeSet<Token>,
-    held: BinaryHeap<Reverse<Held>>,
-    held_ever: u64,
+    delayed: BinaryHeap<Reverse<Delayed>>,
+    next_order: u64,
     /// When the rate limit next allows a datagram toward the clients (0) and the target (1).
     free_at: [Instant; 2],
 }
@@ -56,20 +56,20 @@ struct Client {
     socket: Rc<UdpSocket>,
     to_target: Random,
     to_client: Random,
-    last_heard: Instant,
+    last_active: Instant,
 }
 
 /// A delayed datagram, ordered by its due time and then by arrival.
-struct Held {
+struct Delayed {
     due: Instant,
     order: u64,
-    exit: Exit,
+    destination: Destination,
     datagram: Vec<u8>,
 }
 
 /// The destination of a forwarded datagram.
 #[derive(Clone)]
-enum Exit {
+enum Destination {
     ToTarget(Rc<UdpSocket>),
     ToClient(SocketAddr),
 }
@@ -94,8 +94,8 @@ impl Worker {
             by_address: BTreeMap::new(),
             clients_seen: 0,
             ready: BTreeSet::new(),
-            held: BinaryHeap::new(),
-            held_ever: 0,
+            delayed: BinaryHeap::new(),
+            next_order: 0,
             free_at: [now(); 2],
         })
     }
@@ -123,7 +123,7 @@ impl Worker {
 
     fn rebind(&mut self) -> io::Result<()> {
         for (index, client) in self.clients.iter_mut().enumerate() {
-            let mut socket = bind(loopback_like(self.target))?;
+            let mut socket = bind(loopback_address(self.target))?;
             socket.connect(self.target)?;
             let token = Token(index + FIRST_CLIENT);
             self.poll
@@ -139,18 +139,18 @@ impl Worker {
         if !self.ready.is_empty() {
             return Some(Duration::ZERO);
         }
-        let Reverse(next) = self.held.peek()?;
+        let Reverse(next) = self.delayed.peek()?;
         Some(next.due.saturating_duration_since(now))
     }
 
     fn release(&mut self, now: Instant) {
         while self
-            .held
+            .delayed
             .peek()
             .is_some_and(|Reverse(next)| next.due <= now)
         {
-            if let Some(Reverse(held)) = self.held.pop() {
-                self.send(&held.exit, &held.datagram);
+            if let Some(Reverse(delayed)) = self.delayed.pop() {
+                self.send(&delayed.destination, &delayed.datagram);
             }
         }
     }
@@ -162,7 +162,7 @@ impl Worker {
             WAKER => return Ok(false),
             Token(other) => Some(other - FIRST_CLIENT),
         };
-        for _ in 0..TURN_MAX {
+        for _ in 0..READ_BATCH_MAX {
             let taken = match client {
                 None => self.front.recv_from(buffer),
                 Some(index) => {
@@ -180,7 +180,7 @@ impl Worker {
                         None => self.client(address)?,
                         Some(index) => index,
                     };
-                    self.carry(index, client.is_none(), &mut buffer[..length]);
+                    self.impair_and_forward(index, client.is_none(), &mut buffer[..length]);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 // Ignore errors such as ICMP port unreachable, which only concern the endpoints.
@@ -228,36 +228,36 @@ impl Worker {
             .clients
             .iter()
             .enumerate()
-            .min_by_key(|(_, client)| client.last_heard);
+            .min_by_key(|(_, client)| client.last_active);
         silent.map_or(0, |(index, _)| index)
     }
 
     /// Draws the faults for one datagram, and drops, delays or forwards it accordingly.
-    fn carry(&mut self, index: usize, to_target: bool, datagram: &mut [u8]) {
+    fn impair_and_forward(&mut self, index: usize, to_target: bool, datagram: &mut [u8]) {
         let now = now();
         let client = &mut self.clients[index];
-        client.last_heard = now;
-        let (random, exit) = if to_target {
+        client.last_active = now;
+        let (random, destination) = if to_target {
             (
                 &mut client.to_target,
-                Exit::ToTarget(Rc::clone(&client.socket)),
+                Destination::ToTarget(Rc::clone(&client.socket)),
             )
         } else {
-            (&mut client.to_client, Exit::ToClient(client.address))
+            (&mut client.to_client, Destination::ToClient(client.address))
         };
-        let fate = Fate::draw(random, &self.impairments);
+        let faults = Faults::draw(random, &self.impairments);
         let (from, to) = match to_target {
             true => (client.address, self.target),
             false => (self.target, client.address),
         };
-        if fate.lost || self.shared.is_cut.load(Relaxed) || self.shared.cuts.is_cut(from, to) {
+        if faults.lost || self.shared.is_cut.load(Relaxed) || self.shared.cuts.is_cut(from, to) {
             return count(&self.shared.lost);
         }
-        if let Some(position) = fate.flipped_bit {
+        if let Some(position) = faults.flipped_bit {
             flip(datagram, position);
             count(&self.shared.corrupted);
         }
-        if fate.extra > Duration::ZERO {
+        if faults.extra > Duration::ZERO {
             count(&self.shared.reordered);
         }
         let mut delay = self.impairments.delay;
@@ -267,34 +267,40 @@ impl Worker {
             *free_at = now.max(*free_at) + sending;
             delay += *free_at - now;
         }
-        if fate.twice {
+        if faults.twice {
             count(&self.shared.duplicated);
-            self.forward(exit.clone(), datagram, now, delay);
+            self.forward(destination.clone(), datagram, now, delay);
         }
-        self.forward(exit, datagram, now, delay + fate.extra);
+        self.forward(destination, datagram, now, delay + faults.extra);
     }
 
-    fn forward(&mut self, exit: Exit, datagram: &[u8], now: Instant, delay: Duration) {
+    fn forward(
+        &mut self,
+        destination: Destination,
+        datagram: &[u8],
+        now: Instant,
+        delay: Duration,
+    ) {
         if delay == Duration::ZERO {
-            return self.send(&exit, datagram);
+            return self.send(&destination, datagram);
         }
-        if self.held.len() >= HELD_MAX {
+        if self.delayed.len() >= DELAYED_MAX {
             return count(&self.shared.overflowed);
         }
-        let (due, order) = (now + delay, self.held_ever);
-        self.held_ever += 1;
-        self.held.push(Reverse(Held {
+        let (due, order) = (now + delay, self.next_order);
+        self.next_order += 1;
+        self.delayed.push(Reverse(Delayed {
             due,
             order,
-            exit,
+            destination,
             datagram: datagram.to_vec(),
         }));
     }
 
-    fn send(&self, exit: &Exit, datagram: &[u8]) {
-        let sent = match exit {
-            Exit::ToTarget(socket) => socket.send(datagram),
-            Exit::ToClient(address) => self.front.send_to(datagram, *address),
+    fn send(&self, destination: &Destination, datagram: &[u8]) {
+        let sent = match destination {
+            Destination::ToTarget(socket) => socket.send(datagram),
+            Destination::ToClient(address) => self.front.send_to(datagram, *address),
         };
         // If the socket buffer is full, drop the datagram as a router would.
         count(if sent.is_ok() {
@@ -307,33 +313,33 @@ impl Worker {
 
 impl Client {
     fn new(address: SocketAddr, target: SocketAddr, seed: u64, number: u64) -> io::Result<Client> {
-        let socket = bind(loopback_like(target))?;
+        let socket = bind(loopback_address(target))?;
         socket.connect(target)?;
         Ok(Client {
             address,
             socket: Rc::new(socket),
             to_target: Random::stream(seed, number * 2),
             to_client: Random::stream(seed, number * 2 + 1),
-            last_heard: now(),
+            last_active: now(),
         })
     }
 }
 
-impl PartialEq for Held {
+impl PartialEq for Delayed {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Held {}
+impl Eq for Delayed {}
 
-impl PartialOrd for Held {
+impl PartialOrd for Delayed {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Held {
+impl Ord for Delayed {
     fn cmp(&self, other: &Self) -> Ordering {
         (self.due, self.order).cmp(&(other.due, other.order))
     }
@@ -348,7 +354,7 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// Returns the loopback address of `target`'s family, with port 0.
-pub(super) fn loopback_like(target: SocketAddr) -> SocketAddr {
+pub(super) fn loopback_address(target: SocketAddr) -> SocketAddr {
     match target {
         SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::LOCALHOST, 0).into(),

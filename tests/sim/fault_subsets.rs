@@ -20,16 +20,16 @@ fn short_connection(fate: impl Fn(u64) -> Fate + Clone + 'static) -> Sim {
             fate(count.get() - 1)
         });
     }
-    let patient = || {
+    let long_timeouts = || {
         Config::default()
             .with_connect_timeout(secs(10_000))
             .with_user_timeout(None)
     };
-    sim.listen(server, patient(), || {
+    sim.listen(server, long_timeouts(), || {
         Transfer::send(100).label(2).expecting(1)
     });
     let app = Transfer::send(1_024).label(1).expecting(2);
-    let key = sim.connect(client, server, patient(), app);
+    let key = sim.connect(client, server, long_timeouts(), app);
     let is_over = sim.run_until(secs(10_000), |sim| {
         sim.is_closed(key) && sim.peer(key).is_some_and(|peer| sim.is_closed(peer))
     });
@@ -40,7 +40,7 @@ fn short_connection(fate: impl Fn(u64) -> Fate + Clone + 'static) -> Sim {
         && sim.report(key).failure.is_none()
         && sim.accepted(server).len() == 1;
     if !delivered {
-        sim.fail("the connection did not come through");
+        sim.fail("the connection did not deliver its data");
     }
     sim
 }
@@ -77,9 +77,9 @@ fn connection_survives_any_subset_of_early_duplicates() {
 
 #[test]
 fn connection_survives_mixed_losses_and_duplicates() {
-    for word in 0..3_u64.pow(6) {
+    for pattern in 0..3_u64.pow(6) {
         short_connection(
-            move |n| match (n < 6).then(|| word / 3_u64.pow(n as u32) % 3) {
+            move |n| match (n < 6).then(|| pattern / 3_u64.pow(n as u32) % 3) {
                 Some(1) => Fate::Drop,
                 Some(2) => Fate::Copies(1),
                 _ => Fate::Pass,

@@ -1,8 +1,8 @@
-//! Checks that the test harness in `support` produces and measures the configured rates and delays.
+//! Checks that the test harness in `harness` produces and measures the configured rates and delays.
 
 use aqueduct::congestion::Congestion;
 
-use crate::support::{FlowPlan, Lab, drop_tail, jain, mbit, ms, secs};
+use crate::harness::{FlowPlan, Testbed, drop_tail, jain, mbit, ms, secs};
 
 #[test]
 fn jain_index_matches_known_values() {
@@ -13,12 +13,12 @@ fn jain_index_matches_known_values() {
 
 #[test]
 fn a_single_flow_fills_the_bottleneck_and_is_metered() {
-    let mut lab = Lab::new(1, drop_tail(mbit(20), ms(40), 1.0));
-    let flow = lab.start(FlowPlan::new(Congestion::NewReno, ms(40)));
-    lab.run_for(secs(10));
-    let mark = lab.mark();
-    lab.run_for(secs(10));
-    let (goodput, meter) = (lab.goodput(flow, &mark), lab.meter());
+    let mut testbed = Testbed::new(1, drop_tail(mbit(20), ms(40), 1.0));
+    let flow = testbed.start(FlowPlan::new(Congestion::NewReno, ms(40)));
+    testbed.run_for(secs(10));
+    let mark = testbed.mark();
+    testbed.run_for(secs(10));
+    let (goodput, meter) = (testbed.goodput(flow, &mark), testbed.meter());
     println!(
         "{goodput:.0} bit/s, {:.3} used, {:?} mean",
         meter.utilisation(),
@@ -32,10 +32,10 @@ fn a_single_flow_fills_the_bottleneck_and_is_metered() {
         meter.longest_delay() <= ms(40),
         "a queue of one BDP is drained in one round trip"
     );
-    let rtts: Vec<_> = lab
+    let rtts: Vec<_> = testbed
         .series_by_rtt(flow, secs(1))
         .iter()
-        .map(|look| look.srtt)
+        .map(|snapshot| snapshot.srtt)
         .collect();
     assert!(
         rtts.iter().all(|rtt| *rtt >= ms(40) && *rtt <= ms(90)),
@@ -45,18 +45,18 @@ fn a_single_flow_fills_the_bottleneck_and_is_metered() {
 
 #[test]
 fn flows_with_different_rtts_share_one_queue() {
-    let mut lab = Lab::new(2, drop_tail(mbit(10), ms(40), 1.0));
-    let near = lab.start(FlowPlan::new(Congestion::NewReno, ms(10)));
-    let far = lab.start(FlowPlan::new(Congestion::NewReno, ms(80)));
-    lab.run_for(secs(20));
-    let mark = lab.mark();
-    lab.run_for(secs(20));
-    let [near_rtt, far_rtt] = [near, far].map(|flow| lab.look(flow).srtt);
-    let apart = far_rtt.saturating_sub(near_rtt);
+    let mut testbed = Testbed::new(2, drop_tail(mbit(10), ms(40), 1.0));
+    let low_rtt_flow = testbed.start(FlowPlan::new(Congestion::NewReno, ms(10)));
+    let high_rtt_flow = testbed.start(FlowPlan::new(Congestion::NewReno, ms(80)));
+    testbed.run_for(secs(20));
+    let mark = testbed.mark();
+    testbed.run_for(secs(20));
+    let [near_rtt, far_rtt] = [low_rtt_flow, high_rtt_flow].map(|flow| testbed.snapshot(flow).srtt);
+    let difference = far_rtt.saturating_sub(near_rtt);
     assert!(
-        apart > ms(40) && apart < ms(110),
+        difference > ms(40) && difference < ms(110),
         "{near_rtt:?} {far_rtt:?}"
     );
-    let sum: f64 = lab.goodputs(&mark).iter().sum();
+    let sum: f64 = testbed.goodputs(&mark).iter().sum();
     assert!(sum > 8.5e6 && sum < 10e6, "{sum}");
 }

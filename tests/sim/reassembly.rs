@@ -12,9 +12,9 @@ fn orders(count: usize) -> Vec<Vec<usize>> {
     }
     let mut all = Vec::new();
     for order in orders(count - 1) {
-        for place in 0..count {
+        for position in 0..count {
             let mut longer = order.clone();
-            longer.insert(place, count - 1);
+            longer.insert(position, count - 1);
             all.push(longer);
         }
     }
@@ -23,17 +23,17 @@ fn orders(count: usize) -> Vec<Vec<usize>> {
 
 /// Delivers 100-byte segments in `order`, and returns the number of packets sent in response.
 /// Segment 5 is a FIN without data.
-fn arrive(order: &[usize]) -> usize {
+fn deliver(order: &[usize]) -> usize {
     let has_fin = order.contains(&5);
     let mut text = String::from("listen\n0.0 < S\n> SA\n0.1 < P cookie\nignore A\nignore D\n");
-    for (place, segment) in order.iter().enumerate() {
+    for (position, segment) in order.iter().enumerate() {
         let (begin, number) = (segment * 100, segment + 1);
         let end = if *segment == 5 { begin } else { begin + 100 };
         let fin = if *segment == 5 { "F" } else { "" };
-        let repeated = order[..place].contains(segment);
+        let repeated = order[..position].contains(segment);
         // A repeated segment is a retransmission, so it gets a new packet number.
-        let number = if repeated { 20 + place } else { number };
-        let at = 0.2 + 0.001 * place as f64;
+        let number = if repeated { 20 + position } else { number };
+        let at = 0.2 + 0.001 * position as f64;
         writeln!(
             text,
             "{at:.3} < D {begin}:{end} {fin} pn {number} tracked 0"
@@ -61,8 +61,12 @@ fn arrive(order: &[usize]) -> usize {
 fn every_segment_order_yields_same_stream() {
     let all = orders(5);
     assert_eq!(all.len(), 120);
-    let acks = all.iter().map(|order| arrive(order)).max().expect("orders");
-    println!("120 orders, at most {acks} packets in answer");
+    let acks = all
+        .iter()
+        .map(|order| deliver(order))
+        .max()
+        .expect("orders");
+    println!("120 orders, at most {acks} packets in response");
     assert!(acks <= 5 + 3, "one acknowledgement a segment at most");
 }
 
@@ -70,8 +74,12 @@ fn every_segment_order_yields_same_stream() {
 fn every_segment_and_fin_order_yields_same_stream() {
     let all = orders(6);
     assert_eq!(all.len(), 720);
-    let acks = all.iter().map(|order| arrive(order)).max().expect("orders");
-    println!("720 orders, at most {acks} packets in answer");
+    let acks = all
+        .iter()
+        .map(|order| deliver(order))
+        .max()
+        .expect("orders");
+    println!("720 orders, at most {acks} packets in response");
     assert!(acks <= 6 + 3);
 }
 
@@ -79,11 +87,11 @@ fn every_segment_and_fin_order_yields_same_stream() {
 fn duplicate_at_any_position_yields_same_stream() {
     let mut cases = 0;
     for order in orders(6) {
-        for place in 1..=6 {
-            for copied in [order[0], order[place - 1]] {
+        for position in 1..=6 {
+            for copied in [order[0], order[position - 1]] {
                 let mut longer = order.clone();
-                longer.insert(place, copied);
-                arrive(&longer);
+                longer.insert(position, copied);
+                deliver(&longer);
                 cases += 1;
             }
         }
@@ -94,14 +102,14 @@ fn duplicate_at_any_position_yields_same_stream() {
 /// Delivers every sequence of three ranges of an 80-byte stream, and verifies the bytes read.
 #[test]
 fn overlapping_segments_yield_consistent_stream() {
-    let pieces: Vec<(usize, usize)> = (0..8)
+    let ranges: Vec<(usize, usize)> = (0..8)
         .flat_map(|begin| (begin + 1..=8).map(move |end| (begin, end)))
         .collect();
-    assert_eq!(pieces.len(), 36);
+    assert_eq!(ranges.len(), 36);
     let mut cases = 0;
-    for first in &pieces {
-        for second in &pieces {
-            for third in &pieces {
+    for first in &ranges {
+        for second in &ranges {
+            for third in &ranges {
                 overlap(&[*first, *second, *third]);
                 cases += 1;
             }
@@ -111,10 +119,10 @@ fn overlapping_segments_yield_consistent_stream() {
     println!("{cases} overlaps");
 }
 
-fn overlap(pieces: &[(usize, usize)]) {
+fn overlap(ranges: &[(usize, usize)]) {
     let mut text = String::from("listen\n0.0 < S\n> SA\n0.1 < P cookie\nignore A\n");
     let mut covered = [false; 9];
-    for (number, (begin, end)) in pieces.iter().enumerate() {
+    for (number, (begin, end)) in ranges.iter().enumerate() {
         covered[*begin..*end].fill(true);
         let (begin, end) = (begin * 10, end * 10);
         writeln!(text, "+0.001 < D {begin}:{end} pn {} tracked 0", number + 1).expect("a string");
@@ -129,6 +137,25 @@ fn overlap(pieces: &[(usize, usize)]) {
     }
     text.push_str("read = blocked\n+0.1 quiet\n");
     if let Err(failure) = script::run(&text) {
-        panic!("{pieces:?}: {failure}\n{text}");
+        panic!("{ranges:?}: {failure}\n{text}");
     }
+}
+
+/// The stream has more gaps than the receiver can track as ACK ranges, yet all data arrives.
+#[test]
+fn more_gaps_than_ack_ranges_do_not_deadlock() {
+    let mut text = String::from("listen\n0.0 < S\n> SA\n0.1 < P cookie\nignore A\n");
+    for segment in 0..300 {
+        let (number, at) = (2 * segment + 2, 20 * segment + 10);
+        writeln!(text, "+0.001 < D {at}:{} H pn {number} tracked 0", at + 10).expect("a string");
+    }
+    // Fill the gaps using new packet numbers, because the old ones are no longer tracked.
+    for segment in 0..300 {
+        let (number, at) = (700 + segment, 20 * segment);
+        writeln!(text, "+0.001 < D {at}:{} pn {number} tracked 0", at + 10).expect("a string");
+    }
+    text.push_str("read 6000\nread = blocked\n+1 quiet\n");
+    // A packet number below the tracked range counts as a duplicate, even with new data.
+    text.push_str("< D 6000:6010 pn 3\nread = blocked\n+0.001 < D 6000:6010 pn 1001\nread 10\n");
+    script::run(&text).unwrap_or_else(|failure| panic!("{failure}"));
 }

@@ -5,7 +5,7 @@
 //!              +-- one queue, one rate (queue) --+                RTT and loss. The return
 //!   sender 1 --+                                +-- receiver 1    path is never congested.
 //! ```
-#![allow(dead_code, reason = "each law uses its part")]
+#![allow(dead_code, reason = "each test uses only some helpers")]
 
 use std::time::Duration;
 
@@ -67,12 +67,12 @@ pub(crate) fn config(congestion: Congestion) -> Config {
 /// It keeps about `BACKLOG / 2` unsent bytes buffered, which is enough never to starve the sender
 /// and little enough to keep the run cheap.
 #[derive(Debug, Default)]
-pub(crate) struct Endless;
+pub(crate) struct BulkSender;
 
-/// Twice the number of unsent bytes above which [`Endless`] stops writing.
+/// Twice the number of unsent bytes above which [`BulkSender`] stops writing.
 const BACKLOG: u64 = 512 << 10;
 
-impl App for Endless {
+impl App for BulkSender {
     fn on_wake(&mut self, io: &mut Io<'_>) {
         static BYTES: [u8; 64 << 10] = [0x5a; 64 << 10];
         loop {
@@ -133,7 +133,7 @@ pub(crate) struct FlowPlan {
     /// Loss on the return path.
     pub(crate) loss_back: Loss,
     /// The maximum random delay added to each packet on the forward path, which reorders packets.
-    pub(crate) disorder: Duration,
+    pub(crate) reordering: Duration,
     /// Whether the flow goes through the bottleneck.
     pub(crate) is_shared: bool,
 }
@@ -145,7 +145,7 @@ impl FlowPlan {
             rtt,
             loss: Loss::None,
             loss_back: Loss::None,
-            disorder: Duration::ZERO,
+            reordering: Duration::ZERO,
             is_shared: true,
         }
     }
@@ -155,8 +155,8 @@ impl FlowPlan {
         self
     }
 
-    pub(crate) fn disorder(mut self, disorder: Duration) -> Self {
-        self.disorder = disorder;
+    pub(crate) fn reordering(mut self, reordering: Duration) -> Self {
+        self.reordering = reordering;
         self
     }
 
@@ -177,7 +177,7 @@ pub(crate) struct Flow {
 
 /// A snapshot of a flow's state.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Look {
+pub(crate) struct Snapshot {
     pub(crate) at: Time,
     pub(crate) cwnd: u64,
     pub(crate) ssthresh: u64,
@@ -200,19 +200,19 @@ pub(crate) struct Mark {
 
 /// A simulation of flows that share one bottleneck.
 #[derive(Debug)]
-pub(crate) struct Lab {
+pub(crate) struct Testbed {
     pub(crate) sim: Sim,
     pub(crate) queue: BottleneckId,
     pub(crate) flows: Vec<Flow>,
 }
 
-impl Lab {
+impl Testbed {
     /// Creates a bottleneck without flows. `AQUEDUCT_SEED` overrides `seed`.
     pub(crate) fn new(seed: u64, bottleneck: Bottleneck) -> Self {
         let mut sim = Sim::new(aqueduct::sim::seed(seed));
         sim.trace_mut().keep(0);
         let queue = sim.add_bottleneck(bottleneck);
-        Lab {
+        Testbed {
             sim,
             queue,
             flows: Vec::new(),
@@ -222,7 +222,7 @@ impl Lab {
     /// Starts a flow that writes indefinitely, and returns its index.
     pub(crate) fn start(&mut self, plan: FlowPlan) -> usize {
         let config = config(plan.congestion.clone());
-        self.start_with(plan, config, Endless)
+        self.start_with(plan, config, BulkSender)
     }
 
     /// Starts a flow with the given configuration and sending application, and returns its index.
@@ -235,16 +235,16 @@ impl Lab {
         let number = self.flows.len();
         let sender = self.sim.add_host(&format!("sender {number}"));
         let receiver = self.sim.add_host(&format!("receiver {number}"));
-        let way = Link::new().delay(plan.rtt / 2);
-        let mut there = way.clone().loss(plan.loss);
-        if !plan.disorder.is_zero() {
-            there = there.reordering_jitter(plan.disorder);
+        let link = Link::new().delay(plan.rtt / 2);
+        let mut forward = link.clone().loss(plan.loss);
+        if !plan.reordering.is_zero() {
+            forward = forward.reordering_jitter(plan.reordering);
         }
         if plan.is_shared {
-            there = there.through(self.queue);
+            forward = forward.through(self.queue);
         }
-        self.sim.link_one_way(sender, receiver, there);
-        let back = way.loss(plan.loss_back);
+        self.sim.link_one_way(sender, receiver, forward);
+        let back = link.loss(plan.loss_back);
         self.sim.link_one_way(receiver, sender, back);
         let listening = self::config(Congestion::default());
         self.sim.listen(receiver, listening, Sink::new);
@@ -267,7 +267,7 @@ impl Lab {
     pub(crate) fn info(&self, flow: usize) -> Info {
         self.sim
             .info(self.flows[flow].key)
-            .expect("the flow is there")
+            .expect("the flow is open")
     }
 
     /// Starts a measurement period, and resets the queue meter.
@@ -304,9 +304,9 @@ impl Lab {
         self.sim.queue_meter(self.queue)
     }
 
-    pub(crate) fn look(&self, flow: usize) -> Look {
+    pub(crate) fn snapshot(&self, flow: usize) -> Snapshot {
         let info = self.info(flow);
-        Look {
+        Snapshot {
             at: self.sim.now(),
             cwnd: info.cwnd,
             ssthresh: info.ssthresh,
@@ -320,26 +320,26 @@ impl Lab {
     }
 
     /// Runs for `time`, and samples the flow every `step`.
-    pub(crate) fn series(&mut self, flow: usize, step: Duration, time: Duration) -> Vec<Look> {
+    pub(crate) fn series(&mut self, flow: usize, step: Duration, time: Duration) -> Vec<Snapshot> {
         let end = self.sim.now() + time;
-        let mut looks = Vec::new();
+        let mut samples = Vec::new();
         while self.sim.now() < end {
             self.sim.run_for(step);
-            looks.push(self.look(flow));
+            samples.push(self.snapshot(flow));
         }
-        looks
+        samples
     }
 
     /// Runs for `time`, and samples the flow once per smoothed RTT.
-    pub(crate) fn series_by_rtt(&mut self, flow: usize, time: Duration) -> Vec<Look> {
+    pub(crate) fn series_by_rtt(&mut self, flow: usize, time: Duration) -> Vec<Snapshot> {
         let end = self.sim.now() + time;
-        let mut looks = Vec::new();
+        let mut samples = Vec::new();
         while self.sim.now() < end {
             let rtt = self.info(flow).srtt.unwrap_or(MILLISECOND);
             self.sim.run_for(rtt.max(Duration::from_micros(10)));
-            looks.push(self.look(flow));
+            samples.push(self.snapshot(flow));
         }
-        looks
+        samples
     }
 
     /// Runs for `time`, and returns the length and end of the receiver's longest stall, to within
@@ -370,7 +370,11 @@ impl Lab {
     }
 
     /// Returns the mean congestion window of the samples, in bytes.
-    pub(crate) fn mean_cwnd(looks: &[Look]) -> f64 {
-        looks.iter().map(|look| look.cwnd as f64).sum::<f64>() / looks.len() as f64
+    pub(crate) fn mean_cwnd(samples: &[Snapshot]) -> f64 {
+        samples
+            .iter()
+            .map(|snapshot| snapshot.cwnd as f64)
+            .sum::<f64>()
+            / samples.len() as f64
     }
 }

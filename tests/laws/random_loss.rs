@@ -4,7 +4,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss};
 use aqueduct_testkit::cases;
 
-use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
+use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 fn queue(megabits: u64, bytes: u64) -> Bottleneck {
     Bottleneck::new()
@@ -14,21 +14,22 @@ fn queue(megabits: u64, bytes: u64) -> Bottleneck {
 
 /// Returns the goodput in Mbit/s, with the loss in both directions.
 fn goodput(bottleneck: Bottleneck, rtt: u64, loss: Loss, jitter: u64, seconds: u64) -> f64 {
-    let mut lab = Lab::new(1, bottleneck);
-    let flow = lab.start(
+    let mut testbed = Testbed::new(1, bottleneck);
+    let flow = testbed.start(
         FlowPlan::new(Congestion::Auto, ms(rtt))
             .loss(loss.clone())
             .loss_back(loss),
     );
-    let (sender, receiver) = (lab.flows[flow].sender, lab.flows[flow].receiver);
+    let (sender, receiver) = (testbed.flows[flow].sender, testbed.flows[flow].receiver);
     for (from, to) in [(sender, receiver), (receiver, sender)] {
-        lab.sim
+        testbed
+            .sim
             .change_link(from, to, |link| link.jitter(ms(jitter)));
     }
-    lab.run_for(secs(3));
-    let mark = lab.mark();
-    lab.run_for(secs(seconds));
-    lab.goodput(flow, &mark) / 1e6
+    testbed.run_for(secs(3));
+    let mark = testbed.mark();
+    testbed.run_for(secs(seconds));
+    testbed.goodput(flow, &mark) / 1e6
 }
 
 #[test]
@@ -69,13 +70,13 @@ fn low_rtt_lossy_path_switches_from_cubic() {
 
 /// Returns the percentage of packets that these flows lose.
 fn lost(congestion: &Congestion, bottleneck: &Bottleneck, rtt: u64, flows: usize) -> f64 {
-    let mut lab = Lab::new(1, bottleneck.clone());
+    let mut testbed = Testbed::new(1, bottleneck.clone());
     for _ in 0..flows {
-        lab.start(FlowPlan::new(congestion.clone(), ms(rtt)));
-        lab.run_for(ms(7));
+        testbed.start(FlowPlan::new(congestion.clone(), ms(rtt)));
+        testbed.run_for(ms(7));
     }
-    lab.run_for(ms(rtt) * 750);
-    let infos = || (0..flows).map(|flow| lab.info(flow));
+    testbed.run_for(ms(rtt) * 750);
+    let infos = || (0..flows).map(|flow| testbed.info(flow));
     let lost: u64 = infos().map(|it| it.packets_lost).sum();
     100.0 * lost as f64 / infos().map(|it| it.packets_sent).sum::<u64>() as f64
 }

@@ -12,12 +12,12 @@ use aqueduct::time::Time;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
     pub(crate) at: Time,
-    pub(crate) what: What,
+    pub(crate) event: Event,
     pub(crate) cwnd: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum Event {
     /// An ACK arrived, of which `growth` bytes count toward window growth.
     Ack { growth: u64 },
     /// The window was reduced.
@@ -25,41 +25,41 @@ pub(crate) enum What {
 }
 
 /// The recorded events, oldest first.
-pub(crate) type Journal = Arc<Mutex<Vec<Entry>>>;
+pub(crate) type WindowLog = Arc<Mutex<Vec<Entry>>>;
 
 #[derive(Debug)]
-struct Writer {
+struct Recorder {
     algorithm: Algorithm,
-    journal: Journal,
+    window_log: WindowLog,
 }
 
 /// Wraps `choice` in a recorder, and returns it with the log that it writes to.
-pub(crate) fn journal(choice: Congestion) -> (Congestion, Journal) {
-    let journal = Journal::default();
-    let kept = Arc::clone(&journal);
+pub(crate) fn record_windows(choice: Congestion) -> (Congestion, WindowLog) {
+    let window_log = WindowLog::default();
+    let kept = Arc::clone(&window_log);
     let congestion = Congestion::custom(move |setup| {
-        Box::new(Writer {
+        Box::new(Recorder {
             algorithm: Algorithm::new(&choice, setup),
-            journal: Arc::clone(&journal),
+            window_log: Arc::clone(&window_log),
         })
     });
     (congestion, kept)
 }
 
-impl Writer {
-    fn write(&self, at: Time, what: What) {
+impl Recorder {
+    fn record(&self, at: Time, event: Event) {
         let cwnd = self.algorithm.cwnd();
-        let mut journal = self.journal.lock().expect("no panic holds it");
-        journal.push(Entry { at, what, cwnd });
+        let mut window_log = self.window_log.lock().expect("the lock is not poisoned");
+        window_log.push(Entry { at, event, cwnd });
     }
 }
 
-impl Controller for Writer {
+impl Controller for Recorder {
     fn on_ack(&mut self, sample: &AckSample) {
         self.algorithm.on_ack(sample);
-        self.write(
+        self.record(
             sample.now,
-            What::Ack {
+            Event::Ack {
                 growth: sample.growth,
             },
         );
@@ -67,7 +67,7 @@ impl Controller for Writer {
 
     fn on_congestion(&mut self, event: &Congested) {
         self.algorithm.on_congestion(event);
-        self.write(event.now, What::Congestion);
+        self.record(event.now, Event::Congestion);
     }
 
     fn on_mtu(&mut self, mtu: u16) {

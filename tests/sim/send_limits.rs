@@ -24,12 +24,12 @@ fn info(pair: &Pair, key: ConnectionKey) -> Info {
 }
 
 /// Returns `part / whole` in thousandths.
-fn share(part: Duration, whole: Duration) -> u128 {
+fn permille(part: Duration, whole: Duration) -> u128 {
     part.as_nanos() * 1_000 / whole.as_nanos()
 }
 
 /// Returns the four counters, which together cover all the time spent sending.
-fn parts(info: &Info) -> [Duration; 4] {
+fn limited_times(info: &Info) -> [Duration; 4] {
     [
         info.limited_by_application,
         info.limited_by_window,
@@ -51,10 +51,13 @@ fn slow_writer_is_application_limited() {
     let info = info(&pair, key);
     println!("{info:?}");
     // After the handshake, which takes one RTT, only the application limited the sender.
-    let life = info.time_sending;
-    assert!(life <= secs(4) && life > ms(3_999), "{life:?}");
-    assert_eq!(parts(&info), [life, ms(0), ms(0), ms(0)]);
-    assert_eq!(info.delivery_rate, None, "that was no rate of the path");
+    let sending = info.time_sending;
+    assert!(sending <= secs(4) && sending > ms(3_999), "{sending:?}");
+    assert_eq!(limited_times(&info), [sending, ms(0), ms(0), ms(0)]);
+    assert_eq!(
+        info.delivery_rate, None,
+        "an application-limited flow gives no rate sample"
+    );
 }
 
 #[test]
@@ -67,7 +70,7 @@ fn stalled_reader_makes_sender_window_limited() {
     println!("{info:?}");
     assert_eq!(info.limited_by_application, ms(0));
     // The receive window takes a few RTTs to fill.
-    assert!(share(info.limited_by_window, info.time_sending) >= 900);
+    assert!(permille(info.limited_by_window, info.time_sending) >= 900);
 }
 
 /// Runs a bulk transfer, and returns how long cwnd and pacing limited it between 3 s and 8 s.
@@ -112,11 +115,11 @@ fn cubic_bulk_transfer_is_cwnd_limited() {
 #[test]
 fn ack_bursts_make_sender_cwnd_and_pacing_limited() {
     let mut pair = path(3);
-    let clumps = Bottleneck::new().rate_bits(50_000_000);
-    let clumps = pair.sim.add_bottleneck(clumps.bursts_every(ms(10)));
+    let bursty = Bottleneck::new().rate_bits(50_000_000);
+    let bursty = pair.sim.add_bottleneck(bursty.bursts_every(ms(10)));
     let (server, client) = (pair.server, pair.client);
     pair.sim
-        .change_link(server, client, move |link| link.through(clumps));
+        .change_link(server, client, move |link| link.through(bursty));
     let (cwnd, pacing) = bulk(pair, Congestion::Cubic);
     assert!(
         cwnd > ms(500) && pacing > ms(500),
@@ -151,11 +154,11 @@ fn sending_time_is_attributed_to_active_limit() {
     // 3 MB take 0.5 s, so the sender has been idle since 3.5 s at the latest.
     let idle = done.limited_by_application - stalled.limited_by_application;
     assert!(idle >= ms(6_000), "{idle:?}");
-    let sum: Duration = parts(&done).into_iter().sum();
+    let sum: Duration = limited_times(&done).into_iter().sum();
     assert!(sum <= done.time_sending);
     assert!(
         done.time_sending - sum <= ms(1),
-        "it never waits for anything else"
+        "the four counters cover all sending time"
     );
 }
 
@@ -170,5 +173,5 @@ fn sending_time_stops_when_all_data_is_acknowledged() {
     let second = info(&pair, key);
     assert!(first.time_sending < secs(2), "{:?}", first.time_sending);
     assert_eq!(first.time_sending, second.time_sending);
-    assert_eq!(parts(&first), parts(&second));
+    assert_eq!(limited_times(&first), limited_times(&second));
 }

@@ -4,19 +4,19 @@
 use aqueduct::congestion::Congestion;
 use aqueduct_testkit::cases;
 
-use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
+use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 #[test]
 fn lossless_path_is_full_after_three_seconds() {
     for congestion in [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr] {
         for (rate, rtt) in cases([(10, 10), (10, 40), (10, 200), (100, 10), (100, 40)]) {
             for bdps in cases([1.0, 5.0]) {
-                let mut lab = Lab::new(35, drop_tail(mbit(rate), ms(rtt), bdps));
-                lab.start(FlowPlan::new(congestion.clone(), ms(rtt)));
-                lab.run_for(secs(3));
-                lab.mark();
-                lab.run_for(secs(10));
-                let used = lab.meter().utilisation();
+                let mut testbed = Testbed::new(35, drop_tail(mbit(rate), ms(rtt), bdps));
+                testbed.start(FlowPlan::new(congestion.clone(), ms(rtt)));
+                testbed.run_for(secs(3));
+                testbed.mark();
+                testbed.run_for(secs(10));
+                let used = testbed.meter().utilisation();
                 println!("{congestion:?}, {rate} Mbit/s, {rtt} ms, {bdps} BDP: {used:.3}");
                 assert!(used >= 0.95, "{used}");
             }

@@ -4,7 +4,7 @@
 //!
 //! Slow start counts bytes (RFC 3465, RFC 9002 s7.3.1), because one ACK may cover many segments.
 //! Both implement `Controller`, so they can drive a competing flow, or receive the same events as a
-//! built-in controller through [`Beside`].
+//! built-in controller through [`Comparison`].
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -288,23 +288,23 @@ pub(crate) fn reference_reno() -> Congestion {
 
 /// The windows of the built-in and the reference controller after the same ACK, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pair {
+pub(crate) struct WindowPair {
     pub(crate) at: Time,
     pub(crate) mss: f64,
     pub(crate) ours: f64,
-    pub(crate) twin: f64,
+    pub(crate) reference: f64,
     /// The number of window reductions so far.
     pub(crate) reductions: u32,
 }
 
-/// The windows that [`Beside`] records, once per RTT.
-pub(crate) type Log = Arc<Mutex<Vec<Pair>>>;
+/// The windows that [`Comparison`] records, once per RTT.
+pub(crate) type Log = Arc<Mutex<Vec<WindowPair>>>;
 
 /// Controls a flow with a built-in controller, and feeds the same events to its reference model.
 #[derive(Debug)]
-struct Beside {
+struct Comparison {
     ours: Algorithm,
-    twin: Twin,
+    reference: Reference,
     mtu: u16,
     reductions: u32,
     next: Time,
@@ -312,32 +312,32 @@ struct Beside {
 }
 
 #[derive(Clone, Debug)]
-enum Twin {
+enum Reference {
     Reno(Reno),
     Cubic(Cubic),
 }
 
-impl Twin {
+impl Reference {
     fn controller(&mut self) -> &mut dyn Controller {
         match self {
-            Twin::Reno(reno) => reno,
-            Twin::Cubic(cubic) => cubic,
+            Reference::Reno(reno) => reno,
+            Reference::Cubic(cubic) => cubic,
         }
     }
 }
 
 /// Pairs `choice` with its reference model, and returns it with the log of both windows.
-pub(crate) fn beside(choice: Congestion) -> (Congestion, Log) {
+pub(crate) fn with_reference(choice: Congestion) -> (Congestion, Log) {
     let log = Log::default();
     let kept = Arc::clone(&log);
     let congestion = Congestion::custom(move |setup| {
-        let twin = match choice {
-            Congestion::Cubic => Twin::Cubic(Cubic::new(setup)),
-            _ => Twin::Reno(Reno::new(setup)),
+        let reference = match choice {
+            Congestion::Cubic => Reference::Cubic(Cubic::new(setup)),
+            _ => Reference::Reno(Reno::new(setup)),
         };
-        Box::new(Beside {
+        Box::new(Comparison {
             ours: Algorithm::new(&choice, setup),
-            twin,
+            reference,
             mtu: setup.mtu,
             reductions: 0,
             next: Time::ZERO,
@@ -347,12 +347,12 @@ pub(crate) fn beside(choice: Congestion) -> (Congestion, Log) {
     (congestion, log)
 }
 
-impl Controller for Beside {
+impl Controller for Comparison {
     fn on_ack(&mut self, sample: &AckSample) {
         self.ours.on_ack(sample);
-        self.twin.controller().on_ack(sample);
+        self.reference.controller().on_ack(sample);
         let has_left = self.ours.ssthresh() != u64::MAX;
-        if let Twin::Cubic(cubic) = &mut self.twin {
+        if let Reference::Cubic(cubic) = &mut self.reference {
             // HyStart++ is not part of RFC 9438, so the reference copies the built-in window during
             // conservative slow start, and leaves slow start at the same time.
             if self.ours.state() == "conservative slow start" {
@@ -365,31 +365,34 @@ impl Controller for Beside {
         }
         if sample.now >= self.next {
             self.next = sample.now + sample.srtt;
-            let pair = Pair {
+            let pair = WindowPair {
                 at: sample.now,
                 mss: f64::from(self.mtu),
                 ours: self.ours.cwnd() as f64,
-                twin: self.twin.controller().cwnd() as f64,
+                reference: self.reference.controller().cwnd() as f64,
                 reductions: self.reductions,
             };
-            self.log.lock().expect("no panic holds it").push(pair);
+            self.log
+                .lock()
+                .expect("the lock is not poisoned")
+                .push(pair);
         }
     }
 
     fn on_congestion(&mut self, event: &Congested) {
         self.reductions += 1;
         self.ours.on_congestion(event);
-        self.twin.controller().on_congestion(event);
+        self.reference.controller().on_congestion(event);
     }
 
     fn on_undo(&mut self, now: Time) {
         self.ours.on_undo(now);
-        self.twin.controller().on_undo(now);
+        self.reference.controller().on_undo(now);
     }
 
     fn on_sent(&mut self, sent: &Sent) {
         self.ours.on_sent(sent);
-        self.twin.controller().on_sent(sent);
+        self.reference.controller().on_sent(sent);
     }
 
     fn on_lost(&mut self, lost: &LostPacket) {
@@ -399,7 +402,7 @@ impl Controller for Beside {
     fn on_mtu(&mut self, mtu: u16) {
         self.mtu = mtu;
         self.ours.on_mtu(mtu);
-        self.twin.controller().on_mtu(mtu);
+        self.reference.controller().on_mtu(mtu);
     }
 
     fn cwnd(&self) -> u64 {

@@ -5,20 +5,20 @@ use std::time::Duration;
 use aqueduct::congestion::Congestion;
 use aqueduct_testkit::cases;
 
-use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
+use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 /// Returns the bottleneck utilization of one flow, measured after a warm-up of `start`.
-fn used(congestion: Congestion, path: Path, disorder: Duration, start: Duration) -> f64 {
+fn used(congestion: Congestion, path: Path, reordering: Duration, start: Duration) -> f64 {
     let (rate, rtt) = path;
-    let mut lab = Lab::new(81, drop_tail(rate, rtt, 1.0));
-    let flow = lab.start(FlowPlan::new(congestion.clone(), rtt).disorder(disorder));
-    lab.run_for(start);
-    lab.mark();
-    lab.run_for(secs(10));
-    let (used, info) = (lab.meter().utilisation(), lab.info(flow));
+    let mut testbed = Testbed::new(81, drop_tail(rate, rtt, 1.0));
+    let flow = testbed.start(FlowPlan::new(congestion.clone(), rtt).reordering(reordering));
+    testbed.run_for(start);
+    testbed.mark();
+    testbed.run_for(secs(10));
+    let (used, info) = (testbed.meter().utilisation(), testbed.info(flow));
     let lost = 1_000 * info.packets_lost / info.packets_sent;
     println!(
-        "{congestion:?}, {path:?}, {disorder:?}: used {used:.3}, {lost} of a thousand thought lost"
+        "{congestion:?}, {path:?}, {reordering:?}: used {used:.3}, {lost} per mille declared lost"
     );
     used
 }
@@ -29,13 +29,13 @@ type Path = (u64, Duration);
 /// Includes a data center path, where the reordering spans many packets and much of the RTT.
 #[test]
 fn reordering_does_not_reduce_throughput() {
-    for (path, disorder) in cases([
+    for (path, reordering) in cases([
         ((mbit(100), ms(1)), Duration::from_micros(300)),
         ((mbit(50), ms(40)), ms(4)),
         ((mbit(50), ms(40)), ms(10)),
     ]) {
         for congestion in [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr] {
-            let used = used(congestion, path, disorder, secs(5));
+            let used = used(congestion, path, reordering, secs(5));
             assert!(used >= 0.9, "{used}");
         }
     }
@@ -55,21 +55,23 @@ fn high_rtt_path_with_jitter_is_filled() {
 fn delay_spikes_barely_reduce_throughput() {
     let rtt = ms(40);
     for congestion in [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr] {
-        let mut lab = Lab::new(82, drop_tail(mbit(50), rtt, 1.0));
-        let flow = lab.start(FlowPlan::new(congestion.clone(), rtt));
-        lab.run_for(secs(5));
-        let (from, to) = (lab.flows[flow].sender, lab.flows[flow].receiver);
-        let mark = lab.mark();
+        let mut testbed = Testbed::new(82, drop_tail(mbit(50), rtt, 1.0));
+        let flow = testbed.start(FlowPlan::new(congestion.clone(), rtt));
+        testbed.run_for(secs(5));
+        let (from, to) = (testbed.flows[flow].sender, testbed.flows[flow].receiver);
+        let mark = testbed.mark();
         for _ in 0..5 {
-            lab.sim.change_link(from, to, |link| link.delay(ms(80)));
-            lab.run_for(ms(100));
-            lab.sim.change_link(from, to, |link| link.delay(rtt / 2));
-            lab.run_for(ms(1_900));
+            testbed.sim.change_link(from, to, |link| link.delay(ms(80)));
+            testbed.run_for(ms(100));
+            testbed
+                .sim
+                .change_link(from, to, |link| link.delay(rtt / 2));
+            testbed.run_for(ms(1_900));
         }
-        let used = lab.goodput(flow, &mark) / 50e6;
+        let used = testbed.goodput(flow, &mark) / 50e6;
         println!(
             "{congestion:?}: used {used:.3}, {:?}",
-            lab.info(flow).bytes_spurious
+            testbed.info(flow).bytes_spurious
         );
         assert!(used >= 0.85, "{congestion:?}: {used}");
     }

@@ -6,12 +6,12 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Fate, Loss};
 use aqueduct::wire::Kind;
 
-use crate::support::{Endless, FlowPlan, Lab, config};
+use crate::harness::{BulkSender, FlowPlan, Testbed, config};
 
 /// The datagram size in bytes.
 const DATAGRAM: u16 = 1_200;
 /// How often the window is sampled per RTT.
-const LOOKS: u32 = 7;
+const SAMPLES_PER_RTT: u32 = 7;
 
 /// A flow over a lossy path with unlimited bandwidth.
 #[derive(Clone, Debug)]
@@ -42,42 +42,42 @@ pub(crate) struct Response {
 
 impl Trial {
     pub(crate) fn run(&self, seed: u64) -> Response {
-        let (mut lab, flow) = self.start(seed);
-        let step = self.rtt / LOOKS;
-        while lab.info(flow).packets_acked < self.warm_up {
-            lab.run_for(step);
+        let (mut testbed, flow) = self.start(seed);
+        let step = self.rtt / SAMPLES_PER_RTT;
+        while testbed.info(flow).packets_acked < self.warm_up {
+            testbed.run_for(step);
         }
-        let (begin, before) = (lab.sim.now(), lab.info(flow));
-        let (mut windows, mut looks) = (0.0, 0.0);
+        let (begin, before) = (testbed.sim.now(), testbed.info(flow));
+        let (mut windows, mut samples) = (0.0, 0.0);
         let after = loop {
-            lab.run_for(step);
-            let info = lab.info(flow);
+            testbed.run_for(step);
+            let info = testbed.info(flow);
             windows += info.cwnd as f64 / f64::from(DATAGRAM);
-            looks += 1.0;
+            samples += 1.0;
             if info.packets_acked >= before.packets_acked + self.packets {
                 break info;
             }
         };
         let acked = (after.packets_acked - before.packets_acked) as f64;
         let lost = (after.packets_lost - before.packets_lost) as f64;
-        let round_trips = (lab.sim.now() - begin).as_secs_f64() / self.rtt.as_secs_f64();
+        let round_trips = (testbed.sim.now() - begin).as_secs_f64() / self.rtt.as_secs_f64();
         Response {
-            window: windows / looks,
+            window: windows / samples,
             used: acked / round_trips,
             loss: lost / (acked + lost),
         }
     }
 
-    fn start(&self, seed: u64) -> (Lab, usize) {
-        let mut lab = Lab::new(seed, Bottleneck::new());
+    fn start(&self, seed: u64) -> (Testbed, usize) {
+        let mut testbed = Testbed::new(seed, Bottleneck::new());
         let mut plan = FlowPlan::new(self.congestion.clone(), self.rtt).loss(self.loss.clone());
         plan.is_shared = false;
         let config = config(self.congestion.clone()).with_udp_payload_max(DATAGRAM);
-        let flow = lab.start_with(plan, config, Endless);
-        let hosts = lab.flows[flow];
+        let flow = testbed.start_with(plan, config, BulkSender);
+        let hosts = testbed.flows[flow];
         let (mut seen, first_loss) = (0, self.first_loss);
         let (sender, receiver) = (hosts.sender, hosts.receiver);
-        lab.sim.filter(sender, receiver, move |passing| {
+        testbed.sim.filter(sender, receiver, move |passing| {
             let is_data = passing
                 .packet()
                 .is_some_and(|packet| packet.kind() == Kind::Data);
@@ -88,6 +88,6 @@ impl Trial {
                 Fate::Pass
             }
         });
-        (lab, flow)
+        (testbed, flow)
     }
 }

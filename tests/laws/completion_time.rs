@@ -9,7 +9,7 @@ use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Link, Loss, Sim, seeds};
 use aqueduct_testkit::cases;
 
-use crate::support::{drop_tail, mbit, ms, secs};
+use crate::harness::{drop_tail, mbit, ms, secs};
 
 /// Transfers over 100 Mbit/s and 40 ms, with a queue of one bandwidth-delay product.
 #[derive(Clone, Debug)]
@@ -37,9 +37,9 @@ impl Transfers {
         sim.trace_mut().keep(0);
         let [client, server] = ["client", "server"].map(|name| sim.add_host(name));
         let queue = sim.add_bottleneck(drop_tail(mbit(100), ms(40), 1.0));
-        let way = Link::new().delay(ms(20)).loss(Loss::random(self.loss));
-        sim.link_one_way(client, server, way.clone().through(queue));
-        sim.link_one_way(server, client, way);
+        let link = Link::new().delay(ms(20)).loss(Loss::random(self.loss));
+        sim.link_one_way(client, server, link.clone().through(queue));
+        sim.link_one_way(server, client, link);
         for host in [client, server] {
             sim.set_timer_lateness(host, self.late);
         }

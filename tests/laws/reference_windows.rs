@@ -5,8 +5,8 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::Loss;
 use aqueduct_testkit::{cases, tier};
 
-use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
-use crate::twin::{Pair, beside};
+use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::reference::{WindowPair, with_reference};
 
 /// The allowed difference from the reference window: `segments` or `share` of it, whichever is
 /// larger.
@@ -26,33 +26,35 @@ fn compare(choice: &Congestion, tolerance: &Tolerance) {
     ];
     for (name, loss) in patterns.into_iter().take(tier(2, usize::MAX)) {
         for (rate, rtt) in cases([(20, 20), (50, 100)]) {
-            let (congestion, log) = beside(choice.clone());
-            let mut lab = Lab::new(7, drop_tail(mbit(rate), ms(rtt), 1.0));
-            lab.start(FlowPlan::new(congestion, ms(rtt)).loss(loss.clone()));
-            lab.run_for(secs(60));
-            let pairs = log.lock().expect("no panic holds it");
+            let (congestion, log) = with_reference(choice.clone());
+            let mut testbed = Testbed::new(7, drop_tail(mbit(rate), ms(rtt), 1.0));
+            testbed.start(FlowPlan::new(congestion, ms(rtt)).loss(loss.clone()));
+            testbed.run_for(secs(60));
+            let pairs = log.lock().expect("the lock is not poisoned");
             let worst = worst(&pairs);
             println!(
                 "{choice:?}, {name}, {rate} Mbit/s, {rtt} ms: {} rounds, {} reductions, worst {:.2} of {:.1} segments at {:?}",
                 pairs.len(),
                 pairs.last().map_or(0, |pair| pair.reductions),
-                (worst.ours - worst.twin) / worst.mss,
-                worst.twin / worst.mss,
+                (worst.ours - worst.reference) / worst.mss,
+                worst.reference / worst.mss,
                 worst.at
             );
             assert!(pairs.len() > 200, "{} rounds", pairs.len());
             for pair in pairs.iter() {
-                let apart = (pair.ours - pair.twin).abs();
-                let most = (tolerance.segments * pair.mss).max(tolerance.share * pair.twin);
-                assert!(apart <= most, "{name}: {pair:?}");
+                let difference = (pair.ours - pair.reference).abs();
+                let most = (tolerance.segments * pair.mss).max(tolerance.share * pair.reference);
+                assert!(difference <= most, "{name}: {pair:?}");
             }
         }
     }
 }
 
-fn worst(pairs: &[Pair]) -> Pair {
-    let apart = |pair: &Pair| (pair.ours - pair.twin).abs();
-    let worst = pairs.iter().max_by(|a, b| apart(a).total_cmp(&apart(b)));
+fn worst(pairs: &[WindowPair]) -> WindowPair {
+    let difference = |pair: &WindowPair| (pair.ours - pair.reference).abs();
+    let worst = pairs
+        .iter()
+        .max_by(|a, b| difference(a).total_cmp(&difference(b)));
     *worst.expect("a round")
 }
 

@@ -7,16 +7,16 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss};
 use aqueduct_testkit::cases;
 
-use crate::support::{FlowPlan, Lab, drop_tail, mbit, ms, secs};
+use crate::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
 /// Returns the fraction of `rate` that one flow uses during 10 s, after a warm-up of 10 s.
-fn used(lab: &mut Lab, congestion: Congestion, rtt: Duration, rate: u64) -> f64 {
+fn used(testbed: &mut Testbed, congestion: Congestion, rtt: Duration, rate: u64) -> f64 {
     let name = format!("{congestion:?}");
-    lab.start(FlowPlan::new(congestion, rtt));
-    lab.run_for(secs(10));
-    lab.mark();
-    lab.run_for(secs(10));
-    let used = lab.meter().rate() * 8.0 / rate as f64;
+    testbed.start(FlowPlan::new(congestion, rtt));
+    testbed.run_for(secs(10));
+    testbed.mark();
+    testbed.run_for(secs(10));
+    let used = testbed.meter().rate() * 8.0 / rate as f64;
     println!("{name}, {rtt:?}, {rate} bit/s: used {used:.3}");
     used
 }
@@ -29,8 +29,8 @@ fn default_controller_fills_policed_rate() {
                 .rate_bits(mbit(100))
                 .queue_bytes(500_000)
                 .policer(mbit(20), bucket);
-            let mut lab = Lab::new(seed, bottleneck);
-            let used = used(&mut lab, Congestion::Auto, ms(40), mbit(20));
+            let mut testbed = Testbed::new(seed, bottleneck);
+            let used = used(&mut testbed, Congestion::Auto, ms(40), mbit(20));
             assert!(used >= 0.9, "seed {seed}, bucket {bucket}: {used}");
         }
     }
@@ -42,13 +42,13 @@ fn shaper_bursts_cause_no_spurious_loss() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
         for burst in cases([4, 10, 20]) {
             let link = drop_tail(mbit(50), ms(40), 2.0).bursts_every(ms(burst));
-            let mut lab = Lab::new(76, link);
-            let used = used(&mut lab, congestion.clone(), ms(40), mbit(50));
+            let mut testbed = Testbed::new(76, link);
+            let used = used(&mut testbed, congestion.clone(), ms(40), mbit(50));
             assert!(
                 used >= 0.9,
                 "{congestion:?}, bursts every {burst} ms: {used}"
             );
-            assert_eq!(lab.info(0).bytes_spurious, 0, "{congestion:?}");
+            assert_eq!(testbed.info(0).bytes_spurious, 0, "{congestion:?}");
         }
     }
 }
@@ -57,7 +57,12 @@ fn shaper_bursts_cause_no_spurious_loss() {
 fn default_controller_fills_aggregating_link() {
     for burst in cases([4, 10, 20]) {
         let link = drop_tail(mbit(50), ms(40), 2.0).bursts_every(ms(burst));
-        let used = used(&mut Lab::new(75, link), Congestion::Auto, ms(40), mbit(50));
+        let used = used(
+            &mut Testbed::new(75, link),
+            Congestion::Auto,
+            ms(40),
+            mbit(50),
+        );
         assert!(used >= 0.9, "bursts every {burst} ms: {used}");
     }
 }
@@ -68,7 +73,7 @@ fn default_controller_fills_one_second_rtt_path() {
     for seed in cases(76..79) {
         let link = drop_tail(mbit(5), secs(1), 1.0);
         let used = used(
-            &mut Lab::new(seed, link),
+            &mut Testbed::new(seed, link),
             Congestion::Auto,
             secs(1),
             mbit(5),
@@ -82,8 +87,8 @@ fn default_controller_fills_one_second_rtt_path() {
 fn default_controller_fills_50_microsecond_rtt_path() {
     let rtt = Duration::from_micros(50);
     for congestion in cases([Congestion::Auto, Congestion::Bbr]) {
-        let mut lab = Lab::new(79, drop_tail(mbit(200), ms(1), 1.0));
-        let used = used(&mut lab, congestion, rtt, mbit(200));
+        let mut testbed = Testbed::new(79, drop_tail(mbit(200), ms(1), 1.0));
+        let used = used(&mut testbed, congestion, rtt, mbit(200));
         assert!(used >= 0.9, "{used}");
     }
 }
@@ -92,17 +97,17 @@ fn default_controller_fills_50_microsecond_rtt_path() {
 fn default_controller_adapts_to_tenfold_rate_change() {
     for (from, to) in [(10, 100), (100, 10)] {
         for seed in cases(80..84) {
-            let mut lab = Lab::new(seed, drop_tail(mbit(from), ms(40), 1.0));
-            lab.start(FlowPlan::new(Congestion::Auto, ms(40)));
+            let mut testbed = Testbed::new(seed, drop_tail(mbit(from), ms(40), 1.0));
+            testbed.start(FlowPlan::new(Congestion::Auto, ms(40)));
             // Each seed changes the rate at a different point of BBR's probing cycle.
-            lab.run_for(secs(15) + ms(700) * u32::try_from(seed % 4).expect("small"));
-            let queue = lab.queue;
+            testbed.run_for(secs(15) + ms(700) * u32::try_from(seed % 4).expect("small"));
+            let queue = testbed.queue;
             let after = drop_tail(mbit(to), ms(40), 1.0);
-            lab.sim.change_bottleneck(queue, |_| after);
-            lab.run_for(secs(10));
-            lab.mark();
-            lab.run_for(secs(10));
-            let used = lab.meter().utilisation();
+            testbed.sim.change_bottleneck(queue, |_| after);
+            testbed.run_for(secs(10));
+            testbed.mark();
+            testbed.run_for(secs(10));
+            let used = testbed.meter().utilisation();
             println!("seed {seed}, {from} to {to} Mbit/s: used {used:.3}");
             assert!(used >= 0.9, "seed {seed}, {from} to {to}: {used}");
         }
@@ -120,11 +125,11 @@ fn default_controller_queues_no_more_than_cubic() {
         (2, 100, 2.0),
     ]) {
         let p95 = |congestion: Congestion| {
-            let mut lab = Lab::new(84, drop_tail(mbit(rate), ms(rtt), bdps));
-            lab.start(FlowPlan::new(congestion, ms(rtt)));
-            lab.mark();
-            lab.run_for(secs(30));
-            lab.meter().delay_percentile(0.95)
+            let mut testbed = Testbed::new(84, drop_tail(mbit(rate), ms(rtt), bdps));
+            testbed.start(FlowPlan::new(congestion, ms(rtt)));
+            testbed.mark();
+            testbed.run_for(secs(30));
+            testbed.meter().delay_percentile(0.95)
         };
         let (auto, cubic) = (p95(Congestion::Auto), p95(Congestion::Cubic));
         println!("{rate} Mbit/s, {rtt} ms, {bdps} BDP: p95 {auto:?}, CUBIC {cubic:?}");
@@ -141,14 +146,15 @@ fn default_controller_queues_no_more_than_cubic() {
 fn goodput_under_heavy_loss_meets_bbr_model() {
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
         for loss in cases([0.02_f64, 0.05]) {
-            let mut lab = Lab::new(85, drop_tail(mbit(100), ms(rtt), 1.0));
-            let flow = lab.start(FlowPlan::new(Congestion::Auto, ms(rtt)).loss(Loss::random(loss)));
-            lab.run_for(secs(10));
-            let mark = lab.mark();
-            lab.run_for(secs(30));
+            let mut testbed = Testbed::new(85, drop_tail(mbit(100), ms(rtt), 1.0));
+            let flow =
+                testbed.start(FlowPlan::new(Congestion::Auto, ms(rtt)).loss(Loss::random(loss)));
+            testbed.run_for(secs(10));
+            let mark = testbed.mark();
+            testbed.run_for(secs(30));
             let model = (1.0 - (1.0 - loss).powf(rounds)) / (rounds * loss);
             // After headers, the 100 Mbit/s link carries 96 Mbit/s of payload.
-            let share = lab.goodput(flow, &mark) / 96e6;
+            let share = testbed.goodput(flow, &mark) / 96e6;
             println!("{rtt} ms, {loss}: share {share:.3}, model {model:.3}");
             assert!(share >= 0.9 * model, "{rtt} ms, {loss}: {share} {model}");
         }
