@@ -1,15 +1,15 @@
-//! Plays every script under tests/scripts against one endpoint. `AQUEDUCT_SCRIPT=H01` plays those with that name
-//! and prints all their packets.
+//! Runs every packet script in tests/scripts against one endpoint. `AQUEDUCT_SCRIPT=H01` runs only
+//! the scripts whose path contains `H01`.
 
 use std::path::{Path, PathBuf};
 
 use aqueduct::sim::script;
 
-/// All scripts, sorted.
-fn scripts(folder: &Path, found: &mut Vec<PathBuf>) {
-    let entries = std::fs::read_dir(folder).expect("the folder of the scripts");
+/// Adds the paths of all scripts below a directory to `found`, and sorts it.
+fn scripts(directory: &Path, found: &mut Vec<PathBuf>) {
+    let entries = std::fs::read_dir(directory).expect("the script directory exists");
     for entry in entries {
-        let path = entry.expect("a readable folder").path();
+        let path = entry.expect("a readable directory").path();
         if path.is_dir() {
             scripts(&path, found);
         } else if path.extension().is_some_and(|extension| extension == "txt") {
@@ -19,22 +19,22 @@ fn scripts(folder: &Path, found: &mut Vec<PathBuf>) {
     found.sort();
 }
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts")
 }
 
 #[test]
 fn every_script_passes() {
     let mut all = Vec::new();
-    scripts(&folder(), &mut all);
+    scripts(&directory(), &mut all);
     let wanted = std::env::var("AQUEDUCT_SCRIPT").unwrap_or_default();
-    let (mut failed, mut played, mut packets) = (0, 0, 0);
+    let (mut failed, mut run_count, mut packets) = (0, 0, 0);
     for path in all
         .iter()
         .filter(|path| path.to_string_lossy().contains(&wanted))
     {
         let text = std::fs::read_to_string(path).expect("a readable script");
-        played += 1;
+        run_count += 1;
         match script::run(&text) {
             Ok(report) => packets += report.injected + report.emitted,
             Err(failure) => {
@@ -43,12 +43,12 @@ fn every_script_passes() {
             }
         }
     }
-    println!("{played} scripts, {packets} packets, {failed} failed");
-    assert!(played > 0, "no script is called {wanted}");
+    println!("{run_count} scripts, {packets} packets, {failed} failed");
+    assert!(run_count > 0, "no script is called {wanted}");
     assert_eq!(failed, 0, "some scripts failed");
 }
 
-/// Whether a name such as `close::linger_resets` is that of a test in tests/sim.
+/// Returns true if `name`, in the form `module::function`, is a test in tests/sim.
 fn is_test(name: &str) -> bool {
     let Some((module, test)) = name.split_once("::") else {
         return false;
@@ -59,19 +59,23 @@ fn is_test(name: &str) -> bool {
 }
 
 #[test]
-fn names_of_tests_are_told_from_names_of_none() {
+fn is_test_accepts_only_existing_tests() {
     assert!(is_test(
-        "masks::every_mixture_of_lost_and_doubled_comes_through"
+        "fault_subsets::connection_survives_mixed_losses_and_duplicates"
     ));
-    assert!(!is_test("masks::every_mask") && !is_test("nowhere::at_all") && !is_test("masks"));
+    assert!(
+        !is_test("fault_subsets::every_mask")
+            && !is_test("nowhere::at_all")
+            && !is_test("fault_subsets")
+    );
 }
 
-/// The index names only tests that exist.
+/// Every test that tests/scripts/README.md names must exist.
 #[test]
-fn every_test_that_is_named_exists() {
+fn readme_names_only_existing_tests() {
     let mut named = 0;
     let page = "README.md";
-    let text = std::fs::read_to_string(folder().join(page)).expect("a page");
+    let text = std::fs::read_to_string(directory().join(page)).expect("a page");
     let rows = text.lines().filter(|line| line.starts_with("| "));
     let quoted = rows.flat_map(|row| row.split('`').skip(1).step_by(2));
     for name in quoted.filter(|name| name.contains("::")) {
@@ -81,12 +85,12 @@ fn every_test_that_is_named_exists() {
     assert!(named > 40, "only {named} names were found");
 }
 
-/// The index names every script, and only scripts that exist.
+/// tests/scripts/README.md must list every script, and no others.
 #[test]
-fn the_index_is_complete() {
+fn readme_lists_exactly_the_existing_scripts() {
     let mut all = Vec::new();
-    scripts(&folder(), &mut all);
-    let index = std::fs::read_to_string(folder().join("README.md")).expect("the index");
+    scripts(&directory(), &mut all);
+    let index = std::fs::read_to_string(directory().join("README.md")).expect("the index");
     for path in &all {
         let name = path
             .file_stem()

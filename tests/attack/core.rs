@@ -1,4 +1,4 @@
-//! Attacks on the machines without I/O; the numbers are those of docs/LIMITS.md.
+//! Attacks on the protocol state machines, without I/O. docs/LIMITS.md defines the attack numbers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -17,24 +17,24 @@ use aqueduct_testkit::memory::{growth_kib, held};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 
-use crate::alone;
 use crate::attacker::{Attacker, Server, syn};
+use crate::serialize_tests;
 
 const WINDOW: u32 = 1 << 20;
 
-/// The `n`th attacker's address.
+/// Returns the `n`th attacker's address.
 fn address(n: u32) -> SocketAddr {
     let [_, b, c, d] = n.to_be_bytes();
     (Ipv4Addr::new(10, b, c, d), 40_000).into()
 }
 
 #[test]
-fn attack_01_spoofed_syns_cost_nothing_and_lock_nobody_out() {
-    let _alone = alone();
+fn attack_01_spoofed_syns_do_not_block_clients() {
+    let _guard = serialize_tests();
     const SYNS: u32 = 200_000;
     let mut server = Server::new(Config::default());
     let mut random = Random::new(1);
-    // The pools fill once.
+    // Warm up the buffer pools before measuring memory.
     for n in 0..1_000 {
         let cid = ConnectionId::new(random.next() | 1).expect("odd");
         server.receive(address(n), &syn(cid, PacketNumber::new(9), WINDOW));
@@ -64,8 +64,8 @@ fn attack_01_spoofed_syns_cost_nothing_and_lock_nobody_out() {
 }
 
 #[test]
-fn attack_04_forged_resets_reset_nothing() {
-    let _alone = alone();
+fn attack_04_forged_resets_are_ignored() {
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let mut victim = Attacker::open(&mut server, address(1), 11, WINDOW);
     let mut random = Random::new(4);
@@ -75,7 +75,7 @@ fn attack_04_forged_resets_reset_nothing() {
         buffer.truncate(len);
         buffer
     };
-    // With the right address, but another id.
+    // RSTs from the right address with a wrong connection ID.
     for _ in 0..100_000 {
         let cid = ConnectionId::new(random.next() | 1).expect("odd");
         assert!(
@@ -84,7 +84,7 @@ fn attack_04_forged_resets_reset_nothing() {
                 .is_empty()
         );
     }
-    // With the right id, but a number that cannot be.
+    // RSTs with the right connection ID and an implausible packet number.
     for number in (0..victim.next.get()).step_by(7) {
         server.receive(
             victim.addr,
@@ -93,7 +93,7 @@ fn attack_04_forged_resets_reset_nothing() {
     }
     let too_far = victim.next.plus(RST_AHEAD_MAX + 1);
     server.receive(victim.addr, &rst(victim.server_cid, too_far));
-    // UNKNOWN with the right id of the peer, and any number: none of ours is in flight.
+    // UNKNOWN packets with the right ID are ignored too, because no packet is in flight.
     for number in 0..5_000 {
         let mut buffer = vec![0; 64];
         let number = PacketNumber::new(number);
@@ -109,14 +109,14 @@ fn attack_04_forged_resets_reset_nothing() {
     let connection = server.connections.get_mut(&victim.handle).expect("live");
     let mut got = [0; 8];
     assert_eq!(connection.read(&mut got).expect("data"), 5);
-    // The right one is believed: the test is one that can fail.
+    // As a control, a valid RST does reset the connection.
     server.receive(victim.addr, &rst(victim.server_cid, victim.next));
     assert!(server.connections[&victim.handle].is_failed());
 }
 
 #[test]
-fn attack_14_datagrams_that_nobody_takes_keep_a_bounded_queue() {
-    let _alone = alone();
+fn attack_14_unread_datagram_queue_is_bounded() {
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let mut attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
     for len in [0, 1, 1_000, 1_400] {
@@ -137,7 +137,7 @@ fn attack_14_datagrams_that_nobody_takes_keep_a_bounded_queue() {
         20_000 - u64::try_from(kept).expect("small")
     );
 
-    // Who says that it takes none, gets none.
+    // A server that has disabled datagrams rejects them.
     let mut server = Server::new(Config::default().with_datagram_max(0));
     let mut attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
     let packet = attacker.numbered(Kind::Dgram, |packet, _| packet.payload(b"unasked"));
@@ -147,8 +147,8 @@ fn attack_14_datagrams_that_nobody_takes_keep_a_bounded_queue() {
 }
 
 #[test]
-fn attack_06_blind_data_reaches_nobody() {
-    let _alone = alone();
+fn attack_06_blind_data_is_not_delivered() {
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let victim = Attacker::open(&mut server, address(1), 11, WINDOW);
     let mut random = Random::new(6);
@@ -165,7 +165,7 @@ fn attack_06_blind_data_reaches_nobody() {
     assert_eq!(connection.info(server.now).bytes_received, 0);
 }
 
-/// Queues `len` bytes at the server's side of the connection and lets them leave.
+/// Writes `len` bytes on the server's side, and returns the packets that it sends.
 fn send_from_server(server: &mut Server, attacker: &Attacker, len: usize) -> Vec<Vec<u8>> {
     let connection = server.connections.get_mut(&attacker.handle).expect("live");
     let written = connection
@@ -175,7 +175,7 @@ fn send_from_server(server: &mut Server, attacker: &Attacker, len: usize) -> Vec
     server.drain(attacker.handle)
 }
 
-/// The number of a packet from the server.
+/// Returns the full packet number of a packet from the server.
 fn number_of(datagram: &[u8], attacker: &Attacker) -> PacketNumber {
     decode(datagram)
         .expect("a packet")
@@ -184,8 +184,8 @@ fn number_of(datagram: &[u8], attacker: &Attacker) -> PacketNumber {
 }
 
 #[test]
-fn attack_09_acknowledgements_of_unsent_packets_change_nothing_and_end_the_connection() {
-    let _alone = alone();
+fn attack_09_acks_of_unsent_packets_close_connection() {
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
     let sent = send_from_server(&mut server, &attacker, 5_000);
@@ -193,52 +193,55 @@ fn attack_09_acknowledgements_of_unsent_packets_change_nothing_and_end_the_conne
     let before = server.connections[&attacker.handle].info(server.now);
     let beyond_stream = AckFields {
         ack_offset: Offset::new(1 << 30),
-        ..attacker.nothing(WINDOW)
+        ..attacker.empty_ack(WINDOW)
     };
     for n in 0..u64::from(UNSENT_ACKS_MAX) {
         let ack = match n % 2 {
-            0 => attacker.ack(n + 1, &attacker.nothing(WINDOW), last.plus(1 + n)),
+            0 => attacker.ack(n + 1, &attacker.empty_ack(WINDOW), last.plus(1 + n)),
             _ => attacker.ack(n + 1, &beyond_stream, attacker.server_first),
         };
         server.receive(attacker.addr, &ack);
         let now = server.connections[&attacker.handle].info(server.now);
         assert_eq!((now.cwnd, now.srtt), (before.cwnd, before.srtt));
-        assert_eq!(now.bytes_acked, 0, "nothing of it was believed");
+        assert_eq!(now.bytes_acked, 0, "the invalid ACK had no effect");
     }
     assert!(
         !server.connections[&attacker.handle].is_failed(),
-        "strays are forgiven"
+        "a few invalid ACKs are tolerated"
     );
-    let ack = attacker.ack(99, &attacker.nothing(WINDOW), last.plus(1_000));
+    let ack = attacker.ack(99, &attacker.empty_ack(WINDOW), last.plus(1_000));
     let replies = server.receive(attacker.addr, &ack);
     let is_rst =
         |datagram: &Vec<u8>| matches!(decode(datagram).expect("a packet").body, Body::Rst { .. });
-    assert!(replies.iter().any(is_rst), "a habit is not");
+    assert!(
+        replies.iter().any(is_rst),
+        "too many invalid ACKs cause a reset"
+    );
     let connection = server
         .connections
         .get_mut(&attacker.handle)
         .expect("still readable");
     match connection.read(&mut [0; 8]) {
         Err(ReadError::Failed(CloseReason::Protocol(_))) => {}
-        other => panic!("not the peer's fault: {other:?}"),
+        other => panic!("expected a protocol error: {other:?}"),
     }
 }
 
-/// What an attacker gains who acknowledges everything the moment it is sent, a round trip before it could.
-struct Optimist {
+/// The result of an optimistic ACK attack, which acknowledges packets as soon as they are sent.
+struct OptimisticAckResult {
     /// The round in which the connection was reset.
     caught: Option<u32>,
-    /// The largest window before that.
+    /// The largest congestion window before the reset.
     cwnd_max: u64,
 }
 
-/// Plays rounds of ten acknowledgements each; an honest receiver's window doubles in each.
-fn be_optimistic(seed: u64, rounds: u32) -> Optimist {
+/// Runs the attack for `rounds` of ten ACKs each. With an honest receiver, cwnd doubles per round.
+fn ack_optimistically(seed: u64, rounds: u32) -> OptimisticAckResult {
     let config = Config::default();
     let mut server = Server::seeded(config, aqueduct::config::EndpointConfig::default(), seed);
     let attacker = Attacker::open(&mut server, address(1), 11, 1 << 24);
     let mut newest = attacker.server_first;
-    let mut note = |sent: &[Vec<u8>]| {
+    let mut track_newest = |sent: &[Vec<u8>]| {
         let numbers = sent.iter().filter(|datagram| {
             matches!(
                 decode(datagram).expect("a packet").body,
@@ -250,40 +253,41 @@ fn be_optimistic(seed: u64, rounds: u32) -> Optimist {
             .fold(newest, PacketNumber::max);
         newest
     };
-    note(&send_from_server(&mut server, &attacker, 900_000));
+    track_newest(&send_from_server(&mut server, &attacker, 900_000));
     let (mut cwnd_max, mut number) = (0, 0);
     for round in 1..=rounds {
         for _ in 0..10 {
             number += 1;
-            let up_to = note(&[]);
-            let ack = attacker.ack(number, &attacker.nothing(1 << 24), up_to);
-            note(&server.receive(attacker.addr, &ack));
+            let up_to = track_newest(&[]);
+            let ack = attacker.ack(number, &attacker.empty_ack(1 << 24), up_to);
+            track_newest(&server.receive(attacker.addr, &ack));
             for (_, datagram) in server.advance(Duration::from_millis(2)) {
-                note(&[datagram]);
+                track_newest(&[datagram]);
             }
             let connection = &server.connections[&attacker.handle];
             if connection.is_failed() {
                 let caught = Some(round);
-                return Optimist { caught, cwnd_max };
+                return OptimisticAckResult { caught, cwnd_max };
             }
             cwnd_max = cwnd_max.max(connection.info(server.now).cwnd);
         }
     }
-    Optimist {
+    OptimisticAckResult {
         caught: None,
         cwnd_max,
     }
 }
 
-/// whoever acknowledges what cannot have arrived yet names a number that was never sent.
+/// The sender skips some packet numbers, so an optimistic receiver soon acknowledges one that was
+/// never sent.
 #[test]
-fn attack_09_acknowledgements_before_the_packets_arrive_are_found_out() {
-    let _alone = alone();
+fn attack_09_optimistic_acks_are_detected() {
+    let _guard = serialize_tests();
     const RUNS: u64 = 1_000;
-    let runs: Vec<_> = (0..RUNS).map(|seed| be_optimistic(seed, 3)).collect();
+    let runs: Vec<_> = (0..RUNS).map(|seed| ack_optimistically(seed, 3)).collect();
     let caught = runs.iter().filter(|run| run.caught.is_some()).count();
     let peak = runs.iter().map(|run| run.cwnd_max).max().expect("some");
-    // The initial window, and twice as much with every round trip.
+    // The initial window, doubled in each of the three rounds.
     let honest = 16_000 << 3;
     println!("{caught} of {RUNS} caught within three rounds, window at most {peak} of {honest}");
     assert!(caught >= 999, "{caught}");
@@ -291,8 +295,8 @@ fn attack_09_acknowledgements_before_the_packets_arrive_are_found_out() {
 }
 
 #[test]
-fn attack_10_a_thousand_acknowledgements_of_one_packet_count_once() {
-    let _alone = alone();
+fn attack_10_divided_acks_grow_window_once() {
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
     let sent = send_from_server(&mut server, &attacker, 200_000);
@@ -301,11 +305,11 @@ fn attack_10_a_thousand_acknowledgements_of_one_packet_count_once() {
     let size = u64::try_from(sent[0].len()).expect("small");
     server.advance(Duration::from_millis(5));
     for n in 1..=1_400 {
-        // One byte more in each, all of them of the one packet.
+        // Each ACK covers one more byte of the same packet.
         let acked = n.min(1_000);
         let fields = AckFields {
             ack_offset: Offset::new(acked),
-            ..attacker.nothing(WINDOW)
+            ..attacker.empty_ack(WINDOW)
         };
         server.receive(attacker.addr, &attacker.ack(n, &fields, first));
     }
@@ -318,8 +322,8 @@ fn attack_10_a_thousand_acknowledgements_of_one_packet_count_once() {
 }
 
 #[test]
-fn attack_14_one_byte_segments_with_holes_stay_within_the_bound() {
-    let _alone = alone();
+fn attack_14_sparse_segments_use_bounded_memory() {
+    let _guard = serialize_tests();
     const PEERS: u32 = 100;
     let window = u64::from(Config::default().receive_window());
     let mut server = Server::new(Config::default());
@@ -328,7 +332,8 @@ fn attack_14_one_byte_segments_with_holes_stay_within_the_bound() {
         .collect();
     let before = held();
     for attacker in &mut attackers {
-        // First over the whole window, so that every chunk is touched; then the densest holes that there are.
+        // First spread bytes over the whole window to touch every buffer chunk, then send every
+        // other byte to create the most gaps.
         let spread = (1..window).step_by(usize::try_from(window).expect("small") / GAPS_MAX);
         let dense = (1..window).step_by(2).take(4 * GAPS_MAX);
         for offset in spread.chain(dense) {
@@ -340,7 +345,7 @@ fn attack_14_one_byte_segments_with_holes_stay_within_the_bound() {
     println!("{PEERS} peers with holes: {grown} KiB more, bound {bound} KiB");
     assert!(grown <= bound, "{grown} KiB, bound {bound} KiB");
     for attacker in &mut attackers {
-        // The first hole is filled: exactly the bytes up to the next one can be read.
+        // Filling the first gap makes exactly the bytes before the next gap readable.
         let packet = attacker.data(0, b"y");
         server.receive(attacker.addr, &packet);
         let connection = server.connections.get_mut(&attacker.handle).expect("live");
@@ -351,8 +356,8 @@ fn attack_14_one_byte_segments_with_holes_stay_within_the_bound() {
 }
 
 #[test]
-fn attack_14_nothing_beyond_the_window_is_kept() {
-    let _alone = alone();
+fn attack_14_data_beyond_window_is_discarded() {
+    let _guard = serialize_tests();
     let window = u64::from(Config::default().receive_window());
     let mut server = Server::new(Config::default());
     let mut attacker = Attacker::open(&mut server, address(1), 11, WINDOW);
@@ -366,15 +371,15 @@ fn attack_14_nothing_beyond_the_window_is_kept() {
     assert_eq!(info.bytes_received, 0);
     assert!(
         !server.connections[&attacker.handle].is_failed(),
-        "dropped, and the window said again"
+        "data beyond the window is not an error"
     );
 }
 
 #[test]
-fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
-    let _alone = alone();
+fn attack_16_zero_window_peers_use_bounded_resources() {
+    let _guard = serialize_tests();
     let peers: u32 = tier(100, 300);
-    const OWED: usize = 64 << 10;
+    const WRITE_LEN: usize = 64 << 10;
     let config = Config::default().with_idle_probe(None);
     let mut server = Server::new(config.with_user_timeout(None));
     let before = held();
@@ -382,12 +387,12 @@ fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
         .map(|n| Attacker::open(&mut server, address(n), u64::from(n) + 1, 0))
         .collect();
     for attacker in &attackers {
-        let sent = send_from_server(&mut server, attacker, OWED);
+        let sent = send_from_server(&mut server, attacker, WRITE_LEN);
         let is_data =
             |datagram: &Vec<u8>| matches!(decode(datagram).expect("a packet").body, Body::Data(_));
         assert!(!sent.iter().any(is_data), "not one byte past the window");
     }
-    // Ten minutes in which every probe is answered, and the window stays closed.
+    // For ten minutes, acknowledge every probe but keep the window closed.
     let (mut probes, mut number) = (0_u64, 1);
     for _ in 0..600 {
         for (handle, datagram) in server.advance(Duration::from_secs(1)) {
@@ -398,7 +403,7 @@ fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
                 .find(|a| a.handle == handle)
                 .expect("one of them");
             let up_to = number_of(&datagram, attacker).max(attacker.server_first);
-            let ack = attacker.ack_one(number, &attacker.nothing(0), up_to);
+            let ack = attacker.ack_one(number, &attacker.empty_ack(0), up_to);
             server.receive(attacker.addr, &ack);
         }
     }
@@ -416,23 +421,23 @@ fn attack_16_peers_with_a_closed_window_cost_their_buffers_and_few_probes() {
             .all(|connection| !connection.is_failed()),
         "RFC 9293 MUST-37"
     );
-    // An honest one among them is served.
+    // An honest client is still served.
     let honest = Attacker::open(&mut server, address(peers), 9_999, WINDOW);
     let sent = send_from_server(&mut server, &honest, 10_000);
     assert!(sent.iter().map(Vec::len).sum::<usize>() > 9_000);
-    // And whoever opens his window gets what he is owed.
+    // A peer that opens its window receives its pending data.
     let opened = attackers[0].ack(
         1 << 20,
-        &attackers[0].nothing(WINDOW),
+        &attackers[0].empty_ack(WINDOW),
         attackers[0].server_first,
     );
     let sent = server.receive(attackers[0].addr, &opened);
-    assert!(!sent.is_empty(), "the data goes");
+    assert!(!sent.is_empty(), "the pending data is sent");
 }
 
 #[test]
-fn attack_16_a_closed_window_ends_with_the_user_timeout_when_nobody_answers() {
-    let _alone = alone();
+fn attack_16_unanswered_window_probes_time_out() {
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, 0);
     send_from_server(&mut server, &attacker, 1_000);
@@ -441,24 +446,24 @@ fn attack_16_a_closed_window_ends_with_the_user_timeout_when_nobody_answers() {
         .connections
         .get_mut(&attacker.handle)
         .expect("still readable");
-    assert!(connection.is_failed(), "silence ends it");
+    assert!(connection.is_failed(), "the connection times out");
     match connection.write(b"x") {
         Err(WriteError::Failed(CloseReason::TimedOut { .. })) => {}
-        other => panic!("another end: {other:?}"),
+        other => panic!("expected a timeout: {other:?}"),
     }
 }
 
 #[test]
-fn attack_20_a_window_that_goes_back_is_ignored() {
-    let _alone = alone();
+fn attack_20_shrinking_window_is_ignored() {
+    let _guard = serialize_tests();
     let mut server = Server::new(Config::default());
     let attacker = Attacker::open(&mut server, address(1), 11, 10_000);
-    let wide = attacker.ack(1, &attacker.nothing(20_000), attacker.server_first.prev());
-    let narrow = attacker.ack(2, &attacker.nothing(100), attacker.server_first.prev());
+    let wide = attacker.ack(1, &attacker.empty_ack(20_000), attacker.server_first.prev());
+    let narrow = attacker.ack(2, &attacker.empty_ack(100), attacker.server_first.prev());
     server.receive(attacker.addr, &wide);
     server.receive(attacker.addr, &narrow);
     let mut sent = send_from_server(&mut server, &attacker, 30_000);
-    // The pacer lets the rest of the congestion window go a little later.
+    // The pacer releases the rest of the congestion window slightly later.
     let later = server.advance(Duration::from_millis(100));
     sent.extend(later.into_iter().map(|(_, datagram)| datagram));
     let end_of = |datagram: &Vec<u8>| match decode(datagram).expect("a packet").body {
@@ -473,8 +478,8 @@ fn attack_20_a_window_that_goes_back_is_ignored() {
 }
 
 #[test]
-fn attack_37_spoiled_packets_with_a_right_checksum_do_no_harm() {
-    let _alone = alone();
+fn attack_37_invalid_fields_close_only_their_connection() {
+    let _guard = serialize_tests();
     const ROUNDS: usize = 100_000;
     let mut random = Random::new(37);
     let mut server = Server::new(Config::default());
@@ -489,7 +494,7 @@ fn attack_37_spoiled_packets_with_a_right_checksum_do_no_harm() {
             _ => {
                 let fields = AckFields {
                     window: Window::new(5),
-                    ..victim.nothing(1)
+                    ..victim.empty_ack(1)
                 };
                 victim.ack(
                     random.next(),
@@ -498,7 +503,8 @@ fn attack_37_spoiled_packets_with_a_right_checksum_do_no_harm() {
                 )
             }
         };
-        // The id stays, so that it reaches the connection; the rest may change.
+        // Corrupt any byte except the checksum and the connection ID, so that the packet is still
+        // routed to the connection.
         for _ in 0..=random.below(4) {
             let at = random.below(packet.len());
             if !(4..16).contains(&at) {
@@ -509,7 +515,7 @@ fn attack_37_spoiled_packets_with_a_right_checksum_do_no_harm() {
         packet[4..8].copy_from_slice(&sum.to_be_bytes());
         server.receive(victim.addr, &packet);
         if server.connections[&victim.handle].is_failed() {
-            // A broken rule ends the connection, and nothing else.
+            // A protocol violation closes only this connection.
             reopened += 1;
             server.connections.remove(&victim.handle);
             let cid = u64::try_from(n).expect("small") + 100;
@@ -518,7 +524,7 @@ fn attack_37_spoiled_packets_with_a_right_checksum_do_no_harm() {
         }
     }
     println!(
-        "{ROUNDS} spoiled packets: {reopened} connections ended, {} KiB more",
+        "{ROUNDS} corrupted packets: {reopened} connections ended, {} KiB more",
         growth_kib(before)
     );
     assert!(growth_kib(before) < 64 << 10);

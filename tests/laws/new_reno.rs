@@ -5,35 +5,35 @@ use aqueduct::sim::Loss;
 use aqueduct_testkit::cases;
 use aqueduct_testkit::tier;
 
-use crate::response::Trial;
-use crate::support::ms;
-use crate::twin::reference_reno;
+use crate::harness::ms;
+use crate::reference::reference_reno;
+use crate::response_function::Trial;
 
-/// How far the mean window may be from the law.
+/// The allowed relative error between the mean window and the response function.
 const TOLERANCE: f64 = 0.10;
-/// The least share of the window that a round trip acknowledges: the rest of a datagram stays unused, and what
-/// acknowledgements wait makes round trips longer.
+/// The minimum fraction of the window that is acknowledged per RTT. It is below 1 because only
+/// whole datagrams are sent, and delayed ACKs lengthen the RTT.
 const USED: f64 = 0.92;
 
-fn law(p: f64) -> f64 {
+fn predicted_window(p: f64) -> f64 {
     (1.5 / p).sqrt()
 }
 
-/// Measures with one packet lost of every `every`, in one pattern or the other.
-fn hold(every: u64, packets: u64) {
+/// Checks the mean window when one in `every` packets is lost, periodically or at random.
+fn check_mean_window(every: u64, packets: u64) {
     for rtt in cases([10, 50, 200]) {
         for loss in cases([Loss::EveryNth(every), Loss::random(1.0 / every as f64)]) {
             let trial = |congestion| Trial {
                 congestion,
                 loss: loss.clone(),
                 rtt: ms(rtt),
-                first_loss: 2 * law(1.0 / every as f64) as u64,
+                first_loss: 2 * predicted_window(1.0 / every as f64) as u64,
                 warm_up: 5 * every,
                 packets,
             };
             let ours = trial(Congestion::NewReno).run(3);
-            // The law at the loss that there was: chance is not what is tested.
-            let expected = law(ours.loss);
+            // Use the measured loss rate, so that sampling noise does not affect the result.
+            let expected = predicted_window(ours.loss);
             println!(
                 "{loss:?}, {rtt} ms: window {:.2} ({:+.1} %), used {:.2}",
                 ours.window,
@@ -43,24 +43,24 @@ fn hold(every: u64, packets: u64) {
             if tier(false, true) {
                 println!("the reference: {:?}", trial(reference_reno()).run(3));
             }
-            let apart = (ours.window / expected - 1.0).abs();
-            assert!(apart <= TOLERANCE, "{ours:?}, law {expected}");
+            let difference = (ours.window / expected - 1.0).abs();
+            assert!(difference <= TOLERANCE, "{ours:?}, expected {expected}");
             assert!(ours.used >= USED * ours.window, "{rtt} ms: {ours:?}");
         }
     }
 }
 
 #[test]
-fn one_percent_of_loss_leaves_the_window_of_the_law() {
-    hold(100, 100_000);
+fn window_matches_mathis_formula_at_high_loss() {
+    check_mean_window(100, 100_000);
 }
 
 #[test]
-fn one_in_a_thousand_leaves_the_window_of_the_law() {
-    hold(1_000, tier(150_000, 500_000));
+fn window_matches_mathis_formula_at_medium_loss() {
+    check_mean_window(1_000, tier(150_000, 500_000));
 }
 
 #[test]
-fn one_in_ten_thousand_leaves_the_window_of_the_law() {
-    hold(10_000, tier(400_000, 1_000_000));
+fn window_matches_mathis_formula_at_low_loss() {
+    check_mean_window(10_000, tier(400_000, 1_000_000));
 }

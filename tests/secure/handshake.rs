@@ -11,8 +11,8 @@ use aqueduct_testkit::tier;
 use crate::keys::Keys;
 use crate::path::{LIMIT, Path, RTT};
 
-/// Returns the client's error.
-fn refusal(configs: [Config; 2]) -> CloseReason {
+/// Runs a handshake that must fail promptly, and returns the client's error.
+fn handshake_error(configs: [Config; 2]) -> CloseReason {
     let mut path = Path::new(1);
     let (begin, key) = (path.sim.now(), path.start(configs, 1_000));
     path.sim.run_until(LIMIT, |sim| sim.is_closed(key));
@@ -32,7 +32,7 @@ fn each_wrong_configuration_has_its_own_error() {
     let impostor = Security::new(&others.server, [keys.client.public_key()]);
     let [unlisted, impostor] = [unlisted, impostor].map(|it| Config::new().with_security(it));
 
-    let error = refusal([client.clone(), impostor]);
+    let error = handshake_error([client.clone(), impostor]);
     assert!(matches!(
         error,
         CloseReason::Secure(SecureError::Untrusted(_))
@@ -43,14 +43,14 @@ fn each_wrong_configuration_has_its_own_error() {
             .contains(&others.server.public_key().to_string()),
         "{error}"
     );
-    let error = refusal([unlisted, server.clone()]);
+    let error = handshake_error([unlisted, server.clone()]);
     assert_eq!(error, CloseReason::Secure(SecureError::NotAllowed));
-    let error = refusal([client.clone(), Config::new()]);
+    let error = handshake_error([client.clone(), Config::new()]);
     assert_eq!(error, CloseReason::Secure(SecureError::PlaintextPeer));
-    let error = refusal([Config::new(), server]);
+    let error = handshake_error([Config::new(), server]);
     assert!(error.to_string().contains("secure mode"), "{error}");
-    // Having the same key as the peer is no reason for trust.
-    let error = refusal([client.clone(), client]);
+    // A peer is not trusted merely because it has the same key.
+    let error = handshake_error([client.clone(), client]);
     assert!(matches!(
         error,
         CloseReason::Secure(SecureError::Untrusted(_))
@@ -58,7 +58,7 @@ fn each_wrong_configuration_has_its_own_error() {
 }
 
 #[test]
-fn the_first_byte_leaves_after_two_round_trips() {
+fn first_byte_is_sent_after_two_rtts() {
     let mut path = Path::new(1);
     let (begin, key) = (path.sim.now(), path.start(Keys::new().configs(), 1_000));
     assert!(path.sim.run_until(LIMIT, |sim| sim.bytes_delivered() > 0));
@@ -71,7 +71,7 @@ fn the_handshake_survives_every_pattern_of_loss() {
     let configs = Keys::new()
         .configs()
         .map(|it| it.with_connect_timeout(LIMIT));
-    // More lost SYNs in a row outlast the backoff.
+    // With twelve SYNs lost in a row, the backoff would exceed the connect timeout.
     for mask in (0..1_u32 << tier(9, 14)).filter(|mask| mask.trailing_ones() < 12) {
         println!("mask {mask:#b}");
         let mut path = Path::new(1);
@@ -85,7 +85,7 @@ fn the_handshake_survives_every_pattern_of_loss() {
 }
 
 #[test]
-fn the_handshake_fits_the_smallest_path() {
+fn handshake_fits_1200_byte_mtu() {
     let mut path = Path::over(1, Link::new().mtu(1_200));
     let key = path.start(Keys::new().configs(), 50_000);
     path.assert_delivers(key, 50_000);
@@ -111,7 +111,7 @@ fn negotiated(path: &mut Path, configs: [Config; 2]) -> Option<String> {
         assert_eq!(path.sim.bytes_delivered(), 0);
         return None;
     }
-    let terms = [key, path.sim.peer(key).unwrap()].map(|key| {
+    let parameters = [key, path.sim.peer(key).unwrap()].map(|key| {
         let connection = path.sim.connection(key).unwrap();
         (
             connection.peer_key().cloned(),
@@ -120,15 +120,15 @@ fn negotiated(path: &mut Path, configs: [Config; 2]) -> Option<String> {
         )
     });
     path.assert_delivers(key, 3_000);
-    Some(format!("{terms:?}"))
+    Some(format!("{parameters:?}"))
 }
 
 #[test]
-fn a_modified_handshake_fails_or_negotiates_the_same() {
+fn tampered_handshake_fails_or_keeps_parameters() {
     let configs = Keys::new().configs();
     let expected = negotiated(&mut Path::new(1), configs.clone()).unwrap();
     let (mut failed, mut tampered) = (0, 0);
-    // The SYN and the SYNACK before their padding, and the start of each flight of TLS.
+    // Covers the SYN and SYNACK up to their padding, and the start of each TLS flight.
     for target in 0..6 {
         for bit in (0..128 * 8).step_by(tier(11, 1)) {
             println!("datagram {target}, bit {bit}");
@@ -141,7 +141,7 @@ fn a_modified_handshake_fails_or_negotiates_the_same() {
                 }
             });
             match negotiated(&mut path, configs.clone()) {
-                Some(terms) => assert_eq!(terms, expected),
+                Some(parameters) => assert_eq!(parameters, expected),
                 None => failed += 1,
             }
             let noticed = Some(CloseReason::Secure(SecureError::Tampered));
@@ -152,17 +152,17 @@ fn a_modified_handshake_fails_or_negotiates_the_same() {
     assert!(tampered > 0 && failed > tampered, "{tampered} of {failed}");
 }
 
-/// Inverts what a SYN or SYNACK says about secure mode.
+/// Returns a copy of a SYN or SYNACK with its secure-mode flag inverted.
 fn with_mode_inverted(datagram: &[u8]) -> Option<Vec<u8>> {
     let packet = wire::decode(datagram).ok()?;
     let (Body::Syn(opening) | Body::SynAck(opening)) = &packet.body else {
         return None;
     };
-    let (mut room, number) = (
+    let (mut buffer, number) = (
         vec![0; datagram.len()],
         PacketNumber::new(packet.pn.get().into()),
     );
-    let mut forged = PacketBuilder::new(&mut room, packet.kind(), packet.dcid, number);
+    let mut forged = PacketBuilder::new(&mut buffer, packet.kind(), packet.dcid, number);
     forged.opening(opening);
     let features = Some(packet.options.features.unwrap_or(0) ^ Options::SECURE);
     forged.options(&Options {
@@ -171,11 +171,11 @@ fn with_mode_inverted(datagram: &[u8]) -> Option<Vec<u8>> {
     });
     forged.pad_to(datagram.len());
     forged.finish();
-    Some(room)
+    Some(buffer)
 }
 
 #[test]
-fn rewriting_the_syn_and_synack_does_not_downgrade_to_plaintext() {
+fn forged_handshake_cannot_downgrade_to_plaintext() {
     let [client, server] = Keys::new().configs();
     let pairs = [
         [client.clone(), Config::new()],
@@ -207,7 +207,7 @@ fn rewriting_the_syn_and_synack_does_not_downgrade_to_plaintext() {
 }
 
 #[test]
-fn a_stalled_handshake_ends_at_both_sides() {
+fn stalled_handshake_times_out_on_both_sides() {
     let mut path = Path::new(1);
     path.attack(|index, _| if index < 3 { Fate::Pass } else { Fate::Drop });
     let key = path.start(Keys::new().configs(), 100);

@@ -1,4 +1,5 @@
-//! Tickets from another service that shares a rustls configuration's ticket key or session store.
+//! Secure mode never resumes a session, even if another service shares its rustls ticket key or
+//! session store.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use aqueduct_secure::{Security, default_provider};
 use crate::keys::Keys;
 
 const NAME: &str = "host.example";
-/// More than the flights of a handshake and its tickets.
+/// Enough exchanges for a handshake and its session tickets.
 const ROUNDS: usize = 8;
 
 /// Returns configurations that resume, through tickets or through the server's session store.
@@ -50,7 +51,7 @@ fn accept(config: &ServerConfig) -> quic::Connection {
 }
 
 /// Runs a handshake with rustls alone, which leaves tickets at the client.
-fn visit(client: &Arc<ClientConfig>, server: &ServerConfig) -> Option<HandshakeKind> {
+fn rustls_handshake(client: &Arc<ClientConfig>, server: &ServerConfig) -> Option<HandshakeKind> {
     let mut sides = [connect(client), accept(server)];
     for from in (0..2 * ROUNDS).map(|it| it % 2) {
         let mut bytes = Vec::new();
@@ -87,12 +88,18 @@ fn handshake(mut theirs: quic::Connection, mut ours: Box<dyn Session>) -> Option
 }
 
 #[test]
-fn no_security_resumes_a_session() {
+fn secure_mode_never_resumes_tls_sessions() {
     for has_ticketer in [false, true] {
         let (client, server) = resuming(has_ticketer);
         let client = Arc::new(client);
-        assert_eq!(visit(&client, &server), Some(HandshakeKind::Full));
-        assert_eq!(visit(&client, &server), Some(HandshakeKind::Resumed));
+        assert_eq!(
+            rustls_handshake(&client, &server),
+            Some(HandshakeKind::Full)
+        );
+        assert_eq!(
+            rustls_handshake(&client, &server),
+            Some(HandshakeKind::Resumed)
+        );
 
         let connecting = Security::client((*client).clone(), NAME.try_into().unwrap());
         let ours = connecting.start(Side::Client, vec![0]).unwrap();
@@ -104,7 +111,7 @@ fn no_security_resumes_a_session() {
             connecting.and_server(server.clone()),
             pinned.and_server(server.clone()),
         ] {
-            visit(&client, &server);
+            rustls_handshake(&client, &server);
             let ours = listening.start(Side::Server, vec![0]).unwrap();
             let kind = handshake(connect(&client), ours);
             assert_eq!(kind, Some(HandshakeKind::Full), "ticketer: {has_ticketer}");

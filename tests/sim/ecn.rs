@@ -1,4 +1,4 @@
-//! ECN (G07): marks instead of losses, and paths that do what they should not with marks.
+//! ECN: the response to congestion marks, and paths that mishandle the ECN field.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,29 +21,29 @@ fn path() -> Link {
         .delay(ms(20))
 }
 
-fn with(congestion: Congestion) -> Config {
+fn config_with(congestion: Congestion) -> Config {
     Config::default().with_congestion(congestion)
 }
 
-/// Begins an upload whose connection stays.
+/// Starts an upload that leaves its connection open.
 fn begin(pair: &mut Pair, bytes: u64, config: Config) -> ConnectionKey {
     pair.listen(|| Transfer::sink().expecting(8).ending(Ending::Stay));
     let app = Transfer::send(bytes).label(8).ending(Ending::Stay);
     pair.sim.connect(pair.client, pair.server, config, app)
 }
 
-/// An upload, and what its sender knows when all is acknowledged.
+/// Runs an upload until all of it is acknowledged, and returns the sender's statistics.
 fn upload(pair: &mut Pair, bytes: u64, config: Config) -> Info {
     let key = begin(pair, bytes, config);
     let done = pair.sim.run_until(secs(600), |sim| {
         sim.bytes_delivered() == bytes && sim.is_delivered(key)
     });
-    assert!(done, "{} bytes came", pair.sim.bytes_delivered());
-    pair.sim.info(key).expect("it stays")
+    assert!(done, "{} bytes arrived", pair.sim.bytes_delivered());
+    pair.sim.info(key).expect("the connection is open")
 }
 
-/// Two hosts; in one direction a queue that marks what joins more than the product of rate and round trip.
-fn marking(seed: u64) -> Pair {
+/// Returns a pair whose uplink marks packets when more than one bandwidth-delay product is queued.
+fn pair_with_marking_queue(seed: u64) -> Pair {
     let mut pair = Pair::new(seed, Link::new().delay(ms(20)));
     let queue = Bottleneck::new()
         .rate_bits(20_000_000)
@@ -56,13 +56,13 @@ fn marking(seed: u64) -> Pair {
     pair
 }
 
-/// A queue that marks fills the link like one that drops, and nothing is sent twice.
+/// With a queue that marks instead of dropping, the link is filled without any retransmission.
 #[test]
-fn marks_replace_losses() {
+fn marking_queue_fills_link_without_retransmissions() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
-        let mut pair = marking(1);
+        let mut pair = pair_with_marking_queue(1);
         let begin = pair.sim.now();
-        let info = upload(&mut pair, 20_000_000, with(congestion.clone()));
+        let info = upload(&mut pair, 20_000_000, config_with(congestion.clone()));
         let took = pair.sim.now() - begin;
         println!(
             "{congestion:?}: 20 MB in {took:?}, {} packets marked of {}",
@@ -71,19 +71,19 @@ fn marks_replace_losses() {
         assert_eq!(info.ecn, EcnState::Capable);
         assert_eq!((info.packets_lost, info.packets_retransmitted), (0, 0));
         assert!(info.packets_marked > 0);
-        // 20 MB take 8 s at the rate of the link; slow start and headers come on top.
+        // 20 MB take 8 s at the link rate, plus slow start and header overhead.
         assert!(took < ms(8_800), "{took:?}");
     }
 }
 
-/// Marks on whole flights: the window is halved once for each round trip, and marks of packets from
-/// before a reduction change nothing.
+/// When every packet is marked, the window is halved once per RTT. Marks on packets that were sent
+/// before the last reduction are ignored.
 #[test]
-fn a_flight_of_marks_is_one_reduction_in_each_round_trip() {
+fn ecn_marks_reduce_window_once_per_rtt() {
     let mut pair = Pair::new(2, Link::new().delay(ms(50)));
-    let config = with(Congestion::NewReno).with_send_buffer(8 << 20);
+    let config = config_with(Congestion::NewReno).with_send_buffer(8 << 20);
     let key = begin(&mut pair, 50_000_000, config);
-    // 300 ms: slow start has grown the window, and the receive window of 256 KiB does not bound it yet.
+    // By now slow start has grown cwnd, but the 256 KiB receive window does not limit it yet.
     pair.sim.run_for(ms(400));
     let before = pair.sim.info(key).expect("open");
     assert_eq!(before.ecn, EcnState::Capable);
@@ -95,7 +95,7 @@ fn a_flight_of_marks_is_one_reduction_in_each_round_trip() {
         });
     let mut reductions = Vec::new();
     let mut ssthresh = before.ssthresh;
-    // The first of the marked packets is acknowledged a round trip later.
+    // The first marked packet is acknowledged one RTT from now.
     for _ in 0..800 {
         pair.sim.run_for(ms(1));
         let info = pair.sim.info(key).expect("open");
@@ -110,7 +110,7 @@ fn a_flight_of_marks_is_one_reduction_in_each_round_trip() {
         after.packets_marked, before.cwnd
     );
     assert!(after.packets_marked > 100);
-    // The window cannot shrink below two datagrams, so only the first reductions show.
+    // The window cannot shrink below two datagrams, so later reductions are not visible.
     assert!((5..=8).contains(&reductions.len()), "{reductions:?}");
     for pair in reductions.windows(2) {
         let apart = pair[1].0 - pair[0].0;
@@ -119,29 +119,30 @@ fn a_flight_of_marks_is_one_reduction_in_each_round_trip() {
     assert_eq!((after.packets_lost, after.packets_retransmitted), (0, 0));
 }
 
-/// The receiver's count is the number of marks that the link set, packet for packet.
+/// The receiver counts each packet that the link marked exactly once.
 #[test]
-fn every_mark_is_counted_once() {
+fn every_ecn_mark_is_counted_once() {
     for seed in seeds(1, 4) {
         let mut pair = Pair::new(seed, path().duplicate(0.05, 2));
         let (client, server) = (pair.client, pair.server);
         pair.sim.change_link(client, server, |link| link.mark(0.01));
-        let info = upload(&mut pair, 3_000_000, with(Congestion::NewReno));
+        let info = upload(&mut pair, 3_000_000, config_with(Congestion::NewReno));
         let marked = pair.sim.link_stats(client, server).marked;
         println!(
             "seed {seed}: {marked} marks, {} counted",
             info.packets_marked
         );
         assert!(info.packets_marked > 0);
-        // A link marks a datagram before it doubles it. What was lost in the queue is not counted.
+        // The link marks a datagram before duplicating it. Marked packets that are lost are not
+        // counted.
         assert!(info.packets_marked <= marked && marked <= info.packets_marked + info.packets_lost);
         assert_eq!(info.ecn, EcnState::Capable);
     }
 }
 
-/// quic-go #4088, neqo #2741: a path may lose, repeat and reorder what it likes, and still carry marks.
+/// Loss, duplication and reordering must not disable ECN (quic-go #4088, neqo #2741).
 #[test]
-fn a_bad_path_that_carries_marks_stays_trusted() {
+fn loss_and_reordering_do_not_disable_ecn() {
     let bad = path()
         .loss(Loss::random(0.05))
         .reorder(0.05, Reorder::Delay(ms(30)))
@@ -150,31 +151,31 @@ fn a_bad_path_that_carries_marks_stays_trusted() {
         .mark(0.01);
     for seed in seeds(1, 20) {
         let mut pair = Pair::new(seed, bad.clone());
-        let info = upload(&mut pair, 1_000_000, with(Congestion::NewReno));
+        let info = upload(&mut pair, 1_000_000, config_with(Congestion::NewReno));
         assert_eq!(info.ecn, EcnState::Capable, "seed {seed}");
     }
 }
 
-/// Five seconds without a path are no proof that it drops marked packets.
+/// A five-second outage must not be mistaken for a path that drops ECN-capable packets.
 #[test]
-fn a_blackout_does_not_end_ecn() {
+fn outage_does_not_disable_ecn() {
     let mut pair = Pair::new(3, path());
     let (client, server) = (pair.client, pair.server);
     pair.sim
         .after(secs(1), move |sim| sim.partition(client, server));
     pair.sim.after(secs(6), move |sim| sim.heal(client, server));
-    let info = upload(&mut pair, 10_000_000, with(Congestion::NewReno));
+    let info = upload(&mut pair, 10_000_000, config_with(Congestion::NewReno));
     assert_eq!(info.ecn, EcnState::Capable);
 }
 
-/// Each kind of broken box, from the beginning and from the middle of a transfer on: the transfer goes on
-/// without ECN, and hardly slower than over a good path.
+/// Applies each kind of ECN fault, from the start or in mid-transfer. The transfer continues
+/// without ECN, almost as fast as on a correct path.
 #[test]
-fn a_path_that_breaks_marks_is_used_without() {
+fn faulty_ecn_path_disables_ecn() {
     let clean = {
         let mut pair = Pair::new(4, path());
         let begin = pair.sim.now();
-        upload(&mut pair, 5_000_000, with(Congestion::NewReno));
+        upload(&mut pair, 5_000_000, config_with(Congestion::NewReno));
         pair.sim.now() - begin
     };
     for fault in [
@@ -190,13 +191,13 @@ fn a_path_that_breaks_marks_is_used_without() {
                 sim.change_link(client, server, |link| link.ecn(fault));
             });
             let begin = pair.sim.now();
-            let info = upload(&mut pair, 5_000_000, with(Congestion::NewReno));
+            let info = upload(&mut pair, 5_000_000, config_with(Congestion::NewReno));
             let took = pair.sim.now() - begin;
             println!(
                 "{fault:?} from {from:?} on: {:?} after {took:?}, without fault {clean:?}",
                 info.ecn
             );
-            // From the middle of a transfer on, a mark on everything is congestion like any other.
+            // Marking every packet from mid-transfer on looks like real congestion at first.
             if fault != EcnFault::Ce || from == ms(0) {
                 assert_eq!(info.ecn, EcnState::Failed, "{fault:?} from {from:?} on");
                 assert!(
@@ -208,27 +209,29 @@ fn a_path_that_breaks_marks_is_used_without() {
     }
 }
 
-/// The first packets of a small exchange vanish because of their mark: the probe after a timeout has none.
+/// The path drops the first packets because they are ECN-capable. The probe sent after the timeout
+/// is not, so it gets through.
 #[test]
-fn a_path_that_drops_marks_costs_a_small_exchange_one_timeout() {
+fn dropped_ecn_packets_cost_one_timeout() {
     let mut pair = Pair::new(5, path().ecn(EcnFault::Drop));
-    let took = pair.upload_by(Congestion::NewReno, 1_000, secs(20));
+    let took = pair.upload_with(Congestion::NewReno, 1_000, secs(20));
     println!("1 kB over a path that drops marked packets: {took:?}");
     assert!(took < secs(1), "{took:?}");
 }
 
-/// What a new path does with marks is found out anew.
+/// ECN validation starts again when the connection moves to a new path.
 #[test]
-fn a_new_path_is_tested_again() {
+fn ecn_is_revalidated_on_new_path() {
     let mut pair = Pair::new(6, path().ecn(EcnFault::Bleach));
     let (client, server) = (pair.client, pair.server);
-    pair.sim.listen(server, with(Congestion::NewReno), || {
-        Transfer::send(6_000_000).label(8).ending(Ending::Stay)
-    });
+    pair.sim
+        .listen(server, config_with(Congestion::NewReno), || {
+            Transfer::send(6_000_000).label(8).ending(Ending::Stay)
+        });
     let app = Transfer::sink().expecting(8).ending(Ending::Stay);
     let key = pair
         .sim
-        .connect(client, server, with(Congestion::NewReno), app);
+        .connect(client, server, config_with(Congestion::NewReno), app);
     pair.sim.run_for(ms(800));
     let sender = pair.peer(key);
     assert_eq!(pair.sim.info(sender).expect("open").ecn, EcnState::Failed);
@@ -238,7 +241,7 @@ fn a_new_path_is_tested_again() {
         pair.sim
             .change_link(from, to, |link| link.ecn(EcnFault::None));
     }
-    // The client only receives: something must show where it is.
+    // The client only receives, so it must write to reveal its new address.
     pair.sim.with(key, |io| io.write(b"here"));
     let done = pair
         .sim
@@ -247,14 +250,14 @@ fn a_new_path_is_tested_again() {
     assert_eq!(pair.sim.info(sender).expect("open").ecn, EcnState::Capable);
 }
 
-/// Only packets whose congestion somebody answers say that they may be marked.
+/// Packets are sent as ECN-capable only if the congestion controller responds to marks.
 #[test]
-fn who_answers_no_marks_sends_none() {
+fn only_ecn_aware_controllers_send_ect() {
     for (congestion, marks) in [
         (Congestion::NewReno, true),
         (Congestion::Cubic, true),
         (Congestion::Bbr, false),
-        // On this path it is BBR.
+        // On this path, `Auto` selects BBR.
         (Congestion::Auto, false),
     ] {
         let mut pair = Pair::new(7, path());
@@ -270,7 +273,7 @@ fn who_answers_no_marks_sends_none() {
             }
             Fate::Pass
         });
-        let info = upload(&mut pair, 500_000, with(congestion.clone()));
+        let info = upload(&mut pair, 500_000, config_with(congestion.clone()));
         assert_eq!(marked.get() > 0, marks, "{congestion:?}");
         let state = if marks {
             EcnState::Capable
@@ -281,21 +284,21 @@ fn who_answers_no_marks_sends_none() {
     }
 }
 
-/// On a short path the default is CUBIC, and marks from its choice on.
+/// On a low-RTT path the default selects CUBIC, and enables ECN from then on.
 #[test]
-fn the_default_marks_where_the_round_trip_is_short() {
+fn default_controller_uses_ecn_at_low_rtt() {
     let mut pair = Pair::new(8, path().delay(Duration::from_micros(300)));
     let info = upload(&mut pair, 500_000, Config::default());
     assert_eq!((info.congestion, info.ecn), ("CUBIC", EcnState::Capable));
 }
 
-/// A box that begins to mark everything in mid-transfer: that is answered as congestion until the window is at its
-/// least and thirty round trips have gone by so; then packets go unmarked, and the path is used again.
+/// A middlebox starts to mark every packet in mid-transfer. The sender treats that as congestion
+/// until it has spent 30 RTTs at the minimum window. It then disables ECN, and its rate recovers.
 #[test]
-fn a_box_that_begins_to_mark_everything_holds_a_transfer_up_for_a_while_only() {
+fn transfer_recovers_when_middlebox_marks_every_packet() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
         let mut pair = Pair::new(5, path());
-        let key = begin(&mut pair, 1 << 40, with(congestion.clone()));
+        let key = begin(&mut pair, 1 << 40, config_with(congestion.clone()));
         pair.sim.run_for(secs(2));
         pair.sim
             .filter(pair.client, pair.server, |passing| match passing.ecn {
@@ -307,13 +310,13 @@ fn a_box_that_begins_to_mark_everything_holds_a_transfer_up_for_a_while_only() {
             sim.info(key)
                 .is_some_and(|info| info.ecn == EcnState::Failed)
         };
-        assert!(pair.sim.run_until(secs(10), has_failed), "it gives up");
+        assert!(pair.sim.run_until(secs(10), has_failed), "ECN is disabled");
         let took = pair.sim.now() - since;
         let before = pair.sim.bytes_delivered();
         pair.sim.run_for(secs(10));
         let rate = (pair.sim.bytes_delivered() - before) * 8 / 10;
         println!("{congestion:?}: {took:?}, then {rate} bit/s");
-        assert!(took > ms(40 * 20), "not before it has answered");
+        assert!(took > ms(40 * 20), "ECN was disabled too early");
         assert!(rate > 10_000_000, "{rate}");
     }
 }

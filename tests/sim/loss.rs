@@ -1,12 +1,13 @@
-//! Lost datagrams: nothing is missing, and recovery is as fast as it should be.
+//! Packet loss: all data arrives, and recovery takes no longer than expected.
 
 use std::cell::RefCell;
+use std::fmt::Write;
 use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
-use aqueduct::sim::{Fate, Link, Loss, apps, seeds};
+use aqueduct::sim::{Fate, Link, Loss, apps, script, seeds};
 use aqueduct::wire::{Body, Kind};
 use aqueduct_testkit::cases;
 
@@ -20,7 +21,7 @@ fn path() -> Link {
 }
 
 #[test]
-fn random_loss_up_to_a_half_loses_no_byte() {
+fn transfer_survives_up_to_50_percent_loss() {
     for (seed, loss) in seeds(1, 5).zip([0.001, 0.01, 0.05, 0.2, 0.5].into_iter().cycle()) {
         let bytes = if loss > 0.1 { 100_000 } else { 500_000 };
         Pair::new(seed, path().loss(Loss::random(loss))).upload(bytes, secs(1_800));
@@ -28,22 +29,24 @@ fn random_loss_up_to_a_half_loses_no_byte() {
 }
 
 #[test]
-fn bursts_of_loss_lose_no_byte() {
+fn transfer_survives_burst_loss() {
     for (seed, length) in seeds(1, 3).zip([5.0, 50.0, 200.0].into_iter().cycle()) {
         let mut pair = Pair::new(seed, path().loss(Loss::bursts(0.1, length)));
-        let patient = || Config::default().with_user_timeout(None);
+        let no_user_timeout = || Config::default().with_user_timeout(None);
         pair.sim
-            .listen(pair.server, patient(), apps::Transfer::sink);
+            .listen(pair.server, no_user_timeout(), apps::Transfer::sink);
         let app = apps::Transfer::send(300_000);
-        let key = pair.sim.connect(pair.client, pair.server, patient(), app);
+        let key = pair
+            .sim
+            .connect(pair.client, pair.server, no_user_timeout(), app);
         pair.run_to_close(key, secs(7_200));
         assert!(pair.sim.is_delivered(key));
     }
 }
 
-/// Any single DATA packet of a transfer is lost: it costs at most a probe timeout and a round trip.
+/// Losing any single DATA packet of a transfer costs at most one probe timeout plus one RTT.
 #[test]
-fn one_lost_packet_costs_little_wherever_it_is() {
+fn any_single_loss_adds_little_delay() {
     let clean = transfer_without(None);
     let mut worst = ms(0);
     for nth in 0..40 {
@@ -54,7 +57,7 @@ fn one_lost_packet_costs_little_wherever_it_is() {
     assert!(worst < ms(200), "{worst:?} more than {clean:?}");
 }
 
-/// The time of a transfer whose nth DATA packet is lost.
+/// Returns the duration of a transfer whose `nth` DATA packet is lost.
 fn transfer_without(nth: Option<u64>) -> std::time::Duration {
     let mut pair = Pair::new(1, path());
     let mut seen = 0;
@@ -75,9 +78,9 @@ fn transfer_without(nth: Option<u64>) -> std::time::Duration {
     pair.upload(50_000, secs(30))
 }
 
-/// L06: the first three copies of one piece are lost, under whatever number they go.
+/// The first three transmissions of one stream offset are lost.
 #[test]
-fn a_lost_retransmission_is_found_again() {
+fn lost_retransmission_is_recovered_without_timeout() {
     let mut pair = Pair::new(2, path());
     let mut dropped = 0;
     pair.sim.filter(pair.client, pair.server, move |passing| {
@@ -92,14 +95,14 @@ fn a_lost_retransmission_is_found_again() {
         Fate::Pass
     });
     let took = pair.upload(400_000, secs(30));
-    // Three reductions of the window in slow start, and no wait for a probe timeout.
+    // Allows for three window reductions in slow start, but not for a probe timeout.
     assert!(took < ms(1_400), "{took:?}");
 }
 
-/// L11: lost acknowledgements cost little time, and nothing is repeated for their sake. Where slow start overshoots
-/// differs from seed to seed by 150 kB without any lost acknowledgement, so the sums over many seeds are compared.
+/// Lost ACKs cost little time and cause no retransmissions. The overshoot of slow start varies by
+/// 150 kB between seeds even without ACK loss, so the test compares sums over many seeds.
 #[test]
-fn lost_acknowledgements_cost_little() {
+fn ack_loss_adds_little_time_or_traffic() {
     for congestion in [Congestion::Cubic, Congestion::Bbr] {
         let (clean, needed) = forty_uploads(&congestion, 0.0);
         for loss in cases([0.3, 0.5]) {
@@ -117,26 +120,25 @@ fn lost_acknowledgements_cost_little() {
     }
 }
 
-/// The time that forty uploads of 2 MB take together, without a part of their acknowledgements, and the bytes that they
-/// put on the line.
+/// Runs forty uploads of 2 MB with this ACK loss rate, and returns their total time and bytes sent.
 fn forty_uploads(congestion: &Congestion, loss: f64) -> (Duration, u64) {
     let (mut took, mut bytes) = (Duration::ZERO, 0);
     for seed in seeds(1, 40) {
         let mut pair = Pair::new(seed, path());
         let (client, server) = (pair.client, pair.server);
-        // The handshake is another matter.
+        // Start the loss after the handshake.
         pair.sim.after(ms(100), move |sim| {
             sim.change_link(server, client, |link| link.loss(Loss::random(loss)));
         });
-        took += pair.upload_by(congestion.clone(), 2_000_000, secs(300));
+        took += pair.upload_with(congestion.clone(), 2_000_000, secs(300));
         bytes += pair.sim.link_stats(client, server).entered_bytes;
     }
     (took, bytes)
 }
 
-/// L11: with nine of ten acknowledgements lost a transfer is slow, but it repeats little.
+/// Even with 90% of the ACKs lost, the sender retransmits little.
 #[test]
-fn a_storm_of_lost_acknowledgements_is_no_storm_of_data() {
+fn heavy_ack_loss_causes_few_retransmissions() {
     let mut pair = Pair::new(3, path());
     let (client, server) = (pair.client, pair.server);
     pair.sim.after(ms(100), move |sim| {
@@ -147,9 +149,9 @@ fn a_storm_of_lost_acknowledgements_is_no_storm_of_data() {
     assert!(bytes < 2_000_000 * 115 / 100, "{bytes} bytes sent");
 }
 
-/// L11: with nine of ten acknowledgements lost, the sender counts the gaps in their numbers and asks for more.
+/// With 90% of the ACKs lost, the sender sees the gaps in their numbers and requests more ACKs.
 #[test]
-fn nine_of_ten_lost_acknowledgements_cost_at_most_fifteen_percent() {
+fn heavy_ack_loss_keeps_85_percent_of_throughput() {
     let run = |seed: u64, loss: f64| {
         let mut pair = Pair::new(seed, path());
         let (client, server) = (pair.client, pair.server);
@@ -178,9 +180,9 @@ fn nine_of_ten_lost_acknowledgements_cost_at_most_fifteen_percent() {
     }
 }
 
-/// Law: a single lost packet at the tail is there within a probe timeout and a round trip, always.
+/// Losing the last packet of a flight delays it by at most one probe timeout plus one RTT.
 #[test]
-fn a_lost_tail_packet_costs_at_most_a_probe_timeout_and_a_round_trip() {
+fn tail_loss_costs_one_pto_plus_one_rtt() {
     for congestion in [
         Congestion::NewReno,
         Congestion::Cubic,
@@ -192,7 +194,7 @@ fn a_lost_tail_packet_costs_at_most_a_probe_timeout_and_a_round_trip() {
     }
 }
 
-/// Flights of several lengths, on paths of several lengths, each without its last packet.
+/// Drops the last packet of flights of several sizes, on paths with several RTTs.
 fn lose_tails(congestion: &Congestion) {
     for packets in [1_u64, 2, 3, 4, 9, 10, 11, 40] {
         for delay in [1, 20, 100] {
@@ -201,7 +203,7 @@ fn lose_tails(congestion: &Congestion) {
                 let mut pair = Pair::new(7, link.delay(ms(delay)));
                 pair.listen(apps::Transfer::sink);
                 let bytes = packets * 1_168;
-                // The stream stays open: no FIN comes to the help of the tail.
+                // Keep the stream open, because a FIN would reveal the tail loss early.
                 let app = apps::Transfer::send(bytes).ending(apps::Ending::Stay);
                 let config = Config::default().with_congestion(congestion.clone());
                 let key = pair.sim.connect(pair.client, pair.server, config, app);
@@ -236,10 +238,10 @@ fn lose_tails(congestion: &Congestion) {
     }
 }
 
-/// What a probe timeout sends asks to be answered at once, be it old bytes or new ones: the next timeout counts on that,
-/// and their intervals are powers of two of one another (RFC 9002 s6.2.1).
+/// Every timeout probe requests an immediate ACK, whether it carries old or new data, because the
+/// next timeout relies on that. The interval between probes doubles (RFC 9002 s6.2.1).
 #[test]
-fn probes_of_a_timeout_ask_for_an_answer_at_once_and_come_in_doubled_intervals() {
+fn timeout_probes_request_immediate_ack_and_back_off() {
     let mut pair = Pair::new(6, path());
     let (client, server) = (pair.client, pair.server);
     pair.listen(apps::Transfer::sink);
@@ -269,9 +271,9 @@ fn probes_of_a_timeout_ask_for_an_answer_at_once_and_come_in_doubled_intervals()
     }
 }
 
-/// L12: 5 s of black hole, 2 s of path, over and over.
+/// The path alternates between a 5 s outage and 2 s of service.
 #[test]
-fn a_path_that_comes_and_goes_is_used_when_it_is_there() {
+fn transfer_survives_repeated_outages() {
     let mut pair = Pair::new(
         4,
         Link::new()
@@ -287,21 +289,25 @@ fn a_path_that_comes_and_goes_is_used_when_it_is_there() {
         pair.sim
             .after(begin + secs(5), move |sim| sim.heal(client, server));
     }
-    let patient = || Config::default().with_user_timeout(None);
-    pair.sim.listen(server, patient(), apps::Transfer::sink);
+    let no_user_timeout = || Config::default().with_user_timeout(None);
+    pair.sim
+        .listen(server, no_user_timeout(), apps::Transfer::sink);
     let begin = pair.sim.now();
-    let key = pair
-        .sim
-        .connect(client, server, patient(), apps::Transfer::send(1_000_000));
+    let key = pair.sim.connect(
+        client,
+        server,
+        no_user_timeout(),
+        apps::Transfer::send(1_000_000),
+    );
     pair.run_to_close(key, secs(2_000));
     assert!(pair.sim.is_delivered(key));
     let took = pair.sim.now() - begin;
     println!("1 MB at 2 Mbit/s through a path that is there 2 of 7 s: {took:?}");
 }
 
-/// L18: the acknowledgements at the end of the connection are lost.
+/// Drops every subset of the six packets that the server sends from its FIN on.
 #[test]
-fn lost_acknowledgements_at_the_end_do_not_hang_the_close() {
+fn close_completes_despite_lost_final_acks() {
     for mask in 0..64_u64 {
         let mut pair = Pair::new(mask, path());
         let mut after_fin = None;
@@ -310,17 +316,18 @@ fn lost_acknowledgements_at_the_end_do_not_hang_the_close() {
             if fin && after_fin.is_none() {
                 after_fin = Some(passing.index);
             }
-            let place = after_fin.map(|first| passing.index - first);
-            let is_dropped = place.is_some_and(|place| place < 6 && mask >> place & 1 == 1);
+            let position = after_fin.map(|first| passing.index - first);
+            let is_dropped =
+                position.is_some_and(|position| position < 6 && mask >> position & 1 == 1);
             if is_dropped { Fate::Drop } else { Fate::Pass }
         });
         pair.upload(10_000, secs(60));
     }
 }
 
-/// L15: the FIN is lost, alone or with data.
+/// The FIN is lost, either alone or together with data.
 #[test]
-fn a_lost_fin_is_sent_again() {
+fn lost_fin_is_retransmitted() {
     for (bytes, copies) in [(0, 1), (0, 4), (5_000, 1), (5_000, 4)] {
         let mut pair = Pair::new(5, path());
         let mut left = copies;
@@ -336,12 +343,63 @@ fn a_lost_fin_is_sent_again() {
     }
 }
 
-/// Damage of every kind is loss, and nothing else.
+/// A corrupted datagram has the same effect as a lost one.
 #[test]
-fn damaged_datagrams_are_dropped() {
+fn transfer_survives_corrupted_datagrams() {
     for seed in seeds(1, 3) {
         let mut pair = Pair::new(seed, path().corrupt(0.1));
         pair.upload(300_000, secs(120));
         assert!(pair.sim.link_stats(pair.client, pair.server).corrupted > 10);
     }
+}
+
+/// Sixteen packets lost from one window are all retransmitted within two RTTs.
+#[test]
+fn sixteen_losses_are_recovered_in_two_rtts() {
+    let mut pair = Pair::new(1, path());
+    let (mut data, first_loss) = (0, Rc::new(std::cell::Cell::new(None)));
+    let lost_at = Rc::clone(&first_loss);
+    pair.sim.filter(pair.client, pair.server, move |passing| {
+        if !passing
+            .packet()
+            .is_some_and(|packet| packet.kind() == Kind::Data)
+        {
+            return Fate::Pass;
+        }
+        data += 1;
+        if (60..92).contains(&data) && data % 2 == 0 {
+            lost_at.set(lost_at.get().or(Some(passing.now)));
+            return Fate::Drop;
+        }
+        Fate::Pass
+    });
+    pair.listen(apps::Transfer::sink);
+    let key = pair.connect(apps::Transfer::send(400_000));
+    assert!(pair.sim.run_until(secs(5), |sim| {
+        sim.info(key).is_some_and(|info| info.packets_lost >= 16)
+    }));
+    let hole = pair.sim.bytes_delivered();
+    // Each loss takes one RTT to detect and another to recover, and the recoveries overlap.
+    assert!(
+        pair.sim
+            .run_until(secs(5), |sim| sim.bytes_delivered() > hole + 40_000)
+    );
+    let took = pair.sim.now() - first_loss.get().expect("lost");
+    println!("16 holes filled {took:?} after the first loss");
+    assert!(took < ms(40) * 3 + ms(30), "{took:?}");
+    pair.run_to_close(key, secs(10));
+    assert!(pair.sim.is_delivered(key));
+}
+
+/// Flipping any single bit of a datagram makes the receiver drop it.
+#[test]
+fn every_single_bit_flip_is_detected() {
+    let mut text = String::from("listen\n0.0 < S\n> SA\n0.1 < P cookie\n> A\n");
+    let bits = (32 + 28 + 100) * 8;
+    for bit in 0..bits {
+        writeln!(text, "< D 0:100 F I pn 1 ack none flip {bit}\nquiet").expect("a string");
+    }
+    text.push_str("read = blocked\n< D 0:100 F I pn 1 ack none\n> A up 101\nread 100\n");
+    script::run(&text).unwrap_or_else(|failure| panic!("{failure}"));
+    println!("{bits} flipped bits");
 }

@@ -1,4 +1,4 @@
-//! Cut paths, in one direction and in both.
+//! Network partitions in one or both directions, and paused hosts.
 
 use std::time::Duration;
 
@@ -16,12 +16,13 @@ fn busy_pair() -> (Pair, ConnectionKey) {
             .queue_bytes(40_000)
             .delay(ms(20)),
     );
-    let patient = || Config::default().with_user_timeout(None);
-    pair.sim.listen(pair.server, patient(), Transfer::sink);
+    let no_user_timeout = || Config::default().with_user_timeout(None);
+    pair.sim
+        .listen(pair.server, no_user_timeout(), Transfer::sink);
     let key = pair.sim.connect(
         pair.client,
         pair.server,
-        patient(),
+        no_user_timeout(),
         Transfer::send(2_000_000),
     );
     pair.sim.run_for(secs(1));
@@ -29,7 +30,7 @@ fn busy_pair() -> (Pair, ConnectionKey) {
 }
 
 #[test]
-fn a_partition_of_a_minute_is_survived() {
+fn transfer_survives_one_minute_partition() {
     for cut in [1, 5, 60] {
         let (mut pair, key) = busy_pair();
         pair.sim.partition(pair.client, pair.server);
@@ -53,7 +54,7 @@ fn a_partition_of_a_minute_is_survived() {
 }
 
 #[test]
-fn a_cut_in_one_direction_is_survived() {
+fn transfer_survives_one_way_partition() {
     for towards_server in [true, false] {
         let (mut pair, key) = busy_pair();
         let (client, server) = (pair.client, pair.server);
@@ -71,7 +72,7 @@ fn a_cut_in_one_direction_is_survived() {
 }
 
 #[test]
-fn a_process_that_sleeps_goes_on() {
+fn transfer_resumes_after_process_pause() {
     for (sleeper, sleep) in [
         (0, 1),
         (0, 10),
@@ -96,41 +97,44 @@ fn a_process_that_sleeps_goes_on() {
     }
 }
 
-/// The probe timeout without back-off, from what an end says of itself.
+/// Computes the probe timeout without backoff from the connection's RTT statistics.
 fn probe_timeout(pair: &Pair, key: ConnectionKey) -> Duration {
     let info = pair.sim.info(key).expect("the connection lives");
     info.srtt.expect("measured") + (4 * info.rttvar).max(ms(1)) + Config::default().max_ack_delay()
 }
 
-/// Two ends that ask and answer for ever.
-fn talking_pair() -> (Pair, ConnectionKey) {
+/// Returns a pair that exchanges requests and responses indefinitely.
+fn request_response_pair() -> (Pair, ConnectionKey) {
     let mut pair = Pair::new(1, Link::new().rate_bits(4_000_000).delay(ms(20)));
-    let patient = || Config::default().with_user_timeout(None);
-    pair.sim
-        .listen(pair.server, patient(), || Responder::new(100, 2_000));
+    let no_user_timeout = || Config::default().with_user_timeout(None);
+    pair.sim.listen(pair.server, no_user_timeout(), || {
+        Responder::new(100, 2_000)
+    });
     let app = Requests::new(u32::MAX, 100, 2_000);
-    let key = pair.sim.connect(pair.client, pair.server, patient(), app);
+    let key = pair
+        .sim
+        .connect(pair.client, pair.server, no_user_timeout(), app);
     pair.sim.run_for(secs(1));
     (pair, key)
 }
 
-/// What is repeated after a cut has waited for the path, not for the peer: its age is no round trip.
+/// The time that a packet spent waiting for a partition to heal must not become an RTT sample.
 #[test]
-fn the_length_of_a_cut_is_taken_for_no_round_trip() {
-    for start in [busy_pair as fn() -> _, talking_pair] {
+fn partition_does_not_inflate_rtt_estimate() {
+    for start in [busy_pair as fn() -> _, request_response_pair] {
         for seconds in [5, 60] {
             for offset in (0..50).map(|step| ms(step * 7)) {
                 for directions in [(true, true), (true, false), (false, true)] {
                     let (pair, key) = start();
-                    cut_takes_no_sample(pair, key, (directions, offset, secs(seconds)));
+                    check_rtt_after_partition(pair, key, (directions, offset, secs(seconds)));
                 }
             }
         }
     }
 }
 
-/// Cuts the path in these directions after `offset` for `time`.
-fn cut_takes_no_sample(
+/// Partitions the given directions for `time`, starting after `offset`, and checks the recovery.
+fn check_rtt_after_partition(
     mut pair: Pair,
     key: ConnectionKey,
     (directions, offset, time): ((bool, bool), Duration, Duration),
@@ -150,8 +154,8 @@ fn cut_takes_no_sample(
     let flows = |sim: &Sim| sim.bytes_delivered() > delivered;
     let case = format!("{directions:?}, {offset:?}, {time:?}");
     assert!(pair.sim.run_until(secs(61), flows), "{case}");
-    // Intervals double: the one that ends the silence is as long as all before it and one more. They begin with the
-    // last packet before the cut, and what the probe brings needs its time, too.
+    // Probe intervals double, so the last one is as long as all earlier ones plus one timeout. Two
+    // more timeouts cover the time before the partition and the probe's own round trip.
     let waited = pair.sim.now() - begin;
     let timeout = before[0].max(before[1]);
     assert!(waited <= time + 3 * timeout, "{case}: {waited:?}");

@@ -1,4 +1,4 @@
-//! A peer that appears at another address.
+//! Connection migration: the peer's port or IP address changes.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,9 +21,9 @@ fn path() -> Link {
         .delay(ms(25))
 }
 
-/// P06: a NAT gives the client another port, again and again.
+/// A NAT repeatedly assigns the client a new port.
 #[test]
-fn an_upload_survives_new_ports() {
+fn upload_survives_repeated_port_changes() {
     let mut pair = Pair::new(1, path());
     let client = pair.client;
     for n in 1..8 {
@@ -34,9 +34,10 @@ fn an_upload_survives_new_ports() {
     assert!(took < secs(12), "{took:?}");
 }
 
-/// The server sends, so that only what the reader says shows the new port; it asks when data stops in its midst.
+/// The server learns the new port only from the client's packets. The client only reads, so it must
+/// probe when the data stops in mid-transfer.
 #[test]
-fn a_download_survives_new_ports() {
+fn download_survives_repeated_port_changes() {
     let mut pair = Pair::new(2, path());
     let client = pair.client;
     for n in 1..8 {
@@ -52,9 +53,9 @@ fn a_download_survives_new_ports() {
     assert_eq!(pair.sim.report(key).read, 6_000_000);
 }
 
-/// A reader whose port changes during the first packets, when nothing flows yet, asks 1.5 seconds later.
+/// If the port changes before data is flowing, the reader probes after 1.5 s.
 #[test]
-fn a_download_survives_a_new_port_at_its_very_beginning() {
+fn download_survives_port_change_at_start() {
     for millis in (50..250).step_by(10) {
         let mut pair = Pair::new(3, path());
         let client = pair.client;
@@ -66,9 +67,9 @@ fn a_download_survives_a_new_port_at_its_very_beginning() {
     }
 }
 
-/// A new host address: the old path is dead, so the connection moves after it proved both.
+/// The connection moves to a new IP address once that responds and the old address does not.
 #[test]
-fn a_connection_moves_to_a_new_host_when_the_old_one_is_dead() {
+fn connection_migrates_when_old_address_is_dead() {
     let mut pair = Pair::new(3, path());
     pair.listen(Transfer::sink);
     let key = pair.connect(Transfer::send(3_000_000));
@@ -80,9 +81,9 @@ fn a_connection_moves_to_a_new_host_when_the_old_one_is_dead() {
     assert_eq!(pair.sim.report(pair.peer(key)).failure, None);
 }
 
-/// P07: a copy of an old packet from somewhere else draws nothing there.
+/// Replaying old packets from another address does not redirect any traffic to it.
 #[test]
-fn a_replayed_packet_from_elsewhere_moves_nothing() {
+fn replay_from_other_address_does_not_migrate() {
     let mut pair = Pair::new(4, path());
     pair.listen(|| Transfer::sink().ending(Ending::Stay));
     let seen = std::rc::Rc::new(std::cell::RefCell::new(Vec::new()));
@@ -96,33 +97,34 @@ fn a_replayed_packet_from_elsewhere_moves_nothing() {
         pair.sim
             .run_until(secs(10), |sim| sim.bytes_delivered() == 200_000)
     );
-    // Whatever is still on its way would be the newest, and no copy.
+    // Let all packets arrive first, so that every replayed one is a duplicate.
     pair.sim.run_for(secs(1));
-    let thief = pair.sim.add_host("thief");
-    pair.sim.link(pair.server, thief, Link::new());
-    let address = pair.sim.address(thief);
+    let attacker = pair.sim.add_host("thief");
+    pair.sim.link(pair.server, attacker, Link::new());
+    let address = pair.sim.address(attacker);
     for bytes in seen.borrow().iter() {
         pair.sim.inject(address, pair.server, bytes);
     }
     pair.sim.run_for(secs(5));
-    let drawn = pair.sim.link_stats(pair.server, thief);
+    let replies = pair.sim.link_stats(pair.server, attacker);
     let replayed = seen.borrow().len();
-    println!("{replayed} replays drew {} datagrams", drawn.entered);
-    assert_eq!(drawn.entered, 1, "the SYN, answered as any SYN");
+    println!("{replayed} replays drew {} datagrams", replies.entered);
+    assert_eq!(replies.entered, 1, "the SYN, answered as any SYN");
     assert_eq!(pair.sim.with(key, |io| io.write(&[1; 10])), Some(Ok(10)));
     pair.sim.run_for(secs(1));
     assert!(pair.sim.is_delivered(key));
 }
 
-/// A packet that overtook its original, from elsewhere: the old host answers, so nothing moves.
+/// An attacker's copy of a packet arrives before the original. The old address still responds, so
+/// the connection does not move.
 #[test]
-fn a_raced_packet_from_another_host_does_not_steal_the_stream() {
+fn raced_packet_copy_does_not_hijack_stream() {
     let mut pair = Pair::new(5, path());
     pair.sim
         .listen(pair.server, Config::default(), || Transfer::send(4_000_000));
-    let thief = pair.sim.add_host("thief");
-    pair.sim.link(pair.server, thief, Link::new());
-    let address = pair.sim.address(thief);
+    let attacker = pair.sim.add_host("thief");
+    pair.sim.link(pair.server, attacker, Link::new());
+    let address = pair.sim.address(attacker);
     let taken = std::rc::Rc::new(std::cell::RefCell::new(None));
     let copy = std::rc::Rc::clone(&taken);
     pair.sim.filter(pair.client, pair.server, move |passing| {
@@ -134,30 +136,30 @@ fn a_raced_packet_from_another_host_does_not_steal_the_stream() {
     let key = pair.connect(Transfer::sink());
     assert!(pair.sim.run_until(secs(20), |_| taken.borrow().is_some()));
     let bytes = taken.borrow().clone().expect("taken");
-    // Half a millisecond ahead of its original: what it acknowledges has been under way for no less than a round trip of
-    // this path, for a shorter one would be a true measurement of another.
+    // Inject the copy only 0.5 ms ahead of the original. Any earlier, its ACK would yield an RTT
+    // sample far below that of this path.
     pair.sim.run_for(Duration::from_micros(24_500));
     pair.sim.inject(address, pair.server, &bytes);
     pair.run_to_close(key, secs(60));
     assert_eq!(pair.sim.report(key).read, 4_000_000);
-    let stolen = pair.sim.link_stats(pair.server, thief);
+    let stolen = pair.sim.link_stats(pair.server, attacker);
     println!(
-        "the thief got {} datagrams, {} bytes",
+        "the attacker got {} datagrams, {} bytes",
         stolen.entered, stolen.entered_bytes
     );
     assert!(
         (1..=3).contains(&stolen.entered),
-        "it was the newest packet, and drew challenges at most"
+        "the attacker must receive only path challenges"
     );
 }
 
-/// The longest time without a delivered byte within a second after the client got a new port.
+/// Gives the client a new port, and returns the longest delivery stall in the next second.
 fn gap_after_rebinding(pair: &mut Pair) -> Duration {
     pair.sim.rebind(pair.client);
     gap_from_now(pair)
 }
 
-/// The longest time without a delivered byte in the next second.
+/// Returns the longest delivery stall in the next second.
 fn gap_from_now(pair: &mut Pair) -> Duration {
     let (mut gap, mut since) = (Duration::ZERO, pair.sim.now());
     let mut delivered = pair.sim.bytes_delivered();
@@ -173,7 +175,7 @@ fn gap_from_now(pair: &mut Pair) -> Duration {
     gap
 }
 
-/// Every algorithm, for what an interruption costs.
+/// Returns every built-in congestion controller.
 fn algorithms() -> [Congestion; 4] {
     [
         Congestion::NewReno,
@@ -183,8 +185,8 @@ fn algorithms() -> [Congestion; 4] {
     ]
 }
 
-/// A transfer in either direction, with one algorithm at both ends, for so long; the client's end of it.
-fn running(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> ConnectionKey {
+/// Runs an endless upload or download for `time`, and returns the client's end of it.
+fn run_transfer(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> ConnectionKey {
     let (client, server) = (pair.client, pair.server);
     let listening = config.clone();
     let key = if upload {
@@ -200,9 +202,9 @@ fn running(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> Con
     key
 }
 
-/// The longest gap after one rebinding, in smoothed round trips of the sender just before it.
-fn round_trips_lost(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> f64 {
-    let key = running(pair, config, upload, time);
+/// Returns the longest stall after one port change, in multiples of the sender's smoothed RTT.
+fn stall_in_rtts(pair: &mut Pair, config: Config, upload: bool, time: Duration) -> f64 {
+    let key = run_transfer(pair, config, upload, time);
     let ends = [key, pair.peer(key)];
     let srtt = ends.map(|key| pair.sim.info(key).expect("open").srtt.expect("measured"));
     let gap = gap_after_rebinding(pair);
@@ -213,9 +215,9 @@ fn round_trips_lost(pair: &mut Pair, config: Config, upload: bool, time: Duratio
     round_trips
 }
 
-/// P06: the stream pauses for two round trips at most, wherever the rebinding falls.
+/// A port change stalls the stream for at most two RTTs, whenever it happens.
 #[test]
-fn a_new_port_costs_at_most_two_round_trips() {
+fn port_change_stalls_at_most_two_rtts() {
     for congestion in algorithms() {
         for upload in [true, false] {
             let mut worst = 0.0;
@@ -223,7 +225,7 @@ fn a_new_port_costs_at_most_two_round_trips() {
                 let mut pair = Pair::new(step, path());
                 let time = ms(1_500) + ms(7) * u32::try_from(step).expect("few");
                 let config = Config::default().with_congestion(congestion.clone());
-                let lost = round_trips_lost(&mut pair, config, upload, time);
+                let lost = stall_in_rtts(&mut pair, config, upload, time);
                 worst = f64::max(worst, lost);
             }
             println!("{congestion:?}, upload {upload}: the longest gap is {worst:.2} round trips");
@@ -232,9 +234,9 @@ fn a_new_port_costs_at_most_two_round_trips() {
     }
 }
 
-/// The same where no queue pads the round trip, and the receiver's window holds the sender back.
+/// The two-RTT bound also holds without queuing delay, when the receive window limits the sender.
 #[test]
-fn a_new_port_costs_at_most_two_round_trips_where_the_window_is_the_limit() {
+fn window_limited_port_change_stalls_at_most_two_rtts() {
     for congestion in algorithms() {
         for upload in [true, false] {
             for window in [16 << 10, 64 << 10, 256 << 10] {
@@ -245,7 +247,7 @@ fn a_new_port_costs_at_most_two_round_trips_where_the_window_is_the_limit() {
                     let config = Config::default()
                         .with_congestion(congestion.clone())
                         .with_receive_window(window);
-                    let lost = round_trips_lost(&mut pair, config, upload, time);
+                    let lost = stall_in_rtts(&mut pair, config, upload, time);
                     worst = f64::max(worst, lost);
                 }
                 println!(
@@ -257,17 +259,18 @@ fn a_new_port_costs_at_most_two_round_trips_where_the_window_is_the_limit() {
     }
 }
 
-/// Another address instead of another port is followed only once the old one has had a probe timeout to answer, or
-/// whoever once saw a packet could draw the stream to himself. The receiver asks after a round trip at most; challenge
-/// and probe leave together; then data needs one way.
+/// A new IP address is used only after the old one has had a probe timeout to respond. Otherwise
+/// anyone who has seen a packet could hijack the stream. The receiver probes within one RTT, the
+/// server challenges the new address while it probes the old one, and the data then takes half an
+/// RTT to arrive.
 #[test]
-fn a_new_address_costs_a_download_two_round_trips_and_a_probe_timeout() {
+fn address_change_stalls_two_rtts_plus_one_pto() {
     for congestion in algorithms() {
         for step in 0..tier(2, 10) {
             let mut pair = Pair::new(step, path());
             let time = ms(1_500) + ms(37) * u32::try_from(step).expect("few");
             let config = Config::default().with_congestion(congestion.clone());
-            let key = running(&mut pair, config, false, time);
+            let key = run_transfer(&mut pair, config, false, time);
             let info = pair.sim.info(pair.peer(key)).expect("open");
             let srtt = info.srtt.expect("measured");
             let timeout = srtt + (info.rttvar * 4).max(ms(1)) + ms(8);
@@ -280,13 +283,13 @@ fn a_new_address_costs_a_download_two_round_trips_and_a_probe_timeout() {
     }
 }
 
-/// A client gets another port, or another host, while the way to it loses everything for minutes: the server hears it and
-/// is not heard. After sixteen examinations without an answer it never looked there again, and keep-alive ended the connection.
+/// The client's port or IP address changes while the path toward it drops everything for minutes.
+/// The server must keep validating the new address, even after sixteen unanswered attempts.
 #[test]
-fn a_peer_that_was_deaf_for_minutes_is_found_where_it_is_now() {
+fn migration_completes_after_long_one_way_outage() {
     let elsewhere = "10.9.9.9:999".parse().expect("an address");
     for (moves, longest) in [(false, secs(15)), (true, secs(130))] {
-        for deaf in [secs(30), secs(100), secs(250)] {
+        for outage in [secs(30), secs(100), secs(250)] {
             let mut pair = Pair::new(7, path());
             let keepalive = Keepalive {
                 idle: secs(10),
@@ -294,20 +297,20 @@ fn a_peer_that_was_deaf_for_minutes_is_found_where_it_is_now() {
                 count: 100,
             };
             let config = Config::default().with_keepalive(Some(keepalive));
-            let key = running(&mut pair, config.with_user_timeout(None), false, secs(1));
+            let key = run_transfer(&mut pair, config.with_user_timeout(None), false, secs(1));
             pair.sim.partition_one_way(pair.server, pair.client);
             if moves {
                 pair.sim.rebind_to(pair.client, elsewhere);
             } else {
                 pair.sim.rebind(pair.client);
             }
-            pair.sim.run_for(deaf);
+            pair.sim.run_for(outage);
             pair.sim.heal(pair.server, pair.client);
             let (healed, delivered) = (pair.sim.now(), pair.sim.bytes_delivered());
             let flows = |sim: &aqueduct::sim::Sim| sim.bytes_delivered() > delivered + 1_000_000;
             let found = pair.sim.run_until(longest, flows);
             println!(
-                "another host: {moves}, deaf for {deaf:?}: a megabyte after {:?}",
+                "another host: {moves}, outage of {outage:?}: a megabyte after {:?}",
                 pair.sim.now() - healed
             );
             assert!(found, "{:?}", pair.sim.report(key));
@@ -315,12 +318,12 @@ fn a_peer_that_was_deaf_for_minutes_is_found_where_it_is_now() {
     }
 }
 
-/// Each new port has everything sent again, but what was sent first waits as long as ever.
+/// Each port change retransmits all data in flight, but must not restart the user timeout.
 #[test]
-fn a_deaf_peer_with_ever_new_ports_puts_no_timeout_off() {
+fn port_changes_do_not_postpone_user_timeout() {
     let mut pair = Pair::new(8, path());
     let config = Config::default().with_user_timeout(Some(secs(60)));
-    let key = running(&mut pair, config, false, secs(1));
+    let key = run_transfer(&mut pair, config, false, secs(1));
     pair.sim.partition_one_way(pair.server, pair.client);
     let (client, begin) = (pair.client, pair.sim.now());
     for n in 1..100 {
@@ -337,7 +340,7 @@ fn a_deaf_peer_with_ever_new_ports_puts_no_timeout_off() {
     assert!(took >= secs(59), "{took:?}");
 }
 
-/// PROBEs that the client sent.
+/// Returns a counter of the PROBE packets that the client sends.
 fn count_probes(pair: &mut Pair) -> Rc<Cell<u64>> {
     let count = Rc::new(Cell::new(0));
     let counted = Rc::clone(&count);
@@ -350,11 +353,11 @@ fn count_probes(pair: &mut Pair) -> Rc<Cell<u64>> {
     count
 }
 
-/// A reader asks only when a flow stops in its midst: nobody is asked about a writer who pauses, a reader who does
-/// not read, or an idle stream, and nothing wakes up for them.
+/// A reader probes only when data stops in mid-transfer. An idle stream, a pausing writer and a
+/// slow reader cause neither probes nor timer wake-ups.
 #[test]
-fn quiet_connections_are_not_asked_about() {
-    // With a window that stays as it is, nobody asks for round trips.
+fn reader_does_not_probe_quiet_connections() {
+    // A fixed receive window disables the RTT probes that window tuning needs.
     let config = || {
         Config::default()
             .with_idle_probe(None)
@@ -373,13 +376,13 @@ fn quiet_connections_are_not_asked_about() {
         pair.sim.listen(pair.server, config(), make);
         let probes = count_probes(&mut pair);
         let reader = Transfer::sink().ending(Ending::Stay);
-        // The last one reads a piece at a time, and lets the window close in between.
+        // The last reader reads in small chunks, so its window closes in between.
         let reader = if case == 2 {
             reader.reads_of(1_000).reads_every(secs(3))
         } else {
             reader
         };
-        // The third packet of the handshake is one, where there is nothing to send.
+        // The third handshake packet is a PROBE if there is no data to send, so expect one.
         pair.sim.connect(pair.client, pair.server, config(), reader);
         pair.sim.run_for(secs(50));
         println!("case {case}: {} probes", probes.get());
@@ -392,9 +395,9 @@ fn quiet_connections_are_not_asked_about() {
     }
 }
 
-/// erlang_quic #255: a NAT that gave another port every tenth of a second starved the transfer.
+/// A NAT that changes the port every 100 ms must not starve the transfer (erlang_quic #255).
 #[test]
-fn a_port_for_every_tenth_of_a_second_starves_nobody() {
+fn rapid_port_changes_do_not_starve_transfer() {
     for is_upload in [true, false] {
         let mut pair = Pair::new(9, Link::new().rate_bits(50_000_000).delay(ms(10)));
         let client = pair.client;

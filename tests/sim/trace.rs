@@ -1,9 +1,6 @@
-//! Traces: what they say is what happened, and taking them changes nothing.
+//! qlog traces are accurate, and recording them does not change the connection's behavior.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where something unexpected happens"
-)]
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,11 +15,11 @@ use serde_json::Value;
 
 use crate::{Pair, ms, secs};
 
-/// Written to by several traces; each in one piece.
+/// An in-memory trace output that several traces can share.
 #[derive(Clone, Default)]
-struct Memory(Arc<Mutex<Vec<u8>>>);
+struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl io::Write for Memory {
+impl io::Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -33,7 +30,7 @@ impl io::Write for Memory {
     }
 }
 
-impl Memory {
+impl SharedBuffer {
     fn traces(&self) -> Traces {
         let output = self.clone();
         Traces::new(move |_| Ok(Some(Box::new(output.clone()))))
@@ -44,7 +41,7 @@ impl Memory {
     }
 }
 
-/// A trace, record by record: RFC 7464 s2.1 and s2.2.
+/// Parses a JSON text sequence into its records (RFC 7464 s2.1 and s2.2).
 fn records(text: &[u8]) -> Vec<Value> {
     assert_eq!(text.first(), Some(&0x1e), "each record has its separator");
     let records = text[1..].split(|byte| *byte == 0x1e);
@@ -60,8 +57,8 @@ fn named<'r>(records: &'r [Value], name: &str) -> impl Iterator<Item = &'r Value
     records.iter().filter(move |record| record["name"] == *name)
 }
 
-/// Losses, late packets, duplicates, damage: every event that a path can cause.
-fn rough() -> Link {
+/// Returns a link that loses, reorders, duplicates and corrupts packets.
+fn faulty_link() -> Link {
     Link::new()
         .rate_bits(20_000_000)
         .queue_bytes(50_000)
@@ -79,11 +76,11 @@ struct Run {
     infos: [Info; 2],
 }
 
-/// Sends so many bytes and as many back; stops before the connection is closed.
+/// Starts a transfer of 3 MB each way, and stops while the connection is still open.
 fn run(seed: u64, congestion: Congestion, is_traced: bool) -> Run {
-    let mut pair = Pair::new(seed, rough());
-    let (client, server) = (Memory::default(), Memory::default());
-    let config = |memory: &Memory| {
+    let mut pair = Pair::new(seed, faulty_link());
+    let (client, server) = (SharedBuffer::default(), SharedBuffer::default());
+    let config = |memory: &SharedBuffer| {
         let config = Config::default().with_congestion(congestion.clone());
         if is_traced {
             config.with_traces(memory.traces())
@@ -109,9 +106,9 @@ fn run(seed: u64, congestion: Congestion, is_traced: bool) -> Run {
     }
 }
 
-/// What the trace says of each sent packet.
+/// The state of a sent packet according to the trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Lot {
+enum PacketState {
     Outstanding,
     Acked,
     Lost,
@@ -127,69 +124,90 @@ fn number(record: &Value) -> Option<u64> {
     number.filter(|_| !has_label)
 }
 
-/// Follows each packet from its sending on: nothing happens to it that cannot.
-fn lots(records: &[Value]) -> BTreeMap<u64, (u64, Lot)> {
-    let mut lots = BTreeMap::new();
+/// Returns the size and final state of each sent packet, and checks each state transition.
+fn packet_states(records: &[Value]) -> BTreeMap<u64, (u64, PacketState)> {
+    let mut packet_states = BTreeMap::new();
     for record in records {
         let numbers = || record["data"]["packet_numbers"].as_array().unwrap().iter();
-        let mut turn = |number: u64, from: Lot, to: Lot| {
-            let (_, lot) = lots.get_mut(&number).expect("it was sent before");
-            assert_eq!(*lot, from, "packet {number} at {}", record["time"]);
-            *lot = to;
+        let mut transition = |number: u64, from: PacketState, to: PacketState| {
+            let (_, state) = packet_states.get_mut(&number).expect("it was sent before");
+            assert_eq!(*state, from, "packet {number} at {}", record["time"]);
+            *state = to;
         };
         match record["name"].as_str() {
             Some("transport:packet_sent") => {
                 let size = record["data"]["raw"]["length"].as_u64().unwrap();
                 if let Some(number) = number(record) {
-                    let before = lots.insert(number, (size, Lot::Outstanding));
+                    let before = packet_states.insert(number, (size, PacketState::Outstanding));
                     assert_eq!(before, None, "packet {number} is sent once");
                 }
             }
-            Some("transport:packets_acked") => {
-                numbers().for_each(|it| turn(it.as_u64().unwrap(), Lot::Outstanding, Lot::Acked))
-            }
+            Some("transport:packets_acked") => numbers().for_each(|it| {
+                transition(
+                    it.as_u64().unwrap(),
+                    PacketState::Outstanding,
+                    PacketState::Acked,
+                )
+            }),
             Some("aqueduct:packets_spurious") => {
-                numbers().for_each(|it| turn(it.as_u64().unwrap(), Lot::Lost, Lot::Spurious));
+                numbers().for_each(|it| {
+                    transition(
+                        it.as_u64().unwrap(),
+                        PacketState::Lost,
+                        PacketState::Spurious,
+                    )
+                });
             }
             Some("recovery:packet_lost") => {
-                turn(number(record).unwrap(), Lot::Outstanding, Lot::Lost);
+                transition(
+                    number(record).unwrap(),
+                    PacketState::Outstanding,
+                    PacketState::Lost,
+                );
             }
             _ => {}
         }
     }
-    lots
+    packet_states
 }
 
 #[test]
-fn a_trace_agrees_with_the_counters_of_its_connection() {
+fn trace_matches_connection_counters() {
     for seed in seeds(1, aqueduct_testkit::tier(1, 8)) {
         for congestion in [Congestion::Cubic, Congestion::Bbr, Congestion::NewReno] {
             let run = run(seed, congestion.clone(), true);
             for (text, info) in [(&run.client, &run.infos[0]), (&run.server, &run.infos[1])] {
                 println!("seed {seed}, {congestion:?}");
-                agrees(&records(text), info);
+                assert_matches_info(&records(text), info);
             }
         }
     }
 }
 
-fn agrees(records: &[Value], info: &Info) {
-    let lots = lots(records);
-    let count = |wanted: &[Lot]| {
-        let of = lots.values().filter(|(_, lot)| wanted.contains(lot));
+fn assert_matches_info(records: &[Value], info: &Info) {
+    let packet_states = packet_states(records);
+    let count = |wanted: &[PacketState]| {
+        let of = packet_states
+            .values()
+            .filter(|(_, state)| wanted.contains(state));
         of.fold((0, 0), |(packets, bytes), (size, _)| {
             (packets + 1, bytes + size)
         })
     };
-    let every = [Lot::Outstanding, Lot::Acked, Lot::Lost, Lot::Spurious];
+    let every = [
+        PacketState::Outstanding,
+        PacketState::Acked,
+        PacketState::Lost,
+        PacketState::Spurious,
+    ];
     assert_eq!(count(&every).0, info.packets_sent);
-    assert_eq!(count(&[Lot::Acked]).0, info.packets_acked);
-    let lost = count(&[Lot::Lost, Lot::Spurious]);
+    assert_eq!(count(&[PacketState::Acked]).0, info.packets_acked);
+    let lost = count(&[PacketState::Lost, PacketState::Spurious]);
     assert_eq!(lost, (info.packets_lost, info.bytes_lost));
-    let spurious = count(&[Lot::Spurious]);
+    let spurious = count(&[PacketState::Spurious]);
     assert_eq!(spurious, (info.packets_spurious, info.bytes_spurious));
-    let flying = (info.packets_in_flight, info.bytes_in_flight);
-    assert_eq!(count(&[Lot::Outstanding]), flying);
+    let in_flight = (info.packets_in_flight, info.bytes_in_flight);
+    assert_eq!(count(&[PacketState::Outstanding]), in_flight);
 
     let received = named(records, "transport:packet_received");
     let received = received.filter(|it| number(it).is_some()).count() as u64;
@@ -204,8 +222,8 @@ fn agrees(records: &[Value], info: &Info) {
     let repeated = repeated.filter(|it| it["data"]["retransmission"] == true);
     assert_eq!(repeated.count() as u64, info.packets_retransmitted);
     let last = |field: &str| {
-        let told = named(records, "recovery:metrics_updated");
-        told.filter_map(|it| it["data"][field].as_u64()).last()
+        let updates = named(records, "recovery:metrics_updated");
+        updates.filter_map(|it| it["data"][field].as_u64()).last()
     };
     assert_eq!(last("congestion_window"), Some(info.cwnd));
     assert_eq!(last("bytes_in_flight"), Some(info.bytes_in_flight));
@@ -213,7 +231,7 @@ fn agrees(records: &[Value], info: &Info) {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_byte_by_byte() {
+fn same_seed_gives_identical_qlog() {
     let first = run(5, Congestion::Bbr, true);
     let again = run(5, Congestion::Bbr, true);
     assert!(first.client == again.client && first.server == again.server);
@@ -222,7 +240,7 @@ fn the_same_seed_gives_the_same_trace_byte_by_byte() {
 }
 
 #[test]
-fn a_trace_changes_no_packet() {
+fn tracing_does_not_change_packets() {
     for seed in seeds(20, 6) {
         for congestion in [Congestion::Cubic, Congestion::Bbr] {
             let traced = run(seed, congestion.clone(), true);
@@ -233,9 +251,9 @@ fn a_trace_changes_no_packet() {
     }
 }
 
-/// A disk that is full from the beginning, or soon.
+/// Simulates a disk that is full from the start, or fills up during the transfer.
 #[test]
-fn an_output_that_fails_ends_the_trace_and_nothing_else() {
+fn trace_output_error_does_not_affect_connection() {
     struct Full(usize);
     impl io::Write for Full {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -250,7 +268,7 @@ fn an_output_that_fails_ends_the_trace_and_nothing_else() {
         }
     }
     let upload = |config: Config| {
-        let mut pair = Pair::new(9, rough());
+        let mut pair = Pair::new(9, faulty_link());
         pair.listen(apps::Transfer::sink);
         let app = apps::Transfer::send(300_000);
         let key = pair.sim.connect(pair.client, pair.server, config, app);
@@ -259,8 +277,8 @@ fn an_output_that_fails_ends_the_trace_and_nothing_else() {
         pair.sim.trace().hash()
     };
     let plain = upload(Config::default());
-    for room in [0, 100_000] {
-        let traces = Traces::new(move |_| Ok(Some(Box::new(Full(room)))));
+    for capacity in [0, 100_000] {
+        let traces = Traces::new(move |_| Ok(Some(Box::new(Full(capacity)))));
         assert_eq!(upload(Config::default().with_traces(traces)), plain);
     }
     let refused = Traces::new(|_| Err(io::ErrorKind::PermissionDenied.into()));
@@ -269,10 +287,10 @@ fn an_output_that_fails_ends_the_trace_and_nothing_else() {
     assert_eq!(upload(Config::default().with_traces(unwanted)), plain);
 }
 
-/// From the first packet to the last, each in its place.
+/// Checks the order of the main events, from the handshake to the close.
 #[test]
-fn events_stand_in_the_order_in_which_they_happened() {
-    let memory = Memory::default();
+fn trace_events_are_in_chronological_order() {
+    let memory = SharedBuffer::default();
     let mut pair = Pair::new(3, Link::new().delay(ms(10)).loss(Loss::EveryNth(30)));
     pair.listen(apps::Transfer::sink);
     let config = Config::default().with_traces(memory.traces());
@@ -281,7 +299,7 @@ fn events_stand_in_the_order_in_which_they_happened() {
     pair.run_to_close(key, secs(30));
     drop(pair);
     let records = records(&memory.take());
-    header_is_complete(&records[0]);
+    assert_header_complete(&records[0]);
 
     let events = &records[1..];
     let times = events.iter().map(|record| record["time"].as_f64().unwrap());
@@ -314,18 +332,19 @@ fn events_stand_in_the_order_in_which_they_happened() {
         position("connectivity:connection_closed", &is("trigger", "clean")),
     ];
     assert!(in_order.is_sorted(), "{in_order:?}");
-    // What an acknowledgement does stands behind it.
+    // A loss event follows the ACK that revealed it, with the same timestamp.
     let first_loss = position("recovery:packet_lost", &any);
     let before = events[..first_loss].iter().rev();
     let cause = before
         .clone()
         .find(|it| it["name"] == "transport:packet_received");
-    let cause = cause.expect("an acknowledgement overtook it");
+    let cause = cause.expect("an ACK precedes the loss");
     assert_eq!(cause["time"], events[first_loss]["time"]);
 }
 
-/// Required by draft-ietf-quic-qlog-main-schema, "QlogFileSeq", "TraceSeq", "CommonFields".
-fn header_is_complete(header: &Value) {
+/// Checks the fields that draft-ietf-quic-qlog-main-schema requires in "QlogFileSeq", "TraceSeq"
+/// and "CommonFields".
+fn assert_header_complete(header: &Value) {
     assert_eq!(header["qlog_version"], "0.3");
     assert_eq!(header["qlog_format"], "JSON-SEQ");
     let trace = &header["trace"];
@@ -336,9 +355,9 @@ fn header_is_complete(header: &Value) {
     assert!(common["ODCID"].is_string() && common["protocol_type"].is_array());
 }
 
-/// Required by draft-ietf-quic-qlog-quic-events of each event that has its name from there.
+/// Events named after those of draft-ietf-quic-qlog-quic-events have the fields that it requires.
 #[test]
-fn every_event_has_the_fields_that_qlog_requires() {
+fn every_event_has_required_qlog_fields() {
     let run = run(11, Congestion::Cubic, true);
     let mut seen = BTreeMap::new();
     for record in records(&run.client)[1..].iter() {
@@ -351,7 +370,7 @@ fn every_event_has_the_fields_that_qlog_requires() {
             }
             "connectivity:connection_state_updated" => assert!(data["new"].is_string()),
             "connectivity:mtu_updated" => assert!(data["new"].is_u64()),
-            "transport:packet_sent" | "transport:packet_received" => packet_is_complete(data),
+            "transport:packet_sent" | "transport:packet_received" => assert_packet_complete(data),
             "transport:packets_acked" => {
                 assert!(!data["packet_numbers"].as_array().unwrap().is_empty());
             }
@@ -373,7 +392,7 @@ fn every_event_has_the_fields_that_qlog_requires() {
     assert!(each < 1_000.0, "docs/TRACES.md says what a packet costs");
 }
 
-fn packet_is_complete(data: &Value) {
+fn assert_packet_complete(data: &Value) {
     let kinds = ["initial", "handshake", "0RTT", "1RTT", "stateless_reset"];
     assert!(kinds.contains(&data["header"]["packet_type"].as_str().unwrap()));
     assert!(data["raw"]["length"].is_u64());
@@ -393,16 +412,16 @@ fn packet_is_complete(data: &Value) {
             "max_data" => assert!(frame["maximum"].is_u64()),
             "ping" | "connection_close" => {}
             "path_challenge" | "path_response" => assert!(frame["data"].is_string()),
-            other => panic!("no frame of qlog: {other}"),
+            other => panic!("unknown qlog frame type: {other}"),
         }
     }
 }
 
-/// A run of a thousand connections has no more files open than connections.
+/// A trace is finished when its connection closes, so that long runs do not accumulate open files.
 #[test]
-fn a_trace_is_whole_as_soon_as_its_connection_is_over() {
-    let memory = Memory::default();
-    let mut pair = Pair::new(5, rough());
+fn trace_is_complete_when_connection_closes() {
+    let memory = SharedBuffer::default();
+    let mut pair = Pair::new(5, faulty_link());
     pair.listen(apps::Transfer::sink);
     let config = Config::default().with_traces(memory.traces());
     let app = apps::Transfer::send(10_000);
@@ -414,7 +433,7 @@ fn a_trace_is_whole_as_soon_as_its_connection_is_over() {
 
 /// qvis draws an arrow for a sent packet only if the peer's trace has the same type and number.
 #[test]
-fn every_received_packet_can_be_matched_with_a_sent_one() {
+fn every_received_packet_matches_sent_packet() {
     let run = run(3, Congestion::Cubic, true);
     let (client, server) = (records(&run.client), records(&run.server));
     let header = |record: &Value| record["data"]["header"].to_string();
@@ -427,9 +446,9 @@ fn every_received_packet_can_be_matched_with_a_sent_one() {
 }
 
 #[test]
-fn repair_packets_and_recovered_losses_are_traced_as_info_counts_them() {
+fn traced_fec_events_match_counters() {
     let mut pair = Pair::new(1, Link::new().delay(ms(20)).loss(Loss::random(0.05)));
-    let memory = Memory::default();
+    let memory = SharedBuffer::default();
     pair.sim.listen(pair.server, Config::default(), || {
         apps::Responder::new(200, 5_000)
     });

@@ -1,4 +1,4 @@
-//! Whole transfers over clean paths.
+//! Complete transfers over paths without random loss.
 
 use aqueduct::config::Config;
 use aqueduct::sim::{Link, apps};
@@ -11,19 +11,19 @@ fn bytes_arrive_over_a_perfect_link() {
 }
 
 #[test]
-fn an_empty_stream_ends() {
+fn empty_stream_delivers_eof() {
     Pair::new(1, Link::new().delay(ms(10))).upload(0, secs(2));
 }
 
 #[test]
-fn every_small_size_arrives() {
+fn transfers_of_many_small_sizes_complete() {
     for bytes in (1..=40).chain(1_100..1_260).chain(2_300..2_420) {
         Pair::new(bytes, Link::new().delay(ms(1))).upload(bytes, secs(5));
     }
 }
 
 #[test]
-fn both_directions_at_once() {
+fn bidirectional_transfer_completes() {
     let mut pair = Pair::new(
         2,
         Link::new()
@@ -59,7 +59,7 @@ fn requests_take_one_round_trip_each() {
             .run_until(secs(60), |sim| sim.report(key).read == 30_000)
     );
     let took = pair.sim.now() - begin;
-    // One round trip for the handshake, one for each request: no Nagle, no delayed acknowledgement in between.
+    // One RTT for the handshake and one per request, with no Nagle or delayed-ACK stalls.
     assert_eq!(took, ms(50) * 101, "{took:?}");
 }
 
@@ -103,7 +103,7 @@ fn a_transfer_fills_the_link() {
 }
 
 #[test]
-fn a_path_of_small_datagrams_carries_everything() {
+fn transfer_completes_with_1200_byte_mtu() {
     let mut pair = Pair::new(7, Link::new().mtu(1_200).delay(ms(10)));
     pair.upload(300_000, secs(30));
     assert!(
@@ -113,7 +113,7 @@ fn a_path_of_small_datagrams_carries_everything() {
 }
 
 #[test]
-fn an_mtu_that_falls_in_mid_flow_is_survived() {
+fn transfer_survives_mtu_drop() {
     let mut pair = Pair::new(8, Link::new().rate_bits(10_000_000).delay(ms(10)));
     pair.listen(apps::Transfer::sink);
     let key = pair.connect(apps::Transfer::send(2_000_000));
@@ -131,7 +131,7 @@ fn an_mtu_that_falls_in_mid_flow_is_survived() {
 }
 
 #[test]
-fn one_byte_writes_and_reads_change_nothing() {
+fn single_byte_writes_and_reads_deliver_all_data() {
     let mut pair = Pair::new(9, Link::new().delay(ms(5)));
     pair.listen(|| apps::Transfer::sink().reads_of(1).expecting(3));
     let key = pair.connect(apps::Transfer::send(3_000).label(3).writes_of(1));
@@ -140,7 +140,7 @@ fn one_byte_writes_and_reads_change_nothing() {
 }
 
 #[test]
-fn a_paused_receiver_and_a_full_socket_lose_nothing() {
+fn transfer_survives_paused_receiver_and_full_socket() {
     let mut pair = Pair::new(10, Link::new().rate_bits(50_000_000).delay(ms(10)));
     let (client, server) = (pair.client, pair.server);
     pair.sim.set_socket_buffer(server, 20_000);
@@ -166,21 +166,23 @@ fn tiny_round_trips_work() {
 }
 
 #[test]
-fn a_round_trip_of_weeks_is_only_slow() {
-    // A timeout of eight weeks of way and more: everything is scaled, nothing overflows.
-    let way = secs(8 * 7 * 24 * 3_600 / 2);
+fn rtt_of_weeks_does_not_overflow_timers() {
+    // With an RTT of eight weeks, all timers must scale without overflowing.
+    let one_way_delay = secs(8 * 7 * 24 * 3_600 / 2);
     let mut pair = Pair::new(12, Link::new().delay(ms(1)));
-    let patient = || Config::default().with_user_timeout(None);
+    let no_user_timeout = || Config::default().with_user_timeout(None);
     pair.sim
-        .listen(pair.server, patient(), apps::Transfer::sink);
+        .listen(pair.server, no_user_timeout(), apps::Transfer::sink);
     let app = apps::Transfer::send(10_000);
-    let key = pair.sim.connect(pair.client, pair.server, patient(), app);
+    let key = pair
+        .sim
+        .connect(pair.client, pair.server, no_user_timeout(), app);
     assert!(
         pair.sim
             .run_until(ms(5), |sim| sim.report(key).opened_at.is_some())
     );
     pair.sim
-        .link(pair.client, pair.server, Link::new().delay(way));
-    pair.run_to_close(key, way * 200);
+        .link(pair.client, pair.server, Link::new().delay(one_way_delay));
+    pair.run_to_close(key, one_way_delay * 200);
     assert!(pair.sim.is_delivered(key));
 }

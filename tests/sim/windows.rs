@@ -1,4 +1,4 @@
-//! Windows and buffers that tune themselves.
+//! Automatic tuning of receive windows and send buffers.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use aqueduct_testkit::tier;
 
 use crate::{Pair, ms, secs};
 
-/// A path of this rate and round trip whose queue takes all that slow start puts into it.
+/// Returns a path with this rate and RTT whose queue absorbs the overshoot of slow start.
 fn long_path(seed: u64, bits: u64, rtt: Duration) -> Pair {
     let link = Link::new()
         .rate_bits(bits)
@@ -22,7 +22,7 @@ fn long_path(seed: u64, bits: u64, rtt: Duration) -> Pair {
     Pair::new(seed, link)
 }
 
-/// Bytes delivered in the second half of `time`, as a share of what the link carries, in thousandths.
+/// Returns the goodput in the second half of `time`, in thousandths of the link rate.
 fn share_of_link(pair: &mut Pair, bits: u64, time: Duration) -> u64 {
     pair.listen(|| Transfer::sink().expecting(4));
     pair.connect(Transfer::send(1 << 40).label(4));
@@ -30,12 +30,12 @@ fn share_of_link(pair: &mut Pair, bits: u64, time: Duration) -> u64 {
     let before = pair.sim.bytes_delivered();
     pair.sim.run_for(time / 2);
     let got = pair.sim.bytes_delivered() - before;
-    let could = bits / 8 * u64::try_from((time / 2).as_millis()).expect("short") / 1_000;
-    got * 1_000 / could
+    let capacity = bits / 8 * u64::try_from((time / 2).as_millis()).expect("short") / 1_000;
+    got * 1_000 / capacity
 }
 
 #[test]
-fn a_long_path_of_100_mbit_is_filled() {
+fn autotuning_fills_100_mbit_high_rtt_path() {
     let mut pair = long_path(1, 100_000_000, ms(200));
     let share = share_of_link(&mut pair, 100_000_000, secs(6));
     println!("100 Mbit/s, 200 ms: {share} thousandths of the link");
@@ -43,16 +43,16 @@ fn a_long_path_of_100_mbit_is_filled() {
 }
 
 #[test]
-fn a_long_path_of_500_mbit_is_filled() {
+fn autotuning_fills_500_mbit_high_rtt_path() {
     let mut pair = long_path(2, 500_000_000, ms(100));
     let share = share_of_link(&mut pair, 500_000_000, secs(4));
     println!("500 Mbit/s, 100 ms: {share} thousandths of the link");
     assert!(share >= 950, "{share}");
 }
 
-/// Tuning is to cost a start nothing: as fast as with windows that are wide from the first byte.
+/// Window tuning delays a transfer by at most one RTT compared with large fixed windows.
 #[test]
-fn a_tuned_start_is_as_fast_as_one_with_wide_windows() {
+fn autotuning_starts_as_fast_as_large_windows() {
     let took = |config: Config| {
         let mut pair = long_path(3, 500_000_000, ms(100));
         pair.sim.listen(pair.server, config.clone(), || {
@@ -76,8 +76,8 @@ fn upload_to(pair: &mut Pair, reader: Transfer) -> ConnectionKey {
     pair.connect(Transfer::send(1 << 40).label(4))
 }
 
-/// The most memory that the receiver holds in this time, looked at every 10 ms.
-fn most_held(pair: &mut Pair, key: ConnectionKey, time: Duration) -> usize {
+/// Returns the receiver's peak memory use during `time`, sampled every 10 ms.
+fn peak_memory(pair: &mut Pair, key: ConnectionKey, time: Duration) -> usize {
     let mut most = 0;
     let end = pair.sim.now() + time;
     while pair.sim.now() < end {
@@ -89,24 +89,28 @@ fn most_held(pair: &mut Pair, key: ConnectionKey, time: Duration) -> usize {
     most
 }
 
-/// A reader that takes a tenth of what the link could bring gets no wider window than he had.
+/// The receive window does not grow for a reader that consumes a tenth of the link rate.
 #[test]
-fn a_slow_reader_holds_no_more_than_the_window_it_began_with() {
+fn receive_window_does_not_grow_for_slow_reader() {
     let mut pair = long_path(4, 100_000_000, ms(40));
     let key = upload_to(
         &mut pair,
         Transfer::sink().reads_of(12_500).reads_every(ms(10)),
     );
-    let most = most_held(&mut pair, key, secs(10));
+    let most = peak_memory(&mut pair, key, secs(10));
     println!("a reader of 10 Mbit/s on 100 Mbit/s: {most} bytes held at most");
-    assert!(pair.sim.bytes_delivered() > 9 * 1_250_000, "he is served");
+    assert!(
+        pair.sim.bytes_delivered() > 9 * 1_250_000,
+        "the reader keeps its rate"
+    );
     assert!(most <= (256 + 40) << 10, "{most}");
 }
 
-/// A reader that stalls gets what was promised and no more; once he reads fast, the link is filled. BBR empties the queue
-/// for 200 ms in every five seconds, and leaves the path a hundredth.
+/// A stalled reader buffers no more than its initial window, and fills the link once it resumes.
+/// BBR's bound is lower because it drains the queue for 200 ms every 5 s and paces 1% below the
+/// link rate.
 #[test]
-fn a_reader_that_stalls_and_then_hurries_fills_the_link() {
+fn stalled_reader_fills_link_after_resuming() {
     for (congestion, time, least) in [(Congestion::Cubic, 2, 950), (Congestion::Bbr, 5, 930)] {
         let mut pair = long_path(5, 100_000_000, ms(100));
         let reader = || Transfer::sink().reads_after(secs(20)).expecting(4);
@@ -114,7 +118,7 @@ fn a_reader_that_stalls_and_then_hurries_fills_the_link() {
         let config = Config::default().with_congestion(congestion.clone());
         let app = Transfer::send(1 << 40).label(4);
         let key = pair.sim.connect(pair.client, pair.server, config, app);
-        let most = most_held(&mut pair, key, secs(20));
+        let most = peak_memory(&mut pair, key, secs(20));
         assert!(most <= (256 + 40) << 10, "{most} bytes while nobody reads");
         pair.sim.run_for(secs(4));
         let before = pair.sim.bytes_delivered();
@@ -125,13 +129,14 @@ fn a_reader_that_stalls_and_then_hurries_fills_the_link() {
     }
 }
 
-/// A receiver that sends nothing has the handshake's round trip alone, and that was ten times shorter than the path
-/// is now: it finds out by asking.
+/// A receiver that sends no data has only the handshake's RTT sample. When the RTT grows tenfold,
+/// it must probe to measure it again.
 #[test]
-fn a_receiver_learns_that_its_path_has_become_longer() {
+fn receive_window_adapts_to_rtt_increase() {
     let mut pair = long_path(6, 100_000_000, ms(20));
     pair.listen(|| Transfer::sink().expecting(4));
-    // HyStart++ would take the longer path for a queue, and leave slow start: this is about the other window.
+    // Use NewReno, because CUBIC's HyStart++ would mistake the longer RTT for queuing and leave
+    // slow start. This test is about the receive window.
     let config = Config::default().with_congestion(Congestion::NewReno);
     let app = Transfer::send(1 << 40).label(4);
     let key = pair.sim.connect(pair.client, pair.server, config, app);
@@ -151,9 +156,9 @@ fn a_receiver_learns_that_its_path_has_become_longer() {
     assert!(share >= 950, "{share}");
 }
 
-/// A connection that rests gives its memory back, and its next burst begins with the window of the first.
+/// An idle connection releases its buffers, and its next burst starts from the initial window.
 #[test]
-fn after_a_rest_nothing_is_held_and_the_link_is_filled_again() {
+fn idle_connection_frees_buffers_and_regains_speed() {
     let mut pair = long_path(7, 100_000_000, ms(100));
     pair.listen(|| Transfer::sink().expecting(4));
     let app = Transfer::send(0).ending(Ending::Stay);
@@ -180,15 +185,15 @@ fn after_a_rest_nothing_is_held_and_the_link_is_filled_again() {
         pair.sim.run_for(secs(5));
         for key in [key, pair.peer(key)] {
             let held = pair.sim.connection(key).expect("open").memory();
-            assert!(held < 4_096, "{held} bytes at rest");
+            assert!(held < 4_096, "{held} bytes while idle");
         }
     }
 }
 
-/// W11: readers of every pace, over a path that loses and reorders. The simulator checks each ACK block: none takes
-/// back what an earlier one promised.
+/// Runs readers of random speeds over a path with loss and reordering. The simulator checks that no
+/// ACK block moves the right edge of the window back.
 #[test]
-fn no_edge_moves_back_whatever_the_reader_does() {
+fn advertised_window_edge_never_retreats() {
     let mut widest = 0;
     for seed in seeds(1, tier(4, 24)) {
         let mut pace = Rng::new(seed, "pace");
@@ -210,7 +215,7 @@ fn no_edge_moves_back_whatever_the_reader_does() {
             pair.sim.run_for(secs(1));
             let window = pair.sim.info(key).map_or(0, |info| info.window);
             widest = widest.max(window);
-            // The process sleeps now and then: what comes meanwhile comes at once.
+            // Pause the server occasionally, so that it receives packets in bursts.
             let server = pair.server;
             pair.sim.pause(server, ms(pace.below(300)));
         }
@@ -219,9 +224,10 @@ fn no_edge_moves_back_whatever_the_reader_does() {
     assert!(widest > 512 << 10, "some window grew");
 }
 
-/// Twenty applications that never read use up a host's memory. A client who comes then is served.
+/// Twenty connections that are never read exhaust the server's memory. A new client is still
+/// served.
 #[test]
-fn who_never_reads_makes_room_for_who_does() {
+fn unread_connections_are_evicted_for_new_client() {
     let mut sim = Sim::new(9);
     let memory = EndpointConfig::default().with_memory(1 << 20);
     let (client, server) = (sim.add_host("client"), sim.add_host_with("server", memory));
@@ -244,18 +250,19 @@ fn who_never_reads_makes_room_for_who_does() {
     assert!(sim.run_until(secs(60), |sim| sim.is_closed(key)));
     println!("served in {:?}", sim.now() - begin);
     assert!(sim.is_delivered(key));
-    let told = CloseReason::Reset(ResetCode::RESOURCES);
-    let given_up = idle
+    let eviction = CloseReason::Reset(ResetCode::RESOURCES);
+    let evicted = idle
         .iter()
-        .filter(|key| sim.report(**key).failure.as_ref() == Some(&told))
+        .filter(|key| sim.report(**key).failure.as_ref() == Some(&eviction))
         .count();
-    println!("{given_up} of 20 given up");
-    assert!((1..20).contains(&given_up), "{given_up}");
+    println!("{evicted} of 20 evicted");
+    assert!((1..20).contains(&evicted), "{evicted}");
 }
 
-/// Whoever sends them is no stream that stands still, so nobody would be given up for them.
+/// Unread datagrams do not make a connection eligible for eviction, so they must not be able to
+/// exhaust the memory budget.
 #[test]
-fn datagrams_that_nobody_reads_leave_room_for_streams() {
+fn unread_datagrams_do_not_starve_streams() {
     let mut sim = Sim::new(10);
     let memory = EndpointConfig::default().with_memory(1 << 20);
     let (client, server) = (sim.add_host("client"), sim.add_host_with("server", memory));
@@ -276,9 +283,9 @@ fn datagrams_that_nobody_reads_leave_room_for_streams() {
     assert!(sim.is_delivered(key));
 }
 
-/// Nothing leaves in a longer burst than the user said, from the first datagram on and over pauses too.
+/// The configured burst limit holds from the first datagram on, and after idle periods.
 #[test]
-fn a_burst_has_at_most_as_many_datagrams_as_configured() {
+fn bursts_respect_configured_segment_limit() {
     for (most, congestion) in [2, 4, 44].into_iter().flat_map(|most| {
         [Congestion::NewReno, Congestion::Cubic, Congestion::Bbr].map(|choice| (most, choice))
     }) {
@@ -312,6 +319,32 @@ fn a_burst_has_at_most_as_many_datagrams_as_configured() {
         let longest = bursts.borrow().2;
         println!("{congestion:?}: {longest} of {most}");
         assert!(longest <= most, "{congestion:?}: {longest} of {most}");
-        assert!(longest >= 2, "{congestion:?}: nothing left together");
+        assert!(longest >= 2, "{congestion:?}: no burst was sent");
     }
+}
+
+/// No burst exceeds the initial window, including the first burst after an idle period.
+#[test]
+fn bursts_stay_small_after_idle_period() {
+    let mut pair = Pair::new(2, Link::new().delay(ms(50)));
+    let bursts = Rc::new(RefCell::new(Vec::<(aqueduct::time::Time, usize)>::new()));
+    let seen = Rc::clone(&bursts);
+    pair.sim.filter(pair.client, pair.server, move |passing| {
+        let mut bursts = seen.borrow_mut();
+        match bursts.last_mut().filter(|(at, _)| *at == passing.now) {
+            Some((_, bytes)) => *bytes += passing.bytes.len(),
+            None => bursts.push((passing.now, passing.bytes.len())),
+        }
+        Fate::Pass
+    });
+    pair.listen(|| Transfer::sink().ending(Ending::Stay));
+    let key = pair.connect(|_: &mut Io<'_>| {});
+    pair.sim.run_for(secs(1));
+    for _ in 0..3 {
+        pair.sim.with(key, |io| io.write(&vec![1; 300_000]));
+        pair.sim.run_for(secs(20));
+    }
+    let largest = bursts.borrow().iter().map(|(_, bytes)| *bytes).max();
+    println!("largest burst {largest:?} bytes");
+    assert!(largest <= Some(10 * 1_472 + 1_472), "{largest:?}");
 }

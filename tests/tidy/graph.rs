@@ -68,7 +68,7 @@ struct Names {
     modules: BTreeSet<Path>,
     /// The path behind each name that a `use` item brings into a module.
     imports: BTreeMap<(Path, String), Path>,
-    /// Every path in the crate, after the module that contains it.
+    /// Every path used in the crate, as `(containing module, path)`.
     references: BTreeSet<(Path, Path)>,
 }
 
@@ -157,7 +157,7 @@ impl Visit<'_> for Names {
 }
 
 #[test]
-fn a_cycle_is_found_through_children_re_exports_and_inline_paths() {
+fn cycles_through_re_exports_and_children_are_found() {
     let sources = [
         ("x/lib.rs", "pub use b::B as Renamed;"),
         ("x/a.rs", "use crate::{c::{self}, Renamed};"),

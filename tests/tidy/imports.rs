@@ -27,7 +27,7 @@ const RUNTIME: &[&str] = &[
 /// Modules of the protocol core that any of `PROTO` may import.
 const PROTO_BASE: &[&str] = &["time", "range_set", "config", "limits", "error", "crypto"];
 
-/// The other modules of the protocol core, with what else each may import.
+/// The other modules of the protocol core, each with the additional modules that it may import.
 const PROTO: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("stream", &["wire"]),
@@ -63,7 +63,7 @@ fn runtime_modules_import_only_earlier_ones() {
 }
 
 #[test]
-fn core_modules_import_only_what_lies_below_them() {
+fn core_modules_import_only_lower_layers() {
     assert_layers("src/proto", "", |from, to| {
         match PROTO.iter().find(|(name, _)| *name == from) {
             Some((_, below)) => PROTO_BASE.contains(&to) || below.contains(&to),
@@ -77,7 +77,7 @@ fn core_modules_import_only_what_lies_below_them() {
 }
 
 #[test]
-fn rpc_modules_import_only_what_lies_below_them() {
+fn rpc_modules_import_only_lower_layers() {
     assert_layers("src/rpc", "", |from, to| {
         matches!((from, to), ("msg", _) | ("detect", "task_clock" | "clock"))
     });

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use crate::random::Random;
 
-/// How much longer than its neighbours a reordered datagram takes, at most.
+/// The maximum extra delay of a reordered datagram.
 const REORDER_MAX: Duration = Duration::from_millis(5);
 
 /// What the relay does to each datagram, in both directions. Probabilities are from 0 to 1.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Impairments {
-    /// Probability that a datagram vanishes.
+    /// Probability that a datagram is dropped.
     pub loss: f64,
-    /// Added to the way in each direction; a round trip grows by twice this.
+    /// The delay added in each direction. The RTT grows by twice this.
     pub delay: Duration,
     /// Probability that a datagram is held back while later ones pass.
     pub reorder: f64,
@@ -23,31 +23,33 @@ pub struct Impairments {
     pub duplicate: f64,
     /// Probability that one bit of a datagram flips.
     pub corrupt: f64,
-    /// The payload bytes per second that pass in each direction, or 0 for no limit. Others queue.
+    /// The rate limit per direction in payload bytes per second, or 0 for none. The excess is
+    /// queued.
     pub rate: u32,
-    /// Where the RNG start.
+    /// The seed of the random faults.
     pub seed: u64,
 }
 
-/// What the RNG decided about one datagram.
+/// The faults drawn for one datagram.
 #[derive(Debug, PartialEq)]
-pub(super) struct Fate {
+pub(super) struct Faults {
     pub(super) lost: bool,
     pub(super) twice: bool,
     pub(super) flipped_bit: Option<u64>,
     pub(super) extra: Duration,
 }
 
-impl Fate {
-    /// Always draws the same number of times, so that one setting does not move the others' faults.
-    pub(super) fn draw(random: &mut Random, impairments: &Impairments) -> Fate {
+impl Faults {
+    /// Draws the faults. It always consumes the same amount of randomness, so changing one
+    /// probability does not affect the other faults.
+    pub(super) fn draw(random: &mut Random, impairments: &Impairments) -> Faults {
         let lost = random.fraction() < impairments.loss;
         let twice = random.fraction() < impairments.duplicate;
         let corrupt = random.fraction() < impairments.corrupt;
         let late = random.fraction() < impairments.reorder;
         let position = random.next();
         let extra = REORDER_MAX.mul_f64(1.0 - random.fraction());
-        Fate {
+        Faults {
             lost,
             twice,
             flipped_bit: corrupt.then_some(position),
@@ -56,7 +58,7 @@ impl Fate {
     }
 }
 
-/// Flips one bit of `datagram`; an empty one has none.
+/// Flips one bit of `datagram`, unless it is empty.
 pub(super) fn flip(datagram: &mut [u8], position: u64) {
     let bits = u64::try_from(datagram.len()).map_or(0, |length| length * 8);
     if bits == 0 {
@@ -80,7 +82,7 @@ impl Cuts {
 
     /// Drops the traffic of one direction.
     pub fn one_way(&self, from: &[SocketAddr], to: &[SocketAddr]) {
-        let mut cuts = self.0.lock().expect("no holder panics");
+        let mut cuts = self.0.lock().expect("the lock is not poisoned");
         for a in from {
             cuts.extend(to.iter().map(|b| (*a, *b)));
         }
@@ -88,10 +90,13 @@ impl Cuts {
 
     /// Removes all partitions.
     pub fn heal(&self) {
-        self.0.lock().expect("no holder panics").clear();
+        self.0.lock().expect("the lock is not poisoned").clear();
     }
 
     pub(super) fn is_cut(&self, a: SocketAddr, b: SocketAddr) -> bool {
-        self.0.lock().expect("no holder panics").contains(&(a, b))
+        self.0
+            .lock()
+            .expect("the lock is not poisoned")
+            .contains(&(a, b))
     }
 }

@@ -1,9 +1,9 @@
-//! What the relay promises.
+//! Tests of the relay's forwarding and fault injection.
 
 use std::net::{Ipv4Addr, UdpSocket as StdSocket};
 use std::time::Duration;
 
-use super::faults::{Fate, flip};
+use super::faults::{Faults, flip};
 use super::worker::now;
 use super::*;
 use crate::random::Random;
@@ -23,7 +23,7 @@ fn receive(socket: &StdSocket) -> (Vec<u8>, SocketAddr) {
 }
 
 #[test]
-fn a_relay_without_faults_passes_both_ways_and_keeps_clients_apart() {
+fn relay_forwards_both_ways_per_client() {
     let target = socket();
     let relay = Relay::start(target.local_addr().unwrap(), Impairments::default());
     let clients = [socket(), socket()];
@@ -39,7 +39,7 @@ fn a_relay_without_faults_passes_both_ways_and_keeps_clients_apart() {
 }
 
 #[test]
-fn a_certain_fault_happens_to_every_datagram() {
+fn fault_with_probability_one_always_occurs() {
     let target = socket();
     let impairments = Impairments {
         duplicate: 1.0,
@@ -57,7 +57,7 @@ fn a_certain_fault_happens_to_every_datagram() {
 }
 
 #[test]
-fn a_delayed_datagram_is_held_for_that_time() {
+fn relay_applies_configured_delay() {
     let target = socket();
     let delay = Duration::from_millis(30);
     let impairments = Impairments {
@@ -72,7 +72,7 @@ fn a_delayed_datagram_is_held_for_that_time() {
 }
 
 #[test]
-fn the_dice_repeat_with_the_seed_and_one_setting_does_not_move_the_others() {
+fn faults_are_reproducible_and_independent() {
     let lossy = Impairments {
         loss: 0.05,
         seed: 7,
@@ -84,16 +84,16 @@ fn the_dice_repeat_with_the_seed_and_one_setting_does_not_move_the_others() {
         corrupt: 0.5,
         ..lossy
     };
-    let fates = |impairments: &Impairments| {
+    let draws = |impairments: &Impairments| {
         let mut random = Random::stream(impairments.seed, 0);
         (0..20_000)
-            .map(|_| Fate::draw(&mut random, impairments))
+            .map(|_| Faults::draw(&mut random, impairments))
             .collect::<Vec<_>>()
     };
-    assert_eq!(fates(&lossy), fates(&lossy));
-    let lost = |fates: Vec<Fate>| fates.iter().map(|fate| fate.lost).collect::<Vec<_>>();
-    assert_eq!(lost(fates(&lossy)), lost(fates(&worse)));
-    let losses = lost(fates(&lossy)).iter().filter(|lost| **lost).count();
+    assert_eq!(draws(&lossy), draws(&lossy));
+    let lost = |draws: Vec<Faults>| draws.iter().map(|faults| faults.lost).collect::<Vec<_>>();
+    assert_eq!(lost(draws(&lossy)), lost(draws(&worse)));
+    let losses = lost(draws(&lossy)).iter().filter(|lost| **lost).count();
     assert!(
         (900..1_100).contains(&losses),
         "{losses} of 20000 lost at 5 %"
@@ -101,7 +101,7 @@ fn the_dice_repeat_with_the_seed_and_one_setting_does_not_move_the_others() {
 }
 
 #[test]
-fn flipping_takes_any_position_and_an_empty_datagram() {
+fn flip_wraps_position_and_accepts_empty_datagram() {
     flip(&mut [], 3);
     let mut datagram = [0; 2];
     flip(&mut datagram, 16 + 9);

@@ -12,19 +12,19 @@ use std::time::{Duration, Instant};
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 
-use super::faults::{Fate, Impairments, flip};
+use super::faults::{Faults, Impairments, flip};
 use super::{Shared, WAKER};
 use crate::random::Random;
 
-/// Clients with a socket at the same time; a further one replaces the longest silent.
+/// The maximum number of clients. A new client then replaces the least recently active one.
 const CLIENTS_MAX: usize = 1_024;
-/// Datagrams held back at the same time; a further one is dropped, as a full queue does.
-const HELD_MAX: usize = 65_536;
-/// Datagrams read from one socket before the others get their turn.
-const TURN_MAX: usize = 64;
-/// Asked of the kernel, so that a burst is lost by the RNG and not by a small buffer.
+/// The maximum number of delayed datagrams. Further ones are dropped.
+const DELAYED_MAX: usize = 65_536;
+/// The maximum number of datagrams read from one socket before the other sockets are served.
+const READ_BATCH_MAX: usize = 64;
+/// The requested socket buffer size, large enough that bursts cause no unintended loss.
 const SOCKET_BUFFER: usize = 4 << 20;
-/// The largest UDP payload, and one more byte.
+/// Larger than any UDP payload.
 const DATAGRAM_MAX: usize = 65_536;
 
 const FRONT: Token = Token(0);
@@ -34,7 +34,7 @@ fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Relaxed);
 }
 
-/// The thread's own side: sockets, dice, and what is held back.
+/// The state of the relay's thread: its sockets, clients and delayed datagrams.
 pub(super) struct Worker {
     poll: Poll,
     front: Rc<UdpSocket>,
@@ -45,9 +45,9 @@ pub(super) struct Worker {
     by_address: BTreeMap<SocketAddr, usize>,
     clients_seen: u64,
     ready: BTreeSet<Token>,
-    held: BinaryHeap<Reverse<Held>>,
-    held_ever: u64,
-    /// When the rate limit lets the next datagram go to a client, and to the target.
+    delayed: BinaryHeap<Reverse<Delayed>>,
+    next_order: u64,
+    /// When the rate limit next allows a datagram toward the clients (0) and the target (1).
     free_at: [Instant; 2],
 }
 
@@ -56,20 +56,20 @@ struct Client {
     socket: Rc<UdpSocket>,
     to_target: Random,
     to_client: Random,
-    last_heard: Instant,
+    last_active: Instant,
 }
 
-/// A datagram on its way, ordered by the moment it leaves, then by its arrival.
-struct Held {
+/// A delayed datagram, ordered by its due time and then by arrival.
+struct Delayed {
     due: Instant,
     order: u64,
-    exit: Exit,
+    destination: Destination,
     datagram: Vec<u8>,
 }
 
-/// Through which socket a datagram leaves.
+/// The destination of a forwarded datagram.
 #[derive(Clone)]
-enum Exit {
+enum Destination {
     ToTarget(Rc<UdpSocket>),
     ToClient(SocketAddr),
 }
@@ -94,8 +94,8 @@ impl Worker {
             by_address: BTreeMap::new(),
             clients_seen: 0,
             ready: BTreeSet::new(),
-            held: BinaryHeap::new(),
-            held_ever: 0,
+            delayed: BinaryHeap::new(),
+            next_order: 0,
             free_at: [now(); 2],
         })
     }
@@ -123,7 +123,7 @@ impl Worker {
 
     fn rebind(&mut self) -> io::Result<()> {
         for (index, client) in self.clients.iter_mut().enumerate() {
-            let mut socket = bind(loopback_like(self.target))?;
+            let mut socket = bind(loopback_address(self.target))?;
             socket.connect(self.target)?;
             let token = Token(index + FIRST_CLIENT);
             self.poll
@@ -134,35 +134,35 @@ impl Worker {
         Ok(())
     }
 
-    /// How long the thread may sleep: not at all with work left, for ever with nothing held.
+    /// Returns the poll timeout: zero if a socket is ready, and `None` if no datagram is delayed.
     fn sleep(&self, now: Instant) -> Option<Duration> {
         if !self.ready.is_empty() {
             return Some(Duration::ZERO);
         }
-        let Reverse(next) = self.held.peek()?;
+        let Reverse(next) = self.delayed.peek()?;
         Some(next.due.saturating_duration_since(now))
     }
 
     fn release(&mut self, now: Instant) {
         while self
-            .held
+            .delayed
             .peek()
             .is_some_and(|Reverse(next)| next.due <= now)
         {
-            if let Some(Reverse(held)) = self.held.pop() {
-                self.send(&held.exit, &held.datagram);
+            if let Some(Reverse(delayed)) = self.delayed.pop() {
+                self.send(&delayed.destination, &delayed.datagram);
             }
         }
     }
 
-    /// Takes what one socket has; `true` if it may have more.
+    /// Reads a batch of datagrams from one socket, and returns true if more may be waiting.
     fn receive(&mut self, token: Token, buffer: &mut [u8]) -> io::Result<bool> {
         let client = match token {
             FRONT => None,
             WAKER => return Ok(false),
             Token(other) => Some(other - FIRST_CLIENT),
         };
-        for _ in 0..TURN_MAX {
+        for _ in 0..READ_BATCH_MAX {
             let taken = match client {
                 None => self.front.recv_from(buffer),
                 Some(index) => {
@@ -180,17 +180,17 @@ impl Worker {
                         None => self.client(address)?,
                         Some(index) => index,
                     };
-                    self.carry(index, client.is_none(), &mut buffer[..length]);
+                    self.impair_and_forward(index, client.is_none(), &mut buffer[..length]);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-                // A port that is closed at the far end is the sender's business, not the relay's.
+                // Ignore errors such as ICMP port unreachable, which only concern the endpoints.
                 Err(_) => {}
             }
         }
         Ok(true)
     }
 
-    /// The client with this address, made now if there is none.
+    /// Returns the index of the client with this address, and adds the client if it is new.
     fn client(&mut self, address: SocketAddr) -> io::Result<usize> {
         if let Some(&index) = self.by_address.get(&address) {
             return Ok(index);
@@ -219,7 +219,7 @@ impl Worker {
         Ok(index)
     }
 
-    /// The next new index, or that of the client that was silent for the longest time.
+    /// Returns an unused client index, or else that of the least recently active client.
     fn free_slot(&self) -> usize {
         if self.clients.len() < CLIENTS_MAX {
             return self.clients.len();
@@ -228,36 +228,36 @@ impl Worker {
             .clients
             .iter()
             .enumerate()
-            .min_by_key(|(_, client)| client.last_heard);
+            .min_by_key(|(_, client)| client.last_active);
         silent.map_or(0, |(index, _)| index)
     }
 
-    /// Throws the RNG for one datagram, and sends or holds what is left of it.
-    fn carry(&mut self, index: usize, to_target: bool, datagram: &mut [u8]) {
+    /// Draws the faults for one datagram, and drops, delays or forwards it accordingly.
+    fn impair_and_forward(&mut self, index: usize, to_target: bool, datagram: &mut [u8]) {
         let now = now();
         let client = &mut self.clients[index];
-        client.last_heard = now;
-        let (random, exit) = if to_target {
+        client.last_active = now;
+        let (random, destination) = if to_target {
             (
                 &mut client.to_target,
-                Exit::ToTarget(Rc::clone(&client.socket)),
+                Destination::ToTarget(Rc::clone(&client.socket)),
             )
         } else {
-            (&mut client.to_client, Exit::ToClient(client.address))
+            (&mut client.to_client, Destination::ToClient(client.address))
         };
-        let fate = Fate::draw(random, &self.impairments);
+        let faults = Faults::draw(random, &self.impairments);
         let (from, to) = match to_target {
             true => (client.address, self.target),
             false => (self.target, client.address),
         };
-        if fate.lost || self.shared.is_cut.load(Relaxed) || self.shared.cuts.is_cut(from, to) {
+        if faults.lost || self.shared.is_cut.load(Relaxed) || self.shared.cuts.is_cut(from, to) {
             return count(&self.shared.lost);
         }
-        if let Some(position) = fate.flipped_bit {
+        if let Some(position) = faults.flipped_bit {
             flip(datagram, position);
             count(&self.shared.corrupted);
         }
-        if fate.extra > Duration::ZERO {
+        if faults.extra > Duration::ZERO {
             count(&self.shared.reordered);
         }
         let mut delay = self.impairments.delay;
@@ -267,36 +267,42 @@ impl Worker {
             *free_at = now.max(*free_at) + sending;
             delay += *free_at - now;
         }
-        if fate.twice {
+        if faults.twice {
             count(&self.shared.duplicated);
-            self.forward(exit.clone(), datagram, now, delay);
+            self.forward(destination.clone(), datagram, now, delay);
         }
-        self.forward(exit, datagram, now, delay + fate.extra);
+        self.forward(destination, datagram, now, delay + faults.extra);
     }
 
-    fn forward(&mut self, exit: Exit, datagram: &[u8], now: Instant, delay: Duration) {
+    fn forward(
+        &mut self,
+        destination: Destination,
+        datagram: &[u8],
+        now: Instant,
+        delay: Duration,
+    ) {
         if delay == Duration::ZERO {
-            return self.send(&exit, datagram);
+            return self.send(&destination, datagram);
         }
-        if self.held.len() >= HELD_MAX {
+        if self.delayed.len() >= DELAYED_MAX {
             return count(&self.shared.overflowed);
         }
-        let (due, order) = (now + delay, self.held_ever);
-        self.held_ever += 1;
-        self.held.push(Reverse(Held {
+        let (due, order) = (now + delay, self.next_order);
+        self.next_order += 1;
+        self.delayed.push(Reverse(Delayed {
             due,
             order,
-            exit,
+            destination,
             datagram: datagram.to_vec(),
         }));
     }
 
-    fn send(&self, exit: &Exit, datagram: &[u8]) {
-        let sent = match exit {
-            Exit::ToTarget(socket) => socket.send(datagram),
-            Exit::ToClient(address) => self.front.send_to(datagram, *address),
+    fn send(&self, destination: &Destination, datagram: &[u8]) {
+        let sent = match destination {
+            Destination::ToTarget(socket) => socket.send(datagram),
+            Destination::ToClient(address) => self.front.send_to(datagram, *address),
         };
-        // A full socket drops, as a full queue of a router does.
+        // If the socket buffer is full, drop the datagram as a router would.
         count(if sent.is_ok() {
             &self.shared.passed
         } else {
@@ -307,33 +313,33 @@ impl Worker {
 
 impl Client {
     fn new(address: SocketAddr, target: SocketAddr, seed: u64, number: u64) -> io::Result<Client> {
-        let socket = bind(loopback_like(target))?;
+        let socket = bind(loopback_address(target))?;
         socket.connect(target)?;
         Ok(Client {
             address,
             socket: Rc::new(socket),
             to_target: Random::stream(seed, number * 2),
             to_client: Random::stream(seed, number * 2 + 1),
-            last_heard: now(),
+            last_active: now(),
         })
     }
 }
 
-impl PartialEq for Held {
+impl PartialEq for Delayed {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Held {}
+impl Eq for Delayed {}
 
-impl PartialOrd for Held {
+impl PartialOrd for Delayed {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Held {
+impl Ord for Delayed {
     fn cmp(&self, other: &Self) -> Ordering {
         (self.due, self.order).cmp(&(other.due, other.order))
     }
@@ -347,8 +353,8 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// A free port of the loopback address for a loopback target, of any address for a far one.
-pub(super) fn loopback_like(target: SocketAddr) -> SocketAddr {
+/// Returns the loopback address of `target`'s family, with port 0.
+pub(super) fn loopback_address(target: SocketAddr) -> SocketAddr {
     match target {
         SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::LOCALHOST, 0).into(),

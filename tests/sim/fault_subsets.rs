@@ -1,4 +1,4 @@
-//! Exhaustive faults of a short connection: every set of its first datagrams dropped or doubled.
+//! Drops, duplicates or delays every subset of the first datagrams of a short connection.
 
 use aqueduct::config::Config;
 use aqueduct::sim::apps::Transfer;
@@ -6,8 +6,8 @@ use aqueduct::sim::{Fate, Link, Sim};
 
 use crate::{ms, secs};
 
-/// Connect, 1 KiB up, an answer of 100 bytes, close; what happens to the nth datagram of both directions together
-/// is `fate(n)`.
+/// Connects, sends 1 KiB, receives 100 bytes and closes. Applies `fate(n)` to the nth datagram,
+/// counting both directions together.
 fn short_connection(fate: impl Fn(u64) -> Fate + Clone + 'static) -> Sim {
     let mut sim = Sim::new(1);
     let (client, server) = (sim.add_host("client"), sim.add_host("server"));
@@ -20,16 +20,16 @@ fn short_connection(fate: impl Fn(u64) -> Fate + Clone + 'static) -> Sim {
             fate(count.get() - 1)
         });
     }
-    let patient = || {
+    let long_timeouts = || {
         Config::default()
             .with_connect_timeout(secs(10_000))
             .with_user_timeout(None)
     };
-    sim.listen(server, patient(), || {
+    sim.listen(server, long_timeouts(), || {
         Transfer::send(100).label(2).expecting(1)
     });
     let app = Transfer::send(1_024).label(1).expecting(2);
-    let key = sim.connect(client, server, patient(), app);
+    let key = sim.connect(client, server, long_timeouts(), app);
     let is_over = sim.run_until(secs(10_000), |sim| {
         sim.is_closed(key) && sim.peer(key).is_some_and(|peer| sim.is_closed(peer))
     });
@@ -40,13 +40,13 @@ fn short_connection(fate: impl Fn(u64) -> Fate + Clone + 'static) -> Sim {
         && sim.report(key).failure.is_none()
         && sim.accepted(server).len() == 1;
     if !delivered {
-        sim.fail("the connection did not come through");
+        sim.fail("the connection did not deliver its data");
     }
     sim
 }
 
 #[test]
-fn every_set_of_the_first_twelve_datagrams_may_be_lost() {
+fn connection_survives_any_subset_of_early_losses() {
     let mut slowest = secs(0);
     for mask in 0..1_u64 << 12 {
         let sim = short_connection(move |n| {
@@ -62,7 +62,7 @@ fn every_set_of_the_first_twelve_datagrams_may_be_lost() {
 }
 
 #[test]
-fn every_set_of_the_first_ten_datagrams_may_be_doubled() {
+fn connection_survives_any_subset_of_early_duplicates() {
     for mask in 0..1_u64 << 10 {
         short_connection(move |n| {
             if n < 10 && mask >> n & 1 == 1 {
@@ -76,10 +76,10 @@ fn every_set_of_the_first_ten_datagrams_may_be_doubled() {
 }
 
 #[test]
-fn every_mixture_of_lost_and_doubled_comes_through() {
-    for word in 0..3_u64.pow(6) {
+fn connection_survives_mixed_losses_and_duplicates() {
+    for pattern in 0..3_u64.pow(6) {
         short_connection(
-            move |n| match (n < 6).then(|| word / 3_u64.pow(n as u32) % 3) {
+            move |n| match (n < 6).then(|| pattern / 3_u64.pow(n as u32) % 3) {
                 Some(1) => Fate::Drop,
                 Some(2) => Fate::Copies(1),
                 _ => Fate::Pass,
@@ -90,7 +90,7 @@ fn every_mixture_of_lost_and_doubled_comes_through() {
 }
 
 #[test]
-fn every_set_of_the_first_ten_datagrams_may_be_late() {
+fn connection_survives_any_subset_of_early_delays() {
     for mask in 0..1_u64 << 10 {
         short_connection(move |n| {
             if n < 10 && mask >> n & 1 == 1 {

@@ -1,4 +1,4 @@
-//! W13: what held a sender back, and how long.
+//! The `Info::limited_by_*` counters, which record what limited a sender and for how long.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use aqueduct::sim::{Bottleneck, ConnectionKey, Link};
 
 use crate::{Pair, ms, secs};
 
-/// 50 Mbit/s, a round trip of 20 ms, and a queue in which slow start overshoots without a loss.
+/// Returns a path of 50 Mbit/s and 20 ms RTT whose queue absorbs the overshoot of slow start.
 fn path(seed: u64) -> Pair {
     let link = Link::new()
         .rate_bits(50_000_000)
@@ -23,13 +23,13 @@ fn info(pair: &Pair, key: ConnectionKey) -> Info {
     pair.sim.info(key).expect("the connection is there")
 }
 
-/// A part of a time, in thousandths.
-fn share(part: Duration, whole: Duration) -> u128 {
+/// Returns `part / whole` in thousandths.
+fn permille(part: Duration, whole: Duration) -> u128 {
     part.as_nanos() * 1_000 / whole.as_nanos()
 }
 
-/// All parts of the time since the connection opened; each nanosecond is in one of them.
-fn parts(info: &Info) -> [Duration; 4] {
+/// Returns the four counters, which together cover all the time spent sending.
+fn limited_times(info: &Info) -> [Duration; 4] {
     [
         info.limited_by_application,
         info.limited_by_window,
@@ -39,7 +39,7 @@ fn parts(info: &Info) -> [Duration; 4] {
 }
 
 #[test]
-fn an_application_that_writes_now_and_then_is_what_limits_it() {
+fn slow_writer_is_application_limited() {
     let mut pair = path(1);
     pair.listen(|| Transfer::sink().expecting(1));
     let trickle = Transfer::send(200_000)
@@ -50,15 +50,18 @@ fn an_application_that_writes_now_and_then_is_what_limits_it() {
     pair.sim.run_for(ms(4_020));
     let info = info(&pair, key);
     println!("{info:?}");
-    // The handshake took a round trip; from then on nothing else ever held it back.
-    let life = info.time_sending;
-    assert!(life <= secs(4) && life > ms(3_999), "{life:?}");
-    assert_eq!(parts(&info), [life, ms(0), ms(0), ms(0)]);
-    assert_eq!(info.delivery_rate, None, "that was no rate of the path");
+    // After the handshake, which takes one RTT, only the application limited the sender.
+    let sending = info.time_sending;
+    assert!(sending <= secs(4) && sending > ms(3_999), "{sending:?}");
+    assert_eq!(limited_times(&info), [sending, ms(0), ms(0), ms(0)]);
+    assert_eq!(
+        info.delivery_rate, None,
+        "an application-limited flow gives no rate sample"
+    );
 }
 
 #[test]
-fn a_reader_that_stalls_is_the_peers_window() {
+fn stalled_reader_makes_sender_window_limited() {
     let mut pair = path(2);
     pair.listen(|| Transfer::sink().reads_after(secs(3)).expecting(2));
     let key = pair.connect(Transfer::send(20_000_000).label(2));
@@ -66,22 +69,22 @@ fn a_reader_that_stalls_is_the_peers_window() {
     let info = info(&pair, key);
     println!("{info:?}");
     assert_eq!(info.limited_by_application, ms(0));
-    // The window takes a few round trips to fill.
-    assert!(share(info.limited_by_window, info.time_sending) >= 900);
+    // The receive window takes a few RTTs to fill.
+    assert!(permille(info.limited_by_window, info.time_sending) >= 900);
 }
 
-/// Five seconds of a bulk transfer, three after its beginning: limited by cwnd, and by the pacer.
+/// Runs a bulk transfer, and returns how long cwnd and pacing limited it between 3 s and 8 s.
 fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
     pair.listen(|| Transfer::sink().expecting(3));
     let config = Config::default().with_congestion(congestion);
     let app = Transfer::send(u64::MAX / 4).label(3);
     let key = pair.sim.connect(pair.client, pair.server, config, app);
-    // The handshake, and the four round trips in which slow start fills the path.
+    // Covers the handshake and the four RTTs that slow start needs to fill the path.
     pair.sim.run_for(ms(100));
-    // Early flights are spread over a quarter of a round trip each; without pacing this is zero.
+    // Each early flight is paced over a quarter of an RTT. Without pacing this would be zero.
     let paced = info(&pair, key).limited_by_pacing;
     assert!(paced > ms(5), "slow start is paced: {paced:?}");
-    // At first the peer's window is narrow, and widens by and by.
+    // Wait for the peer's receive window to grow.
     pair.sim.run_for(ms(2_900));
     let before = info(&pair, key);
     pair.sim.run_for(secs(5));
@@ -92,7 +95,7 @@ fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
     assert!(cwnd + pacing >= ms(4_950), "{cwnd:?} and {pacing:?}");
     assert!(before.limited_by_pacing > ms(50), "slow start is paced");
     assert_eq!(info.limited_by_application, ms(0));
-    // 50 Mbit/s: what the path delivers is known to within a few percent.
+    // The estimated delivery rate is within a few percent of 50 Mbit/s.
     let rate = info.delivery_rate.expect("a path in full use");
     assert!(
         (5_900_000..=6_400_000).contains(&rate),
@@ -101,22 +104,22 @@ fn bulk(mut pair: Pair, congestion: Congestion) -> (Duration, Duration) {
     (cwnd, pacing)
 }
 
-/// A queue that is full gives its acknowledgements as fast as the pacer would let packets go.
+/// With a full queue, ACKs arrive no faster than the pacing rate, so cwnd is the limit.
 #[test]
-fn a_bulk_transfer_that_fills_the_queue_is_limited_by_its_window() {
+fn cubic_bulk_transfer_is_cwnd_limited() {
     let (cwnd, pacing) = bulk(path(3), Congestion::Cubic);
     assert!(cwnd > ms(4_000), "{cwnd:?} and {pacing:?}");
 }
 
-/// Where acknowledgements come in clumps, the pacer spreads what each lets leave, and then the window ends.
+/// When ACKs arrive in bursts, the sender is limited first by pacing and then by cwnd after each.
 #[test]
-fn a_bulk_transfer_is_limited_by_window_and_pacer_of_congestion_control() {
+fn ack_bursts_make_sender_cwnd_and_pacing_limited() {
     let mut pair = path(3);
-    let clumps = Bottleneck::new().rate_bits(50_000_000);
-    let clumps = pair.sim.add_bottleneck(clumps.bursts_every(ms(10)));
+    let bursty = Bottleneck::new().rate_bits(50_000_000);
+    let bursty = pair.sim.add_bottleneck(bursty.bursts_every(ms(10)));
     let (server, client) = (pair.server, pair.client);
     pair.sim
-        .change_link(server, client, move |link| link.through(clumps));
+        .change_link(server, client, move |link| link.through(bursty));
     let (cwnd, pacing) = bulk(pair, Congestion::Cubic);
     assert!(
         cwnd > ms(500) && pacing > ms(500),
@@ -124,19 +127,20 @@ fn a_bulk_transfer_is_limited_by_window_and_pacer_of_congestion_control() {
     );
 }
 
-/// BBR leaves no queue: what holds it back is the rate of its model.
+/// BBR keeps the queue empty, so its pacing rate is the limit.
 #[test]
-fn a_bulk_transfer_that_follows_a_model_is_limited_by_its_pacer() {
+fn bbr_bulk_transfer_is_pacing_limited() {
     let (cwnd, pacing) = bulk(path(3), Congestion::Bbr);
     assert!(pacing > ms(4_500), "{cwnd:?} and {pacing:?}");
 }
 
-/// The times of a transfer whose limits follow each other.
+/// The transfer is limited first by the receive window and later by the application.
 #[test]
-fn each_limit_is_blamed_for_its_own_time() {
+fn sending_time_is_attributed_to_active_limit() {
     let mut pair = path(4);
     pair.listen(|| Transfer::sink().reads_after(secs(2)).expecting(4));
-    // A burst that the window stops until the reader wakes after two seconds, then the rest; then nothing.
+    // The receive window blocks the sender until the reader starts after 2 s. The sender then
+    // finishes and stays idle.
     let key = pair.connect(Transfer::send(3_000_000).label(4).ending(Ending::Stay));
     pair.sim.run_for(ms(1_900));
     let stalled = info(&pair, key);
@@ -147,19 +151,19 @@ fn each_limit_is_blamed_for_its_own_time() {
     assert!(stalled.limited_by_window >= ms(1_500));
     let waited = done.limited_by_window - stalled.limited_by_window;
     assert!(waited <= secs(2), "{waited:?}");
-    // 3 MB take half a second: from some time before 3.5 s to the end there was nothing to send.
+    // 3 MB take 0.5 s, so the sender has been idle since 3.5 s at the latest.
     let idle = done.limited_by_application - stalled.limited_by_application;
     assert!(idle >= ms(6_000), "{idle:?}");
-    let sum: Duration = parts(&done).into_iter().sum();
+    let sum: Duration = limited_times(&done).into_iter().sum();
     assert!(sum <= done.time_sending);
     assert!(
         done.time_sending - sum <= ms(1),
-        "it never waits for anything else"
+        "the four counters cover all sending time"
     );
 }
 
 #[test]
-fn time_stops_when_all_is_acknowledged() {
+fn sending_time_stops_when_all_data_is_acknowledged() {
     let mut pair = path(5);
     pair.listen(|| Transfer::sink().expecting(5).ending(Ending::Stay));
     let key = pair.connect(Transfer::send(500_000).label(5).ending(Ending::Shutdown));
@@ -169,5 +173,5 @@ fn time_stops_when_all_is_acknowledged() {
     let second = info(&pair, key);
     assert!(first.time_sending < secs(2), "{:?}", first.time_sending);
     assert_eq!(first.time_sending, second.time_sending);
-    assert_eq!(parts(&first), parts(&second));
+    assert_eq!(limited_times(&first), limited_times(&second));
 }

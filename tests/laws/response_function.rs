@@ -1,4 +1,4 @@
-//! How large a window a share of lost packets leaves: the response function of an algorithm.
+//! Measures a controller's response function: its mean window at a given loss rate.
 
 use std::time::Duration;
 
@@ -6,77 +6,78 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Fate, Loss};
 use aqueduct::wire::Kind;
 
-use crate::support::{Endless, FlowPlan, Lab, config};
+use crate::harness::{BulkSender, FlowPlan, Testbed, config};
 
-/// Bytes of every datagram.
+/// The datagram size in bytes.
 const DATAGRAM: u16 = 1_200;
-/// Looks at the window in a round trip.
-const LOOKS: u32 = 7;
+/// How often the window is sampled per RTT.
+const SAMPLES_PER_RTT: u32 = 7;
 
-/// A flow on a path without a bound of rate that loses packets.
+/// A flow over a lossy path with unlimited bandwidth.
 #[derive(Clone, Debug)]
 pub(crate) struct Trial {
     pub(crate) congestion: Congestion,
     pub(crate) loss: Loss,
     pub(crate) rtt: Duration,
-    /// The first packet that is lost: slow start ends near the window to be expected, not far above it.
+    /// The index of a packet that is always dropped, so that slow start ends near the expected
+    /// window.
     pub(crate) first_loss: u64,
-    /// Packets after which the measurement begins.
+    /// The number of packets acknowledged before the measurement begins.
     pub(crate) warm_up: u64,
-    /// Packets of the measurement.
+    /// The number of packets acknowledged during the measurement.
     pub(crate) packets: u64,
 }
 
-/// What was measured, in packets.
+/// The results of a trial.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Response {
-    /// The mean of the congestion window over time.
+    /// The mean congestion window over time, in packets.
     pub(crate) window: f64,
-    /// Packets acknowledged in a round trip: less than the window, by the pause after each loss and the delay
-    /// of acknowledgements.
+    /// Packets acknowledged per RTT. This is less than the window, because ACKs are delayed and the
+    /// sender pauses after each loss.
     pub(crate) used: f64,
-    /// The share of packets that was lost.
+    /// The fraction of packets that was lost.
     pub(crate) loss: f64,
 }
 
 impl Trial {
     pub(crate) fn run(&self, seed: u64) -> Response {
-        let (mut lab, flow) = self.start(seed);
-        let step = self.rtt / LOOKS;
-        while lab.info(flow).packets_acked < self.warm_up {
-            lab.run_for(step);
+        let (mut testbed, flow) = self.start(seed);
+        let step = self.rtt / SAMPLES_PER_RTT;
+        while testbed.info(flow).packets_acked < self.warm_up {
+            testbed.run_for(step);
         }
-        let (begin, before) = (lab.sim.now(), lab.info(flow));
-        let (mut windows, mut looks) = (0.0, 0.0);
+        let (begin, before) = (testbed.sim.now(), testbed.info(flow));
+        let (mut windows, mut samples) = (0.0, 0.0);
         let after = loop {
-            lab.run_for(step);
-            let info = lab.info(flow);
+            testbed.run_for(step);
+            let info = testbed.info(flow);
             windows += info.cwnd as f64 / f64::from(DATAGRAM);
-            looks += 1.0;
+            samples += 1.0;
             if info.packets_acked >= before.packets_acked + self.packets {
                 break info;
             }
         };
         let acked = (after.packets_acked - before.packets_acked) as f64;
         let lost = (after.packets_lost - before.packets_lost) as f64;
-        let round_trips = (lab.sim.now() - begin).as_secs_f64() / self.rtt.as_secs_f64();
+        let round_trips = (testbed.sim.now() - begin).as_secs_f64() / self.rtt.as_secs_f64();
         Response {
-            window: windows / looks,
+            window: windows / samples,
             used: acked / round_trips,
             loss: lost / (acked + lost),
         }
     }
 
-    fn start(&self, seed: u64) -> (Lab, usize) {
-        let mut lab = Lab::new(seed, Bottleneck::new());
+    fn start(&self, seed: u64) -> (Testbed, usize) {
+        let mut testbed = Testbed::new(seed, Bottleneck::new());
         let mut plan = FlowPlan::new(self.congestion.clone(), self.rtt).loss(self.loss.clone());
         plan.is_shared = false;
         let config = config(self.congestion.clone()).with_udp_payload_max(DATAGRAM);
-        let flow = lab.start_with(plan, config, Endless);
-        let hosts = lab.flows[flow];
+        let flow = testbed.start_with(plan, config, BulkSender);
+        let hosts = testbed.flows[flow];
         let (mut seen, first_loss) = (0, self.first_loss);
         let (sender, receiver) = (hosts.sender, hosts.receiver);
-        lab.sim.filter(sender, receiver, move |passing| {
+        testbed.sim.filter(sender, receiver, move |passing| {
             let is_data = passing
                 .packet()
                 .is_some_and(|packet| packet.kind() == Kind::Data);
@@ -87,6 +88,6 @@ impl Trial {
                 Fate::Pass
             }
         });
-        (lab, flow)
+        (testbed, flow)
     }
 }
