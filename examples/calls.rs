@@ -1,4 +1,5 @@
-//! A server and a client: calls with values, a deadline, an effect that happens once, and a small call beside a long one.
+//! An RPC server and client. Shows typed calls, a deadline, at-most-once execution, and small calls
+//! that run alongside a large one.
 //!
 //! `cargo run --release --features rpc --example calls`
 
@@ -20,7 +21,8 @@ const DEPOSIT: u16 = 2;
 const COUNT: u16 = 3;
 const DREAM: u16 = 4;
 
-/// A bank with one account, which also counts bytes and dreams.
+/// A bank with one account. It also has a method that counts the bytes of a request, and one that
+/// runs until it is cancelled.
 #[derive(Default)]
 struct Bank {
     balance: AtomicU64,
@@ -54,7 +56,7 @@ impl Service for Bank {
 }
 
 impl Bank {
-    /// Adds to the balance. The server keeps a retry from getting here.
+    /// Adds to the balance. The at-most-once server never calls this again for a retry.
     fn deposit(&self, body: BodyReader) -> Result<Reply, Status> {
         let amount: u64 = Json.decode(&whole(body)?).map_err(CodecError::refuse)?;
         let before = self.balance.fetch_add(amount, Ordering::Relaxed);
@@ -67,7 +69,7 @@ fn whole(body: BodyReader) -> Result<bytes::Bytes, Status> {
         .map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))
 }
 
-/// Serves on a port of this machine.
+/// Starts a server on a free loopback port, and returns its address.
 fn start_server() -> Result<SocketAddr, Box<dyn Error>> {
     let hello = Hello {
         node: "bank".into(),
@@ -121,7 +123,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Sixty-four mebibytes in one class, small calls in another at the same time.
+/// Streams 64 MiB in the bulk class while making small calls in the control class.
 fn beside_a_long_one(pool: &Pool) -> Result<(), Box<dyn Error>> {
     let bulk = pool.client(Class::BULK)?;
     let (mut request, mut answer) = bulk.call_streaming(COUNT, &CallOptions::default())?;

@@ -1,5 +1,5 @@
-//! A congestion controller of one's own, over real sockets: a transfer on loopback whose window grows by one datagram
-//! a round trip and loses a quarter with every loss.
+//! A custom congestion controller, used for a transfer over loopback. Its window grows by one
+//! datagram per round trip, and shrinks by a quarter on each congestion event.
 //!
 //!     cargo run --release --example custom_congestion -- --bytes 50000000
 
@@ -11,10 +11,11 @@ use aqueduct::congestion::{AckSample, Congested, Controller};
 use aqueduct::{Config, Congestion, Listener, Stream};
 use clap::Parser;
 
-/// Bytes of a datagram, about.
+/// The approximate size of a datagram, in bytes.
 const MTU: u64 = 1_500;
 
-/// Additive increase, multiplicative decrease, and nothing else.
+/// A minimal AIMD (additive increase, multiplicative decrease) controller. The field is the
+/// congestion window in bytes.
 #[derive(Debug)]
 struct Aimd(u64);
 
@@ -43,7 +44,7 @@ struct Options {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let options = Options::parse();
     let config = Config::new().with_congestion(Congestion::custom(|_| Box::new(Aimd(10 * MTU))));
-    // Each side controls what it sends: the listener keeps the default.
+    // Congestion control applies only to the sending side, so the listener keeps the default.
     let listener = Listener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
     let receiver = thread::spawn(move || -> std::io::Result<u64> {

@@ -1,4 +1,5 @@
-//! A transfer over a simulated lossy link: what happened, in virtual time, reproducible to the nanosecond.
+//! Simulates a transfer over a lossy link, and prints its progress in virtual time. The same seed
+//! always gives the same result.
 //!
 //!     cargo run --release --example sim_lossy_link -- --loss 0.03 --seed 7
 

@@ -1,4 +1,4 @@
-//! The client: one message at a time, each compared and timed.
+//! The echo client. It sends one message at a time, checks the echo and measures the round trip.
 
 use std::io::{self, Read, Write};
 use std::net::ToSocketAddrs;
@@ -13,8 +13,8 @@ use crate::round_trips::{RoundTrips, milliseconds};
 use crate::transport::{self, Stream};
 use crate::units;
 
-/// The largest message, bytes. A message must fit into the buffers on its way, as the client reads
-/// only when it has written all of it.
+/// The largest message, in bytes. The client reads only after it has written the whole message, so
+/// the message must fit into the send and receive buffers.
 const SIZE_MAX: u64 = 64 << 10;
 
 /// What to send.
@@ -41,11 +41,11 @@ fn message_size(text: &str) -> Result<usize, String> {
     }
 }
 
-/// Sends the messages, and prints the round trips, until all are back or Ctrl-C.
+/// Sends the messages and prints their round-trip times. Stops early on Ctrl-C.
 ///
 /// # Errors
 ///
-/// A sentence, if the server cannot be reached, goes away, or sends back something else.
+/// Returns a message if the server is unreachable, disconnects, or echoes the wrong data.
 pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), String> {
     let server = &options.server;
     let addresses: Vec<_> = server
@@ -58,7 +58,7 @@ pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), String
     let result = converse(&stream, options, interrupt, &mut round_trips);
     print!("{}", round_trips.summary(server));
     match result {
-        // Ctrl-C ends a run like its count does; the broken message is its doing.
+        // Ctrl-C interrupts the current message, but counts as a normal end of the run.
         Err(_) if interrupt.is_requested() => Ok(()),
         Err(error) => Err(format!("{server}: {error}")),
         Ok(()) => {
@@ -81,7 +81,7 @@ fn converse(
     let mut message = vec![0; options.size];
     let mut answer = vec![0; options.size];
     for number in 1..=options.count {
-        // The channel is how a client that waits hears of Ctrl-C.
+        // Ctrl-C sends on this channel, which ends the wait between two messages.
         if number > 1 && woken.recv_timeout(options.interval).is_ok() {
             return Ok(());
         }
@@ -98,7 +98,7 @@ fn converse(
     Ok(())
 }
 
-/// Sends one message, and waits until all of it is back.
+/// Sends one message, checks its echo, and returns the round-trip time.
 fn round_trip(mut stream: &Stream, message: &[u8], answer: &mut [u8]) -> io::Result<Duration> {
     let begin = now();
     stream.write_all(message)?;

@@ -1,8 +1,8 @@
 //! An echo server, and a client that measures round-trip times.
 //!
 //! * `echo server 127.0.0.1:7000` serves any number of clients at once.
-//! * `echo client 127.0.0.1:7000` sends messages one at a time, compares every byte that comes
-//!   back, and prints each round trip as ping does, and their distribution at the end.
+//! * `echo client 127.0.0.1:7000` sends messages one at a time and checks each echo. Like `ping`,
+//!   it prints each round-trip time, and a summary at the end.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -32,7 +32,7 @@ mod transport;
 #[allow(dead_code, reason = "each example uses its own part")]
 mod units;
 
-/// How long the last bytes to a peer may take when the process ends.
+/// How long the process waits at exit for buffered data to be delivered.
 const DRAIN: Duration = Duration::from_secs(2);
 
 /// An echo server and client that measure round-trip times over aqueduct

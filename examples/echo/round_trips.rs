@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-/// All round trips of a run.
+/// The round-trip times measured in one run.
 #[derive(Default)]
 pub(crate) struct RoundTrips(Vec<Duration>);
 
 impl RoundTrips {
-    /// Takes one more.
+    /// Records one round-trip time.
     pub(crate) fn add(&mut self, time: Duration) {
         self.0.push(time);
     }
 
-    /// The last lines of a run, as ping prints them.
+    /// Returns the closing summary, in the style of `ping`.
     pub(crate) fn summary(&self, server: &str) -> String {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
@@ -31,13 +31,13 @@ impl RoundTrips {
     }
 }
 
-/// The smallest of `sorted` that at least `percent` % of them do not exceed.
+/// Returns the given percentile of `sorted`, by the nearest-rank method.
 fn percentile(sorted: &[Duration], percent: usize) -> Duration {
     let rank = (sorted.len() * percent).div_ceil(100);
     sorted[rank.saturating_sub(1)]
 }
 
-/// `time` in milliseconds, to the microsecond: `0.117 ms`.
+/// Formats `time` in milliseconds with three decimals, such as `0.117 ms`.
 pub(crate) fn milliseconds(time: Duration) -> String {
     let micros = time.as_micros();
     format!("{}.{:03} ms", micros / 1_000, micros % 1_000)

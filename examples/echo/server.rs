@@ -9,16 +9,16 @@ use std::thread;
 use crate::interrupt::Interrupt;
 use crate::transport::{self, Listener, Stream};
 
-/// Clients served at the same time; a further one is turned away.
+/// The maximum number of concurrent clients. Further clients are disconnected.
 const CLIENTS_MAX: usize = 4_096;
-/// Bytes sent back in one piece, at most.
+/// The size of the echo buffer, in bytes.
 const PIECE_MAX: usize = 64 << 10;
 
 /// Serves clients until Ctrl-C.
 ///
 /// # Errors
 ///
-/// A sentence, if the address cannot be used, or clients cannot be accepted any more.
+/// Returns a message if binding the address or accepting a client fails.
 pub(crate) fn run(address: SocketAddr, interrupt: &Interrupt) -> Result<(), String> {
     let listener = transport::listen(address)
         .map_err(|error| format!("cannot listen on {address}: {error}"))?;
@@ -36,7 +36,7 @@ pub(crate) fn run(address: SocketAddr, interrupt: &Interrupt) -> Result<(), Stri
     ended.recv().unwrap_or(Ok(()))
 }
 
-/// Gives every client a thread; returns what ended that.
+/// Accepts clients and spawns a thread for each. Returns the error that stopped the loop.
 fn accept(listener: &Listener, interrupt: &Interrupt) -> io::Error {
     let active = Arc::new(AtomicUsize::new(0));
     loop {
@@ -63,7 +63,7 @@ fn accept(listener: &Listener, interrupt: &Interrupt) -> io::Error {
     }
 }
 
-/// Sends back what `stream` says until it ends; returns how many bytes that were.
+/// Echoes `stream` until EOF, and returns the number of bytes echoed.
 fn serve(mut stream: &Stream, interrupt: &Interrupt) -> io::Result<u64> {
     let _watched = interrupt.watch(stream)?;
     stream.set_nodelay(true)?;

@@ -1,4 +1,5 @@
-//! Without arguments: a random file, a sender and a receiver in one process, over real sockets.
+//! The default mode: transfers a random file between a sender and a receiver in this process, over
+//! real sockets.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -73,11 +74,11 @@ impl Options {
     }
 }
 
-/// Sends a random file to this process, and reports.
+/// Transfers a random file within this process, and prints the statistics.
 ///
 /// # Errors
 ///
-/// Whatever ended the transfer.
+/// Returns the failure that ended the setup or the transfer.
 pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), Failure> {
     let setup = |source| Failure::Other {
         doing: "cannot set up the transfer",
@@ -126,7 +127,7 @@ pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), Failur
     Ok(())
 }
 
-/// Runs both sides until both agree that the file is there.
+/// Runs the sender and the receiver until both have confirmed the transfer.
 fn transfer(
     receiver: Receiver,
     listener: Listener,
@@ -147,7 +148,7 @@ fn transfer(
         let result = accepted.and_then(|(stream, _)| {
             receiver.session(stream, &mut |arrival| arrivals.push(arrival.clone()))
         });
-        // Nobody waits if the sender failed.
+        // The channel is closed if the sender has already failed.
         let _ = done.send(result.map(|()| arrivals.pop()));
     });
     let mut repairs = Repairs::default();
@@ -155,7 +156,7 @@ fn transfer(
     sender.send(&sources, (&way.to_string(), &[way]), &mut |_, total| {
         repairs = total
     })?;
-    // The sender has the receiver's word, so the receiver is at its end too.
+    // The receiver has confirmed the file to the sender, so its thread is about to finish.
     let arrival = received.recv().ok().transpose()?.flatten();
     arrival
         .map(|arrival| (arrival, repairs))

@@ -6,8 +6,8 @@
 //! * `receive 0.0.0.0:9000 --into DIR` waits for senders.
 //! * `send FILE... HOST:9000` sends files there; `--resume` continues an interrupted transfer.
 //!
-//! `demo` is the program without arguments. The transfer itself is shared with the `aqueduct`
-//! command, which also sends directories.
+//! The `demo` module implements the mode without arguments. The transfer code is shared with the
+//! `aqueduct` command, which also sends directories.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -56,7 +56,7 @@ Exit codes:
   11   the peer uses another protocol
   130  Ctrl-C";
 
-/// How long the last words to the peer may take when the process ends.
+/// How long the process waits at exit for buffered data to be delivered.
 const DRAIN: Duration = Duration::from_secs(2);
 
 /// Transfer files over aqueduct and verify their SHA-256 digests. Without a command, send a random

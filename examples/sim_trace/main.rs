@@ -43,7 +43,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    // One connection is traced: that of the sender.
+    // Only the sender's connection is traced, so the file is handed out once.
     let file = Mutex::new(Some(file));
     let traces = Traces::new(move |_| {
         let file = file.lock().ok().and_then(|mut file| file.take());

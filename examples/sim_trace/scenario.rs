@@ -1,4 +1,4 @@
-//! The scenarios: each a path, a sender, and a time.
+//! The scenarios. Each defines a network path, a congestion controller and a duration.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use aqueduct::sim::{Link, Sim, apps};
 use aqueduct::trace::Traces;
 use clap::ValueEnum;
 
-/// More bytes than any scenario carries.
+/// A transfer size, in bytes, that no scenario has time to complete.
 const ENDLESS: u64 = 1 << 40;
-/// UDP payload of a packet of 1,280 bytes over IPv4.
+/// The UDP payload size of a 1,280-byte IPv4 packet.
 const NARROW: usize = 1_252;
 
-/// What can happen.
+/// A scenario to simulate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Scenario {
     /// CUBIC's slow start on an idle path: 100 Mbit/s, 40 ms, a queue of 4 BDP, 1.5 s.
@@ -27,7 +27,7 @@ pub(crate) enum Scenario {
     BlackHole,
 }
 
-/// How a run went.
+/// The results of a run.
 pub(crate) struct Summary {
     time: Duration,
     delivered: u64,
@@ -35,7 +35,7 @@ pub(crate) struct Summary {
     hash: u64,
 }
 
-/// The path of a scenario.
+/// The network path of a scenario.
 struct Path {
     megabits: u64,
     rtt: Duration,
@@ -87,7 +87,7 @@ impl Scenario {
         })
     }
 
-    /// Runs it; the sender's trace goes to `traces`.
+    /// Runs the scenario, and writes the sender's trace to `traces`.
     pub(crate) fn run(self, seed: u64, traces: Traces) -> Summary {
         let mut sim = Sim::new(seed);
         let (sender, receiver) = (sim.add_host("sender"), sim.add_host("receiver"));

@@ -1,8 +1,9 @@
-//! What one lost packet holds up: the same requests over HTTP/1.1 and HTTP/2, on one connection and on several, on a path that
-//! loses nothing and on one that loses 2 %.
+//! Measures head-of-line blocking. Sends the same requests over HTTP/1.1 and HTTP/2, on one
+//! connection and on several, without packet loss and with 2% loss.
 //!
-//! `cargo run --release --example head_of_line` prints the table of README.md. The path is a relay in this process: 20 ms each way,
-//! losses by the dice of a seed. Each answer is compared with what it must be.
+//! `cargo run --release --example head_of_line` prints the table in README.md. A relay in this
+//! process adds 20 ms of delay in each direction, and drops packets using a seeded RNG. The content
+//! of every response is checked.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -21,15 +22,15 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Requests of a run, all there at its beginning.
+/// The number of requests in a run. All of them are ready to send when the run starts.
 const REQUESTS: usize = 64;
-/// Bytes of each answer.
+/// The size of each response, in bytes.
 const ANSWER: usize = 64 << 10;
-/// Connections where there are several.
+/// The number of connections in the multi-connection cases.
 const SEVERAL: usize = 8;
-/// Runs of each kind, each with another seed.
+/// The number of runs per case, each with a different seed.
 const ROUNDS: u64 = 7;
-/// One way.
+/// The one-way delay.
 const DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,7 +39,7 @@ enum Version {
     Http2,
 }
 
-/// How long the requests of one run took, each since the beginning, sorted.
+/// The sorted completion times of a run's requests, measured from the start of the run.
 type Times = Vec<Duration>;
 
 #[tokio::main]
@@ -73,7 +74,8 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// Half of the answers and all of them, medians over the rounds.
+/// Formats a table cell: the time until half of the responses had arrived, and until all had. Both
+/// are medians over the rounds.
 fn cell(rounds: &[Times]) -> String {
     let median = |pick: &dyn Fn(&Times) -> Duration| {
         let mut all: Vec<Duration> = rounds.iter().map(pick).collect();
@@ -85,7 +87,7 @@ fn cell(rounds: &[Times]) -> String {
     format!("{half} / {all}")
 }
 
-/// Serves, connects through a relay, and asks.
+/// Starts a server, sends it all requests through a relay, and returns their completion times.
 async fn run(version: Version, connections: usize, loss: f64, seed: u64) -> Result<Times, Error> {
     let listener = Listener::bind("127.0.0.1:0").await?;
     let impairments = Impairments {
@@ -150,7 +152,7 @@ fn request(addr: SocketAddr) -> Result<Request<Empty<Bytes>>, Error> {
     Ok(Request::get(format!("http://{addr}/")).body(Empty::new())?)
 }
 
-/// Reads an answer to its end, and says how long after the beginning that was.
+/// Reads and checks a response, and returns the time elapsed since `began`.
 async fn taken(answer: Response<Incoming>, began: Instant) -> Result<Duration, Error> {
     let body = answer.into_body().collect().await?.to_bytes();
     let time = began.elapsed();
@@ -158,7 +160,7 @@ async fn taken(answer: Response<Incoming>, began: Instant) -> Result<Duration, E
     Ok(time)
 }
 
-/// HTTP/1.1: a connection carries one request at a time.
+/// Sends `count` requests over HTTP/1.1, one at a time.
 async fn one_after_the_other(
     stream: Stream,
     addr: SocketAddr,
@@ -176,7 +178,7 @@ async fn one_after_the_other(
     Ok(times)
 }
 
-/// HTTP/2: all requests of a connection at once.
+/// Sends `count` requests over HTTP/2, all at once.
 async fn all_at_once(
     stream: Stream,
     addr: SocketAddr,

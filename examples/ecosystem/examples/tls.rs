@@ -1,4 +1,4 @@
-//! TLS with a certificate made on the spot: `cargo run --example tls`.
+//! TLS with a generated self-signed certificate: `cargo run --example tls`.
 
 use aqueduct::tokio::Listener;
 use aqueduct_ecosystem::{Error, tls};

@@ -1,6 +1,7 @@
-//! gRPC: a tonic server and client, one call with one answer, and one with many.
+//! gRPC with a tonic server and client: one unary call and one server-streaming call.
 //!
-//! What `protoc` would generate is written out here, with a codec for plain text, so that nothing else is needed.
+//! To avoid a dependency on `protoc`, the service code is written by hand and uses a plain-text
+//! codec.
 
 use std::convert::Infallible;
 use std::future::{Future, Ready, ready};
@@ -22,10 +23,10 @@ use tower_service::Service;
 
 use crate::Error;
 
-/// Answers of the streaming call.
+/// The number of responses to the streaming call.
 const STEPS: u32 = 500;
 
-/// Messages as plain text.
+/// A codec that sends messages as plain text.
 #[derive(Clone, Copy, Debug, Default)]
 struct Text;
 
@@ -65,7 +66,7 @@ impl Decoder for Text {
     }
 }
 
-/// The server's methods.
+/// The gRPC service, which routes each request to its method.
 #[derive(Clone, Copy, Debug)]
 struct Waterworks;
 
@@ -125,7 +126,7 @@ impl ServerStreamingService<String> for Flow {
     }
 }
 
-/// A tonic server over aqueduct.
+/// Runs a tonic server on `listener`.
 pub async fn serve(listener: Listener) -> Result<(), Error> {
     Server::builder()
         .add_service(Waterworks)
@@ -134,7 +135,7 @@ pub async fn serve(listener: Listener) -> Result<(), Error> {
     Ok(())
 }
 
-/// A tonic client over aqueduct: one call with one answer, one with many.
+/// Makes one unary call and one server-streaming call, and checks the responses.
 pub async fn call(addr: SocketAddr) -> Result<(), Error> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))?;
     let channel = endpoint

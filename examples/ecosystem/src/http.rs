@@ -1,4 +1,5 @@
-//! HTTP: an axum server, a hyper client, and a client that shuts its writing side down before it has its answer.
+//! HTTP with an axum server, a hyper client, and a client that half-closes its connection before it
+//! reads the response.
 
 use std::convert::Infallible;
 use std::io;
@@ -19,10 +20,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::{Error, pattern};
 
-/// Bytes of the larger body.
+/// The size of the large request body, in bytes.
 const LARGE: usize = 300_000;
 
-/// An axum server, which needs nothing but another listener.
+/// Runs an axum server. Only the listener type differs from the TCP version.
 pub async fn serve(listener: Listener) -> io::Result<()> {
     let router = Router::new()
         .route("/greet/{name}", get(greet))
@@ -38,7 +39,7 @@ async fn greet(
     format!("{name} at {}", from.ip())
 }
 
-/// A hyper client: a small answer, and a large body there and back, over HTTP/1.1 and then over HTTP/2.
+/// Makes a small request and a large echo request with hyper, over HTTP/1.1 and then HTTP/2.
 pub async fn call(addr: SocketAddr) -> Result<(), Error> {
     for http2 in [false, true] {
         let client = Client::builder(TokioExecutor::new())
@@ -72,7 +73,7 @@ async fn ask(client: &Client<Connector, Full<Bytes>>, addr: SocketAddr) -> Resul
     Ok(())
 }
 
-/// A hyper server that answers clients who have finished writing, for one connection.
+/// Serves one connection with hyper, allowing the client to half-close it.
 pub async fn serve_half_closed(listener: &Listener) -> Result<(), Error> {
     let (stream, _) = listener.accept().await?;
     hyper::server::conn::http1::Builder::new()
@@ -83,7 +84,7 @@ pub async fn serve_half_closed(listener: &Listener) -> Result<(), Error> {
 }
 
 async fn late_answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-    // By the time that the answer is made, the end of the client's side has come.
+    // Delay the response, so that the client's FIN arrives first.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
@@ -95,7 +96,7 @@ async fn late_answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>
     Ok(Response::new(Full::new(body.unwrap_or_default())))
 }
 
-/// An HTTP/1.1 client that shuts its writing side down at once, and then reads the answer.
+/// Sends an HTTP/1.1 request, shuts down the write half, and then reads the response.
 pub async fn call_half_closed(addr: SocketAddr) -> Result<(), Error> {
     let sent = pattern(LARGE);
     let mut stream = Stream::connect(addr).await?;

@@ -1,5 +1,5 @@
-//! Programs as they are written for TCP, over aqueduct: each module has a server and a client, as the examples of
-//! the same names run them and the tests drive them through a lossy relay.
+//! Libraries written for TCP, running over aqueduct. Each module has a server and a client. The
+//! example of the same name runs them, and the tests run them through a lossy relay.
 
 pub mod grpc;
 pub mod http;
@@ -8,10 +8,10 @@ pub mod tls;
 pub mod tls_blocking;
 pub mod websocket;
 
-/// What can go wrong in an example: anything, and it says what.
+/// The error type of the examples.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// The body of a larger message: bytes in which a wrong place shows.
+/// Returns `len` bytes of a pattern that reveals misplaced data.
 pub fn pattern(len: usize) -> Vec<u8> {
     (0..len)
         .map(|at| (at * 31 % 251).to_le_bytes()[0])

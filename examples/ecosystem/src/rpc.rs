@@ -1,4 +1,5 @@
-//! Remote calls with tarpc: an echo. Its transport takes any stream; here only the stream is another one.
+//! An echo service with tarpc. Its transport accepts any stream, so only the stream type differs
+//! from the TCP version.
 
 use std::net::SocketAddr;
 
@@ -11,12 +12,12 @@ use tokio_util::codec::LengthDelimitedCodec;
 
 use crate::Error;
 
-/// Calls that are made at once.
+/// The number of concurrent calls.
 const CALLS: usize = 50;
 
 #[tarpc::service]
 pub trait Echo {
-    /// What the caller has said.
+    /// Returns its argument.
     async fn echo(said: String) -> String;
 }
 
@@ -29,7 +30,7 @@ impl Echo for Wall {
     }
 }
 
-/// Answers one client, each call in a task of its own, until it closes.
+/// Serves one client until it disconnects, running each call in its own task.
 pub async fn serve(listener: &Listener) -> Result<(), Error> {
     let (stream, _) = listener.accept().await?;
     let framed = LengthDelimitedCodec::builder().new_framed(stream);
@@ -42,7 +43,7 @@ pub async fn serve(listener: &Listener) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes calls, each longer than the last, all of them on the way together.
+/// Makes concurrent calls of increasing size, and checks the responses.
 pub async fn call(addr: SocketAddr) -> Result<(), Error> {
     let stream = Stream::connect(addr).await?;
     let framed = LengthDelimitedCodec::builder().new_framed(stream);

@@ -1,4 +1,4 @@
-//! TLS: the way to an encrypted stream over aqueduct today.
+//! TLS over an aqueduct stream, with tokio-rustls.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,19 +12,19 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::{Error, pattern};
 
-/// Bytes of the message.
+/// The size of the message, in bytes.
 const LEN: usize = 500_000;
 
-/// A certificate made on the spot for the name `localhost`, and the server's configuration that shows it.
+/// A self-signed certificate for `localhost`, and a server configuration that presents it.
 pub struct Identity {
-    /// What a server needs.
+    /// The server's TLS configuration.
     pub config: Arc<ServerConfig>,
-    /// What a client must trust.
+    /// The certificate that clients must trust.
     pub certificate: CertificateDer<'static>,
 }
 
 impl Identity {
-    /// A new key and its certificate.
+    /// Generates a key and a self-signed certificate.
     pub fn new() -> Result<Self, Error> {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
         let certificate = made.cert.der().clone();
@@ -40,7 +40,7 @@ impl Identity {
     }
 }
 
-/// A client's configuration that trusts this one certificate.
+/// Returns a client configuration that trusts only `certificate`.
 pub fn trusting(certificate: CertificateDer<'static>) -> Result<Arc<ClientConfig>, Error> {
     let mut roots = RootCertStore::empty();
     roots.add(certificate)?;
@@ -51,7 +51,7 @@ pub fn trusting(certificate: CertificateDer<'static>) -> Result<Arc<ClientConfig
     Ok(Arc::new(config))
 }
 
-/// Answers one client with what it has sent.
+/// Accepts one client, reads until EOF, and echoes the data.
 pub async fn serve(listener: &Listener, identity: &Identity) -> Result<(), Error> {
     let (stream, _) = listener.accept().await?;
     let acceptor = TlsAcceptor::from(identity.config.clone());
@@ -63,7 +63,7 @@ pub async fn serve(listener: &Listener, identity: &Identity) -> Result<(), Error
     Ok(())
 }
 
-/// A client that trusts this one certificate.
+/// Connects, trusting only `certificate`, then sends a message and checks the echo.
 pub async fn call(addr: SocketAddr, certificate: CertificateDer<'static>) -> Result<(), Error> {
     let connector = TlsConnector::from(trusting(certificate)?);
     let stream = Stream::connect(addr).await?;
@@ -72,7 +72,7 @@ pub async fn call(addr: SocketAddr, certificate: CertificateDer<'static>) -> Res
         .await?;
     let sent = pattern(LEN);
     stream.write_all(&sent).await?;
-    // The writing side ends, here by TLS's own alert and a FIN; the answer still comes.
+    // This sends a TLS `close_notify` and a FIN. The response can still be read.
     stream.shutdown().await?;
     let mut got = Vec::new();
     stream.read_to_end(&mut got).await?;

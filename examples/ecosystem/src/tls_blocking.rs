@@ -10,10 +10,10 @@ use tokio_rustls::rustls::{ClientConnection, ServerConnection, StreamOwned};
 use crate::tls::{Identity, trusting};
 use crate::{Error, pattern};
 
-/// Bytes of the message.
+/// The size of the message, in bytes.
 const LEN: usize = 500_000;
 
-/// Answers one client with what it has sent.
+/// Accepts one client, reads until EOF, and echoes the data.
 pub fn serve(listener: &Listener, identity: &Identity) -> Result<(), Error> {
     let (stream, _) = listener.accept()?;
     let tls = ServerConnection::new(identity.config.clone())?;
@@ -26,13 +26,13 @@ pub fn serve(listener: &Listener, identity: &Identity) -> Result<(), Error> {
     Ok(())
 }
 
-/// A client that trusts this one certificate.
+/// Connects, trusting only `certificate`, then sends a message and checks the echo.
 pub fn call(addr: SocketAddr, certificate: CertificateDer<'static>) -> Result<(), Error> {
     let tls = ClientConnection::new(trusting(certificate)?, ServerName::try_from("localhost")?)?;
     let mut stream = StreamOwned::new(tls, Stream::connect(addr)?);
     let sent = pattern(LEN);
     stream.write_all(&sent)?;
-    // TLS's own word for "I have finished writing"; the answer still comes.
+    // `close_notify` ends only this direction, so the response can still be read.
     stream.conn.send_close_notify();
     stream.flush()?;
     let mut got = Vec::new();

@@ -1,4 +1,4 @@
-//! WebSocket: an echo.
+//! A WebSocket echo server and client.
 
 use std::net::SocketAddr;
 
@@ -9,10 +9,10 @@ use tokio_tungstenite::{accept_async, client_async};
 
 use crate::{Error, pattern};
 
-/// Messages there and back, each longer than the last.
+/// The number of messages that the client sends. Each is longer than the previous one.
 const MESSAGES: usize = 50;
 
-/// Sends back what one client says, until it closes.
+/// Echoes the messages of one client until it closes the connection.
 pub async fn serve(listener: &Listener) -> Result<(), Error> {
     let (stream, _) = listener.accept().await?;
     let mut socket = accept_async(stream).await?;
@@ -25,7 +25,7 @@ pub async fn serve(listener: &Listener) -> Result<(), Error> {
     Ok(())
 }
 
-/// Says something, and expects to hear it again.
+/// Sends messages and checks that each is echoed.
 pub async fn call(addr: SocketAddr) -> Result<(), Error> {
     let stream = Stream::connect(addr).await?;
     let (mut socket, _) = client_async(format!("ws://{addr}/"), stream).await?;

@@ -1,4 +1,5 @@
-//! The programs through a relay, without loss and with 5 % of it. (G2 is the example `head_of_line`.)
+//! Runs each example through a relay, without packet loss and with 5% loss. The `head_of_line`
+//! example contains its own test.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -11,13 +12,13 @@ use aqueduct_ecosystem::{Error, grpc, http, rpc, tls, tls_blocking, websocket};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use tokio::runtime::Runtime;
 
-/// No program takes longer: it hangs.
+/// A client that takes longer than this is considered hung.
 const WATCHDOG: Duration = Duration::from_secs(60);
 
-/// Parts of all packets that are lost, each way, by the dice of a seed.
+/// The packet loss rates to test. Each applies in both directions.
 const LOSSES: [f64; 2] = [0.0, 0.05];
 
-/// A relay towards `server` that loses this part of all packets.
+/// Starts a relay to `server` that drops the fraction `loss` of all packets.
 fn relay(server: SocketAddr, loss: f64) -> Relay {
     let impairment = Impairments {
         loss,
@@ -27,7 +28,7 @@ fn relay(server: SocketAddr, loss: f64) -> Relay {
     Relay::start(server, impairment)
 }
 
-/// A listener, a relay towards it, and the client's program.
+/// Runs the server and the client that `program` returns through a relay, once per loss rate.
 fn through_relay<F, G>(program: impl Fn(Listener, SocketAddr) -> (F, G))
 where
     F: Future<Output = Result<(), Error>> + Send + 'static,
